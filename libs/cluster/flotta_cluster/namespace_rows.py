@@ -27,6 +27,8 @@ _HELD: Final = HIDDEN_START + b"h"
 _TOKEN_BYTES: Final = 8
 HELD_BOUNDS: Final = (_HELD, HIDDEN_START + b"i")
 """Range of the rows of all valid tokens."""
+LOCK_BOUNDS: Final = (_HELD, HIDDEN_START + b"m")
+"""Range of all rows about locks: the valid tokens, the counter, and the locks themselves."""
 
 
 def lock_key(name: str, *, read_write: bool) -> bytes:

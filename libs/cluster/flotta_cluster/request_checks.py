@@ -122,6 +122,14 @@ def check_size(
         raise error(f"{field} is {size} bytes long; the limit is {limit}")
 
 
+def check_batch(field: str, count: int, size: int, count_max: int, size_max: int) -> None:
+    """Raise InvalidArgument if `field` has too many entries, or PayloadTooLarge if it has too many bytes."""
+    if count > count_max:
+        raise InvalidArgument(f"{field} has {count} entries; the limit is {count_max}")
+    if size > size_max:
+        raise PayloadTooLarge(f"{field} has {size} bytes; the limit is {size_max}")
+
+
 def check_ttl(field: str, ttl_ms: int) -> None:
     if ttl_ms > TTL_MS_MAX:
         raise InvalidArgument(f"{field} is {ttl_ms}; the limit is {TTL_MS_MAX}")

@@ -7,6 +7,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, TypeVar
 
+from flotta_proto.flotta.storage_pb2 import READ_TXN
 from flotta_proto.flotta.txn_pb2 import Compare, DeleteStep, GetStep, Step, Txn
 
 from flotta_cluster.errors import InvalidArgument, PayloadTooLarge
@@ -61,6 +62,13 @@ def check_txn(txn: Txn, limits: RequestLimits) -> TxnEffects:
     if range_count > RANGES_MAX:
         raise InvalidArgument(f"txn has {range_count} ranges; the limit is {RANGES_MAX}")
     return TxnEffects(writes, makes_rows)
+
+
+def check_label(kind: int, effects: TxnEffects) -> None:
+    """Raise InvalidArgument for a transaction that writes under the kind READ_TXN, which needs only the permission to
+    read."""
+    if kind == READ_TXN and effects.writes:
+        raise InvalidArgument("txn has steps that write, so its kind must be TXN, not READ_TXN")
 
 
 def writes_rows(txn: Txn) -> bool:

@@ -23,13 +23,15 @@ async def test_mirrors_that_wait_leave_room_for_clients(monkeypatch: pytest.Monk
     requests, news = SourceRequests(cast("Any", gateway)), asyncio.Event()
     deadlines: list[float] = []
 
-    async def ask(table: object, index: int, request: Operation, to: str, deadline_ms: float) -> tuple[str, Reply]:
+    async def ask(
+        table: object, index: int, request: Operation, to: str, deadline_ms: float, _: int
+    ) -> tuple[str, Reply]:
         if request.changes.HasField("after") and not request.changes.at_once:
             deadlines.append(deadline_ms)
             await news.wait()
         return "node", Reply(code=Status.OK, value=ShardChanges(upto=7).SerializeToString())
 
-    monkeypatch.setattr(requests, "_table_of", lambda wanted: SimpleNamespace(table_id="t7"))
+    monkeypatch.setattr(requests, "_table_of", lambda wanted: SimpleNamespace(table_id="t7", name="orders"))
     monkeypatch.setattr(requests, "_ask", ask)
 
     def changes(*, at_once: bool = False) -> AskRequest:

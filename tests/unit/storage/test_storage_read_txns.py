@@ -8,7 +8,7 @@ import pytest
 from flotta_cluster.hashing import shard_index
 from flotta_consensus.api import Rejected, RejectReason
 from flotta_proto.flotta import storage_pb2 as pb
-from flotta_proto.flotta.txn_pb2 import CommitResponse, Compare, GetStep, Step, Txn
+from flotta_proto.flotta.txn_pb2 import CommitResponse, Compare, DeleteStep, GetStep, PutStep, Step, Txn
 from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_storage.core import keys
 from flotta_storage.core.shard_state import decode_state
@@ -72,6 +72,18 @@ def test_only_a_request_id_or_a_write_takes_an_entry() -> None:
     (reply,) = setup.run(txn(STEP, request_id="an id"))
     assert reply.code == Status.OK and len(setup.groups.proposals) == before + 1
     assert (setup.budget.requests, setup.budget.bytes) == (0, 0)
+
+
+@pytest.mark.parametrize("step", [Step(put=PutStep(key=b"k", value=b"new")), Step(delete=DeleteStep(key=b"k"))])
+@pytest.mark.parametrize("request_id", ["", "an id"])
+def test_a_write_under_the_label_of_a_read_is_refused(step: Step, request_id: str) -> None:
+    """A gateway of an earlier release passes such a request on for a client that may only read."""
+    setup = Setup()
+    setup.run(put(b"k"))
+    before = len(setup.groups.proposals)
+    (reply,) = setup.run(txn(STEP, step, request_id=request_id))
+    assert (reply.code, "must be TXN" in reply.message) == (Status.INVALID_ARGUMENT, True)
+    assert len(setup.groups.proposals) == before
 
 
 def test_a_row_that_the_clock_calls_expired_is_gone_for_everybody_first() -> None:

@@ -8,6 +8,7 @@ from typing import Final, cast
 
 from flotta_cluster.errors import InvalidArgument, NoTable, PreconditionFailed, RateLimited
 from flotta_cluster.hashing import hashed_parts
+from flotta_cluster.namespaces import is_of_namespace, is_restore_table
 from flotta_cluster.request_checks import RequestLimits
 from flotta_cluster.request_kinds import KINDS
 from flotta_cluster.request_limits import MESSAGE_BYTES_MAX, VALUE_BYTES_MAX
@@ -22,11 +23,11 @@ from flotta_runtime.security.credentials import PRESENTED
 
 from flotta_gateway.call import GatewayCall
 from flotta_gateway.face_context import FaceContext
+from flotta_gateway.mirrors.source_rules import TAKEN, check_request, hide_holders
 from flotta_gateway.node_call import answers_to
 from flotta_gateway.watches.feeds import OTHER_REPLICA_WAIT_MS
 from flotta_gateway.watches.shard_requests import WatchedTable
 
-TAKEN: Final = frozenset((pb.SCAN, pb.CHANGES, pb.PUT, pb.DELETE, pb.TXN, pb.READ_TXN, pb.CALL, pb.CALL_MANY, pb.CLEAR))
 WITH_KEY: Final = TAKEN - {pb.SCAN, pb.CHANGES, pb.CLEAR}
 SCAN_BYTES_MAX: Final = 4 << 20
 SCAN_ROWS_MAX: Final = 1 << 16
@@ -51,10 +52,12 @@ class SourceCall(GatewayCall):
         node_request: Operation,
         address: str,
         deadline_ms: float,
+        weight: int,
         done: Callable[[tuple[str, Reply] | Failure], None],
     ) -> None:
         super().__init__(node_request.kind, node_request.key, deadline_ms, self.answer_of, done)
         self.table = table.name
+        self.weight = weight
         self.is_patient = node_request.kind == pb.CHANGES
         self._table = table
         self._index = index
@@ -95,6 +98,9 @@ class SourceRequests:
         request, table = wanted.request, self._table_of(wanted)
         for name in _OWN_FIELDS:
             request.ClearField(name)
+        request.DiscardUnknownFields()  # a newer node might act on what this gateway cannot check
+        in_namespace = is_of_namespace(table.name)
+        weight = check_request(request, self._gateway.settings, in_namespace=in_namespace)
         size, changes = 0, request.changes  # without `after`, they are asked for the newest revision
         waits = request.kind == pb.CHANGES and changes.HasField("after") and not changes.at_once
         if waits and self._waiting >= self._waiting_max:
@@ -108,13 +114,15 @@ class SourceRequests:
             self._gateway.scanner.take(size)
         self._waiting += waits
         try:
-            address, reply = await self._ask(table, wanted.shard_index, request, "", deadline_ms)
+            address, reply = await self._ask(table, wanted.shard_index, request, "", deadline_ms, weight)
             if request.kind == pb.CHANGES:
                 reply = await self._ask_others(table, wanted.shard_index, request, (address, reply), deadline_ms)
         finally:
             self._waiting -= waits
             self._gateway.scanner.give_back(size)
         self._count_rows(table, request, reply)
+        if in_namespace and reply.code == Status.OK:
+            hide_holders(request.kind, reply)
         return reply
 
     def _table_of(self, wanted: AskRequest) -> WatchedTable:
@@ -128,21 +136,25 @@ class SourceRequests:
             if isinstance(missing, NoTable):  # its advice is for the clients of this cluster
                 missing.message = "the table was dropped"
             raise missing
+        # First, and by id: the errors below and those of the dispatcher name the table.
+        self._gateway.permissions.check_reader(PRESENTED.get(), found.table_id, found.table_id)
         if kind not in WITH_KEY and wanted.shard_index >= max(len(found.routes), 1):
             raise InvalidArgument(f"shard_index {wanted.shard_index} is too large: the table has {found.num_shards}")
         record = current.tables.get(wanted.table_id)
         name = record.name if record is not None else wanted.table_id
         if KINDS[kind].is_write and found.options is not None and found.options.HasField("mirror"):
             raise PreconditionFailed(f"table {name} is a mirror here: send writes to the cluster that it follows")
+        if is_restore_table(name):  # no client may see its rows yet
+            raise PreconditionFailed(f"table {found.table_id} is still being filled")
         return WatchedTable(name, found.table_id)
 
     async def _ask(
-        self, table: WatchedTable, index: int, request: Operation, address: str, deadline_ms: float
+        self, table: WatchedTable, index: int, request: Operation, address: str, deadline_ms: float, weight: int = 1
     ) -> tuple[str, Reply]:
         dispatcher = self._gateway.dispatcher
         copy = Operation()
         copy.CopyFrom(request)  # the dispatcher changes it
-        make = partial(SourceCall, table, index, copy, address, deadline_ms)
+        make = partial(SourceCall, table, index, copy, address, deadline_ms, weight)
         submit = partial(dispatcher.submit, table=table.name) if request.kind in WITH_KEY else None
         (answer,) = await answers_to(dispatcher, [make], submit, failures=True)
         return (answer.address, reply_of(answer)) if isinstance(answer, Failure) else answer

@@ -12,7 +12,7 @@ from functools import partial
 from typing import Final
 
 from flotta_cluster.errors import InvalidArgument, PayloadTooLarge
-from flotta_cluster.txn_checks import check_txn
+from flotta_cluster.txn_checks import check_label, check_txn
 from flotta_consensus.api import Committed, Outcome, ReadOutcome, ReadReady, StateDamaged
 from flotta_proto.flotta.storage_pb2 import Operation, Reply
 from flotta_proto.flotta.txn_pb2 import Txn
@@ -148,6 +148,7 @@ class Transactions:
             if txn.answer:
                 raise InvalidArgument("txn.answer is for functions alone")
             effects = check_txn(txn, request_limits(limits))
+            check_label(request.kind, effects)
         except DecodeError:
             return replies.refused(request, Refusal("txn", "txn is malformed"))
         except PayloadTooLarge as error:

@@ -24,6 +24,7 @@ from flotta_cluster import retry
 from flotta_cluster.errors import InvalidArgument, KvCode, PayloadTooLarge, RateLimited, Unavailable
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.replies import RESPONSE_CLASS, failure_response
+from flotta_cluster.request_checks import check_batch
 from flotta_cluster.request_limits import MESSAGE_BYTES_MAX
 from flotta_cluster.retry import Failure, Fate
 from flotta_cluster.wire import nested_head
@@ -33,7 +34,6 @@ from flotta_proto.kvdb.gateway_pb2 import DeleteResponse, PutResponse, Status
 
 from flotta_gateway.face_context import FaceContext
 from flotta_gateway.kv_call import KvCall
-from flotta_gateway.settings import GatewaySettings
 
 # The fields of BatchItem and BatchResult have the same numbers as the kinds.
 _KINDS: Final = {"get": GET, "put": PUT, "delete": DELETE}
@@ -45,14 +45,6 @@ _FINAL: Final = frozenset(
         *(Status.ALREADY_EXISTS, Status.VERSION_MISMATCH, Status.PRECONDITION_FAILED),
     }
 )
-
-
-def check_batch(field: str, count: int, size: int, settings: GatewaySettings) -> None:
-    """Raise InvalidArgument if `field` has too many entries, or PayloadTooLarge if it has too many bytes."""
-    if count > settings.batch_items_max:
-        raise InvalidArgument(f"{field} has {count} entries; the limit is {settings.batch_items_max}")
-    if size > settings.batch_bytes_max:
-        raise PayloadTooLarge(f"{field} has {size} bytes; the limit is {settings.batch_bytes_max}")
 
 
 class Batch:
@@ -72,7 +64,7 @@ class Batch:
     ) -> None:
         """`size` is that of the request in bytes. Raises InvalidArgument or PayloadTooLarge for a batch that is
         refused."""
-        check_batch("items", len(items), size, gateway.settings)
+        check_batch("items", len(items), size, gateway.settings.batch_items_max, gateway.settings.batch_bytes_max)
         self._dispatcher = gateway.dispatcher
         self._table = table
         self._done = done

@@ -15,7 +15,7 @@ from flotta_cluster.call_many_results import CallManyResults
 from flotta_cluster.errors import InvalidArgument, KvCode
 from flotta_cluster.hashing import DEFAULT_TABLE, hashed_parts
 from flotta_cluster.node_requests import add_trace
-from flotta_cluster.request_checks import RequestLimits, check_context, check_size
+from flotta_cluster.request_checks import RequestLimits, check_batch, check_context, check_size
 from flotta_cluster.request_limits import KEY_BYTES_MAX
 from flotta_cluster.retry import AttemptHistory, Failure, Fate, final_answer
 from flotta_cluster.wire import field_head
@@ -26,7 +26,6 @@ from flotta_proto.kvdb.gateway_pb2 import Status
 
 from flotta_gateway.call import Caller, GatewayCall
 from flotta_gateway.face_context import FaceContext
-from flotta_gateway.faces.flotta.batch import check_batch
 from flotta_gateway.faces.flotta.txns import RequestCall
 
 
@@ -103,7 +102,9 @@ class FunctionBatch:
         done: Callable[[bytes], None],
     ) -> None:
         """`size` is that of the request in bytes. Raises InvalidArgument or PayloadTooLarge for a refused request."""
-        check_batch("calls", len(request.calls), size, gateway.settings)
+        check_batch(
+            "calls", len(request.calls), size, gateway.settings.batch_items_max, gateway.settings.batch_bytes_max
+        )
         self._request = request
         self._table = request.table or DEFAULT_TABLE
         self._deadline_ms = deadline_ms
