@@ -24,6 +24,7 @@ class Program:
         self.claim = ""
         self.token = ""  # of a credential
         self.gateway = gateway
+        self.address = ""  # of a gateway at another site, instead of `gateway`
         self.request_id = ""
 
     def another(self, claim: str = "", gateway: int = 0) -> Program:
@@ -40,7 +41,7 @@ class Program:
             metadata.append(("primatomic-request", self.request_id))
         if self.token:
             metadata.append(("authorization", f"Bearer {self.token}"))
-        channel = self.cluster.channel(self.cluster.world.gateways[self.gateway].address)
+        channel = self.cluster.channel(self.address or self.cluster.world.gateways[self.gateway].address)
         try:
             return await getattr(stub(channel), method)(request, timeout=timeout, metadata=metadata)
         except grpc.aio.AioRpcError as error:

@@ -58,6 +58,17 @@ def test_a_read_only_table_is_confirmed_once_earlier_writes_are_decided() -> Non
     assert (world.writes.confirmed, world.told) == (8, 1)
 
 
+def test_the_move_of_a_read_only_table_is_confirmed_once_earlier_changes_of_locks_are_decided() -> None:
+    world = World()
+    world.leads = {1}
+    world.take(6, t10001=TableRule("a", read_only=True))
+    world.decide(Committed(9, 1, 0))
+    world.take(7, t10001=TableRule("a", read_only=True, moved=True))
+    assert world.writes.confirmed == 6
+    world.decide(Committed(10, 1, 0))
+    assert world.writes.confirmed == 7
+
+
 @pytest.mark.parametrize("is_leader", [True, False])
 def test_an_entry_without_outcome_is_followed_by_another_while_the_shard_is_led_here(is_leader: bool) -> None:
     world = World()

@@ -6,8 +6,9 @@ from itertools import count
 from types import SimpleNamespace
 from typing import Any
 
+from flotta_cluster.namespace_rows import held_key, lock_key
 from flotta_consensus.api import Committed, ReadReady, Rejected, RejectReason
-from flotta_proto.flotta.locks_pb2 import LockAnswer, LockRequest
+from flotta_proto.flotta.locks_pb2 import LockAnswer, LockRequest, StoredLock
 from flotta_proto.flotta.storage_pb2 import LOCK, Operation
 from flotta_proto.flotta.txn_pb2 import CommitResponse
 from flotta_proto.kvdb.gateway_pb2 import Status
@@ -33,14 +34,16 @@ class World:
             scan=lambda low, high: [(key, row) for key, row in sorted(self.rows.items()) if low <= key < high],
         )
         machine = SimpleNamespace(view=lambda: view)
-        replica: Any = SimpleNamespace(group=1, machine=machine, state=lambda: SimpleNamespace(epoch=1))
+        replica: Any = SimpleNamespace(
+            group=1, shard_id="shard-0", machine=machine, state=lambda: SimpleNamespace(epoch=1)
+        )
         groups = SimpleNamespace(
             now_ms=lambda: 1_000,
             role=lambda _: SimpleNamespace(is_leader=True),
             propose_many_with=self._propose,
             read_barrier_with=lambda group, done, timeout_ms: done(ReadReady(1)),
         )
-        hints = SimpleNamespace(leader=lambda *_: "")
+        hints = SimpleNamespace(leader=lambda *_: "", rules={})
         work: Any = SimpleNamespace(groups=groups, stamps=SimpleNamespace(of=lambda _: 1_700_000_000_000), hints=hints)
         self.keeper = LockKeeper(work, replica, lambda delay_s, callback: None, lambda keeper: None)
 
@@ -127,6 +130,18 @@ def test_what_is_over_takes_no_memory() -> None:
     assert len(table._locks) == 1, "that which somebody has"
     found = table.find(Name("user-7", read_write=False))
     assert found is not None and found.ttl_ms == 7 and table.find(Name("user-7", read_write=True)) is None
+
+
+def test_holders_whose_names_a_mirror_was_not_shown_all_end() -> None:
+    names = [Name("jobs", read_write=False), Name("data", read_write=True)]
+    table = LockTable(
+        {lock_key(name, read_write=rw): StoredLock(token=8).SerializeToString() for name, rw in names}.get
+    )
+    held = [held_key("jobs", 8), held_key("data", 7, read_write=True), held_key("data", 8, read_write=True)]
+    table.load([(key, b"") for key in held], 0)
+    for claim in list(table.claims.values()):
+        table.drop(claim, 10_000, 1)
+    assert table.changes == dict.fromkeys(held)
 
 
 def test_a_repeated_release_is_known_however_many_followed_it() -> None:

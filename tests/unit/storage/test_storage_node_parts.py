@@ -60,6 +60,7 @@ def test_every_option_of_a_table_is_known_after_a_restart_and_unchanged_ones_are
         "t10002": TableRule("lines", read_only=True, restoring=True),
         "t10003": TableRule("notes", value_bytes_max=9),
         "t10004": TableRule("parts", read_only=True, mirror_copy=3),
+        "t10005": TableRule("ns/jobs", read_only=True, moved=True),
     }
     open_records(engine).remember_rules(rules, 7)
     engine.crash()

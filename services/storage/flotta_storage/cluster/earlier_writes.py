@@ -2,8 +2,9 @@
 
 An order that makes a table read-only succeeds once the nodes of the table have confirmed the map that says so; DEAD
 ones only if they lead. From then on STRONG reads see no new write of a client, though locks in use can still change
-hands. But a write that a leader took before may still be on its way through its log. So the leader logs an empty entry,
-and confirms the map once that entry is decided, and all earlier ones with it, or once it leads no more.
+hands unless the table has moved to another cluster. But a write that a leader took before may still be on its way
+through its log. So the leader logs an empty entry, and confirms the map once that entry is decided, and all earlier
+ones with it, or once it leads no more.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from flotta_consensus.groups import Groups
 from flotta_replica.registry import raise_revisions
 
 from flotta_storage.cluster.map_model import MapModel
+from flotta_storage.core.limits import TableRule
 from flotta_storage.replicas.replica_table import ReplicaTable
 
 TIMEOUT_MS: Final = 5_000
@@ -48,11 +50,7 @@ class EarlierWrites:
         before, self._rules = self._rules, self._model.rules
         if before is self._rules:
             return
-        closed = {
-            table_id
-            for table_id, rule in self._rules.items()
-            if rule.read_only and not (table_id in before and before[table_id].read_only)
-        }
+        closed = {table_id for table_id, rule in self._rules.items() if _stops_writes(before.get(table_id), rule)}
         for replica in self._replicas if closed else ():
             if table_of(replica.shard_id) in closed and self._leads(replica.group):
                 self._waiting.setdefault(replica.group, earlier)
@@ -81,3 +79,10 @@ class EarlierWrites:
     def _leads(self, group: int) -> bool:
         role = self._groups.role(group)
         return role is not None and role.is_leader
+
+
+def _stops_writes(before: TableRule | None, rule: TableRule) -> bool:
+    """Whether `rule` forbids log entries that `before` allowed."""
+    if before is None or not before.read_only:
+        return rule.read_only
+    return rule.moved and not before.moved

@@ -30,6 +30,7 @@ class TableRule:
     closed: bool = False  # only for callers whose credentials are checked (`requests/closed_tables.py`)
     restoring: bool = False  # it lacks rows of a backup; `read_only` is then set, too
     mirror_copy: int = 0  # for a mirror: the number of its newest copy; `read_only` is then set, too
+    moved: bool = False  # another cluster takes the table over, with its locks; `read_only` is then set, too
 
     def within(self, limits: Limits) -> Limits:
         """The limits of the table, on a node with these limits."""

@@ -10,7 +10,8 @@ Each entry names the one before it, so all entries after a failed one fail, too.
 logs a first entry, which comes after all that may still be in the log, and then reads the held locks from their rows.
 
 Invariants: nobody is told of a change that is not durable. After a failed entry or read barrier, the keeper refuses all
-later requests.
+later requests. Once the table has moved to another cluster, the keeper neither renews a lock nor logs a change. The
+rows of the holders stay, so the keeper of the other cluster waits until their leases have run out.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ from itertools import islice
 from typing import Final
 
 from flotta_cluster import namespace_rows
+from flotta_cluster.hashing import table_of
 from flotta_consensus.api import Committed, Outcome, ReadOutcome, ReadReady, Rejected, StateDamaged, Unknown
 from flotta_proto.flotta.locks_pb2 import LockAnswer, LockRequest
 from flotta_proto.flotta.storage_pb2 import Operation, Reply
@@ -152,7 +154,7 @@ class LockKeeper:
     # --- requests
 
     def take(self, requests: Sequence[tuple[OpenLockRequest, LockRequest]]) -> None:
-        if self.is_over:
+        if self.is_over or has_moved(self._shards, self._replica):
             self._fail([caller for caller, _ in requests], ())
             return
         if self._early is not None:
@@ -397,7 +399,7 @@ class LockKeeper:
             return  # an earlier check was planned since
         self._wakes_ms = 0
         role = self._shards.groups.role(self._replica.group)
-        if role is None or not role.is_leader:
+        if role is None or not role.is_leader or has_moved(self._shards, self._replica):
             self.close()
             return
         now_ms, time_ms = self._times()
@@ -414,6 +416,12 @@ class LockKeeper:
             self._cannot_read()
             return
         self._log(_Turn())
+
+
+def has_moved(shards: ShardAccess, replica: Replica) -> bool:
+    """Whether a planned move has handed the locks of this shard to another cluster."""
+    rule = shards.hints.rules.get(table_of(replica.shard_id))
+    return rule is not None and rule.moved
 
 
 def _all_succeeded(outcomes: Sequence[Outcome | ReadOutcome]) -> bool:

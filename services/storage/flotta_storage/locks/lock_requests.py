@@ -11,7 +11,7 @@ from flotta_proto.flotta.storage_pb2 import Operation, Reply
 from google.protobuf.message import DecodeError
 
 from flotta_storage.core.limits import Refusal, check_writable
-from flotta_storage.locks.lock_keeper import LockKeeper, OpenLockRequest
+from flotta_storage.locks.lock_keeper import LockKeeper, OpenLockRequest, has_moved
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests import replies
 from flotta_storage.requests.budget import OVERHEAD_BYTES
@@ -73,6 +73,9 @@ class Locks:
             return replies.refused(operation, Refusal("lock", "the request about a lock is malformed"))
         what = request.WhichOneof("what")
         refusal = Refusal("lock", "this release does not know this kind of lock request") if not what else None
+        if has_moved(self._shards, replica):
+            text = f"table {limits.table} is read-only because it moves to another cluster: use its locks there"
+            refusal = refusal or Refusal("table", text, unmet=True)
         if what in _MAKES_ROWS or limits.mirrored:  # the locks of a mirror are kept at its source
             refusal = refusal or check_writable(limits)
             if refusal is None and no_puts:

@@ -121,7 +121,10 @@ class LockTable:
             one, lock = StoredClaim.FromString(value), self.find(Name(plain, read_write))
             if lock is None:
                 raise ValueError(f"there is a token of the lock {plain!r}, and no lock")
-            self._add_holder(Claim(one.claim, one.session, lock, one.reads, one.ttl_ms, token=token), now_ms)
+            # A promoted mirror may lack the names of holders. Each still needs names of its own, or it would never end.
+            unnamed = f"unknown:{key.hex()}"
+            claim = Claim(one.claim or unnamed, one.session or unnamed, lock, one.reads, one.ttl_ms, token=token)
+            self._add_holder(claim, now_ms)
             if not lock.rests_ms:
                 lock.rests_ms = now_ms + RESTS_MS
                 self._schedule(lock.rests_ms, lock)

@@ -24,6 +24,7 @@ _ABOUT = b"about"
 _ADDRESSES = b"addresses"
 _RULES = b"rules"
 _MIRRORS = b"mirrors"
+_MOVED = b"moved"
 _REPLICA = b"replica/"
 _TOMBSTONE = b"tombstone/"
 
@@ -112,29 +113,35 @@ class NodeRecords:
     def rules(self) -> tuple[dict[str, TableRule], int]:
         """The last known rules of tables, by table id, and the version of the map that they are from.
         Records of release 0.2.0 lack `closed` and `restoring`, which are then False."""
-        row, mirrors = self._engine.view(SPACE).multi_get([_RULES, _MIRRORS])
+        row, mirrors, moves = self._engine.view(SPACE).multi_get([_RULES, _MIRRORS, _MOVED])
         if row is None:
             return {}, 0
         version, rules = decode_value(row)
         copies_version, copies = decode_value(mirrors) if mirrors is not None else (version, {})
         if copies_version != version:  # an earlier release wrote the rules since
             copies = {}
-        found = {name: replace(TableRule(*rule), mirror_copy=copies.get(name, 0)) for name, rule in rules.items()}
+        moved_version, moved = decode_value(moves) if moves is not None else (version, ())
+        if moved_version != version:
+            moved = ()
+        found = {
+            name: replace(TableRule(*rule), mirror_copy=copies.get(name, 0), moved=name in moved)
+            for name, rule in rules.items()
+        }
         return found, version
 
     def remember_rules(self, rules: Mapping[str, TableRule], map_version: int) -> None:
         """Keep rules, so that tables stay read-only or closed after a restart, even while no coordinator answers."""
         if rules != self.rules()[0]:
-            # Release 0.2.0 does not start with more than these five values. Copies of mirrors have their own row.
+            # Release 0.2.0 does not start with more than these five values. Later ones have rows of their own.
             told = {
                 table_id: [rule.name, rule.read_only, rule.value_bytes_max, rule.closed, rule.restoring]
                 for table_id, rule in rules.items()
             }
             copies = {table_id: rule.mirror_copy for table_id, rule in rules.items() if rule.mirror_copy}
+            later = {_MIRRORS: copies, _MOVED: [table_id for table_id, rule in rules.items() if rule.moved]}
             puts = [(_RULES, encode_value([map_version, told]))]
-            if copies:
-                puts.append((_MIRRORS, encode_value([map_version, copies])))
-            self._engine.write(SPACE, puts, [] if copies else [_MIRRORS])
+            puts += [(key, encode_value([map_version, value])) for key, value in later.items() if value]
+            self._engine.write(SPACE, puts, [key for key, value in later.items() if not value])
             self._engine.flush(SPACE)
 
     def _write(self, state: LocalState, groups: Sequence[int]) -> None:

@@ -8,6 +8,9 @@ renews one.
 
 Invariants: the keeper forgets a claim whose client has gone, even if the message about it is lost, because it is told
 all claims again and again; a waiting request is answered once, even if the keeper repeats its news.
+
+When the namespace moves to another cluster, waiting requests fail. The broker keeps the claims of holders for as long
+as their clients are there: the move may be cancelled before they have learned of it.
 """
 
 from __future__ import annotations
@@ -35,6 +38,7 @@ LISTEN_MS: Final = 5_000  # time limit of the gateway's own requests; the keeper
 TELL_ALL_MS: Final = 10_000
 RIGHTS_LAST_MS: Final = 1_000
 PAUSE_S: Final = 0.1
+MOVED_PAUSE_S: Final = 1.0
 LOOK_MS: Final = 1_000
 LOST: Final = -1
 _CODES: Final = {0: LockAnswer.TAKEN, LOST: LockAnswer.NO_LOCK}
@@ -49,8 +53,8 @@ class ClientClaim:
         self.request = request
         self.presence = presence
         self.token = self.ttl_ms = self.place = 0
-        # While a request waits. The result is a token, 0 when its time is up, or LOST.
-        self.outcome: asyncio.Future[int] | None = None
+        # While a request waits. The result is a token, 0 when its time is up, LOST, or the keeper's refusal.
+        self.outcome: asyncio.Future[int | Failure] | None = None
 
     def settle(self, token: int, ttl_ms: int = 0) -> None:
         """The client has its lock, or will never have it."""
@@ -127,7 +131,10 @@ class LockBroker:
                 if wait_ms is not None:
                     timer = asyncio.get_running_loop().call_later(wait_ms / 1000, _settle, outcome, 0)
                 began_ms = self._clock.monotonic_ms()
-                code = _CODES.get(await outcome, LockAnswer.DONE)
+                result = await outcome
+                if isinstance(result, Failure):
+                    raise RequestFailed(result)
+                code = _CODES.get(result, LockAnswer.DONE)
                 if code == LockAnswer.DONE and self._clock.monotonic_ms() - began_ms >= RIGHTS_LAST_MS:
                     # The credential may have lost its rights meanwhile. Then this request is refused.
                     await self.ask(self._clock.monotonic_ms() + LISTEN_MS, renew=LockRequest.Renew(others=[claim_id]))
@@ -268,7 +275,11 @@ class LockBroker:
             claims, self._claims = self._claims, {}
             for claim in claims.values():
                 claim.settle(LOST)
-        asyncio.get_running_loop().call_later(PAUSE_S, self._listen)
+        elif has_moved(failure):
+            for claim in self._claims.values():
+                if claim.waits and claim.outcome is not None and not claim.outcome.done():
+                    claim.outcome.set_result(failure)
+        asyncio.get_running_loop().call_later(MOVED_PAUSE_S if has_moved(failure) else PAUSE_S, self._listen)
 
     def _take(self, answer: LockAnswer, settled: set[str]) -> None:
         if answer.keeper != self._keeper:
@@ -282,12 +293,17 @@ class LockBroker:
         self.lose([claim_id for claim_id in answer.lost if claim_id in settled])
 
 
+def has_moved(failure: Failure) -> bool:
+    """Whether a request that a read-only table allows was refused because the namespace moves to another cluster."""
+    return failure.code == KvCode.PRECONDITION_FAILED and not failure.mirrored
+
+
 def _subject(request: LockRequest) -> tuple[str, str, bool]:
     """The session and the lock that a request is about."""
     return request.session, request.lock, request.read_write
 
 
-def _settle(outcome: asyncio.Future[int], token: int) -> None:
+def _settle(outcome: asyncio.Future[int | Failure], token: int) -> None:
     if not outcome.done():
         outcome.set_result(token)
 

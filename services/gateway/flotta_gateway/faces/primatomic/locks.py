@@ -21,10 +21,11 @@ from flotta_runtime.rpc.server import CALLS_MAX
 
 from flotta_gateway.face_context import FaceContext
 from flotta_gateway.faces.primatomic.headers import request_id_of
-from flotta_gateway.faces.primatomic.lock_broker import LockBroker
+from flotta_gateway.faces.primatomic.lock_broker import LockBroker, has_moved
 from flotta_gateway.faces.primatomic.lock_clients import LockClient, LockClients, public_name
 from flotta_gateway.faces.primatomic.namespace_access import checked_key, checked_name, namespace_table
 from flotta_gateway.faces.primatomic.rows import NamespaceRows
+from flotta_gateway.node_call import RequestFailed
 
 FULL_RETRY_AFTER_MS: Final = 1_000
 WAITING_MAX: Final = CALLS_MAX // 2  # on this gateway, so that other requests have room
@@ -132,14 +133,19 @@ class LockService(LockServiceServicer):
         async with namespace_table(self._gateway, context, request.namespace) as table:
             broker, client = self._brokers.get(table), self._brokers.client(context)
             lock = checked_name(request.key)
-            answer = await broker.ask(
-                *(self._gateway.deadline_ms(context), lock),
-                read_write=read_write,
-                session=client.session,
-                claim=client.claim,
-                # A repeat through another gateway counts as the same release.
-                release=LockRequest.Release(id=client.claim or secrets.token_hex(8)),
-            )
+            try:
+                answer = await broker.ask(
+                    *(self._gateway.deadline_ms(context), lock),
+                    read_write=read_write,
+                    session=client.session,
+                    claim=client.claim,
+                    # A repeat through another gateway counts as the same release.
+                    release=LockRequest.Release(id=client.claim or secrets.token_hex(8)),
+                )
+            except RequestFailed as failed:
+                if has_moved(failed.failure):  # otherwise a cancelled move would give the lock back to this client
+                    broker.forget(client.session, client.claim, lock, read_write=read_write)
+                raise
             broker.forget(client.session, client.claim, lock, read_write=read_write)
             _check_code(answer.code, request.key, request.namespace)
         return pb.ReleaseLockResponse(key=request.key, namespace=request.namespace, released=True, status=_OK)
@@ -178,7 +184,12 @@ class HolderService(HolderServiceServicer):
                 claims=[one.claim for one in request.held if one.renew],
                 others=[one.claim for one in request.held if not one.renew],
             )
-            answer = await broker.ask(self._gateway.deadline_ms(context), renew=renew)
+            try:
+                answer = await broker.ask(self._gateway.deadline_ms(context), renew=renew)
+            except RequestFailed as failed:
+                if not has_moved(failed.failure):
+                    raise
+                return pb.KeepAliveResponse(lost=[held.claim for held in request.held])
             broker.lose(list(answer.lost))
         return pb.KeepAliveResponse(lost=answer.lost)
 

@@ -1,0 +1,33 @@
+"""A second site beside a `CalmCluster`, whose gateways mirror its tables."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from calm_cluster import CalmCluster
+from cluster_site import MirrorSite
+from flotta_embedded.testing.rpc import TOKEN
+from flotta_proto.flotta import mirror_pb2
+from flotta_proto.flotta.mirror_pb2_grpc import MirrorsStub
+
+
+class CalmSite:
+    """`world` has the processes of the site. They end with those of `cluster`."""
+
+    def __init__(self, cluster: CalmCluster, *tables: str) -> None:
+        """Returns once the site has all rows of `tables`."""
+        self._cluster = cluster
+        self.world = MirrorSite(cluster.world, 1)
+        cluster.world.pass_until(lambda: next((name for name in tables if not self._table(name)), ""), "no mirror")
+
+    def _table(self, name: str) -> Any:
+        return self.world.map_rules.newest.table_named(name)
+
+    def is_promoted(self, name: str) -> bool:
+        return self._table(name).mirror is None
+
+    async def promote(self, name: str) -> None:
+        """Start a planned move."""
+        channel = self._cluster.channel(self.world.coordinators[0].address, TOKEN)
+        request = mirror_pb2.PromoteMirrorRequest(name=name)
+        await MirrorsStub(channel).Promote(request, timeout=10, metadata=channel.metadata)
