@@ -34,7 +34,7 @@ class Program:
 
     async def ask(self, stub: Any, method: str, request: Any, timeout: float = 60) -> Any:
         """The answer, or the name of gRPC's code."""
-        metadata = [("primatomic-session", self.session)]
+        metadata = [("primatomic-session", self.session)] if self.session else []
         if self.claim:
             metadata.append(("primatomic-claim", self.claim))
         if self.request_id:

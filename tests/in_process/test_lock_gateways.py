@@ -182,6 +182,25 @@ def test_one_name_for_two_claims_costs_no_lock(cluster: CalmCluster, program: Pr
     assert program.put(b"v", token) == "k"
 
 
+def test_a_gateway_that_needs_sessions_refuses_clients_without_one(
+    cluster: CalmCluster, program: Program, capsys: pytest.CaptureFixture[str]
+) -> None:
+    gateway = cluster.world.gateways[0]
+    gateway.crash(power=False, why="its settings change")
+    gateway.settings = gateway.settings.model_copy(update={"locks_need_session": True})
+    gateway.start()
+    cluster.wait(1_000)
+    unnamed = program.another()
+    unnamed.session = ""
+    unnamed.create("data", "CreateRWLock")
+    answers = [unnamed.acquire(), unnamed.release(), unnamed.keep_alive("jobs")]
+    answers += [unnamed.lock("AcquireRWLock", "data"), unnamed.release("data", "ReleaseRWLock")]
+    assert answers == ["INVALID_ARGUMENT"] * 5
+    assert "primatomic-session is missing: this gateway has locks_need_session" in capsys.readouterr().out
+    assert unnamed.lock("DescribeLock", "jobs").token == 0
+    assert program.acquire() > 0 and program.release() is True
+
+
 def test_time_goes_on_for_what_waits(cluster: CalmCluster, program: Program) -> None:
     """A wait of minutes, over which nothing is said but by the gateway."""
     program.claim = "holder"

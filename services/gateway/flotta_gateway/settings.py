@@ -107,6 +107,11 @@ class GatewaySettings(TracedSettings, SignedTokenSettings, MirrorSettings):
         ge=1,
         description="Open watches on this gateway; further ones are refused with RATE_LIMITED.",
     )
+    locks_need_session: bool = Field(
+        default=False,
+        description="Refuse to acquire, renew or release locks for clients that send no `primatomic-session` metadata, "
+        "with INVALID_ARGUMENT. Set it on all gateways behind a proxy, where a connection does not identify a client.",
+    )
     node_operations_max: int = Field(
         default=10_000,
         ge=1,

@@ -2,7 +2,8 @@
 
 For each of its claims, a client that sends a session name is there until `SILENT_MS` after its last request about this
 claim has ended. Any other client is there while its connection is open. grpc.aio does not say when a connection ends,
-so there all clients must be heard.
+so there all clients must be heard. A proxy closes and shares its connections, so behind one only sessions identify
+clients (`locks_need_session`).
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 from weakref import WeakKeyDictionary, ref
 
+from flotta_cluster.errors import InvalidArgument
 from flotta_runtime.clock import Clock
 
 from flotta_gateway.faces.primatomic.headers import headers_of
@@ -20,6 +22,10 @@ from flotta_gateway.faces.primatomic.headers import headers_of
 SILENT_MS: Final = 10_000
 SESSION: Final = "primatomic-session"
 CLAIM: Final = "primatomic-claim"
+NO_SESSION: Final = (
+    f"the metadata {SESSION} is missing: this gateway has locks_need_session, so it does not identify the holder of a "
+    "lock by its connection"
+)
 SESSION_PARTS: Final = re.compile(r"(.+):[0-9a-f]{16,}(?:/(.*))?", re.DOTALL)  # credential, secret, name
 
 
@@ -65,17 +71,20 @@ class ClientPresence:
 
 
 class LockClients:
-    def __init__(self) -> None:
+    def __init__(self, *, need_session: bool = False) -> None:
+        self._need_session = need_session
         self._connections: WeakKeyDictionary[Any, str] = WeakKeyDictionary()
         self._secret = secrets.token_hex(8)  # for clients that are known by their address only
 
     def client_of(self, context: Any, credential: str) -> LockClient:
         """The client of a request. Its session contains the credential, so that clients with other credentials cannot
-        use it."""
+        use it. Raises InvalidArgument if the request needs a session and has none."""
         headers = headers_of(context, SESSION, CLAIM)
         park = getattr(context, "park", None)
         if SESSION in headers:
             return LockClient(f"{credential}:{headers[SESSION]}", headers.get(CLAIM, ""), None, park)
+        if self._need_session:
+            raise InvalidArgument(NO_SESSION)
         tell = getattr(context, "connection", None)
         if tell is None:
             return LockClient(f"{credential}:{self._secret}/{context.peer()}", "", None, park)

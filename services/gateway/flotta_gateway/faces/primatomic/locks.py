@@ -43,7 +43,7 @@ class LockBrokers:
     def __init__(self, gateway: FaceContext) -> None:
         self._gateway = gateway
         self._brokers: dict[str, LockBroker] = {}
-        self._clients = LockClients()
+        self._clients = LockClients(need_session=gateway.settings.locks_need_session)
         self.waiting = 0  # requests that wait, or are about to
 
     def get(self, table: str) -> LockBroker:
