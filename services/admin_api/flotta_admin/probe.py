@@ -104,9 +104,8 @@ class NodeOrders(NodeCalls):
 
 
 def joined(state: ClusterState) -> set[str]:
-    """The nodes that have joined the cluster. Nodes that were only registered are left out, because whoever registered
-    them chose their address. A joined node is included even if it was registered again while it did not run. Whoever
-    registered it again chose the address that gets the internal token."""
+    """The nodes that have joined the cluster, and so have reported their own addresses. Nodes that were only registered
+    are left out, because the caller of the admin API chose their addresses."""
     return {node_id for node_id, node in state.nodes.items() if node.detail.node_num}
 
 

@@ -22,7 +22,7 @@ from flotta_coordinator.core.commands.coordinator_commands import FoundCluster
 from flotta_coordinator.core.commands.node_commands import NodeObservation, ObserveNodes
 from flotta_coordinator.core.failure_detector import FailureDetector, ReportedNotice, Timeouts, changes_record
 from flotta_coordinator.core.known_gateways import KnownGateways
-from flotta_coordinator.core.leader_checks import prepare_for_log
+from flotta_coordinator.core.leader_checks import prepare_for_log, with_own_address
 from flotta_coordinator.core.node_addresses import NOT_FOUND, ClaimedAddress, NodeAddresses
 from flotta_coordinator.core.planner.node_doubts import NodeDoubts, doubts_about
 from flotta_coordinator.core.planner.plan_memory import PlanMemory
@@ -189,19 +189,13 @@ class Leadership:
 
     def _prepare(self, state: ClusterState, command: ClusterCommand) -> ClusterCommand | CommandRejection:
         session, level = self._session, self._level()
-        command = with_known_author(command, level)
+        command = with_own_address(state, with_known_author(command, level))
         if session is None:
             return command
         if reason := self.outdated:
             raise Unavailable(reason)
         now_ms = self._clock.monotonic_ms()
-        return prepare_for_log(
-            state,
-            command,
-            session.addresses,
-            lambda node_id: session.addresses.doubt(node_id, now_ms),
-            level,
-        )
+        return prepare_for_log(state, command, lambda node_id: session.addresses.doubt(node_id, now_ms), level)
 
     async def run(self) -> None:
         while True:

@@ -165,7 +165,8 @@ class TableSnapshots:
 
     def _route(self, part: Snapshot.Part) -> Route | None:
         node = self._scanner.maps.current.nodes.get(part.node_id)
-        if node is None or not node.address:
+        # The client names the node. The address of one that was only registered must not get the internal token.
+        if node is None or not node.detail.node_num:
             return None
         return Route(part.shard_id[:128], 0, node.address, (node.address,), part.shard_count)
 

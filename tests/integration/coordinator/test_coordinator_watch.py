@@ -154,13 +154,14 @@ async def test_a_node_that_was_dead_and_comes_back_elsewhere_is_news_to_every_wa
     await join_nodes(client, 2)
     dead = pb.SetNodeStatusRequest(node_id="node-1", status=pb.DEAD)
     assert (await client.coordinator.SetNodeStatus(dead, metadata=client.metadata)).success
-    version = (await client.map()).map_version
+    before = await client.map()
+    version, store_id = before.map_version, before.nodes["node-1"].detail.store_id
     plain, with_records = client.watch(version), client.watch(version, records=True)
-    assert (await client.register("node-1", "node-1:9999")).success
+    assert (await client.hello("node-1", store_id, address="node-1:9999")).accepted
     ids, records = await anext(plain), await anext(with_records)
     assert ids.new_map_version == records.new_map_version == version + 1
     assert list(ids.changed_nodes) == ["node-1"]
-    assert [(node.address, node.status) for node in records.nodes] == [("node-1:9999", pb.ALIVE)]
-    assert (await client.coordinator.SetNodeStatus(dead, metadata=client.metadata)).success
-    marked = await anext(with_records)
-    assert [(node.status, marked.new_map_version) for node in marked.nodes] == [(pb.DEAD, version + 2)]
+    assert [(node.address, node.status) for node in records.nodes] == [("node-1:9999", pb.DEAD)]
+    assert (await client.register("node-1", "node-1:9999")).success
+    revived = await anext(with_records)
+    assert [(node.status, revived.new_map_version) for node in revived.nodes] == [(pb.ALIVE, version + 2)]

@@ -13,7 +13,7 @@ from flotta_coordinator.core.commands.mirror_commands import CreateMirror
 from flotta_coordinator.core.commands.node_commands import DrainNode, HelloNode, RegisterNode
 from flotta_coordinator.core.commands.shard_commands import MoveReplica, SetShardLeader, SetShardReplicas
 from flotta_coordinator.core.commands.table_commands import CreateNamespace, CreateTable, InitShards, StageTable
-from flotta_coordinator.core.leader_checks import prepare_for_log
+from flotta_coordinator.core.leader_checks import prepare_for_log, with_own_address
 from flotta_coordinator.core.node_addresses import (
     BUSY_MS,
     LOOK_AGAIN_MS,
@@ -69,18 +69,13 @@ def test_a_node_that_is_not_found_is_doubted_after_a_while() -> None:
 def test_nothing_is_doubted_of_a_node_that_does_not_say_where_it_is() -> None:
     known = NodeAddresses()
     assert not known.heard("old", None, 0)
-    assert (
-        known.found("old")
-        and known.due(RECORDS, 1) == []
-        and known.place("old") is None
-        and not known.doubt("old", 9**9)
-    )
+    assert known.found("old") and known.due(RECORDS, 1) == [] and not known.doubt("old", 9**9)
 
 
 def test_what_a_silent_node_said_is_forgotten() -> None:
     known = NodeAddresses()
     known.heard("n", HOME, 0)
-    assert known.due(RECORDS, SILENT_MS) == [] and not known.knows("n")
+    assert known.due(RECORDS, SILENT_MS) == []
 
 
 @pytest.mark.parametrize(
@@ -102,41 +97,29 @@ def test_a_wildcard_is_nobodys_address() -> None:
     assert not unusable("10.0.0.0:8001") and not unusable("[::1]:8001")
 
 
-def registered(world: World, known: NodeAddresses, address: str) -> object:
-    return prepare_for_log(world.state, RegisterNode("n", address, "z"), known, lambda node_id: "", LEVEL)
-
-
-def test_a_registration_says_nothing_that_a_living_node_says_better() -> None:
-    world, known = World(), NodeAddresses()
-    assert registered(world, known, "h:9") == RegisterNode("n", "h:9", "z"), "nobody has heard of it yet"
+@pytest.mark.parametrize(
+    ("status", "zone"), [(NodeStatus.ALIVE, "a"), (NodeStatus.SUSPECT, "z"), (NodeStatus.DEAD, "z")]
+)
+def test_a_registration_never_changes_the_address_of_a_node_that_has_joined(status: NodeStatus, zone: str) -> None:
+    world, command, invalid = World(), RegisterNode("n", "h:9", "z"), RegisterNode("n", "nowhere", "z")
+    assert with_own_address(world.state, command) == command
+    world.do(RegisterNode("n", "h:8", ""))
+    assert with_own_address(world.state, command) == command, "it was only registered"
     world.join("n", "a")
-    assert registered(world, known, "h:9") == RegisterNode("n", "n:1", "a"), "this leader has yet to hear it"
-    known.heard("n", HOME, 0)
-    assert registered(world, known, "h:9") == RegisterNode("n", "h:1", "a")
-    assert registered(world, known, "nowhere") == RegisterNode("n", "nowhere", "z"), "it is refused as it came"
-    known.probed("n", HOME, "nobody answers there", 0)
-    assert registered(world, known, "h:9") == RegisterNode("n", "h:9", "z"), "an operator may know better"
-    known.heard("n", None, 0)
-    assert registered(world, known, "h:9") == RegisterNode("n", "h:9", "z"), "an older node does not say"
-    world.observe("n", NodeStatus.DEAD)
-    assert registered(world, NodeAddresses(), "h:9") == RegisterNode("n", "h:9", "z")
+    world.observe("n", status)
+    assert with_own_address(world.state, command) == RegisterNode("n", "n:1", zone)
+    assert with_own_address(world.state, invalid) == invalid, "it is refused as it came"
 
 
-def test_a_node_that_was_found_stays_where_it_is_while_it_is_too_busy_to_answer() -> None:
-    """As under KvDB's load scripts, which register all nodes at addresses of their own."""
-    world, known = World(), NodeAddresses()
-    world.join("n", "a")
+def test_a_node_that_was_found_is_not_in_doubt_while_it_is_too_busy_to_answer() -> None:
+    known = NodeAddresses()
     known.heard("n", HOME, 0)
     known.probed("n", HOME, "", 0)
     known.probed("n", HOME, NOBODY_ANSWERS, 0)
-    assert registered(world, known, "localhost:8001") == RegisterNode("n", "h:1", "a")
     assert not known.doubt("n", BUSY_MS - 1)
-    command = RegisterNode("n", "h:9", "z")
-    late = prepare_for_log(world.state, command, known, lambda node_id: known.doubt(node_id, BUSY_MS), LEVEL)
-    assert late == command, "it may have moved, and an operator may know better"
     assert "nobody answers there" in known.doubt("n", BUSY_MS) and "check its load" in known.doubt("n", BUSY_MS)
     known.probed("n", HOME, "m answers there", 0)
-    assert known.place("n") is None and "--advertise" in known.doubt("n", PATIENCE_MS)
+    assert "--advertise" in known.doubt("n", PATIENCE_MS)
 
 
 def in_doubt(name: str) -> Callable[[str], str]:
@@ -144,7 +127,7 @@ def in_doubt(name: str) -> Callable[[str], str]:
 
 
 def test_new_tables_avoid_a_node_that_is_not_found() -> None:
-    world, known = World(), NodeAddresses()
+    world = World()
     for name in ("a", "b", "c"):
         world.join(name)
     world.do(BeginCopy(True, "/b", beside=True))
@@ -156,9 +139,9 @@ def test_new_tables_avoid_a_node_that_is_not_found() -> None:
         RestoreTables(1, "b", "/b", (restored,), 0),
         CreateMirror("c2", "t10001", "mirrored", 2, 2),
     ):
-        assert prepare_for_log(world.state, command, known, in_doubt(""), LEVEL) is command
-        assert prepare_for_log(world.state, command, known, in_doubt("c"), FIELDS_LEVEL - 1) is command
-        prepared = prepare_for_log(world.state, command, known, in_doubt("c"), LEVEL)
+        assert prepare_for_log(world.state, command, in_doubt(""), LEVEL) is command
+        assert prepare_for_log(world.state, command, in_doubt("c"), FIELDS_LEVEL - 1) is command
+        prepared = prepare_for_log(world.state, command, in_doubt("c"), LEVEL)
         assert isinstance(prepared, ClusterCommand)
         world.do(prepared)
     assert len(world.state.tables) == 5
@@ -172,16 +155,15 @@ def test_orders_give_nothing_to_a_node_that_is_not_found() -> None:
     world = World()
     for name in ("a", "b", "c"):
         world.join(name)
-    known = NodeAddresses()
 
     def asked(state: ClusterState, command: ClusterCommand) -> object:
-        return prepare_for_log(state, command, known, in_doubt("c"), LEVEL)
+        return prepare_for_log(state, command, in_doubt("c"), LEVEL)
 
     early = asked(world.state, InitShards(1, 2))
     assert isinstance(early, CommandRejection) and early.passing and early.message == "replication_factor: c is nowhere"
     world.do(HelloNode("d", "d:1", "", "store-d", ""))
-    assert not isinstance(prepare_for_log(world.state, InitShards(1, 3), known, in_doubt("d"), LEVEL), CommandRejection)
-    few = prepare_for_log(world.state, InitShards(1, 4), known, in_doubt("d"), LEVEL)
+    assert not isinstance(prepare_for_log(world.state, InitShards(1, 3), in_doubt("d"), LEVEL), CommandRejection)
+    few = prepare_for_log(world.state, InitShards(1, 4), in_doubt("d"), LEVEL)
     assert isinstance(few, CommandRejection) and few.message == "replication_factor: d is nowhere"
     world.create(1, 2)
     assert {member.node_id for member in world.state.shards["shard-0"].members} == {"a", "b"}

@@ -108,6 +108,17 @@ def take_delta(model: MapModel, delta: coordinator_pb2.ShardMapDelta) -> None:
     model.take(following, delta)
 
 
+def test_a_node_that_was_only_registered_is_not_asked() -> None:
+    """Requests to other nodes carry the internal token."""
+    nodes = {
+        "joined": coordinator_pb2.NodeRecord(address="a:1", detail=coordinator_pb2.NodeDetail(node_num=1)),
+        "registered": coordinator_pb2.NodeRecord(address="b:1"),
+    }
+    model = MapModel()
+    model.take(model.map.with_state(coordinator_pb2.ClusterState(map_version=1, nodes=nodes)))
+    assert model.view.nodes == {"joined": "a:1"}
+
+
 def test_a_delta_changes_its_shards_alone() -> None:
     model = MapModel()
     model.take(model.map.with_state(state(5, a="node-1", b="node-2")))

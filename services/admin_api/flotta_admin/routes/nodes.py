@@ -46,8 +46,8 @@ def router(context: Context) -> APIRouter:
 
     @routes.post("", responses={**BAD_REQUEST, **CONFLICT})
     async def register_node(body: RegisterNodeRequest) -> Node:
-        """Register a node, or tell that a known one is back: it becomes ALIVE, even if its status was set by hand. A
-        running node keeps the address and zone that it reports itself."""
+        """Register a node, or report that a known one is back: it becomes ALIVE, even if its status was set by hand. A
+        node that has joined keeps the address that it reported itself, and its zone while it is ALIVE."""
         message = coordinator_pb2.RegisterNodeRequest(node_id=body.node_id, address=body.address, zone=body.zone or "")
         await context.coordinators.write("RegisterNode", message)
         return await find(body.node_id)

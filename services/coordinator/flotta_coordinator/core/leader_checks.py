@@ -16,7 +16,6 @@ from flotta_coordinator.core.commands.node_commands import RegisterNode
 from flotta_coordinator.core.commands.planner_commands import HandOver
 from flotta_coordinator.core.commands.shard_commands import MoveReplica, SetShardLeader, SetShardReplicas
 from flotta_coordinator.core.commands.table_commands import CreateNamespace, CreateTable, InitShards, StageTable
-from flotta_coordinator.core.node_addresses import ClaimedAddress, NodeAddresses
 from flotta_coordinator.core.planner.placement import awaited, candidates
 from flotta_coordinator.core.results import Applied, CommandRejection, RejectCode
 from flotta_coordinator.core.state import ClusterState, NodeStatus
@@ -27,12 +26,10 @@ Doubt = Callable[[str], str]
 
 
 def prepare_for_log(
-    state: ClusterState, command: ClusterCommand, known: NodeAddresses, doubt: Doubt, level: int
+    state: ClusterState, command: ClusterCommand, doubt: Doubt, level: int
 ) -> ClusterCommand | CommandRejection:
     """The command to log, or why it is refused. Some commands for new tables are told to avoid nodes in doubt, unless
     `level` is too low; others that may need such a node are refused. `level`: see `CoordinatorMember`."""
-    if isinstance(command, RegisterNode):
-        return _with_reported_address(state, command, known, doubt)
     if isinstance(command, CreateTable | CreateNamespace | StageTable | RestoreTables | CreateMirror):
         avoid = tuple(node_id for node_id in candidates(state.nodes.values()) if doubt(node_id))
         return replace(command, avoid=avoid) if avoid and level >= FIELDS_LEVEL else command
@@ -43,17 +40,18 @@ def prepare_for_log(
     return command
 
 
-def _with_reported_address(
-    state: ClusterState, command: RegisterNode, known: NodeAddresses, doubt: Doubt
-) -> RegisterNode:
-    """The address that a running node reports replaces the one that an operator registers, unless it is in doubt."""
+def with_own_address(state: ClusterState, command: ClusterCommand) -> ClusterCommand:
+    """The command, without a registered address for a node that has joined.
+
+    Processes send the internal token to the addresses of such nodes, and registering needs no more than the admin key.
+    So only the node itself changes its address, by a hello or a heartbeat. It also keeps its zone while it is ALIVE.
+    """
+    if not isinstance(command, RegisterNode):
+        return command
     node = state.nodes.get(command.node_id)
     if node is None or not node.store_id or not isinstance(apply(state, command, 0), Applied):
         return command
-    place = None if doubt(node.node_id) else known.place(node.node_id)
-    if place is None and not known.knows(node.node_id) and node.status is NodeStatus.ALIVE:
-        place = ClaimedAddress(node.address, node.zone)  # a new leader may not have heard the node yet
-    return command if place is None else replace(command, address=place.address, zone=place.zone)
+    return replace(command, address=node.address, zone=node.zone if node.status is NodeStatus.ALIVE else command.zone)
 
 
 def _receivers(state: ClusterState, command: ClusterCommand) -> Iterable[tuple[str, str]]:

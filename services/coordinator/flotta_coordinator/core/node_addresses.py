@@ -91,16 +91,6 @@ class NodeAddresses:
             seen.failing_ms = now_ms
         seen.asked_ms, seen.problem, seen.found = now_ms, problem, seen.found or not problem
 
-    def place(self, node_id: str) -> ClaimedAddress | None:
-        """The address that the node reports. None if the node is not heard or reports none, if another process answers
-        there, or if nobody answers and the node never did."""
-        seen = self._reports.get(node_id)
-        return seen.place if seen is not None and (not seen.problem or seen.is_busy) else None
-
-    def knows(self, node_id: str) -> bool:
-        """Was the node heard lately?"""
-        return node_id in self._reports
-
     def found(self, node_id: str) -> bool:
         """May the node get its first replicas? If it reports an address, it must have answered there before."""
         seen = self._reports.get(node_id)

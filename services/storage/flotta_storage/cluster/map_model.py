@@ -142,8 +142,9 @@ class MapModel:
     def _set_map(self, following: ShardMap, shards: Mapping[int, MappedShard], changed: frozenset[int]) -> None:
         self.map, self.changed = following, changed
         self._known.set()
-        nodes = following.nodes
-        numbers = {record.detail.node_num: node_id for node_id, record in nodes.items() if record.detail.node_num}
+        # The address of a node that was only registered must not get the internal token.
+        nodes = {node_id: record for node_id, record in following.nodes.items() if record.detail.node_num}
+        numbers = {record.detail.node_num: node_id for node_id, record in nodes.items()}
         self.view = MapView(
             cluster_id=following.cluster_id,
             version=following.version,

@@ -41,8 +41,8 @@ class Node(Answer):
 
 
 class RegisterNodeRequest(Request):
-    """Registers a node, or changes the address or zone of a known one that does not run. The node becomes ALIVE, even
-    if an operator has set its status to DEAD."""
+    """Registers a node. The node becomes ALIVE, even if an operator has set its status to DEAD. A node that has joined
+    the cluster keeps the address that it reported itself."""
 
     node_id: StrictStr = Field(description="The node's name: letters, digits, '.', '_' or '-'.")
     address: StrictStr = Field(description="host:port of its gRPC port.")
