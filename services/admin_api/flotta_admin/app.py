@@ -16,7 +16,7 @@ from flotta_runtime.release import release
 from starlette.responses import RedirectResponse, Response
 
 from flotta_admin import console, docs_page, http_errors
-from flotta_admin.console.seals import Seals
+from flotta_admin.console.codes import SignInCodes
 from flotta_admin.core.models.errors import ErrorBody, GuardBody
 from flotta_admin.json_response import PrettyJson
 from flotta_admin.routes import (
@@ -47,7 +47,7 @@ An answer 4xx means that nothing was changed.
 """
 
 
-def make_app(context: Context, seals: Seals) -> FastAPI:
+def make_app(context: Context, codes: SignInCodes) -> FastAPI:
     """The application over `context`. It lets everybody in: the caller must wrap a `guard.Guard` around it, which
     checks keys and addresses."""
     app = FastAPI(
@@ -66,7 +66,7 @@ def make_app(context: Context, seals: Seals) -> FastAPI:
     key = Depends(APIKeyHeader(name="X-Admin-Api-Key", auto_error=False, description="The admin API key."))
     for subject in (cluster, nodes, shards, tables, mirrors, credentials, operations, backups, archive):
         app.include_router(subject.router(context), dependencies=[key], responses=GUARDED)
-    app.include_router(console_codes.router(seals), dependencies=[key], responses=GUARDED)
+    app.include_router(console_codes.router(codes), dependencies=[key], responses=GUARDED)
     app.include_router(actuator.router(context))
     app.include_router(docs_page.router(app.title))
 

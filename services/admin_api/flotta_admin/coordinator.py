@@ -199,6 +199,17 @@ class CoordinatorClient:
         request = gateways_pb2.AnnounceAdminRequest(admin=admin, leaving=leaving)
         await self._send(gateways_pb2_grpc.GatewaysStub, lambda stub: stub.AnnounceAdmin, request)
 
+    async def add_console_code(self, code_id: str) -> None:
+        """Have the leading coordinator keep the id of a new code. If this raises, do not use the id: it is not retried,
+        since two leaders could then both have it."""
+        await self._write(gateways_pb2_grpc.GatewaysStub, "AddConsoleCode", gateways_pb2.ConsoleCode(code_id=code_id))
+
+    async def redeem_console_code(self, code_id: str) -> bool:
+        """Whether the leading coordinator had this id, which it forgets."""
+        request = gateways_pb2.ConsoleCode(code_id=code_id)
+        reply = await self._send(gateways_pb2_grpc.GatewaysStub, lambda stub: stub.RedeemConsoleCode, request)
+        return bool(reply.redeemed)
+
     async def decisions(self, request: cluster_pb2.ListDecisionsRequest) -> cluster_pb2.ListDecisionsResponse:
         """Decisions of the coordinators, with their reasons."""
         return await self._send(cluster_pb2_grpc.ClusterStub, lambda stub: stub.ListDecisions, request)

@@ -34,6 +34,7 @@ from flotta_admin.archive.store import FolderStore, Store
 from flotta_admin.backup_times import BackupTimes
 from flotta_admin.callers import Callers
 from flotta_admin.compactions import Compactions
+from flotta_admin.console.codes import SignInCodes
 from flotta_admin.console.on_demand import ConsoleOnDemand
 from flotta_admin.console.seals import Seals
 from flotta_admin.coordinator import CoordinatorClient
@@ -125,9 +126,10 @@ class AdminService:
             self._signed.check_for(self._credentials)
         self._follow = partial(follow_credentials, self._credentials, settings.coordinators, dial)
         callers = Callers(settings.key(), self._credentials, SYSTEM_CLOCK)
-        self._seals = Seals(settings.key(), settings.token(), SYSTEM_CLOCK)
-        app = make_app(context, self._seals)
-        self._console = ConsoleOnDemand(context, callers, self._seals)
+        seals = Seals(settings.key(), settings.token(), SYSTEM_CLOCK)
+        self._codes = SignInCodes(seals, self._coordinators, SYSTEM_CLOCK)
+        app = make_app(context, self._codes)
+        self._console = ConsoleOnDemand(context, callers, seals, self._codes)
         app.mount(console.PATH, self._console)
         guard = Guard(app, callers, settings.networks(), self.metrics, SYSTEM_CLOCK, rates)
         answered, failed = Rate(), Rate()
@@ -171,7 +173,7 @@ class AdminService:
 
     def sign_in_path(self) -> str:
         """A page of the console that signs in whoever opens it first, within a minute. Relative to the address."""
-        return console.sign_in_path(self._seals.new_code())
+        return console.sign_in_path(self._codes.issue_locally())
 
     async def stop(self) -> None:
         await self._http.stop()

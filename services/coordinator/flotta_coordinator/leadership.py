@@ -16,6 +16,7 @@ from flotta_proto.kvdb.coordinator_pb2 import NodeNotice
 from flotta_replica.node.group import Role
 from flotta_runtime.clock import Clock
 from flotta_runtime.logging import get_logger
+from flotta_runtime.security.unused_codes import UnusedCodes
 
 from flotta_coordinator.core.commands import ClusterCommand, with_known_author
 from flotta_coordinator.core.commands.coordinator_commands import FoundCluster
@@ -54,6 +55,7 @@ class LeaderSession:
         self.copies: dict[str, tuple[str, int]] = {}  # by node: why a copy of its directory was refused, and when
         self.gateways = KnownGateways[Gateway]()
         self.admins = KnownGateways[AdminService]()
+        self.console_codes = UnusedCodes()
         self.ended = False
         self._wakers: dict[asyncio.Event, None] = {}  # in the order in which they came
 

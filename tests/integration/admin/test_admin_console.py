@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import re
 from collections.abc import Mapping
@@ -55,6 +56,36 @@ async def test_a_code_lets_in_once(cluster: Cluster) -> None:
             assert answer.status_code == 401 and "prints a new address" in answer.text
             assert "set-cookie" not in answer.headers
             assert (await other.get("/console/sign-in?code=nonsense")).status_code == 401
+
+
+async def test_a_code_works_once_in_the_cluster(tmp_path: Path) -> None:
+    async def statuses(path: str, *services: AdminService) -> list[int]:
+        async def status(service: AdminService) -> int:
+            async with browser(service) as web:
+                return (await web.get(f"/{path}")).status_code
+
+        return sorted(await asyncio.gather(*map(status, services)))
+
+    async with running(tmp_path, nodes=0, backup_dir=None) as cluster:
+        first, first_api = cluster.admin, cluster.web
+        await cluster.start_admin()
+        try:
+            assert (await cluster.web.get("/admin/nodes")).status_code == 200, "a coordinator leads"
+            used, kept, lost = [(await cluster.web.post(CODES)).json()["path"] for _ in range(3)]
+            assert await statuses(used, first, cluster.admin) == [303, 401]
+            await cluster.stop_admin()
+            await cluster.start_admin()
+            assert await statuses(kept, first, cluster.admin) == [303, 401], "the service that issued it has restarted"
+            assert cluster.leader is not None
+            await cluster.leader.stop()
+            local = (await cluster.web.post(CODES)).json()["path"]
+            assert [await statuses(local, service) for service in (first, cluster.admin)] == [[401], [303]]
+            await cluster.start_coordinator()
+            for path in (used, kept, lost, local):
+                assert await statuses(path, first, cluster.admin) == [401, 401]
+        finally:
+            await first_api.aclose()
+            await first.stop()
 
 
 async def test_services_with_the_same_secrets_share_sessions_and_others_do_not(cluster: Cluster) -> None:

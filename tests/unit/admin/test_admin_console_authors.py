@@ -9,6 +9,7 @@ from fastapi import FastAPI
 from flotta_admin.callers import Callers
 from flotta_admin.console import sign_in
 from flotta_admin.console.answers import AnswerCache
+from flotta_admin.console.codes import SignInCodes
 from flotta_admin.console.pages import Pages
 from flotta_admin.console.parts import Acts, Parts, SignInNeeded
 from flotta_admin.console.seals import Seals
@@ -26,7 +27,7 @@ async def test_an_action_of_the_console_has_the_name_of_the_viewer() -> None:
     console.state.parts = parts = Parts(
         cast("Context", None), Pages(seals, SYSTEM_CLOCK), sessions, AnswerCache(SYSTEM_CLOCK)
     )
-    console.include_router(sign_in.router(parts, seals))
+    console.include_router(sign_in.router(parts, cast("SignInCodes", None)))
     console.add_exception_handler(SignInNeeded, lambda request, error: Response(status_code=401))
 
     @console.post("/do")

@@ -12,6 +12,7 @@ from flotta_admin.backup_overview import look_at_backups
 from flotta_admin.callers import NOT_KNOWN_YET, Caller, Callers, RefusedCaller
 from flotta_admin.console.answers import AnswerCache
 from flotta_admin.console.app import make_console
+from flotta_admin.console.codes import SignInCodes
 from flotta_admin.console.seals import Seals
 from flotta_admin.copying.backup_folder import BackupList
 from flotta_admin.core.counted_map import CountedMap
@@ -45,7 +46,8 @@ def context() -> mock.MagicMock:
 @pytest.fixture
 async def browser(context: mock.MagicMock, callers: Callers) -> AsyncIterator[httpx.AsyncClient]:
     answers = AnswerCache(SYSTEM_CLOCK)
-    app = make_console(context, callers, Seals("key", "token", SYSTEM_CLOCK), answers)
+    seals = Seals("key", "token", SYSTEM_CLOCK)
+    app = make_console(context, callers, seals, SignInCodes(seals, context.coordinators, SYSTEM_CLOCK), answers)
     headers = {"sec-fetch-site": "same-origin"}
     transport = httpx.ASGITransport(app)  # type: ignore[arg-type]
     async with httpx.AsyncClient(transport=transport, base_url="http://console", headers=headers) as found:

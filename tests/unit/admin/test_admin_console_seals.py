@@ -2,11 +2,36 @@
 
 from __future__ import annotations
 
+from typing import cast
+
 import pytest
-from flotta_admin.console.seals import CODE_S, CODES_MAX, Seals
+from flotta_admin.console.codes import SignInCodes
+from flotta_admin.console.seals import Seals
+from flotta_admin.coordinator import CoordinatorClient
+from flotta_cluster.errors import Timeout, Unavailable
+from flotta_runtime.security.unused_codes import CODES_MAX, UnusedCodes
 from manual_clock import ManualClock
 
 MINUTE_MS = 60_000
+
+
+class Leader:
+    """The leading coordinator, as admin services reach it. `loses_replies`: it acts, and the caller times out."""
+
+    def __init__(self) -> None:
+        self.unused = UnusedCodes()
+        self.loses_replies = False
+
+    async def add_console_code(self, code_id: str) -> None:
+        self.unused.add(code_id)
+        if self.loses_replies:
+            raise Timeout("no reply")
+
+    async def redeem_console_code(self, code_id: str) -> bool:
+        redeemed = self.unused.redeem(code_id)
+        if self.loses_replies:
+            raise Unavailable("no reply")
+        return redeemed
 
 
 @pytest.fixture
@@ -19,56 +44,81 @@ def seals(clock: ManualClock) -> Seals:
     return Seals("key", "token", clock)
 
 
-def test_a_code_works_once_and_for_a_minute(seals: Seals, clock: ManualClock) -> None:
-    first, second, third = (seals.new_code() for _ in range(3))
-    assert seals.use_code(first) == ""
-    assert seals.use_code(first) is None
+@pytest.fixture
+def leader() -> Leader:
+    return Leader()
+
+
+def service(leader: Leader, clock: ManualClock, key: str = "key", token: str = "token") -> SignInCodes:
+    return SignInCodes(Seals(key, token, clock), cast("CoordinatorClient", leader), clock)
+
+
+@pytest.fixture
+def codes(leader: Leader, clock: ManualClock) -> SignInCodes:
+    return service(leader, clock)
+
+
+async def test_a_code_works_once_and_for_a_minute(codes: SignInCodes, clock: ManualClock) -> None:
+    first, second, third = [await codes.issue() for _ in range(3)]
+    assert await codes.redeem(first) == ""
+    assert await codes.redeem(first) is None
     clock.advance(MINUTE_MS)
-    assert seals.use_code(second) == ""
+    assert await codes.redeem(second) == ""
     clock.advance(1_000)
-    assert seals.use_code(third) is None
+    assert await codes.redeem(third) is None
 
 
-def test_a_code_can_be_for_the_holder_of_a_token(seals: Seals) -> None:
-    code = seals.new_code("flotta_x")
+async def test_a_code_can_be_for_the_holder_of_a_token(codes: SignInCodes) -> None:
+    code = await codes.issue("flotta_x")
     assert "flotta_x" not in code
-    assert [seals.use_code(code), seals.use_code(code)] == ["flotta_x", None]
+    assert [await codes.redeem(code), await codes.redeem(code)] == ["flotta_x", None]
 
 
-def test_a_changed_code_is_invalid(seals: Seals) -> None:
-    for code in (seals.new_code(), seals.new_code("flotta_x")):
+async def test_a_changed_code_is_invalid(codes: SignInCodes) -> None:
+    for code in (await codes.issue(), await codes.issue("flotta_x")):
         for place in range(0, len(code), 7):
             other = "0" if code[place] != "0" else "1"
-            assert seals.use_code(code[:place] + other + code[place + 1 :]) is None
-        assert [seals.use_code(wrong) for wrong in ("", "é", code[:24], code[:50] + "=", code + "=")] == [None] * 5
-        assert seals.use_code(code) is not None
+            assert await codes.redeem(code[:place] + other + code[place + 1 :]) is None
+        for wrong in ("", "é", code[:25], code[:51] + "=", code + "="):
+            assert await codes.redeem(wrong) is None
+        assert await codes.redeem(code) is not None
 
 
-def test_a_clock_that_is_set_does_not_make_codes_last(seals: Seals, clock: ManualClock) -> None:
-    used, unused = seals.new_code(), seals.new_code()
-    assert seals.use_code(used) == ""
+async def test_a_clock_that_is_set_does_not_make_codes_last(codes: SignInCodes, clock: ManualClock) -> None:
+    used, unused = await codes.issue(), await codes.issue()
+    assert await codes.redeem(used) == ""
     clock.jump_wall(2 * MINUTE_MS)
-    assert seals.use_code(seals.new_code()) == ""
+    assert await codes.redeem(await codes.issue()) == ""
     clock.jump_wall(-2 * MINUTE_MS)
-    assert seals.use_code(used) is None
+    assert await codes.redeem(used) is None
     clock.jump_wall(-2 * MINUTE_MS)
-    assert seals.use_code(unused) is None
+    assert await codes.redeem(unused) is None
 
 
-def test_services_of_one_cluster_take_each_others_codes_but_none_from_before_their_start(clock: ManualClock) -> None:
-    one, other = (Seals("key", "token", clock) for _ in range(2))
-    clock.advance(1_000)
-    code = one.new_code()
-    assert [service.use_code(code) for service in (one, other, other)] == ["", "", None]
-    clock.advance(1_000)
-    assert Seals("key", "token", clock).use_code(code) is None
-    assert [Seals(*secrets, clock).use_code(one.new_code()) for secrets in (("k", "token"), ("key", "t"))] == [None] * 2
+async def test_services_with_other_secrets_refuse_a_code(leader: Leader, clock: ManualClock) -> None:
+    code = await service(leader, clock).issue()
+    assert await service(leader, clock, key="other").redeem(code) is None
+    assert await service(leader, clock, token="other").redeem(code) is None
+    assert await service(leader, clock).redeem(code) == ""
 
 
-def test_the_memory_for_used_codes_is_bounded(seals: Seals, clock: ManualClock) -> None:
-    assert [seals.use_code(seals.new_code()) for _ in range(CODES_MAX + 1)] == [""] * CODES_MAX + [None]
-    clock.advance((CODE_S + 1) * 1_000)
-    assert seals.use_code(seals.new_code()) == ""
+async def test_without_a_leader_a_code_works_only_where_it_was_issued(
+    codes: SignInCodes, leader: Leader, clock: ManualClock
+) -> None:
+    earlier, other = await codes.issue(), service(leader, clock)
+    leader.loses_replies = True
+    first, second = await codes.issue(), await codes.issue()
+    assert [await codes.redeem(first), await codes.redeem(first)] == ["", None]
+    with pytest.raises(Unavailable):
+        await codes.redeem(earlier)
+    leader.loses_replies = False
+    assert [await other.redeem(code) for code in (earlier, first, second)] == [None] * 3
+    assert await codes.redeem(second) == ""
+
+
+async def test_only_the_newest_codes_are_kept(codes: SignInCodes) -> None:
+    issued = [await codes.issue() for _ in range(CODES_MAX + 1)]
+    assert [await codes.redeem(code) for code in issued] == [None] + [""] * CODES_MAX
 
 
 def test_a_sealed_text_is_for_one_use_and_one_cluster(seals: Seals, clock: ManualClock) -> None:

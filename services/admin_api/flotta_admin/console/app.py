@@ -20,6 +20,7 @@ from starlette.responses import RedirectResponse, Response
 from flotta_admin.callers import Callers, RefusedCaller
 from flotta_admin.console import sign_in
 from flotta_admin.console.answers import AnswerCache
+from flotta_admin.console.codes import SignInCodes
 from flotta_admin.console.pages import STATIC, Pages, static
 from flotta_admin.console.parts import Parts, SignInNeeded
 from flotta_admin.console.seals import Seals
@@ -83,11 +84,11 @@ HTTP_ERRORS: Final = {
 UNEXPECTED: Final = "An unexpected error happened here. The log of the admin service has its reason."
 
 
-def make_console(context: Context, callers: Callers, seals: Seals, answers: AnswerCache) -> AsgiApp:
+def make_console(context: Context, callers: Callers, seals: Seals, codes: SignInCodes, answers: AnswerCache) -> AsgiApp:
     app = FastAPI(openapi_url=None, docs_url=None, redoc_url=None, redirect_slashes=False)
     parts = Parts(context, Pages(seals, context.clock), Sessions(callers, seals), answers)
     app.state.parts = parts
-    app.include_router(sign_in.router(parts, seals))
+    app.include_router(sign_in.router(parts, codes))
     for view in VIEWS:
         app.include_router(view.router(parts))
     _install_errors(app, parts)

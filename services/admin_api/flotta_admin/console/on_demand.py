@@ -9,6 +9,7 @@ from flotta_runtime.http import AsgiApp, Receive, Scope, Send
 
 from flotta_admin.callers import Callers
 from flotta_admin.console.answers import AnswerCache
+from flotta_admin.console.codes import SignInCodes
 from flotta_admin.console.seals import Seals
 from flotta_admin.routes import Context
 
@@ -16,9 +17,9 @@ from flotta_admin.routes import Context
 class ConsoleOnDemand:
     """Call `close()` at the end."""
 
-    def __init__(self, context: Context, callers: Callers, seals: Seals) -> None:
+    def __init__(self, context: Context, callers: Callers, seals: Seals, codes: SignInCodes) -> None:
         self._answers = AnswerCache(context.clock)
-        self._parts = context, callers, seals, self._answers
+        self._parts = context, callers, seals, codes, self._answers
         self._made: AsgiApp | None = None
         self._making = asyncio.Lock()
 

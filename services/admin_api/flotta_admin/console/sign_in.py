@@ -5,19 +5,21 @@ from __future__ import annotations
 from typing import Final
 
 from fastapi import APIRouter
+from flotta_cluster.errors import ServiceError
 from flotta_cluster.rights import Right
 from starlette.requests import Request
 from starlette.responses import Response
 
 from flotta_admin.callers import THE_ADMIN_KEY, RefusedCaller
+from flotta_admin.console.codes import SignInCodes
 from flotta_admin.console.parts import Parts, form_of, reason_of
-from flotta_admin.console.seals import Seals
 from flotta_admin.console.sessions import TOKEN_CHARS_MAX, Viewer
 
-CODE_ENDED: Final = "This code was used before, or is older than a minute. `flotta console` prints a new address."
+CODE_ENDED: Final = "This code was used before, or is not valid any more. `flotta console` prints a new address."
+CODE_UNCHECKED: Final = "No coordinator answers, so this code cannot be checked. `flotta console` prints a new address."
 
 
-def router(parts: Parts, seals: Seals) -> APIRouter:
+def router(parts: Parts, codes: SignInCodes) -> APIRouter:
     routes = APIRouter()
 
     def form(request: Request, page: str, problem: str = "", status: int = 200) -> Response:
@@ -28,7 +30,10 @@ def router(parts: Parts, seals: Seals) -> APIRouter:
         if not code:
             parts.context.known_map.prepare()  # a large map is read while somebody types the key
             return form(request, to)
-        token = seals.use_code(code)
+        try:
+            token = await codes.redeem(code)
+        except ServiceError:
+            return form(request, to, CODE_UNCHECKED, 503)
         if token is None:
             # The address may have been opened twice.
             if isinstance(await parts.sessions.find(request), Viewer):

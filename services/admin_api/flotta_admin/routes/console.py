@@ -6,12 +6,12 @@ from fastapi import APIRouter, Request
 
 from flotta_admin import console
 from flotta_admin.callers import THE_ADMIN_KEY
-from flotta_admin.console.seals import Seals
+from flotta_admin.console.codes import SignInCodes
 from flotta_admin.core.models.console import ConsoleCode
 from flotta_admin.guard import CALLER
 
 
-def router(seals: Seals) -> APIRouter:
+def router(codes: SignInCodes) -> APIRouter:
     routes = APIRouter(prefix="/admin/console", tags=["console"])
 
     @routes.post("/codes")
@@ -19,7 +19,7 @@ def router(seals: Seals) -> APIRouter:
         """Make a code with which one person can sign in to the console within a minute, with the caller's rights."""
         has_key = request.scope.get(CALLER) == THE_ADMIN_KEY.name
         token = "" if has_key else request.headers.get("authorization", "").partition(" ")[2].strip()
-        code = seals.new_code(token)
+        code = await codes.issue(token)
         return ConsoleCode(code=code, path=console.sign_in_path(code))
 
     return routes

@@ -1,5 +1,5 @@
 """`flotta.cluster.v1.Gateways`: which gateways and admin services the leading coordinator has heard of lately, and
-which have fallen silent."""
+which have fallen silent. The leader also keeps the ids of unused sign-in codes for the admin services."""
 
 from __future__ import annotations
 
@@ -33,6 +33,16 @@ class GatewaysService(MemberService, gateways_pb2_grpc.GatewaysServicer):
         admin = request.admin
         self._take(self._member.leadership.require().admins, admin.admin_id, admin, leaving=request.leaving)
         return pb.AnnounceAdminResponse()
+
+    @at_leader(check=lambda request: _check_texts(request, "code_id"))
+    async def AddConsoleCode(self, request: pb.ConsoleCode, context: Context) -> pb.AddConsoleCodeResponse:
+        self._member.leadership.require().console_codes.add(request.code_id)
+        return pb.AddConsoleCodeResponse()
+
+    @at_leader()
+    async def RedeemConsoleCode(self, request: pb.ConsoleCode, context: Context) -> pb.RedeemConsoleCodeResponse:
+        redeemed = self._member.leadership.require().console_codes.redeem(request.code_id)
+        return pb.RedeemConsoleCodeResponse(redeemed=redeemed)
 
     @at_leader(reads=True)
     async def List(self, request: pb.ListGatewaysRequest, context: Context) -> pb.GatewayList:
@@ -74,11 +84,15 @@ def _check_gateway(said: pb.Gateway) -> None:
             raise InvalidArgument(f"mirrors must have texts of at most {TEXT_CHARS_MAX} characters")
 
 
-def _check(said: pb.Gateway | pb.AdminService, identity: str, *texts: str) -> None:
+def _check_texts(said: pb.Gateway | pb.AdminService | pb.ConsoleCode, identity: str, *texts: str) -> None:
     """The message is kept in memory, so its size is limited."""
     require_text(identity, getattr(said, identity))
     for field in (identity, *texts):
         if len(getattr(said, field)) > TEXT_CHARS_MAX:
             raise InvalidArgument(f"{field} must be at most {TEXT_CHARS_MAX} characters")
+
+
+def _check(said: pb.Gateway | pb.AdminService, identity: str, *texts: str) -> None:
+    _check_texts(said, identity, *texts)
     if len(said.notices) > NOTICES_MAX or any(len(one.kind + one.text) > TEXT_CHARS_MAX for one in said.notices):
         raise InvalidArgument(f"notices must be at most {NOTICES_MAX}, of at most {TEXT_CHARS_MAX} characters")
