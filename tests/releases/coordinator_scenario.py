@@ -245,7 +245,8 @@ def create_mirror(cluster: Cluster) -> Fields:
         raise ValueError("there are enough")
     name = cluster.random.choice(("mirrored", "ns/app"))
     source = {"cluster_id": "two", "source_id": "t10001" if name == "mirrored" else "t10002"}
-    return {**source, "name": name, "num_shards": 1, "replication_factor": 3, "avoid": []}
+    limit = cluster.random.choice(({}, {"anonymous": 1}, {"anonymous": 3}))
+    return {**source, "name": name, "num_shards": 1, "replication_factor": 3, "avoid": [], **limit}
 
 
 def mirror(cluster: Cluster) -> Fields:
@@ -256,6 +257,10 @@ def planned_mirror(cluster: Cluster) -> Fields:
     """One whose promotion waits for the last changes of its source."""
     mirrors = [record for record in cluster.records("table/") if "mirror" in record]
     return cluster.random.choice([record for record in mirrors if record["mirror"].get("promotion") == 1])
+
+
+def limit_mirror(cluster: Cluster) -> Fields:
+    return {"table_id": id_of(mirror(cluster)), "anonymous": cluster.random.randrange(4)}
 
 
 def show_mirror(cluster: Cluster) -> Fields:
@@ -631,8 +636,8 @@ def admit_coordinator(cluster: Cluster) -> Fields:
 OFTEN = {
     report_shards: 60, observe_nodes: 14, hello_node: 6, end_job: 5, end_copy: 5, create_tables_for_restore: 20,
     remove_node: 4, hold_default: 6, restore_tables: 16, finish_restore: 8, abandon_restore: 8, begin_copy: 4,
-    recover_shard: 2, create_mirror: 12, show_mirror: 8, copy_mirror: 4, promote_mirror: 6, commit_mirror: 12,
-    cancel_mirror: 12, drop_mirror: 4, finish_mirror: 6, create_table: 16,
+    recover_shard: 2, create_mirror: 12, show_mirror: 8, copy_mirror: 4, promote_mirror: 10, commit_mirror: 12,
+    cancel_mirror: 14, drop_mirror: 3, finish_mirror: 10, limit_mirror: 6, create_table: 16,
 }  # fmt: skip
 SELDOM = {recover_coordinators: 0.4, set_shard_count: 0.7, drain_node: 0.7}
 ASKED: list[Callable[[Cluster], Fields]] = [
@@ -644,7 +649,7 @@ ASKED: list[Callable[[Cluster], Fields]] = [
     set_table_options, stage_table, replace_table, unstage_table, create_credential, drop_credential,
     rotate_credential, set_grant, create_namespace, hold_default, restore_tables, finish_restore, abandon_restore,
     note_starts, create_mirror, show_mirror, copy_mirror, promote_mirror, commit_mirror, cancel_mirror, drop_mirror,
-    finish_mirror,
+    finish_mirror, limit_mirror,
 ]  # fmt: skip
 WEIGHTS = [{**OFTEN, **SELDOM}.get(request, 1.0) for request in ASKED]
 

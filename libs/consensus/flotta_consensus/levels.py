@@ -16,7 +16,7 @@ from typing import Final
 
 from flotta_consensus.identity import DataDirectory
 
-LEVEL: Final = 13
+LEVEL: Final = 14
 """The level of this release. Each level added these commands:
 
 | level | coordinators | storage nodes |
@@ -33,6 +33,7 @@ LEVEL: Final = 13
 | 11 | `create_mirror`, `show_mirror`, `copy_mirror`, `promote_mirror`, `finish_mirror` | `kv.mirror` |
 | 12 | `commit_mirror`, `cancel_mirror`, `drop_mirror`, fields of `promote_mirror` and `set_table_options` | |
 | 13 | the field `author` of all commands | |
+| 14 | `limit_mirror`, the field `anonymous` of `create_mirror` | |
 """
 
 NOT_HEARD: Final = -1

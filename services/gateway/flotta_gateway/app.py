@@ -21,7 +21,7 @@ from flotta_runtime.http import HttpServer, status_server
 from flotta_runtime.links import hello_of, open_links
 from flotta_runtime.logging import get_logger
 from flotta_runtime.metrics import Metrics
-from flotta_runtime.notice_kinds import CERTIFICATE_ENDS, MIRROR_STOPPED
+from flotta_runtime.notice_kinds import CERTIFICATE_ENDS, MIRROR_OPEN, MIRROR_STOPPED
 from flotta_runtime.own_cluster import OwnCluster
 from flotta_runtime.process.tasks import Supervisor
 from flotta_runtime.readiness import follow_readiness
@@ -216,6 +216,8 @@ class Gateway:
         notices = [NodeNotice(kind=kind, text=f"gateway {address}: {text}") for kind, text in found.items()]
         if self.core.mirrors is not None:
             notices += [NodeNotice(kind=MIRROR_STOPPED, text=text) for text in self.core.mirrors.problems()]
+            if text := self.core.mirrors.open_problem():
+                notices.append(NodeNotice(kind=MIRROR_OPEN, text=text))
         return notices
 
     async def _follow(self) -> None:

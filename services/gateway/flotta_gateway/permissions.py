@@ -43,6 +43,10 @@ class Permissions:
         """Whether it is certain that everybody may do everything."""
         return self.credentials is None or (self.credentials.are_known and not self.credentials.is_enforced)
 
+    def anonymous(self) -> KnownCredential:
+        """The permissions of clients without a token."""
+        return ALL_ALLOWED if self.credentials is None else self.credentials.anonymous
+
     def let_in(self, presented: str | None) -> None:
         """Raise Unauthenticated or PermissionDenied for a client without any right."""
         self._holder(presented).require_any()

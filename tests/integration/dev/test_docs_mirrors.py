@@ -119,12 +119,10 @@ async def sites(tmp_path: Path) -> AsyncIterator[dict[str, Site]]:
         yield {"rome": Site(rome, tmp_path, trusted), "paris": Site(paris, tmp_path, {})}
 
 
-async def close_to_strangers(site: Site) -> None:
-    """Let in only credentials, so that those of the page need the rights that it grants."""
+async def operator_token(site: Site) -> str:
     token = await site.run("flotta credential create operator")
     await site.run("flotta credential grant operator admin --all-tables")
-    await site.run("flotta credential revoke anonymous --all-tables")
-    site.variables["FLOTTA_TOKEN"] = token.strip()
+    return token.strip()
 
 
 @pytest.mark.slow(100)
@@ -134,9 +132,9 @@ async def test_the_page_works_as_it_is_written(sites: dict[str, Site], tmp_path:
     rome, paris = sites["rome"], sites["paris"]
     tls, source, reached = rome.cluster.of_gateway, "", ""
     await rome.run("flotta table create orders --replicas 1 && flotta put order:7 paid --table orders")
-    await close_to_strangers(rome)
+    rome.variables["FLOTTA_TOKEN"] = await operator_token(rome)
     for section, site, text, expected in commands_of(page):
-        if site == "paris" and not source:
+        if text == "flotta mirror" and not source:
             source = rome.address
             await paris.restart(**mirror_settings(page, tmp_path, source))
             await paris.follows("default", "orders")
@@ -150,7 +148,8 @@ async def test_the_page_works_as_it_is_written(sites: dict[str, Site], tmp_path:
         lines = [" ".join(line.replace(ROME, source).split()) for line in expected]
         check_output(text, lines, "\n".join(" ".join(line.split()) for line in told.splitlines()))
     assert reached == "Coming back"
+    assert "needs a token" in await paris.run("! flotta get order:7 --table orders 2>&1"), "the steps close Paris"
 
-    await rome.restart(**tls, mirror_source=(paris.address,))
+    await rome.restart(**tls, mirror_source=(paris.address,), mirror_token=await operator_token(paris))
     await rome.follows("orders")
     assert await rome.run("flotta get order:7 --table orders") == "paid\n"

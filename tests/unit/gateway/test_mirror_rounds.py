@@ -39,7 +39,7 @@ class Site:
         self.state = b""  # of the source's tables
         self.changed = asyncio.Event()
         self.described: list[bytes] = []  # for each request to describe these, the state that it knew
-        settings = SimpleNamespace(source_name="rome:7000", mirrors_table=lambda name: False)
+        settings = SimpleNamespace(source_name="rome:7000", mirrors_table=lambda name: False, source_token=str)
         fixed = (cast("Any", self), cast("Any", None), cast("Any", self), cast("Any", None))
         self.clock = ManualClock()
         self.mirrors = Mirrors(cast("Any", settings), *fixed, self.gateways, self.clock, lambda: 0.5, self.spawn)

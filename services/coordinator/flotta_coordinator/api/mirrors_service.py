@@ -12,6 +12,7 @@ from flotta_cluster.errors import PreconditionFailed, Unavailable
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.mirror_reports import SILENCE
 from flotta_cluster.namespaces import is_of_namespace
+from flotta_cluster.rights import Right
 from flotta_proto.flotta import mirror_pb2 as pb
 from flotta_proto.flotta import mirror_pb2_grpc
 
@@ -27,13 +28,14 @@ from flotta_coordinator.api.tables_service import (
 from flotta_coordinator.api.wait_for_nodes import submit_with_nodes
 from flotta_coordinator.core.commands import ClusterCommand, mirror_commands
 from flotta_coordinator.core.mirror_promotions import LEVEL as PROMOTIONS_LEVEL
-from flotta_coordinator.core.mirrors import LEVEL, mirror_of
+from flotta_coordinator.core.mirrors import LEVEL, LIMITS_LEVEL, mirror_of
 from flotta_coordinator.core.reported_mirrors import reported_mirrors
 from flotta_coordinator.core.results import Reply
 from flotta_coordinator.core.state import ClusterState, NodeStatus, Promotion
 from flotta_coordinator.member import Context, CoordinatorMember, at_leader, reply_of, time_left_ms
 
 REPORTED_MS: Final = 10_000  # gateways report every 5 s
+_LIMITS: Final = "mirrors of closed tables"
 
 
 class MirrorsService(mirror_pb2_grpc.MirrorsServicer):
@@ -45,12 +47,30 @@ class MirrorsService(mirror_pb2_grpc.MirrorsServicer):
 
     @at_leader()
     async def Create(self, request: pb.CreateMirrorRequest, context: Context) -> pb.CreateMirrorResponse:
+        return await self._create(request, context)
+
+    @at_leader()
+    async def CreateLimited(self, request: pb.CreateMirrorRequest, context: Context) -> pb.CreateMirrorResponse:
+        return await self._create(request, context)
+
+    @at_leader()
+    async def Limit(self, request: pb.LimitMirrorRequest, context: Context) -> pb.MirrorResponse:
+        command = mirror_commands.LimitMirror(request.table_id, request.anonymous)
+        return _answer(await self._submit(command, LIMITS_LEVEL, _LIMITS))
+
+    async def _create(self, request: pb.CreateMirrorRequest, context: Context) -> pb.CreateMirrorResponse:
         member, source = self._member, request.source
         await member.ready_session()
-        size = (source.num_shards, self._replicas)
-        command = mirror_commands.CreateMirror(request.cluster_id, source.table_id, source.name, *size)
+        anonymous = source.anonymous if source.HasField("anonymous") else None
+        if anonymous == Right.ADMIN and member.level() < LIMITS_LEVEL:
+            anonymous = None  # there is nothing to limit, so the mirror need not wait for the upgrade
+        command = mirror_commands.CreateMirror(
+            request.cluster_id, source.table_id, source.name, source.num_shards, self._replicas, anonymous=anonymous
+        )
         if not is_done(member, command):
             check_coordinators(member, LEVEL, "mirrors")
+            if anonymous is not None:
+                check_coordinators(member, LIMITS_LEVEL, _LIMITS)
             nodes = member.store.state().nodes.values()
             there = (node for node in nodes if node.store_id and node.status is not NodeStatus.DEAD)
             check_nodes(member, there, LEVEL, "mirrors")
@@ -109,10 +129,10 @@ class MirrorsService(mirror_pb2_grpc.MirrorsServicer):
         await self._member.ready_session()
         return self._reported(await self._member.fresh(context))
 
-    async def _submit(self, command: ClusterCommand, level: int = LEVEL) -> Reply:
+    async def _submit(self, command: ClusterCommand, level: int = LEVEL, feature: str = "mirrors") -> Reply:
         await self._member.ready_session()
         if not is_done(self._member, command):
-            check_coordinators(self._member, level, "mirrors")
+            check_coordinators(self._member, level, feature)
         return reply_of(await self._member.pipeline.submit(command))
 
     async def _check_whole(self, name: str, context: Context) -> None:

@@ -6,6 +6,7 @@ only if no client ever wrote to it. Gateways check that first, and storage nodes
 
 What must hold: nodes take no writes of clients for a table once their map has its `mirror`; a source has one mirror at
 most; `copy` only grows; the mark is removed only at the end of a promotion, after each shard has ended its mirror.
+Clients without a token may do no more on a mirror than at its source, unless an operator grants it.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ from flotta_coordinator.core.commands.mirror_commands import (
     CopyMirror,
     CreateMirror,
     DropMirror,
+    LimitMirror,
     ShowMirror,
 )
 from flotta_coordinator.core.draft import Draft
@@ -31,12 +33,14 @@ from flotta_coordinator.core.operations.split_transitions import change_shard_co
 from flotta_coordinator.core.results import Applied
 from flotta_coordinator.core.staged_tables import WRITES_MEANWHILE, staged
 from flotta_coordinator.core.state import ClusterState, MirrorRecord, OperationKind, Promotion, Table
-from flotta_coordinator.core.table_grants import apply_limits_of_name, close, give
+from flotta_coordinator.core.table_grants import apply_limits_of_name, close, give, lower
 from flotta_coordinator.core.table_transitions import begin_drop, check_free, check_room, check_stays, create
 from flotta_coordinator.core.wording import count
 
 LEVEL: Final = 11
 """The first release level that knows mirrors (`flotta_consensus.levels`)."""
+LIMITS_LEVEL: Final = 14
+"""The first release level at which mirrors follow the permissions of their sources."""
 COPIES_MAX: Final = (1 << 32) - 1
 _TABLE_ID: Final = re.compile(rf"{DEFAULT_TABLE}|[tg][1-9][0-9]{{0,18}}", re.ASCII)
 
@@ -58,7 +62,7 @@ def create_mirror(draft: Draft, command: CreateMirror) -> Applied:
     """Create a hidden table, or `default`, or mark `default` or a namespace that exists. A repeat changes nothing."""
     name, state = command.name, draft.base
     _check_new(state, command)
-    mirror = MirrorRecord(command.cluster_id, command.source_id)
+    mirror = MirrorRecord(command.cluster_id, command.source_id, anonymous=command.anonymous)
     known = mirror_of(state, mirror.cluster_id, mirror.table_id)
     if known is not None:
         check_stays(state, known)
@@ -84,8 +88,21 @@ def create_mirror(draft: Draft, command: CreateMirror) -> Applied:
     newest = state.former.version_of(name)
     remark = create(draft, table, newest + WRITES_MEANWHILE if number else newest, avoid=command.avoid)
     _tell_source(draft, table, mirror)
-    _limit_namespace(draft, table)
+    _limit_new(draft, table, mirror)
     return draft.finish(f"{table.name} is created{remark}")
+
+
+def limit_mirror(draft: Draft, command: LimitMirror) -> Applied:
+    """Reopening the source opens nothing here, and a repeat leaves alone what an operator has granted since."""
+    checks.check_range("anonymous", command.anonymous, Right.NONE, Right.ADMIN)
+    table, mirror = found_mirror(draft, command.table_id)
+    if mirror.anonymous is None:
+        raise checks.unmet("table_id", f"{table.name} does not follow the permissions of its source")
+    if command.anonymous != mirror.anonymous:
+        draft.put_table(replace(table, mirror=replace(mirror, anonymous=command.anonymous)))
+    if command.anonymous < mirror.anonymous:
+        _limit(draft, table, Right(command.anonymous))
+    return draft.finish(f"{table.name} follows the permissions of its source")
 
 
 def show_mirror(draft: Draft, command: ShowMirror) -> Applied:
@@ -170,6 +187,7 @@ def _check_new(state: ClusterState, command: CreateMirror) -> None:
         raise checks.invalid("name", fault)
     _check_source(command.source_id, command.name)
     checks.check_table_size(command.num_shards, command.replication_factor)
+    checks.check_range("anonymous", command.anonymous or 0, Right.NONE, Right.ADMIN)
     if command.cluster_id == state.cluster_id:
         raise checks.unmet("cluster_id", "the source is in this cluster, and a cluster cannot mirror itself")
 
@@ -199,7 +217,7 @@ def _mark(draft: Draft, table: Table, mirror: MirrorRecord, num_shards: int) -> 
         raise checks.unmet("num_shards", f"{name} has {here} here and {num_shards} at the source, so it is no mirror")
     draft.put_table(replace(table, mirror=mirror))
     _tell_source(draft, table, mirror)
-    _limit_namespace(draft, table)
+    _limit_new(draft, table, mirror)
 
 
 def check_shards_stay(draft: Draft, table: Table) -> None:
@@ -207,6 +225,23 @@ def check_shards_stay(draft: Draft, table: Table) -> None:
     operation = running(draft.base, (OperationKind.SHARD_COUNT,), table.table_id)
     if operation is not None:
         raise checks.unmet("name", f"operation {operation.number}, {operation.text}, is under way; wait for it")
+
+
+def _limit_new(draft: Draft, table: Table, mirror: MirrorRecord) -> None:
+    if mirror.anonymous is None:
+        _limit_namespace(draft, table)
+    else:
+        _limit(draft, table, Right(mirror.anonymous))
+
+
+def _limit(draft: Draft, table: Table, most: Right) -> None:
+    """Let clients without a token do at most what they may do at the source."""
+    if not lower(draft, draft.anonymous(), table.table_id, most):
+        return
+    may = f"only {most.name.lower()}" if most else "not use"
+    reason = f"{table.stands_for or table.name} is a mirror: clients without a token may {may} it, as at its source"
+    draft.log_access("credential-granted", ANONYMOUS, reason)
+    close(draft, [table.table_id])
 
 
 def _limit_namespace(draft: Draft, table: Table) -> None:

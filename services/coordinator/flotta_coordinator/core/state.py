@@ -186,6 +186,7 @@ class MirrorRecord:
     copy: int = 1  # grows when all rows are to be copied anew
     promotion: Promotion = Promotion.NONE
     began: int = later(0)  # version of the map before the promotion; 0: there is none
+    anonymous: int | None = later(None)  # the `Right` of clients without a token at the source; None: not followed
 
 
 @dataclass(frozen=True, slots=True)

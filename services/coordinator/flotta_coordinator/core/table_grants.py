@@ -37,6 +37,16 @@ def give(draft: Draft, known: Credential, table_id: str, right: Right) -> None:
     draft.put_credential(replace(known, grants=tuple(sorted(grants, key=lambda grant: grant.scope))))
 
 
+def lower(draft: Draft, known: Credential, table_id: str, most: Right) -> bool:
+    """Reduce the credential's right on a table to `most`, keeping its rate limits. Returns whether it had more."""
+    grants = {grant.scope: grant for grant in known.grants}
+    if known.right_on(table_id) <= most:
+        return False
+    grants[table_id] = replace(grants.get(table_id) or grants[ALL_TABLES], scope=table_id, right=int(most))
+    draft.put_credential(replace(known, grants=tuple(grants[scope] for scope in sorted(grants))))
+    return True
+
+
 def copy_grants(draft: Draft, old_id: str, new_id: str) -> None:
     """Grant everything on a new table that was granted on the table that it replaces. The old grants stay, since
     gateways may know the old table for a moment longer."""

@@ -114,6 +114,7 @@ COMMANDS: Final[dict[str, tuple[type[ClusterCommand], Callable[[Draft, Any], App
     "finish_restore.1": (copy_commands.FinishRestore, restore_transitions.finish_restore),
     "abandon_restore.1": (copy_commands.AbandonRestore, restore_transitions.abandon_restore),
     "create_mirror.1": (mirror_commands.CreateMirror, mirrors.create_mirror),
+    "limit_mirror.1": (mirror_commands.LimitMirror, mirrors.limit_mirror),
     "show_mirror.1": (mirror_commands.ShowMirror, mirrors.show_mirror),
     "copy_mirror.1": (mirror_commands.CopyMirror, mirrors.copy_mirror),
     "promote_mirror.1": (mirror_commands.PromoteMirror, mirror_promotions.promote_mirror),

@@ -10,11 +10,13 @@ from typing import Any, Final
 
 from flotta_cluster.errors import ServiceError
 from flotta_cluster.hashing import table_key_hash
+from flotta_cluster.rights import Right
 from flotta_cluster.shard_map import ShardMap
 from flotta_proto.flotta.mirror_pb2 import (
     CopyMirrorRequest,
     CreateMirrorRequest,
     DropMirrorRequest,
+    LimitMirrorRequest,
     MirrorRequest,
     Progress,
     PromoteMirrorRequest,
@@ -28,6 +30,7 @@ from flotta_gateway.coordinators import CoordinatorChannels
 from flotta_gateway.mirrors.failures import MirrorFailure, SourceDoubtful
 from flotta_gateway.mirrors.local_shard import LocalShard
 from flotta_gateway.mirrors.mirror_shard import MirrorParts
+from flotta_gateway.mirrors.open_mirrors import new_limit
 from flotta_gateway.mirrors.source_checks import why_doubtful
 from flotta_gateway.mirrors.source_shard import check_rows
 from flotta_gateway.mirrors.table_mirror import TableMirror
@@ -84,7 +87,9 @@ class MirrorOrders:
         """Returns why the mirror could not be created; empty if it was."""
         try:
             await self._check_unused(source, current)
-            await self._order(MirrorsStub, "Create", CreateMirrorRequest(cluster_id=cluster_id, source=source))
+            is_limited = source.HasField("anonymous") and source.anonymous < Right.ADMIN
+            method = "CreateLimited" if is_limited else "Create"
+            await self._order(MirrorsStub, method, CreateMirrorRequest(cluster_id=cluster_id, source=source))
         except (MirrorFailure, RequestFailed, ServiceError) as failure:
             return str(failure)
         return ""
@@ -93,6 +98,9 @@ class MirrorOrders:
         """Give the order that a mirror needs now. Returns whether there was one. Raises a MirrorFailure, RequestFailed
         or ServiceError."""
         mirror = table.mirror
+        if there is not None and (limit := new_limit(mirror, there)) is not None:
+            request = LimitMirrorRequest(table_id=mirror.table.table_id, anonymous=limit)
+            return await self._order(MirrorsStub, "Limit", request)
         if there is not None and mirror.of.table_id in there.dropped:
             return await self._outlive(table, there)
         if there is not None and mirror.table.table_id in there.mirrored:

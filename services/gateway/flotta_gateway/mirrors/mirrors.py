@@ -30,6 +30,7 @@ from flotta_gateway.mirrors.failures import MirrorFailure, NotReached, SourceLos
 from flotta_gateway.mirrors.mirror_orders import MirrorOrders
 from flotta_gateway.mirrors.mirror_settings import MirrorSettings
 from flotta_gateway.mirrors.mirror_shard import MirrorParts
+from flotta_gateway.mirrors.open_mirrors import closed_unless_known, open_mirrors_problem
 from flotta_gateway.mirrors.promotion import MirrorPromotion
 from flotta_gateway.mirrors.source_news import SourceNews
 from flotta_gateway.mirrors.source_turns import SourceTurns
@@ -76,6 +77,8 @@ class Mirrors:
     ) -> None:
         self.source_name = settings.source_name
         self._source = source
+        self._has_token = bool(settings.source_token())
+        self._described: SourceTables | None = None  # the source's last answer
         self._news = SourceNews(source)
         self._maps = maps
         self._gateways = gateways
@@ -135,6 +138,13 @@ class Mirrors:
         mirrors = [(table.mirror.name, table.trouble) for table in self._tables.values() if table.is_followed]
         return [*own, *problems_in(sorted((*mirrors, *self._orders.refused.items())))]
 
+    def open_problem(self) -> str:
+        """The problem of the mirrors that this gateway copies and that are more open than their sources, if any."""
+        if self._described is None:
+            return ""
+        mirrors = (table.mirror for table in self._tables.values() if table.is_followed)
+        return open_mirrors_problem(mirrors, self._described, self._parts.dispatcher.permissions.anonymous().right_on)
+
     # The work
 
     async def run(self) -> None:
@@ -174,6 +184,7 @@ class Mirrors:
         self._has_news = False
         ids, until_ms = self._source_ids(), self._clock.monotonic_ms() + DESCRIBE_MS
         there = await self._news.tables(ids, self._maps.current.cluster_id, until_ms)
+        self._described = there or self._described
         rivals = rivals_in(self._gateways(), self.source_name)
         own, self._rivals = rivals[0].gateway_id, able(rivals)
         tended = []
@@ -199,6 +210,8 @@ class Mirrors:
 
     async def _create(self, cluster_id: str, new: Sequence[SourceTable]) -> None:
         """Tables may wait long for their leaders. Promotions do not wait for that."""
+        if self._has_token:  # without a token, this cluster can do only what any client of the source can
+            new = [closed_unless_known(source) for source in new]
         try:
             self._has_news |= await self._orders.create_missing(cluster_id, new, self._maps.current)
         except Exception as error:  # the next round tries again

@@ -34,7 +34,8 @@ class SourcesService(SourcesServicer):
     async def Describe(self, request: pb.DescribeRequest, context: Any) -> pb.DescribeResponse:
         if len(request.table_ids) > ASKED_MAX:
             raise InvalidArgument(f"table_ids has {len(request.table_ids)} ids; the limit is {ASKED_MAX}")
-        seen, clock = self._known_map(), self._gateway.clock
+        seen, clock, permissions = self._known_map(), self._gateway.clock, self._gateway.permissions
+        anonymous = permissions.anonymous()
         answer = self._description(seen, request)
         if answer.state != request.known:
             return answer
@@ -43,8 +44,9 @@ class SourcesService(SourcesServicer):
         while answer.state == request.known and (left_ms := until_ms - clock.monotonic_ms()) > 0:
             await asyncio.sleep(min(LOOK_MS, left_ms) / 1000)
             current = self._known_map()
-            if current is not seen or left_ms <= LOOK_MS:  # rights change without the map
-                seen, answer = current, self._description(current, request)
+            # Permissions change without the map.
+            if current is not seen or permissions.anonymous() is not anonymous or left_ms <= LOOK_MS:
+                seen, anonymous, answer = current, permissions.anonymous(), self._description(current, request)
         return answer
 
     async def Ask(self, request: pb.AskRequest, context: Any) -> pb.AskResponse:
@@ -60,6 +62,8 @@ class SourcesService(SourcesServicer):
     def _description(self, current: ShardMap, request: pb.DescribeRequest) -> pb.DescribeResponse:
         permissions = self._gateway.permissions
         shown = [one for one in source_tables(current) if permissions.may(Right.READ, one.table_id)]
+        for table in shown:
+            table.anonymous = permissions.anonymous().right_on(table.table_id)
         dropped = dropped_tables(current, request.table_ids)
         mirrored = mirrored_tables(current, request.cluster_id)
         answer = pb.DescribeResponse(cluster_id=current.cluster_id, tables=shown, dropped=dropped, mirrored=mirrored)

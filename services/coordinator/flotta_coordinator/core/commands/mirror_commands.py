@@ -18,6 +18,15 @@ class CreateMirror(ClusterCommand):
     num_shards: int  # that the source has
     replication_factor: int
     avoid: tuple[str, ...] = ()  # as in `CreateTable`
+    anonymous: int | None = codec.later(None)  # as `MirrorRecord.anonymous`
+
+
+@dataclass(frozen=True, slots=True)
+class LimitMirror(ClusterCommand):
+    """Record what clients without a token may do at the source. If that is less than before, limit them here, too."""
+
+    table_id: str
+    anonymous: int  # a `Right`
 
 
 @dataclass(frozen=True, slots=True)

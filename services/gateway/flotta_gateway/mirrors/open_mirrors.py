@@ -1,0 +1,65 @@
+"""Finds mirrors on which clients without a token may do more than on their sources. Pure.
+
+The coordinators limit a mirror when it is created, and when its source is closed later. They leave two cases to the
+operator, because programs may depend on them: a mirror that an earlier release created, and a permission that was
+granted here on purpose.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+
+from flotta_cluster.rights import ANONYMOUS, Right
+from flotta_cluster.wording import name_some
+from flotta_proto.flotta.mirror_pb2 import SourceTable
+
+from flotta_gateway.mirrors.table_plan import LocalMirror, SourceTables
+
+
+def closed_unless_known(source: SourceTable) -> SourceTable:
+    """The source of a new mirror. If it does not report its permissions, it counts as closed."""
+    assumed = SourceTable(anonymous=Right.NONE)
+    assumed.MergeFrom(source)
+    return assumed
+
+
+def source_permission(mirror: LocalMirror, there: SourceTables) -> Right | None:
+    """What clients without a token may do at the mirror's source, or at the table that is about to replace it. None if
+    the source does not report it."""
+    if there.cluster_id != mirror.of.cluster_id:
+        return None
+    is_dropped = mirror.of.table_id in there.dropped
+    source = there.by_name.get(mirror.name) if is_dropped else there.by_id.get(mirror.of.table_id)
+    if source is None or not source.HasField("anonymous"):
+        return None
+    return Right(min(source.anonymous, Right.ADMIN))
+
+
+def new_limit(mirror: LocalMirror, there: SourceTables) -> Right | None:
+    """The source's permission, if the mirror follows it and the coordinators have recorded another one."""
+    permission = source_permission(mirror, there)
+    return permission if mirror.of.HasField("anonymous") and permission != mirror.of.anonymous else None
+
+
+def open_mirrors_problem(mirrors: Iterable[LocalMirror], there: SourceTables, local: Callable[[str], int]) -> str:
+    """The problem for `flotta status`; empty if there is none. `local` returns the permission of clients without a
+    token in this cluster, by table id."""
+    limits = {
+        mirror.name: permission
+        for mirror in mirrors
+        if not mirror.is_hidden
+        and (permission := source_permission(mirror, there)) is not None
+        and local(mirror.table.table_id) > permission
+    }
+    if not limits:
+        return ""
+    names = sorted(limits)
+    limit = limits[names[0]]
+    change = f"grant {ANONYMOUS} {limit.name.lower()}" if limit else f"revoke {ANONYMOUS}"
+    command = f"`flotta credential {change} --table {names[0]}`"
+    if len(names) == 1:
+        return f"mirror {names[0]} is more open than its source to clients without a token: close it with {command}"
+    return (
+        f"mirrors {name_some(names)} are more open than their sources to clients without a token: close the first with "
+        f"{command}, then check again"
+    )
