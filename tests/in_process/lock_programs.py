@@ -81,8 +81,8 @@ class Program:
         request = self.lock(method, key)
         return request if isinstance(request, str) else request.released
 
-    def keep_alive(self, *keys: str) -> Any:
-        held = [locks_pb2.Held(key=key, claim=self.claim, renew=True) for key in keys]
+    def keep_alive(self, *keys: str, renew: bool = True) -> Any:
+        held = [locks_pb2.Held(key=key, claim=self.claim, renew=renew) for key in keys]
         request = locks_pb2.KeepAliveRequest(namespace=self.namespace, held=held)
         response = self.cluster.run(self.ask(HolderServiceStub, "KeepAlive", request))
         return response if isinstance(response, str) else list(response.lost)

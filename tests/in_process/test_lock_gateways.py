@@ -182,6 +182,23 @@ def test_one_name_for_two_claims_costs_no_lock(cluster: CalmCluster, program: Pr
     assert program.put(b"v", token) == "k"
 
 
+def test_a_claim_whose_unnoticed_grant_has_expired_gets_the_lock_again(cluster: CalmCluster, program: Program) -> None:
+    slow, rival = program.another("slow"), program.another("rival")
+    assert program.acquire() and slow.acquire(timeout_ms=100, ttl_ms=300) == 0
+    assert program.release() is True  # `slow` has kept its place, and gets the lock between two requests
+    token = rival.acquire()
+    waits = slow.begin(ttl_ms=300)
+    assert not waits.done() and rival.release() is True
+    cluster.wait(100)
+    assert waits.done() and waits.result() > token
+
+
+def test_a_heartbeat_does_not_confirm_a_claim_that_only_waits(cluster: CalmCluster, program: Program) -> None:
+    waiter = program.another("waiter")
+    assert program.acquire() and waiter.acquire(timeout_ms=100) == 0
+    assert waiter.keep_alive("jobs", renew=False) == ["waiter"]
+
+
 def test_a_gateway_that_needs_sessions_refuses_clients_without_one(
     cluster: CalmCluster, program: Program, capsys: pytest.CaptureFixture[str]
 ) -> None:

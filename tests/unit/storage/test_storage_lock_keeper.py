@@ -8,7 +8,7 @@ from typing import Any
 
 from flotta_cluster.namespace_rows import held_key, lock_key
 from flotta_consensus.api import Committed, ReadReady, Rejected, RejectReason
-from flotta_proto.flotta.locks_pb2 import LockAnswer, LockRequest, StoredLock
+from flotta_proto.flotta.locks_pb2 import LockAnswer, LockRequest, StoredClaim, StoredLock
 from flotta_proto.flotta.storage_pb2 import LOCK, Operation
 from flotta_proto.flotta.txn_pb2 import CommitResponse
 from flotta_proto.kvdb.gateway_pb2 import Status
@@ -132,16 +132,20 @@ def test_what_is_over_takes_no_memory() -> None:
     assert found is not None and found.ttl_ms == 7 and table.find(Name("user-7", read_write=True)) is None
 
 
-def test_holders_whose_names_a_mirror_was_not_shown_all_end() -> None:
-    names = [Name("jobs", read_write=False), Name("data", read_write=True)]
-    table = LockTable(
-        {lock_key(name, read_write=rw): StoredLock(token=8).SerializeToString() for name, rw in names}.get
+def test_a_lock_stays_in_memory_while_any_of_its_copied_readers_is_left() -> None:
+    data = Name("data", read_write=True)
+    table = LockTable({lock_key("data", read_write=True): StoredLock(token=8).SerializeToString()}.get)
+    readers = {token: StoredClaim(claim=str(token), session="unknown", reads=True) for token in (7, 8)}
+    table.load(
+        [(held_key("data", token, read_write=True), row.SerializeToString()) for token, row in readers.items()], 0
     )
-    held = [held_key("jobs", 8), held_key("data", 7, read_write=True), held_key("data", 8, read_write=True)]
-    table.load([(key, b"") for key in held], 0)
-    for claim in list(table.claims.values()):
-        table.drop(claim, 10_000, 1)
-    assert table.changes == dict.fromkeys(held)
+    table.expire(lock_table.RESTS_MS, 1)
+    table.drop(table.claims["8"], lock_table.RESTS_MS, 1)
+    for number in range(lock_table.KEPT_MAX):
+        table.create(Name(f"user-{number}", read_write=False), 0)
+    table.tidy()
+    lock = table.find(data)
+    assert lock is not None and list(lock.holders) == ["7"]
 
 
 def test_a_repeated_release_is_known_however_many_followed_it() -> None:

@@ -186,7 +186,7 @@ class LockKeeper:
         if what == "renew":
             renew = request.renew
             lost = [one for one in renew.claims if not table.renew(one, now_ms)]
-            lost += [one for one in renew.others if one not in table.claims]
+            lost += [one for one in renew.others if not table.holds(one)]
             for one in {*renew.claims, *renew.others}.difference(lost):
                 self._gateways.named(gateway, one, request.number)
             return LockAnswer(lost=lost)

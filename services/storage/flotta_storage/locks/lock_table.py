@@ -121,10 +121,7 @@ class LockTable:
             one, lock = StoredClaim.FromString(value), self.find(Name(plain, read_write))
             if lock is None:
                 raise ValueError(f"there is a token of the lock {plain!r}, and no lock")
-            # A promoted mirror may lack the names of holders. Each still needs names of its own, or it would never end.
-            unnamed = f"unknown:{key.hex()}"
-            claim = Claim(one.claim or unnamed, one.session or unnamed, lock, one.reads, one.ttl_ms, token=token)
-            self._add_holder(claim, now_ms)
+            self._add_holder(Claim(one.claim, one.session, lock, one.reads, one.ttl_ms, token=token), now_ms)
             if not lock.rests_ms:
                 lock.rests_ms = now_ms + RESTS_MS
                 self._schedule(lock.rests_ms, lock)
@@ -238,6 +235,10 @@ class LockTable:
         lock.releases.append(release_id)
         self._store(lock)
 
+    def holds(self, claim_id: str) -> bool:
+        claim = self.claims.get(claim_id)
+        return claim is not None and claim.token > 0
+
     def renew(self, claim_id: str, now_ms: int) -> bool:
         """Give the claim its whole time to live again. Returns whether it still has the lock."""
         claim = self.claims.get(claim_id)
@@ -257,7 +258,10 @@ class LockTable:
         """Forget locks that nobody uses, if there are many. All changes must be stored, because these locks are read
         from their rows again."""
         if len(self._locks) > KEPT_MAX:
-            self._locks = {name: lock for name, lock in self._locks.items() if lock.sessions or lock.rests_ms}
+            # Not by `sessions`: all holders that a promoted mirror has copied share one.
+            self._locks = {
+                name: lock for name, lock in self._locks.items() if lock.holders or lock.waiting or lock.rests_ms
+            }
 
     # --- time
 

@@ -113,6 +113,7 @@ class LockBroker:
         elif _subject(claim.request) != _subject(request):
             return LockAnswer.CLAIMED, claim
         request.acquire.place = claim.place
+        claim.token = 0  # a grant since the client's last request may have expired; the keeper's answer decides
         claim.presence.seen()
         if claim.outcome is not None:
             _settle(claim.outcome, LOST)  # the client has sent the request again: the new one gets the answer
