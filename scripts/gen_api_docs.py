@@ -55,7 +55,7 @@ SDK = Reference(
 iterators and contexts are asynchronous.""",
     modules=("flotta", "flotta.primatomic"),
     first=("Client", "Table", "Transaction", "Scan", "Session", "Snapshot", "Watch", "Change", "Live", "Entry"),
-    hidden=frozenset({"TlsFiles.signature", "HeldLock.is_of", "HeldLock.left_s", "HeldLock.look"}),
+    hidden=frozenset({"TlsFiles.signature", "HeldLock.left_s"}),
     given=frozenset(
         {
             "HeldLock",

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import logging
 import os
 import sys
@@ -10,15 +11,17 @@ import threading
 import time
 import traceback
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from queue import Queue
 from typing import Any
 
 import pytest
 from flotta import forks, primatomic
-from flotta._async import locks
+from flotta._async import lock_lease
 from flotta._async.lock_heartbeat import HEARTBEAT_EVERY_S
 from flotta_proto.primatomic import locks_pb2 as pb
+from manual_clock import ManualClock
 
 LIFE_MS = 300
 
@@ -278,7 +281,7 @@ def test_a_gateway_that_never_answers_leaves_time_to_ask_another(
     monkeypatch.setattr(client, "_call", noting)
     with client.lock("app", "jobs"):
         most_ms = asked.get(timeout=30)
-    assert HEARTBEAT_EVERY_S + most_ms / 1000 + HEARTBEAT_EVERY_S < locks.SILENT_S
+    assert HEARTBEAT_EVERY_S + most_ms / 1000 + HEARTBEAT_EVERY_S < lock_lease.SILENT_S
     client.close()
 
 
@@ -415,10 +418,63 @@ def test_a_client_of_two_event_loops_is_closed_in_one() -> None:
 
 def test_a_lock_is_lost_once_nobody_has_answered_for_as_long_as_it_lasts(monkeypatch: pytest.MonkeyPatch) -> None:
     now_s = 100.0
-    monkeypatch.setattr(locks, "_now_s", lambda: now_s)
-    client = primatomic.AsyncClient("localhost")
-    held = locks.AsyncHeldLock(client, "app", "jobs", "session", read_write=False, renew=True)
-    now_s += locks.SILENT_S - 0.1
-    assert held.is_held
+    monkeypatch.setattr(lock_lease, "now_s", lambda: now_s)
+    lease = lock_lease.Lease("app", "jobs", "session", read_write=False, renew=True)
+    now_s += lock_lease.SILENT_S - 0.3
+    assert lease.is_held
     now_s += 0.2
-    assert not held.is_held
+    assert not lease.is_held, "the cluster's clock may be 1% ahead by now"
+
+
+async def test_a_lease_covers_a_grant_between_two_requests(monkeypatch: pytest.MonkeyPatch) -> None:
+    clock = ManualClock()
+    monkeypatch.setattr(lock_lease, "SYSTEM_CLOCK", clock)
+
+    class Delayed(primatomic.AsyncClient):
+        async def _call(self, method: str, kind: Any, **how: Any) -> Any:
+            if method == "AcquireLock" and not clock.elapsed_ms():
+                clock.advance(2_500)  # the grant comes at 1,100 ms, while this reply is on its way
+                return pb.AcquireLockResponse(acquired=False)
+            return answer(method, 6_000)
+
+    async with Delayed("localhost") as client, client.lock("app", "jobs") as held:
+        assert held.is_held
+        clock.advance(1_100 + 6_000 - 2_500)
+        assert not held.is_held
+
+
+def test_the_locks_of_a_client_that_nothing_refers_to_lapse(tmp_path: Path) -> None:
+    def fail_with_a_lock() -> None:
+        client = Noted(tmp_path / "notes")
+        client.acquire_lock("app", "short")
+        threads.update(threading.enumerate())
+        raise ValueError("before the release")
+
+    before, threads = set(threading.enumerate()), set[threading.Thread]()
+    with suppress(ValueError):
+        fail_with_a_lock()
+    assert threads - before
+    for thread in threads - before:
+        thread.join(30)
+        assert not thread.is_alive()
+
+
+def test_a_held_lock_keeps_its_client_alive(tmp_path: Path) -> None:
+    held = Noted(tmp_path / "notes").lock("app", "jobs").__enter__()
+    gc.collect()
+    held.release()
+    assert "ReleaseLock" in (tmp_path / "notes").read_text()
+
+
+def test_locks_are_renewed_when_no_further_thread_can_be_started(
+    client: Noted, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    renewed = threading.Event()
+
+    def no_thread(_: threading.Thread) -> None:
+        monkeypatch.setattr(client, "_call", lambda method, kind, **how: renewed.set() or answer(method))
+        raise RuntimeError("can't start new thread")
+
+    with client.lock("app", "short"):
+        monkeypatch.setattr(threading.Thread, "start", no_thread)
+        assert renewed.wait(30)

@@ -1,30 +1,37 @@
-"""Tells the cluster every few seconds that a client is alive and which locks it holds.
+"""Renews the leases of a client's locks, and reports those that run out.
 
 A client has one heartbeat for each of its event loops or processes. It runs only while there are locks. A forked
 process never speaks for the locks of its parent.
+
+Invariants: each lease has its own schedule, which other locks do not delay. Requests run beside the timer, so one that
+hangs delays neither `on_lost` nor the heartbeats of other namespaces and newer locks. Between requests the heartbeat
+refers to its client only weakly: the locks of a client that nothing else refers to lapse.
 """
 
 from __future__ import annotations
 
-import math
 import os
 import secrets
+from collections import defaultdict
 from collections.abc import Awaitable, Callable
+from functools import partial
 from socket import gethostname
-from typing import TYPE_CHECKING, Final
+from typing import Final
+from weakref import WeakMethod
 
+from flotta._async.lock_lease import Lease, now_s
 from flotta._async.primitives import Background, Event, Lock
-
-if TYPE_CHECKING:
-    from flotta._async.locks import AsyncHeldLock
+from flotta.primatomic_errors import PrimatomicError
 
 HEARTBEAT_EVERY_S: Final = 3.0  # sooner if a lock lasts less than 9 s without one
 HEARTBEAT_TIMEOUT_S: Final = 3.0  # afterwards another gateway can be tried before locks of 5 s or more are lost
 LOCKS_AT_ONCE: Final = 5_000  # the cluster accepts twice as many
 HOST_CHARS_MAX: Final = 64  # a session has 128 characters at most
 
-Tell = Callable[[str, "list[AsyncHeldLock]", float], Awaitable[None]]
-"""Sends the heartbeat for locks of one namespace; the last argument is its timeout in seconds."""
+Leases = list[Lease]
+KeepAlive = Callable[[Leases, float], Awaitable[Leases]]
+"""A method of the client. It sends a heartbeat for leases of one namespace, with a timeout in seconds, and returns the
+lost ones."""
 
 
 def new_session() -> str:
@@ -34,25 +41,27 @@ def new_session() -> str:
 
 
 class AsyncLockHeartbeat:
-    def __init__(self, tell: Tell) -> None:
+    def __init__(self, keep_alive: KeepAlive) -> None:
         self.session = new_session()
-        self._tell = tell
-        self._held: dict[str, AsyncHeldLock] = {}  # by claim
+        self._keep_alive = WeakMethod(keep_alive)
+        self._held: dict[str, Lease] = {}  # by claim
         self._deciding = Lock()  # guards `_is_idle`
         self._background: Background | None = None
         self._is_idle = True  # a new lock needs a new task, because no task will notice it
-        self._ending: dict[AsyncHeldLock, Background] = {}
+        self._requests: list[Background] = []  # each lease is in one open request at most
+        self._ending: dict[Lease, Background] = {}
         self._changed = Event()
         self._is_over = False
 
-    def held(self) -> list[AsyncHeldLock]:
+    def held(self) -> list[Lease]:
         return list(self._held.values())
 
-    async def add(self, held: AsyncHeldLock) -> None:
+    async def add(self, held: Lease) -> None:
         """Include a lock from now on. It replaces an earlier holding of the same lock by the same session."""
         for other in self.held():
             if other.is_of(held.session, held.namespace, held.key, read_write=held.read_write):
                 self.remove(other)
+        held.heartbeat_due_s = held.confirmed_s + _interval_s(held)
         self._held[held.claim] = held
         async with self._deciding:
             starts = self._is_idle or (self._background is not None and self._background.is_done())
@@ -66,13 +75,13 @@ class AsyncLockHeartbeat:
                 raise
         self._changed.set()
 
-    def remove(self, held: AsyncHeldLock) -> None:
+    def remove(self, held: Lease) -> None:
         """Leave out a lock that was released or lost."""
         self._held.pop(held.claim, None)
         if not self._held:
             self._changed.set()
 
-    def let_go_beside(self, held: AsyncHeldLock, work: Background) -> None:
+    def let_go_beside(self, held: Lease, work: Background) -> None:
         """Leave out a lock whose acquisition failed, or whose release was cancelled. `work` releases it in the
         background."""
         self.remove(held)
@@ -80,11 +89,13 @@ class AsyncLockHeartbeat:
             self._ending.pop(one, None)
         self._ending[held] = work
 
-    async def stop(self) -> list[AsyncHeldLock]:
+    async def stop(self) -> list[Lease]:
         """End this heartbeat for good. Returns the locks that the caller has to release."""
         self._is_over = True
         if self._background is not None:
             await self._background.stop()
+        for request in self._requests:
+            await request.stop()
         ending = {one: work for one, work in list(self._ending.items()) if not work.is_done()}
         for work in ending.values():
             await work.stop()
@@ -101,20 +112,55 @@ class AsyncLockHeartbeat:
                 if not self._held:
                     self._is_idle = True
                     return
-            pause_s = min([HEARTBEAT_EVERY_S, self._until_loss_s(), *(one.life_s / 3 for one in self.held())])
-            if await changed.wait(pause_s):
-                continue
-            held = self.held()
-            for one in held:
-                one.look()
-            for namespace in {one.namespace for one in held}:
-                ours = [one for one in held if one.namespace == namespace]
-                for start in range(0, len(ours), LOCKS_AT_ONCE):
-                    most_s = min(HEARTBEAT_TIMEOUT_S, self._until_loss_s())
-                    await self._tell(namespace, ours[start : start + LOCKS_AT_ONCE], most_s)
-            for one in held:
-                one.look()
+            for lease in self.held():
+                lease.report_loss()
+            await self._send_due()
+            await changed.wait(self._pause_s())
 
-    def _until_loss_s(self) -> float:
-        """The time until `on_lost` of some lock is due if the cluster stays silent."""
-        return min((one.left_s for one in self.held() if one.on_lost and one.is_held), default=math.inf)
+    def _pause_s(self) -> float:
+        """The time until a heartbeat is due, or an `on_lost` if the cluster stays silent."""
+        leases, now = self.held(), now_s()
+        heartbeats = [lease.heartbeat_due_s - now for lease in leases]
+        losses = [lease.left_s for lease in leases if lease.on_lost]
+        return max(0.0, min([HEARTBEAT_EVERY_S, *heartbeats, *losses]))
+
+    async def _send_due(self) -> None:
+        """Start the requests that are due. Leases that are due soon share them."""
+        keep_alive, now = self._keep_alive(), now_s()
+        if keep_alive is None:
+            for lease in self.held():
+                self.remove(lease)
+                lease.lose()
+            return
+        soon = [lease for lease in self.held() if lease.heartbeat_due_s - now <= _interval_s(lease) / 2]
+        namespaces = {lease.namespace for lease in soon if lease.heartbeat_due_s <= now}
+        batches: dict[str, list[Lease]] = defaultdict(list)
+        for lease in soon:
+            if lease.namespace in namespaces:
+                lease.heartbeat_due_s = now + HEARTBEAT_TIMEOUT_S + _interval_s(lease)  # until its request has ended
+                batches[lease.namespace].append(lease)
+        self._requests = [request for request in self._requests if not request.is_done()]
+        for leases in batches.values():
+            for start in range(0, len(leases), LOCKS_AT_ONCE):
+                send = partial(self._send, keep_alive, leases[start : start + LOCKS_AT_ONCE])
+                try:
+                    self._requests.append(Background(send))
+                except RuntimeError:  # no further thread can be had
+                    await send()
+
+    async def _send(self, keep_alive: KeepAlive, leases: list[Lease]) -> None:
+        sent_s = now_s()
+        try:
+            lost = await keep_alive(leases, HEARTBEAT_TIMEOUT_S)
+        except PrimatomicError:
+            lost = []  # the next heartbeat follows; a lease counts from the last confirmed one
+        for lease in leases:
+            lease.heartbeat_due_s = sent_s + _interval_s(lease)
+        for lease in lost:
+            self.remove(lease)
+            lease.lose()
+        self._changed.set()
+
+
+def _interval_s(lease: Lease) -> float:
+    return min(HEARTBEAT_EVERY_S, lease.life_s / 3)

@@ -8,7 +8,7 @@ Invariants: a client takes the lock of a `lock(...)` for lost no later than the 
 `force_release_lock` ended it: of that the client learns from the next heartbeat. An acquisition carries an id
 (`claim`), so it counts once, however often it is sent. An acquisition that fails or is cancelled leaves no lock behind,
 and neither does a cancelled release; while no gateway answers, that takes 10 s. A forked process releases none of its
-parent's locks.
+parent's locks. Once nothing refers to a client or its locks, they are no longer renewed.
 
 If a lock of `acquire_lock` has a `ttl_ms`, that is not renewed. If it is 10 s or more, the client learns of its end
 only from the next heartbeat.
@@ -18,7 +18,6 @@ from __future__ import annotations
 
 import math
 import os
-import secrets
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -27,10 +26,10 @@ from typing import Any, Final, cast
 
 from flotta_proto.primatomic import locks_pb2 as pb
 from flotta_proto.primatomic.locks_pb2_grpc import HolderServiceStub, LockServiceStub
-from flotta_runtime.clock import SYSTEM_CLOCK
 
 from flotta._async.lock_heartbeat import AsyncLockHeartbeat, new_session
-from flotta._async.primitives import Background, call_back, current_owner, is_gone
+from flotta._async.lock_lease import SILENT_S, Lease, now_s
+from flotta._async.primitives import Background, current_owner, is_gone
 from flotta.errors import UnavailableError
 from flotta.models import Data, Duration, LockInfo
 from flotta.primatomic_arguments import checked
@@ -42,14 +41,8 @@ from flotta.primatomic_errors import (
     primatomic_error,
 )
 
-SILENT_S: Final = 10.0  # after this silence of a client the cluster gives its locks to others
 FIRST_WAIT_MS: Final = 1_000  # the first request waits only briefly, to notice soon if there is no cluster
 WAIT_MS: Final = 300_000  # longest wait of one request; the client keeps its place in the queue for the next one
-
-
-def _now_s() -> float:
-    """From a clock that goes on while the machine sleeps, like the cluster's."""
-    return SYSTEM_CLOCK.elapsed_ms() / 1000
 
 
 class AsyncHeldLock:
@@ -58,52 +51,27 @@ class AsyncHeldLock:
     `token` grows with each new holder. Other systems can use it to refuse writes of earlier holders.
     """
 
-    def __init__(
-        self, locks: AsyncLocks, namespace: str, key: str, session: str, *, read_write: bool, renew: bool
-    ) -> None:
+    def __init__(self, locks: AsyncLocks, lease: Lease) -> None:
         self._locks = locks
-        self.claim = secrets.token_hex(8)
-        self.metadata = (("primatomic-session", session), ("primatomic-claim", self.claim))
-        self.namespace = namespace
-        self.key = key
-        self.read_write = read_write
-        self.session = session
-        self.renew = renew  # each heartbeat begins `ttl_ms` anew
-        self.ttl_ms: Duration | None = None  # overrides the lock's own
-        self.token = 0
-        self.lost = False
-        self.on_lost: list[Callable[[], object]] = []  # empty after the call, or after the release
-        self.process = os.getpid()
-        self.life_s = SILENT_S  # how long the lock lasts without a heartbeat
-        self.heard_s = _now_s()  # when the last heartbeat was sent that the cluster confirmed
+        self._lease = lease
+        self.namespace = lease.namespace
+        self.key = lease.key
+        self.token = lease.token
 
     @property
     def is_held(self) -> bool:
         """Whether this client still holds the lock, as far as it can know."""
-        return not self.lost and self.left_s > 0
+        return self._lease.is_held
 
     @property
     def left_s(self) -> float:
         """How long this client still counts on the lock if no gateway answers any more."""
-        return self.heard_s + self.life_s - _now_s()
+        return self._lease.left_s
 
     @property
     def is_renewed(self) -> bool:
         """Whether `left_s` begins anew with each heartbeat that the cluster confirms."""
-        return self.renew or self.life_s == SILENT_S
-
-    def look(self) -> None:
-        """If the lock is lost, call `on_lost`, once."""
-        if self.is_held:
-            return
-        try:
-            on_lost = self.on_lost.pop()  # only one of several threads gets it
-        except IndexError:
-            return
-        call_back(on_lost, f"on_lost of the lock {self.key!r}")
-
-    def is_of(self, session: str, namespace: str, key: str, *, read_write: bool) -> bool:
-        return (self.session, self.namespace, self.key, self.read_write) == (session, namespace, key, read_write)
+        return self._lease.is_renewed
 
     async def put_key(self, key: str, value_bytes: Data, ttl_ms: Duration | None = None) -> None:
         """Set a value, as the client does. FailedPrecondition if the lock is lost; then nothing is written."""
@@ -116,17 +84,16 @@ class AsyncHeldLock:
 
     async def release(self) -> None:
         """Release the lock. FailedPrecondition if it was lost before: others may have held it already."""
-        await self._locks._release(self)
+        await self._locks._release(self._lease)
 
     async def _write(self, method: str, kind: Any, **fields: Any) -> None:
-        guard = pb.Guard(lock=self.key, token=self.token, read_write=self.read_write)
+        guard = pb.Guard(lock=self.key, token=self.token, read_write=self._lease.read_write)
         try:
             await self._locks._call(method, kind, stub=HolderServiceStub, changes=True, guard=guard, **fields)
         except FailedPrecondition as error:
             # Other refusals, such as that of a read-only namespace, do not name the token.
             if f"token {self.token}" in str(error):
-                self.lost = True
-                self.look()
+                self._lease.lose()
             raise
 
 
@@ -215,7 +182,7 @@ class AsyncLocks(ABC):
             raise primatomic_error(error) from error
         found = self._heartbeats.get(owner)
         if found is None:
-            found = self._heartbeats.setdefault(owner, AsyncLockHeartbeat(self._tell))
+            found = self._heartbeats.setdefault(owner, AsyncLockHeartbeat(self._keep_alive))
         return found
 
     async def _acquire_once(
@@ -223,18 +190,18 @@ class AsyncLocks(ABC):
     ) -> int:
         given = checked(namespace=namespace, key=key, timeout_ms=timeout_ms)
         wait_ms, session = given.pop("timeout_ms"), self._here().session
-        held = AsyncHeldLock(self, **given, session=session, read_write=read_write, renew=False)
+        held = Lease(**given, session=session, read_write=read_write, renew=False)
         return held.token if await self._take(held, wait_ms, write=write) else 0
 
-    async def _take(self, held: AsyncHeldLock, timeout_ms: int | None, *, write: bool = True) -> bool:
+    async def _take(self, held: Lease, timeout_ms: int | None, *, write: bool = True) -> bool:
         """Acquire a lock and include it in the heartbeat. False: it was not available in time."""
         try:
             if not await self._acquire(held, timeout_ms, write=write):
                 if timeout_ms:
                     await self._give_up(held)  # leave the queue
                 return False
-            if not held.is_held:  # the request waited for longer than the lock lasts: ask whether it is still held
-                lost = await self._keep_alive(held.namespace, [held])
+            if held.left_s < held.life_s / 2:  # the wait has used up most of the lease, as far as this client can know
+                lost = await self._keep_alive([held])
                 if lost or (held.is_renewed and not held.is_held):
                     raise DeadlineExceeded(
                         f"the lock {held.key!r} was lost before this client learned that it had it: the answer took "
@@ -246,21 +213,21 @@ class AsyncLocks(ABC):
             raise
         return True
 
-    async def _acquire(self, held: AsyncHeldLock, timeout_ms: int | None, *, write: bool) -> bool:
-        until_s = None if timeout_ms is None else _now_s() + timeout_ms / 1000
+    async def _acquire(self, held: Lease, timeout_ms: int | None, *, write: bool) -> bool:
+        until_s = None if timeout_ms is None else now_s() + timeout_ms / 1000
         method, kind = "AcquireLock", cast("Any", pb.AcquireLockRequest)
         fields: dict[str, Any] = {"metadata": held.metadata, "ttl_ms": held.ttl_ms}
         if held.read_write:
             method, kind, fields["write"] = "AcquireRWLock", pb.AcquireRWLockRequest, write
         most_ms = FIRST_WAIT_MS
         while True:
-            left_ms = most_ms if until_s is None else max(0, int((until_s - _now_s()) * 1000))
-            wait_ms, asked_s = min(left_ms, most_ms), _now_s()
+            left_ms = most_ms if until_s is None else max(0, int((until_s - now_s()) * 1000))
+            wait_ms = min(left_ms, most_ms)
             found: pb.AcquireLockResponse = await self._order(
                 *(method, kind, held.namespace, held.key), wait_ms=wait_ms, timeout_ms=wait_ms, **fields
             )
             if found.acquired:
-                held.token, held.heard_s = found.token, asked_s
+                held.token = found.token
                 held.life_s = min(SILENT_S, found.ttl_ms / 1000 or SILENT_S)
                 return True
             if until_s is not None and left_ms <= most_ms:
@@ -282,7 +249,7 @@ class AsyncLocks(ABC):
         metadata = (("primatomic-session", here.session),)
         await self._order(method, pb.ReleaseLockRequest, **lock, metadata=metadata)
 
-    async def _release(self, held: AsyncHeldLock) -> None:
+    async def _release(self, held: Lease) -> None:
         if held.process != os.getpid():
             raise FailedPrecondition(f"the lock {held.key!r} belongs to the process from which this one was forked")
         self._here().remove(held)
@@ -296,18 +263,18 @@ class AsyncLocks(ABC):
             self._give_up_beside(held)
             raise
 
-    async def _let_go(self, held: AsyncHeldLock) -> None:
+    async def _let_go(self, held: Lease) -> None:
         method = "ReleaseRWLock" if held.read_write else "ReleaseLock"
         await self._order(method, pb.ReleaseLockRequest, held.namespace, held.key, metadata=held.metadata)
 
-    async def _give_up(self, held: AsyncHeldLock) -> None:
+    async def _give_up(self, held: Lease) -> None:
         """Release whatever the acquisition has reached: a place in the queue, the lock, or nothing."""
         try:
             await self._let_go(held)
         except PrimatomicError:
             return  # the cluster releases the lock after a while of silence
 
-    def _give_up_beside(self, held: AsyncHeldLock) -> None:
+    def _give_up_beside(self, held: Lease) -> None:
         """Do `_give_up` in the background."""
         held.on_lost.clear()
         self._here().let_go_beside(held, Background(lambda: self._give_up(held)))
@@ -323,8 +290,7 @@ class AsyncLocks(ABC):
         if here is None:
             return
         for held in await here.stop():
-            held.lost = True
-            held.look()
+            held.lose()
             try:
                 await self._let_go(held)
             except (Unavailable, DeadlineExceeded):
@@ -332,35 +298,23 @@ class AsyncLocks(ABC):
             except PrimatomicError:
                 continue  # the lock was lost before
 
-    async def _tell(self, namespace: str, held: list[AsyncHeldLock], most_s: float) -> None:
-        """Send a heartbeat for these locks. Later heartbeats leave out those that it finds lost."""
-        try:
-            lost = await self._keep_alive(namespace, held, most_s)
-        except PrimatomicError:
-            return  # the next heartbeat follows; `is_held` counts the time since the last confirmed one
-        for one in lost:
-            one.lost = True
-            one.look()
-            self._here().remove(one)
-
-    async def _keep_alive(
-        self, namespace: str, held: list[AsyncHeldLock], most_s: float = math.inf
-    ) -> list[AsyncHeldLock]:
-        """Tell the cluster that this client is alive. Returns those of these locks that it has lost."""
-        asked_s = _now_s()
-        held_locks = [pb.Held(key=one.key, read_write=one.read_write, claim=one.claim, renew=one.renew) for one in held]
-        metadata = (("primatomic-session", held[0].session),)
+    async def _keep_alive(self, leases: list[Lease], timeout_s: float = math.inf) -> list[Lease]:
+        """Send a heartbeat for leases of one namespace. Returns those that are lost."""
+        sent_s = now_s()
         fields: dict[str, Any] = {
-            "metadata": metadata,
-            "namespace": namespace,
-            "held": held_locks,
-            "most_ms": most_s * 1000,
+            "metadata": (("primatomic-session", leases[0].session),),
+            "namespace": leases[0].namespace,
+            "held": [
+                pb.Held(key=lease.key, read_write=lease.read_write, claim=lease.claim, renew=lease.renew)
+                for lease in leases
+            ],
+            "most_ms": timeout_s * 1000,
         }
-        found = await self._call("KeepAlive", pb.KeepAliveRequest, stub=HolderServiceStub, **fields)
-        for one in held:
-            if one.is_renewed and one.claim not in found.lost:
-                one.heard_s = asked_s
-        return [one for one in held if one.claim in found.lost]
+        lost = set((await self._call("KeepAlive", pb.KeepAliveRequest, stub=HolderServiceStub, **fields)).lost)
+        for lease in leases:
+            if lease.claim not in lost:
+                lease.confirm(sent_s)
+        return [lease for lease in leases if lease.claim in lost]
 
     async def _order(self, method: str, kind: Any, namespace: str, key: str, **fields: Any) -> Any:
         fields |= {"namespace": namespace, "key": key}
@@ -377,28 +331,28 @@ class AsyncLockContext:
     ttl_ms: int | None
     timeout_ms: int | None
     on_lost: Callable[[], object] | None
-    _held: AsyncHeldLock | None = None
+    _lease: Lease | None = None
 
     async def __aenter__(self) -> AsyncHeldLock:
         locks = self.locks
         await locks.create_lock(self.namespace, self.key)
-        held = AsyncHeldLock(locks, self.namespace, self.key, new_session(), read_write=False, renew=True)
-        held.ttl_ms = self.ttl_ms
+        lease = Lease(self.namespace, self.key, new_session(), read_write=False, renew=True)
+        lease.ttl_ms = self.ttl_ms
         if self.on_lost is not None:
-            held.on_lost.append(self.on_lost)
-        if not await locks._take(held, self.timeout_ms):
+            lease.on_lost.append(self.on_lost)
+        if not await locks._take(lease, self.timeout_ms):
             raise DeadlineExceeded(f"the lock {self.key!r} was not available within {self.timeout_ms} ms")
-        self._held = held
-        return held
+        self._lease = lease
+        return AsyncHeldLock(locks, lease)
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        held, self._held = self._held, None
-        if held is None or held.process != os.getpid():
+        lease, self._lease = self._lease, None
+        if lease is None or lease.process != os.getpid():
             return
         try:
-            await held.release()
+            await self.locks._release(lease)
         except PrimatomicError as failure:
             if error is None:
                 raise
