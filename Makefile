@@ -14,7 +14,7 @@ unexport PYTHONDONTWRITEBYTECODE
 SIDE_BY_SIDE = --numprocesses $(or $(WORKERS),$$(python3 -c 'import os; print(3 + len(os.sched_getaffinity(0)))')) --no-loadscope-reorder
 
 .PHONY: bank bank-embedded bank-mirrored built bench-tools container-engine help dev up setup build build-release run-cluster run-gateway bootstrap-cluster smoke-test stop cluster-status logs wipe-data clean format lint \
-	test test-quick test-python test-native sim sim-cluster sim-planted sim-cluster-planted self-care installing mixed-releases kvdb-sequences bench bench-full k6-gateway-bench k6-admin-bench ghz-gateway-bench vegeta-admin-bench soak profile overload fuzz compose-test proto sync-client docs site wheels sim-embedded release console-pictures
+	test test-quick test-python test-native sim sim-cluster sim-planted sim-cluster-planted sim-locks sim-locks-planted self-care installing mixed-releases kvdb-sequences bench bench-full k6-gateway-bench k6-admin-bench ghz-gateway-bench vegeta-admin-bench soak profile overload fuzz compose-test proto sync-client docs site wheels sim-embedded release console-pictures
 
 help: ## list the targets
 	@grep -hE '^[a-z][a-z0-9-]*:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  %-18s %s\n", $$1, $$2}'
@@ -106,6 +106,9 @@ sim: build ## SEEDS=n: that many fresh seeds; SEED=k: replay one exactly and pri
 sim-cluster: build ## SEEDS=n: that many fresh seeds of whole clusters; SEED=k: replay one exactly
 	$(PYTHON) tests/simulation/run.py --cluster $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),50))
 
+sim-locks: build ## SEEDS=n: that many fresh seeds of the SDK's lock client; SEED=k: replay one exactly
+	$(PYTHON) tests/simulation/run.py --locks $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),50))
+
 sim-embedded: build ## SEEDS=n: so many seeds for each promise of the embedded database
 	SIM_EMBEDDED_SEEDS=$(or $(SEEDS),12) $(PYTHON) -m pytest -q $(SIDE_BY_SIDE) tests/simulation/test_embedded_failover.py \
 		tests/simulation/test_embedded_nemesis.py tests/simulation/test_embedded_transfers.py
@@ -115,6 +118,9 @@ sim-planted: build ## plant known bugs, one at a time, and count the seeds until
 
 sim-cluster-planted: build ## the same for the simulator of whole clusters
 	$(PYTHON) tests/simulation/planted.py --cluster
+
+sim-locks-planted: build ## the same for the simulator of lock clients
+	$(PYTHON) tests/simulation/planted.py --locks
 
 self-care: build ## real clusters under load lose, gain and empty nodes, have wrong clocks, and tell why (three minutes); TRANSPORT=grpcio: over that
 	FLOTTA_TEST_TRANSPORT=$(TRANSPORT) $(PYTHON) -m pytest -q -s tests/e2e/test_self_care.py tests/e2e/test_wrong_clocks.py

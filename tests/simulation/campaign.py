@@ -1,7 +1,7 @@
 """Many seeds in a row, and the demand that everything which can happen did.
 
 A campaign that found nothing because nothing happened is a failure too: the counts of all seeds are added up, and
-each of what its simulator demands must be there. There are two simulators: bare shards, and whole clusters.
+each of what its simulator demands must be there. The simulators run bare shards, whole clusters, or lock clients.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from pathlib import Path
 
 from cluster_profile import ClusterProfile, draw_cluster
 from cluster_world import run_cluster
+from lock_world import run_locks
 from shard_world import RunResult, run_seed
 from sim.profile import draw_profile
 
@@ -103,6 +104,25 @@ CLUSTER = Simulator(
         "sources_restored", "sources_restored_and_written",
     ),
 )  # fmt: skip
+LOCKS = Simulator(
+    "sim-locks",
+    HERE / "lock_corpus.txt",
+    run_locks,
+    {
+        "locks_acquired": "locks acquired",
+        "rw_locks_acquired": "read-write locks",
+        "losses_reported": "calls of on_lost",
+        "holders_overtaken": "holders overtaken",
+        "late_writes": "writes after a loss",
+        "locks_abandoned": "forgotten clients",
+        "clients_paused": "paused clients",
+        "calls_disturbed": "lost or late calls",
+        "servers_crashed": "crashes",
+        "moves_planned": "planned moves",
+        "moves_cancelled": "cancelled moves",
+    },
+    (),
+)
 
 
 @dataclass(frozen=True, slots=True)

@@ -335,14 +335,16 @@ class Cluster:
 def run_cluster(profile: ClusterProfile, echo: Callable[[str], None] | None = None) -> RunResult:
     """Run one seed to its end, or to the step that broke something."""
     with muted_logs(), few_rows_are_many(), slow_readers(), quick_mirrors(profile.seed):
-        return _run(Cluster(profile, echo), echo)
+        cluster = Cluster(profile, echo)
+        return run_to_result(cluster, cluster.run, echo)
 
 
-def _run(cluster: Cluster, echo: Callable[[str], None] | None) -> RunResult:
+def run_to_result(cluster: Cluster, run: Callable[[], None], echo: Callable[[str], None] | None) -> RunResult:
+    """Call `run`, and bury the cluster. What it raises is the violation."""
     profile = cluster.profile
     transcript, violation = cluster.world.transcript, ""
     try:
-        cluster.run()
+        run()
     except (SafetyViolation, LivenessViolation) as broken:
         violation = f"{type(broken).__name__}: {broken}"
     except BaseException as crashed:

@@ -24,10 +24,11 @@ HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
 PATCHES = HERE / "planted"
 CLUSTER_PATCHES = HERE / "planted_cluster"
-PARTS = ("libs", "services", "native", "tests/harness", "tests/simulation")
+LOCK_PATCHES = HERE / "planted_locks"
+PARTS = ("libs", "services", "clients/python", "native", "tests/harness", "tests/simulation")
 PACKAGES = (
     "libs/proto", "libs/cluster", "libs/consensus", "libs/replica", "libs/embedded", "libs/runtime",
-    "services/storage", "services/coordinator", "services/gateway",
+    "services/storage", "services/coordinator", "services/gateway", "clients/python",
 )  # fmt: skip
 SEEDS_MAX = 150
 QUICK_BUILD = {
@@ -158,11 +159,13 @@ def main() -> int:
     parser.add_argument("--base", type=int, help="the first seed (default: from the time of day)")
     parser.add_argument("--folder", type=Path, default=ROOT / "build/planted", help="where to work")
     parser.add_argument("--cluster", action="store_true", help="the bugs for the simulator of whole clusters")
+    parser.add_argument("--locks", action="store_true", help="the bugs for the simulator of lock clients")
     options = parser.parse_args()
     base = options.base if options.base is not None else int(time.time() * 1_000) % (1 << 40)
-    patches = sorted(
-        read_patches(options.names, CLUSTER_PATCHES if options.cluster else PATCHES), key=lambda patch: patch.native
-    )
+    folder, flags = (CLUSTER_PATCHES, ["--cluster"]) if options.cluster else (PATCHES, [])
+    if options.locks:
+        folder, flags = LOCK_PATCHES, ["--locks"]
+    patches = sorted(read_patches(options.names, folder), key=lambda patch: patch.native)
     garden = Garden(options.folder.resolve())
     print(f"copying the tree; seeds from {base} on", flush=True)
     garden.dig(native=any(patch.native for patch in patches))
@@ -172,7 +175,7 @@ def main() -> int:
         garden.plant(patch)
         if not patch.native:
             garden.clean_module()
-        found = garden.run(patch.seeds_max, base, [*(["--cluster"] if options.cluster else []), *patch.flags])
+        found = garden.run(patch.seeds_max, base, [*flags, *patch.flags])
         garden.weed(patch)
         took = f"{time.monotonic() - began:.0f} s"
         if found.seeds:

@@ -14,9 +14,10 @@ import pytest
 
 PATCHES = planted.read_patches([])
 CLUSTER_PATCHES = planted.read_patches([], planted.CLUSTER_PATCHES)
+LOCK_PATCHES = planted.read_patches([], planted.LOCK_PATCHES)
 
 
-@pytest.mark.parametrize("patch", [*PATCHES, *CLUSTER_PATCHES], ids=lambda patch: patch.path.stem)
+@pytest.mark.parametrize("patch", [*PATCHES, *CLUSTER_PATCHES, *LOCK_PATCHES], ids=lambda patch: patch.path.stem)
 def test_every_patch_applies_and_leaves_valid_sources(patch: planted.Patch, tmp_path: Path) -> None:
     text = patch.path.read_text()
     touched = re.findall(r"^\+\+\+ b/(\S+)", text, re.MULTILINE)
@@ -67,6 +68,15 @@ def test_a_bug_of_a_cluster_is_found(tmp_path: Path) -> None:
     garden.plant(patch)
     assert garden.run(12, 1, ["--cluster"]).seeds, "it was not found"
     garden.weed(patch)
+
+
+@pytest.mark.timeout(240)
+def test_a_bug_of_the_lock_client_is_found(tmp_path: Path) -> None:
+    garden = planted.Garden(tmp_path)
+    garden.dig(native=False)
+    (patch,) = planted.read_patches(["new-locks-delay-heartbeats"], planted.LOCK_PATCHES)
+    garden.plant(patch)
+    assert "without any fault" in garden.run(12, 1, ["--locks"]).how
 
 
 def test_a_patch_says_what_it_breaks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
