@@ -52,7 +52,7 @@ if TYPE_CHECKING:
     from flotta._async.sessions import AsyncSession
     from flotta._async.snapshots import AsyncSnapshot
     from flotta._async.tables import AsyncTable
-    from flotta._async.transactions import AsyncTransaction
+    from flotta._async.transact import AsyncTransaction
     from flotta._async.watches import AsyncWatch
     from flotta._sync.client import Client
     from flotta._sync.live import Live
@@ -60,7 +60,7 @@ if TYPE_CHECKING:
     from flotta._sync.sessions import Session
     from flotta._sync.snapshots import Snapshot
     from flotta._sync.tables import Table
-    from flotta._sync.transactions import Transaction
+    from flotta._sync.transact import Transaction
     from flotta._sync.watches import Watch
 
     __version__: str
@@ -119,7 +119,7 @@ _MODULES = {
     "Session": "sessions",
     "Snapshot": "snapshots",
     "Table": "tables",
-    "Transaction": "transactions",
+    "Transaction": "transact",
     "Watch": "watches",
 }
 """The module of each class in `flotta._sync`, and with `Async` before its name in `flotta._async`."""

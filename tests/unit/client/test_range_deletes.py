@@ -7,7 +7,7 @@ from typing import Any, cast
 from flotta._async import transactions
 from flotta._async.calls import AsyncCalls
 from flotta._async.connections import AsyncConnections
-from flotta._async.transactions import AsyncTransaction
+from flotta._async.transact import AsyncTransaction, transact
 from flotta.attempts import Attempts
 from flotta_proto.flotta import txn_pb2
 from flotta_proto.flotta.kv_pb2 import ScanRequest, ScanResponse
@@ -53,5 +53,5 @@ async def test_all_pages_that_a_transaction_reads_share_its_time() -> None:
         return len(await transaction.scan(b"k"))
 
     cluster = Cluster()
-    assert await transactions.transact(calls_to(cluster), read, 1_000) == PAGES
+    assert await transact(calls_to(cluster), read, 1_000) == PAGES
     assert len(cluster.deadlines_s) == PAGES + 1 and len(set(cluster.deadlines_s)) == 1

@@ -6,6 +6,7 @@ Each test ends by itself or by the time limit: a lost wake-up is a call that wai
 import contextlib
 import ctypes
 import random
+import signal
 import threading
 import time
 
@@ -17,6 +18,7 @@ from flotta import Client
 from flotta._sync import pipeline_manager
 from flotta._sync.pipeline import open_pipeline
 from flotta.pipeline.failures import PipelineRpcError
+from flotta.pipeline.nonblocking_socket import NonblockingSocket
 from flotta.pipeline.requests import OpenRequest
 from loop_thread import LoopThread
 
@@ -129,3 +131,29 @@ def test_a_thread_that_is_interrupted_gives_its_job_back(gateway):
     joined((victim, *threads))
     pipelines.made[-1].close()
     assert len(done) > 40
+
+
+@pytest.mark.parametrize("step", ["shake_hands", "send", "receive"])
+def test_the_timeout_error_of_an_alarm_is_no_broken_connection(gateway, monkeypatch, step):
+    """TimeoutError is an OSError. The call must not be retried as if the socket had raised it."""
+    original = getattr(NonblockingSocket, step)
+
+    def alarm(_number, _frame):
+        raise TimeoutError("the alarm")
+
+    def interrupted(*arguments):
+        monkeypatch.setattr(NonblockingSocket, step, original)
+        signal.raise_signal(signal.SIGUSR1)
+
+    monkeypatch.setattr(pipeline_manager, "CALLS_MIN", 0)
+    before = signal.signal(signal.SIGUSR1, alarm)
+    try:
+        with Client(gateway.address, timeout_ms=TIMEOUT_MS) as client:
+            if step != "shake_hands":
+                client.get("k")
+            monkeypatch.setattr(NonblockingSocket, step, interrupted)
+            with pytest.raises(TimeoutError, match="the alarm"):
+                client.transact(lambda t: t.get("k"))
+            assert client.get("k") is None
+    finally:
+        signal.signal(signal.SIGUSR1, before)

@@ -14,7 +14,7 @@ from flotta.models import Call, Consistency, Data, Duration
 if TYPE_CHECKING:
     from flotta._async.live import AsyncLive
     from flotta._async.snapshots import AsyncSnapshot
-    from flotta._async.transactions import AsyncTransaction
+    from flotta._async.transact import AsyncTransaction
     from flotta._async.watches import AsyncWatch
 
 R = TypeVar("R")
@@ -133,13 +133,16 @@ class AsyncTable(AsyncKeyCalls):
 
         If anything that the function has read changes before the commit, nothing is written and the function runs
         again, while there is time. So it should have no effects except through its transaction. If it raises an error,
-        nothing is written.
+        nothing is written, and its reads are checked in the same way before the error reaches the caller. A
+        TimeoutError, a cancellation and an exception of a signal handler reach the caller at once.
+
+        Several tasks or threads may use the transaction until the function returns.
 
         All keys must be in one shard. A table with one shard has all keys in it.
         """
-        from flotta._async import transactions  # most programs have none
+        from flotta._async import transact  # most programs have none
 
-        return await transactions.transact(self._calls, function, timeout_ms)
+        return await transact.transact(self._calls, function, timeout_ms)
 
     async def call(self, function: str, *arguments: Any, key: Data = b"", timeout_ms: Duration | None = None) -> Any:
         """Run a function that is registered on the storage nodes, next to the data. Returns its result.

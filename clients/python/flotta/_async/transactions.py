@@ -1,22 +1,16 @@
-"""Atomic changes of several keys: `transact`, and the calls that are built on transactions.
-
-`transact` runs a function, keeps back what it writes, and commits that with a list of everything that it has read.
-Invariant: nothing is written unless every row and range that was read is still the same. The result is as if the
-function had run alone, at the moment of the commit.
+"""Sends transactions, and has the calls that are built on them: counters, `put_many` and deletions of ranges.
 
 All keys and ranges of a transaction must be in one shard. The cluster refuses any other transaction.
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from flotta_cluster.hashing import table_key_hash, table_of
 from flotta_cluster.ranges import bounds_of
-from flotta_cluster.row_digest import digest_of_rows
 from flotta_cluster.txn_checks import STEPS_MAX
 from flotta_proto.flotta import txn_pb2 as pb
 from flotta_proto.flotta.txn_pb2_grpc import RangesStub, TransactionsStub
@@ -24,182 +18,16 @@ from flotta_proto.kvdb.gateway_pb2 import Status
 
 from flotta import arguments
 from flotta._async.calls import AsyncCalls
-from flotta._async.primitives import Channel, returned_by
+from flotta._async.primitives import Channel
 from flotta._async.scans import AsyncPager, AsyncScan
 from flotta.attempts import Attempts
-from flotta.errors import (
-    AlreadyExistsError,
-    FlottaError,
-    InvalidArgumentError,
-    OutcomeUnknownError,
-    UnavailableError,
-)
-from flotta.messages import get_request, raise_unless_ok, scan_request
-from flotta.models import Consistency, Data, Delete, Duration, Entry
+from flotta.errors import AlreadyExistsError, FlottaError, InvalidArgumentError
+from flotta.messages import raise_unless_ok, scan_request
+from flotta.models import Data, Delete, Duration
 from flotta.resending import raise_in_doubt, renewed_id
 
-R = TypeVar("R")
-_NOT_WRITTEN = "nothing was written"
-CONFLICTS_AT_ONCE = 3  # conflicts after which a function runs again without a pause
 PIECE_ROWS = 500
 TXN_ROWS_MAX = 10_000
-
-
-class AsyncTransaction:
-    """Reads and writes of a function that `transact` runs. Writes are kept back until the function has returned."""
-
-    def __init__(self, calls: AsyncCalls, attempts: Attempts) -> None:
-        self._calls = calls
-        self._attempts = attempts
-        self._read: dict[bytes, Entry | None] = {}
-        self._ranges: list[pb.Compare] = []
-        self._written: dict[bytes, pb.Step] = {}
-        self._end = ""  # the outcome, once the function has returned
-
-    async def get(self, key: Data) -> Entry | None:
-        """The entry under `key`, or None. An entry that this transaction has written has version 0."""
-        self._check_open()
-        name = arguments.data("key", key)
-        if name in self._written:
-            return _entry_of(self._written[name])
-        if name not in self._read:
-            self._check_time()
-            with _nothing_written():
-                self._read[name] = await self._calls.get(get_request(name), self._attempts.left_s() * 1000)
-        return self._read[name]
-
-    async def scan(
-        self, prefix: Data = b"", *, start: Data = b"", end: Data = b"", limit: int = 0, reverse: bool = False
-    ) -> list[Entry]:
-        """The entries whose keys begin with `prefix` and lie in [start, end), in key order. The writes of this
-        transaction are included."""
-        self._check_open()
-        request = scan_request(prefix, start, end, reverse=reverse, consistency=Consistency.STRONG)
-        low, high = bounds_of(request.prefix, request.start, request.end)
-        if high and low >= high:
-            return []
-        self._check_time()
-        pager = AsyncPager(self._calls, attempts=self._attempts)
-        # Rows that this transaction has deleted are found, too, and do not count.
-        most = limit + len(self._written) if limit else 0
-        with _nothing_written():
-            found = [entry async for page in AsyncScan(pager, request, most, 0).pages() for entry in page.entries]
-        if most and len(found) == most:
-            low, high = (found[-1].key, high) if reverse else (low, found[-1].key + b"\x00")
-        rows = sorted((entry.key, entry.version) for entry in found)
-        digest = digest_of_rows(rows)
-        self._ranges.append(pb.Compare(key=low, range_end=high, target=pb.Compare.ROWS, value=digest))
-        seen = {entry.key: entry for entry in found}
-        for key, step in self._written.items():
-            if low <= key and (not high or key < high):
-                mine = _entry_of(step)
-                if mine is None:
-                    seen.pop(key, None)
-                else:
-                    seen[key] = mine
-        ordered = [seen[key] for key in sorted(seen, reverse=reverse)]
-        return ordered[:limit] if limit else ordered
-
-    def put(self, key: Data, value: Data, *, ttl_ms: Duration = 0) -> None:
-        """Store `value` under `key` when the transaction commits."""
-        self._check_open()
-        name, ttl = arguments.data("key", key), arguments.ttl_ms(ttl_ms)
-        put = pb.PutStep(key=name, value=arguments.value(value), ttl_ms=ttl)
-        self._written[name] = pb.Step(put=put)
-
-    def delete(self, key: Data) -> None:
-        """Delete `key` when the transaction commits."""
-        self._check_open()
-        name = arguments.data("key", key)
-        self._written[name] = pb.Step(delete=pb.DeleteStep(key=name))
-
-    def _check_open(self) -> None:
-        if self._end:
-            raise InvalidArgumentError(f"a transaction was used after its function had returned; {self._end}")
-
-    def _check_time(self) -> None:
-        if self._attempts.is_over():
-            raise UnavailableError("nothing was done: the time was up before the transaction could commit")
-
-    async def _run(self, function: Callable[[AsyncTransaction], Awaitable[R]]) -> R:
-        """The result of the function, which cannot use the transaction afterwards."""
-        try:
-            return arguments.finished(await returned_by(function, self), self)
-        finally:
-            self._end = _NOT_WRITTEN
-
-    async def _commit(self) -> bool:
-        """Write everything if all that was read is still the same. Returns whether it was."""
-        count = len(self._read) + len(self._ranges) + len(self._written)
-        if count > STEPS_MAX:
-            raise InvalidArgumentError(
-                f"the function reads and writes {count} keys and ranges; the limit is {STEPS_MAX}"
-            )
-        self._end = "what the function wrote may have been committed"
-        succeeded = await self._send(self._written.values())
-        self._end = "what the function wrote was committed before" if succeeded else _NOT_WRITTEN
-        return succeeded
-
-    async def _send(self, steps: Iterable[pb.Step]) -> bool:
-        compares = [
-            pb.Compare(key=key, target=pb.Compare.VERSION, version=entry.version if entry is not None else 0)
-            for key, entry in self._read.items()
-        ]
-        txn = pb.Txn(compares=[*compares, *self._ranges], success=steps)
-        if not txn.compares and not txn.success:
-            return True
-        self._check_time()
-        return (await commit(self._calls, txn, self._attempts)).succeeded
-
-
-@contextmanager
-def _nothing_written() -> Iterator[None]:
-    """For reads: a read without an answer leaves no doubt about writes."""
-    try:
-        yield
-    except OutcomeUnknownError as error:
-        raise UnavailableError(f"nothing was done: {error}", shard_id=error.shard_id) from error
-
-
-def _entry_of(step: pb.Step) -> Entry | None:
-    if not step.HasField("put"):
-        return None
-    return Entry(step.put.key, step.put.value, 0, 0, 0, 0)
-
-
-async def transact(
-    calls: AsyncCalls, function: Callable[[AsyncTransaction], Awaitable[R]], timeout_ms: Duration | None
-) -> R:
-    """The result of the run that was committed."""
-    arguments.function(function)
-    attempts = calls.attempts(timeout_ms)
-    conflicts = 0
-    while True:
-        transaction = AsyncTransaction(calls, attempts)
-        try:
-            result = await transaction._run(function)
-        except FlottaError:
-            raise
-        except Exception as error:
-            # The function may have failed only because it saw rows of two different moments.
-            if await _is_right(error, transaction):
-                raise
-        else:
-            if await transaction._commit():
-                return result
-        conflicts += 1
-        if conflicts > CONFLICTS_AT_ONCE and not await calls.cluster.rest(attempts):
-            raise UnavailableError(f"nothing was done: others changed what was read, {conflicts} times in a row")
-
-
-async def _is_right(error: Exception, transaction: AsyncTransaction) -> bool:
-    """Whether an error of the function was raised on rows that are still the same, as far as the cluster tells.
-    `transact` does not ask this of a FlottaError: it raises that at once."""
-    try:
-        return await transaction._send(())  # with no steps: only compares
-    except FlottaError as failure:
-        error.add_note(f"nothing was written; whether others changed what the function had read is unknown: {failure}")
-        return True
 
 
 async def commit(calls: AsyncCalls, txn: pb.Txn, attempts: Attempts) -> pb.CommitResponse:

@@ -29,6 +29,7 @@ from selectors import EVENT_READ, EVENT_WRITE
 
 from flotta_runtime.security.tls import Tls
 
+from flotta.interruptions import is_from_signal_handler
 from flotta.pipeline.core import PipelineCore
 from flotta.pipeline.failures import PipelineRpcError, lost
 from flotta.pipeline.grpc_stream import Headers
@@ -133,6 +134,8 @@ class Pipeline:
             except OSError as error:
                 with self._lock:
                     self._end(lost(f"the connection broke: {error}"))
+                if is_from_signal_handler(error):  # TimeoutError is an OSError
+                    raise
             self._is_writing = False
             if self._unsent and not self._has_room(me):
                 return
@@ -196,7 +199,11 @@ class Pipeline:
     def _received(self) -> bytes | None:
         try:
             return self._socket.receive()
-        except OSError:
+        except OSError as error:
+            if is_from_signal_handler(error):
+                with self._lock:
+                    self._end(lost("a call was interrupted while it read"))
+                raise
             return b""  # it broke
 
     def _take_in(self, data: bytes | None) -> bool:
@@ -306,6 +313,8 @@ def open_pipeline(address: str, tls: Tls | None, metadata: Headers, timeout_s: f
             if not sock.wait(event, max(0.0, end_s - time.monotonic())):
                 raise TimeoutError("no handshake of TLS in time")
     except (OSError, ValueError) as error:  # ValueError: TLS files that are being replaced
+        if is_from_signal_handler(error):
+            raise
         raise lost(f"no stream could be opened: {error}", was_sent=False) from error
     pipeline = Pipeline(sock, PipelineCore(address, is_secure=sock.is_secure, metadata=metadata))
     pipeline.greeting(max(0.0, end_s - time.monotonic()))

@@ -15,7 +15,7 @@ from flotta.models import Call, Consistency, Data, Duration
 if TYPE_CHECKING:
     from flotta._sync.live import Live
     from flotta._sync.snapshots import Snapshot
-    from flotta._sync.transactions import Transaction
+    from flotta._sync.transact import Transaction
     from flotta._sync.watches import Watch
 
 R = TypeVar("R")
@@ -132,13 +132,16 @@ class Table(KeyCalls):
 
         If anything that the function has read changes before the commit, nothing is written and the function runs
         again, while there is time. So it should have no effects except through its transaction. If it raises an error,
-        nothing is written.
+        nothing is written, and its reads are checked in the same way before the error reaches the caller. A
+        TimeoutError, a cancellation and an exception of a signal handler reach the caller at once.
+
+        Several tasks or threads may use the transaction until the function returns.
 
         All keys must be in one shard. A table with one shard has all keys in it.
         """
-        from flotta._sync import transactions  # most programs have none
+        from flotta._sync import transact  # most programs have none
 
-        return transactions.transact(self._calls, function, timeout_ms)
+        return transact.transact(self._calls, function, timeout_ms)
 
     def call(self, function: str, *arguments: Any, key: Data = b"", timeout_ms: Duration | None = None) -> Any:
         """Run a function that is registered on the storage nodes, next to the data. Returns its result.

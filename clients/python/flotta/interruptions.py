@@ -1,0 +1,62 @@
+"""Recognises exceptions that interrupt code from outside: signals, time limits and cancellations.
+
+Python does not mark them, and libraries use ordinary classes for them, such as Celery's SoftTimeLimitExceeded. So they
+are recognised by their tracebacks. The client must never answer one with a retry.
+"""
+
+from __future__ import annotations
+
+import dis
+import inspect
+import signal
+import traceback
+from itertools import pairwise
+from types import FrameType
+
+_RAISE = dis.opmap["RAISE_VARARGS"]
+
+
+def is_interruption(error: BaseException, handled: BaseException | None = None) -> bool:
+    """Whether `error` is an interruption or a TimeoutError, contains one, or was raised in response to one. `handled`
+    is the exception that was being handled before the interrupted code began; it does not count."""
+    pending: list[BaseException | None] = [error]
+    seen = {id(handled)}
+    while pending:
+        cause = pending.pop()
+        if cause is None or id(cause) in seen:
+            continue
+        seen.add(id(cause))
+        is_exit = not isinstance(cause, Exception | GeneratorExit | BaseExceptionGroup)
+        if is_exit or isinstance(cause, TimeoutError) or is_from_signal_handler(cause) or _is_injected(cause):
+            return True
+        pending += (cause.__cause__, cause.__context__)
+        if isinstance(cause, BaseExceptionGroup):
+            pending += cause.exceptions
+    return False
+
+
+def is_from_signal_handler(error: BaseException) -> bool:
+    """Whether a signal handler is in the traceback. Both tests are needed: a handler may have been uninstalled by now,
+    and one that is still installed may have deleted its arguments."""
+    frames = [frame for frame, _ in traceback.walk_tb(error.__traceback__)]
+    installed = {getattr(signal.getsignal(number), "__code__", None) for number in signal.valid_signals()}
+    return any(frame.f_code in installed or _has_handler_arguments(frame, caller) for caller, frame in pairwise(frames))
+
+
+def _has_handler_arguments(frame: FrameType, caller: FrameType) -> bool:
+    """A signal handler is called with the signal's number and the interrupted frame."""
+    names, star_name, _, values = inspect.getargvalues(frame)
+    starred = values.get(star_name or "")
+    passed = [*(values.get(name) for name in names), *(starred if isinstance(starred, tuple) else ())]
+    return any(isinstance(number, int) and after is caller for number, after in pairwise(passed))
+
+
+def _is_injected(error: BaseException) -> bool:
+    """Whether another thread raised it with PyThreadState_SetAsyncExc. That takes a class, so the exception has no
+    arguments, and no `raise` statement is at its origin. Built-in classes are left out: C code raises them so, too."""
+    origin = error.__traceback__
+    if error.args or origin is None or type(error).__module__ == "builtins":
+        return False
+    while origin.tb_next is not None:
+        origin = origin.tb_next
+    return _RAISE not in origin.tb_frame.f_code.co_code[origin.tb_lasti : origin.tb_lasti + 1]
