@@ -1,5 +1,5 @@
 """The way of a request through Python: from a face to a storage node, perhaps to further ones, and back with an answer.
-A write to a mirror may go to the mirror's source instead (`mirrors/forwarding.py`).
+A write or transaction on a mirror may go to the mirror's source instead (`mirrors/forwarding.py`).
 The native router does most plain requests without this (`plain_requests.py`), and hands over those that it cannot end.
 
 `submit` takes the requests of a turn and finds their shards in one pass over the map. `Intake` checks each once.
@@ -13,7 +13,7 @@ Invariants:
 - Each submitted call is answered exactly once, within about 10 ms after its deadline at the latest, unless it was
   abandoned.
 - Each attempt has its own number, and a link drops the reply to an attempt that was given up.
-- `flotta_cluster.retry` decides what to do after a failure. Only writes to mirrors have further rules.
+- `flotta_cluster.retry` decides what to do after a failure. Only requests to mirrors have further rules.
 """
 
 from __future__ import annotations
@@ -82,7 +82,7 @@ class Dispatcher:
         self._attempt_ms = settings.attempt_ms
         self.permissions = permissions or Permissions()
         self._plain = plain
-        self.source: AttemptLink | None = None  # set if this gateway sends the writes of mirrors to their source
+        self.source: forwarding.SourceLink | None = None  # None: this gateway has no `mirror_source`
         self._open = OpenCalls(clock, self._due, self._resume)
         room = settings.requests_max, settings.request_bytes_max
         self._intake = Intake(self._open, self._limits, *room, admission, traces, self.permissions, plain)
@@ -195,9 +195,9 @@ class Dispatcher:
             self._spread += 1
             call.route = route
             if route is not None:
-                if route.source and self.source is not None and KINDS[call.kind].is_write:
-                    if route.source.promoting:
-                        failure = forwarding.promotion_pause(route)
+                if route.source and forwarding.is_for_source(node_request, self.source):
+                    if self.source is None or route.source.promoting:
+                        failure = forwarding.held_back(route)
                         continue
                     self._attempt(call, node_request, route, self.source, now_ms, outgoing)
                     return

@@ -27,7 +27,9 @@ from flotta_gateway.face_context import FaceContext, no_metrics
 from flotta_gateway.faces import open_faces
 from flotta_gateway.link_pool import LinkPool
 from flotta_gateway.mirrors.forwarding import SourceLink
+from flotta_gateway.mirrors.mirror_settings import ARMADA
 from flotta_gateway.mirrors.mirrors import Mirrors
+from flotta_gateway.mirrors.promoted_shards import still_follows
 from flotta_gateway.mirrors.table_sources import open_source
 from flotta_gateway.other_gateways import OtherGateways
 from flotta_gateway.permissions import Permissions
@@ -113,7 +115,8 @@ class GatewayCore:
                 lambda name, work: supervisor.spawn(name, work, critical=False),
             )
             forward = partial(supervisor.spawn, "forwarded write", critical=False)
-            self.dispatcher.source = SourceLink(self.mirrors, self.dispatcher, clock, forward)
+            follows = None if settings.mirror_source_kind == ARMADA else partial(still_follows, self.dispatcher, clock)
+            self.dispatcher.source = SourceLink(self.mirrors, self.dispatcher, clock, forward, follows)
         deadline_limits = DeadlineLimits(settings.deadline_default_ms, settings.deadline_max_ms)
         gateway = FaceContext(
             *(self.dispatcher, self.coordinators, self.scanner, clock, self.watches, deadline_limits, settings),

@@ -7,7 +7,15 @@ from pathlib import Path
 
 import grpc.aio
 import pytest
-from flotta import AsyncClient, OutcomeUnknownError, PreconditionFailedError, VersionMismatchError
+from flotta import (
+    AsyncClient,
+    AsyncTransaction,
+    Get,
+    OutcomeUnknownError,
+    PreconditionFailedError,
+    UnavailableError,
+    VersionMismatchError,
+)
 from flotta_proto.flotta.mirror_pb2 import PromoteMirrorRequest
 from flotta_proto.flotta.mirror_pb2_grpc import MirrorsStub
 from flotta_runtime.security.method_access import token_metadata
@@ -37,6 +45,29 @@ async def test_writes_of_the_sdk_are_read_where_they_were_sent(tmp_path: Path) -
             PreconditionFailedError, match="the source of this mirror answers: table default is read-only"
         ):
             await paris.put("k", b"2")
+
+
+async def test_a_function_that_writes_nothing_needs_the_source(tmp_path: Path) -> None:
+    async def returns(t: AsyncTransaction) -> bool:
+        return await t.get("pear") is not None
+
+    async def raises(t: AsyncTransaction) -> None:
+        raise LookupError(await t.get("pear"))
+
+    async with two_sites(tmp_path) as sites:
+        await sites.shown("default")
+        paris = sites.paris.client
+        await sites.rome.client.put("pear", "5")
+        assert await paris.transact(returns)
+        with pytest.raises(LookupError, match="pear"):
+            await paris.transact(raises)
+
+        await sites.rome.stop_gateway()
+        for function in (returns, raises):
+            with pytest.raises(UnavailableError):
+                await paris.transact(function, timeout_ms=500)
+        entry = await paris.get("pear")
+        assert entry is not None and [row async for row in paris.scan()] == await paris.batch([Get("pear")]) == [entry]
 
 
 async def promote(sites: Sites, table: str) -> None:

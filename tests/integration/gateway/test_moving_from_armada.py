@@ -76,6 +76,8 @@ async def test_tables_move_over(site: WholeCluster) -> None:
 
         with pytest.raises(PreconditionFailedError, match="write to Armada until `flotta mirror promote` has ended"):
             await site.client.table("orders").put("mine", b"v")
+        entry = await site.client.table("orders").transact(lambda t: t.get("0001"))
+        assert entry is not None and entry.value == b"by a transaction", "Armada cannot compare the versions here"
 
         leader.shows_tables = False  # proves nothing
         orders.put(b"last", b"v")

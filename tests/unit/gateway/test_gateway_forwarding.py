@@ -15,6 +15,7 @@ from flotta_gateway.mirrors.forwarding import ANY_REVISION, SAYS, SourceLink
 from flotta_gateway.node_call import NodeCall, whole_reply
 from flotta_gateway.scanner import ShardCall
 from flotta_proto.flotta.storage_pb2 import CALL, CALL_MANY, CLEAR, GET, PUT, READ_TXN, SCAN, TXN, Operation, Reply
+from flotta_proto.flotta.txn_pb2 import Compare, Txn
 from flotta_proto.kvdb import coordinator_pb2 as pb
 from flotta_proto.kvdb import gateway_pb2 as gw
 from flotta_proto.kvdb.gateway_pb2 import Status
@@ -159,6 +160,21 @@ async def test_all_writes_go_to_the_source_and_all_reads_stay_here() -> None:
     assert site.mirrors.asked[-1].given[1] == 3
     assert sorted(request.kind for request in site.sent()) == [GET, SCAN, READ_TXN]
     site.dispatcher.close()
+
+
+def submit_condition(site: Site) -> None:
+    """A transaction that only compares."""
+    request = Operation(kind=READ_TXN, key=b"k", value=Txn(compares=[Compare(key=b"k")]).SerializeToString())
+    site.dispatcher.submit([NodeCall(request, 6_000, site.answers.append)])
+
+
+async def test_a_gateway_without_a_source_decides_no_condition() -> None:
+    site = Site(forwards=False)
+    submit_condition(site)
+    site.clock.advance(5_000)
+    await wait_until(lambda: bool(site.answers))
+    assert site.answers[0].code == Status.UNAVAILABLE and "`mirror_source`" in site.answers[0].message
+    assert not site.sent()
 
 
 async def test_a_refusal_comes_once_the_shard_here_shows_its_reason() -> None:

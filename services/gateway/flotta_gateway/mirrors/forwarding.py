@@ -1,6 +1,9 @@
 """Writes of clients to mirrors. A gateway with `mirror_source` sends them to the source, or refuses them if that is
 Armada. Without this setting, storage nodes refuse them.
 
+A transaction that has conditions takes the same way even if it writes nothing, because only the source has the current
+data to decide it. The exception is Armada, whose rows have other versions than those here. All other reads stay here.
+
 Example: a client puts a key into the mirror `orders`. The gateway sends the put to the cluster that has the source of
 `orders`, and waits until the shard here shows it. Then the client gets its answer. So whoever hears of the write finds
 it with a STRONG read here, too.
@@ -17,12 +20,14 @@ Invariants:
   the shard as well, but is passed on at the deadline at the latest.
 - This gateway never sends a write to the shard here if the source may have done it. Its client learns that it may have
   happened.
+- The source's answer to a read counts only if the shard here still follows the source afterwards. A source that has
+  moved refuses writes, but it answers reads, and this gateway may not have heard of the promotion yet.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from dataclasses import replace
 from typing import Any, Final, Protocol
 
@@ -31,7 +36,8 @@ from flotta_cluster.hashing import shard_name, table_of
 from flotta_cluster.request_kinds import KINDS
 from flotta_cluster.retry import Failure, Fate
 from flotta_cluster.shard_map import Route
-from flotta_proto.flotta.storage_pb2 import CLEAR, DELETE, PUT, Operation, Reply
+from flotta_proto.flotta.storage_pb2 import CLEAR, DELETE, PUT, READ_TXN, Operation, Reply
+from flotta_proto.flotta.txn_pb2 import Txn
 from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_runtime.clock import Clock
 
@@ -57,6 +63,9 @@ PROMOTED: Final = Failure(
     "the table was promoted before the source had answered; the write may have happened there",
 )
 
+StillFollows = Callable[[str, str, int], Awaitable[bool]]
+"""Whether a shard here has certainly not been promoted. Takes the table's name and id, and the shard's index."""
+
 
 class WriteSource(Protocol):
     """The part of `Mirrors` that forwarded writes need."""
@@ -76,7 +85,7 @@ class SourceEvents(LinkEvents[GatewayCall], Protocol):
 
 class SourceLink:
     """The way to the source, with the interface of `StorageLink`. `spawn` runs a task. The dispatcher bounds the number
-    and the bytes of open requests."""
+    and the bytes of open requests. `still_follows` is None for a source that cannot decide reads."""
 
     address: Final = SOURCE
 
@@ -86,19 +95,22 @@ class SourceLink:
         events: SourceEvents,
         clock: Clock,
         spawn: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]],
+        still_follows: StillFollows | None = None,
     ) -> None:
         self._source = source
         self._events = events
         self._clock = clock
         self._spawn = spawn
+        self._still_follows = still_follows
+        self.decides_reads = still_follows is not None
         self._open: dict[int, asyncio.Task[None]] = {}  # by the number of the attempt
-        self._undone: set[int] = set()  # those that were not sent yet, and those that the source has refused
+        self._undone: set[int] = set()  # reads, and writes that were not sent yet or that the source has refused
 
     def submit(self, attempts: Sequence[Attempt[GatewayCall]]) -> None:
         for attempt in attempts:
             route = attempt.owner.route
             if route is None or route.source is None:
-                raise ValueError("only writes of mirrors go to a source")
+                raise ValueError("only requests to mirrors go to a source")
             self._undone.add(attempt.number)
             self._open[attempt.number] = self._spawn(self._forward(attempt, route))
 
@@ -120,9 +132,11 @@ class SourceLink:
         until_ms = self._clock.monotonic_ms() + request.deadline_ms - early_ms(request.deadline_ms)
         mirror_id, index = table_of(route.shard_id), _index_of(route.shard_id)
         key = request.key if request.kind in (PUT, DELETE) else None  # other writes may need all rows
+        is_write = KINDS[request.kind].is_write
         try:
             await self._source.reach(mirror_id, index, ANY_REVISION, until_ms, key)
-            self._undone.discard(attempt.number)
+            if is_write:
+                self._undone.discard(attempt.number)
             reply = await self._source.ask(mirror_id, index, request, until_ms)
         except StandsStill as error:
             self._end(attempt)
@@ -133,13 +147,13 @@ class SourceLink:
             self._fail(attempt, Reason.NOT_SENT, f"this mirror cannot show writes yet: {error}")
             return
         except SourceLost as lost:
-            self._fail(attempt, Reason.LOST if lost.was_sent else Reason.NOT_SENT, lost.message)
+            self._fail(attempt, Reason.LOST if lost.was_sent and is_write else Reason.NOT_SENT, lost.message)
             return
         if request.kind == CLEAR and reply.code == Status.INVALID_ARGUMENT:
             reply.code = Status.UNAVAILABLE  # its bounds were checked here: the source has fewer shards than before
-        found = await self._shown(attempt, route, reply, key)
+        answer = await (self._shown(attempt, route, reply, key) if is_write else self._confirmed(attempt, route, reply))
         self._end(attempt)
-        self._events.replied(SOURCE, ((attempt, found),))
+        self._events.replied(SOURCE, ((attempt, answer),))
 
     async def _shown(self, attempt: Attempt[GatewayCall], route: Route, reply: Reply, key: bytes | None) -> Reply:
         """The reply for the client, once the shard here shows what the source has done or why it has refused."""
@@ -159,6 +173,26 @@ class SourceLink:
                 text = f"the source has done the write, and this cluster does not show it yet: {error}"
                 return Reply(code=Status.TIMEOUT, message=text, shard_id=route.shard_id)
         return found
+
+    async def _confirmed(self, attempt: Attempt[GatewayCall], route: Route, reply: Reply) -> Reply:
+        """The reply to a read, once the shard here shows the rows that decided it: a client whose conditions failed
+        reads them next."""
+        assert self._still_follows is not None
+        call, mirror_id, index = attempt.owner, table_of(route.shard_id), _index_of(reply.shard_id or route.shard_id)
+        answer = _of_this_cluster(reply, shard_name(mirror_id, index))
+        if reply.code == Status.TIMEOUT:
+            answer.code = Status.UNAVAILABLE  # a read leaves no doubt
+        if not reply.revision or reply.code in _UNDECIDED:
+            return answer
+        try:
+            answer.revision = await self._source.reach(mirror_id, index, reply.revision, call.deadline_ms)
+        except NotReached as error:
+            text = f"this cluster does not show yet what the source has read: {error}"
+        else:
+            if await self._still_follows(call.table, mirror_id, index):
+                return answer
+            text = "this table may have been promoted, so its source cannot decide the transaction"
+        return Reply(code=Status.UNAVAILABLE, message=text, shard_id=route.shard_id)
 
     def _end(self, attempt: Attempt[GatewayCall]) -> None:
         self._open.pop(attempt.number, None)
@@ -185,10 +219,20 @@ def _index_of(shard_id: str) -> int:
     return int(shard_id.rpartition("-")[2])
 
 
-def promotion_pause(route: Route) -> Failure:
-    """The failure of a write that has to wait until its mirror is an ordinary table."""
-    text = "this table is being promoted, and did not take writes in time"
-    return Failure(Fate.REPLIED, KvCode.UNAVAILABLE, text, shard_id=route.shard_id)
+def is_for_source(request: Operation, link: SourceLink | None) -> bool:
+    """Whether a request to a mirror must not go to the shard here. `link` is None without `mirror_source`."""
+    if request.kind != READ_TXN:
+        return link is not None and KINDS[request.kind].is_write
+    return (link is None or link.decides_reads) and bool(Txn.FromString(request.value).compares)
+
+
+def held_back(route: Route) -> Failure:
+    """The failure of a request that has to wait until its mirror is an ordinary table."""
+    if route.source is not None and route.source.promoting:
+        text = "this table is being promoted, and did not take writes in time"
+    else:
+        text = "only the source of this mirror can decide a transaction, and this gateway has no `mirror_source`"
+    return Failure(Fate.REPLIED, KvCode.UNAVAILABLE, text, SOURCE, route.shard_id)
 
 
 def is_cut_off(call: GatewayCall, route: Route | None) -> bool:
