@@ -5,16 +5,20 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import json
+import re
 from pathlib import Path
 
+import pytest
+from flotta import PermissionDeniedError
 from flotta_admin.copying import armada
 from flotta_proto.flotta.kv_tables_pb2 import PutRequest
 from flotta_proto.kvdb import gateway_pb2 as kv
 from flotta_runtime.armada_rows import Packer
 from test_backup_commands import flotta
 from test_backups_of_tables import KEYS, create, done, fill, rows, sizes, tables
-from whole_cluster import WholeCluster, running
+from whole_cluster import WholeCluster, running, until
 
+MANUAL = (Path(__file__).resolve().parents[3] / "docs" / "armada.md").read_text("utf-8")
 GOLDEN = "5cc50dc8f85f6ab733c9cff534a398dd"  # of foo=bar in the table regatta-test
 
 
@@ -64,6 +68,35 @@ async def test_a_backup_goes_to_armada_and_comes_back(tmp_path: Path) -> None:
         await done(cluster, "/admin/backups", directory="n", tables=[namespace], format="armada")
         await done(cluster, "/admin/restores", directory="n", names={namespace: "my app"})
         assert values(await rows(cluster, "my app")) == {b"foo": b"bar"}
+
+
+async def test_the_grant_of_the_manual_opens_a_restored_table(tmp_path: Path) -> None:
+    (grant,) = re.findall(r"^ *flotta (credential grant .*)", MANUAL, re.MULTILINE)
+    async with running(tmp_path / "c", nodes=1, backup_dir=tmp_path / "backups") as cluster:
+        await cluster.create(1, 1)
+        await create(cluster, "old", 1)
+        await put(cluster, "old", b"k", b"v")
+        await done(cluster, "/admin/backups", directory="b", format="armada")
+        path = tmp_path / "backups" / "b" / "manifest.json"
+        manifest = json.loads(path.read_text())
+        for table in manifest["tables"]:
+            del table["rights"]  # as Armada writes it
+        path.write_text(json.dumps(manifest))
+        await flotta(cluster, "credential", "create", "app")
+        outcome = (await flotta(cluster, "restore", "b", "--table", "old", "--as", "orders", "--wait"))["outcome"]
+        assert grant in outcome
+        orders = cluster.client.table("orders")
+        with pytest.raises(PermissionDeniedError):
+            await orders.get("k")
+        await flotta(cluster, *grant.split())
+
+        async def is_open() -> bool:
+            try:
+                return await orders.get("k") is not None
+            except PermissionDeniedError:  # the gateway has not received the grant yet
+                return False
+
+        await until(is_open)
 
 
 async def test_a_cluster_without_tables_has_nothing_for_armada(tmp_path: Path) -> None:
