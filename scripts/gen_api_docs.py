@@ -86,7 +86,6 @@ examples. `AsyncDatabase` has the same members as `Database`. Its calls are awai
             *("CommandTxn.own", "CommandTxn.end", "Snapshot.row", "Snapshot.put", "Snapshot.delete", "Snapshot.clear"),
             *(f"Registry.{name}" for name in ("vector", "bulk", "bulk_handlers", "on_members", "members_hooks")),
             *(f"Registry.{name}" for name in ("call", "functions", "handlers", "is_quick", "keep_row", "kept_rows")),
-            "Registry.names",
         }
     ),
     given=frozenset({"CommandTxn", "Snapshot", "Change", "Member"}),

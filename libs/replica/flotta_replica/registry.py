@@ -124,6 +124,10 @@ class Registry:
         """Every machine holds this row in memory. For a small row that nearly every command reads."""
         self.kept_rows.append(key)
 
+    def names(self) -> list[str]:
+        """Every command as `name@version`, sorted. The registry's own, such as `flotta.time@1`, are included."""
+        return sorted([*self._functions, *(wire.decode() for wire in self.handlers)])
+
     def functions(self) -> Mapping[str, Callable[..., Any]]:
         """The functions of all ordinary commands, by `name@version`."""
         return self._functions

@@ -13,7 +13,7 @@ from flotta_replica.codec import encode_value
 from flotta_replica.errors import CommandError, MachineError, UnknownCommandError
 from flotta_replica.keys import prefix_end, table_prefix
 from flotta_replica.machine import Machine
-from flotta_replica.registry import TIME_COMMAND
+from flotta_replica.registry import TIME_COMMAND, Registry
 from hypothesis import given
 from hypothesis import strategies as st
 from replica_harness import command, rows_of
@@ -288,3 +288,10 @@ def test_table_prefixes_do_not_overlap() -> None:
         with pytest.raises(ValueError, match="table name"):
             table_prefix(name)
     assert [prefix_end(prefix) for prefix in (b"", b"a", b"a\xff", b"\xff\xff")] == [None, b"b", b"b", None]
+
+
+def test_a_registry_lists_the_names_of_its_commands() -> None:
+    registry = Registry()
+    for name, version in (("sell", 2), ("buy", 1), ("sell", 1)):
+        registry.command(name, version=version)(lambda txn: None)
+    assert registry.names() == ["buy@1", "flotta.revisions@1", "flotta.time@1", "sell@1", "sell@2"]
