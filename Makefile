@@ -197,13 +197,14 @@ release: ## VERSION=1.2.3: give the next release its number and its place in the
 	@python3 -B scripts/release.py "$(VERSION)"  # it changes what it imports, so no bytecode may stay
 	@python3 scripts/build.py --versions
 
-docs: build ## generate the pages of settings, commands, metrics and the Python API, and the schema of the chart
+docs: build ## generate the pages of settings, commands, metrics and the Python API, the schema of the chart, and the list of public interfaces
 	$(PYTHON) scripts/gen_config_docs.py
 	$(PYTHON) scripts/gen_command_docs.py
 	$(PYTHON) scripts/gen_api_docs.py
 	$(PYTHON) scripts/gen_metrics_docs.py
 	$(PYTHON) scripts/gen_chart_schema.py
 	cp deploy/prometheus/flotta.yml deploy/helm/flotta/alerts.yml
+	$(PYTHON) scripts/gen_public_surface.py
 
 console-pictures: build ## the pictures of docs/console.md, from a cluster that is started, filled and troubled for them (four minutes)
 	$(PYTHON) scripts/console_pictures.py
