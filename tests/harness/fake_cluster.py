@@ -159,7 +159,12 @@ class FakeCluster:
             self.nodes.append(await node.start())
         for number, node in enumerate(self.nodes, 1):
             self.state.nodes[f"node-{number}"].CopyFrom(
-                cp.NodeRecord(node_id=f"node-{number}", address=node.address, status=cp.ALIVE)
+                cp.NodeRecord(
+                    node_id=f"node-{number}",
+                    address=node.address,
+                    status=cp.ALIVE,
+                    detail=cp.NodeDetail(node_num=number),
+                )
             )
         for index in range(shards):
             shard_id = f"shard-{index}"
