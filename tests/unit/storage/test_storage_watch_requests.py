@@ -12,10 +12,11 @@ from flotta_replica.registry import raise_revisions
 from flotta_storage.core.unsafe_recovery import epoch_payload
 from flotta_storage.core.writes import Write
 from flotta_storage.merge import merge_source
+from flotta_storage.requests.connection import Connection
 from flotta_storage.split.open_splits import Child
 from flotta_storage.split.split_commands import Split, split_payload
 from flotta_storage.watches import watch_requests
-from handler_setup import Setup, put
+from handler_setup import Setup, Silent, put
 from kv_writes import encode_payload, encode_write
 
 GROUP = 100
@@ -39,8 +40,8 @@ class Node(Setup):
         )
         self.end_turn()
 
-    def write(self, key: bytes, **more: Any) -> None:
-        self.apply(encode_payload(0, encode_write(Write(key, b"v", **more))))
+    def write(self, key: bytes, value: bytes = b"v", **more: Any) -> None:
+        self.apply(encode_payload(0, encode_write(Write(key, value, **more))))
 
     def ask(self, after: int | None = None, *, at_once: bool = False, **more: Any) -> list[pb.Reply]:
         """Where the reply will be."""
@@ -224,6 +225,27 @@ def test_waiting_requests_have_a_limit_and_take_no_room_from_others(monkeypatch:
     assert node.run(put(b"a"))[0].code == Status.OK
     assert all(keys_of(replies) == [b"a"] for replies in waits)
     assert (node.budget.requests, node.budget.bytes) == (0, 0)
+
+
+def test_one_large_change_is_not_copied_for_all_waiting_requests(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(watch_requests, "STEP_BYTES_MAX", 25_000)
+    node = Node()
+    waits = [node.ask(1) for _ in range(10)]
+    node.write(b"a", bytes(10_000))
+    assert [reply.code for (reply,) in waits] == [Status.OK] * 3 + [Status.RATE_LIMITED] * 7
+    assert len(node.watches) == 0, "the archive takes a waiting request for the absence of changes"
+    assert keys_of(node.ask(1)) == [b"a"], "a retry gets the change"
+
+
+def test_unsent_changes_stay_within_the_budget() -> None:
+    node = Node(bytes_max=50_000)
+    unread = Connection(node.budget, Silent(), lambda: None)
+    wanted = pb.ChangesWanted(after=1, shard_count=1)
+    request = pb.Operation(kind=pb.CHANGES, shard_id="shard-0", changes=wanted, deadline_ms=10_000)
+    node.handler.handle([request] * 20, unread.answer)
+    node.write(b"a", bytes(10_000))
+    assert unread.answered == 20
+    assert 50_000 < node.budget.bytes < 70_000
 
 
 def test_while_somebody_waits_changes_are_applied_at_once_but_not_in_a_busy_shard() -> None:

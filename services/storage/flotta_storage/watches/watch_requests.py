@@ -10,7 +10,9 @@ Invariants:
 - A request that waits is answered shortly before its deadline at the latest, and at once when the roles of replicas
   change and this one does not lead.
 - Requests that wait take nothing of the budget, because they may wait in thousands. Their number has a limit of its
-  own.
+  own. Their replies do take budget: a request is refused with RATE_LIMITED instead of getting changes while the budget
+  is full, or once `STEP_BYTES_MAX` of changes were copied in one step. It is never kept waiting for memory, because the
+  archive concludes from a waiting request that nothing has changed.
 - While a request waits, the shard's next change is applied at once, which is otherwise delayed (`apply_delay_ms`). If
   the node's watched shards change fast, they are applied as if nobody waited.
 """
@@ -36,6 +38,7 @@ from flotta_storage.watches.change_messages import changes_after
 
 WAITING_MAX: Final = 20_000
 BYTES_MAX: Final = 4 << 20  # of keys and values in one answer
+STEP_BYTES_MAX: Final = 32 << 20  # of all answers to one frame, one turn's changes, or one look at the deadlines
 REST_MS: Final = 20  # while shards change fast: time until the next look whether they still do
 EARLY_MS: Final = 1_000  # how long before its deadline a request is answered, but at most a quarter of its time
 
@@ -64,6 +67,7 @@ class ShardWatches:
         self._waiting: dict[int, list[_Waiting]] = {}  # by group
         self._histories.awaited, self._histories.on_news = self._waiting, self._news
         self._count = 0
+        self._step_bytes = 0
         self._changed: dict[int, None] = {}  # groups to look at when the turn ends
         self._wakes_ms = 0  # when the next look at the deadlines is due; 0: none is planned
         self._rate = ChangeRate(self._groups.now_ms())
@@ -75,6 +79,7 @@ class ShardWatches:
         return self._count
 
     def take(self, requests: Sequence[Operation], answer: Answer, no_puts: str) -> None:
+        self._step_bytes = 0
         for request in requests:
             if self._is_closed:
                 answer([replies.unavailable(request, STOPPING)], 0)
@@ -176,7 +181,10 @@ class ShardWatches:
             compacted = f"the history of {request.shard_id} begins after revision {history.since}, not after {after}"
         if compacted:
             return _done(request, state, upto, compacted=compacted)
+        if upto > one.seen and (self._step_bytes >= STEP_BYTES_MAX or self._shards.budget.full):
+            return replies.rate_limited(request)
         changes, last = changes_after(history.after(one.seen), one.seen, state, min(wanted.bytes_max, BYTES_MAX))
+        self._step_bytes += len(changes)
         one.seen = upto
         return _done(request, state, last or upto, changes=changes) if changes else None
 
@@ -189,7 +197,7 @@ class ShardWatches:
             self._later(self._tell)
 
     def _tell(self) -> None:
-        changed, self._changed = self._changed, {}
+        changed, self._changed, self._step_bytes = self._changed, {}, 0
         for group in changed:
             self._look(group, self._reply)
             if group in self._waiting:
@@ -243,7 +251,7 @@ class ShardWatches:
         """Tell the requests whose deadline is near how far the shard is."""
         if at_ms != self._wakes_ms:
             return  # an earlier look was planned since
-        self._wakes_ms = 0
+        self._wakes_ms = self._step_bytes = 0
         now_ms = self._groups.now_ms()
         for group in list(self._waiting):
             self._look(group, lambda one: self._nothing(one) if one.until_ms <= now_ms else None)
