@@ -47,7 +47,7 @@ class ShardHistory:
                     size += change.ByteSize()
             else:
                 found.upto = self.revision
-            if not found.changes:
+            if not found.changes and not wanted.at_once:
                 return None
         return found
 

@@ -30,12 +30,14 @@ def fail(text: str) -> NoReturn:
 class Watch:
     """A watch that reads all the time."""
 
-    def __init__(self, cluster: CalmCluster, gateway: int = 0, **wanted: Any) -> None:
+    def __init__(self, cluster: CalmCluster, gateway: int = 0, token: str = "", **wanted: Any) -> None:
         self._cluster = cluster
         self.copy = WatchCopy(fail)
         self.error: Any = None
+        self.heard_s: list[float] = []  # when each message came
         channel = cluster.channel(cluster.world.gateways[gateway].address)
-        self._stream = WatchesStub(channel).Watch(WatchRequest(**wanted))
+        metadata = (("authorization", f"Bearer {token}"),) if token else ()
+        self._stream = WatchesStub(channel).Watch(WatchRequest(**wanted), metadata=metadata)
         self._reading = cluster.begin(self._read())
         self.until(lambda: self.copy.position is not None or self.error is not None)
 
@@ -43,8 +45,12 @@ class Watch:
         try:
             while True:
                 self.copy.take(await self._stream.read())
+                self.heard_s.append(self.now_s())
         except grpc.aio.AioRpcError as error:
             self.error = from_rpc_error(error)
+
+    def now_s(self) -> float:
+        return self._cluster.world.world.scheduler.now_us / 1e6
 
     def until(self, condition: Any) -> None:
         for _ in range(3_000):

@@ -2,7 +2,8 @@
 
 Each has a copy of the rows, which must equal the table in the end. What they were told is compared with the log:
 between two positions of a watch lie exactly the changes that the log has there, each once, whole and in order. Some
-positions that are sent were never told, and a credential is deleted while it watches.
+positions that are sent were never told, and a credential is deleted while it watches. Watchers often wait for the
+key limit of that credential, or for memory.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from contextlib import contextmanager
 from copy import deepcopy
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, NoReturn
+from unittest.mock import patch
 
 import grpc.aio
 from flotta_cluster.errors import ServiceError, Unauthenticated
@@ -26,6 +28,7 @@ from flotta_embedded.testing.clock import stream
 from flotta_embedded.testing.observed import members_of_bytes
 from flotta_embedded.testing.outsider import Outsider
 from flotta_embedded.testing.rpc import SimChannel, sim_dial
+from flotta_gateway import reply_memory
 from flotta_gateway.watches import watcher
 from flotta_proto.flotta import access_pb2
 from flotta_proto.flotta.access_pb2_grpc import AccessStub
@@ -48,19 +51,20 @@ if TYPE_CHECKING:
 WATCHERS = 3
 REVOKED_MS = 2_500  # a gateway that knows of a deleted credential ends its watches by then
 SMALL_WAITING_BYTES = 300
+SMALL_MEMORY_BYTES = 100
+KEYS_PER_S = (0, 2, 20)  # limits of the credential; 0: none
 EXPECTED = ("UNAVAILABLE", "CONNECTION_LOST", "UNAUTHENTICATED", "PERMISSION_DENIED", "RATE_LIMITED")
 Rows = dict[bytes, tuple[bytes, int]]
 
 
 @contextmanager
 def slow_readers() -> Iterator[None]:
-    """There is no flow control here. So watchers count as slow after a few changes."""
-    before = watcher.WAITING_BYTES_MAX
-    watcher.WAITING_BYTES_MAX = SMALL_WAITING_BYTES  # type: ignore[misc]
-    try:
+    """There is no flow control here. So watchers count as slow, and memory as full, after a few changes."""
+    with (
+        patch.object(watcher, "WAITING_BYTES_MAX", SMALL_WAITING_BYTES),
+        patch.object(reply_memory, "SMALL_LIMIT_BYTES", SMALL_MEMORY_BYTES),
+    ):
         yield
-    finally:
-        watcher.WAITING_BYTES_MAX = before  # type: ignore[misc]
 
 
 def _fail(text: str) -> NoReturn:
@@ -213,6 +217,8 @@ class WatchClients:
         while not self._stopped:
             digest = digest_of(self._clients[0].token)
             await self._order("Create", access_pb2.CreateRequest(name="watcher", digest=digest, by="sim"))
+            grant = access_pb2.Grant(scope=access_pb2.ALL_TABLES, right=access_pb2.READ, keys=rng.choice(KEYS_PER_S))
+            await self._order("Grant", access_pb2.GrantRequest(name="watcher", grant=grant, by="sim"))
             await asyncio.sleep(1 + rng.random() * 5)
             await self._order("Drop", access_pb2.DropRequest(name="watcher", by="sim"))
             await asyncio.sleep(rng.random() * 5)

@@ -119,6 +119,7 @@ class Gateway:
             has_pipeline=True,
             also=[service_of(self._figures)],
         )
+        core.watches.memory.port_bytes = self._server.unread_bytes
         telemetry.watch(core, self._server.calls, tenant_rates)
         if self._server.calls is not None:
             self._figures.watch(GatewayFigures(telemetry, self._server.calls).measure)

@@ -6,6 +6,9 @@ set (`plain_requests.py`). Faces and watches check all other requests.
 
 Each gateway counts for itself. A request that exceeds a limit is let in. Later ones that use the same limit are refused
 until that is made up for.
+
+Watches get the keys that requests leave: both are charged to a `KeyBudget`, for which only watches wait. So a watch
+never causes a request to be refused.
 """
 
 from __future__ import annotations
@@ -20,17 +23,19 @@ from flotta_proto.flotta.txn_pb2 import Txn
 from flotta_runtime.security.credentials import ALL_ALLOWED, PRESENTED, Credentials, KnownCredential
 
 from flotta_gateway.call import GatewayCall, Presented
+from flotta_gateway.core.key_budget import KeyBudget
 
 AHEAD_MS: Final = 1_000  # a credential may use this much of its limit at once
 
 
 class Permissions:
-    """Without `credentials` everybody may do everything. `let_in`, `check`, `is_unlimited`, `spend` and `count_found`
-    fail then, so their callers look at `are_enforced` or `is_open` first."""
+    """Without `credentials` everybody may do everything. `let_in`, `check`, `is_unlimited` and `spend` fail then,
+    so their callers look at `are_enforced` or `is_open` first."""
 
     def __init__(self, credentials: Credentials | None = None) -> None:
         self.credentials = credentials
         self._repaid_ms: dict[tuple[str, str, str], float] = {}  # credential, table, limit → when it is made up for
+        self._key_budgets: dict[tuple[str, str], KeyBudget] = {}  # by credential and table
 
     @property
     def are_enforced(self) -> bool:
@@ -96,17 +101,27 @@ class Permissions:
 
     def count_scanned(self, table_id: str, keys: int, now_ms: float) -> None:
         """Count the keys that a scan has found."""
-        if self.are_enforced:
-            self.count_found(PRESENTED.get(), table_id, keys, now_ms)
-
-    def count_found(self, presented: Presented, table_id: str, keys: int, now_ms: float) -> None:
-        """Count keys that a client was sent."""
-        if (holder := self._holder(presented)).is_limited:
+        if self.are_enforced and (holder := self._holder(PRESENTED.get())).is_limited:
             scope = table_id if table_id in holder.limits else ALL_TABLES
             limits = holder.limits.get(scope)
             if limits is not None and limits.keys:
-                key = (holder.name, scope, "keys")
-                self._repaid_ms[key] = max(self._repaid_ms.get(key, 0.0), now_ms) + keys * 1000 / limits.keys
+                self._charge(holder, scope, "keys", limits.keys, keys, now_ms)
+
+    def key_budget(self, presented: Presented, table_id: str) -> KeyBudget | None:
+        """The budget for a client's watches of a table; None if its keys have no limit."""
+        if self.are_enforced and (holder := self._holder(presented)).is_limited:
+            scope = table_id if table_id in holder.limits else ALL_TABLES
+            limits = holder.limits.get(scope)
+            if limits is not None and limits.keys:
+                return self._key_budget(holder, scope, limits.keys)
+        return None
+
+    def _key_budget(self, holder: KnownCredential, scope: str, limit: int) -> KeyBudget:
+        budget = self._key_budgets.get((holder.name, scope))
+        if budget is None:
+            budget = self._key_budgets[holder.name, scope] = KeyBudget(limit)
+        budget.per_second = limit
+        return budget
 
     def _spend(
         self, holder: KnownCredential, table_id: str, now_ms: float, requests: int, size: int, keys: int
@@ -123,8 +138,13 @@ class Permissions:
                 raise RateLimited(text, retry_after_ms=int(wait_ms) + 1)
         for unit, limit, amount in spent:
             if limit and amount:
-                key = (holder.name, scope, unit)
-                self._repaid_ms[key] = max(self._repaid_ms.get(key, 0.0), now_ms) + amount * 1000 / limit
+                self._charge(holder, scope, unit, limit, amount, now_ms)
+
+    def _charge(self, holder: KnownCredential, scope: str, unit: str, limit: int, amount: int, now_ms: float) -> None:
+        key = (holder.name, scope, unit)
+        self._repaid_ms[key] = max(self._repaid_ms.get(key, 0.0), now_ms) + amount * 1000 / limit
+        if unit == "keys":
+            self._key_budget(holder, scope, limit).charge(amount, now_ms)
 
     # For requests that are not about keys. The handler of such a request checks its client.
 

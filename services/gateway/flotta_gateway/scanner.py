@@ -142,9 +142,12 @@ class Scanner:
         deadline_ms: float,
         table: str = DEFAULT_TABLE,
         source: ScanSource | None = None,
+        *,
+        counts_keys: bool = True,
     ) -> AsyncIterator[ScanPage]:
         """One page, whose memory is reserved until the context ends. `template` is the request to each shard, without
-        the range. `source` replaces the shards that the table has now. Raises a ServiceError, or RequestFailed."""
+        the range. `source` replaces the shards that the table has now. Without `counts_keys`, the caller charges the
+        rows to the credential. Raises a ServiceError, or RequestFailed."""
         self.admit(caller)
         if plan.empty:
             yield ScanPage()
@@ -156,8 +159,9 @@ class Scanner:
                 work.end()
                 await self.pause(pauses, deadline_ms, _CHANGING)
                 pauses += 1
-            read = next((table_of(part.shard_id) for part in found.parts), ALL_TABLES)
-            self._dispatcher.permissions.count_scanned(read, found.count, self._clock.monotonic_ms())
+            if counts_keys:
+                read = next((table_of(part.shard_id) for part in found.parts), ALL_TABLES)
+                self._dispatcher.permissions.count_scanned(read, found.count, self._clock.monotonic_ms())
             yield found
         finally:
             work.end()

@@ -85,7 +85,7 @@ class Telemetry:
         self._metrics.read_counter(
             "flotta_gateway_watch_changes_total",
             "Changes sent, counted for each watch that got them.",
-            lambda: watches.changes_told,
+            lambda: watches.delivery.changes_sent,
         )
         self._metrics.read_counter(
             "flotta_gateway_watches_compacted_total",

@@ -21,6 +21,8 @@ from flotta_proto.kvdb import coordinator_pb2
 from flotta_proto.kvdb.gateway_pb2 import PutRequest, Status
 from flotta_runtime.security.credentials import digest_of
 
+SMALL_WINDOW = [("grpc.http2.bdp_probe", 0)]  # what the client does not read stays at the gateway
+
 
 @pytest.fixture(params=["native", "grpcio"])
 def transport(request: pytest.FixtureRequest) -> str:
@@ -39,7 +41,7 @@ class Watch:
     """A client's watch, with all that it was told."""
 
     def __init__(self, gateway: Any, token: str = "", **wanted: Any) -> None:
-        self._channel = grpc.aio.insecure_channel(f"127.0.0.1:{gateway.port}")
+        self._channel = grpc.aio.insecure_channel(f"127.0.0.1:{gateway.port}", options=SMALL_WINDOW)
         self.call = WatchesStub(self._channel).Watch(
             WatchRequest(**wanted), metadata=(("authorization", f"Bearer {token}"),) if token else ()
         )

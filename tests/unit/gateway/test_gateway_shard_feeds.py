@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import random
+from collections.abc import Container
 from dataclasses import dataclass, field
 
 import pytest
+from flotta_gateway.watches.batches import Batch
 from flotta_gateway.watches.messages import MESSAGE_BYTES, change_messages
-from flotta_gateway.watches.prefixes import part_for
+from flotta_gateway.watches.prefixes import PrefixIndex
 from flotta_gateway.watches.shard_feed import Reading, ShardFeed
 from flotta_proto.flotta.watch_pb2 import Change, Range, Row, WatchResponse
 
@@ -22,6 +24,12 @@ class Watcher:
 
 def change(revision: int, *keys: bytes) -> Change:
     return Change(revision=revision, rows=[Row(key=key) for key in keys])
+
+
+def selected(changes: list[Change], prefix: bytes, after: int = 0) -> list[Change]:
+    batch = Batch(changes, 1)
+    part = batch.select(prefix, after)
+    return [] if part is None else batch.changes_in(part)
 
 
 class Shard:
@@ -57,17 +65,23 @@ class Shard:
             self.requests.remove(unwanted)
         return position
 
-    def answer(self, reading: Reading[Watcher], upto: int) -> None:
+    def answer(self, reading: Reading[Watcher], upto: int, postponed: Container[Watcher] = ()) -> None:
+        """`postponed` watchers get nothing, and go back to the start of their update."""
         found = [one for one in self.changes if reading.after < one.revision <= upto]
         self.requests.remove(reading)
-        told, following = self.feed.answered(reading, found, upto)
+        batch = Batch(found, 1)
+        updates, following = self.feed.answered(reading, batch, upto)
         if following is not None:
             assert following is reading
             self.requests.append(following)
-        for watchers, changes, position in told:
-            for watcher in watchers:
-                watcher.told += [one.revision for one in changes]
-                assert position == upto
+        for update in updates:
+            assert update.upto == upto
+            for watcher in update.watchers:
+                if watcher in postponed:
+                    self.leave(watcher)
+                    self.rejoin(watcher, update.after)
+                else:
+                    watcher.told += [one.revision for one in batch.changes_in(update.part)]
 
     def compact(self, reading: Reading[Watcher]) -> None:
         self.requests.remove(reading)
@@ -116,7 +130,8 @@ def test_each_watcher_is_told_every_change_once_and_in_order(seed):
         elif shard.requests:
             reading = rng.choice(shard.requests)
             if reading.after < shard.revision:
-                shard.answer(reading, rng.randint(reading.after + 1, shard.revision))
+                postponed = [watcher for watcher in shard.watchers if rng.random() < 0.2]
+                shard.answer(reading, rng.randint(reading.after + 1, shard.revision), postponed)
         if number % 20 == 0:
             shard.check()
     for watcher, position in away.items():
@@ -144,13 +159,42 @@ def test_a_watcher_is_told_the_part_of_a_range_that_its_prefix_has():
     cleared = Change(revision=5, cleared=[Range(start=b"a", end=b"c"), Range(start=b"x", end=b"")])
 
     def ranges(prefix: bytes) -> list[tuple[bytes, bytes]]:
-        return [(one.start, one.end) for part in part_for(prefix, [cleared]) for one in part.cleared]
+        return [(one.start, one.end) for part in selected([cleared], prefix) for one in part.cleared]
 
     assert ranges(b"b") == [(b"b", b"c")]
     assert ranges(b"bb") == [(b"bb", b"bc")]
     assert ranges(b"c") == []
     assert ranges(b"y") == [(b"y", b"z")]
     assert ranges(b"") == [(b"a", b"c"), (b"x", b"")]
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_a_prefix_selects_its_rows_in_their_order_and_its_size_is_an_upper_bound(seed):
+    rng = random.Random(seed)
+
+    def key(length_min: int = 1) -> bytes:
+        return bytes(rng.choices(b"\x00a\xff", k=rng.randint(length_min, 3)))
+
+    changes = [change(revision, *(key() for _ in range(rng.randint(1, 4)))) for revision in range(1, rng.randint(2, 6))]
+    watchers = [Watcher(key(0)) for _ in range(rng.choice((3, 100)))]
+    index, batch = PrefixIndex[Watcher](), Batch(changes, WatchResponse(changes=changes).ByteSize())
+    for watcher in watchers:
+        index.add(watcher)
+    parts = {watcher: part for part, group in index.concerned(batch).items() for watcher in group}
+    for watcher in watchers:
+        cut = [change(c.revision, *(r.key for r in c.rows if r.key.startswith(watcher.prefix))) for c in changes]
+        expected = [c for c in cut if c.rows]
+        assert (batch.changes_in(parts[watcher]) if watcher in parts else []) == expected
+        assert not expected or WatchResponse(changes=expected).ByteSize() <= parts[watcher].size
+        assert selected(changes, watcher.prefix, after=2) == [c for c in expected if c.revision > 2]
+
+
+def test_prefixes_that_select_the_same_rows_share_one_part():
+    index = PrefixIndex[Watcher]()
+    for length in range(1, 101):
+        index.add(Watcher(b"k" * length))
+    groups = index.concerned(Batch([change(1, b"other", b"k" * 100), change(2, b"k" * 10)], 1))
+    assert sorted(map(len, groups.values())) == [10, 90]
 
 
 def test_only_the_last_message_of_many_moves_the_position():

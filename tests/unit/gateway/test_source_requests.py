@@ -9,6 +9,7 @@ from typing import Any, cast
 import pytest
 from flotta_cluster.errors import RateLimited
 from flotta_gateway.mirrors.source_requests import CROWDED_WAIT_MS, SourceRequests
+from flotta_gateway.reply_memory import ReplyMemory
 from flotta_proto.flotta.mirror_pb2 import AskRequest
 from flotta_proto.flotta.storage_pb2 import CHANGES, ChangesWanted, Operation, Reply, ShardChanges
 from flotta_proto.kvdb.gateway_pb2 import Status
@@ -19,7 +20,8 @@ async def test_mirrors_that_wait_leave_room_for_clients(monkeypatch: pytest.Monk
     scanner = SimpleNamespace(give_back=lambda size: None)
     permissions = SimpleNamespace(are_enforced=False)
     settings, clock = SimpleNamespace(requests_max=4), ManualClock(monotonic_ms=500)
-    gateway = SimpleNamespace(settings=settings, scanner=scanner, permissions=permissions, clock=clock)
+    watches = SimpleNamespace(memory=ReplyMemory(clock))
+    gateway = SimpleNamespace(settings=settings, scanner=scanner, permissions=permissions, clock=clock, watches=watches)
     requests, news = SourceRequests(cast("Any", gateway)), asyncio.Event()
     deadlines: list[float] = []
 

@@ -9,6 +9,7 @@ from typing import Any
 from flotta_cluster import request_limits, table_names, txn_checks
 from flotta_coordinator.core import access_transitions, checks
 from flotta_embedded.database import async_database, built_in_commands, command_client, command_txn, values
+from flotta_gateway import reply_memory
 from flotta_gateway.faces.primatomic import keys as primatomic_keys
 from flotta_gateway.faces.primatomic import regions
 from flotta_gateway.faces.regatta import checks as armada_checks
@@ -53,6 +54,8 @@ LIMITS = {
     "requests of a gateway that wait for one node": of_gateway("node_operations_max", "node_bytes_max"),
     "open requests at a storage node": f"{default(StorageSettings, 'operations_max'):,}, "
     f"{size(default(StorageSettings, 'operation_bytes_max'))}",
+    "unread replies of a gateway's port": f"{size(reply_memory.LARGE_LIMIT_BYTES)} for messages over "
+    f"{size(reply_memory.SMALL_BYTES)}, {size(reply_memory.SMALL_LIMIT_BYTES)} for smaller ones",
     "conditions and steps of a transaction": f"{txn_checks.STEPS_MAX:,}, of them {txn_checks.RANGES_MAX:,} ranges",
     "what its ranges may look at": f"{txn_steps.ROWS_MAX:,} rows, {size(txn_steps.READ_BYTES_MAX)}",
     "time of a function": f"{default(StorageSettings, 'function_ms') // 1_000} s",

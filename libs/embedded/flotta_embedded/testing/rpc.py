@@ -8,6 +8,7 @@ connections behave as in gRPC. Streams of answers have no deadline, no size limi
 from __future__ import annotations
 
 import asyncio
+import inspect
 from collections.abc import Callable, Iterable
 from typing import Any, Protocol, cast
 
@@ -158,6 +159,10 @@ class SimContext:
         self._code: grpc.StatusCode | None = None
         self.details = ""
         self.trailing: Metadata = ()
+        self.send: Callable[[Any], object]  # set for a stream of responses
+
+    async def write(self, message: Any) -> None:
+        self.send(message)
 
     def invocation_metadata(self) -> Metadata:
         return self._metadata
@@ -223,8 +228,13 @@ class SimServer:
         encode: Callable[[Any], bytes] = handler.response_serializer
         try:
             if handler.response_streaming:
-                async for message in handler.unary_stream(request, context):
-                    end.send(("message", encode(message)))
+                context.send = lambda message: end.send(("message", encode(message)))
+                answering = handler.unary_stream(request, context)
+                if inspect.isasyncgen(answering):
+                    async for message in answering:
+                        context.send(message)
+                else:
+                    await answering
             else:
                 answer = encode(await handler.unary_unary(request, context))
                 if len(answer) > MESSAGE_BYTES_MAX:

@@ -149,6 +149,9 @@ class NativePort:
             await asyncio.wait(running)
         asyncio.get_running_loop().remove_reader(server.notify_fd())
 
+    def unread_bytes(self) -> int:
+        return self._server.stats().reply_bytes if self._server is not None else 0
+
     def _look(self) -> None:
         """Logs attacks on the port, at most one line for each kind and period."""
         if self._server is not None:

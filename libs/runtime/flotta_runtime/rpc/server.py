@@ -255,6 +255,10 @@ class GrpcServer:
         self.listen = join_address(split_address(self.listen)[0], self.port)
         return self.port
 
+    def unread_bytes(self) -> int:
+        """Bytes of replies that clients have not read yet. grpcio does not report them, so there this is 0."""
+        return 0 if isinstance(self._port, GrpcioPort) else self._port.unread_bytes()
+
     async def set_serving(self, service: str, *, serving: bool) -> None:
         """Set the health of one service; "" is the whole server."""
         value = health_pb2.HealthCheckResponse.SERVING if serving else health_pb2.HealthCheckResponse.NOT_SERVING

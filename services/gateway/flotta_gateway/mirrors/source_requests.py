@@ -117,6 +117,7 @@ class SourceRequests:
             address, reply = await self._ask(table, wanted.shard_index, request, "", deadline_ms, weight)
             if request.kind == pb.CHANGES:
                 reply = await self._ask_others(table, wanted.shard_index, request, (address, reply), deadline_ms)
+                self._gateway.watches.memory.admit_answer(len(reply.value))
         finally:
             self._waiting -= waits
             self._gateway.scanner.give_back(size)

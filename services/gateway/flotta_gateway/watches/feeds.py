@@ -2,12 +2,16 @@
 
 The shard's leader is asked. If it no longer knows the changes, or its release knows no watches, the other replicas are
 asked before a watch ends.
+
+Watchers that catch up from different positions have a request each, and each answer may have the same large value. So
+only a few of these requests run at a time.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection, Sequence
+from collections import OrderedDict
+from collections.abc import Callable, Sequence
 from typing import Final, Generic, Protocol, TypeVar
 
 from flotta_cluster.change_rate import ChangeRate
@@ -23,9 +27,10 @@ from flotta_gateway.core.scans import Residue
 from flotta_gateway.dispatcher import Dispatcher
 from flotta_gateway.scanner import Scanner
 from flotta_gateway.watches import positions
+from flotta_gateway.watches.batches import Batch
 from flotta_gateway.watches.hidden_rows import visible_changes
 from flotta_gateway.watches.prefixes import HasPrefix
-from flotta_gateway.watches.shard_feed import Reading, ShardFeed
+from flotta_gateway.watches.shard_feed import Reading, ShardFeed, Update
 from flotta_gateway.watches.shard_requests import ANSWER_BYTES_MAX, ChangesCall, WatchedTable
 
 WAIT_MS: Final = 10_000  # a storage node answers by then, also without changes
@@ -33,6 +38,7 @@ OTHER_REPLICA_WAIT_MS: Final = 2_000
 EVERY_MS: Final = 2  # a reading asks its shard at most this often
 FAST_EVERY_MS: Final = 50  # the same after a short answer while watched shards change fast: each costs all processes
 WATCHERS_PER_MS: Final = 100  # the pause is at least 1 ms for so many watchers, so that they get more changes at once
+CATCH_UPS_MAX: Final = 4  # running requests of readings that catch up
 
 
 class FeedWatcher(HasPrefix, Protocol):
@@ -42,14 +48,13 @@ class FeedWatcher(HasPrefix, Protocol):
 
 
 W = TypeVar("W", bound=FeedWatcher)
-Tell = Callable[[Residue, Collection[W], Sequence[Change], int], None]
-"""Tells watchers the changes of a shard up to a revision."""
 
 
 class _FeedRequest(Generic[W]):
     """The running request of a reading, or the timer of the next one."""
 
-    __slots__ = ("address", "call", "failures", "leader_is_older", "reading", "sent_ms", "timer", "too_old", "tried")
+    __slots__ = ("address", "call", "failures", "has_advanced", "leader_is_older", "reading", "sent_ms", "timer",
+                 "too_old", "tried")  # fmt: skip
 
     def __init__(self, reading: Reading[W]) -> None:
         self.reading = reading
@@ -60,11 +65,12 @@ class _FeedRequest(Generic[W]):
         self.tried: set[str] = set()  # replicas that cannot tell these changes
         self.too_old: ServiceError | None = None  # set once a replica no longer knows these changes
         self.leader_is_older = False  # the leader's release knows no watches
+        self.has_advanced = True  # by the last answer; otherwise the next request waits for a change
         self.failures = 0
 
 
 class Feed(Generic[W]):
-    """All watches of this gateway that follow one shard."""
+    """All watches of this gateway that follow one shard. `deliver` sends the updates of an answer."""
 
     def __init__(
         self,
@@ -74,20 +80,20 @@ class Feed(Generic[W]):
         scanner: Scanner,
         clock: Clock,
         rate: ChangeRate,
-        tell: Tell[W],
+        deliver: Callable[[Feed[W], Batch, Sequence[Update[W]]], None],
     ) -> None:
         self.table = table
         self.residue = residue
+        self.members = 0  # its watchers, also those that have left it for a while
         self._dispatcher = dispatcher
         self._maps = scanner.maps
         self._clock = clock
         self._rate = rate
-        self._tell = tell
+        self._deliver = deliver
         self._watchers: ShardFeed[W] = ShardFeed()
         self._requests: dict[Reading[W], _FeedRequest[W]] = {}
-
-    def __bool__(self) -> bool:
-        return bool(self._watchers)
+        self._catching_up: set[_FeedRequest[W]] = set()
+        self._queued: OrderedDict[_FeedRequest[W], None] = OrderedDict()  # for a place in `_catching_up`
 
     def __contains__(self, watcher: W) -> bool:
         return watcher in self._watchers
@@ -112,6 +118,14 @@ class Feed(Generic[W]):
             request.timer.cancel()
         if request.call is not None:
             self._dispatcher.abandon(request.call)
+        self._release(request)
+
+    def _release(self, request: _FeedRequest[W]) -> None:
+        """Give the place of a request that has ended to the next one."""
+        self._queued.pop(request, None)
+        self._catching_up.discard(request)
+        while self._queued and len(self._catching_up) < CATCH_UPS_MAX:
+            self._send(self._queued.popitem(last=False)[0])
 
     def _begin(self, reading: Reading[W] | None) -> None:
         if reading is not None:
@@ -127,6 +141,12 @@ class Feed(Generic[W]):
 
     def _send(self, request: _FeedRequest[W]) -> None:
         request.timer = None
+        at_once = request.has_advanced and self._watchers.is_catching_up(request.reading)
+        if at_once:
+            if len(self._catching_up) >= CATCH_UPS_MAX:
+                self._queued[request] = None
+                return
+            self._catching_up.add(request)
         request.sent_ms = self._clock.monotonic_ms()
         deadline_ms = request.sent_ms + (OTHER_REPLICA_WAIT_MS if request.address else WAIT_MS)
         loop = asyncio.get_running_loop()
@@ -136,13 +156,14 @@ class Feed(Generic[W]):
             loop.call_soon(self._take, request, answer)
 
         after = request.reading.after
-        request.call = ChangesCall(self.table, self.residue, after, request.address, deadline_ms, done)
+        request.call = ChangesCall(self.table, self.residue, after, request.address, deadline_ms, done, at_once=at_once)
         self._dispatcher.submit_to_shards((request.call,))
 
     def _take(self, request: _FeedRequest[W], answer: tuple[str, bytes] | Failure) -> None:
         if self._requests.get(request.reading) is not request:
             return  # nobody waits for it any more
         try:
+            self._release(request)
             if isinstance(answer, Failure):
                 self._failed(request, answer)
             else:
@@ -170,17 +191,18 @@ class Feed(Generic[W]):
         self._rate.add(len(changes))
         if is_of_namespace(self.table.name):
             changes = visible_changes(changes)
-        told, following = self._watchers.answered(reading, changes, max(found.upto, reading.after))
+        request.has_advanced = found.upto > reading.after
+        batch = Batch(changes, len(value))
+        updates, following = self._watchers.answered(reading, batch, max(found.upto, reading.after))
         if following is None:
             del self._requests[reading]
-        else:
+        self._deliver(self, batch, updates)
+        if reading in self._requests:  # otherwise its watchers have joined another reading, or have left
             now_ms = self._clock.monotonic_ms()
             has_more = len(value) > ANSWER_BYTES_MAX // 2  # perhaps: the node sends that much at once at most
             every_ms = FAST_EVERY_MS if self._rate.is_fast(now_ms) and not has_more else EVERY_MS
             every_ms = max(every_ms, len(self._watchers) // WATCHERS_PER_MS)
             self._send_after(request, request.sent_ms + every_ms - now_ms)
-        for watchers, changes, upto in told:
-            self._tell(self.residue, watchers, changes, upto)
 
     def _failed(self, request: _FeedRequest[W], failure: Failure) -> None:
         """Ask again after a pause, or ask another replica, unless the table was dropped. The positions of the watchers
@@ -191,7 +213,8 @@ class Feed(Generic[W]):
             return
         if failure.code is KvCode.INVALID_ARGUMENT and not request.address:
             request.leader_is_older = True
-        if request.address or failure.code is KvCode.INVALID_ARGUMENT:
+        is_busy = failure.code is KvCode.RATE_LIMITED  # it may be the only replica that knows the changes
+        if (request.address and not is_busy) or failure.code is KvCode.INVALID_ARGUMENT:
             text = f"no replica of {failure.shard_id or 'a shard'} can tell its changes: {failure.message}"
             self._ask_another(request, request.address or failure.address, Unavailable(text))
             return

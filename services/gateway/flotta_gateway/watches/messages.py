@@ -9,6 +9,7 @@ from typing import Final
 from flotta_proto.flotta.watch_pb2 import Change, Position, ShardPosition, WatchResponse
 
 from flotta_gateway.core.scans import Residue
+from flotta_gateway.watches.batches import without_rows
 
 MESSAGE_BYTES: Final = 1 << 20
 
@@ -26,9 +27,9 @@ def change_messages(residue: Residue, changes: Sequence[Change], upto: int) -> l
     some of them goes on before them."""
     index, count = residue
     position = Position(shards=(ShardPosition(shard_index=index, shard_count=count, revision=upto),))
-    whole = WatchResponse(changes=changes, position=position)
-    if whole.ByteSize() <= MESSAGE_BYTES:
-        return [whole.SerializeToString()]
+    whole = WatchResponse(changes=changes, position=position).SerializeToString()
+    if len(whole) <= MESSAGE_BYTES or (len(changes) == 1 and len(changes[0].rows) == 1):
+        return [whole]
     messages = []
     response, size = WatchResponse(), 0
     for piece in _pieces(changes):
@@ -49,24 +50,14 @@ def _pieces(changes: Iterable[Change]) -> Iterator[Change]:
         if change.ByteSize() <= MESSAGE_BYTES:
             yield change
             continue
-        piece, size = _without_rows(change), 0
+        piece, size = without_rows(change), 0
         piece.cleared.extend(change.cleared)
         for row in change.rows:
             row_bytes = row.ByteSize()
             if size and size + row_bytes > MESSAGE_BYTES:
                 piece.more = True
                 yield piece
-                piece, size = _without_rows(change), 0
+                piece, size = without_rows(change), 0
             piece.rows.append(row)
             size += row_bytes
         yield piece
-
-
-def _without_rows(change: Change) -> Change:
-    return Change(
-        shard_index=change.shard_index,
-        shard_count=change.shard_count,
-        revision=change.revision,
-        time_ms=change.time_ms,
-        more=change.more,
-    )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from dataclasses import replace
 from typing import Final
 
 from flotta_cluster.errors import Unavailable
@@ -56,17 +57,24 @@ class PresentRows:
         if any(table_of(part.shard_id) != self._table.table_id for part in snapshot.parts):
             raise Unavailable(f"table {self._table.name!r} was made anew")
 
-    async def next_message(self) -> bytes:
-        """The next rows as a serialised response; empty behind the last ones."""
-        while self._plan is not None:
-            until_ms = self._gateway.clock.monotonic_ms() + PAGE_MS
-            async with self._gateway.scanner.page(
-                self._plan, Operation(), NOBODY, until_ms, self._table.name, self._source
-            ) as page:
-                self._plan = self._plan.rest(page.rest) if page.rest else None
-                if page.rows:
-                    return _message(entry for _, entry in page.rows)
-        return b""
+    @property
+    def are_sent(self) -> bool:
+        return self._plan is None
+
+    async def next_message(self, rows_max: int, admit: Callable[[int, int], bool]) -> bytes:
+        """The next page as a serialised response. It is empty if the page has no rows, or if `admit` refuses its bytes
+        and rows. A page that was refused, or has failed, is read again by the next call."""
+        if self._plan is None:
+            return b""
+        plan, until_ms = replace(self._plan, rows=rows_max), self._gateway.clock.monotonic_ms() + PAGE_MS
+        async with self._gateway.scanner.page(
+            plan, Operation(), NOBODY, until_ms, self._table.name, self._source, counts_keys=False
+        ) as page:
+            entries = [entry for _, entry in page.rows]
+            if entries and not admit(sum(map(len, entries)), len(entries)):
+                return b""
+            self._plan = plan.rest(page.rest) if page.rest else None
+            return _message(entries) if entries else b""
 
 
 def _nothing() -> None:

@@ -15,12 +15,11 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from typing import Generic, NamedTuple
 
-from flotta_proto.flotta.watch_pb2 import Change
-
-from flotta_gateway.watches.prefixes import PrefixIndex, W, part_for
+from flotta_gateway.watches.batches import Batch, Part
+from flotta_gateway.watches.prefixes import PrefixIndex, W
 
 
 class Reading(Generic[W]):
@@ -50,11 +49,12 @@ class Reading(Generic[W]):
             self.level.add(watcher)
 
 
-class Told(NamedTuple, Generic[W]):
-    """Some changes of a shard, and the watchers that get them. They then have everything up to `upto`."""
+class Update(NamedTuple, Generic[W]):
+    """A part of a batch, and the watchers that get it. It takes them from revision `after` to `upto`."""
 
-    watchers: Collection[W]
-    changes: Sequence[Change]
+    watchers: Sequence[W]
+    part: Part
+    after: int
     upto: int
 
 
@@ -108,16 +108,18 @@ class ShardFeed(Generic[W]):
         reading = self._readings[watcher]
         return reading.ahead.get(watcher, reading.after)
 
-    def answered(
-        self, reading: Reading[W], changes: Sequence[Change], upto: int
-    ) -> tuple[list[Told[W]], Reading[W] | None]:
-        """Take all changes after `reading.after` up to `upto`. Returns who is told what, and the reading that goes on;
+    def is_catching_up(self, reading: Reading[W]) -> bool:
+        """Whether the shard is known to be beyond a reading, which therefore need not wait for a change."""
+        return reading is not self._front or reading.after < reading.goal
+
+    def answered(self, reading: Reading[W], batch: Batch, upto: int) -> tuple[list[Update[W]], Reading[W] | None]:
+        """Take all changes after `reading.after` up to `upto`. Returns who gets what, and the reading that continues;
         None if its watchers have joined another one."""
-        told = [Told(tuple(watchers), parts, upto) for watchers, parts in reading.level.concerned(changes)]
+        changes = batch.changes
+        groups = reading.level.concerned(batch) if changes else {}
         for watcher, position in tuple(reading.ahead.items()):
-            newer = part_for(watcher.prefix, [change for change in changes if change.revision > position])
-            if newer:
-                told.append(Told((watcher,), newer, upto))
+            if (part := batch.select(watcher.prefix, position)) is not None:
+                groups.setdefault(part, []).append(watcher)
             if position <= upto:
                 del reading.ahead[watcher]
                 reading.level.add(watcher)
@@ -127,7 +129,8 @@ class ShardFeed(Generic[W]):
         reading.after = upto
         if changes:
             reading.changed = changes[-1].revision
-        return told, reading if reading is self._front else self._go_on(reading)
+        updates = [Update(group, part, changes[part.first_change].revision - 1, upto) for part, group in groups.items()]
+        return updates, reading if reading is self._front else self._go_on(reading)
 
     def compacted(self, reading: Reading[W]) -> tuple[list[W], Reading[W] | None]:
         """No replica can tell the changes after `reading.after`. Returns the watchers that this ends, and the reading

@@ -75,8 +75,8 @@ class NewestCall(_WatchCall):
 
 class ChangesCall(_WatchCall):
     """Asks a shard for the changes after a revision, and waits until there is something to tell or its time is up.
-    `address` names the replica to ask; empty: the leader. The answer is the address of the node that answered, and its
-    serialised `ShardChanges`."""
+    With `at_once` it does not wait. `address` names the replica to ask; empty: the leader. The answer is the address of
+    the node that answered, and its serialised `ShardChanges`."""
 
     def __init__(
         self,
@@ -86,9 +86,13 @@ class ChangesCall(_WatchCall):
         address: str,
         deadline_ms: float,
         done: Callable[[Any], None],
+        *,
+        at_once: bool,
     ) -> None:
         index, count = residue
-        wanted = ChangesWanted(after=after, shard_index=index, shard_count=count, bytes_max=ANSWER_BYTES_MAX)
+        wanted = ChangesWanted(
+            after=after, shard_index=index, shard_count=count, bytes_max=ANSWER_BYTES_MAX, at_once=at_once
+        )
         super().__init__(table, index, Operation(kind=CHANGES, changes=wanted), deadline_ms, done)
         self._address = address
 

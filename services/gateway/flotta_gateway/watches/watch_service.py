@@ -3,30 +3,33 @@
 from __future__ import annotations
 
 import asyncio
-from collections import Counter
-from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Mapping, Sequence
-from contextlib import suppress
-from typing import Any, Final
+from collections.abc import Callable, Coroutine, Mapping
+from functools import partial
+from typing import Any, Final, NoReturn
 
 from flotta_cluster.change_rate import ChangeRate
-from flotta_cluster.errors import HistoryCompacted, RateLimited, ServiceError, Unavailable
+from flotta_cluster.errors import HistoryCompacted, KvCode, RateLimited, ServiceError, Unavailable
 from flotta_cluster.hashing import DEFAULT_TABLE
-from flotta_proto.flotta.watch_pb2 import Change, WatchRequest
+from flotta_cluster.request_limits import SNAPSHOT_IDLE_MS, VALUE_BYTES_MAX
+from flotta_proto.flotta.watch_pb2 import WatchRequest
 from flotta_runtime.clock import Clock
-from flotta_runtime.rpc.native_calls import StreamContext
 from flotta_runtime.security.credentials import PRESENTED
 
 from flotta_gateway.call import Presented
 from flotta_gateway.core.scans import Residue
 from flotta_gateway.dispatcher import Dispatcher
+from flotta_gateway.node_call import RequestFailed
+from flotta_gateway.reply_memory import ReplyMemory
 from flotta_gateway.scanner import Scanner
 from flotta_gateway.watches import positions
+from flotta_gateway.watches.delivery import Delivery
 from flotta_gateway.watches.feeds import Feed
-from flotta_gateway.watches.messages import change_messages, position_message
+from flotta_gateway.watches.holds import Holds
+from flotta_gateway.watches.messages import position_message
 from flotta_gateway.watches.newest import NewestRevisions
-from flotta_gateway.watches.present_rows import PresentRows
+from flotta_gateway.watches.present_rows import PAGE_ROWS, PresentRows
 from flotta_gateway.watches.shard_requests import WatchedTable
-from flotta_gateway.watches.watcher import Watcher
+from flotta_gateway.watches.watcher import Watcher, Writer
 
 LOOK_MS: Final = 1_000  # how often the right and the table of a watch are checked
 LOOKS: Final = 10  # in this time, so that many watches do not hold up requests
@@ -52,20 +55,20 @@ class Watches:
         self._max = watches_max
         self._rate = ChangeRate(clock.monotonic_ms())
         self._newest = NewestRevisions(self, spawn)
+        self.memory = ReplyMemory(clock)
+        self._holds = Holds(dispatcher.permissions, self.memory, clock)
+        self.delivery = Delivery(self._holds, self.memory, clock)
         self.open_count = 0
         self._open: dict[Watcher, None] = {}
         self._feeds: dict[tuple[WatchedTable, Residue], Feed[Watcher]] = {}
         self._unseen: list[Watcher] = []  # the watches that this round of looks has not come to
         self._looking: asyncio.TimerHandle | None = None
         self._is_stopping = False
-        self.changes_told = 0
         self.compacted = 0
 
-    async def messages(
-        self, request: WatchRequest, deadline_ms: float, stream: StreamContext | None = None
-    ) -> AsyncIterator[bytes]:
-        """The serialised responses of a watch, until its client leaves or a ServiceError is raised. `deadline_ms` is
-        for its beginning. With the `stream` of a native server, most messages go there at once instead."""
+    async def serve(self, request: WatchRequest, deadline_ms: float, writer: Writer) -> NoReturn:
+        """Write the serialised responses of a watch, until its client leaves or a ServiceError or RequestFailed is
+        raised. `deadline_ms` is for its beginning."""
         after = request.after if request.HasField("after") else None
         given = positions.revisions_of(after) if after is not None else None
         if self._is_stopping:
@@ -74,41 +77,30 @@ class Watches:
             raise RateLimited(f"{self._max} watches are open on this gateway", retry_after_ms=RETRY_AFTER_MS)
         self.open_count += 1
         watcher: Watcher | None = None
-        present: PresentRows | None = None
         try:
-            watcher = await self._opened(request, deadline_ms, stream)
+            watcher = await self._opened(request, deadline_ms, writer)
             if request.present:
-                present = PresentRows(self, watcher.table, request.prefix)
-                await present.open(deadline_ms)
-                while message := await present.next_message():
-                    watcher.check()
-                    yield message
-                newest = given = present.revisions
+                newest = given = await self._send_present(watcher, deadline_ms)
             else:
                 if after is not None:
                     positions.check_origin(after, self.scanner.maps.current.cluster_id, watcher.table)
                 newest = await self._newest.of(watcher.table)
                 if given is not None:
                     positions.check_reached(given, newest)
+            watcher.check()
             self._follow(watcher, given or newest, newest)
-            if present is not None:
-                present.close()
-                present = None
-            while True:
-                yield await watcher.next_message()
+            await watcher.run()
         except HistoryCompacted:
             self.compacted += 1
             raise
         finally:
             # This may run while the task is being closed, so it awaits nothing.
             self.open_count -= 1
-            if present is not None:
-                present.close()
             if watcher is not None:
                 del self._open[watcher]
                 self._forget(watcher)
 
-    async def _opened(self, request: WatchRequest, deadline_ms: float, stream: StreamContext | None) -> Watcher:
+    async def _opened(self, request: WatchRequest, deadline_ms: float, writer: Writer) -> Watcher:
         """A watcher that follows no feed yet."""
         name = request.table or DEFAULT_TABLE
         await self.scanner.shards(name, deadline_ms)  # raises an error for a missing table
@@ -117,56 +109,76 @@ class Watches:
             raise Unavailable(f"table {name!r} is being dropped")
         table, presented = WatchedTable(name, routes.table_id), PRESENTED.get()
         self.dispatcher.permissions.admit_reader(presented, table.table_id, name, self.clock.monotonic_ms())
-        watcher = Watcher(table, request.prefix, presented, stream, self._forget)
+        watcher = Watcher(table, request.prefix, presented, writer, self.memory, self._forget)
         self._open[watcher] = None
         self._look_soon()
         return watcher
 
+    async def _send_present(self, watcher: Watcher, deadline_ms: float) -> dict[Residue, int]:
+        """Send the present rows, as fast as the client and all limits allow. Returns their revisions."""
+        present = PresentRows(self, watcher.table, watcher.prefix)
+        try:
+            await present.open(deadline_ms)
+            while not present.are_sent:
+                await watcher.flush()
+                if watcher.is_held(None):
+                    await self._wait(watcher)
+                else:
+                    await self._send_page(watcher, present)
+            return present.revisions
+        finally:
+            present.close()
+
+    async def _send_page(self, watcher: Watcher, present: PresentRows) -> None:
+        """Read the next page, and send it unless the watcher gets a hold. A rate-limited read is retried for as long as
+        the nodes keep an unread snapshot."""
+        budget, until_ms = self._holds.budget_of(watcher), self.clock.monotonic_ms() + SNAPSHOT_IDLE_MS
+        rows_max = PAGE_ROWS if budget is None else min(PAGE_ROWS, budget.per_second or 1)
+        while True:
+            try:
+                message = await present.next_message(rows_max, partial(self.delivery.admit_page, watcher))
+                break
+            except RateLimited:  # scans lack memory, so rows are large: do not read one that cannot be sent
+                if self.clock.monotonic_ms() >= until_ms:
+                    raise
+                if not self.delivery.has_memory_for_page(watcher, VALUE_BYTES_MAX):
+                    return
+            except RequestFailed as failed:
+                if failed.failure.code is not KvCode.RATE_LIMITED or self.clock.monotonic_ms() >= until_ms:
+                    raise
+            await self._wait(watcher)
+        watcher.check()
+        if message:
+            self.delivery.send((watcher,), (message,))
+
+    async def _wait(self, watcher: Watcher) -> None:
+        """Wait before the next page. The watch has no position yet, so an empty message shows that it is alive."""
+        if self.clock.monotonic_ms() - watcher.sent_ms >= REMIND_MS:
+            self.delivery.send((watcher,), (b"",))
+        await watcher.flush()
+        await watcher.sleep(RETRY_AFTER_MS)
+
     def _follow(self, watcher: Watcher, revisions: Mapping[Residue, int], newest: Mapping[Residue, int]) -> None:
-        """Tell a watcher its positions, and all changes after them."""
+        """Send a watcher its positions, and all changes after them."""
         table = watcher.table
         first = position_message(revisions, self.scanner.maps.current.cluster_id, table.table_id)
-        watcher.tell((first,), len(first), self.clock.monotonic_ms())
         feeds = {}
         for residue, revision in revisions.items():
             feed = self._feeds.get((table, residue))
             if feed is None:
-                feed = Feed(table, residue, self.dispatcher, self.scanner, self.clock, self._rate, self._tell)
+                feed = Feed(
+                    table, residue, self.dispatcher, self.scanner, self.clock, self._rate, self.delivery.deliver
+                )
                 self._feeds[table, residue] = feed
+            feed.members += 1
             feeds[feed] = revision
         watcher.follow(feeds, newest)
-
-    def _tell(self, residue: Residue, watchers: Collection[Watcher], changes: Sequence[Change], upto: int) -> None:
-        now_ms, messages = self.clock.monotonic_ms(), change_messages(residue, changes, upto)
-        self.changes_told += len(changes) * len(watchers)
-        self._count_rows(watchers, sum(len(change.rows) for change in changes), now_ms)
-        self._send(watchers, messages, now_ms)
-
-    def _send(self, watchers: Collection[Watcher], messages: Sequence[bytes], now_ms: float) -> None:
-        size = sum(map(len, messages))
-        streams: dict[StreamContext, Watcher] = {}
-        for watcher in watchers:
-            if watcher.stream is not None:
-                streams[watcher.stream] = watcher
-                watcher.told_ms = now_ms
-            else:
-                watcher.tell(messages, size, now_ms)
-        if streams:
-            for full in StreamContext.send_to_all(tuple(streams), messages):
-                streams[full].pause()
-
-    def _count_rows(self, watchers: Collection[Watcher], rows: int, now_ms: float) -> None:
-        """Rows count as found keys for credentials with limits."""
-        permissions = self.dispatcher.permissions
-        if permissions.are_enforced:
-            table_id = next(iter(watchers)).table.table_id
-            for presented, count in Counter(watcher.presented for watcher in watchers).items():
-                with suppress(ServiceError):  # it was revoked: `_look` ends its watches
-                    permissions.count_found(presented, table_id, count * rows, now_ms)
+        self.delivery.send((watcher,), (first,))
 
     def _forget(self, watcher: Watcher) -> None:
-        for feed in watcher.leave():
-            if not feed and self._feeds.get((feed.table, feed.residue)) is feed:
+        for feed in watcher.close():
+            feed.members -= 1
+            if not feed.members:
                 del self._feeds[feed.table, feed.residue]
 
     def stop(self) -> None:
@@ -174,6 +186,7 @@ class Watches:
         self._is_stopping = True
         if self._looking is not None:
             self._looking.cancel()
+        self._holds.stop()
         for watcher in tuple(self._open):
             watcher.end(Unavailable(_STOPPING))
 
@@ -182,8 +195,8 @@ class Watches:
             self._looking = asyncio.get_running_loop().call_later(LOOK_MS / LOOKS / 1000, self._look)
 
     def _look(self) -> None:
-        """End the watches whose table was dropped or whose client has lost its right, and tell the silent ones their
-        positions. Each look is at a part of the watches."""
+        """End the watches whose table was dropped, whose client has lost its permission, or that have waited too long
+        for memory. Send the silent ones their positions. Each look is at a part of the watches."""
         self._looking = None
         if not self._unseen:
             self._unseen = list(self._open)
@@ -196,12 +209,12 @@ class Watches:
             seen = (watcher.table, watcher.presented)
             if seen not in errors:
                 errors[seen] = watcher.table.why_gone(current) or self._why_refused(watcher)
-            if (error := errors[seen]) is not None:
+            if (error := errors[seen] or self._holds.overdue(watcher, now_ms)) is not None:
                 watcher.end(error)
-            elif now_ms - watcher.told_ms >= REMIND_MS and (reached := watcher.positions()):
+            elif now_ms - watcher.sent_ms >= REMIND_MS and (reached := watcher.positions()):
                 silent.setdefault(tuple(reached.items()), []).append(watcher)
         for known, watchers in silent.items():
-            self._send(watchers, (position_message(dict(known)),), now_ms)
+            self.delivery.send(watchers, (position_message(dict(known)),))
         if self._open:
             self._look_soon()
 

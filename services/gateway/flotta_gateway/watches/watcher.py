@@ -3,45 +3,70 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
-from typing import Final
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Final, NoReturn, Protocol
 
 from flotta_cluster.errors import ServiceError
 from flotta_runtime.rpc.native_calls import StreamContext
 
 from flotta_gateway.call import Presented
 from flotta_gateway.core.scans import Residue
+from flotta_gateway.reply_memory import ReplyMemory
 from flotta_gateway.watches.feeds import Feed
 from flotta_gateway.watches.shard_requests import WatchedTable
 
 WAITING_BYTES_MAX: Final = 1 << 20  # a client that leaves more unread follows no feed until it has read them
 
 
-class Watcher:
-    """Follows the feeds of all shards of its table. One that reads slowly leaves them, and joins them again at its own
-    positions."""
+class Writer(Protocol):
+    """The context of a gRPC call."""
 
-    __slots__ = ("_bytes", "_error", "_feeds", "_left", "_native", "_news", "_on_end", "_waiting", "prefix",
-                 "presented", "stream", "table", "told_ms")  # fmt: skip
+    async def write(self, message: bytes, /) -> None: ...
+
+
+@dataclass(slots=True, eq=False)
+class Hold:
+    """What a watcher waits for (`holds.py`). It is kept after the wait, until the source has delivered."""
+
+    keys: int = 0
+    paid: int = 0  # keys that were charged in advance
+    size: int = 0  # bytes of reply memory; 0: it waits for keys
+    since_ms: float = 0.0  # when it first lacked memory
+    queue: dict[Hold, Watcher] | None = None  # None: the wait is over
+
+
+class Watcher:
+    """Follows the feeds of all shards of its table. It leaves all of them while its client reads slowly, and one of
+    them while that has a hold. It joins them again at its own positions."""
+
+    __slots__ = ("_bytes", "_error", "_feeds", "_is_paused", "_left", "_memory", "_news", "_on_end", "_waiting",
+                 "_writer", "holds", "prefix", "presented", "sent_ms", "stream", "table")  # fmt: skip
 
     def __init__(
         self,
         table: WatchedTable,
         prefix: bytes,
         presented: Presented,
-        stream: StreamContext | None,
+        writer: Writer,
+        memory: ReplyMemory,
         on_end: Callable[[Watcher], None],
     ) -> None:
         self.table = table
         self.prefix = prefix
         self.presented = presented
-        self.told_ms = 0.0  # when it got its last message
-        self.stream: StreamContext | None = None  # while messages may go there at once, past `next_message`
-        self._native = stream
+        self.sent_ms = -math.inf  # when it got its last message
+        self.stream = writer if isinstance(writer, StreamContext) else None  # takes messages without `enqueue`
+        self.holds: dict[Source, Hold] = {}
+        self._writer = writer
+        self._memory = memory
         self._on_end = on_end
         self._feeds: Sequence[Feed[Watcher]] = ()
         self._left: dict[Feed[Watcher], int] = {}  # feeds that it will join again, with its positions
+        self._is_paused = False
         self._waiting: deque[bytes] = deque()
         self._bytes = 0
         self._news = asyncio.Event()
@@ -53,24 +78,28 @@ class Watcher:
         for feed, position in feeds.items():
             feed.join(self, position, newest[feed.residue])
 
-    def leave(self) -> Sequence[Feed[Watcher]]:
-        """Leave all feeds for good. Returns them."""
+    def close(self) -> Sequence[Feed[Watcher]]:
+        """Leave all feeds and queues permanently, and drop unsent messages. Returns the feeds."""
         for feed in self._feeds:
             if self in feed:
                 feed.leave(self)
-        feeds, self._feeds = self._feeds, ()
+        for hold in self.holds.values():
+            if hold.queue is not None:
+                del hold.queue[hold]
+        self._memory.release(self._bytes)
+        feeds, self._feeds, self._bytes = self._feeds, (), 0
         self._left.clear()
+        self.holds.clear()
+        self._waiting.clear()
         return feeds
 
     def end(self, error: ServiceError) -> None:
         """End the stream with this error. Messages that still wait here are dropped."""
         if self._error is None:
             self._error = error
-            self._waiting.clear()
-            self._bytes = 0
-            self._wake()
-            if self._native is not None:
-                self._native.has_room()  # the end does not wait until the client reads
+            self.wake()
+            if self.stream is not None:
+                self.stream.has_room()  # the end does not wait until the client reads
             self._on_end(self)
 
     def check(self) -> None:
@@ -78,46 +107,72 @@ class Watcher:
         if self._error is not None:
             raise self._error
 
-    def tell(self, messages: Sequence[bytes], size: int, now_ms: float) -> None:
-        """Give messages to `next_message`."""
+    def enqueue(self, messages: Sequence[bytes], size: int) -> None:
+        """Give messages to `flush`."""
         self._waiting.extend(messages)
         self._bytes += size
-        self.told_ms = now_ms
-        self._wake()
+        self._memory.hold(size)
+        self.wake()
         if self._bytes > WAITING_BYTES_MAX:
             self.pause()
 
     def pause(self) -> None:
         """Leave all feeds until the client has read what it was sent."""
+        self._is_paused = True
         for feed in self._feeds:
             if self in feed:
                 self._left[feed] = feed.leave(self)
-        self._wake()
+        self.wake()
 
-    def _wake(self) -> None:
-        self.stream = None
+    def fall_back(self, feed: Feed[Watcher], position: int) -> None:
+        """Leave a feed whose changes after `position` were not sent, until its hold is over."""
+        feed.leave(self)
+        self._left[feed] = position
+
+    def is_held(self, source: Source) -> bool:
+        hold = self.holds.get(source)
+        return hold is not None and hold.queue is not None
+
+    def wake(self) -> None:
         self._news.set()
 
     def positions(self) -> dict[Residue, int] | None:
-        """Up to which revision of each shard it was told everything; None while it has messages to read."""
-        if self._left or self._waiting:
+        """Up to which revision of each shard it was sent everything; None while it has messages to read."""
+        if self._is_paused or self._waiting:
             return None
-        return {feed.residue: feed.position_of(self) for feed in self._feeds}
+        return {
+            feed.residue: self._left[feed] if feed in self._left else feed.position_of(self) for feed in self._feeds
+        }
 
-    async def next_message(self) -> bytes:
-        """The next message that does not go to `stream`. Raises the error that ends the watch."""
-        while True:
-            self._news.clear()
-            if self._native is not None:
-                await self._native.room()
-            self.check()
-            if self._waiting:
-                message = self._waiting.popleft()
-                self._bytes -= len(message)
-                return message
-            left, self._left = self._left, {}
-            for feed, position in left.items():
-                feed.join(self, position)
-            if not self._news.is_set():
-                self.stream = self._native
+    async def flush(self) -> None:
+        """Return once the stream can take more messages. Raises the error that ends the watch."""
+        while self._waiting:
+            size = len(self._waiting[0])
+            self._bytes -= size
+            try:
+                await self._writer.write(self._waiting.popleft())
+            finally:
+                self._memory.release(size)
+        if self.stream is not None:
+            await self.stream.room()
+        self.check()
+        self._is_paused = False
+        self._news.clear()
+
+    async def sleep(self, wait_ms: float) -> None:
+        """Wait for this time, or until a hold is over or the watch ends."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(wait_ms / 1000):
                 await self._news.wait()
+
+    async def run(self) -> NoReturn:
+        """Write messages and join feeds again, until the client leaves. Raises the error that ends the watch."""
+        while True:
+            await self.flush()
+            for feed in [feed for feed in self._left if not self.is_held(feed)]:
+                feed.join(self, self._left.pop(feed))
+            await self._news.wait()
+
+
+Source = Feed[Watcher] | None
+"""Where a watcher gets rows from: the feed of a shard, or None for the present rows."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
 from typing import Any, Final
 
 import grpc
@@ -13,7 +12,6 @@ from flotta_cluster.namespaces import any_table_name_fault
 from flotta_cluster.request_checks import check_size
 from flotta_cluster.request_limits import KEY_BYTES_MAX
 from flotta_proto.flotta.watch_pb2 import WatchRequest
-from flotta_runtime.rpc.native_calls import StreamContext
 
 from flotta_gateway.face_context import FaceContext
 from flotta_gateway.node_call import RequestFailed
@@ -27,22 +25,20 @@ _ERRORS: Final[dict[int, type[errors.ServiceError]]] = {
 
 
 class WatchesService:
-    """Answers with serialised messages, since many watchers get the same ones. On the native server, most messages go
-    to the client's stream at once, and `Watch` yields only the others."""
+    """Answers with serialised messages, since many watchers get the same ones. `Watch` writes them instead of
+    yielding them, because each generator on the way would keep the last message in memory."""
 
     def __init__(self, gateway: FaceContext) -> None:
         self._gateway = gateway
 
-    async def Watch(self, request: WatchRequest, context: Any) -> AsyncIterator[bytes]:
+    async def Watch(self, request: WatchRequest, context: Any) -> None:
         if fault := any_table_name_fault(request.table or DEFAULT_TABLE):
             raise InvalidArgument(f"table {fault}")
         check_size("prefix", len(request.prefix), KEY_BYTES_MAX)
         if request.present and request.HasField("after"):
             raise InvalidArgument("present and after contradict each other; set one of them")
-        stream = context if isinstance(context, StreamContext) else None
         try:
-            async for message in self._gateway.watches.messages(request, self._gateway.deadline_ms(context), stream):
-                yield message
+            await self._gateway.watches.serve(request, self._gateway.deadline_ms(context), context)
         except RequestFailed as failed:
             kind = _ERRORS.get(failed.failure.code, errors.Unavailable)
             raise kind(failed.failure.message) from failed
