@@ -105,8 +105,8 @@ class KeyValueService(KeyValueServiceServicer):
         async with namespace_table(self._gateway, context, request.namespace) as table:
             key = checked_key(request.key)
             while True:
-                found = await self._rows.get(table, key, self._gateway.deadline_ms(context))
-                if found is None or found.value != request.expected:
+                found = await self._rows.get_for_write(table, key, self._gateway.deadline_ms(context), request.expected)
+                if found is None:
                     return response
                 options = kv.WriteOptions(if_version_equals=found.version)
                 if found.expire_time_ms:

@@ -171,7 +171,9 @@ class MemoryService(MemoryServiceServicer):
     # --- regions
 
     async def _region(self, table: str, request: Any, deadline_ms: float) -> _Region:
-        row = await self._rows.get(table, region_key(checked_name(request.key)), deadline_ms)
+        is_read = isinstance(request, pb.DescribeMemoryRequest | pb.ReadMemoryRequest)
+        get = self._rows.get if is_read else self._rows.get_for_write
+        row = await get(table, region_key(checked_name(request.key)), deadline_ms)
         if row is None:
             raise NotFound(f"there is no region {request.key!r} in namespace {request.namespace!r}")
         return _Region(request.key, row)

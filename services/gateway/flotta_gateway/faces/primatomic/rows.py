@@ -9,8 +9,8 @@ from typing import Final
 from flotta_cluster.node_requests import KeyRequest
 from flotta_cluster.request_checks import RequestLimits
 from flotta_cluster.txn_checks import check_txn
-from flotta_proto.flotta.storage_pb2 import GET, SCAN, TXN, Operation
-from flotta_proto.flotta.txn_pb2 import CommitResponse, Txn
+from flotta_proto.flotta.storage_pb2 import GET, READ_TXN, SCAN, TXN, Operation
+from flotta_proto.flotta.txn_pb2 import CommitResponse, Compare, Txn
 from flotta_proto.kvdb import gateway_pb2 as kv
 
 from flotta_gateway.call import NOBODY
@@ -46,6 +46,25 @@ class NamespaceRows:
             return None
         check(response.status)
         return response.kv
+
+    async def get_for_write(
+        self, table: str, key: bytes, deadline_ms: float, expected: bytes | None = None
+    ) -> kv.KeyValue | None:
+        """The row that a conditional write needs. None if it is missing, or has another value than `expected`. No write
+        follows then, so on a mirror the source must confirm that the row is current."""
+        while True:
+            routes = self._gateway.scanner.maps.current.table(table)
+            may_be_stale = routes is None or (routes.options is not None and routes.options.HasField("mirror"))
+            row = await self.get(table, key, deadline_ms)
+            if row is not None and expected in (None, row.value):
+                return row
+            if not may_be_stale:
+                return None
+            txn = Txn(compares=[Compare(key=key, target=Compare.VERSION, version=0 if row is None else row.version)])
+            read = Operation(kind=READ_TXN, key=key, value=txn.SerializeToString())
+            reply = await reply_to(self._gateway.dispatcher, table, read, deadline_ms)
+            if CommitResponse.FromString(reply.value).succeeded:
+                return None
 
     async def respond(self, kind: int, table: str, request: KeyRequest, deadline_ms: float) -> bytes:
         """The serialised response to a request about one key. A failure is not raised: it is in the status of the
