@@ -12,6 +12,7 @@ from flotta_cluster.request_kinds import MIRROR_ENTRIES
 from flotta_cluster.request_limits import KEY_BYTES_MAX
 from flotta_cluster.values import value_of
 from flotta_consensus.api import EntryKind, LogEntry, Rejected, RejectReason, Unknown
+from flotta_coordinator.core.staged_tables import WRITES_MEANWHILE
 from flotta_proto.flotta import storage_pb2 as pb
 from flotta_proto.flotta.locks_pb2 import LockRequest
 from flotta_proto.flotta.mirror_pb2 import Progress, Step
@@ -30,6 +31,7 @@ from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_replica.group_time import AHEAD_MS
 from flotta_storage.calls.call_requests import Calls
 from flotta_storage.calls.functions import Functions
+from flotta_storage.core.unsafe_recovery import REVISIONS_SKIPPED
 from flotta_storage.mirrors.mirror_requests import REVISIONS_AHEAD
 from flotta_storage.mirrors.step_checks import VERSION_MAX
 from handler_setup import Setup, at_once, get, put
@@ -190,6 +192,21 @@ def test_revisions_rise_above_the_versions_of_the_source_once() -> None:
     node.promote()
     (reply,) = node.run(put(b"a"))
     assert reply.code == Status.OK and reply.version > VERSION_MAX
+
+
+def test_a_shard_without_rows_rises_above_the_revision_of_its_source() -> None:
+    """The source gave these versions to keys that it has deleted since."""
+    node = Node()
+    node.progress(first_page(revision=1 << 40))
+    assert node.revision > 1 << 40
+
+
+def test_a_promotion_skips_versions_that_the_mirror_never_heard_of() -> None:
+    node = Node()
+    node.progress(first_page([row(b"a", version=42)], revision=42))
+    node.promote()
+    (reply,) = node.run(put(b"a"))
+    assert reply.version > 42 + REVISIONS_SKIPPED + WRITES_MEANWHILE
 
 
 def test_a_leader_that_is_lost_after_it_raised_revisions_leaves_the_step_to_the_next_one() -> None:

@@ -33,6 +33,9 @@ from flotta_storage.requests.connection import Answer
 from flotta_storage.requests.shard_access import ShardAccess
 
 REVISIONS_AHEAD: Final = 1 << 24  # so that revisions are raised once in millions of changes
+PROMOTION_GAP: Final = 1 << 38
+"""Revisions that a promotion skips. The source may have used more than the mirror knows of, including the 2^32 of an
+unsafe recovery and the 2^36 of a restore."""
 WRITTEN: Final = "clients wrote to {} before it became a mirror, so nothing is copied into it"
 FOREIGN: Final = "rows: one of them belongs to another shard than {}: the source does not have as many shards"
 
@@ -108,16 +111,20 @@ class MirrorSteps:
             self._done(one, outcomes)
 
     def _go_on(self, one: _Step) -> None:
-        """Log the step, after an entry that raises the shard's revisions above the versions of its rows if need be. A
-        step that certainly cannot land any more is not logged."""
+        """Log the step, after an entry that raises the shard's revisions above those of the source if need be. The
+        versions of its rows are not enough: deleted keys had versions too. A step that certainly cannot land any more
+        is not logged."""
         if self._is_late(one):
             one.end(_progress(one.request, one.replica))
             return
-        newest = max((row.version for row in one.step.rows), default=0)
+        newest = max([one.step.after.revision, *(row.version for row in one.step.rows)])
         newest_ms = max((row.update_time_ms for row in one.step.rows), default=0)
         payloads = []
-        if newest >= one.replica.applied_revision():
-            payloads.append(raise_revisions(newest - one.replica.applied_revision() + REVISIONS_AHEAD))
+        behind = newest - one.replica.applied_revision()
+        if one.step.after.ended_ms:
+            payloads.append(raise_revisions(max(0, behind) + PROMOTION_GAP))
+        elif behind >= 0:
+            payloads.append(raise_revisions(behind + REVISIONS_AHEAD))
         now_ms = self._shards.stamps.now_ms()
         # Rows keep their times if the clocks of the two clusters differ as little as correct clocks do.
         stamp_ms = max(self._shards.stamps.of(one.replica, now_ms), min(newest_ms, now_ms + AHEAD_MS))

@@ -19,6 +19,8 @@ def check_step(step: Step) -> Refusal | None:
     if step.before.copy != step.after.copy:
         text = f"before.copy is {step.before.copy}, it must be after.copy, {step.after.copy}, also where a copy begins"
         return Refusal("before.copy", text)
+    if step.after.revision > VERSION_MAX:
+        return Refusal("after.revision", f"after.revision is {step.after.revision}, it must be at most {VERSION_MAX}")
     for row in step.rows:
         size = len(row.key)
         if not 0 < size <= KEY_BYTES_MAX:
