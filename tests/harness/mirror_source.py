@@ -11,8 +11,8 @@ from flotta_gateway.mirrors.failures import SourceLost
 from flotta_gateway.mirrors.local_shard import Landed
 from flotta_gateway.mirrors.steps import CopiedPage, has_part
 from flotta_gateway.node_call import RequestFailed
-from flotta_proto.flotta.mirror_pb2 import Progress, Step
-from flotta_proto.flotta.storage_pb2 import CHANGES, SCAN, Operation, Reply, ScanPart, ShardChanges
+from flotta_proto.flotta.mirror_pb2 import Progress, Step, Term, TermLog
+from flotta_proto.flotta.storage_pb2 import CHANGES, SCAN, TERMS, Operation, Reply, ScanPart, ShardChanges
 from flotta_proto.flotta.watch_pb2 import Change, Range, Row
 from flotta_proto.kvdb.gateway_pb2 import KeyValue, Status
 
@@ -33,7 +33,7 @@ class Source:
         self.revision += 1
         state = {key: row for key, row in self.states[-1].items() if not any(within(key, *one) for one in cleared)}
         for row in rows:
-            row.version = self.revision
+            row.version, row.update_time_ms = self.revision, self.revision * 10
             state.pop(row.key, None)
             if not row.deleted:
                 state[row.key] = row
@@ -94,6 +94,7 @@ class AskedSource(Source):
         super().__init__()
         self.residue = (0, 1)
         self.since = 0  # changes up to this revision are forgotten
+        self.terms: list[Term] | None = None  # None: its release has no term log
         self.stuck = False  # it tells no changes
         self.failures: list[SourceLost | Reply] = []
         self.waits_until_ms = 0.0  # the deadline of the newest request, if it waits for a change
@@ -123,6 +124,11 @@ class AskedSource(Source):
             if isinstance(failure, SourceLost):
                 raise failure
             return failure
+        if request.kind == TERMS:
+            log = TermLog(terms=self.terms, shard_index=self.residue[0], shard_count=self.residue[1])
+            return Reply(
+                code=Status.INVALID_ARGUMENT if self.terms is None else Status.OK, value=log.SerializeToString()
+            )
         value = self._scan(request) if request.kind == SCAN else await self._changes(request)
         if isinstance(value, ShardChanges) and value.changes and deadline_ms < self.slow_until_ms:
             raise SourceLost(True, "Deadline Exceeded")
@@ -144,7 +150,7 @@ class AskedSource(Source):
                 part.rest = row.key
                 break
             part.keys.append(row.key)
-            entry = KeyValue(key=row.key, value=row.value, version=row.version)
+            entry = KeyValue(key=row.key, value=row.value, version=row.version, update_time_ms=row.update_time_ms)
             part.entries.append(entry.SerializeToString())
         return part
 
@@ -181,8 +187,9 @@ class TakingShard(Mirror):
         self.lose = 0
         self.moved = asyncio.Event()
 
-    async def newest_rows(self) -> list[Row]:
-        return list(self.rows.values())
+    async def newest_row(self, end: bytes = b"") -> Row | None:
+        rows = (row for row in self.rows.values() if within(row.key, b"", end))
+        return max(rows, key=lambda row: row.version, default=None)
 
     async def progress(self) -> Landed:
         await asyncio.sleep(0)

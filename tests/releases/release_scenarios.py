@@ -14,7 +14,7 @@ from random import Random
 import release_wire as wire
 from flotta_cluster.row_digest import digest_of_rows
 from flotta_proto.flotta.calls_pb2 import CallRound
-from flotta_proto.flotta.mirror_pb2 import Progress
+from flotta_proto.flotta.mirror_pb2 import Progress, RequestIds
 from flotta_proto.flotta.mirror_pb2 import Step as MirrorStep
 from flotta_proto.flotta.txn_pb2 import AddStep, Compare, DeleteStep, GetStep, PutStep, Step, TouchStep, Txn
 from flotta_proto.flotta.watch_pb2 import Range
@@ -277,7 +277,7 @@ def _long_history(source: Shard, clients: Clients) -> None:
 
 def mirror(random: Random, folder: Path) -> Recorded:
     """A shard follows another one: its rows are copied, changed, and copied anew, by steps that also come late. Then it
-    is promoted."""
+    imports request ids, is promoted, and becomes a source itself."""
     clock = Clock()
     shard = Shard(random, clock, start_of(0, 1, VOTERS, 50_000), folder / "mirror")
     shard.do(wire.mirror(0, 1, b""), wire.mirror(0, 1, b""))
@@ -302,13 +302,27 @@ def mirror(random: Random, folder: Path) -> Recorded:
             cleared = Range(start=start, end=start[:-1] + b"~") if random.random() < 0.2 else None
             _take(shard, sent, at, after, [_row(shard, name) for name in random.sample(_ROWS, 3)], cleared)
             at = after
+    _import_ids(shard)
+    _import_ids(shard)
     _take(shard, sent, at, Progress(copy=5, whole=True, revision=at.revision, ended_ms=1), [])
+    _import_ids(shard)
+    shard.do(*(wire.term(shard.random.choice((1, 1 << 40)), shard.stamp()) for _ in range(300)))
     _take(shard, sent, Progress(copy=6), Progress(copy=6, whole=True), [])
     busy(shard, Clients(random, 100), 150, 3_000)
     yield "mirror", shard.finish()
 
 
 _ROWS = [b"row-%04d" % number for number in range(1_600)]
+
+
+def _import_ids(shard: Shard) -> None:
+    page = RequestIds(time_ms=900_000, shard_count=1)
+    for key in shard.random.sample(_ROWS[:40], 30):
+        request_id = shard.random.choice((b"own", b"flotta:%d:x" % shard.stamp()))
+        record = page.records.add(key=key, request_id=request_id, fingerprint=bytes(16), outcome=b"\x01" + bytes(16))
+        record.recorded_ms = shard.random.randrange(300_000, 900_000)
+    epoch, raw = shard.record.epoch, page.SerializeToString(deterministic=True)
+    shard.do(wire.import_ids(shard.stamp(), epoch + 1, raw), wire.import_ids(shard.stamp(), epoch, raw))
 
 
 def _take(

@@ -91,6 +91,15 @@ def mirror(stamp_ms: int, epoch: int, step: bytes) -> bytes:
     return command("kv.mirror", stamp_ms, _U64.pack(epoch) + step)
 
 
+def import_ids(stamp_ms: int, epoch: int, page: bytes) -> bytes:
+    """`page`: a serialised `flotta.mirror.v1.RequestIds`."""
+    return command("kv.import_ids", stamp_ms, _U64.pack(epoch) + page)
+
+
+def term(first_revision: int, leader_started_ms: int) -> bytes:
+    return command("kv.term", 0, _U64.pack(first_revision) + _U64.pack(leader_started_ms))
+
+
 def prune(stamp_ms: int, rows_max: int) -> bytes:
     return command("kv.prune", stamp_ms, _U32.pack(rows_max))
 

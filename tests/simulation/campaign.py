@@ -101,7 +101,7 @@ CLUSTER = Simulator(
         "decommission_ordered", "ids_untimely", "nodes_dismissed", "reshard_ordered", "reshard_refused", "clones",
         "clones_without_coordinators", "older_copies", "staging_copies", "blackouts", "sites_cut",
         "mirrors_copied_anew", "copies_interrupted", "mirror_reads", "mirror_answers_lost", "mirrors_behind",
-        "sources_restored", "sources_restored_and_written",
+        "sources_restored", "sources_restored_and_written", "sources_restored_without_history", "moved_ids_retried",
     ),
 )  # fmt: skip
 LOCKS = Simulator(

@@ -12,6 +12,7 @@ from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any
+from unittest.mock import patch
 
 from cluster_clients import Client, Keys, Wish
 from cluster_moves import NAME, MovedTable
@@ -20,6 +21,7 @@ from cluster_rest import site_unsettled
 from cluster_restored import YOUNG, RestoredSource
 from flotta_cluster.errors import ServiceError
 from flotta_cluster.hashing import DEFAULT_TABLE
+from flotta_coordinator.core import mirrors as mirror_records
 from flotta_coordinator.core.state import ClusterState, Shard
 from flotta_embedded.testing.clock import stream
 from flotta_embedded.testing.outsider import Outsider
@@ -30,6 +32,7 @@ from flotta_proto.flotta.mirror_pb2_grpc import MirrorsStub
 from flotta_runtime.rpc.coordinator_link import CoordinatorLink
 from flotta_storage.core import keys as shard_keys
 from flotta_storage.core.rows import RowHeader, header_of, value_of
+from flotta_storage.mirrors import mirror_requests
 from shard_model import Answer
 from sim.history import History, Operation, Verdict
 
@@ -46,7 +49,7 @@ MirrorRow = tuple[bytes, RowHeader]
 @contextmanager
 def quick_mirrors(seed: int) -> Iterator[None]:
     """What takes minutes takes seconds, and a few rows are several pages. With some seeds, a transaction lands in
-    pieces."""
+    pieces. A mirror's revisions stay close to those of its source, so that versions would soon repeat."""
     defaults: Any = steps.fold.__kwdefaults__
     stands_ms, mirror_shard.STANDS_MS = mirror_shard.STANDS_MS, 300  # type: ignore[misc]
     before = (mirrors.ROUND_MS, mirror_orders.DROP_AFTER_MS, source_shard.PAGE_ROWS, defaults["step_bytes"])
@@ -55,7 +58,8 @@ def quick_mirrors(seed: int) -> Iterator[None]:
     source_shard.PAGE_ROWS = rng.choice((1, 3))  # type: ignore[misc]
     defaults["step_bytes"] = rng.choice((300, before[3]))  # one row, or all
     try:
-        yield
+        with patch.object(mirror_requests, "REVISIONS_AHEAD", 4), patch.object(mirror_records, "WRITES_MEANWHILE", 0):
+            yield
     finally:
         mirrors.ROUND_MS, mirror_orders.DROP_AFTER_MS, source_shard.PAGE_ROWS, _ = before  # type: ignore[misc]
         defaults["step_bytes"], mirror_shard.STANDS_MS = before[3], stands_ms  # type: ignore[misc]

@@ -5,6 +5,8 @@ already says that its write is done twice. What must hold in the end, at the new
 
 - Each write is there that was acknowledged here. After a planned move, also each that the source ever acknowledged.
 - No write is there that the source was sent after the move. So no step lands after the end of the mirror.
+- After a planned move, the retry of a write with a request id gets the first outcome.
+- A key that both sides overwrite gets greater versions than the source ever gave it.
 - The table takes writes, and stays when the old one is dropped.
 """
 
@@ -34,6 +36,8 @@ if TYPE_CHECKING:
     from cluster_world import Cluster
 
 NAME = "moved"
+SHARED = b"shared"  # the only key that is overwritten
+RETRIES = 6  # the last writes with request ids are retried after a planned move
 LATE_WRITES = 12  # that the source is sent after the move
 CUT_OFF_MS = 3_000
 HELD_MS = 800
@@ -65,6 +69,10 @@ class MovedTable:
         self._needed: set[bytes] = set()
         self._late: set[bytes] = set()
         self._repeated: set[bytes] = set()
+        self._with_ids: list[tuple[kv.PutRequest, int]] = []  # each with its acknowledged version
+        self._forgotten: set[str] = set()  # request ids whose retry had another outcome
+        self._source_version = 0  # the greatest of `SHARED` at the source
+        self._first_version = 0  # of `SHARED` after the move
         cluster.spawn(outsider, self._run())
 
     def stop(self) -> None:
@@ -79,6 +87,11 @@ class MovedTable:
             raise SafetyViolation(f"after {how} promotion, writes of the old source landed: {sorted(late)}")
         if self._repeated:
             raise SafetyViolation(f"writes without a request id were sent again: {sorted(self._repeated)}")
+        if self._forgotten:
+            raise SafetyViolation(f"after {how} promotion, request ids are forgotten: {sorted(self._forgotten)}")
+        if self._first_version <= self._source_version:
+            versions = f"{self._first_version} after {self._source_version}"
+            raise SafetyViolation(f"after {how} promotion, versions repeat: {versions}")
 
     async def _run(self) -> None:
         await _until(lambda: self._cluster.map_rules.newest.default_table is not None)
@@ -95,12 +108,16 @@ class MovedTable:
         await _until(lambda: self._is_promoted)
         self._pause_s = PAUSE_S
         self._cluster.world.transcript.count(f"promotions_{'planned' if self._is_planned else 'unsafe'}")
+        while not self._first_version:
+            self._first_version = await self._overwrite(self._site)
         await _until(lambda: len(self._late) >= LATE_WRITES)
         for writer in writing:
             writer.cancel()
         is_taken = False
         while not is_taken:
             is_taken = await self._write(self._site)
+        for put, version in self._with_ids[-RETRIES:] if self._is_planned else ():
+            await self._retry(put, version)
         await self._order(TablesStub, "Drop", tables_pb2.DropTableRequest(name=NAME))
         self.idle = True
 
@@ -161,7 +178,33 @@ class MovedTable:
     async def _write_on(self) -> None:
         while True:
             await asyncio.sleep(self._rng.expovariate(1 / self._pause_s))
-            await self._write(self._cluster if self._rng.random() < 0.7 else self._site)
+            if self._rng.random() < 0.2:
+                version = await self._overwrite(self._cluster)
+                self._source_version = max(self._source_version, version)
+            else:
+                await self._write(self._cluster if self._rng.random() < 0.7 else self._site)
+
+    async def _overwrite(self, place: Cluster | MirrorSite) -> int:
+        """The new version of `SHARED`; 0: the write was not acknowledged."""
+        answer = await self._put(place, kv.PutRequest(key=SHARED))
+        return answer.version if answer is not None and answer.status.code == CODES.OK else 0
+
+    async def _retry(self, put: kv.PutRequest, version: int) -> None:
+        answer = None
+        while answer is None or answer.status.code not in (CODES.OK, CODES.ALREADY_EXISTS, CODES.INVALID_ARGUMENT):
+            await asyncio.sleep(0.05)
+            answer = await self._put(self._site, put)
+        self._cluster.world.transcript.count("moved_ids_retried")
+        if (answer.status.code, answer.version) != (CODES.OK, version):
+            self._forgotten.add(put.ctx.request_id)
+
+    async def _put(self, place: Cluster | MirrorSite, put: kv.PutRequest) -> Any:
+        """The answer; None if the call failed."""
+        channel: Any = SimChannel(self._cluster.wires, self._outsider, self._rng.choice(place.gateways).address, None)
+        try:
+            return await KvStub(channel).Put(kv_tables_pb2.PutRequest(table=NAME, put=put), timeout=1.0)
+        except grpc.aio.AioRpcError:
+            return None
 
     async def _write(self, place: Cluster | MirrorSite) -> bool:
         """Write one row. Returns whether that was acknowledged."""
@@ -170,16 +213,19 @@ class MovedTable:
         if place is self._cluster and is_late:
             self._late.add(key)
         put = kv.PutRequest(key=key, value=key, options=kv.WriteOptions(if_not_exists=True))
-        request = kv_tables_pb2.PutRequest(table=NAME, put=put)
-        channel: Any = SimChannel(self._cluster.wires, self._outsider, self._rng.choice(place.gateways).address, None)
-        try:
-            answer = await KvStub(channel).Put(request, timeout=1.0)
-        except grpc.aio.AioRpcError:
+        if self._rng.random() < 0.5:
+            now_ms = self._rng.choice(place.storages).clock.wall_ms()
+            put.ctx.request_id = self._rng.choice((f"own-{self._writes}", f"flotta:{now_ms}:{self._writes}"))
+            put.options.require_idempotency = True
+        answer = await self._put(place, put)
+        if answer is None:
             return False
         if answer.status.code == CODES.ALREADY_EXISTS:
             self._repeated.add(key)
         if answer.status.code != CODES.OK:
             return False
+        if put.ctx.request_id and not self._is_promoted:
+            self._with_ids.append((put, answer.version))
         if place is self._site or self._is_planned:
             self._needed.add(key)
         self._cluster.world.transcript.count("moved_rows")

@@ -2,7 +2,7 @@
 
 No process there can notice. Its tables lack the newest writes, and the youngest ones are gone, so it looks empty. The
 mirrors have the only copy of those writes then. They must keep all their rows, also if the source takes other writes
-until its revisions are beyond those that the mirrors know.
+until its revisions are beyond those that the mirrors know, and then forgets its history.
 """
 
 from __future__ import annotations
@@ -74,6 +74,8 @@ class RestoredSource:
             world.transcript.count("sources_restored_and_written")
             cluster.spawn(self._outsider, self._write_beyond())
             cluster.pass_until(lambda: "" if self._is_done else "no writes", "the restored source takes")
+            if self._rng.random() < 0.7:
+                self._forget_history()
             world.network.heal()
         cluster.pass_ms(LOOK_MS)
         after = self._rows()
@@ -97,6 +99,14 @@ class RestoredSource:
             image.start_on(node)
         for node in (*self._images, *cluster.gateways):
             node.start()
+
+    def _forget_history(self) -> None:
+        """As after many more writes. The mirrors then need a new copy to follow the source."""
+        self._cluster.world.transcript.count("sources_restored_without_history")
+        for node in self._cluster.storages:
+            for replica in node.table if node.alive else ():
+                if (history := node.table.histories.of(replica.group)) is not None:
+                    history.let_go(history.size)
 
     async def _make_young(self) -> None:
         """A table of which the older disks know nothing."""

@@ -18,7 +18,17 @@ from flotta_embedded.testing.observed import members_of_bytes
 from flotta_replica.codec import decode_value
 from flotta_storage.core.writes import Write, decode_write
 from log_commands import decode_command
-from shard_commands import APPEND_WIRE, EMPTY_CHAIN, EXPIRE_WIRES, PRUNE_WIRE, SPLIT_WIRE, WRITE_WIRE, Chain, extend
+from shard_commands import (
+    APPEND_WIRE,
+    EMPTY_CHAIN,
+    EXPIRE_WIRES,
+    PRUNE_WIRE,
+    SPLIT_WIRE,
+    TERM_WIRE,
+    WRITE_WIRE,
+    Chain,
+    extend,
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,7 +96,7 @@ class ShardModel:
         if command.wire == SPLIT_WIRE:
             self._split(*decode_value(command.args))
             return None
-        if command.wire == PRUNE_WIRE:
+        if command.wire in (PRUNE_WIRE, TERM_WIRE):
             return None
         if command.wire not in EXPIRE_WIRES:
             raise ValueError(f"the model does not know {command.wire!r}")

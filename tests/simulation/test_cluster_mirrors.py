@@ -114,7 +114,14 @@ def test_a_mirror_goes_only_after_its_source() -> None:
 def test_a_moved_table_has_what_was_acknowledged_and_nothing_late() -> None:
     moved = MovedTable.__new__(MovedTable)
     moved._is_planned, moved._needed, moved._late, moved._repeated = True, {b"1"}, {b"3"}, set()
+    moved._forgotten, moved._source_version, moved._first_version = set(), 7, 7
+    with pytest.raises(SafetyViolation, match="versions repeat"):
+        moved.check({b"1", b"2"})
+    moved._first_version = 8
     moved.check({b"1", b"2"})
+    moved._forgotten.add("own-1")
+    with pytest.raises(SafetyViolation, match="request ids are forgotten"):
+        moved.check({b"1", b"2"})
     with pytest.raises(SafetyViolation, match="missing"):
         moved.check({b"2"})
     with pytest.raises(SafetyViolation, match="landed"):

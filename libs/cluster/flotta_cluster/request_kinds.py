@@ -25,6 +25,8 @@ TXN_ENTRIES: Final = LogEntries(4, "transactions")
 CALL_ENTRIES: Final = LogEntries(5, "calls as this one logs them")
 CLEAR_ENTRIES: Final = LogEntries(6, "deletions of whole ranges")
 MIRROR_ENTRIES: Final = LogEntries(11, "mirrors")
+TERM_ENTRIES: Final = LogEntries(14, "term logs")
+IMPORT_ENTRIES: Final = LogEntries(14, "the import of request ids")
 
 
 class RequestKind(NamedTuple):
@@ -52,4 +54,7 @@ KINDS: Final[dict[int, RequestKind]] = {
     pb.LOCK: RequestKind("locks", Right.WRITE, entries=TXN_ENTRIES),  # not `is_write`: a repetition changes nothing
     pb.CHANGES: RequestKind("watches", Right.READ, waits_for_turn=True),
     pb.MIRROR: RequestKind("mirrors", Right.ADMIN, entries=MIRROR_ENTRIES),  # not `is_write`, as for LOCK
+    pb.TERMS: RequestKind("terms", Right.READ),
+    pb.EXPORT_IDS: RequestKind("request ids", Right.ADMIN),  # the records contain the results of others' requests
+    pb.IMPORT_IDS: RequestKind("request ids", Right.ADMIN, entries=IMPORT_ENTRIES),
 }

@@ -33,7 +33,7 @@ LEVEL: Final = 14
 | 11 | `create_mirror`, `show_mirror`, `copy_mirror`, `promote_mirror`, `finish_mirror` | `kv.mirror` |
 | 12 | `commit_mirror`, `cancel_mirror`, `drop_mirror`, fields of `promote_mirror` and `set_table_options` | |
 | 13 | the field `author` of all commands | |
-| 14 | `limit_mirror`, the field `anonymous` of `create_mirror` | |
+| 14 | `limit_mirror`, fields of `create_mirror` and `copy_mirror` | `kv.term`, `kv.import_ids` |
 """
 
 NOT_HEARD: Final = -1

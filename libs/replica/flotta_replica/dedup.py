@@ -107,6 +107,15 @@ def row_of_expiry_key(key: bytes) -> bytes:
     return ROWS + key[_TIME_END:]
 
 
+def encode_record(at_ms: int, fingerprint: bytes, outcome: bytes) -> bytes:
+    return b"".join((_TIME.pack(at_ms), fingerprint, outcome))
+
+
+def decode_record(row: bytes) -> tuple[int, bytes, bytes]:
+    """The time, fingerprint and outcome of a request's row."""
+    return _TIME.unpack_from(row)[0], row[_TIME.size : _OUTCOME_AT], row[_OUTCOME_AT:]
+
+
 class DedupRun:
     """Deduplicates consecutive commands. `last_ms` is the group time of the last one. `commands` is the largest number
     of calls of `record`; with more calls, the removed rows would depend on how commands are grouped. With
@@ -147,7 +156,7 @@ class DedupRun:
         if before is not None:
             self._remove_index(expiry_key(_TIME.unpack_from(before)[0], row))
         index = expiry_key(now_ms, row)
-        self._overlay.put(row, b"".join((_TIME.pack(now_ms), fingerprint, outcome)))
+        self._overlay.put(row, encode_record(now_ms, fingerprint, outcome))
         self._overlay.put(index, b"")
         self._removed.discard(index)
         if self._sweeping:

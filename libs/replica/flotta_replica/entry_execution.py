@@ -20,11 +20,13 @@ _CONF = EntryKind.CONF
 
 
 class Execution(NamedTuple):
-    """The outcome of some entries: their writes, one result for each, and the machine's header after them."""
+    """The outcome of some entries: their writes, one result for each, and the machine's header after them.
+    `term_starts`: the revisions of those that begin a Raft term."""
 
     overlay: Layer
     results: list[Any]
     header: Header
+    term_starts: Sequence[int]
 
 
 class PreparedWrite(NamedTuple):
@@ -78,6 +80,7 @@ class EntryExecutor:
         members = header.members
         run_wire = b""
         run: list[Command] = []
+        term_starts: list[int] = []
         for entry in entries:
             index += 1
             if entry.index != index:
@@ -103,9 +106,11 @@ class EntryExecutor:
                 run = []
                 if entry.kind is _CONF:
                     members = self._change_members(overlay, entry, members)
+                else:
+                    term_starts.append(base + index)
                 results.append(None)
         base += self._run(run_wire, overlay, run, results)
-        return Execution(overlay, results, Header(index, entries[-1].term, now_ms, base, members))
+        return Execution(overlay, results, Header(index, entries[-1].term, now_ms, base, members), term_starts)
 
     def _run(self, wire: bytes, overlay: Layer, run: list[Command], results: list[Any]) -> int:
         """Run commands of one name. Returns how much the revision base grows after them."""

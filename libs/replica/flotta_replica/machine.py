@@ -17,6 +17,7 @@ All calls come from one thread, except for `freeze` and the functions that `flus
 from __future__ import annotations
 
 import contextlib
+from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
@@ -38,6 +39,7 @@ from .registry import Registry
 from .snapshot import FrozenSnapshot, MachineSink
 
 _NORMAL = EntryKind.NORMAL
+TERM_STARTS_MAX = 16
 
 
 class Machine:
@@ -74,6 +76,8 @@ class Machine:
         self._prepared: PreparedEntry | None = None
         self._on_kept: Callable[[], None] | None = None
         self._recorder: Recorder | None = None
+        self.term_starts: deque[int] = deque(maxlen=TERM_STARTS_MAX)
+        """The first revisions of the latest Raft terms whose beginning was applied here. In memory only."""
 
     @classmethod
     def create(
@@ -324,6 +328,7 @@ class Machine:
         self._gaps.wrote(prepared.puts, prepared.deletes)
         self._kept.update(prepared.kept)
         self._header = execution.header
+        self.term_starts.extend(execution.term_starts)
         self._failpoints.reach("machine.apply_written")
         if self._recorder is not None:
             self._recorder.applied(overlay.notes)

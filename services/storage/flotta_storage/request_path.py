@@ -32,6 +32,8 @@ from flotta_storage.core.limits import Limits
 from flotta_storage.locks.lock_requests import Locks
 from flotta_storage.metrics.node_metrics import NodeMetrics
 from flotta_storage.mirrors.mirror_requests import MirrorSteps
+from flotta_storage.mirrors.request_id_requests import RequestIdTransfers
+from flotta_storage.mirrors.term_requests import TermRequests
 from flotta_storage.reads.plain_gets import PlainGets
 from flotta_storage.reads.turn_reads import TurnReads
 from flotta_storage.replicas.full_disk import refusal
@@ -176,4 +178,6 @@ def request_parts(
         "locks": locks,
         "watches": watches,
         "mirrors": MirrorSteps(shards),
+        "terms": TermRequests(shards),
+        "request ids": RequestIdTransfers(shards),
     }

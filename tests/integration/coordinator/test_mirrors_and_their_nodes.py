@@ -177,6 +177,31 @@ async def test_default_is_promoted_with_all_rows_of_its_first_copy_or_none(one: 
         assert (await mirrors("Promote", order)).message == "default is promoted with the rows that it has"
 
 
+async def test_a_second_copy_does_not_make_default_complete(one: Coordinators) -> None:
+    client = one.client("c1")
+    mirrors = Mirrors(client)
+    refusal = (
+        "FAILED_PRECONDITION",
+        "name: default does not have all rows of its source yet, so it cannot be promoted",
+    )
+    planned, unsafe = (pb.PromoteMirrorRequest(name="default", unsafe=is_unsafe) for is_unsafe in (False, True))
+
+    async def report(**status: int) -> None:
+        await announce(client, pb.MirrorStatus(name="default", table_id="default", **status))
+
+    async with running(client):
+        await mirrors("Create", DEFAULT)
+        await report()
+        assert await mirrors.refused("Promote", planned) == refusal
+        await report(rows=7)
+        for copy in (1, 2):
+            await mirrors("Copy", pb.CopyMirrorRequest(table_id="default", copy=copy))
+            await report()
+            assert await mirrors.refused("Promote", planned) == await mirrors.refused("Promote", unsafe) == refusal
+        await mirrors("Copy", pb.CopyMirrorRequest(table_id="default", copy=3, whole=True))
+        assert (await mirrors("Promote", unsafe)).message == "default is promoted with the rows that it has"
+
+
 async def test_default_is_promoted_once_somebody_knows_how_far_it_is(
     one: Coordinators, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -87,3 +87,15 @@ def test_a_source_with_older_disks_leaves_only_an_unsafe_promotion() -> None:
     for stopped, only_unsafe in ((SourceDoubtful("older"), True), (SourceForgot("late"), False), (None, False)):
         table.shards[0].following = cast("Any", SimpleNamespace(stopped=stopped))
         assert table.only_unsafe is only_unsafe
+
+
+async def test_one_shard_orders_no_copy_while_another_doubts_the_source() -> None:
+    site = Site()
+    failures = SourceForgot("late"), SourceDoubtful("older")
+    shards = [SimpleNamespace(following=SimpleNamespace(stopped=one, is_whole=True)) for one in failures]
+    site.table.shards = cast("Any", shards)
+    await site.look(THERE)
+    assert not site.ordered
+    shards.pop()
+    await site.look(THERE)
+    assert site.ordered == [CopyMirrorRequest(table_id="t10001", copy=1, whole=True)]

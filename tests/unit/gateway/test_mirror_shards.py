@@ -15,17 +15,18 @@ from flotta_gateway.mirrors import mirror_shard, shard_mirror, source_shard
 from flotta_gateway.mirrors.failures import NotReached, SourceDoubtful, SourceForgot, SourceLost, StandsStill
 from flotta_gateway.mirrors.forwarding import ANY_REVISION
 from flotta_gateway.mirrors.idle_waits import SHORT_MS, WAIT_MS, WAIT_MS_MAX, IdleWaits
-from flotta_gateway.mirrors.local_shard import Landed, rows_after
+from flotta_gateway.mirrors.local_shard import Landed
 from flotta_gateway.mirrors.mirror_shard import STANDS_MS, MirrorParts, MirrorShard
 from flotta_gateway.mirrors.reached import ReachedRevisions
 from flotta_gateway.mirrors.shard_mirror import CHECK_AFTER_MS, TELL_AFTER_MS, ShardMirror
+from flotta_gateway.mirrors.source_checks import UNPROVEN, Lineage, Witness, lineage_of
 from flotta_gateway.mirrors.source_shard import SourceShard
 from flotta_gateway.mirrors.source_turns import SourceTurns
 from flotta_gateway.mirrors.table_plan import LocalMirror
 from flotta_gateway.watches.shard_requests import WatchedTable
-from flotta_proto.flotta.mirror_pb2 import Progress
+from flotta_proto.flotta.mirror_pb2 import Progress, Term, TermLog
 from flotta_proto.flotta.storage_pb2 import Reply
-from flotta_proto.flotta.watch_pb2 import Change, Range, Row
+from flotta_proto.flotta.watch_pb2 import Row
 from flotta_proto.kvdb.coordinator_pb2 import MirrorOf
 from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_storage.core import unsafe_recovery
@@ -49,11 +50,13 @@ class Site:
         for number in range(rows):
             self.source.change(put(b"%03d" % number))
 
-    def follow(self, copy: int = 1) -> ShardMirror:
+    def follow(self, copy: int = 1, *, is_guarded: bool = False) -> ShardMirror:
         source = SourceShard(self.source.ask, (0, 1), self.clock)
         rate = ChangeRate(self.clock.monotonic_ms())
         shared = asyncio.Semaphore(1), rate, self.waits, self.turns, self.clock, self.draw.random
-        mirror = ShardMirror(copy, source, cast("Any", self.local), ReachedRevisions(self.clock), *shared)
+        mirror = ShardMirror(
+            copy, source, cast("Any", self.local), ReachedRevisions(self.clock), *shared, is_guarded=is_guarded
+        )
         self.running.append(asyncio.create_task(mirror.run()))
         return mirror
 
@@ -318,21 +321,86 @@ async def test_older_disks_are_noticed_although_they_have_forgotten_their_change
     site.source.states.append({**site.source.states[-1], b"003": older})
     site.source.revision = site.source.since = 60
     mirror = site.follow()
-    assert "has older versions of rows than this cluster" in await site.stopped(mirror)
+    assert await site.stopped(mirror) == UNPROVEN
     assert isinstance(mirror.stopped, SourceDoubtful) and site.local.rows[b"003"].value == b"newer"
 
 
-def test_the_newest_rows_are_those_that_are_still_there() -> None:
-    def row(key: bytes, version: int, *, deleted: bool = False) -> Row:
-        return Row(key=key, version=version, deleted=deleted)
+def term(first_revision: int, started_ms: int, index: int = 0, count: int = 1) -> Term:
+    return Term(first_revision=first_revision, leader_started_ms=started_ms, shard_index=index, shard_count=count)
 
-    changes = [
-        Change(rows=[row(b"a", 1), row(b"b", 1), row(b"c", 1), row(b"d", 1)]),
-        Change(rows=[row(b"c", 2, deleted=True), row(b"a", 2)]),
-        Change(cleared=[Range(start=b"b", end=b"c")], rows=[row(b"bb", 3)]),
-    ]
-    assert [(one.key, one.version) for one in rows_after(changes)] == [(b"d", 1), (b"a", 2), (b"bb", 3)]
-    assert rows_after([*changes, Change(cleared=[Range(start=b"")])]) == []
+
+@pytest.mark.parametrize(
+    ("terms", "lineage"),
+    [
+        ([], Lineage.UNKNOWN),
+        ([term(2, 100)], Lineage.PROVEN),
+        ([term(2, 100), term(31, 400)], Lineage.PROVEN),  # a restart with the change
+        ([term(2, 100), term(30, 400)], Lineage.BRANCHED),  # a restart without it
+        ([term(2, 100), term(30, 400), term(90, 200)], Lineage.BRANCHED),
+        ([term(90, 400)], Lineage.UNKNOWN),  # the log does not reach back
+        ([term(90, 200)], Lineage.PROVEN),  # but its leader does
+        ([term(2, 100, 1, 4), term(90, 400, 1, 2)], Lineage.PROVEN),  # a restart after a merge
+        ([term(2, 100, 1, 4), term(90, 400, 1, 4)], Lineage.UNKNOWN),  # before it: revision 90 of another shard
+        ([term(2, 100, 0, 2), term(90, 400, 0, 2)], Lineage.UNKNOWN),
+    ],
+)
+def test_what_a_term_log_proves(terms: list[Term], lineage: Lineage) -> None:
+    assert lineage_of(Witness(30, 300), TermLog(terms=terms, shard_index=1, shard_count=2)) is lineage
+
+
+async def leave_until_all_is_overwritten(site: Site) -> dict[bytes, Row]:
+    """Returns the rows of the mirror. The source forgets its changes."""
+    site.follow()
+    await site.same()
+    await site.leave()
+    for key in site.local.rows:
+        site.source.change(put(key, b"newer"))
+    site.source.since = site.source.revision
+    return dict(site.local.rows)
+
+
+@pytest.mark.parametrize(("terms", "failure"), [(None, SourceDoubtful), ([term(1, 1)], SourceForgot)])
+async def test_overwritten_rows_are_replaced_only_with_proof(site: Site, terms: Any, failure: type[Exception]) -> None:
+    site.source.terms = terms
+    await leave_until_all_is_overwritten(site)
+    mirror = site.follow()
+    await site.stopped(mirror)
+    assert type(mirror.stopped) is failure
+
+
+async def test_a_source_that_goes_back_after_an_automatic_copy_was_requested_takes_no_rows_away(site: Site) -> None:
+    rows = await leave_until_all_is_overwritten(site)
+    site.source.terms = [term(1, 1), term(20, 400)]
+    assert await site.stopped(site.follow(copy=2, is_guarded=True)) == UNPROVEN
+    assert site.local.rows == rows
+
+
+async def test_an_automatic_copy_takes_nothing_from_the_survivor_of_an_unsafe_recovery(site: Site) -> None:
+    """Its process has never restarted."""
+    await leave_until_all_is_overwritten(site)
+    site.source.terms = [term(1, 1), term(20, 1)]
+    site.source.revision += unsafe_recovery.REVISIONS_SKIPPED
+    assert "recovered unsafely" in await site.stopped(site.follow(copy=2, is_guarded=True))
+
+
+async def test_older_disks_are_not_followed_if_their_history_begins_after_the_last_change(
+    site: Site,
+) -> None:
+    site.follow()
+    await site.same()
+    await site.leave()
+    del site.source.states[-1][b"029"]
+    site.source.since, site.source.terms = 30, [term(1, 1), term(30, 400)]
+    assert await site.stopped(site.follow()) == UNPROVEN
+
+
+async def test_a_source_starts_its_term_log_after_an_upgrade(site: Site) -> None:
+    mirror = site.follow()
+    await site.same()
+    site.source.terms = [term(1, 1)]
+    site.clock.advance(shard_mirror.TERMS_EVERY_MS)
+    site.source.change(put(b"new"))
+    await wait_until(lambda: mirror._terms_due_ms is None)
 
 
 async def test_a_copy_goes_on_where_another_gateway_left_it(site: Site) -> None:

@@ -209,6 +209,15 @@ def test_a_promotion_skips_versions_that_the_mirror_never_heard_of() -> None:
     assert reply.version > 42 + REVISIONS_SKIPPED + WRITES_MEANWHILE
 
 
+def test_the_end_of_a_loop_of_mirrors_skips_no_versions() -> None:
+    """The other cluster follows this shard, and would take the gap for an unsafe recovery."""
+    node = Node()
+    at = node.progress(first_page())
+    end = step(at, Progress(copy=1, whole=True, revision=at.revision, ended_ms=1))
+    end.source_is_mirror = True
+    assert node.progress(end).ended_ms and node.revision < 2 * REVISIONS_AHEAD
+
+
 def test_a_leader_that_is_lost_after_it_raised_revisions_leaves_the_step_to_the_next_one() -> None:
     node = Node()
     node.progress(first_page())

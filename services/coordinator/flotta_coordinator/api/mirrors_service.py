@@ -6,12 +6,11 @@ bring a shard to any of them.
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Final
 
 from flotta_cluster.errors import PreconditionFailed, Unavailable
-from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.mirror_reports import SILENCE
-from flotta_cluster.namespaces import is_of_namespace
 from flotta_cluster.rights import Right
 from flotta_proto.flotta import mirror_pb2 as pb
 from flotta_proto.flotta import mirror_pb2_grpc
@@ -28,10 +27,10 @@ from flotta_coordinator.api.tables_service import (
 from flotta_coordinator.api.wait_for_nodes import submit_with_nodes
 from flotta_coordinator.core.commands import ClusterCommand, mirror_commands
 from flotta_coordinator.core.mirror_promotions import LEVEL as PROMOTIONS_LEVEL
-from flotta_coordinator.core.mirrors import LEVEL, LIMITS_LEVEL, mirror_of
-from flotta_coordinator.core.reported_mirrors import reported_mirrors
+from flotta_coordinator.core.mirrors import GUARDS_LEVEL, LEVEL, LIMITS_LEVEL, mirror_of
+from flotta_coordinator.core.reported_mirrors import copied_so_far, reported_mirrors
 from flotta_coordinator.core.results import Reply
-from flotta_coordinator.core.state import ClusterState, NodeStatus, Promotion
+from flotta_coordinator.core.state import ClusterState, Copied, NodeStatus, Promotion
 from flotta_coordinator.member import Context, CoordinatorMember, at_leader, reply_of, time_left_ms
 
 REPORTED_MS: Final = 10_000  # gateways report every 5 s
@@ -90,14 +89,21 @@ class MirrorsService(mirror_pb2_grpc.MirrorsServicer):
     @at_leader()
     async def Copy(self, request: pb.CopyMirrorRequest, context: Context) -> pb.MirrorResponse:
         wanted = (request.source_id, request.num_shards, request.copy, request.by_operator)
-        done = await self._submit(mirror_commands.CopyMirror(request.table_id, *wanted))
+        command = mirror_commands.CopyMirror(request.table_id, *wanted)
+        await self._member.ready_session()
+        copied = Copied.ALL if request.whole else await self._copied(request.table_id, context)
+        if self._member.level() >= GUARDS_LEVEL:
+            # Only gateways name the copy that they know without being operators. A new source has other rows anyway.
+            guarded = bool(request.copy) and not request.by_operator and not request.source_id
+            command = replace(command, guarded=guarded, copied_before=Copied.SOME if copied is None else copied)
+        done = await self._submit(command)
         await wait_for_nodes_to_follow(self._member, request.table_id, done, context)
         return _answer(done)
 
     @at_leader()
     async def Promote(self, request: pb.PromoteMirrorRequest, context: Context) -> pb.MirrorResponse:
         await self._member.ready_session()
-        await self._check_whole(request.name, context)
+        await self._check_whole(request, context)
         if not request.unsafe:
             self._check_source(request.name, await self._member.fresh(context))
         cancellable = self._member.level() >= PROMOTIONS_LEVEL
@@ -135,26 +141,33 @@ class MirrorsService(mirror_pb2_grpc.MirrorsServicer):
             check_coordinators(self._member, level, feature)
         return reply_of(await self._member.pipeline.submit(command))
 
-    async def _check_whole(self, name: str, context: Context) -> None:
-        """Refuse to promote a table that clients see, but that has only some rows of its first copy. Without any, it is
-        as it was before it became a mirror. Only `default` and namespaces are seen before they have all rows."""
+    async def _check_whole(self, request: pb.PromoteMirrorRequest, context: Context) -> None:
+        """Refuse to promote a mirror that never had all rows of its source. One without any rows may be promoted
+        unsafely, which makes it what it was before it became a mirror."""
+        name = request.name
+        table = (await self._member.fresh(context)).table_named(name)
+        if table is None or table.mirror is None or table.mirror.promotion is Promotion.UNSAFE:
+            return
+        if table.mirror.promotion is Promotion.PLANNED and not request.unsafe:
+            return  # a repeat
+        copied = await self._copied(table.table_id, context)
+        if copied is None:
+            raise Unavailable(f"nobody knows whether {name} has all rows of its source: {SILENCE}")
+        if copied is Copied.SOME or (copied is Copied.NOTHING and not request.unsafe):
+            raise PreconditionFailed(f"name: {name} does not have all rows of its source yet, so it cannot be promoted")
+
+    async def _copied(self, table_id: str, context: Context) -> Copied | None:
+        """As `copied_so_far`, after waiting for a gateway's report if one is needed."""
         member = self._member
         give_up_ms = member.clock.monotonic_ms() + min(REPORTED_MS, time_left_ms(context) - ANSWER_MS)
         while True:
             state = await member.fresh(context)
-            table = state.table_named(name)
-            if table is None or table.mirror is None or table.mirror.copy > 1:
-                return
-            if not (name == DEFAULT_TABLE or is_of_namespace(name)):
-                return
-            told = next((one for one in self._reported(state).mirrors if one.table_id == table.table_id), None)
-            if told is not None:
-                break
-            if member.clock.monotonic_ms() >= give_up_ms:
-                raise Unavailable(f"nobody knows whether {name} has all rows of its source: {SILENCE}")
+            table = state.tables.get(table_id)
+            status = next((one for one in self._reported(state).mirrors if one.table_id == table_id), None)
+            copied = Copied.ALL if table is None else copied_so_far(table, status)
+            if copied is not None or member.clock.monotonic_ms() >= give_up_ms:
+                return copied
             await member.leadership.wait_turn(LOOK_AGAIN_MS)
-        if not told.whole and told.rows:
-            raise PreconditionFailed(f"name: {name} does not have all rows of its source yet, so it cannot be promoted")
 
     def _check_source(self, name: str, state: ClusterState) -> None:
         """Refuse a planned promotion if gateways have reported that it cannot end. Writes of clients would fail

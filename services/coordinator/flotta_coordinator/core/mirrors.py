@@ -41,6 +41,8 @@ LEVEL: Final = 11
 """The first release level that knows mirrors (`flotta_consensus.levels`)."""
 LIMITS_LEVEL: Final = 14
 """The first release level at which mirrors follow the permissions of their sources."""
+GUARDS_LEVEL: Final = 14
+"""The first release level that knows `MirrorRecord.guarded` and `copied_before`."""
 COPIES_MAX: Final = (1 << 32) - 1
 _TABLE_ID: Final = re.compile(rf"{DEFAULT_TABLE}|[tg][1-9][0-9]{{0,18}}", re.ASCII)
 
@@ -140,7 +142,10 @@ def copy_mirror(draft: Draft, command: CopyMirror) -> Applied:
     other = mirror_of(draft.base, mirror.cluster_id, source_id)
     if other is not None and other.table_id != table.table_id:
         raise checks.already_exists("source_id", f"{other.name} is a mirror of this table already")
-    mirror = replace(mirror, table_id=source_id, copy=mirror.copy + 1)
+    guarded = command.guarded and not table.stands_for  # no client has seen the rows of a hidden mirror
+    mirror = replace(
+        mirror, table_id=source_id, copy=mirror.copy + 1, guarded=guarded, copied_before=command.copied_before
+    )
     table = replace(table, mirror=mirror)
     draft.put_table(table)
     draft.decide("mirror-copy", table.table_id, f"copy {mirror.copy} of {table.name} begins, from {_source(mirror)}")

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Container, Iterable
 
+from flotta_cluster.hashing import DEFAULT_TABLE
+from flotta_cluster.namespaces import is_of_namespace
 from flotta_proto.flotta.gateways_pb2 import Gateway
 from flotta_proto.flotta.mirror_pb2 import ListMirrorsResponse, MirrorStatus
 
-from flotta_coordinator.core.state import ClusterState
+from flotta_coordinator.core.state import ClusterState, Copied, Table
 
 
 def reported_mirrors(state: ClusterState, gateways: Iterable[Gateway], new: Container[str] = ()) -> ListMirrorsResponse:
@@ -27,3 +29,17 @@ def reported_mirrors(state: ClusterState, gateways: Iterable[Gateway], new: Cont
         mirrors=[found[name] for name in sorted(found)],
         silent=sorted(name for table_id, name in mirrors.items() if table_id not in reported and table_id not in new),
     )
+
+
+def copied_so_far(table: Table, status: MirrorStatus | None) -> Copied | None:
+    """The most that clients have seen of the source's rows; None if only a gateway's report can say. Only `default` and
+    namespaces are visible before their first copy is complete."""
+    mirror = table.mirror
+    if mirror is None or table.stands_for or not (table.name == DEFAULT_TABLE or is_of_namespace(table.name)):
+        return Copied.ALL
+    before = mirror.copied_before if mirror.copy > 1 else Copied.NOTHING
+    if before is Copied.ALL or (status is not None and status.whole):
+        return Copied.ALL
+    if status is None:
+        return None
+    return Copied.SOME if status.rows else before

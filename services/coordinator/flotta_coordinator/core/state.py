@@ -177,6 +177,14 @@ class Promotion(enum.IntEnum):
     UNSAFE = 2  # with what is here; a planned one becomes this once all changes are here
 
 
+class Copied(enum.IntEnum):
+    """The most that a mirror has had of its source's rows."""
+
+    ALL = 0
+    SOME = 1
+    NOTHING = 2
+
+
 @dataclass(frozen=True, slots=True)
 class MirrorRecord:
     """A table follows a table of another cluster, its source, and takes no writes of clients."""
@@ -187,6 +195,9 @@ class MirrorRecord:
     promotion: Promotion = Promotion.NONE
     began: int = later(0)  # version of the map before the promotion; 0: there is none
     anonymous: int | None = later(None)  # the `Right` of clients without a token at the source; None: not followed
+    guarded: bool = later(False)  # this copy was automatic, so it may replace only rows that the source provably had
+    # By earlier copies, if there were any and clients saw the table.
+    copied_before: Copied = later(Copied.ALL)  # noqa: RUF009 - it is a field
 
 
 @dataclass(frozen=True, slots=True)

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Iterable, Sequence
+from collections.abc import AsyncGenerator, Sequence
 from typing import Final
 
+from flotta_proto.flotta.mirror_pb2 import RequestIds, TermLog
 from flotta_proto.flotta.storage_pb2 import ShardChanges
 from flotta_proto.flotta.watch_pb2 import Change, Row
 from flotta_proto.regatta.replication_pb2 import ReplicateCommand
@@ -86,9 +87,16 @@ class ArmadaShard:
         self._pages, self._recent = pages, [*self._recent[-1:], (start, page)]
         return page
 
-    async def has_older(self, _rows: Iterable[Row]) -> bool:
-        """Armada's rows have no versions."""
-        return False
+    async def terms(self) -> TermLog:
+        return TermLog()
+
+    async def has_row(self, _row: Row) -> bool:
+        """Armada's rows have no versions, so only its log can show that it went back."""
+        return True
+
+    async def request_ids(self, _cursor: bytes) -> RequestIds:
+        """Armada has no request ids."""
+        return RequestIds()
 
     def rest(self) -> None:
         """End the copy that is under way, if there is one, and forget the log."""

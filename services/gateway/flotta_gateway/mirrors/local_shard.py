@@ -2,27 +2,28 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from functools import partial
 from typing import Final, NamedTuple
 
 from flotta_cluster.retry import Failure
 from flotta_cluster.shard_map import Route, ShardMap
-from flotta_proto.flotta.mirror_pb2 import Progress, Step
-from flotta_proto.flotta.storage_pb2 import CHANGES, MIRROR, ChangesWanted, Operation, Reply, ShardChanges
-from flotta_proto.flotta.watch_pb2 import Change, Row
+from flotta_proto.flotta.mirror_pb2 import Progress, RequestIds, Step
+from flotta_proto.flotta.storage_pb2 import IMPORT_IDS, MIRROR, SCAN, Operation, Reply, ScanPart, ScanRange
+from flotta_proto.flotta.watch_pb2 import Row
+from flotta_proto.kvdb.gateway_pb2 import STRONG, KeyValue
 from flotta_runtime.clock import Clock
 from flotta_runtime.security.credentials import ALL_ALLOWED
 
 from flotta_gateway.dispatcher import Dispatcher
+from flotta_gateway.mirrors.source_shard import row_of
 from flotta_gateway.node_call import answers_to, whole_reply
 from flotta_gateway.scanner import ShardCall
 from flotta_gateway.watches.shard_requests import WatchedTable
 
 LAND_MS: Final = 20_000
-REMEMBERED: Final = (100, 10, 1)  # changes to ask for, until the shard remembers so many
-REMEMBERED_BYTES: Final = 4 << 20
-ROWS_MAX: Final = 32
+SCAN_ROWS: Final = 1_024
+SCAN_BYTES: Final = 1 << 20
 
 
 class Landed(NamedTuple):
@@ -53,7 +54,7 @@ class _MirrorCall(ShardCall):
 
 
 class LocalShard:
-    """Both methods raise RequestFailed."""
+    """All methods raise RequestFailed."""
 
     def __init__(self, dispatcher: Dispatcher, table: WatchedTable, index: int, clock: Clock) -> None:
         self._dispatcher = dispatcher
@@ -70,20 +71,24 @@ class LocalShard:
         Returns how far it is then."""
         return await self._send(step.SerializeToString())
 
-    async def newest_rows(self) -> list[Row]:
-        """Some of the rows that were written last. They are as many as the shard remembers, which may be none."""
-        now = await self._changes(ChangesWanted())
-        for count in REMEMBERED:
-            wanted = ChangesWanted(after=max(0, now.upto - count), at_once=True, bytes_max=REMEMBERED_BYTES)
-            wanted.shard_index, wanted.shard_count = now.shard_index, now.shard_count
-            found = await self._changes(wanted)
-            if not found.compacted:
-                return rows_after(found.changes)[-ROWS_MAX:]
-        return []
+    async def import_ids(self, page: RequestIds) -> None:
+        """Store request ids of the source. An empty page only finds out whether the shard could."""
+        await self._ask(Operation(kind=IMPORT_IDS, value=page.SerializeToString()))
 
-    async def _changes(self, wanted: ChangesWanted) -> ShardChanges:
-        reply = await self._ask(Operation(kind=CHANGES, changes=wanted))
-        return ShardChanges.FromString(reply.value)
+    async def newest_row(self, end: bytes = b"") -> Row | None:
+        """The row that was written last, without its value, among the keys before `end`; empty: among all. This scans
+        the shard."""
+        newest: tuple[int, int, bytes, bytes] | None = None
+        scan = ScanRange(end=end, rows_max=SCAN_ROWS, bytes_max=SCAN_BYTES, keys_only=True)
+        while True:
+            part = ScanPart.FromString((await self._ask(Operation(kind=SCAN, consistency=STRONG, scan=scan))).value)
+            for key, raw in zip(part.keys, part.entries, strict=True):
+                entry = KeyValue.FromString(raw)
+                if newest is None or (entry.update_time_ms, entry.version) > newest[:2]:
+                    newest = (entry.update_time_ms, entry.version, key, raw)
+            if not part.rest:
+                return None if newest is None else row_of(newest[2], KeyValue.FromString(newest[3]))
+            scan.start = part.rest
 
     async def _send(self, value: bytes) -> Landed:
         reply = await self._ask(Operation(kind=MIRROR, value=value))
@@ -95,17 +100,3 @@ class LocalShard:
             self._dispatcher, [partial(_MirrorCall, self._table, self._index, request, deadline_ms)]
         )
         return answers[0]
-
-
-def rows_after(changes: Iterable[Change]) -> list[Row]:
-    """The rows that are there after these changes, those that were written last at the end."""
-    found: dict[bytes, Row] = {}
-    for change in changes:
-        for one in change.cleared:
-            for key in [key for key in found if one.start <= key and (not one.end or key < one.end)]:
-                del found[key]
-        for row in change.rows:
-            found.pop(row.key, None)
-            if not row.deleted:
-                found[row.key] = row
-    return list(found.values())

@@ -9,7 +9,6 @@ from math import gcd
 from typing import Any, Final
 
 from flotta_cluster.errors import ServiceError
-from flotta_cluster.hashing import table_key_hash
 from flotta_cluster.rights import Right
 from flotta_cluster.shard_map import ShardMap
 from flotta_proto.flotta.mirror_pb2 import (
@@ -32,7 +31,6 @@ from flotta_gateway.mirrors.local_shard import LocalShard
 from flotta_gateway.mirrors.mirror_shard import MirrorParts
 from flotta_gateway.mirrors.open_mirrors import new_limit
 from flotta_gateway.mirrors.source_checks import why_doubtful
-from flotta_gateway.mirrors.source_shard import check_rows
 from flotta_gateway.mirrors.table_mirror import TableMirror
 from flotta_gateway.mirrors.table_plan import (
     DROP_AFTER_MS,
@@ -124,10 +122,9 @@ class MirrorOrders:
     async def renew(self, table: TableMirror, there: SourceTables | None) -> bool:
         """Order a new copy if the mirror cannot go on without one. Returns and raises the same as `give`."""
         mirror = table.mirror
-        if (reason := table.forgotten) and not mirror.is_changing:
+        if (reason := table.forgotten) and not mirror.is_changing and not table.only_unsafe:
             self._log.info("a mirror is copied anew", table=mirror.name, reason=reason)
-            request = CopyMirrorRequest(table_id=mirror.table.table_id, copy=mirror.of.copy)
-            return await self._order(MirrorsStub, "Copy", request)
+            return await self._copy(table, Renewal("", 0))
         if there is not None and (renewal := renewal_of(mirror, there)) is not None:
             await self._check_source(table, renewal)
             return await self._renew(table, renewal)
@@ -162,7 +159,12 @@ class MirrorOrders:
     async def _renew(self, table: TableMirror, renewal: Renewal) -> bool:
         mirror = table.mirror
         self._log.info("a mirror is copied anew", table=mirror.name, reason="its source has changed")
+        return await self._copy(table, renewal)
+
+    async def _copy(self, table: TableMirror, renewal: Renewal) -> bool:
+        mirror = table.mirror
         request = CopyMirrorRequest(table_id=mirror.table.table_id, copy=mirror.of.copy, **renewal._asdict())
+        request.whole = table.is_whole
         return await self._order(MirrorsStub, "Copy", request)
 
     async def _check_unused(self, source: SourceTable, current: ShardMap) -> None:
@@ -178,7 +180,7 @@ class MirrorOrders:
 
     async def _check_source(self, table: TableMirror, renewal: Renewal) -> None:
         """Raise SourceDoubtful if the source's shards have gone back, or were recovered unsafely, since they were
-        copied. Splits and merges keep their revisions."""
+        copied. Splits and merges keep their revisions. Each shard demands proof before it begins the copy."""
         of, here, there = table.mirror.of, len(table.shards), renewal.num_shards
         landed = await asyncio.gather(*(shard.local.progress() for shard in table.shards))
         source_of = partial(self._parts.source.shard, of.cluster_id, of.table_id, table.mirror.name)
@@ -189,10 +191,6 @@ class MirrorOrders:
             for other in range(index % shared, there, shared):  # the shards that may have keys of this one
                 if doubt := why_doubtful(one.progress, revisions[other]):
                     raise SourceDoubtful(doubt)
-        for shard, one in zip(table.shards, landed, strict=True):
-            if one.progress.whole and one.progress.copy == of.copy:
-                for row in await shard.local.newest_rows():
-                    await check_rows(sources[table_key_hash(of.table_id, row.key) % there], (row,))
 
     async def _order(self, stub: Callable[[Any], Any], method: str, request: Any) -> bool:
         """Returns once the order is carried out, and this gateway's map shows that or the deadline has passed."""

@@ -55,12 +55,13 @@ class MirrorParts:
     turns: SourceTurns
     waits: IdleWaits = field(default_factory=IdleWaits)
     copying: asyncio.Semaphore = field(default_factory=partial(asyncio.Semaphore, COPIED_AT_ONCE))
+    importing: asyncio.Semaphore = field(default_factory=partial(asyncio.Semaphore, COPIED_AT_ONCE))
 
 
 class MirrorShard:
     def __init__(self, parts: MirrorParts, mirror: LocalMirror, index: int) -> None:
         self._parts = parts
-        self._copy = mirror.of.copy
+        self._copy, self._is_guarded = mirror.of.copy, mirror.of.guarded
         self._name = f"mirror {mirror.table.table_id}-{index}"
         of, residue = mirror.of, (index, mirror.num_shards)
         self.source = parts.source.shard(of.cluster_id, of.table_id, mirror.name, residue)
@@ -90,6 +91,7 @@ class MirrorShard:
                 parts.turns,
                 parts.clock,
                 parts.jitter,
+                is_guarded=self._is_guarded,
             )
             parts.waits.shards += 1
             self._task = parts.spawn(self._name, self.following.run())
@@ -105,12 +107,12 @@ class MirrorShard:
             self._task.add_done_callback(lambda _: self.source.rest())  # until then it may ask for more
             self._task = None
 
-    def begin_copy(self, copy: int) -> None:
+    def begin_copy(self, copy: int, *, is_guarded: bool = False) -> None:
         """A new copy of all rows was ordered. This gateway makes it if it follows the source. Writes that wait for a
         revision go on waiting."""
         is_followed = self.following is not None
         self.leave()
-        self._copy, self._stopped = copy, None
+        self._copy, self._is_guarded, self._stopped = copy, is_guarded, None
         if is_followed:
             self.follow()
 

@@ -1,8 +1,9 @@
 """Makes an ordinary table of a mirror. Each part may be repeated, by this gateway or another.
 
-1. If the promotion is planned, the source is made read-only, and each shard reaches the source's newest revision.
-   Armada cannot be made read-only: an operator has to stop the writes there. Then the coordinators are told that the
-   promotion cannot be cancelled any more.
+1. If the promotion is planned, the source is made read-only, and each shard reaches the source's newest revision and
+   imports its request ids. Most ids are imported while the source still takes writes. Armada cannot be made read-only:
+   an operator has to stop the writes there. Then the coordinators are told that the promotion cannot be cancelled any
+   more.
 2. Each shard logs that its mirror has ended, unless clients wrote to it before it could follow the source. No step
    lands after that.
 3. The coordinators remove the mark, and nodes take writes of clients, unless the table is read-only.
@@ -11,22 +12,29 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Final
+from collections.abc import Coroutine, Iterable
+from typing import Any, Final, TypeVar
 
 from flotta_cluster.errors import KvCode, PreconditionFailed, ServiceError
-from flotta_proto.flotta.mirror_pb2 import CommitMirrorRequest, MirrorRequest, Progress, Step
+from flotta_proto.flotta.mirror_pb2 import CommitMirrorRequest, MirrorRequest, Progress, RequestIds, Step
 from flotta_proto.flotta.mirror_pb2_grpc import MirrorsStub
 from flotta_proto.kvdb.coordinator_pb2 import MirrorOf
 
 from flotta_gateway.coordinators import CoordinatorChannels
-from flotta_gateway.mirrors.failures import MovedOn, SourceDoubtful
+from flotta_gateway.mirrors.failures import MovedOn, SourceDoubtful, SourceRefused
 from flotta_gateway.mirrors.mirror_shard import MirrorParts, MirrorShard
 from flotta_gateway.mirrors.table_mirror import TableMirror
 from flotta_gateway.mirrors.table_plan import SourceTables
 from flotta_gateway.node_call import RequestFailed
 
+T = TypeVar("T")
+
 REACH_MS: Final = 60_000
 ORDER_MS: Final = 30_000
+NO_REQUEST_IDS: Final = (
+    "the source runs a release that cannot hand over request ids, so a retried write could be applied twice: "
+    "upgrade it to let the promotion continue, or cancel the promotion"
+)
 
 
 class MirrorPromotion:
@@ -52,7 +60,8 @@ class MirrorPromotion:
                 await self._commit(of)
         table.promotion = "the shards end their mirror"
         table.leave()
-        await asyncio.gather(*(self._end(shard) for shard in table.shards))
+        is_loop = there is not None and table.mirror.table.table_id in there.mirrored
+        await asyncio.gather(*(self._end(shard, is_loop=is_loop) for shard in table.shards))
         table.promotion = "the nodes are told to take writes"
         request = MirrorRequest(table_id=table.mirror.table.table_id)
         await self._coordinators.call(MirrorsStub, "Finish", request, self._in(ORDER_MS))
@@ -69,10 +78,12 @@ class MirrorPromotion:
             raise SourceDoubtful("the source has dropped this table: promote it with --unsafe to keep its rows")
         if source is None:
             raise PreconditionFailed("the source does not show this table, so it cannot be made read-only")
+        table.promotion = "the request ids of the source are copied"
+        cursors = await _all(self._import_ids(shard, b"", until_end=False) for shard in table.shards)
         table.promotion = "the source is made read-only"
         await self._parts.source.forbid_writes(of.cluster_id, source.name, self._own_id, self._in(ORDER_MS))
         self._tell_reached()
-        await asyncio.gather(*(self._reach_end(shard) for shard in table.shards))
+        await _all(self._reach_end(shard, cursor) for shard, cursor in zip(table.shards, cursors, strict=True))
 
     async def _commit(self, of: MirrorOf) -> None:
         table = self._table
@@ -84,17 +95,38 @@ class MirrorPromotion:
             table.is_committed = False
             raise
 
-    async def _reach_end(self, shard: MirrorShard) -> None:
+    async def _reach_end(self, shard: MirrorShard, cursor: bytes) -> None:
         revision = await shard.source.revision()
         await shard.reach(revision, None, self._in(REACH_MS))
+        await self._import_ids(shard, cursor, until_end=True)
         self._reached += 1
         self._tell_reached()
+
+    async def _import_ids(self, shard: MirrorShard, cursor: bytes, *, until_end: bool) -> bytes:
+        """Copy the source's request ids from a cursor on, and return where to continue. Without `until_end`, those
+        that are recorded meanwhile may be left, because a busy source could record them faster than they are copied."""
+        async with self._parts.importing:
+            page = await self._import_page(shard, cursor)
+            began_ms = page.time_ms
+            while page.more and (until_end or not page.records or page.records[-1].recorded_ms <= began_ms):
+                page = await self._import_page(shard, page.next)
+            return page.next
+
+    async def _import_page(self, shard: MirrorShard, cursor: bytes) -> RequestIds:
+        try:
+            page = await shard.source.request_ids(cursor)
+        except SourceRefused as refused:
+            if refused.code is KvCode.INVALID_ARGUMENT:
+                raise PreconditionFailed(NO_REQUEST_IDS) from refused
+            raise
+        await shard.local.import_ids(page)
+        return page
 
     def _tell_reached(self) -> None:
         count = len(self._table.shards)
         self._table.promotion = f"{self._reached} of {count} shards have all changes of the source"
 
-    async def _end(self, shard: MirrorShard) -> None:
+    async def _end(self, shard: MirrorShard, *, is_loop: bool) -> None:
         try:
             before = (await shard.local.progress()).progress
         except RequestFailed as refused:
@@ -108,9 +140,19 @@ class MirrorPromotion:
         after = Progress()
         after.CopyFrom(before)
         after.ended_ms = 1  # the node writes the shard's time
-        step = Step(before=before, after=after, num_shards=len(self._table.shards))
+        step = Step(before=before, after=after, num_shards=len(self._table.shards), source_is_mirror=is_loop)
         if not (await shard.local.take(step)).progress.ended_ms:
             raise MovedOn("another gateway still copies rows")
 
     def _in(self, ms: int) -> float:
         return self._parts.clock.monotonic_ms() + ms
+
+
+async def _all(work: Iterable[Coroutine[Any, Any, T]]) -> list[T]:
+    """Like `asyncio.gather`, but the first failure cancels the rest, which would compete with the next attempt."""
+    tasks = [asyncio.create_task(coroutine) for coroutine in work]
+    try:
+        return await asyncio.gather(*tasks)
+    finally:
+        for task in tasks:
+            task.cancel()

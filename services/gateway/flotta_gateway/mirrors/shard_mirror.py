@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 from flotta_cluster.change_rate import ChangeRate
 from flotta_cluster.errors import KvCode, ServiceError
 from flotta_cluster.retry import pause_ms
-from flotta_proto.flotta.mirror_pb2 import Progress, Step
+from flotta_proto.flotta.mirror_pb2 import Progress, Step, TermLog
 from flotta_proto.flotta.storage_pb2 import ShardChanges
 from flotta_proto.flotta.watch_pb2 import Change
 from flotta_runtime.clock import Clock
@@ -33,13 +33,13 @@ from flotta_gateway.mirrors.idle_waits import WAIT_MS, IdleWaits
 from flotta_gateway.mirrors.local_shard import LocalShard
 from flotta_gateway.mirrors.reached import ReachedRevisions
 from flotta_gateway.mirrors.source_checks import why_doubtful
+from flotta_gateway.mirrors.source_proofs import has_branched, prove_rows
 from flotta_gateway.mirrors.source_shard import (
     ANSWER_MS,
     CHANGES_BYTES,
     SETTLE_MS,
     FollowedShard,
     check_history,
-    check_rows,
     check_source,
 )
 from flotta_gateway.mirrors.source_turns import SourceTurns
@@ -52,6 +52,7 @@ SHORT_MS: Final = 100  # a source that answers sooner without changes is asked a
 FAST_EVERY_MS: Final = 40
 """So often at most the source is asked while mirrors change fast and nobody waits for a revision: each answer is a log
 entry."""
+TERMS_EVERY_MS: Final = 60_000  # how often a source without a term log is asked to start one, as after its upgrade
 TELL_AFTER_MS: Final = 5_000  # shorter problems end by themselves
 
 
@@ -64,7 +65,8 @@ class _MirrorTurn(NamedTuple):
 
 
 class ShardMirror:
-    """`copying` bounds the number of shards that are copied at a time. `rate` counts the changes of all mirrors."""
+    """`copying` bounds the number of shards that are copied at a time. `rate` counts the changes of all mirrors.
+    `is_guarded`: no operator asked for this copy, so it begins only if the source once had the rows that are here."""
 
     def __init__(
         self,
@@ -78,8 +80,12 @@ class ShardMirror:
         turns: SourceTurns,
         clock: Clock,
         jitter: Callable[[], float],
+        *,
+        is_guarded: bool = False,
     ) -> None:
         self._copy = copy
+        self._is_guarded = is_guarded
+        self._terms_due_ms: int | None = None  # None: the source keeps a term log
         self._source = source
         self._local = local
         self._reached = reached
@@ -173,16 +179,32 @@ class ShardMirror:
         try:
             async with self._turns.there:
                 self._newest = await check_source(self._source, at)
+                log = await self._terms()
             self._turns.answered()
+            if has_branched(at, log):
+                await self._prove(at)
             if not at.whole:
                 async with self._copying:
+                    if self._is_guarded and not at.key:
+                        await check_source(self._source, landed.progress)
+                        await prove_rows(self._source, self._local, landed.progress)
                     at = await self._work(at, is_copying=True)
             await self._work(at, is_copying=False)
         except SourceForgot:
             await check_source(self._source, self.at)  # older disks have forgotten, too
-            if self.at.whole:
-                await check_rows(self._source, await self._local.newest_rows())
+            await self._prove(self.at)
             raise
+
+    async def _prove(self, at: Progress) -> None:
+        """Raise SourceDoubtful unless the source once had the rows that this copy has brought."""
+        if at.whole or at.key:
+            await prove_rows(self._source, self._local, at, at.key)
+
+    async def _terms(self) -> TermLog:
+        """The source can prove later that it had a change only if its term log began before."""
+        log = await self._source.terms()
+        self._terms_due_ms = None if log.terms else self._clock.monotonic_ms() + TERMS_EVERY_MS
+        return log
 
     async def _work(self, at: Progress, *, is_copying: bool) -> Progress:
         """Take turns: until all rows are copied, or for ever. Returns where the shard is then."""
@@ -224,6 +246,8 @@ class ShardMirror:
     async def _follow(self, at: Progress) -> _MirrorTurn:
         """Wait for the next changes."""
         now_ms = self._clock.monotonic_ms()
+        if self._terms_due_ms is not None and now_ms >= self._terms_due_ms:
+            await self._terms()
         rest_ms = self._asked_ms + FAST_EVERY_MS - now_ms
         if rest_ms > 0 and self._rate.is_fast(now_ms) and not self._reached.lowest_wanted:
             await asyncio.sleep(rest_ms / 1000)

@@ -1,17 +1,18 @@
 """Recognises a source that may lack rows that it had: its disks are older ones or a copy, or its shards were recovered
 unsafely. Pure.
 
-The mirror may have the only copy of acknowledged writes then. So it keeps its rows, and stands still. A source that has
-forgotten its old changes may pass for the right one once its revisions have caught up. Then older versions of the rows
-that were copied last still tell it.
+The mirror may have the only copy of acknowledged writes then. So it keeps its rows, and stops. While the source
+remembers its recent changes, these show whether it has the mirror's newest one. Before a new copy replaces the rows,
+the source must prove that without them: by its term log, or else by still having the mirror's newest row.
 """
 
 from __future__ import annotations
 
+import enum
 from collections.abc import Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
-from flotta_proto.flotta.mirror_pb2 import Progress
+from flotta_proto.flotta.mirror_pb2 import Progress, Term, TermLog
 from flotta_proto.flotta.watch_pb2 import Change
 
 from flotta_gateway.mirrors.steps import has_part
@@ -20,7 +21,45 @@ LEAP_MIN: Final = (1 << 32) - (1 << 28)
 """An unsafe recovery raises a shard's revision by 2^32, from that of the survivor. This may lack many of the writes
 that are here."""
 _ADVICE: Final = "promote the mirror with --unsafe to keep its rows, or order a new copy to take those of the source"
-OLDER_ROWS: Final = f"the source has older versions of rows than this cluster, as if its disks were older: {_ADVICE}"
+UNPROVEN: Final = (
+    f"the source cannot prove that it ever had the newest rows of this cluster, so its disks may be older: {_ADVICE}"
+)
+
+
+class Witness(NamedTuple):
+    """A change that the mirror has copied. A source that had this change also had all earlier ones."""
+
+    revision: int
+    time_ms: int
+
+
+class Lineage(enum.Enum):
+    PROVEN = enum.auto()  # the source's log contains the change
+    BRANCHED = enum.auto()  # the source has restarted since, from a log that ended before the change
+    UNKNOWN = enum.auto()
+
+
+def lineage_of(witness: Witness, log: TermLog) -> Lineage:
+    """What the term log of the source's shard says about a change.
+
+    A source can only go back by a restart. The first leader after it has started later than the lost changes were made,
+    and its term begins at or before their revisions. A leader that has been running since before the change rules out
+    any restart up to its own term. Before a merge, the change may have been in a shard with other revisions."""
+    is_own = [_had_all_keys(term, log) for term in log.terms]
+    for term, own in zip(log.terms, is_own, strict=True):
+        if own and term.leader_started_ms > witness.time_ms and term.first_revision <= witness.revision:
+            return Lineage.BRANCHED
+    for term, own in zip(reversed(log.terms), reversed(is_own), strict=True):
+        if term.leader_started_ms <= witness.time_ms:
+            return Lineage.PROVEN
+        if not own:
+            break
+    return Lineage.UNKNOWN
+
+
+def _had_all_keys(term: Term, log: TermLog) -> bool:
+    count = term.shard_count
+    return count > 0 and log.shard_count % count == 0 and log.shard_index % count == term.shard_index
 
 
 def why_doubtful(at: Progress, revision: int) -> str:

@@ -23,12 +23,11 @@ from flotta_runtime.security.credentials import PRESENTED
 
 from flotta_gateway.call import GatewayCall
 from flotta_gateway.face_context import FaceContext
-from flotta_gateway.mirrors.source_rules import TAKEN, check_request, hide_holders
+from flotta_gateway.mirrors.source_rules import TAKEN, WITH_KEY, check_request, hide_holders
 from flotta_gateway.node_call import answers_to
 from flotta_gateway.watches.feeds import OTHER_REPLICA_WAIT_MS
 from flotta_gateway.watches.shard_requests import WatchedTable
 
-WITH_KEY: Final = TAKEN - {pb.SCAN, pb.CHANGES, pb.CLEAR}
 SCAN_BYTES_MAX: Final = 4 << 20
 SCAN_ROWS_MAX: Final = 1 << 16
 ENVELOPE_BYTES: Final = 64 << 10  # room for what a message has beside its value

@@ -27,7 +27,8 @@ from flotta_gateway.settings import GatewaySettings
 
 M = TypeVar("M", bound=Message)
 
-TAKEN: Final = frozenset((pb.SCAN, pb.CHANGES, pb.PUT, pb.DELETE, pb.TXN, pb.READ_TXN, pb.CALL, pb.CALL_MANY, pb.CLEAR))
+WITH_KEY: Final = frozenset((pb.PUT, pb.DELETE, pb.TXN, pb.READ_TXN, pb.CALL, pb.CALL_MANY))
+TAKEN: Final = WITH_KEY | {pb.SCAN, pb.CHANGES, pb.CLEAR, pb.TERMS, pb.EXPORT_IDS}
 UNKNOWN_HOLDER: Final = "a client of the mirror's source"
 """The session of every copied lock holder. No client can present it: their sessions contain a colon."""
 _NOT_IN_NAMESPACES: Final = frozenset((pb.CALL, pb.CALL_MANY, pb.CLEAR))  # they could reach the lock rows

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable
 from typing import Final, Protocol
 
 from flotta_cluster.errors import KvCode
-from flotta_proto.flotta.mirror_pb2 import Progress
+from flotta_proto.flotta.mirror_pb2 import Progress, RequestIds, TermLog
 from flotta_proto.flotta.storage_pb2 import (
     CHANGES,
+    EXPORT_IDS,
     SCAN,
+    TERMS,
     ChangesWanted,
     Operation,
     Reply,
@@ -24,7 +26,7 @@ from flotta_runtime.clock import Clock
 
 from flotta_gateway.core.scans import Residue
 from flotta_gateway.mirrors.failures import SourceChanging, SourceDoubtful, SourceForgot, SourceRefused
-from flotta_gateway.mirrors.source_checks import OLDER_ROWS, newest_change, why_doubtful, why_other_history
+from flotta_gateway.mirrors.source_checks import newest_change, why_doubtful, why_other_history
 from flotta_gateway.mirrors.steps import CopiedPage
 
 PAGE_ROWS: Final = 2_048
@@ -53,7 +55,11 @@ class FollowedShard(Protocol):
 
     async def page(self, start: bytes, after: int) -> CopiedPage: ...
 
-    async def has_older(self, rows: Iterable[Row]) -> bool: ...
+    async def terms(self) -> TermLog: ...
+
+    async def has_row(self, row: Row) -> bool: ...
+
+    async def request_ids(self, cursor: bytes) -> RequestIds: ...
 
     def rest(self) -> None: ...
 
@@ -96,18 +102,37 @@ class SourceShard:
             part = await self._scan(ScanRange(start=start, rows_max=1, bytes_max=0))
         rows: list[Row] = []
         for key, entry in zip(part.keys, part.entries, strict=True):
-            rows.append(_row(key, KeyValue.FromString(entry)))
+            rows.append(row_of(key, KeyValue.FromString(entry)))
             if not len(rows) % ROWS_AT_ONCE:
                 await asyncio.sleep(0)  # requests of clients go on
         return CopiedPage(rows, part.rest, part.revision)
 
-    async def has_older(self, rows: Iterable[Row]) -> bool:
-        """Whether the shard has an older version of one of these rows. Versions of a key only grow."""
-        for row in rows:
-            part = await self._scan(ScanRange(start=row.key, end=row.key + b"\0", rows_max=1, keys_only=True))
-            if part.keys and part.keys[0] == row.key and KeyValue.FromString(part.entries[0]).version < row.version:
-                return True
-        return False
+    async def terms(self) -> TermLog:
+        """The shard's term log, which it keeps from the first call on. Empty if the source's release has none."""
+        try:
+            reply = await self._reply(Operation(kind=TERMS), ANSWER_MS)
+        except SourceRefused as refused:
+            if refused.code is KvCode.INVALID_ARGUMENT:
+                return TermLog()
+            raise
+        log = TermLog.FromString(reply.value)
+        self._check((log.shard_index, log.shard_count))
+        return log
+
+    async def has_row(self, row: Row) -> bool:
+        """Whether the shard has the result of the very same write. Older disks assign a version again, but later."""
+        part = await self._scan(ScanRange(start=row.key, end=row.key + b"\0", rows_max=1, keys_only=True))
+        if not part.keys or part.keys[0] != row.key:
+            return False
+        entry = KeyValue.FromString(part.entries[0])
+        return (entry.version, entry.update_time_ms) == (row.version, row.update_time_ms)
+
+    async def request_ids(self, cursor: bytes) -> RequestIds:
+        """The next page of the request ids that the shard remembers. `cursor`: `next` of an earlier page, or empty."""
+        reply = await self._reply(Operation(kind=EXPORT_IDS, value=cursor), TRANSFER_MS)
+        page = RequestIds.FromString(reply.value)
+        self._check((page.shard_index, page.shard_count))
+        return page
 
     def rest(self) -> None:
         """Nobody follows the shard here for the time being. The source keeps nothing for its mirrors."""
@@ -135,7 +160,7 @@ class SourceShard:
             raise SourceChanging("the source's shards are being split or merged")
 
 
-def _row(key: bytes, entry: KeyValue) -> Row:
+def row_of(key: bytes, entry: KeyValue) -> Row:
     return Row(
         key=key,
         value=entry.value,
@@ -156,19 +181,15 @@ async def check_source(source: FollowedShard, at: Progress) -> int:
     return revision
 
 
-async def check_rows(source: FollowedShard, rows: Iterable[Row]) -> None:
-    """Raise SourceDoubtful if the source's shard has older versions of rows that are here. This tells older disks also
-    if the source has forgotten its history."""
-    if await source.has_older(rows):
-        raise SourceDoubtful(OLDER_ROWS)
-
-
-async def check_history(source: FollowedShard, at: Progress) -> None:
-    """Raise SourceDoubtful if the source's shard tells another history than the mirror knows."""
-    if revision := newest_change(at):
-        try:
-            found = await source.changes(revision - 1, at_once=True, bytes_max=1)
-        except SourceForgot:
-            return  # it knows too little to tell
-        if doubt := why_other_history(at, found.changes):
-            raise SourceDoubtful(doubt)
+async def check_history(source: FollowedShard, at: Progress) -> bool:
+    """Whether the source's shard remembers the mirror's newest change. Raises SourceDoubtful if it has another one."""
+    revision = newest_change(at)
+    if not revision:
+        return False
+    try:
+        found = await source.changes(revision - 1, at_once=True, bytes_max=1)
+    except SourceForgot:
+        return False
+    if doubt := why_other_history(at, found.changes):
+        raise SourceDoubtful(doubt)
+    return True

@@ -39,7 +39,7 @@ class TableMirror:
         mirror."""
         if mirror.of.copy != self.mirror.of.copy:
             for shard in self.shards:
-                shard.begin_copy(mirror.of.copy)
+                shard.begin_copy(mirror.of.copy, is_guarded=mirror.of.guarded)
         self.mirror = mirror
 
     def fail(self, failure: Exception) -> None:

@@ -61,6 +61,7 @@ class Stamps:
         self._peers = peers
         self._skew_max_ms = skew_max_ms
         self._log = get_logger("storage.clock", node=node_id)
+        self._started_ms = clock.elapsed_ms()
         self._looked_ms = 0  # when the clocks were last compared, in monotonic time
         self._ahead_ms = 0  # how far this clock is ahead of most peers, while there is a problem
         self.problem = ""
@@ -95,6 +96,10 @@ class Stamps:
         if now_ms is None:
             now_ms = self.now_ms()
         return replica.time.stamp_ms(replica.machine.group_time_ms(), now_ms, self._looked_ms)
+
+    def started_ms(self, replica: Replica) -> int:
+        """When this process started, in the time of the replica's shard. The clock may have been wrong back then."""
+        return max(0, self.of(replica) - (self._looked_ms - self._started_ms))
 
     def _changed(self, wall_ms: int, walls_ms: Sequence[int], apart: bool) -> None:
         if not apart:

@@ -30,6 +30,8 @@ from flotta_storage.core.writes import WRITE, WRITE_VERSION, Write, WriteKind, W
 from flotta_storage.expiry.expire_command import EXPIRE, apply_careful_expiries, apply_expiries
 from flotta_storage.merge import merge_source, merge_target
 from flotta_storage.mirrors.mirror_command import MIRROR, MIRROR_VERSION, apply_steps
+from flotta_storage.mirrors.request_ids import IMPORT, IMPORT_VERSION, import_ids
+from flotta_storage.mirrors.term_log import TERM, TERM_VERSION, record_term
 from flotta_storage.split.split_commands import PRUNE, PRUNE_VERSION, SPLIT, SPLIT_VERSION, prune_rows, split_shard
 from flotta_storage.txns.txn_command import TXN, TXN_VERSION, apply_txns
 from flotta_storage.watches.noted_changes import NotedChange
@@ -44,6 +46,8 @@ def new_registry() -> Registry:
     registry.vector(EXPIRE, version=2)(apply_careful_expiries)
     registry.vector(CLEAR, version=CLEAR_VERSION)(apply_clears)
     registry.vector(MIRROR, version=MIRROR_VERSION)(apply_steps)
+    registry.vector(IMPORT, version=IMPORT_VERSION)(one_by_one(import_ids))
+    registry.vector(TERM, version=TERM_VERSION)(one_by_one(record_term))
     registry.vector(TXN, version=TXN_VERSION)(apply_txns)
     registry.vector(CALLS, version=CALLS_VERSION)(apply_calls)
     registry.vector(LOAD, version=LOAD_VERSION)(one_by_one(load_rows))
@@ -59,7 +63,7 @@ def new_registry() -> Registry:
     registry.vector(merge_target.CANCEL_MERGE, version=merge_target.VERSION)(one_by_one(merge_target.cancel_merge))
     registry.bulk(apply_write_runs)
     registry.on_members(apply_members)
-    for row_key in (keys.SHARD_KEY, keys.SPLIT_KEY, keys.HISTORY_KEY, keys.MERGE_KEY, keys.MIRROR_KEY):
+    for row_key in (keys.SHARD_KEY, keys.SPLIT_KEY, keys.HISTORY_KEY, keys.MERGE_KEY, keys.MIRROR_KEY, keys.TERMS_KEY):
         registry.keep_row(row_key)
     return registry
 

@@ -26,6 +26,7 @@ SKEW_MS: Final = 60_000
 TIMED_PREFIX: Final = b"flotta:"
 
 _OUTCOME = struct.Struct(">BQQ")
+OUTCOME_BYTES: Final = _OUTCOME.size
 
 
 def dedup_row(table: bytes, write: Write) -> bytes:
@@ -61,7 +62,8 @@ def earlier_result(run: DedupRun, row: bytes, command: Command, write: Write) ->
     """The result of a write that is not done, since its id is known or untimely; None: do it, and `record` its
     result."""
     seen = run.lookup(row, write.fingerprint, command.now_ms)
-    if seen is CONFLICT:
+    # An outcome of another size is a transaction's, whatever fingerprint another cluster has sent with it.
+    if seen is CONFLICT or (seen is not FRESH and len(seen.outcome) != OUTCOME_BYTES):
         return WriteResult(WriteKind.DEDUP_CONFLICT, command.revision)
     if seen is not FRESH:
         kind, revision, version = _OUTCOME.unpack(seen.outcome)

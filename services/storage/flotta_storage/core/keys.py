@@ -11,6 +11,7 @@ The state machine owns the prefixes `m` (its own state), `d` (data), `q` (reques
 - as the target of a merge, how far the copy has come, in `MERGE_KEY`
 - the name and the revision of the last `kv.calls` entry in `CALLS_KEY`
 - as a shard of a mirror, or of a promoted one, how far it has copied its source, in `MIRROR_KEY`
+- as the source of a mirror, its latest Raft terms in `TERMS_KEY`
 
 Invariant: each `d` row that expires has its `t` row. There are no other `t` rows, unless there is the row
 `CLEARED_KEY`: then some may be left of rows that were deleted with a whole range.
@@ -31,6 +32,7 @@ MERGE_KEY = space_keys.table_prefix("flotta.absorption")
 CLEARED_KEY = space_keys.table_prefix("flotta.cleared")
 CALLS_KEY = space_keys.table_prefix("flotta.calls")
 MIRROR_KEY = space_keys.table_prefix("flotta.mirror")
+TERMS_KEY = space_keys.table_prefix("flotta.terms")
 CHANGE_PREFIX = space_keys.table_prefix("flotta.touched")
 CHANGE_END = space_keys.prefix_end(CHANGE_PREFIX)
 

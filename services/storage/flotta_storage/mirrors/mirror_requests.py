@@ -15,7 +15,7 @@ from functools import partial
 from typing import Final
 
 from flotta_cluster.hashing import table_of
-from flotta_consensus.api import Committed, Outcome, ReadOutcome, ReadReady
+from flotta_consensus.api import Committed, Outcome
 from flotta_proto.flotta.mirror_pb2 import Step
 from flotta_proto.flotta.storage_pb2 import Operation, Reply
 from flotta_replica.group_time import AHEAD_MS
@@ -23,6 +23,7 @@ from flotta_replica.registry import raise_revisions
 from google.protobuf.message import DecodeError
 
 from flotta_storage.core.limits import Refusal
+from flotta_storage.core.shard_state import ShardState
 from flotta_storage.mirrors.mirror_command import StepKind, begin_payload, mirror_payload
 from flotta_storage.mirrors.mirror_progress import NOTHING_COPIED, takes
 from flotta_storage.mirrors.step_checks import check_step
@@ -85,16 +86,10 @@ class MirrorSteps:
     def _tell(self, request: Operation, replica: Replica, answer: Answer) -> None:
         """Answer how far the shard has come, after a read barrier."""
 
-        def done(outcome: ReadOutcome) -> None:
-            state = replica.state()
-            if not isinstance(outcome, ReadReady):
-                answer([replies.without_result(request, outcome, self._shards.hints)], 0)
-            elif state is None or state.sealed:
-                answer([replies.moved(request, self._shards.hints)], 0)
-            else:
-                answer([_progress(request, replica)], 0)
+        def done(state: ShardState | Reply) -> None:
+            answer([state if isinstance(state, Reply) else _progress(request, replica)], 0)
 
-        self._shards.groups.read_barrier_with(replica.group, done, self._shards.deadlines.of(request))
+        self._shards.after_barrier(request, replica, done)
 
     def _begin(self, one: _Step) -> None:
         if one.replica.mirror_progress() is None:
@@ -121,7 +116,7 @@ class MirrorSteps:
         newest_ms = max((row.update_time_ms for row in one.step.rows), default=0)
         payloads = []
         behind = newest - one.replica.applied_revision()
-        if one.step.after.ended_ms:
+        if one.step.after.ended_ms and not one.step.source_is_mirror:
             payloads.append(raise_revisions(max(0, behind) + PROMOTION_GAP))
         elif behind >= 0:
             payloads.append(raise_revisions(behind + REVISIONS_AHEAD))

@@ -1,5 +1,5 @@
 """The duties of a shard's leader beside requests: it changes the members, hands leadership over, sweeps expired rows,
-and splits and merges the shard.
+splits and merges the shard, and records its term for mirrors.
 
 A round looks only at shards that have changed, had something to do in the last round, or have a group time ahead of the
 clocks. Every tenth round looks at all, and so does each round while shards split or merge. `core/moves.py` decides
@@ -41,6 +41,7 @@ from flotta_storage.core.unsafe_recovery import epoch_payload
 from flotta_storage.expiry.expire_command import sweep_payload
 from flotta_storage.expiry.sweep_times import SweepTimes
 from flotta_storage.merge.merge_leader import AskPage, Merging
+from flotta_storage.mirrors.term_requests import due_term_payload
 from flotta_storage.node_parts import NodeParts
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.split.split_leader import Splitting
@@ -98,7 +99,11 @@ class LeaderDuties:
                 self._progress.pop(replica.group, None)
             splits, merges = self.splitting.is_due(replica), self.merging.is_due(replica)
             epoch = self._first_epoch(replica)
-            if intent is not None or due or splits or merges or epoch:
+            term = due_term_payload(replica, self._host, self._stamps, self._levels)
+            if term is not None:
+                self._busy.add(replica.group)
+                tasks.create_task(self._record_term(replica, term))
+            elif intent is not None or due or splits or merges or epoch:
                 self._busy.add(replica.group)
                 work = self._serve(replica, intent, stamp_ms if due else 0, epoch, splits=splits, merges=merges)
                 tasks.create_task(work)
@@ -144,6 +149,13 @@ class LeaderDuties:
                 await self._move(replica, intent)
         except StateDamaged:
             self._log.info("rows cannot be read; the next leader goes on", shard=replica.shard_id)
+        finally:
+            self._busy.discard(replica.group)
+            self._seen.pop(replica.group, None)  # look again in the next round
+
+    async def _record_term(self, replica: Replica, payload: bytes) -> None:
+        try:
+            await self._host.propose(replica.group, payload, EXPIRE_TIMEOUT_MS)
         finally:
             self._busy.discard(replica.group)
             self._seen.pop(replica.group, None)  # look again in the next round

@@ -29,7 +29,8 @@ class MergedIds:
 
     The host takes an id for new if it names a later time than the shard allowed when the host's memory of ids began. A
     merge breaks that rule: it brings ids that were recorded at times which this shard has yet to reach
-    (`merge/expiry_times.py`). A merge changes the epoch, so one look at the rows for each epoch is enough."""
+    (`merge/expiry_times.py`). A merge changes the epoch, so one look at the rows for each epoch is enough. That look
+    also covers the ids that a promotion has imported, because a shard takes no put before its promotion."""
 
     def __init__(self) -> None:
         self._known: dict[int, tuple[int, int]] = {}  # by group: the epoch, and the time

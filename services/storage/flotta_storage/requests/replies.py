@@ -14,7 +14,8 @@ from __future__ import annotations
 from typing import Any, Final
 
 from flotta_cluster.request_kinds import KINDS
-from flotta_consensus.api import Rejected, RejectReason, RoleChange, Unknown
+from flotta_cluster.request_limits import KEY_BYTES_MAX, REQUEST_ID_BYTES_MAX
+from flotta_consensus.api import Rejected, RejectReason, RoleChange, StateDamaged, Unknown
 from flotta_proto.flotta.storage_pb2 import (
     ANY,
     BOUNDED,
@@ -25,6 +26,7 @@ from flotta_proto.flotta.storage_pb2 import (
     Reply,
 )
 from flotta_proto.kvdb.gateway_pb2 import Status
+from flotta_replica.dedup import row_key
 
 from flotta_storage.core.dedup import attempt_ms, began_before
 from flotta_storage.core.limits import Refusal
@@ -160,19 +162,32 @@ def refused_by_mirror(request: Operation, request_id: str, replica: Replica, ter
     """The reply to a write that the shard cannot take because its table was a mirror. None: it can take the write.
     `term`: in which this replica leads.
 
-    If the id names a time before the promotion, the source may have done the write, whose ids are not known here. A
-    client none of whose attempts is in doubt then sends the write under a new id. A new leader knows whether there was
-    a promotion once it has applied an entry of its own term."""
+    If the id names a time before the promotion, the source may have done the write. A planned promotion has imported
+    its outcome then, which answers the repeat. Without one, the write is refused, because the promotion may have been
+    unsafe. A client none of whose attempts is in doubt then sends the write under a new id. A new leader knows whether
+    there was a promotion once it has applied an entry of its own term."""
     progress = replica.mirror_progress()
     if progress is None:
         return None
     if not progress.ended_ms and replica.machine.applied_term() < term:
         return unavailable(request, f"the new leader of {replica.shard_id} has not applied all earlier entries yet")
-    if not began_before(request_id, progress.ended_ms):
+    if not began_before(request_id, progress.ended_ms) or _is_recorded(replica, request.key, request_id):
         return None
     message = "this write was first tried before its table was promoted, perhaps at the source; nothing was done here"
     group_ms = replica.machine.group_time_ms()
     return _reply(request, Status.INVALID_ARGUMENT, message, time_ms=group_ms, untimely=True)
+
+
+def _is_recorded(replica: Replica, key: bytes, request_id: str) -> bool:
+    """Whether the shard has the outcome of a write. If the record expires before the write is applied, the id is
+    untimely by then (`core/dedup.py`)."""
+    state, raw_id = replica.state(), request_id.encode()
+    if state is None or len(key) > KEY_BYTES_MAX or len(raw_id) > REQUEST_ID_BYTES_MAX:
+        return False
+    try:
+        return replica.machine.view().get(row_key(state.table.encode(), key, raw_id)) is not None
+    except StateDamaged:
+        return False  # refusing the write is always safe
 
 
 def written(request: Operation, result: WriteResult, hints: Hints, now_ms: int, group_ms: int) -> Reply:

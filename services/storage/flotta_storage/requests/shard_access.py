@@ -3,11 +3,13 @@ a new view, and before it tells its revision to a watch."""
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from flotta_cluster.request_checks import RequestLimits as RequestLimits
 from flotta_cluster.request_kinds import KINDS
 from flotta_cluster.request_limits import VALUE_BYTES_MAX
+from flotta_consensus.api import ReadOutcome, ReadReady
 from flotta_consensus.groups import Groups
 from flotta_proto.flotta.storage_pb2 import Operation, Reply
 
@@ -66,6 +68,18 @@ class ShardAccess:
             )
             return replies.unavailable(request, text)
         return replica, state, limits
+
+    def after_barrier(self, request: Operation, replica: Replica, done: Callable[[ShardState | Reply], None]) -> None:
+        """Call `done` after a read barrier, with the shard's record or with the reply that refuses the request."""
+
+        def passed(outcome: ReadOutcome) -> None:
+            state = replica.state() if self.replicas.of_group(replica.group) is replica else None
+            if not isinstance(outcome, ReadReady):
+                done(replies.without_result(request, outcome, self.hints))
+            else:
+                done(replies.moved(request, self.hints) if state is None or state.sealed else state)
+
+        self.groups.read_barrier_with(replica.group, passed, self.deadlines.of(request))
 
 
 def request_limits(limits: Limits) -> RequestLimits:

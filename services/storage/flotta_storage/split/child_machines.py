@@ -22,7 +22,7 @@ from flotta_replica.new_machine import FIRST_INDEX, FIRST_TERM, begin, finish
 from flotta_replica.registry import Registry
 
 from flotta_storage.core.commands import new_shard_rows
-from flotta_storage.core.keys import MIRROR_KEY
+from flotta_storage.core.keys import MIRROR_KEY, TERMS_KEY
 from flotta_storage.core.replica_decisions import LocalReplica
 from flotta_storage.core.shard_state import ShardState
 from flotta_storage.replicas.replica_spaces import space_name, spaces_of
@@ -77,10 +77,9 @@ def make_children(
     begun = begin(engine, [space_name(record.group) for record in records], failpoints)
     new_machines = {record.shard_index: new_machine for record, new_machine in zip(records, begun, strict=True)}
     headers = []
-    # As a shard of a mirror, or of a promoted one, a child knows what its parent knew. No step lands while the shard
-    # splits, so the row is the same whenever the child is made.
-    mirror = frozen.view.get(MIRROR_KEY)
-    inherited = [] if mirror is None else [(MIRROR_KEY, mirror)]
+    # A child inherits what its parent knew as a mirror or as a source. Neither row changes while the shard splits, so
+    # they are the same whenever the child is made.
+    inherited = [(key, row) for key in (MIRROR_KEY, TERMS_KEY) if (row := frozen.view.get(key)) is not None]
     for found in child_rows(frozen.view, frozen.state.table, open_split):
         if abandoned.is_set():
             raise Abandoned

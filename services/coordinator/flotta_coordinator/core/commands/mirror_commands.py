@@ -6,6 +6,7 @@ from dataclasses import dataclass
 
 from flotta_coordinator.core import codec
 from flotta_coordinator.core.commands import ClusterCommand
+from flotta_coordinator.core.state import Copied
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,6 +46,8 @@ class CopyMirror(ClusterCommand):
     num_shards: int  # that the source has; 0: as many as before
     known_copy: int  # if a later copy is under way, this is a repeat; 0: it is none
     by_operator: bool = codec.later(False)  # not by a gateway, which may need a copy to end a planned promotion
+    guarded: bool = codec.later(False)  # as in `MirrorRecord`
+    copied_before: Copied = codec.later(Copied.ALL)  # noqa: RUF009 - it is a field
 
 
 @dataclass(frozen=True, slots=True)

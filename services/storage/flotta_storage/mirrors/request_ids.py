@@ -1,0 +1,126 @@
+"""Hands the recent request ids of a source's shard over to its mirror, for a planned promotion: `export_page` reads
+them, and the command `kv.import_ids@1` stores them.
+
+Invariants:
+- A record keeps its age, not its time, because the clocks of two clusters differ. It never expires while its id is
+  still timely (`core/dedup.py`).
+- Only a mirror takes records, and only before its promotion. So they never replace the outcome of a client's write.
+- A page may be imported again, or late: the newer of two records stays.
+"""
+
+from __future__ import annotations
+
+import struct
+from typing import Final
+
+from flotta_cluster.request_limits import KEY_BYTES_MAX, REQUEST_ID_BYTES_MAX
+from flotta_proto.flotta.mirror_pb2 import RequestIds, RequestRecord
+from flotta_replica import dedup
+from flotta_replica.api import Command, Overlay, View
+from flotta_replica.codec import command_encoder
+
+from flotta_storage.core import keys
+from flotta_storage.core.dedup import OUTCOME_BYTES, SKEW_MS, WINDOW_MS, attempt_ms
+from flotta_storage.core.limits import Refusal
+from flotta_storage.core.rows import READ_AT_ONCE
+from flotta_storage.core.shard_state import ShardState, Stage, read_state
+from flotta_storage.core.writes import WriteKind
+from flotta_storage.mirrors.mirror_command import StepKind
+from flotta_storage.mirrors.mirror_progress import decode_progress
+from flotta_storage.txns.txn_command import TxnKind
+from flotta_storage.txns.txn_steps import Why
+
+IMPORT: Final = "kv.import_ids"
+IMPORT_VERSION: Final = 1
+PAGE_RECORDS: Final = 1_024
+PAGE_BYTES: Final = 1 << 20  # the last record may exceed it
+
+_EPOCH = struct.Struct(">Q")
+_TXN_HEADER_BYTES: Final = 9  # the kind and revision in a transaction's outcome
+_REJECTED: Final = (WriteKind.NOT_FOUND, WriteKind.ALREADY_EXISTS, WriteKind.VERSION_MISMATCH)
+_encode = command_encoder(IMPORT, IMPORT_VERSION)
+
+
+def export_page(view: View, state: ShardState, cursor: bytes, group_ms: int, now_ms: int) -> RequestIds:
+    """The next records in the order of their times. `cursor`: `next` of the previous page, or empty."""
+    page = RequestIds(time_ms=max(group_ms, now_ms), shard_index=state.shard_index, shard_count=state.shard_count)
+    page.next = _cursor_at(group_ms)  # group time never goes back, so later records are not before it
+    start = dedup.EXPIRY + max(cursor, _cursor_at(max(0, group_ms - WINDOW_MS)))
+    index = [key for key, _ in view.scan(start, dedup.EXPIRY_END, limit=PAGE_RECORDS + 1)]
+    size = position = 0
+    while position < min(len(index), PAGE_RECORDS) and size < PAGE_BYTES:
+        row_key = dedup.row_of_expiry_key(index[position])
+        position += 1
+        if (row := view.get(row_key)) is not None:
+            _, key, request_id = dedup.split_row_key(row_key)
+            at_ms, fingerprint, outcome = dedup.decode_record(row)
+            page.records.add(
+                key=key, request_id=request_id, recorded_ms=at_ms, fingerprint=fingerprint, outcome=outcome
+            )
+            size += len(row_key) + len(row)
+    if position < len(index):
+        page.next, page.more = index[position][len(dedup.EXPIRY) :], True
+    return page
+
+
+def _cursor_at(time_ms: int) -> bytes:
+    return dedup.expiry_key(time_ms, dedup.ROWS)[len(dedup.EXPIRY) :]
+
+
+def check_page(page: RequestIds) -> Refusal | None:
+    """The first record that no shard can have made."""
+    for position, record in enumerate(page.records):
+        fits = 0 < len(record.request_id) <= REQUEST_ID_BYTES_MAX and len(record.key) <= KEY_BYTES_MAX
+        if not (fits and len(record.fingerprint) == dedup.FINGERPRINT_BYTES and _is_outcome(record.outcome)):
+            return Refusal("records", f"records[{position}] is not the record of a request id")
+    return None
+
+
+def _is_outcome(outcome: bytes) -> bool:
+    """Whether a write or a transaction can be answered with it."""
+    if len(outcome) < _TXN_HEADER_BYTES:
+        return False
+    if outcome[0] == TxnKind.REFUSED:
+        return len(outcome) > _TXN_HEADER_BYTES and outcome[_TXN_HEADER_BYTES] in tuple(Why)
+    return outcome[0] == TxnKind.DONE or (outcome[0] in _REJECTED and len(outcome) == OUTCOME_BYTES)
+
+
+def import_payload(stamp_ms: int, epoch: int, page: bytes) -> bytes:
+    """The log entry of a serialised `RequestIds` that was checked."""
+    return _encode(stamp_ms, _EPOCH.pack(epoch) + page)
+
+
+def import_ids(overlay: Overlay, command: Command) -> StepKind:
+    """Apply `kv.import_ids@1`. ELSEWHERE: the shard is no mirror's, or has other keys than the source's."""
+    (epoch,), page = _EPOCH.unpack_from(command.args), RequestIds.FromString(command.args[_EPOCH.size :])
+    state = read_state(overlay)
+    if state is None or state.sealed or state.epoch != epoch:
+        return StepKind.SHARD_MOVED
+    split, progress = overlay.multi_get([keys.SPLIT_KEY, keys.MIRROR_KEY])
+    if state.stage is not Stage.SERVES or split is not None:
+        return StepKind.CHANGING
+    if progress is None or decode_progress(progress, state.shard_count).ended_ms:
+        return StepKind.ELSEWHERE
+    if (page.shard_index, page.shard_count) != (state.shard_index, state.shard_count):
+        return StepKind.ELSEWHERE
+    # A source that splits or merges also has the records of other shards.
+    owned = state.own([record.key for record in page.records])
+    records = [record for record, is_own in zip(page.records, owned, strict=True) if is_own]
+    table = state.table.encode()
+    row_keys = [dedup.row_key(table, record.key, record.request_id) for record in records]
+    for first in range(0, len(row_keys), READ_AT_ONCE):
+        overlay.multi_get(row_keys[first : first + READ_AT_ONCE])  # the gets below find them in the overlay
+    for row_key, record in zip(row_keys, records, strict=True):
+        _store(overlay, row_key, record, command.now_ms - max(0, page.time_ms - record.recorded_ms))
+    return StepKind.DONE
+
+
+def _store(overlay: Overlay, row_key: bytes, record: RequestRecord, at_ms: int) -> None:
+    at_ms = max(1, at_ms, (attempt_ms(record.request_id) or 0) - SKEW_MS)
+    earlier = overlay.get(row_key)
+    if earlier is not None:
+        if dedup.decode_record(earlier)[0] >= at_ms:
+            return
+        overlay.delete(dedup.index_of(row_key, earlier))
+    overlay.put(row_key, dedup.encode_record(at_ms, record.fingerprint, record.outcome))
+    overlay.put(dedup.expiry_key(at_ms, row_key), b"")

@@ -1,0 +1,97 @@
+"""Requests for a shard's term log (`term_log.py`), and the entries that keep it complete.
+
+A shard starts its term log at the first request, so tables without mirrors pay nothing. From then on each leader
+records its term. A term whose leader failed before it could do so is recorded as a part of the next one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+
+from flotta_cluster.request_kinds import TERM_ENTRIES
+from flotta_consensus.groups import Groups
+from flotta_proto.flotta.mirror_pb2 import Term, TermLog
+from flotta_proto.flotta.storage_pb2 import Operation, Reply
+
+from flotta_storage.clocks.stamps import Stamps
+from flotta_storage.core.keys import TERMS_KEY
+from flotta_storage.core.shard_state import ShardState
+from flotta_storage.mirrors.term_log import TermRecord, decode_terms, logged_revision, term_payload
+from flotta_storage.replicas.replica_table import Levels, Replica
+from flotta_storage.requests import replies
+from flotta_storage.requests.budget import OVERHEAD_BYTES
+from flotta_storage.requests.connection import Answer
+from flotta_storage.requests.shard_access import ShardAccess
+
+
+def due_term_payload(
+    replica: Replica, groups: Groups, stamps: Stamps, levels: Levels, *, starts_log: bool = False
+) -> bytes | None:
+    """The entry that the leader must propose to record its term; None if there is none to propose now."""
+    row, starts = replica.machine.kept_row(TERMS_KEY), replica.machine.term_starts
+    if row is None:
+        first_revision = starts[-1] if starts_log and starts else 0
+    else:
+        first_revision = _unrecorded_start(replica, row)
+    if not first_revision:
+        return None
+    role = groups.role(replica.group)
+    if role is None or replica.machine.applied_term() < role.term:
+        return None
+    if replica.open_split() is not None or replica.level(levels) < TERM_ENTRIES.level:
+        return None
+    return term_payload(first_revision, stamps.started_ms(replica))
+
+
+def _unrecorded_start(replica: Replica, row: bytes) -> int:
+    """The first revision of the earliest term that the log lacks; 0: it lacks none."""
+    logged = logged_revision(row)
+    return next((start for start in replica.machine.term_starts if start > logged), 0)
+
+
+class TermRequests:
+    """An answer covers the current term. It is empty while the shard cannot start its log, as during an upgrade."""
+
+    def __init__(self, shards: ShardAccess) -> None:
+        self._shards = shards
+
+    def take(self, requests: Sequence[Operation], answer: Answer, no_puts: str) -> None:
+        for request in requests:
+            admitted = self._shards.admit(request, has_key=False)
+            if isinstance(admitted, Reply):
+                answer([admitted], 0)
+            elif not self._shards.budget.take(OVERHEAD_BYTES):
+                answer([replies.rate_limited(request)], 0)
+            else:
+                replica = admitted[0]
+                self._shards.after_barrier(request, replica, partial(self._record, request, replica, answer))
+
+    def _record(self, request: Operation, replica: Replica, answer: Answer, state: ShardState | Reply) -> None:
+        def reply(state: ShardState | Reply) -> None:
+            answer([state if isinstance(state, Reply) else self._term_log(request, replica, state)], OVERHEAD_BYTES)
+
+        shards = self._shards
+        payload = None
+        if not isinstance(state, Reply):
+            payload = due_term_payload(replica, shards.groups, shards.stamps, shards.levels, starts_log=True)
+        if payload is None:
+            reply(state)
+            return
+        # The second barrier reports a lost leadership or an exceeded deadline.
+        shards.groups.propose_many_with(
+            replica.group,
+            [payload],
+            lambda _: shards.after_barrier(request, replica, reply),
+            shards.deadlines.of(request),
+        )
+
+    def _term_log(self, request: Operation, replica: Replica, state: ShardState) -> Reply:
+        row = replica.machine.kept_row(TERMS_KEY)
+        records = decode_terms(row or b"")
+        if row is not None and (start := _unrecorded_start(replica, row)):  # as while a split is open
+            started_ms = self._shards.stamps.started_ms(replica)
+            records.append(TermRecord(start, started_ms, state.shard_index, state.shard_count, 0))
+        terms = [Term(**record._asdict()) for record in records]
+        log = TermLog(terms=terms, shard_index=state.shard_index, shard_count=state.shard_count)
+        return replies.done(request, log.SerializeToString())

@@ -1,0 +1,249 @@
+"""A second site keeps the promises of one cluster: request ids, versions, and rows that only the mirror has."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+from calm_cluster import CalmCluster, calm_cluster
+from calm_site import CalmSite
+from cluster_mirrored import difference, lasting_rows
+from flotta_cluster.values import value_of
+from flotta_embedded.testing.disk_image import ProcessImage
+from flotta_embedded.testing.observed import InvariantChecker
+from flotta_embedded.testing.rpc import TOKEN
+from flotta_gateway.mirrors import source_requests
+from flotta_gateway.mirrors.promotion import NO_REQUEST_IDS
+from flotta_gateway.mirrors.source_checks import UNPROVEN
+from flotta_proto.flotta import access_pb2, txn_pb2
+from flotta_proto.flotta.mirror_pb2 import CopyMirrorRequest
+from flotta_proto.flotta.mirror_pb2_grpc import MirrorsStub
+from flotta_proto.flotta.operator_pb2 import SetShardCountRequest
+from flotta_proto.flotta.operator_pb2_grpc import OperatorStub
+from flotta_proto.flotta.storage_pb2 import EXPORT_IDS, IMPORT_IDS, TERMS, Operation
+from flotta_proto.flotta.txn_pb2_grpc import FunctionsStub, TransactionsStub
+from flotta_proto.kvdb import gateway_pb2 as kv
+from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
+from flotta_storage.mirrors import request_ids
+from test_rights import Users
+from test_sources import Site, order
+
+KEYS = [b"key %d" % number for number in range(12)]
+
+
+class Sites:
+    """Rome, and Paris, which mirrors `default` once `begin` is called."""
+
+    def __init__(self, rome: CalmCluster) -> None:
+        self.rome = rome
+
+    def begin(self) -> None:
+        self.paris = CalmSite(self.rome, "default")
+        self.address = self.paris.world.gateways[0].address
+        self.until(lambda: any(status.whole for status in self._statuses()))
+
+    def until(self, holds: Any) -> None:
+        self.rome.world.pass_until(lambda: "" if holds() else f"the mirrors report {self._statuses()}", "not there")
+
+    def until_equal(self) -> None:
+        self.until(lambda: not difference(self.rome.world, self.paris.world))
+
+    def until_problem(self, problem: str) -> None:
+        self.until(lambda: any(status.problem == problem for status in self._statuses()))
+
+    def _statuses(self) -> list[Any]:
+        return [status for one in self.paris.world.gateways if one.mirrors for status in one.mirrors.statuses()]
+
+    def put(self, key: bytes, value: bytes = b"v", address: str = "") -> int:
+        request = kv.PutRequest(key=key, value=value)
+        answer = self.rome.call(KvGatewayStub, "Put", request, timeout=30, address=address)
+        assert answer.status.code == kv.Status.OK, answer
+        return int(answer.version)
+
+    def put_all(self, value: bytes) -> None:
+        for key in KEYS:
+            self.put(key, value)
+
+    def promote(self) -> None:
+        self.rome.wait(6_000)  # until the coordinators have a report
+        self.rome.run(self.paris.promote("default"))
+        self.until(lambda: self.paris.is_promoted("default"))
+
+    def cut(self) -> None:
+        for gateway in self.paris.world.gateways:
+            self.rome.world.world.network.part(gateway.number, self.rome.world.gateways[0].number)
+
+    def heal(self) -> None:
+        """By then Rome has forgotten its changes."""
+        self.rome.wait(1_000)
+        for node in self.rome.world.storages:
+            for replica in node.table:
+                history = node.table.histories.of(replica.group)
+                history.let_go(history.size)
+        self.rome.world.world.network.heal()
+
+    def disks(self) -> dict[Any, ProcessImage]:
+        world = self.rome.world
+        return {node: ProcessImage(node, random.Random(1)) for node in (*world.coordinators, *world.storages)}
+
+    def restart(self, disks: dict[Any, ProcessImage] | None = None) -> None:
+        """Restart all of Rome, perhaps from older disks."""
+        world = self.rome.world
+        processes = [*world.coordinators, *world.storages, *world.gateways]
+        for node in processes:
+            node.on_crash = None
+            node.crash(power=True, why="the site restarts")
+        self.rome.wait(1_000)
+        coordination, shards = (InvariantChecker(world.world.scheduler) for _ in range(2))
+        for node, image in (disks or {}).items():
+            node.observer = coordination if node in world.coordinators else shards
+            image.start_on(node)
+        for node in processes:
+            node.start()
+        self.rome.wait(8_000)
+
+    def reshard(self, count: int) -> None:
+        order(self.rome, OperatorStub, "SetShardCount", SetShardCountRequest(table="default", num_shards=count))
+        self.rome.wait(8_000)
+
+    def rows(self) -> dict[bytes, Any]:
+        return lasting_rows(self.paris.world)["default"]
+
+
+@pytest.fixture
+def sites(request: pytest.FixtureRequest) -> Iterator[Sites]:
+    with calm_cluster(shards=getattr(request, "param", 1)) as cluster:
+        yield Sites(cluster)
+
+
+def writes(prefix: str) -> list[tuple[Any, str, Any]]:
+    """A write of each kind. Each would have another outcome the second time."""
+
+    def context(name: str) -> kv.RequestContext:
+        return kv.RequestContext(request_id=prefix + name)
+
+    once = kv.WriteOptions(require_idempotency=True)
+    absent = kv.WriteOptions(require_idempotency=True, if_not_exists=True)
+    add = txn_pb2.Txn(success=[txn_pb2.Step(add=txn_pb2.AddStep(key=b"counter", number=1))])
+    call = txn_pb2.Invocation(function="transfer", arguments=[value_of(one) for one in (b"a", b"b", 5, b"log")])
+    return [
+        (KvGatewayStub, "Put", kv.PutRequest(ctx=context("put"), key=b"k", value=b"paid", options=once)),
+        (KvGatewayStub, "Put", kv.PutRequest(ctx=context("rejected"), key=b"k", options=absent)),
+        (KvGatewayStub, "Delete", kv.DeleteRequest(ctx=context("delete"), key=b"k", options=once)),
+        (TransactionsStub, "Commit", txn_pb2.CommitRequest(table="default", ctx=context("txn"), txn=add)),
+        (FunctionsStub, "Call", txn_pb2.CallRequest(table="default", ctx=context("call"), call=call)),
+    ]
+
+
+def outcomes(sites: Sites, requests: list[tuple[Any, str, Any]], address: str = "") -> list[Any]:
+    answers = [sites.rome.call(*request, timeout=30, address=address) for request in requests]
+    fields = ("version", "results", "result")
+    return [(answer.status.code, *(getattr(answer, name, None) for name in fields)) for answer in answers]
+
+
+@pytest.mark.parametrize("is_timed", [False, True])
+def test_a_retry_after_a_planned_move_gets_the_first_outcome(
+    sites: Sites, is_timed: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(request_ids, "PAGE_RECORDS", 2)
+    requests = writes(f"flotta:{sites.rome.world.world.wall_ms}:" if is_timed else "")
+    first = outcomes(sites, requests)
+    assert [outcome[0] for outcome in first] == [kv.Status.OK, kv.Status.ALREADY_EXISTS, *[kv.Status.OK] * 3]
+    sites.begin()
+    sites.promote()
+    rows = sites.rows()
+    assert outcomes(sites, requests, sites.address) == first
+    assert sites.rows() == rows
+    assert [outcome[0] for outcome in outcomes(sites, writes("new "), sites.address)] == [one[0] for one in first]
+
+
+def test_a_source_that_cannot_hand_over_request_ids_stays_writable(
+    sites: Sites, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It refuses the new kinds of requests, as an older release does. The move continues after its upgrade."""
+    monkeypatch.setattr(source_requests, "TAKEN", source_requests.TAKEN - {TERMS, EXPORT_IDS})
+    sites.put(b"k")
+    sites.begin()
+    sites.rome.wait(6_000)
+    sites.rome.run(sites.paris.promote("default"))
+    sites.until_problem(NO_REQUEST_IDS)
+    sites.put(b"k")
+    monkeypatch.undo()
+    sites.until(lambda: sites.paris.is_promoted("default"))
+
+
+def test_only_an_admin_reads_request_ids_and_no_other_cluster_writes_them(sites: Sites) -> None:
+    users = Users(sites.rome)
+    for name, right in (("writer", access_pb2.WRITE), ("admin", access_pb2.ADMIN)):
+        users.create(name)
+        users.grant(name, right, scope=access_pb2.ALL_TABLES)
+    users.grant("anonymous", access_pb2.NONE, scope=access_pb2.ALL_TABLES)
+    assert Site(sites.rome, "writer").ask("default", Operation(kind=EXPORT_IDS)).code == kv.Status.PERMISSION_DENIED
+    assert Site(sites.rome, "admin").ask("default", Operation(kind=EXPORT_IDS)).code == kv.Status.OK
+    assert Site(sites.rome, "admin").ask("default", Operation(kind=IMPORT_IDS)).code == kv.Status.INVALID_ARGUMENT
+
+
+def test_the_version_of_a_deleted_key_is_not_assigned_again(sites: Sites) -> None:
+    last = [sites.put(b"leader") for _ in range(40)][-1]
+    sites.rome.call(KvGatewayStub, "Delete", kv.DeleteRequest(key=b"leader"))
+    sites.begin()
+    sites.promote()
+    assert sites.put(b"leader", address=sites.address) > last
+
+
+@pytest.mark.parametrize(("sites", "shards"), [(1, 0), (1, 2), (2, 1), (2, 3)], indirect=["sites"])
+def test_a_new_copy_needs_no_operator_although_all_rows_were_overwritten(sites: Sites, shards: int) -> None:
+    """`shards` 0: the source restarts instead of changing its number of shards."""
+    sites.begin()
+    sites.put_all(b"before")
+    sites.until_equal()
+    sites.cut()
+    sites.put_all(b"meanwhile")
+    if shards:
+        sites.reshard(shards)
+    else:
+        sites.restart()
+    sites.put_all(b"after")
+    sites.heal()
+    sites.until_equal()
+
+
+@pytest.mark.parametrize(
+    ("has_term_log", "lost", "shards"),
+    [(False, "new keys", 0), (True, "new keys", 2), (True, "updates", 0), (True, "deletions", 0)],
+)
+def test_a_source_with_older_disks_takes_nothing_away(sites: Sites, has_term_log: bool, lost: str, shards: int) -> None:
+    """It writes until its revisions are beyond the mirror's, restarts once more, and perhaps splits."""
+    sites.put_all(b"monday")
+    if has_term_log:
+        sites.begin()
+    disks = sites.disks()
+    if not has_term_log:
+        sites.begin()
+    for key in KEYS[:6]:
+        if lost == "deletions":
+            sites.rome.call(KvGatewayStub, "Delete", kv.DeleteRequest(key=key))
+        else:
+            sites.put(key if lost == "updates" else b"new " + key, b"tuesday")
+    sites.until_equal()
+    rows = sites.rows()
+    sites.cut()
+    sites.restart(disks)
+    for key in KEYS[:6] * 5:
+        sites.put(key, b"wednesday")
+    sites.restart()
+    if shards:
+        sites.reshard(shards)
+    sites.heal()
+    sites.until_problem(UNPROVEN)
+    sites.rome.wait(10_000)
+    assert sites.rows().items() >= {key: row for key, row in rows.items() if row[0] == b"tuesday"}.items()
+    assert shards or sites.rows() == rows
+
+    channel = sites.rome.channel(sites.paris.world.coordinators[0].address, TOKEN)
+    request = CopyMirrorRequest(table_id="default", by_operator=True)
+    sites.rome.run(MirrorsStub(channel).Copy(request, timeout=10, metadata=channel.metadata))
+    taken = dict.fromkeys(KEYS, b"monday") | dict.fromkeys(KEYS[:6], b"wednesday")
+    sites.until(lambda: {key: row[0] for key, row in sites.rows().items()} == taken)
