@@ -69,6 +69,10 @@ class Telemetry:
                 lambda: 1 if maps.watching else 0
             ),
             ("flotta_gateway_watches_open", "Open watches."): lambda: watches.open_count,
+            (
+                "flotta_gateway_watches_waiting",
+                "Watches that wait for memory or a key limit, counted for each shard.",
+            ): (lambda: len(watches.holds)),
             ("flotta_gateway_links_up", "Storage nodes connected."): lambda: sum(link.is_up for link in pool.links()),
         }
         for (name, text), read in gauges.items():

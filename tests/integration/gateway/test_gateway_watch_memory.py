@@ -40,7 +40,7 @@ def nested(gateway: Any, **wanted: Any) -> list[Watch]:
 
 
 def held(gateway: Any) -> int:
-    return sum(any(map(watcher.is_held, watcher.holds)) for watcher in gateway.core.watches._open)
+    return int(gateway.metrics.registry.get_sample_value("flotta_gateway_watches_waiting"))
 
 
 async def close(gateway: Any, *watches: Watch) -> None:
@@ -49,7 +49,7 @@ async def close(gateway: Any, *watches: Watch) -> None:
         await watch.close()
     await wait_until(lambda: gateway.core.watches.open_count == 0)
     await wait_until(lambda: gateway.core.watches.memory.free_bytes(0) == reply_memory.SMALL_LIMIT_BYTES)
-    assert not gateway.core.watches._feeds and not gateway.core.watches._holds._large
+    assert not gateway.core.watches._feeds and not held(gateway)
 
 
 async def test_unread_watches_wait_for_memory_and_lose_nothing(cluster, start_gateway):

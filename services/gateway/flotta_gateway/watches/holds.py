@@ -43,6 +43,9 @@ class Holds:
         self._no_keys = KeyBudget(0)
         self._timer: asyncio.TimerHandle | None = None
 
+    def __len__(self) -> int:
+        return sum(map(len, (self._small, self._large, *self._by_budget.values())))
+
     def budget_of(self, watcher: Watcher) -> KeyBudget | None:
         """The key limit of a watcher; None if it has none."""
         try:

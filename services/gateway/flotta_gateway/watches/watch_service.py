@@ -56,8 +56,8 @@ class Watches:
         self._rate = ChangeRate(clock.monotonic_ms())
         self._newest = NewestRevisions(self, spawn)
         self.memory = ReplyMemory(clock)
-        self._holds = Holds(dispatcher.permissions, self.memory, clock)
-        self.delivery = Delivery(self._holds, self.memory, clock)
+        self.holds = Holds(dispatcher.permissions, self.memory, clock)
+        self.delivery = Delivery(self.holds, self.memory, clock)
         self.open_count = 0
         self._open: dict[Watcher, None] = {}
         self._feeds: dict[tuple[WatchedTable, Residue], Feed[Watcher]] = {}
@@ -132,7 +132,7 @@ class Watches:
     async def _send_page(self, watcher: Watcher, present: PresentRows) -> None:
         """Read the next page, and send it unless the watcher gets a hold. A rate-limited read is retried for as long as
         the nodes keep an unread snapshot."""
-        budget, until_ms = self._holds.budget_of(watcher), self.clock.monotonic_ms() + SNAPSHOT_IDLE_MS
+        budget, until_ms = self.holds.budget_of(watcher), self.clock.monotonic_ms() + SNAPSHOT_IDLE_MS
         rows_max = PAGE_ROWS if budget is None else min(PAGE_ROWS, budget.per_second or 1)
         while True:
             try:
@@ -186,7 +186,7 @@ class Watches:
         self._is_stopping = True
         if self._looking is not None:
             self._looking.cancel()
-        self._holds.stop()
+        self.holds.stop()
         for watcher in tuple(self._open):
             watcher.end(Unavailable(_STOPPING))
 
@@ -209,7 +209,7 @@ class Watches:
             seen = (watcher.table, watcher.presented)
             if seen not in errors:
                 errors[seen] = watcher.table.why_gone(current) or self._why_refused(watcher)
-            if (error := errors[seen] or self._holds.overdue(watcher, now_ms)) is not None:
+            if (error := errors[seen] or self.holds.overdue(watcher, now_ms)) is not None:
                 watcher.end(error)
             elif now_ms - watcher.sent_ms >= REMIND_MS and (reached := watcher.positions()):
                 silent.setdefault(tuple(reached.items()), []).append(watcher)
