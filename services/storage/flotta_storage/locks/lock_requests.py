@@ -74,7 +74,7 @@ class Locks:
         what = request.WhichOneof("what")
         refusal = Refusal("lock", "this release does not know this kind of lock request") if not what else None
         if has_moved(self._shards, replica):
-            text = f"table {limits.table} is read-only because it moves to another cluster: use its locks there"
+            text = f"{limits.table} is read-only because it moves to another cluster: use its locks there"
             refusal = refusal or Refusal("table", text, unmet=True)
         if what in _MAKES_ROWS or limits.mirrored:  # the locks of a mirror are kept at its source
             refusal = refusal or check_writable(limits)
