@@ -159,13 +159,16 @@ class LockWorld:
         await asyncio.sleep(for_s)
         process.faults = {}
 
-    async def _crash(self, _: ClientProcess, for_s: float) -> None:
+    async def _crash(self, process: ClientProcess, for_s: float) -> None:
         node = self._rng.choice([*self._cluster.gateways, *self._cluster.storages])
         self._note("servers_crashed", self._processes, NAMESPACES, for_s + 5)  # it starts, and shards move back
         scheduler = self._world.scheduler
         scheduler.after(0, partial(node.crash, power=self._rng.random() < 0.5, why="a fault"))
         scheduler.after(int(for_s * US_PER_S) + US_PER_MS, node.start)
+        if self._rng.random() < 0.5:  # a new keeper must wait for a holder that it does not hear
+            process.faults = dict.fromkeys(NAMESPACES, ("request lost",))
         await asyncio.sleep(for_s + 1)
+        process.faults = {}
 
     async def _move_namespace(self) -> None:
         if not self._move:
@@ -173,6 +176,8 @@ class LockWorld:
         await asyncio.sleep(self._rng.uniform(3, 20))
         if self._site is not None:
             self._note("moves_planned", self._processes[:-1], (MOVING,), FOREVER_US / US_PER_S)
+            if self._rng.random() < 0.5:
+                self._rng.choice(self._processes[:-1]).faults = {MOVING: ("request lost",)}
             await self._site.promote(TABLE)
             while not self._site.is_promoted(TABLE):  # noqa: ASYNC110 - nothing signals it
                 await asyncio.sleep(0.1)
