@@ -24,6 +24,7 @@ from flotta_proto.flotta.kv_tables_pb2_grpc import KvStub
 from flotta_proto.flotta.tables_pb2_grpc import TablesStub
 from flotta_proto.kvdb import gateway_pb2 as kv
 from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
+from flotta_replica.registry import raise_revisions
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -34,6 +35,7 @@ if TYPE_CHECKING:
 LOOK_MS = 6_000  # so long the mirrors see the restored source
 YOUNG = "young"
 BEYOND = 20  # writes after the source has the revision that the mirror knows
+MANY = 1 << 20  # revisions; far fewer than an unsafe recovery skips
 
 Rows = dict[str, dict[bytes, Any]]
 
@@ -101,12 +103,18 @@ class RestoredSource:
             node.start()
 
     def _forget_history(self) -> None:
-        """As after many more writes. The mirrors then need a new copy to follow the source."""
-        self._cluster.world.transcript.count("sources_restored_without_history")
-        for node in self._cluster.storages:
+        """As after many more writes to each shard. The mirrors then need a new copy to follow the source."""
+        cluster = self._cluster
+        cluster.world.transcript.count("sources_restored_without_history")
+        for node in cluster.storages:
+            if node.alive and node.backend is not None and node.loop is not None:
+                for replica in filter(node.backend.duties.leads, node.table):
+                    node.loop.create_task(node.backend.host.propose(replica.group, raise_revisions(MANY), 1_000))
+        cluster.pass_ms(1_000)
+        for node in cluster.storages:
             for replica in node.table if node.alive else ():
                 if (history := node.table.histories.of(replica.group)) is not None:
-                    history.let_go(history.size)
+                    history.replaced()
 
     async def _make_young(self) -> None:
         """A table of which the older disks know nothing."""
