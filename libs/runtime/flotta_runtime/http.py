@@ -31,6 +31,8 @@ Receive = Callable[[], Awaitable[MutableMapping[str, Any]]]
 Send = Callable[[MutableMapping[str, Any]], Awaitable[None]]
 AsgiApp = Callable[[Scope, Receive, Send], Awaitable[None]]
 
+STATUS_PATHS = ("/livez", "/readyz", "/metrics", "/healthz")
+
 
 class _Uvicorn(uvicorn.Server):
     """uvicorn without its signal handling, which is in `run.py`."""
@@ -122,10 +124,10 @@ def status_app(metrics: Metrics, readiness: Readiness) -> AsgiApp:
     metrics.only(ReadyMetric).readiness = readiness
 
     async def answer(method: str, path: str) -> tuple[int, str, bytes]:
+        if path not in STATUS_PATHS:
+            return 404, "application/json", b'{"error":"not found; this port serves /livez, /readyz and /metrics"}\n'
         if path == "/healthz":
             return 200, "text/plain", b""
-        if path not in ("/livez", "/readyz", "/metrics"):
-            return 404, "application/json", b'{"error":"not found; this port serves /livez, /readyz and /metrics"}\n'
         if method not in ("GET", "HEAD"):
             return 405, "application/json", b'{"error":"method not allowed; use GET"}\n'
         if path == "/metrics":

@@ -1,0 +1,355 @@
+"""A valid request for each gRPC row of the matrix. A method that is not named here gets an empty message."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from typing import Any
+
+from flotta_cluster.namespace_rows import HELD_BOUNDS
+from flotta_proto.flotta import locks_pb2, storage_pb2, txn_pb2
+from flotta_runtime.armada_rows import Packer
+from matrix_cluster import IDLE_STEPS, NAMESPACE, NOT_HERE, OPEN_TABLE, ROW, SECRET, TABLE, VALUE, MatrixCluster
+from matrix_table import Row
+
+Fields = dict[str, Any]
+NAMESPACE_TABLE = f"ns/{NAMESPACE}"
+ABSENT = b"absent"
+LOCK_TTL_MS = 3_600_000
+
+
+@dataclass
+class GrpcRequest:
+    """`evidence`: asked after a call whose reply does not say what it did; its result counts as part of the reply."""
+
+    messages: list[Fields]
+    secret: bytes = VALUE
+    evidence: Callable[[], Awaitable[bytes]] | None = None
+
+
+async def grpc_request(cluster: MatrixCluster, row: Row, caller: str) -> GrpcRequest:
+    """Prepares what the request needs. `caller` is a credential that may write, for locks that it must hold."""
+    service, method = row.method.split("/")
+    name, _, variant = row.name.partition(" (")
+    kind = name.split()[1:]
+    if service.startswith("grpc.reflection"):
+        request: Fields | GrpcRequest = {"list_services": "*"}
+    elif service.startswith(("grpc.health", "flotta.figures", "flotta.pipeline")):
+        request = {}
+    elif service == "flotta.tables.v1.Tables":
+        request = await _tables(cluster, method, variant)
+    elif row.service == "coordinator":
+        request = await _coordinator(cluster, f"{service.rpartition('.')[2]}/{method}")
+    elif row.service == "storage node":
+        request = await _storage(cluster, method, kind)
+    elif service.startswith("primatomic"):
+        request = await _primatomic(cluster, service, method, caller)
+    elif service.startswith(("regatta", "maintenance")):
+        request = await _armada(cluster, method, kind)
+    elif service.startswith(("kvdb", "flotta.kv")):
+        request = await _keys(cluster, service, method, kind)
+    else:
+        request = await _flotta(cluster, method, kind, variant)
+    return request if isinstance(request, GrpcRequest) else GrpcRequest([request])
+
+
+def _naming(fields: Fields) -> GrpcRequest:
+    """A request whose secret is the name of a table or of a lock's holder."""
+    return GrpcRequest([fields], SECRET.encode())
+
+
+async def _key_request(cluster: MatrixCluster, table: str, kind: str) -> Fields:
+    if kind == "put":
+        return {"key": cluster.unique().encode(), "value": b"1"}
+    return {"key": ROW if kind == "get" else await cluster.new_row(table)}
+
+
+async def _keys(cluster: MatrixCluster, service: str, method: str, kind: list[str]) -> Fields:
+    table = TABLE if service == "flotta.kv.v2.Kv" else "default"
+    if method == "Batch":  # the first item must not decide for the others
+        fields = {"items": [{"get": {"key": ABSENT}}, {kind[1]: await _key_request(cluster, table, kind[1])}]}
+        return fields if table == "default" else {"table": table, **fields}
+    fields = {"prefix": ROW} if method == "Scan" else await _key_request(cluster, table, method.lower())
+    return fields if table == "default" else {"table": table, method.lower(): fields}
+
+
+async def _txn(cluster: MatrixCluster, branch: str, step: str) -> Fields:
+    """Takes this branch, whose second step is of this kind."""
+    fields = await _key_request(cluster, TABLE, step) | {"add": {"number": 1}, "touch": {"ttl_ms": 10**9}}.get(step, {})
+    compare = {"key": ROW, "relation": "EQUAL" if branch == "success" else "NOT_EQUAL"}
+    return {"compares": [compare], branch: [{"get": {"key": ABSENT}}, {step: fields}]}
+
+
+def _invocation(cluster: MatrixCluster) -> Fields:
+    return {"function": "label", "arguments": [{"data": cluster.unique().encode()}, {"number": 1}]}
+
+
+async def _operation(cluster: MatrixCluster, name: str, *step: str) -> tuple[str, Fields]:
+    """A table, and a request to its shard."""
+    table, fields = TABLE, {}
+    match name:
+        case "GET" | "PUT" | "DELETE":
+            fields = await _key_request(cluster, table, name.lower())
+        case "SCAN" | "SCAN_VIEW":
+            fields = {"scan": {"start": ROW, "rows_max": 100, "bytes_max": 10_000}}
+        case "TXN" | "READ_TXN":
+            fields = {"key": ROW, "value": txn_pb2.Txn(**await _txn(cluster, *step)).SerializeToString()}
+        case "CALL":
+            fields = {"key": ROW, "value": txn_pb2.Invocation(**_invocation(cluster)).SerializeToString()}
+        case "CALL_MANY":
+            calls = txn_pb2.CallManyRequest(calls=[{"call": _invocation(cluster), "key": ROW}])
+            fields = {"key": ROW, "value": calls.SerializeToString()}
+        case "CLEAR":
+            key = await cluster.new_row(table)
+            fields = {"scan": {"start": key, "end": key + b"\0"}}
+        case "CHANGES":
+            fields = await _changes_after_now(cluster, table)
+            await cluster.execute(table, kind="PUT", key=ROW, value=VALUE)
+        case "LOCK":
+            create = locks_pb2.LockRequest(gateway="matrix", number=1, lock=cluster.unique(), create={})
+            table, fields = NAMESPACE_TABLE, {"key": ROW, "value": create.SerializeToString()}
+        case "MIRROR":
+            table = await cluster.protect((await cluster.new_mirror())[0])
+    if name in ("SCAN_VIEW", "CLOSE_VIEW"):
+        fields["view"] = storage_pb2.ViewOpened.FromString((await cluster.execute(table, kind="OPEN_VIEW")).value).view
+    return table, {"kind": name, **fields}
+
+
+async def _changes_after_now(cluster: MatrixCluster, table: str) -> Fields:
+    newest = storage_pb2.ShardChanges.FromString((await cluster.execute(table, kind="CHANGES", changes={})).value)
+    return {"changes": {"after": newest.upto, "shard_count": 1, "bytes_max": 10_000, "at_once": True}}
+
+
+async def _ask_for_holders(cluster: MatrixCluster, kind: str) -> GrpcRequest:
+    start, end = HELD_BOUNDS
+    txn = txn_pb2.Txn(success=[{"get": {"key": start, "range_end": end}}])
+    fields = {
+        "SCAN": {"scan": {"start": start, "rows_max": 1_000, "bytes_max": 100_000}},
+        "CHANGES": await _changes_after_now(cluster, NAMESPACE_TABLE),
+        "READ_TXN": {"key": ROW, "value": txn.SerializeToString()},
+    }[kind]
+    await _held_lock(cluster, "admin")
+    unfiltered = await cluster.execute(NAMESPACE_TABLE, kind=kind, **fields)
+    assert SECRET.encode() in unfiltered.value, "the storage node has the holder for this request"
+    return _naming({"table_id": cluster.table_id(NAMESPACE_TABLE), "request": {"kind": kind, **fields}})
+
+
+async def _snapshot(cluster: MatrixCluster, method: str, variant: str) -> Fields | GrpcRequest:
+    snapshot = (await cluster.call("Snapshots/Open", caller="admin", table=TABLE)).snapshot
+    (part,) = [{field.name: value for field, value in part.ListFields()} for part in snapshot.parts]
+    if variant:
+        part["shard_id"] = cluster.shard(OPEN_TABLE)
+    fields = {"snapshot": {"parts": [part]}}
+    if method == "Scan":
+        return {**fields, "scan": {"prefix": ROW}}
+
+    async def is_closed() -> bytes:
+        page = await cluster.call("Snapshots/Scan", caller="admin", **fields)
+        return b"" if page.entries else b"closed"
+
+    return GrpcRequest([fields], b"closed", is_closed)
+
+
+async def _flotta(cluster: MatrixCluster, method: str, kind: list[str], variant: str) -> Fields | GrpcRequest:
+    match method:
+        case "Commit":
+            return {"table": TABLE, "txn": await _txn(cluster, *kind)}
+        case "Call":
+            return {"table": TABLE, "call": _invocation(cluster)}
+        case "CallMany":
+            return {"table": TABLE, "calls": [{"table": OPEN_TABLE, "call": _invocation(cluster)}]}
+        case "Clear":
+            key = await cluster.new_row(TABLE)
+            return {"table": TABLE, "start": key, "end": key + b"\0"}
+        case "Scan" | "Close":
+            return await _snapshot(cluster, method, variant)
+        case "Watch" if variant:
+            await _held_lock(cluster, "admin")
+            return _naming({"table": NAMESPACE_TABLE, "present": True})
+        case "Watch":
+            return {"table": TABLE, "prefix": ROW, "present": True}
+        case "Describe":
+            return _naming({})
+        case "Ask" if variant:
+            return await _ask_for_holders(cluster, kind[0])
+        case "Ask":
+            table, operation = await _operation(cluster, *kind)
+            return {"table_id": cluster.table_id(table), "request": operation}
+    return {"table": TABLE}
+
+
+async def _tables(cluster: MatrixCluster, method: str, variant: str) -> Fields | GrpcRequest:
+    match method:
+        case "Drop":
+            table = await cluster.new_table()
+            return {"table_id": cluster.table_id(table)} if variant else {"name": table}
+        case "SetOptions":
+            return {"name": TABLE, "value_bytes_max": 100_000 + cluster.number()}
+        case "List":
+            return _naming({})
+    return {"name": cluster.unique()}
+
+
+async def _held_lock(cluster: MatrixCluster, caller: str, rw: str = "", *, held: bool = True) -> tuple[Fields, int]:
+    """The fields that name a new lock, and its fencing token."""
+    lock = {"namespace": NAMESPACE, "key": cluster.unique("lock")}
+    await cluster.call(f"Create{rw}Lock", caller=caller, ttl_ms=LOCK_TTL_MS, **lock)
+    cluster.locks.append((caller, rw, lock))
+    return lock, (await cluster.call(f"Acquire{rw}Lock", caller=caller, **lock)).token if held else 0
+
+
+async def _primatomic(cluster: MatrixCluster, service: str, method: str, caller: str) -> Fields | GrpcRequest:
+    new = {"namespace": NAMESPACE, "key": cluster.unique()}
+    if service.endswith("LockService"):
+        if method.startswith("Create"):
+            return new
+        lock, _ = await _held_lock(cluster, caller, "RW" * ("RW" in method), held=not method.startswith("Acquire"))
+        return _naming(lock)
+    if service.endswith("MemoryService"):
+        if method != "AllocateMemory":
+            await cluster.call("AllocateMemory", caller=caller, size_bytes=100, **new)
+            await cluster.call("WriteMemory", caller=caller, data=VALUE, **new)
+        sized = {"size_bytes": 200}
+        return new | {"AllocateMemory": sized, "ResizeMemory": sized, "WriteMemory": {"data": b"1"}}.get(method, {})
+    old = {"namespace": NAMESPACE, "key": (await cluster.new_row(NAMESPACE_TABLE)).decode()}
+    if service.endswith("HolderService"):
+        lock, token = await _held_lock(cluster, caller)
+        guard = {"lock": lock["key"], "token": token}
+        return {
+            "KeepAlive": {"namespace": NAMESPACE, "held": [{"key": lock["key"], "claim": "claim", "renew": True}]},
+            "PutKey": {"put": new, "guard": guard},
+            "DeleteKey": {"delete": old, "guard": guard},
+        }[method]
+    return {
+        "CreateNamespace": {"namespace": cluster.unique()},
+        "GetKey": {"namespace": NAMESPACE, "key": ROW.decode()},
+        "ListKeys": GrpcRequest([{"namespace": NAMESPACE}], old["key"].encode()),
+        "PutKey": new,
+        "DeleteKey": old,
+        "CompareAndSwap": {**old, "expected": b"1", "newValue": b"2"},
+    }.get(method, {})
+
+
+async def _armada(cluster: MatrixCluster, method: str, kind: list[str]) -> Fields | GrpcRequest:
+    table = {"table": TABLE.encode()}
+    match method:
+        case "Range" | "IterateRange" | "Put" | "DeleteRange":
+            return table | await _key_request(
+                cluster, TABLE, {"Put": "put", "DeleteRange": "delete"}.get(method, "get")
+            )
+        case "Txn":
+            branch, step = kind
+            compare = {"key": ROW, "value": VALUE, "result": "EQUAL" if branch == "success" else "NOT_EQUAL"}
+            fields = await _key_request(cluster, TABLE, {"request_range": "get", "request_put": "put"}.get(step, ""))
+            return {**table, "compare": [compare], branch: [{"request_range": {"key": ABSENT}}, {step: fields}]}
+        case "Create":
+            return {"name": cluster.unique()}
+        case "Delete":
+            return {"name": await cluster.new_table()}
+        case "List" | "Status":
+            return _naming({})
+        case "Backup":
+            return table
+        case "Restore":
+            name = await cluster.new_table()
+            packer = Packer(name)
+            data = packer.add(ROW, b"restored") + packer.finish()
+            return GrpcRequest([{"info": {"table": name.encode()}}, {"chunk": {"data": data, "len": len(data)}}])
+        case "Reset":
+            return {"table": (await cluster.protect((await cluster.new_mirror())[0])).encode()}
+    return {}
+
+
+async def _storage(cluster: MatrixCluster, method: str, kind: list[str]) -> Fields:
+    shard = cluster.state.shards[cluster.shard("default")]
+    match method:
+        case "Execute":
+            table, operation = await _operation(cluster, *kind)
+            return {"operations": [{"call": 1, "shard_id": cluster.shard(table), **operation}]}
+        case "Get" | "Set" | "Delete":
+            return await _key_request(cluster, "default", {"Get": "get", "Set": "put"}.get(method, ""))
+        case "ReplicateSet" | "ReplicateDelete":
+            return {"shard_id": shard.shard_id, "epoch": shard.epoch, "key": ROW}
+        case "Replicate":
+            return {"operation": "DELETE", "key": ROW}
+        case "Dump" | "Load" | "LoadUnfinished" | "Written" | "Survey":
+            return {"shard_id": shard.shard_id}
+    return {}
+
+
+async def _mirror(cluster: MatrixCluster, method: str) -> Fields:
+    source = {"name": cluster.unique(), "table_id": f"t{cluster.number()}", "num_shards": 1}
+    if method == "Create":
+        return {"cluster_id": NOT_HERE, "source": source}
+    limited = {"cluster_id": NOT_HERE, "source": {**source, "anonymous": 1}}
+    if method == "CreateLimited":
+        return limited
+    if method == "Limit":
+        return {"table_id": (await cluster.call("Mirrors/CreateLimited", **limited)).table_id, "anonymous": 0}
+    name, table_id = await cluster.new_mirror(shown=method != "Show")
+    if method in ("Commit", "Cancel", "Finish"):
+        await cluster.call("Mirrors/Promote", name=name, unsafe=method == "Finish")
+    mirror = cluster.state.tables[table_id].mirror
+    return {
+        "Promote": {"name": name},
+        "Commit": {"table_id": table_id, "began": mirror.began},
+        "Drop": {"table_id": table_id, "cluster_id": NOT_HERE, "source_id": mirror.table_id},
+    }.get(method, {"table_id": table_id})
+
+
+async def _coordinator(cluster: MatrixCluster, method: str) -> Fields:
+    shard, node = cluster.state.shards[cluster.shard("default")], cluster.state.nodes["node-1"]
+    match method.split("/"):
+        case "Mirrors", name if name != "List":
+            return await _mirror(cluster, name)
+        case "Access", "Create":
+            return {"name": cluster.unique()}
+        case "Access", "Drop" | "Grant" | "Rotate" as name:
+            more = {
+                "Grant": {"grant": {"table": TABLE, "right": "ADMIN"}},
+                "Rotate": {"digest": f"{cluster.number():064x}"},
+            }
+            return {"name": await cluster.new_credential(), **more.get(name, {})}
+        case "Namespaces", "Create":
+            return {"name": cluster.unique(), "owner": "cluster-write"}
+        case "StagedTables", "Stage":
+            return {"name": cluster.unique()}
+        case "StagedTables", _:
+            return {"table_id": (await cluster.call("StagedTables/Stage", name=cluster.unique())).table.table_id}
+        case "Coordinator", "SetNodeStatus":
+            return {"node_id": await cluster.new_node(), "status": "DEAD"}
+        case "Operator", "DrainNode":
+            return {"node_id": await cluster.new_node()}
+        case "Operator", "RemoveNode":
+            return {"node_id": await cluster.new_node(dead=True)}
+        case "Operator", "SetShardCount":
+            return {"table": await cluster.new_table(), "num_shards": 2}
+        case "Operator", "CancelJob":
+            return {"number": await cluster.idle_operation()}
+        case "Operator", "EndCopy":
+            return {"number": await cluster.idle_operation(), "outcome": "done"}
+        case "Operator", "ReportCopy":
+            return {"number": await cluster.idle_operation(), "steps": IDLE_STEPS, "left": 1}
+    itself = {"node_id": node.node_id, "store_id": node.store_id, "address": node.address}
+    leader = {"shard_id": shard.shard_id, "epoch": shard.epoch, "leader_node_id": node.node_id}
+    return {
+        "Coordinator/ResolveShard": {"key": ROW},
+        "Coordinator/GetNode": {"node_id": node.node_id},
+        "Coordinator/Heartbeat": {"node_id": node.node_id},
+        "Coordinator/RegisterNode": {"node_id": cluster.unique("node-new"), "address": node.address},
+        "Coordinator/InitShards": {"num_shards": 1, "replication_factor": 1},
+        "Coordinator/SetShardReplicas": {"shard_id": shard.shard_id, "replicas": [node.node_id]},
+        "Coordinator/SetShardLeader": leader,
+        "Coordinator/ReportShardLeader": leader,
+        "Cluster/ExplainShard": {"shard_id": shard.shard_id},
+        "Cluster/NodeHello": itself,
+        "Cluster/NodeHeartbeat": itself,
+        "Gateways/Announce": {"gateway": {"gateway_id": "gone"}, "leaving": True},
+        "Gateways/AnnounceAdmin": {"admin": {"admin_id": "gone"}, "leaving": True},
+        "Gateways/AddConsoleCode": {"code_id": "code"},
+        "Operator/BeginCopy": {"directory": NOT_HERE},
+        "Operator/BeginCompaction": {"steps": IDLE_STEPS},
+        "Operator/SetReplicationFactor": {"replication_factor": 1},
+        "Operator/SetTableReplicationFactor": {"table": TABLE, "replication_factor": 1},
+        "Operator/CancelMove": {"shard_id": shard.shard_id},
+    }.get(method, {})
