@@ -43,6 +43,7 @@ __all__ = [
     "CallRows",
     "ClientTls",
     "FailpointReached",
+    "FollowerStatus",
     "GetRun",
     "GroupStatus",
     "HostFailed",
@@ -270,6 +271,14 @@ class Membership:
     def __ne__(self, other: object, /) -> bool: ...
 
 @final
+class FollowerStatus:
+    """A follower or learner, as its leader sees it."""
+
+    needs_after: int  # it needs the entries after this index, once it has the snapshot that is being sent
+    silent_ms: int | None  # the time since its last response; None: there was none in this term
+    installing: bool  # it reports that it is installing a snapshot; older releases never do
+
+@final
 class GroupStatus:
     group: int
     replica: int
@@ -283,10 +292,13 @@ class GroupStatus:
     last_index: int
     last_term: int  # the term of the entry at `last_index`
     log_bytes: int
+    spill_first_index: int  # the first entry that followers can get: `first_index`, or an earlier one in the spill
+    spill_bytes: int  # on disk; not part of `log_bytes`
     membership: Membership
     matched: dict[int, int]  # at a leader, by replica: the last index that is durable there
     pending_snapshot: dict[int, int]  # at a leader, by replica: the index of the snapshot that is being sent
     recent_active: dict[int, bool]  # at a leader, by replica: whether it has answered lately
+    followers: dict[int, FollowerStatus]  # at a leader: all other members
 
 @final
 class LogStats:
@@ -328,7 +340,8 @@ class Polled:
     # - The replica: created, removed, recovered.
     # - The intended leader: transfer_refused.
     # - The replica that sent the message: unknown_group, wrong_replica, bad_message.
-    # - An index: snapshot_stale (a useful snapshot is at this index or later), snapshot_ignored (the log had it).
+    # - An index: snapshot_stale (a useful snapshot is at this index or later), snapshot_ignored (the log had it),
+    #   spill_failed (the spill could not be read or written, and is empty now; the text says why).
     # - A request id: outcome_unknown (the host will never know the outcome), membership_refused (the text says why).
     # - 0: bad_frame, inbox_full (a frame was dropped), campaign_refused.
     events: list[tuple[int, str, int, str]]
@@ -794,6 +807,7 @@ class RaftHost:
         message_bytes_max: int = 1 << 20,
         inflight_messages_max: int = 256,
         uncommitted_bytes_max: int = 64 << 20,
+        unapplied_bytes_max: int = 32 << 20,
         inbox_bytes_max: int = 256 << 20,
         poll_bytes_max: int = 512 << 10,
         snapshot_timeout_ticks: int = 600,
@@ -807,6 +821,8 @@ class RaftHost:
         - `applied`: the durable applied index of each group's state machine. So much is certainly committed.
         - `apply_delay_ms`: longest time until a follower learns of a commit, and again until its `poll` has the
           entry. Entries that somebody waits for are not delayed. In manual mode the time is that given to `drive`.
+        - `unapplied_bytes_max`: a follower drops appends while it installs a snapshot and its log is larger than this.
+          It drops appends of committed entries while more than this waits for `poll`.
         - `poll_bytes_max`: one `poll` returns at most so many bytes of entries, or one larger entry.
         - `in_runs`: `Polled.applies` has consecutive entries as one APPLY_RUN if all of them are APPLY_PLAIN_PUT, or if
           none was proposed here. The request id of the run is the revision in the answer to its first put, and each
@@ -880,8 +896,13 @@ class RaftHost:
     def snapshot_progress(self, group: int, to_replica: int) -> None:
         """A snapshot is still being sent, so its `snapshot_timeout_ticks` begin again."""
     def report_unreachable(self, node_num: int) -> None: ...
-    def compact(self, group: int, index: int) -> None:
-        """Remove the entries up to `index`, which must be durable in the state machine."""
+    def snapshot_installed(self, group: int, index: int) -> None:
+        """The state machine has the state of the APPLY_SNAPSHOT at `index`. Call this for each one."""
+    def compact(self, group: int, index: int, spill_after: int | None = None) -> None:
+        """Remove the entries up to `index`, which must be durable in the state machine.
+
+        Removed entries after `spill_after` stay available to followers, in temporary files: the group's *spill*.
+        Earlier ones leave the spill; None: all do. With `index` 0 only the spill shrinks."""
     def poll(self) -> Polled:
         """The output since the last call, or a part of it (`Polled.more`). HostFailed once the host has ended."""
     def take_lone_entry(self, wait_us: int) -> tuple[int, int, int, int, int, bytes] | None:

@@ -63,6 +63,7 @@ class Groups(ABC):
         self.last_barrier_ms = driver.last_barrier_ms
         self.known_commit_index = driver.known_commit_index
         self.snapshot_steps = driver.snapshot_steps
+        self.starved_followers = driver.starved_followers
         self.on_plain = driver.on_plain
 
     # -- for subclasses -------------------------------------------------------------------------------------------

@@ -17,6 +17,7 @@ from flotta_consensus.api import Failpoints, StateDamaged
 from flotta_consensus.core.effects import BuildSnapshot, Effects, Flush, HostEvent, InstallSnapshot, SendSnapshot
 from flotta_consensus.core.manifest import SnapshotManifest
 from flotta_consensus.opening import Opened
+from flotta_consensus.snapshot_space import free_bytes
 from flotta_consensus.transport import Transport
 
 T = TypeVar("T")
@@ -85,7 +86,8 @@ class SlowWork:
             await self._in_thread(self._files.delete_incoming, flush.group, index)
 
     async def _check(self, groups: list[int]) -> None:
-        self._driver.checked(groups, await self.statuses(groups))
+        free = await self._in_thread(free_bytes, self._files.built_dir.parent)
+        self._driver.checked(groups, await self.statuses(groups), free)
 
     async def _build(self, build: BuildSnapshot) -> None:
         loop, bulk = asyncio.get_running_loop(), self._threads.bulk

@@ -31,6 +31,12 @@ def has_room(folder: Path, coming_bytes: int, snapshot_bytes: int) -> bool:
     return disk.f_bavail * disk.f_frsize >= coming_bytes + left_bytes
 
 
+def free_bytes(folder: Path) -> int | None:
+    """None on a file system without a size."""
+    disk = os.statvfs(folder)
+    return disk.f_bavail * disk.f_frsize if disk.f_blocks else None
+
+
 def stored_bytes(path: Path, size_bytes: int) -> int:
     """An estimate of the space that the rows of a snapshot file take in RocksDB."""
     taken = packed = 0

@@ -94,7 +94,7 @@ impl RaftHost {
         node_num, dir, *, applied, mode="threaded", disk=None, seed=0, tick_ms=100, election_ticks=10,
         heartbeat_ticks=2, segment_bytes=64 << 20, entry_bytes_max=32 << 20,
         message_bytes_max=1 << 20, inflight_messages_max=256, uncommitted_bytes_max=64 << 20,
-        inbox_bytes_max=256 << 20, poll_bytes_max=512 << 10,
+        unapplied_bytes_max=32 << 20, inbox_bytes_max=256 << 20, poll_bytes_max=512 << 10,
         snapshot_timeout_ticks=600, apply_delay_ms=0, in_step=None,
         in_runs=false,
     ))]
@@ -115,6 +115,7 @@ impl RaftHost {
         message_bytes_max: u64,
         inflight_messages_max: usize,
         uncommitted_bytes_max: u64,
+        unapplied_bytes_max: u64,
         inbox_bytes_max: u64,
         poll_bytes_max: u64,
         snapshot_timeout_ticks: u64,
@@ -143,6 +144,7 @@ impl RaftHost {
             message_bytes_max,
             inflight_messages_max,
             uncommitted_bytes_max,
+            unapplied_bytes_max,
             inbox_bytes_max,
             poll_bytes_max,
             snapshot_timeout_ticks,
@@ -327,8 +329,13 @@ impl RaftHost {
         self.tell(py, move |host| host.report_unreachable(node_num))
     }
 
-    fn compact(&self, py: Python<'_>, group: u64, index: u64) -> PyResult<()> {
-        self.task(py, move |host| host.compact(group, index))
+    fn snapshot_installed(&self, py: Python<'_>, group: u64, index: u64) -> PyResult<()> {
+        self.tell(py, move |host| host.snapshot_installed(group, index))
+    }
+
+    #[pyo3(signature = (group, index, spill_after=None))]
+    fn compact(&self, py: Python<'_>, group: u64, index: u64, spill_after: Option<u64>) -> PyResult<()> {
+        self.task(py, move |host| host.compact_with_spill(group, index, spill_after.unwrap_or(u64::MAX)))
     }
 
     fn poll(&self, py: Python<'_>) -> PyResult<Polled> {

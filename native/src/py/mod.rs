@@ -20,6 +20,7 @@ mod values;
 mod writes;
 
 use crate::peer::Peer;
+use crate::raft::catch_up::FollowerStatus;
 use crate::raft::error::{Fatal, OpenError};
 use crate::raft::failpoints;
 use crate::raft::host::{GroupStatus, Membership};
@@ -111,6 +112,7 @@ fn flotta_native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(changes::tell_writes, module)?)?;
     module.add_function(wrap_pyfunction!(tls::chain_objection, module)?)?;
     module.add_class::<Membership>()?;
+    module.add_class::<FollowerStatus>()?;
     module.add_class::<GroupStatus>()?;
     module.add_class::<LogStats>()?;
     module.add_class::<polled::Polled>()?;

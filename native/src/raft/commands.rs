@@ -16,7 +16,7 @@ use super::wire;
 use crate::plain::gets::PlainGets;
 use bytes::Bytes;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType, Snapshot};
-use raft::{ProgressState, SnapshotStatus};
+use raft::{ProgressState, SnapshotStatus, Storage as _};
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::resume_unwind;
 
@@ -109,6 +109,10 @@ impl Host {
             }
             Ok(()) => {}
         }
+        if group.drops_append(&message, self.backlog_bytes, &self.options) {
+            return;
+        }
+        group.note_response(&message, self.ticks, &self.options);
         let snapshot = (message.get_msg_type() == MessageType::MsgSnapshot)
             .then(|| message.get_snapshot().get_metadata().index);
         // After an error nothing has changed: the sender is not a member of the group.
@@ -260,9 +264,18 @@ impl Host {
     }
 
     pub fn compact(&mut self, id: u64, index: u64) -> Result<(), Fatal> {
+        self.compact_with_spill(id, index, u64::MAX)
+    }
+
+    /// Remove the entries up to `index` from the log. Of these and of the spill, followers can still get those after
+    /// `spill_after`.
+    pub fn compact_with_spill(&mut self, id: u64, index: u64, spill_after: u64) -> Result<(), Fatal> {
         let Some(group) = self.groups.get_mut(&id) else { return Ok(()) };
         let index = index.min(group.delivered);
         let store = group.node.mut_store();
+        if let Err(error) = store.spill(spill_after, index, self.log.files(), &self.options) {
+            self.out.event(id, "spill_failed", index, error.to_string());
+        }
         let covers_install = store.installed.is_some() && index >= store.base.index;
         if !store.compact(index) && !covers_install {
             return Ok(());
@@ -278,14 +291,14 @@ impl Host {
         let Some(group) = self.groups.get_mut(&id) else { return };
         let delivered = group.delivered;
         let store = group.node.mut_store();
-        let since = store.conf().0.max(store.base.index);
-        if index < since || index > delivered {
+        let since = store.conf().0.max(store.floor());
+        let Some(term) = store.term(index).ok().filter(|_| (since..=delivered).contains(&index)) else {
             let text = format!("a snapshot at {index}, useful are {since}..={delivered}");
             return self.out.event(id, "snapshot_stale", since, text);
-        }
+        };
         let mut snapshot = Snapshot::default();
         snapshot.mut_metadata().index = index;
-        snapshot.mut_metadata().term = store.entry(index).map_or(store.base.term, |entry| entry.term);
+        snapshot.mut_metadata().term = term;
         *snapshot.mut_metadata().mut_conf_state() = store.conf().1.clone();
         snapshot.data = manifest;
         store.outgoing = Some(snapshot);
@@ -302,6 +315,12 @@ impl Host {
             let fate = if ok { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
             group.node.report_snapshot(to, fate);
             self.touch(id);
+        }
+    }
+
+    pub fn snapshot_installed(&mut self, id: u64, index: u64) {
+        if let Some(group) = self.groups.get_mut(&id) {
+            group.installing.take_if(|installing| *installing <= index);
         }
     }
 

@@ -13,7 +13,8 @@ use std::time::{Duration, Instant};
 
 impl Group {
     /// Send messages of the Raft core, and remember the commit index that they carry.
-    pub fn send(&mut self, messages: Vec<Message>, options: &Options, out: &mut Out) {
+    pub fn send(&mut self, mut messages: Vec<Message>, options: &Options, out: &mut Out) {
+        self.mark_responses(&mut messages);
         if self.is_leader() {
             let appends = messages.iter().filter(|message| message.get_msg_type() == MessageType::MsgAppend);
             let sent = appends.map(|message| message.commit).max().unwrap_or(0);

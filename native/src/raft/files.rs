@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 
 pub trait LogFile: Send {
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
+    fn read_at(&self, offset: u64, bytes: &mut [u8]) -> io::Result<()>;
     /// Make the content and the length durable.
     fn sync(&self) -> io::Result<()>;
 }
@@ -48,6 +49,10 @@ impl RealFiles {
 impl LogFile for File {
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.write_all_at(bytes, offset)
+    }
+
+    fn read_at(&self, offset: u64, bytes: &mut [u8]) -> io::Result<()> {
+        self.read_exact_at(bytes, offset)
     }
 
     fn sync(&self) -> io::Result<()> {

@@ -1,12 +1,13 @@
 //! One replica of a group: the Raft core, its part of the log, and its open requests.
 
+use super::catch_up::Response;
 use super::log_tail::LogTail;
 use super::mix;
 use super::options::Options;
 use super::out::{Out, Payload, Reason, RoleChange};
 use super::pending::Pending;
 use super::reads::Reads;
-use super::store::{sorted, Store};
+use super::store::{names, sorted, Store};
 use protobuf::Message as _;
 use raft::eraftpb::{ConfChangeV2, ConfState, Entry, EntryType};
 use raft::{Config, ProgressState, RawNode, ReadOnlyOption, SnapshotStatus, StateRole};
@@ -48,6 +49,10 @@ pub struct Group {
     snapshot_ages: BTreeMap<u64, u64>,
     /// The last request for a snapshot to the application: (index, replica, tick).
     pub wished: Option<(u64, u64, u64)>,
+    /// The index of a snapshot that the application has not reported as installed.
+    pub installing: Option<u64>,
+    /// As a leader: the last response of each follower in this term.
+    pub responses: BTreeMap<u64, Response>,
 }
 
 pub fn role_number(role: StateRole) -> u8 {
@@ -82,6 +87,7 @@ impl Group {
         store.hard.commit = store.hard.commit.max(applied).max(base);
         store.hard.term = store.hard.term.max(store.base.term);
         let replica = store.replica;
+        let installing = store.installed.is_some().then_some(base);
         let config = Config {
             id: replica,
             election_tick: options.election_ticks,
@@ -122,6 +128,8 @@ impl Group {
             rolled_for: (u64::MAX, 0),
             snapshot_ages: BTreeMap::new(),
             wished: None,
+            installing,
+            responses: BTreeMap::new(),
         };
         group.roll_election_timeout(options);
         Ok(group)
@@ -182,6 +190,7 @@ impl Group {
         self.seen = Some(now);
         if !self.is_leader() {
             self.log_tail = LogTail::default();
+            self.responses.clear();
         }
         out.roles.push(RoleChange { group: self.id, role: now.0, term: now.1, leader: now.2 });
     }
@@ -230,6 +239,7 @@ impl Group {
             format!("group {}: the membership change at {} cannot be applied: {error}", self.id, entry.index)
         })?;
         let conf = sorted(conf);
+        self.responses.retain(|replica, _| names(&conf, *replica));
         self.node.mut_store().conf_applied(entry.index, conf.clone());
         Ok(conf)
     }

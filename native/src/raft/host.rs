@@ -3,6 +3,7 @@
 //! Commands change groups (`commands`, `proposals`). Rounds make the results durable and send them (`round`). After a
 //! `Fatal` error the host does nothing more.
 
+use super::catch_up::FollowerStatus;
 use super::error::{Fatal, OpenError};
 use super::failpoints::Failpoints;
 use super::files::Files;
@@ -107,10 +108,13 @@ pub struct GroupStatus {
     pub last_index: u64,
     pub last_term: u64,
     pub log_bytes: u64,
+    pub spill_first_index: u64,
+    pub spill_bytes: u64,
     pub membership: Membership,
     pub matched: BTreeMap<u64, u64>,
     pub pending_snapshot: BTreeMap<u64, u64>,
     pub recent_active: BTreeMap<u64, bool>,
+    pub followers: BTreeMap<u64, FollowerStatus>,
 }
 
 /// A snapshot that the log has accepted, but the state machine may still lack.
@@ -242,9 +246,10 @@ impl Host {
     }
 
     pub fn status(&self, wanted: Option<&[u64]>) -> Vec<GroupStatus> {
+        let status = |group| status_of(group, self.ticks, &self.options);
         match wanted {
-            None => self.groups.values().map(status_of).collect(),
-            Some(ids) => ids.iter().filter_map(|id| self.groups.get(id)).map(status_of).collect(),
+            None => self.groups.values().map(status).collect(),
+            Some(ids) => ids.iter().filter_map(|id| self.groups.get(id)).map(status).collect(),
         }
     }
 
@@ -274,7 +279,7 @@ pub(super) fn first_state(voters: &[u64]) -> (Base, Hard) {
     (Base { index: 1, term: 1, conf }, Hard { term: 1, vote: 0, commit: 1 })
 }
 
-fn status_of(group: &Group) -> GroupStatus {
+fn status_of(group: &Group, tick: u64, options: &Options) -> GroupStatus {
     let raft = &group.node.raft;
     let store = group.store();
     let mut status = GroupStatus {
@@ -290,10 +295,13 @@ fn status_of(group: &Group) -> GroupStatus {
         last_index: raft.raft_log.last_index(),
         last_term: raft.raft_log.last_term(),
         log_bytes: store.bytes(),
+        spill_first_index: store.floor() + 1,
+        spill_bytes: store.spill.bytes(),
         membership: store.conf().1.clone().into(),
         ..Default::default()
     };
     if group.is_leader() {
+        status.followers = group.followers(tick, options);
         for (replica, progress) in raft.prs().iter() {
             status.matched.insert(*replica, progress.matched);
             status.recent_active.insert(*replica, *replica == group.replica || progress.recent_active);

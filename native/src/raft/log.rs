@@ -152,6 +152,10 @@ impl Log {
         LogStats { segments: self.segments.len() as u64, ..self.stats }
     }
 
+    pub fn files(&self) -> &dyn Files {
+        &*self.files
+    }
+
     pub fn sync_times(&self) -> &Arc<SyncTimes> {
         &self.sync_times
     }

@@ -3,8 +3,10 @@
 //! - A request: `mailbox` → `runner` → `commands`, `proposals` or `reads` → `round` → `out`.
 //! - The log: `log`, `segment`, `frame`, `record`, and `recover` at the start.
 //! - How a follower learns of a commit: `commit_notices`.
+//! - How a replica that is far behind gets its entries: `spill` and `catch_up`.
 
 pub mod answers;
+pub mod catch_up;
 pub mod clock;
 pub mod commands;
 pub mod commit_notices;
@@ -33,6 +35,7 @@ pub mod round;
 pub mod runner;
 pub mod segment;
 pub mod simdisk;
+pub mod spill;
 pub mod store;
 pub mod sync_times;
 pub mod unsafe_recovery;

@@ -21,6 +21,8 @@ pub struct Options {
     pub inflight_messages_max: usize,
     /// Limit for the uncommitted entries of one group. A longer entry is accepted if there are no others.
     pub uncommitted_bytes_max: u64,
+    /// A follower that is catching up drops appends while more than this waits to be applied (`catch_up`).
+    pub unapplied_bytes_max: u64,
     /// Limit for the proposals, reads and messages that wait for the next round. A longer one is taken if it is alone.
     pub inbox_bytes_max: u64,
     /// A poll has at most this much of entries, or one longer entry; the next polls have the rest.
@@ -48,6 +50,7 @@ impl Options {
             ("message_bytes_max", self.message_bytes_max, 1, 512 << 20),
             ("inflight_messages_max", self.inflight_messages_max as u64, 1, 1 << 20),
             ("uncommitted_bytes_max", self.uncommitted_bytes_max, self.message_bytes_max, 1 << 30),
+            ("unapplied_bytes_max", self.unapplied_bytes_max, 1, 1 << 30),
             // Besides a checkpoint, a frame has at most the content of one inbox. Its length has 32 bits.
             ("inbox_bytes_max", self.inbox_bytes_max, 1024, 1 << 30),
             ("poll_bytes_max", self.poll_bytes_max, 1, 1 << 34),

@@ -204,6 +204,7 @@ fn install(group: &mut Group, snapshot: Snapshot, out: &mut Out) -> Applied {
     let (index, term) = (base.index, base.term);
     group.node.mut_store().install(base, snapshot.data.clone());
     group.delivered = index;
+    group.installing = Some(index);
     for (request, answer) in group.pending.jumped_over(index) {
         out.unknown(group.id, request, answer, "a snapshot covers the proposal's index");
     }

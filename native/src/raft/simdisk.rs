@@ -339,6 +339,13 @@ impl LogFile for SimFile {
         Ok(())
     }
 
+    fn read_at(&self, offset: u64, bytes: &mut [u8]) -> io::Result<()> {
+        let content = self.disk.lock().inodes.get(&self.inode).map(Inode::current).unwrap_or_default();
+        let range = offset as usize..offset as usize + bytes.len();
+        bytes.copy_from_slice(content.get(range).ok_or(io::ErrorKind::UnexpectedEof)?);
+        Ok(())
+    }
+
     fn sync(&self) -> io::Result<()> {
         let mut state = self.disk.lock();
         let allowed = state.sync_allowed();

@@ -1,14 +1,19 @@
-//! The log of one group as the Raft core reads it. All entries after `base` are in memory.
+//! The log of one group as the Raft core reads it. All entries after `base` are in memory. A leader may have
+//! earlier ones in its `Spill`.
 //!
 //! An entry comes here when it also goes into the next frame of the log. The store knows the members as of each applied
 //! index from `base` on, which compactions and snapshots need.
 
+use super::files::Files;
+use super::options::Options;
 use super::record::{entry_bytes, Base, Hard};
+use super::spill::{Spill, ENTRY_OVERHEAD_BYTES};
 use bytes::Bytes;
 use raft::eraftpb::{ConfState, Entry, HardState, Snapshot};
 use raft::{Error, GetEntriesContext, RaftState, Result, Storage, StorageError};
 use std::cell::Cell;
 use std::collections::VecDeque;
+use std::io;
 
 #[derive(Default)]
 pub struct Store {
@@ -17,6 +22,7 @@ pub struct Store {
     pub base: Base,
     entries: VecDeque<Entry>,
     entries_bytes: u64,
+    pub spill: Spill,
     /// Members, by the first index at which they held. The first are those of `base`.
     confs: VecDeque<(u64, ConfState)>,
     /// The manifest of the snapshot at `base.index`, until the state machine certainly has it.
@@ -55,6 +61,11 @@ impl Store {
         self.base.index + self.entries.len() as u64
     }
 
+    /// A follower can get all entries after this index.
+    pub fn floor(&self) -> u64 {
+        self.spill.floor().unwrap_or(self.base.index)
+    }
+
     pub fn bytes(&self) -> u64 {
         self.entries_bytes
     }
@@ -87,6 +98,21 @@ impl Store {
         self.entries.extend(entries.iter().cloned());
     }
 
+    /// Before `compact(index)`: keep the entries after `after` in the spill, and drop earlier ones from it. An error
+    /// empties the spill.
+    pub fn spill(&mut self, after: u64, index: u64, disk: &dyn Files, options: &Options) -> io::Result<()> {
+        self.spill.check()?;
+        self.spill.trim(after);
+        let after = after.max(self.base.index);
+        if after >= index {
+            return Ok(());
+        }
+        let term = self.entry(after).map_or(self.base.term, |entry| entry.term);
+        let entries =
+            self.entries.range((after - self.base.index) as usize..(index - self.base.index) as usize);
+        self.spill.append((after, term), entries, disk, options)
+    }
+
     /// Remove entries up to `index`, which must be applied. False if they were removed before.
     pub fn compact(&mut self, index: u64) -> bool {
         let Some(term) = self.entry(index).map(|entry| entry.term) else { return false };
@@ -105,6 +131,7 @@ impl Store {
     /// Replace all entries by a snapshot.
     pub fn install(&mut self, base: Base, manifest: Bytes) {
         self.entries.clear();
+        self.spill.clear();
         self.entries_bytes = 0;
         self.confs.clear();
         self.confs.push_back((base.index, base.conf.clone()));
@@ -152,7 +179,10 @@ impl Storage for Store {
         _: GetEntriesContext,
     ) -> Result<Vec<Entry>> {
         if low <= self.base.index {
-            return Err(Error::Store(StorageError::Compacted));
+            // The core asks for these only to send them, and accepts fewer than it asked for.
+            let mut entries = self.spill.read(low).ok_or(Error::Store(StorageError::Compacted))?;
+            entries.truncate((high - low) as usize);
+            return Ok(entries);
         }
         if high > self.last() + 1 {
             return Err(Error::Store(StorageError::Unavailable));
@@ -161,7 +191,7 @@ impl Storage for Store {
         let mut size = 0;
         let mut found = Vec::new();
         for entry in self.range(low, high - 1) {
-            size += entry_bytes(entry) + 16;
+            size += entry_bytes(entry) + ENTRY_OVERHEAD_BYTES;
             // At least one, or a large entry could never be sent.
             if !found.is_empty() && size > max_size {
                 break;
@@ -177,13 +207,13 @@ impl Storage for Store {
             return Ok(self.base.term);
         }
         if index < self.base.index {
-            return Err(Error::Store(StorageError::Compacted));
+            return self.spill.term(index).ok_or(Error::Store(StorageError::Compacted));
         }
         self.entry(index).map(|entry| entry.term).ok_or(Error::Store(StorageError::Unavailable))
     }
 
     fn first_index(&self) -> Result<u64> {
-        Ok(self.base.index + 1)
+        Ok(self.floor() + 1)
     }
 
     fn last_index(&self) -> Result<u64> {
@@ -194,10 +224,10 @@ impl Storage for Store {
     /// members would be ignored, and the leader would wait for ever. Instead of such a snapshot, a new one is
     /// requested.
     fn snapshot(&self, request_index: u64, to: u64) -> Result<Snapshot> {
-        let lowest = request_index.max(self.base.index).max(self.conf().0).max(1);
+        let lowest = request_index.max(self.floor()).max(self.conf().0).max(1);
         if let Some(snapshot) = &self.outgoing {
             let metadata = snapshot.get_metadata();
-            let useful = metadata.index >= request_index.max(self.base.index);
+            let useful = metadata.index >= request_index.max(self.floor());
             if useful && names(metadata.get_conf_state(), to) {
                 return Ok(snapshot.clone());
             }
@@ -250,7 +280,8 @@ mod tests {
         let before = store.bytes();
         store.append(&[entry(4, 3)]);
         assert_eq!((store.last(), store.bytes()), (4, before * 3 / 5));
-        assert!(std::panic::catch_unwind(move || store.append(&[entry(9, 3)])).is_err());
+        let with_a_gap = std::panic::AssertUnwindSafe(move || store.append(&[entry(9, 3)]));
+        assert!(std::panic::catch_unwind(with_a_gap).is_err());
     }
 
     #[test]

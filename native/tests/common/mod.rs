@@ -51,6 +51,7 @@ pub fn options(node: u32) -> Options {
         message_bytes_max: 1 << 20,
         inflight_messages_max: 256,
         uncommitted_bytes_max: 64 << 20,
+        unapplied_bytes_max: 32 << 20,
         inbox_bytes_max: 256 << 20,
         poll_bytes_max: 512 << 10,
         snapshot_timeout_ticks: 600,

@@ -16,6 +16,7 @@ from flotta_cluster.shard_map import ShardMap
 from flotta_consensus.api import node_of
 from flotta_consensus.core.driver import DriverLimits
 from flotta_consensus.core.effects import HostEvent
+from flotta_consensus.core.log_compaction import LogPolicy
 from flotta_consensus.group_host import GroupHost
 from flotta_consensus.groups import Groups
 from flotta_consensus.link_transport import LinkTransport
@@ -44,7 +45,7 @@ from flotta_storage.damage.renewals import Renewals
 from flotta_storage.merge.source_pages import SourcePages
 from flotta_storage.metrics.engine_figures import EngineFigures
 from flotta_storage.node_parts import NodeParts
-from flotta_storage.replicas.catching_up import CatchingUp, Coming
+from flotta_storage.replicas.catching_up import CatchingUp, Coming, starved_notice
 from flotta_storage.replicas.compaction import Compactor
 from flotta_storage.replicas.first_leaders import FirstLeaders
 from flotta_storage.replicas.full_disk import add_notices, close_engine, remedy
@@ -120,6 +121,10 @@ class Backend:
         self.health = HealthMonitor(host, parts.replicas, parts.stamps, CatchingUp(host, parts.replicas, coming or {}))
         self.notices.add("replicas-without-leader", self.health.without_leader)
         self.notices.add(CATCHING_UP, lambda: self.health.notice)
+        self.notices.add(
+            "cannot-catch-up",
+            lambda: starved_notice(host.starved_followers(), parts.replicas, parts.model.view.numbers),
+        )
         host.on_role(self.heartbeats.role_changed)
         host.on_event(self._event)
 
@@ -217,7 +222,7 @@ def open_backend(parts: NodeParts, transport: LinkTransport) -> Backend:
                 election_ticks=parts.settings.election_ticks,
                 apply_delay_ms=parts.settings.apply_delay_ms,
                 segment_bytes=segment_bytes(disk.room.total_bytes),
-                limits=DriverLimits(renews=True),
+                limits=DriverLimits(renews=True, log=LogPolicy(disk_reserve_bytes=parts.settings.disk_reserve_bytes)),
             ),
             failpoints=parts.failpoints,
             turns=parts.turns,

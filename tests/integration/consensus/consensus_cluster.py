@@ -24,7 +24,7 @@ from flotta_runtime.rpc.turns import Turns
 GROUP = 1
 CLUSTER = "test-cluster"
 TOKEN = "test-token"
-SMALL_LOG = LogPolicy(bytes_max=64 << 10, entries_max=400, reserve_entries=20, kept_bytes_max=128 << 10)
+SMALL_LOG = LogPolicy(bytes_max=64 << 10, entries_max=400, reserve_entries=20, spill_bytes_max=128 << 10)
 # Leaders are to stay where nothing is done to them, however slow the disk.
 OPTIONS = HostOptions(
     tick_ms=20,

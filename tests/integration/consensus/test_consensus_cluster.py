@@ -3,16 +3,29 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import pytest
-from consensus_cluster import GROUP, OPTIONS, STEP_MS, Cluster, Process, equal, replica, until, voters_of, write
+from consensus_cluster import (
+    GROUP,
+    OPTIONS,
+    SMALL_LOG,
+    STEP_MS,
+    Cluster,
+    Process,
+    equal,
+    replica,
+    until,
+    voters_of,
+    write,
+)
 from consensus_disk_machine import DiskMachine
 from flotta_consensus.api import Committed, LogEntry, Members, ReadReady, Rejected, RejectReason, Unknown
 from flotta_consensus.core.driver import DriverLimits
+from flotta_consensus.core.effects import SendSnapshot
 from flotta_consensus.group_host import HostClosed
 from flotta_consensus.opening import MissingMachine
 from flotta_native import HostFailed
@@ -328,3 +341,29 @@ async def test_a_lone_voter_serves_alone(cluster: Cluster) -> None:
     assert done[0].result == 1
     assert process.machine().members() == Members(voters=(replica(1),))
     assert isinstance(await process.host.read_barrier(GROUP, STEP_MS), ReadReady)
+
+
+async def test_a_learner_catches_up_from_one_snapshot_however_much_is_written_meanwhile(cluster: Cluster) -> None:
+    options = replace(OPTIONS, limits=DriverLimits(log=replace(SMALL_LOG, spill_bytes_max=1 << 30)))
+    (leader,) = await cluster.form(1, options)
+    await write(cluster, ["first"])
+    newcomer = await cluster.add(2, options)
+    await newcomer.host.create_group(GROUP, replica(2), [], newcomer.new_machine())
+    send, offers, written = leader.transport.send_snapshot, list[SendSnapshot](), asyncio.Event()
+
+    async def send_late(offer: SendSnapshot, path: Path, progress: Callable[[], None]) -> bool:
+        offers.append(offer)
+        while not written.is_set():
+            progress()
+            await asyncio.sleep(0.05)
+        return await send(offer, path, progress)
+
+    leader.transport.send_snapshot = send_late  # type: ignore[method-assign]
+    await leader.host.change_membership(GROUP, [("learner", replica(2))], STEP_MS)
+    await until(lambda: bool(offers), "the snapshot is offered")
+    while (status := await leader.host.status(GROUP)) is not None and status.first_index < offers[0].index + 500:
+        await write(cluster, ["x" * 2_000] * 100)
+    assert status is not None and status.spill_bytes > 10 * SMALL_LOG.bytes_max
+    written.set()
+    await equal([leader, newcomer])
+    assert len(offers) == 1

@@ -81,7 +81,7 @@ class Node:
             seed=self.number * 100 + self.lives,
             snapshot_timeout_ticks=30,
         )
-        policy = LogPolicy(bytes_max=1 << 20, entries_max=8, reserve_entries=2, kept_bytes_max=0)
+        policy = LogPolicy(bytes_max=1 << 20, entries_max=8, reserve_entries=2, spill_bytes_max=0)
         self.driver = Driver(self.host, HostCodes.of(flotta_native), send=self._send, limits=DriverLimits(log=policy))
         if GROUP in self.host.groups() and machine is not None:
             self.driver.open_group(GROUP, machine)

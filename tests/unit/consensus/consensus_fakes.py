@@ -55,6 +55,12 @@ class FakeMembership:
 
 
 @dataclass
+class FakeFollower:
+    needs_after: int
+    silent_ms: int | None = 0
+
+
+@dataclass
 class FakeStatus:
     group: int
     replica: int = 1
@@ -71,6 +77,13 @@ class FakeStatus:
     matched: dict[int, int] = field(default_factory=dict)
     pending_snapshot: dict[int, int] = field(default_factory=dict)
     recent_active: dict[int, bool] = field(default_factory=dict)
+    followers: dict[int, FakeFollower] = field(default_factory=dict)
+    spill_floor: int | None = None
+    spill_bytes: int = 0
+
+    @property
+    def spill_first_index(self) -> int:
+        return self.first_index if self.spill_floor is None else self.spill_floor + 1
 
 
 class FakeHost:
@@ -103,7 +116,7 @@ class FakeHost:
             "create_group", "remove_group", "recover_group", "propose_many",
             "read_index_many", "step", "transfer_leader", "campaign", "request_snapshot",
             "change_membership", "snapshot_ready", "report_snapshot",
-            "snapshot_progress", "report_unreachable", "compact",
+            "snapshot_progress", "snapshot_installed", "report_unreachable", "compact",
         ):  # fmt: skip
             raise AttributeError(name)
 

@@ -127,7 +127,7 @@ class Life:
         self.bench.driver.snapshot_built(build.group, SnapshotManifest(build.group, build.index, 0, bytes(32), name))
 
     def check(self, group: int) -> None:
-        first = max([index + 1 for _, index in self.bench.host.called("compact")], default=2)
+        first = max([index + 1 for _, index, _ in self.bench.host.called("compact")], default=2)
         self.bench.driver.checked(
             [group], [FakeStatus(group, first_index=first, last_index=self.index, log_bytes=20 * (self.index - first))]
         )
@@ -169,6 +169,6 @@ def test_every_callback_is_called_exactly_once(seed: int) -> None:
             if isinstance(outcome, Committed) and isinstance(outcome.result, tuple):
                 assert outcome.result == (outcome.index, life.committed_payloads[outcome.index])
     assert kinds == {Committed, Rejected, Unknown, ReadReady}
-    compacted = [index for _, index in life.bench.host.called("compact")]
+    compacted = [index for _, index, _ in life.bench.host.called("compact")]
     assert all(index <= life.bench.machine.durable for index in compacted)
     assert compacted and life.bench.machine.flushes

@@ -12,7 +12,7 @@ from flotta_consensus.core.host import HostCodes
 from flotta_consensus.core.log_compaction import LogDecision, LogPolicy, LogView, decide
 from flotta_consensus.core.manifest import ManifestError, SnapshotManifest, built_name, incoming_name
 
-POLICY = LogPolicy(bytes_max=1_000, entries_max=100, reserve_entries=10, kept_bytes_max=5_000)
+POLICY = LogPolicy(bytes_max=1_000, entries_max=100, reserve_entries=10, spill_bytes_max=5_000)
 
 
 def manifest(group: int, index: int) -> SnapshotManifest:
@@ -262,7 +262,7 @@ def test_compaction_only_below_a_completed_flush() -> None:
     bench.driver.flushed(bench.group, flush.run())
     assert bench.driver.turn(3).checks == [bench.group]
     bench.driver.checked([bench.group], [status])
-    ((group, index),) = bench.host.called("compact")
+    ((group, index, _),) = bench.host.called("compact")
     assert group == bench.group and index <= bench.machine.durable == 61
 
 
@@ -283,7 +283,7 @@ def test_a_pinned_cold_group_is_flushed_and_compacted() -> None:
     bench.driver.flushed(bench.group, flush.run())
     assert bench.driver.turn(2).checks == [bench.group]
     bench.driver.checked([bench.group], [status])
-    assert bench.host.called("compact") == [(bench.group, 3)]
+    assert bench.host.called("compact") == [(bench.group, 3, None)]
     assert bench.driver.turn(3).flushes == []
 
 
@@ -302,25 +302,12 @@ def test_a_pinned_cold_group_is_flushed_and_compacted() -> None:
         (LogView(2, 110, 10, applied=110, durable=20), LogDecision(flush=True, compact_to=20)),
         # most of it is: no new flush for the rest
         (LogView(2, 110, 10, applied=110, durable=90), LogDecision(compact_to=90)),
-        # an active follower behind keeps its entries
-        (LogView(2, 110, 10, 110, 110, matched={9: 30}, active={9: True}), LogDecision(compact_to=30)),
-        # a dead one does not
-        (LogView(2, 110, 10, 110, 110, matched={9: 30}, active={9: False}), LogDecision(compact_to=100)),
-        # nor one that would keep too much
-        (LogView(2, 110, 5_001, 110, 110, matched={9: 30}, active={9: True}), LogDecision(compact_to=100)),
-        # a snapshot on its way keeps what follows it
-        (LogView(2, 110, 10, 110, 110, snapshots={9: 40}), LogDecision(compact_to=40)),
-        # all of it is needed: wait
-        (LogView(2, 110, 10, 110, 110, matched={9: 1}, active={9: True}), LogDecision()),
         # big entries: the reserve is bounded in bytes as well
         (LogView(2, 11, 1_500, applied=11, durable=11), LogDecision(compact_to=8)),
         # pinned: without a reserve, never above what is applied
         (LogView(2, 50, 10, applied=40, durable=40, pinned=50), LogDecision(compact_to=40)),
         (LogView(2, 50, 10, applied=50, durable=30, pinned=50), LogDecision(flush=True, compact_to=30)),
         (LogView(60, 59, 0, applied=59, durable=59, pinned=50), LogDecision()),
-        # nor, for a while, above what others need
-        (LogView(2, 50, 10, 50, 50, snapshots={9: 20}, pinned=30), LogDecision(compact_to=20)),
-        (LogView(2, 50, 10, 50, 50, snapshots={9: 20}, pinned=30, put_off=8), LogDecision(compact_to=30)),
     ],
 )
 def test_decisions_about_a_log(view: LogView, decision: LogDecision) -> None:
@@ -340,43 +327,7 @@ def test_outcomes_after_an_install_are_committed_again() -> None:
 
 
 def test_many_groups_share_the_memory_for_logs() -> None:
-    policy = LogPolicy(bytes_max=16 << 20, kept_bytes_max=64 << 20, process_bytes_max=256 << 20)
-    assert policy.shared_by(0) == policy.shared_by(1) == policy.shared_by(16, keeping=4) == policy
+    policy = LogPolicy(bytes_max=16 << 20, process_bytes_max=256 << 20)
+    assert policy.shared_by(0) == policy.shared_by(1) == policy.shared_by(16) == policy
     assert policy.shared_by(64).bytes_max == 4 << 20
     assert policy.shared_by(10_000).bytes_max == 1 << 20
-    kept = [policy.shared_by(64, keeping).kept_bytes_max >> 20 for keeping in (0, 1, 8, 64)]
-    assert kept == [64, 64, 32, 4]
-
-
-def test_a_busy_group_among_many_gets_a_new_replica() -> None:
-    policy = LogPolicy().shared_by(64)
-    on_its_way = LogView(2, 110, 5 << 20, applied=110, durable=110, snapshots={9: 40})
-    assert decide(on_its_way, policy) == LogDecision(compact_to=40)
-    catching_up = LogView(41, 210, 8 << 20, applied=210, durable=210, matched={9: 60}, active={9: True})
-    assert decide(catching_up, policy) == LogDecision(compact_to=60)
-
-
-def test_what_groups_keep_for_others_is_bounded_for_all_together() -> None:
-    host = FakeHost()
-    host.known = [1, 2, 3, 4, 5]
-    driver = Driver(host, HostCodes.of(CODES), send=lambda node, frame: None)
-    for group in host.known:
-        driver.open_group(group, ListMachine(index=110))
-    for _ in range(2):
-        for group in host.known:
-            status = FakeStatus(group, last_index=110, log_bytes=60 << 20, pending_snapshot={9: 40})
-            driver.checked([group], [status])
-    # Five times 60 MiB are too much: one group gives up, and the others have room again.
-    assert [index for _, index in host.called("compact")] == [40, 40, 40, 40, 40, 96, 40, 40, 40, 40]
-
-
-def test_the_host_waits_for_others_and_gets_its_way_in_the_end() -> None:
-    host = FakeHost()
-    host.known = [7]
-    driver = Driver(host, HostCodes.of(CODES), send=lambda node, frame: None)
-    driver.open_group(7, ListMachine(index=60))
-    for _ in range(10):
-        host.polled.compactions_wanted.append((7, 50))
-        driver.turn(0)
-        driver.checked([7], [FakeStatus(7, last_index=60, log_bytes=10, pending_snapshot={9: 20})])
-    assert [index for _, index in host.called("compact")] == [20] * 8 + [50, 20]

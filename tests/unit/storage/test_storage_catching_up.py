@@ -8,8 +8,8 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
-from flotta_consensus.api import ReadOutcome, ReadReady, Unknown
-from flotta_storage.replicas.catching_up import CatchingUp, summary
+from flotta_consensus.api import ReadOutcome, ReadReady, Unknown, replica_id
+from flotta_storage.replicas.catching_up import CatchingUp, starved_notice, summary
 from flotta_storage.replicas.health import PATIENCE_CHECKS, HealthMonitor
 from flotta_storage.replicas.replica_table import Replica, ReplicaTable
 
@@ -112,3 +112,10 @@ async def test_who_asks_gets_the_truth_of_this_moment(outcome: ReadOutcome) -> N
 
 def test_nothing_to_tell() -> None:
     assert summary({}, 0) == ""
+
+
+def test_a_leader_names_the_replicas_that_cannot_catch_up() -> None:
+    replicas, node_ids = Node().replicas, {4: "node-4"}
+    assert starved_notice({}, replicas, node_ids) == starved_notice({99: [replica_id(4, 1)]}, replicas, node_ids) == ""
+    notice = starved_notice({2: [replica_id(5, 2)], 1: [replica_id(4, 1)]}, replicas, node_ids)
+    assert notice.startswith("the replica of shard-1 on node-4 (and 1 more) cannot catch up: ")

@@ -41,6 +41,7 @@ from flotta_consensus.core.log_compaction import compact_log
 from flotta_consensus.core.open_proposals import ProposeManyDone
 from flotta_consensus.core.replicas import DriverLimits, refuse_damaged
 from flotta_consensus.core.snapshots import GroupSnapshots
+from flotta_consensus.core.spill import disk_budget, group_budget
 
 __all__ = ["Driver", "DriverLimits"]
 
@@ -48,6 +49,7 @@ Send = Callable[[int, bytes], None]
 """(node_num, frame): gives a frame to the transport, which may lose it. Must not block."""
 
 _NO_EFFECTS: Final = Effects()
+SPILL_CHECK_MS: Final = 1_000  # a spill is also checked while its log does not grow
 
 
 class Driver(GroupSnapshots):
@@ -72,6 +74,7 @@ class Driver(GroupSnapshots):
         """(link, frame, is_request): sends an answer to a link, or, with `is_request`, takes a request that the host
         could not serve. A host with links calls it only for links that have ended."""
         self._now_ms = 0
+        self._spill_check_ms = 0
         self._log_share = 0, self._limits.log  # the number of groups, and what each may use
         self.behind = False
         """The last turn left entries for the next one. Callers serve other work in between."""
@@ -225,6 +228,10 @@ class Driver(GroupSnapshots):
             self.on_answer(*answer)
         self._take(polled)
         self.expire(now_ms)
+        if self._spilling and now_ms >= self._spill_check_ms:
+            self._spill_check_ms = now_ms + SPILL_CHECK_MS
+            for group in self._spilling.values():
+                self._touch(group).check_due = True
         if self._touched:
             self._start_slow_work()
         if not self._effects:  # nearly always
@@ -348,18 +355,26 @@ class Driver(GroupSnapshots):
             group.check_due, group.checking = False, True
             self._effects.checks.append(group.number)
 
-    def checked(self, groups: Sequence[int], statuses: Sequence[GroupStatus]) -> None:
+    def checked(self, groups: Sequence[int], statuses: Sequence[GroupStatus], free_bytes: int | None = None) -> None:
         """Answers `Effects.checks`: compacts logs, and starts flushes. The statuses may lack groups that were removed
-        meanwhile."""
+        meanwhile. `free_bytes`: the free space on the log's disk; None: unknown."""
         for number in groups:
             if number in self._groups:
                 self._touch(self._groups[number]).checking = False
-        keeping = sum(group.keeping for group in self._groups.values())
-        policy = self._limits.log.shared_by(len(self._groups), keeping)
+        policy = self._limits.log.shared_by(len(self._groups))
+        budget = policy.spill_bytes_max
+        if free_bytes is not None:
+            spilled_bytes = sum(group.spill_bytes for group in self._spilling.values())
+            budget = min(budget, disk_budget(free_bytes + spilled_bytes, policy.disk_reserve_bytes))
         for status in statuses:
             group = self._groups.get(status.group)
-            if group is not None and group.phase is GroupPhase.OPEN:
-                compact_log(group, status, self._host, policy, self._failpoints, self._effects)
+            if group is None or group.phase is not GroupPhase.OPEN:
+                continue
+            self._spilling.pop(group.number, None)
+            limit = group_budget(budget, [other.spill_bytes for other in self._spilling.values() if other.spill_bytes])
+            compact_log(group, status, self._host, policy, limit, self._failpoints, self._effects)
+            if group.spill_bytes or group.spill_drops:
+                self._spilling[group.number] = group
 
     def flushed(self, group: int, index: int) -> None:
         """Answers `Flush`, which made the state durable up to `index`."""

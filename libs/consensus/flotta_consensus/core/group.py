@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from flotta_native import Membership
+from flotta_native import Membership, RaftHost
 
 from flotta_consensus.api import (
     EntryKind,
@@ -84,8 +84,9 @@ class Group:
     check_due: bool = True
     checking: bool = False
     pinned: int = 0  # the host wants entries up to here compacted
-    put_off: int = 0  # checks in a row that left such entries
-    keeping: bool = False  # followers and snapshots need more of the log than the group's share
+    spill_bytes: int = 0  # estimated at the last check
+    # By follower: how often the entries that it needed were dropped for lack of space, since it last had caught up.
+    spill_drops: Counter[int] = field(default_factory=Counter)
     is_damaged: bool = False  # until a snapshot has replaced the state
 
     def ready(self) -> None:
@@ -133,7 +134,10 @@ class Group:
 
 
 class Applier:
-    def __init__(self, codes: HostCodes, waiters: Waiters, failpoints: Failpoints, entries_max: int) -> None:
+    def __init__(
+        self, host: RaftHost, codes: HostCodes, waiters: Waiters, failpoints: Failpoints, entries_max: int
+    ) -> None:
+        self._host = host
         self._codes = codes
         self._waiters = waiters
         self._failpoints = failpoints
@@ -167,6 +171,8 @@ class Applier:
         answered: dict[int, int] = {}  # plain puts: the revision that the client was told, by index
         for position, (_, index, term, request_id, kind, payload) in enumerate(items):
             if index < next_index:
+                if kind == codes.apply_snapshot:
+                    self._host.snapshot_installed(group.number, index)
                 continue  # delivered again after a restart
             if kind == codes.apply_snapshot:
                 self._run(group, entries, requests, answered)

@@ -2,29 +2,25 @@
 
 A log is checked after the start, after it has grown by a quarter of its bounds, after each flush, and when the host
 wants to delete an old segment file. If the log is above its bounds, or has entries in that file, `compact_log` removes
-its oldest entries, as `decide` says:
+its oldest entries, as `decide` says. Those that followers still need move to the group's spill (`spill.py`), so no
+follower makes the log grow or pins a segment.
 
-- Invariant: an entry is removed only if a completed flush of the state machine covers it.
-- A leader keeps the entries that a live follower lacks, and those after a snapshot under way. Otherwise a busy group
-  would never get a new replica: each snapshot would be too old when it arrives.
-- A log above `kept_bytes_max` keeps nothing for others. A follower that then lacks entries gets a snapshot.
-- When there are several segment files, the host asks to remove the entries in the oldest one. At `put_off_max` checks
-  in a row, entries that followers need are kept all the same. Then they are removed, too.
+Invariant: an entry is removed only if a completed flush of the state machine covers it.
 
-Example: a log is above its bounds, entries up to 90,000 are applied, a flush covers 80,000, and a live follower has
-70,000. The log is cut up to 70,000.
+Example: a log is above its bounds, entries up to 90,000 are applied, and a flush covers 80,000. The log is cut up to
+80,000.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 
 from flotta_native import GroupStatus, RaftHost
 
 from flotta_consensus.api import Failpoints
-from flotta_consensus.core.effects import Effects, Flush
+from flotta_consensus.core.effects import Effects, Flush, HostEvent
 from flotta_consensus.core.group import Group
+from flotta_consensus.core.spill import Follower, SpillView, decide_spill, is_responding
 
 _SHARE_BYTES_MIN = 1 << 20  # each log may have this much, however many logs there are
 
@@ -38,22 +34,14 @@ class LogPolicy:
     # Newest entries that stay, so that a follower can be away for a moment. They fill at most half of the bounds above,
     # and go if they hold an old segment file.
     reserve_entries: int = 5_000
-    kept_bytes_max: int = 64 << 20  # a larger log keeps nothing for followers and snapshots
-    # Shared by all logs, as long as each share is `_SHARE_BYTES_MIN` or more; as much again for entries that are kept
-    # for others.
-    process_bytes_max: int = 256 << 20
-    put_off_max: int = 8  # checks at which followers come before the host's wish; each can cost a segment on disk
+    spill_bytes_max: int = 1 << 40  # for the spills of all groups; usually the disk sets a lower limit
+    process_bytes_max: int = 256 << 20  # shared by all logs, as long as each share is `_SHARE_BYTES_MIN` or more
+    disk_reserve_bytes: int = 512 << 20  # free space that spills leave alone
 
-    def shared_by(self, groups: int, keeping: int = 0) -> LogPolicy:
-        """The policy for each of `groups` groups, of which `keeping` keep more than their share for others."""
-        bytes_max = min(self.bytes_max, self._share(groups))
-        kept_bytes_max = min(self.kept_bytes_max, self._share(keeping))
-        if bytes_max == self.bytes_max and kept_bytes_max == self.kept_bytes_max:
-            return self
-        return replace(self, bytes_max=bytes_max, kept_bytes_max=kept_bytes_max)
-
-    def _share(self, groups: int) -> int:
-        return max(self.process_bytes_max // max(groups, 1), _SHARE_BYTES_MIN)
+    def shared_by(self, groups: int) -> LogPolicy:
+        """The policy for each of `groups` groups."""
+        share = max(self.process_bytes_max // max(groups, 1), _SHARE_BYTES_MIN)
+        return self if share >= self.bytes_max else replace(self, bytes_max=share)
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,11 +51,7 @@ class LogView:
     log_bytes: int
     applied: int
     durable: int  # covered by a completed flush
-    matched: Mapping[int, int] = field(default_factory=dict)  # at a leader: the last index that each replica has
-    active: Mapping[int, bool] = field(default_factory=dict)  # at a leader: whether a replica has answered lately
-    snapshots: Mapping[int, int] = field(default_factory=dict)  # by receiver: index of the one under way; key 0: unsent
     pinned: int = 0  # the host wants entries up to here gone, since they hold old segment files
-    put_off: int = 0  # checks in a row that left such entries
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,8 +63,7 @@ class LogDecision:
 def decide(view: LogView, policy: LogPolicy) -> LogDecision:
     entries = max(view.last_index - view.first_index + 1, 0)
     full = view.log_bytes > policy.bytes_max or entries > policy.entries_max
-    insists = view.put_off >= policy.put_off_max
-    target = min(view.pinned, view.applied if insists else _needed_above(view, policy))
+    target = min(view.pinned, view.applied)
     if full:
         target = max(target, _reclaimable(view, policy, entries))
     if target < view.first_index:
@@ -95,33 +78,41 @@ def decide(view: LogView, policy: LogPolicy) -> LogDecision:
 
 
 def compact_log(
-    group: Group, status: GroupStatus, host: RaftHost, policy: LogPolicy, failpoints: Failpoints, effects: Effects
+    group: Group,
+    status: GroupStatus,
+    host: RaftHost,
+    policy: LogPolicy,
+    spill_bytes_max: int,
+    failpoints: Failpoints,
+    effects: Effects,
 ) -> None:
     """Check one group's log: remove the entries that may go, and start a flush if more could go after it."""
-    snapshots = dict(status.pending_snapshot)
-    if group.build is not None:
-        snapshots[0] = group.build.index
     view = LogView(
         first_index=status.first_index,
         last_index=status.last_index,
         log_bytes=status.log_bytes,
         applied=group.machine.applied_index(),
         durable=group.machine.durable_index(),
-        matched=status.matched,
-        active=status.recent_active,
-        snapshots=snapshots,
         pinned=group.pinned,
-        put_off=group.put_off,
     )
-    group.keeping = keeps_for_others(view, policy)
     decision = decide(view, policy)
-    if group.pinned:
-        kept = max(decision.compact_to, view.first_index - 1) < min(view.pinned, view.applied)
-        group.put_off = group.put_off + 1 if kept else 0
-    if decision.compact_to:
+    spill_view = _spill_view(group, status, decision.compact_to)
+    spill = decide_spill(spill_view, spill_bytes_max)
+    group.spill_bytes = spill.spill_bytes
+    if spill.dropped:
+        text = f"the entries for replicas {sorted(spill.dropped)} need more than {spill_bytes_max} bytes of disk"
+        effects.events.append(HostEvent(group.number, "spill_dropped", spill_view.compact_to, text))
+    group.spill_drops.update(spill.dropped)
+    for replica in list(group.spill_drops):
+        follower = spill_view.followers.get(replica)
+        is_gone = follower is None or not is_responding(follower, spill_view.compacted)
+        if is_gone or status.matched[replica] >= spill_view.compact_to:
+            del group.spill_drops[replica]
+    if decision.compact_to or status.spill_bytes:
         failpoints.reach("consensus.before_compact")
-        host.compact(group.number, decision.compact_to)
-        if group.built is not None and group.built.index < decision.compact_to:
+        host.compact(group.number, decision.compact_to, spill.after)
+        floor = spill_view.compact_to if spill.after is None else spill.after
+        if group.built is not None and group.built.index < floor:
             group.drop_built(effects)  # a receiver of this snapshot would lack the entries after it
     if decision.flush and not group.flushing:
         group.flushing = True
@@ -130,22 +121,23 @@ def compact_log(
         group.pinned = 0
 
 
-def keeps_for_others(view: LogView, policy: LogPolicy) -> bool:
-    """Whether followers and snapshots need more of this log than its share."""
-    entries = max(view.last_index - view.first_index + 1, 1)
-    needed = view.last_index - max(_needed_above(view, policy), view.first_index - 1)
-    return needed * view.log_bytes > entries * policy.bytes_max
+def _spill_view(group: Group, status: GroupStatus, compact_to: int) -> SpillView:
+    compacted = status.first_index - 1
+    return SpillView(
+        floor=status.spill_first_index - 1,
+        compacted=compacted,
+        compact_to=max(compact_to, compacted),
+        entry_bytes=max(status.log_bytes // max(status.last_index - compacted, 1), 1),
+        spill_bytes=status.spill_bytes,
+        followers={
+            replica: Follower(follower.needs_after, follower.silent_ms)
+            for replica, follower in status.followers.items()
+        },
+        snapshots=[snapshot.index for snapshot in (group.build, group.built) if snapshot is not None],
+    )
 
 
 def _reclaimable(view: LogView, policy: LogPolicy, entries: int) -> int:
     bytes_per_entry = max(view.log_bytes // max(entries, 1), 1)
     reserve = min(policy.reserve_entries, policy.bytes_max // 2 // bytes_per_entry, policy.entries_max // 2)
-    return min(view.applied - reserve, _needed_above(view, policy))
-
-
-def _needed_above(view: LogView, policy: LogPolicy) -> int:
-    """Entries after this index are kept for live followers and for receivers of snapshots."""
-    if view.log_bytes > policy.kept_bytes_max:
-        return view.applied
-    behind = [matched for replica, matched in view.matched.items() if view.active.get(replica, False)]
-    return min([view.applied, *behind, *view.snapshots.values()])
+    return view.applied - reserve

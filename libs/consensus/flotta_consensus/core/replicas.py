@@ -29,6 +29,8 @@ from flotta_consensus.core.log_compaction import LogPolicy
 from flotta_consensus.core.open_proposals import Waiters
 from flotta_consensus.core.read_barriers import Barriers, GroupReads, ReadRetry
 
+STARVED_DROPS = 2  # after the first drop, a follower may still catch up from a snapshot
+
 
 @dataclass(frozen=True, slots=True)
 class DriverLimits:
@@ -53,9 +55,10 @@ class Replicas:
         self._groups: dict[int, Group] = {}
         self._led: set[int] = set()
         self._touched: dict[int, Group] = {}  # something happened to these groups, so slow work may be due
+        self._spilling: dict[int, Group] = {}  # groups with a spill, or with followers whose spill was dropped
         self._waiters = Waiters(self._limits.waiters_max)
         self._barriers = Barriers(self._limits.reads_max, self._waiters.new_id)
-        self._applier = Applier(codes, self._waiters, self._failpoints, self._limits.apply_entries_max)
+        self._applier = Applier(host, codes, self._waiters, self._failpoints, self._limits.apply_entries_max)
         self._effects = Effects()
         self._closed = False
         self.renews = self._limits.renews
@@ -173,6 +176,15 @@ class Replicas:
         found = self._groups.get(group)
         return {} if found is None else dict(found.snapshot_steps)
 
+    def starved_followers(self) -> dict[int, list[int]]:
+        """By group: the followers that cannot catch up, because the entries that they need have repeatedly outgrown the
+        free space on this disk."""
+        starved = {
+            number: sorted(replica for replica, drops in group.spill_drops.items() if drops >= STARVED_DROPS)
+            for number, group in self._spilling.items()
+        }
+        return {number: replicas for number, replicas in starved.items() if replicas}
+
     def _apply(self, group: Group, items: Sequence[HostApply]) -> None:
         self._touch(group)
         try:
@@ -201,6 +213,7 @@ class Replicas:
         self._failpoints.reach("consensus.after_destroy")
         del self._groups[group.number]
         self._led.discard(group.number)
+        self._spilling.pop(group.number, None)
         self._effects.superseded.append((group.number, 0))
         if group.removed_done is not None:
             group.removed_done()

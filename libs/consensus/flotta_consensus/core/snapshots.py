@@ -6,7 +6,8 @@
    `SendSnapshot`.
 3. The receiver stores the file. Then its host takes the message. A turn returns `InstallSnapshot` if the log lacks
    entries of the snapshot, or if the replica has asked for it because its state is damaged.
-4. `install` replaces the receiver's state, and goes on with the entries that came meanwhile.
+4. `install` replaces the receiver's state, and continues with the entries that came meanwhile. The host accepts only a
+   limited amount of them; the others wait in the leader's spill (`spill.py`).
 
 The caller reports the progress and the end of these effects through the public methods.
 """
@@ -95,6 +96,7 @@ class GroupSnapshots(Replicas):
             if installing.machine.applied_index() != install.index:
                 raise GroupError(f"group {group}: restored to {installing.machine.applied_index()}")
             installing.phase, installing.is_damaged = GroupPhase.OPEN, False
+            self._host.snapshot_installed(group, install.index)
         installing.install, installing.install_handed_out = None, False
         deferred, installing.deferred = installing.deferred, []
         if installing.phase is GroupPhase.OPEN:

@@ -175,6 +175,7 @@ class SimNode(ABC):
                 segment_bytes=raft.segment_bytes,
                 message_bytes_max=raft.message_bytes_max,
                 inflight_messages_max=raft.inflight_messages_max,
+                unapplied_bytes_max=raft.unapplied_bytes_max,
                 poll_bytes_max=raft.poll_bytes_max,
                 snapshot_timeout_ticks=raft.snapshot_timeout_ticks,
                 apply_delay_ms=apply_delay_ms,
@@ -185,7 +186,7 @@ class SimNode(ABC):
             raise SafetyViolation(f"{self.name} refuses its own log after a crash: {damage}") from damage
         policy = LogPolicy(
             bytes_max=1 << 20, entries_max=raft.compact_entries, reserve_entries=raft.compact_entries // 4,
-            kept_bytes_max=2 << 10,
+            spill_bytes_max=raft.spill_bytes_max,
         )  # fmt: skip
         self._driver = Driver(
             self._host,

@@ -51,13 +51,13 @@ class SnapshotShipping:
                 files.delete(name)
 
     def carry_out(self, effects: Effects) -> None:
-        later = self._process.later
+        later, work_ms = self._process.later, self._process.world.raft.snapshot_work_ms
         for build in effects.builds:
-            later(1, 40, partial(self._build, build))
+            later(work_ms + 1, work_ms + 40, partial(self._build, build))
         for offer in effects.sends:
             later(1, 10, partial(self._send, offer))
         for install in effects.installs:
-            later(1, 40, partial(self._install, install))
+            later(work_ms + 1, work_ms + 40, partial(self._install, install))
         for group, first_kept in effects.superseded:
             for name in self._process.files.names():
                 if is_superseded(name, group, first_kept):

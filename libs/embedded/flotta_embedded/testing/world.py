@@ -57,6 +57,9 @@ class RaftProfile:
     poll_bytes_max: int = 512 << 10
     snapshot_timeout_ticks: int = 40
     compact_entries: int = 40  # a log with more entries than this is compacted
+    spill_bytes_max: int = 2 << 10
+    unapplied_bytes_max: int = 2 << 10
+    snapshot_work_ms: int = 0  # building a snapshot takes this much longer, and so does installing it
     flush_every_ms: int = 400
     apply_delay_ms: int = 0  # how late followers may learn of a commit, and apply it; 0 on coordinators
     in_step: bool = False  # all leaders of a host send their heartbeats at the same time

@@ -108,6 +108,10 @@ class NodeMetrics:
             "Log entries that are committed and not yet applied, of the replica with the most.",
         ).set_function(lambda: health.lag_entries)
         gauge("flotta_storage_log_bytes", "Bytes of live Raft log entries.").set_function(lambda: health.log_bytes)
+        gauge(
+            "flotta_storage_spill_bytes",
+            "Bytes on disk of log entries that are kept for replicas that catch up.",
+        ).set_function(lambda: sum(status.spill_bytes for status in health.statuses.values()))
         gauge("flotta_storage_compactions_waiting", "Replicas that an operator wants compacted.").set_function(
             lambda: compactor.waiting
         )

@@ -15,7 +15,7 @@ from functools import partial
 from typing import Final
 
 import flotta_native
-from flotta_consensus.api import ReadOutcome, ReadReady
+from flotta_consensus.api import ReadOutcome, ReadReady, node_of
 from flotta_consensus.groups import Groups
 
 from flotta_storage.replicas.replica_table import Replica, ReplicaTable
@@ -86,6 +86,24 @@ class CatchingUp:
         outcomes = await asyncio.gather(*(self._host.read_barrier(one.group, BARRIER_MS) for one in asked))
         answered = zip(asked, outcomes, strict=True)
         return {one.shard_id: self.lack(one) for one, outcome in answered if not isinstance(outcome, ReadReady)}
+
+
+def starved_notice(starved: Mapping[int, Sequence[int]], replicas: ReplicaTable, node_ids: Mapping[int, str]) -> str:
+    """A leader's notice about followers that cannot catch up; empty if there are none. `starved`: their replica ids, by
+    group. `node_ids`: by node number."""
+    names = [
+        f"{replica.shard_id} on {node_ids.get(node_of(follower), f'node number {node_of(follower)}')}"
+        for group, followers in sorted(starved.items())
+        if (replica := replicas.of_group(group)) is not None
+        for follower in followers
+    ]
+    if not names:
+        return ""
+    more = f" (and {len(names) - 1} more)" if len(names) > 1 else ""
+    return (
+        f"the replica of {names[0]}{more} cannot catch up: the writes that it lacks do not fit on this node's disk. "
+        "Add disk space here, check the disk and network of that node, or reduce writes until it has caught up"
+    )
 
 
 def summary(lacking: Mapping[int, str], lag_entries: int) -> str:
