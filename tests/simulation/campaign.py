@@ -18,7 +18,8 @@ from pathlib import Path
 from cluster_profile import ClusterProfile, draw_cluster
 from cluster_world import run_cluster
 from lock_world import run_locks
-from shard_world import RunResult, run_seed
+from shard_catch_up import CatchUpWorld, is_catch_up
+from shard_world import RunResult, run_seed, run_world
 from sim.profile import draw_profile
 
 HERE = Path(__file__).parent
@@ -56,11 +57,24 @@ _COMMONLY_TOLD = (
     "packets_lost", "packets_duplicated", "packets_replayed", "clogs", "slow_disks", "full_disks",
 )  # fmt: skip
 
+
+def _run_shards(seed: int, echo: Callable[[str], None] | None) -> RunResult:
+    plain = seed in marked_seeds(SHARDS.corpus)
+    if is_catch_up(seed) and not plain:
+        return run_world(lambda: CatchUpWorld(seed, echo), echo)
+    return run_seed(draw_profile(seed, plain=plain), echo)
+
+
 SHARDS = Simulator(
     "sim",
     HERE / "corpus.txt",
-    lambda seed, echo: run_seed(draw_profile(seed, plain=seed in marked_seeds(SHARDS.corpus)), echo),
-    {**_COMMON, "puts_without_python": "puts without Python", "changes_told": "changes told to readers"},
+    _run_shards,
+    {
+        **_COMMON,
+        "puts_without_python": "puts without Python",
+        "changes_told": "changes told to readers",
+        "catch_ups": "catch-ups under writes",
+    },
     (
         *_COMMONLY_TOLD, "unknown_that_happened", "log_entries_compared", "promises_compared", "replicas_removed",
         "joint_changes", "transfers_asked", "older_disks",

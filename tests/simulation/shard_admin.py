@@ -115,6 +115,13 @@ class Admin:
                 "admin", f"group {group} should have voters {[hex(target) for target in sorted(targets)]}"
             )
 
+    def add_voter(self, group: int, node: int) -> int:
+        """Place a new replica on a node, and make it a target. Returns its id."""
+        replica = self.fresh(node)
+        self._processes[node].place(group, replica, ())
+        self._targets[group] = frozenset({*self._configurations.members(group).voters, replica})
+        return replica
+
     def step(self, group: int) -> None:
         """One step towards the targets, at whoever leads."""
         leader = self.leader_of(group)
@@ -141,6 +148,7 @@ class Admin:
             matched=status.matched,
             active=status.recent_active,
             snapshots=frozenset(status.pending_snapshot),
+            installing=frozenset(replica for replica, follower in status.followers.items() if follower.installing),
         )
         step = next_step(view, Intent(targets), self._catch_up_entries)
         if isinstance(step, ChangeMembers):

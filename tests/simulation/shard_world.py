@@ -350,8 +350,12 @@ def check_time_goes_on(wait: Callable[[int], None], times_ms: Callable[[], dict[
 
 def run_seed(profile: Profile, echo: Callable[[str], None] | None = None) -> RunResult:
     """Run one seed to its end, or to the step that broke something."""
+    return run_world(lambda: ShardWorld(profile, echo), echo)
+
+
+def run_world(make: Callable[[], ShardWorld], echo: Callable[[str], None] | None) -> RunResult:
     with muted_logs():
-        return _run(ShardWorld(profile, echo), echo)
+        return _run(make(), echo)
 
 
 def _run(world: ShardWorld, echo: Callable[[str], None] | None) -> RunResult:

@@ -123,7 +123,8 @@ class StorageSettings(TracedSettings):
     catch_up_entries: int = Field(
         default=256,
         ge=1,
-        description="A new replica becomes a voter only once it lacks at most this many entries of the leader's log.",
+        description="A new replica becomes a voter only once it lacks at most this many entries of the leader's log, "
+        "not counting those of the last `duties_ms`.",
     )
     regatta_metrics: bool = Field(
         default=False,

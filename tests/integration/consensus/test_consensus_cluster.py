@@ -359,11 +359,13 @@ async def test_a_learner_catches_up_from_one_snapshot_however_much_is_written_me
         return await send(offer, path, progress)
 
     leader.transport.send_snapshot = send_late  # type: ignore[method-assign]
-    await leader.host.change_membership(GROUP, [("learner", replica(2))], STEP_MS)
-    await until(lambda: bool(offers), "the snapshot is offered")
-    while (status := await leader.host.status(GROUP)) is not None and status.first_index < offers[0].index + 500:
-        await write(cluster, ["x" * 2_000] * 100)
+    try:
+        await leader.host.change_membership(GROUP, [("learner", replica(2))], STEP_MS)
+        await until(lambda: bool(offers), "the snapshot is offered")
+        while (status := await leader.host.status(GROUP)) is not None and status.first_index < offers[0].index + 500:
+            await write(cluster, ["x" * 2_000] * 100)
+    finally:
+        written.set()  # the host cannot close while the send waits
     assert status is not None and status.spill_bytes > 10 * SMALL_LOG.bytes_max
-    written.set()
     await equal([leader, newcomer])
     assert len(offers) == 1

@@ -201,3 +201,25 @@ def test_a_shard_whose_new_replica_was_not_made_yet_lacks_the_whole_log_there() 
     intent = Intent(frozenset({1, 2, 4}))
     view = leader(1, [1, 2, 3])
     assert progress_of(view, intent, next_step(view, intent)) == LearnerProgress({4: LAST})
+
+
+def test_a_learner_of_a_busy_shard_need_not_have_the_entries_in_flight() -> None:
+    intent, view = Intent(frozenset({1, 2, 4})), leader(1, [1, 2, 3], [4], behind=[2, 3, 4])
+    assert isinstance(next_step(replace(view, recent_index=LAST - 4_000), intent), Wait)
+    promotion = ChangeMembers((("voter", 4), ("remove", 3)))
+    assert next_step(replace(view, recent_index=LAST - 5_000), intent) == promotion
+
+
+def test_a_replica_that_installs_a_snapshot_neither_votes_nor_leads() -> None:
+    intent, view = Intent(frozenset({1, 2, 4})), replace(leader(1, [1, 2, 3], [4]), installing=frozenset({2, 4}))
+    step = next_step(view, intent)
+    assert isinstance(step, Wait)
+    assert progress_of(view, intent, step) == LearnerProgress({4: 0}, True, step.reason, installing=True)
+    assert next_leader(view) == 3
+
+
+def test_the_installs_of_a_starved_replica_are_no_progress() -> None:
+    intent = Intent(frozenset({1, 2, 4}))
+    view = replace(leader(1, [1, 2, 3], [4], behind=[4]), installing=frozenset({4}), starved=frozenset({4}))
+    progress = progress_of(view, intent, next_step(view, intent))
+    assert progress is not None and not progress.installing and "cannot catch up" in progress.waits_for

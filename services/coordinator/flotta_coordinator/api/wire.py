@@ -303,6 +303,7 @@ def progress(report: cluster_pb2.ShardReport) -> ReportedProgress | None:
         said.copying,
         said.waits_for,
         {lag.replica_id: lag.copied for lag in said.lags},
+        said.installing,
     )
 
 

@@ -74,7 +74,9 @@ def _progress_message(progress: LearnerProgress | None) -> pb.MoveProgress | Non
         pb.ReplicaLag(replica_id=replica, entries=lag, copied=progress.copied.get(replica, 0))
         for replica, lag in progress.lags.items()
     ]
-    return pb.MoveProgress(lags=lags, copying=progress.copying, waits_for=progress.waits_for)
+    return pb.MoveProgress(
+        lags=lags, copying=progress.copying, waits_for=progress.waits_for, installing=progress.installing
+    )
 
 
 _Sight = tuple[object, ...]

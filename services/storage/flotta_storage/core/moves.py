@@ -37,16 +37,20 @@ class LeaderView:
     # Number of signs of progress of each snapshot under way, by the replica that gets it. Key 0: the snapshot that is
     # being written.
     snapshot_steps: Mapping[int, int] = field(default_factory=dict)
+    installing: frozenset[int] = frozenset()  # replicas that have a snapshot and are installing it
+    starved: frozenset[int] = frozenset()  # replicas whose entries have repeatedly outgrown the leader's disk
+    recent_index: int | None = None  # `last_index` a moment ago; None: unknown
 
     def close(self, replica: int, entries: int) -> bool:
-        """Whether the replica answers, and lacks at most `entries` entries of the leader's log."""
+        """Whether the replica answers, and lacks at most `entries` entries of the leader's log as it was a moment ago.
+        Newer entries do not count: a busy shard always has more than `entries` of them in flight."""
         if replica == self.replica:
             return True
-        if replica in self.snapshots or not self.active.get(replica, False):
+        if replica in self.snapshots or replica in self.installing or not self.active.get(replica, False):
             return False
         matched = self.matched.get(replica, 0)
         # A replica that has acknowledged nothing may be empty, however short the log is, and then it casts no vote.
-        return matched > 0 and matched + entries >= self.last_index
+        return matched > 0 and matched + entries >= (self.recent_index or self.last_index)
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,9 +64,10 @@ class Intent:
 @dataclass(frozen=True, slots=True)
 class LearnerProgress:
     lags: Mapping[int, int]  # replica that is to become a voter -> entries of the log that it still lacks
-    copying: bool = False  # a snapshot for one of them is being written or sent
+    copying: bool = False  # a snapshot for one of them is being written, sent or installed
     waits_for: str = ""  # why the next step cannot be taken yet
     copied: Mapping[int, int] = field(default_factory=dict)  # replica -> signs of progress of its snapshot
+    installing: bool = False  # one of them is installing its snapshot, and may still catch up
 
 
 @dataclass(frozen=True, slots=True)
@@ -122,14 +127,17 @@ def progress_of(view: LeaderView, intent: Intent, step: MoveStep) -> LearnerProg
     lags = {replica: max(0, view.last_index - view.matched.get(replica, 0)) for replica in sorted(coming)}
     steps = view.snapshot_steps
     copied = {replica: so_far for replica in lags if (so_far := steps.get(0, 0) + steps.get(replica, 0))}
-    copying = bool(copied) or not view.snapshots.isdisjoint(coming)
-    return LearnerProgress(lags, copying, step.reason if isinstance(step, Wait) else "", copied)
+    copying = bool(copied) or not view.snapshots.isdisjoint(coming) or not view.installing.isdisjoint(coming)
+    installing = not view.installing.isdisjoint(coming - view.starved)
+    return LearnerProgress(lags, copying, step.reason if isinstance(step, Wait) else "", copied, installing)
 
 
 def _change_voters(
     view: LeaderView, voters: frozenset[int], targets: frozenset[int], catch_up_entries: int
 ) -> MoveStep:
     behind = sorted(replica for replica in targets - voters if not view.close(replica, catch_up_entries))
+    if starved := sorted(view.starved.intersection(behind)):
+        return Wait(f"replicas {starved} cannot catch up: the writes that they lack do not fit on its disk")
     if behind:
         return Wait(f"replicas {behind} are still catching up")
     near = [replica for replica in targets if view.close(replica, catch_up_entries)]

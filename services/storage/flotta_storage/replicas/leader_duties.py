@@ -19,6 +19,7 @@ from itertools import count
 import flotta_native
 from flotta_cluster.request_kinds import CLEAR_ENTRIES
 from flotta_consensus.api import Committed, Rejected, StateDamaged
+from flotta_consensus.core.spill import SPILLED_SILENCE_MS_MAX
 from flotta_consensus.groups import Groups
 from flotta_runtime.logging import get_logger
 
@@ -51,6 +52,7 @@ EXPIRE_TIMEOUT_MS = 5_000
 TIME_LOST_MS = 10_000  # group time that a shard ahead of the clocks may lose with its leader
 LOOK_AT_ALL_ROUNDS = 10
 TRANSFER_PAUSE_MS = 2_000  # a transfer may fail; it is repeated after this pause
+RECENT_MS = 1_000  # a replica is close to the log if it has what the last round saw, unless that is older than this
 
 
 class LeaderDuties:
@@ -67,6 +69,7 @@ class LeaderDuties:
         self._told: dict[int, str] = {}
         self._busy: set[int] = set()
         self._seen: dict[int, tuple[int, MappedShard | None]] = {}  # by group: applied index, and record on the map
+        self._last_indexes: dict[int, tuple[int, int]] = {}  # by group: when a move saw which last index
         self._sweep_times = SweepTimes()
         self._progress: dict[int, LearnerProgress] = {}
         self.splitting = Splitting(parts, host, self.leader_view, on_change)
@@ -91,12 +94,14 @@ class LeaderDuties:
                 continue
             if not self.leads(replica):
                 self._sweep_times.forget(replica.group)
+                self._last_indexes.pop(replica.group, None)
                 continue
             intent = self._intent(replica)
             loses = _may_lose_time(replica, stamp_ms, TIME_LOST_MS)
             due = loses or self._is_sweep_due(replica, stamp_ms, now_ms)
             if intent is None:
                 self._progress.pop(replica.group, None)
+                self._last_indexes.pop(replica.group, None)
             splits, merges = self.splitting.is_due(replica), self.merging.is_due(replica)
             epoch = self._first_epoch(replica)
             term = due_term_payload(replica, self._host, self._stamps, self._levels)
@@ -193,6 +198,11 @@ class LeaderDuties:
         view = await self.leader_view(replica)
         if view is None:
             return
+        now_ms = self._clock.monotonic_ms()
+        seen_ms, seen_index = self._last_indexes.get(replica.group, (now_ms, view.last_index))
+        self._last_indexes[replica.group] = now_ms, view.last_index
+        starved = frozenset(self._host.starved_followers().get(replica.group, ()))
+        view = replace(view, starved=starved, recent_index=seen_index if now_ms - seen_ms <= RECENT_MS else None)
         held = self.splitting.holds_members(replica)
         step = next_step(view, replace(intent, targets=frozenset()) if held else intent, self._catch_up_entries)
         if held and not isinstance(step, TransferLeader):
@@ -290,6 +300,11 @@ def _view_of(
         active=dict(status.recent_active),
         snapshots=frozenset(status.pending_snapshot),
         snapshot_steps=snapshot_steps or {},
+        installing=frozenset(
+            member
+            for member, follower in status.followers.items()
+            if follower.installing and (follower.silent_ms or 0) <= SPILLED_SILENCE_MS_MAX
+        ),
     )
 
 

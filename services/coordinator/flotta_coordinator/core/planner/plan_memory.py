@@ -40,9 +40,10 @@ class ReportedProgress:
     """Progress of a move, as the shard's leader reports it."""
 
     lags: Mapping[int, int]  # new replica -> log entries that it still lacks
-    copying: bool = False  # a snapshot for one of them is being written or sent
+    copying: bool = False  # a snapshot for one of them is being written, sent or installed
     waits_for: str = ""  # why the next step has to wait
     copied: Mapping[int, int] = field(default_factory=dict)  # new replica -> progress of its snapshot
+    installing: bool = False  # one of them is installing its snapshot
 
 
 @dataclass(slots=True)
@@ -51,9 +52,10 @@ class _Course:
 
     intent: tuple[object, ...]
     since_ms: int  # time of the last progress
-    lag: int | None = None  # the smallest so far
+    lag: int | None = None  # the smallest since a snapshot last made progress
     phases: set[tuple[int, bool]] = field(default_factory=set)
     copied: dict[int, int] = field(default_factory=dict)  # the greatest progress of each snapshot
+    leader: str = ""  # the node that `copied` is from
 
 
 class PlanMemory:
@@ -221,7 +223,7 @@ class PlanMemory:
 
     def _idle_ms(self, shard: Shard, progress: ReportedProgress | None, now_ms: int) -> int:
         """Time since the order, or since the last progress: a step was taken for the first time, the lag fell to a new
-        low, or a snapshot came further than before."""
+        low, or a snapshot came further than before or is being installed."""
         if not shard.targets and not shard.target_leader:
             self._courses.pop(shard.shard_id, None)
             return 0
@@ -233,8 +235,12 @@ class PlanMemory:
         lags = [lag for replica, lag in progress.lags.items() if replica in coming] if progress is not None else []
         if progress is not None and lags:
             lag, phase = sum(lags), (len(lags), progress.copying)
+            if shard.leader != course.leader:
+                course.leader, course.copied = shard.leader, {}  # a new leader starts its own snapshot
             farther = {one: steps for one, steps in progress.copied.items() if steps > course.copied.get(one, 0)}
-            if course.lag is None or lag < course.lag or phase not in course.phases or farther:
+            if farther or progress.installing:
+                course.lag = None  # under writes the lag grows until the snapshot is installed
+            if course.lag is None or lag < course.lag or phase not in course.phases:
                 course.lag = lag if course.lag is None else min(lag, course.lag)
                 course.phases.add(phase)
                 course.copied.update(farther)
