@@ -38,7 +38,12 @@ class Case(enum.Enum):
     SMALL_DISK = enum.auto()
 
 
-SNAPSHOTS_MAX = {Case.UNDISTURBED: 1, Case.REPLICA_PAUSES: 1, Case.LEADER_CHANGES: 2, Case.REPLICA_DIES: 2}
+SNAPSHOTS_MAX = {
+    Case.UNDISTURBED: 1,
+    Case.REPLICA_PAUSES: 1,
+    Case.LEADER_CHANGES: 2,
+    Case.REPLICA_DIES: 2,
+}
 
 
 def is_catch_up(seed: int) -> bool:
@@ -63,14 +68,14 @@ class CatchUpWorld(ShardWorld):
         self._newcomer = 0  # the node number
 
     def run(self) -> None:
-        counts = self.world.transcript.counts
         self.settle()
         self._wait_for(lambda: any(status.first_index > 2 for status in self._statuses()), "a compaction")
         self._newcomer = next(number for number, node in self.processes.items() if GROUP not in node.intents)
         node = self.processes[self._newcomer]
         replica = self.admin.add_voter(GROUP, self._newcomer)
         self.world.scheduler.every(150 * US_PER_MS, lambda: self.admin.step(GROUP))
-        built_before = counts["snapshots_built"]
+        snapshots: set[int] = set()  # the indexes of those that the replica installs
+        node.on_effects = lambda effects: snapshots.update(install.index for install in effects.installs)
         if self.case is not Case.SMALL_DISK:  # there, no snapshot is still useful when it is built
             self._wait_for(lambda: node.driver.installing(GROUP), "the start of the install")
         if self.case is Case.LEADER_CHANGES and (leader := self.admin.leader_of(GROUP)) is not None:
@@ -94,9 +99,8 @@ class CatchUpWorld(ShardWorld):
             raise SafetyViolation("a replica became a voter while it installed its snapshot")
         written = max(status.last_index for status in self._statuses())
         self._wait_for(lambda: node.driver.machine(GROUP).applied_index() >= written, "the catch-up")
-        built = counts["snapshots_built"] - built_before
-        if built > SNAPSHOTS_MAX.get(self.case, built):
-            raise LivenessViolation(f"the new replica needed {built} snapshots")
+        if len(snapshots) > SNAPSHOTS_MAX.get(self.case, len(snapshots)):
+            raise LivenessViolation(f"the new replica needed the snapshots {sorted(snapshots)}")
         self._wait_for(
             lambda: not self._starved() and not any(status.spill_bytes for status in self._statuses()),
             "the end of the spill",

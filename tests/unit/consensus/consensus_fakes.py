@@ -58,6 +58,7 @@ class FakeMembership:
 class FakeFollower:
     needs_after: int
     silent_ms: int | None = 0
+    installing: bool = False
 
 
 @dataclass

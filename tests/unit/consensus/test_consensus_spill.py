@@ -31,6 +31,7 @@ VIEW = SpillView(floor=40, compacted=60, compact_to=100, entry_bytes=10, spill_b
         ({9: Follower(100)}, [70], SpillDecision()),
         # A silent follower starts no spill, but a catch-up survives a pause.
         ({9: Follower(80, silent_ms=501)}, [], SpillDecision()),
+        ({9: Follower(80, silent_ms=501, has_snapshot=True)}, [], SpillDecision(80, 200)),
         ({9: Follower(50, silent_ms=30_000)}, [], SpillDecision(50, 600)),
         ({9: Follower(50, silent_ms=30_001)}, [], SpillDecision()),
         ({9: Follower(0, silent_ms=30_001)}, [70], SpillDecision()),

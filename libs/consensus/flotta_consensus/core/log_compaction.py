@@ -130,7 +130,9 @@ def _spill_view(group: Group, status: GroupStatus, compact_to: int) -> SpillView
         entry_bytes=max(status.log_bytes // max(status.last_index - compacted, 1), 1),
         spill_bytes=status.spill_bytes,
         followers={
-            replica: Follower(follower.needs_after, follower.silent_ms)
+            replica: Follower(
+                follower.needs_after, follower.silent_ms, follower.installing or replica in status.pending_snapshot
+            )
             for replica, follower in status.followers.items()
         },
         snapshots=[snapshot.index for snapshot in (group.build, group.built) if snapshot is not None],

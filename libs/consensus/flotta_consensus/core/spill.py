@@ -25,6 +25,7 @@ _TIGHT_DISK_BYTES_MAX: Final = 64 << 20
 class Follower(NamedTuple):
     needs_after: int  # it needs the entries after this index, once it has the snapshot that is being sent
     silent_ms: int | None = 0  # None: it has not responded to this leader
+    has_snapshot: bool = False  # it is receiving or installing one
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,7 +65,8 @@ def decide_spill(view: SpillView, bytes_max: int) -> SpillDecision:
 
 
 def is_responding(follower: Follower, compacted: int) -> bool:
-    silence_ms_max = SPILLED_SILENCE_MS_MAX if follower.needs_after < compacted else SILENCE_MS_MAX
+    is_catching_up = follower.has_snapshot or follower.needs_after < compacted
+    silence_ms_max = SPILLED_SILENCE_MS_MAX if is_catching_up else SILENCE_MS_MAX
     return follower.silent_ms is not None and follower.silent_ms <= silence_ms_max
 
 
