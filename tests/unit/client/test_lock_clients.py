@@ -209,10 +209,10 @@ def test_only_a_refusal_for_its_token_means_that_a_lock_is_lost(
         return answer(method)
 
     monkeypatch.setattr(client, "_call", refusing)
-    with client.lock("app", "jobs") as held:
+    with client.lock("app", "jobs", ttl_ms=30_000) as held:
         with pytest.raises(primatomic.FailedPrecondition):
             held.put_key("k", b"v")
-        assert held.is_held is is_held
+        assert (held.is_held, held.lost, held.ttl_ms, held.read_write) == (is_held, not is_held, 30_000, False)
     client.close()
 
 

@@ -57,6 +57,16 @@ class AsyncHeldLock:
         self.namespace = lease.namespace
         self.key = lease.key
         self.token = lease.token
+        self.read_write = lease.read_write
+        self.renew = lease.renew
+        self.ttl_ms = lease.ttl_ms
+        self.session = lease.session
+        self.claim = lease.claim
+
+    @property
+    def lost(self) -> bool:
+        """Whether the cluster has reported the loss. Prefer `is_held`, which also covers a cluster that is silent."""
+        return self._lease.lost
 
     @property
     def is_held(self) -> bool:
