@@ -27,6 +27,7 @@ from flotta_embedded.testing.clock import stream
 from flotta_embedded.testing.outsider import Outsider
 from flotta_embedded.testing.rpc import sim_dial
 from flotta_gateway.mirrors import mirror_orders, mirror_shard, mirrors, source_shard, steps
+from flotta_gateway.mirrors.source_checks import UNPROVEN
 from flotta_proto.flotta import mirror_pb2
 from flotta_proto.flotta.mirror_pb2_grpc import MirrorsStub
 from flotta_runtime.rpc.coordinator_link import CoordinatorLink
@@ -129,7 +130,7 @@ class Mirroring:
         ]
         self._moves = MovedTable(cluster, site, outsider)
         self._outsider = outsider
-        self._is_quiet = False
+        self._is_quiet = self._is_compared = False
         self._restored = RestoredSource(cluster, site, outsider, lambda: lasting_rows(site))
         cluster.spawn(outsider, self._copy_on())
         site.faults.begin()
@@ -146,17 +147,24 @@ class Mirroring:
         self._moves.stop()
 
     async def _copy_on(self) -> None:
-        """An operator orders new copies, while clients go on."""
+        """An operator orders new copies, while clients go on. After the faults, only if wrong clocks have cost the
+        mirror its proof: with right ones, it must manage alone."""
         rng = stream(self._cluster.world.seed, "site/copies")
         link = CoordinatorLink(self._site.coordinator_addresses, sim_dial(self._cluster.wires, self._outsider))
         while True:
             await asyncio.sleep(rng.expovariate(1 / COPY_EVERY_S))
-            if self._is_quiet:
+            if self._is_compared:
                 return
+            if self._is_quiet and not (_clocks_err(self._cluster) and self._lacks_proof()):
+                continue
             with suppress(ServiceError):
                 request = mirror_pb2.CopyMirrorRequest(table_id=DEFAULT_TABLE)
                 await link.call(MirrorsStub, lambda stub: stub.Copy, request, timeout_ms=2_000)
                 self._cluster.world.transcript.count("mirrors_copied_anew")
+
+    def _lacks_proof(self) -> bool:
+        gateways = self._site.faults.copiers(DEFAULT_TABLE)
+        return any(status.problem == UNPROVEN for one in gateways for status in one.mirrors.statuses())
 
     def finish_load(self) -> None:
         """Each client is answered, through the mirror as well."""
@@ -174,6 +182,7 @@ class Mirroring:
     def check(self) -> None:
         cluster, site = self._cluster, self._site
         cluster.pass_until(lambda: site_unsettled(site) or difference(cluster, site), "the mirror is not equal")
+        self._is_compared = True
         self._reads.close()
         self._moves.check(set(lasting_rows(site).get(NAME, {})))
         transcript = cluster.world.transcript

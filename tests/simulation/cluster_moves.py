@@ -39,6 +39,7 @@ NAME = "moved"
 SHARED = b"shared"  # the only key that is overwritten
 RETRIES = 6  # the last writes with request ids are retried after a planned move
 LATE_WRITES = 12  # that the source is sent after the move
+LATE_OVERWRITES = 60  # a mirror logs more entries than its source, which needs these to overtake it
 CUT_OFF_MS = 3_000
 HELD_MS = 800
 ORDER_MS = 4_000
@@ -116,6 +117,8 @@ class MovedTable:
         is_taken = False
         while not is_taken:
             is_taken = await self._write(self._site)
+        for _ in range(0 if self._is_planned else LATE_OVERWRITES):
+            self._source_version = max(self._source_version, await self._overwrite(self._cluster))
         for put, version in self._with_ids[-RETRIES:] if self._is_planned else ():
             await self._retry(put, version)
         await self._order(TablesStub, "Drop", tables_pb2.DropTableRequest(name=NAME))
