@@ -126,6 +126,7 @@ async def _http(cluster: MatrixCluster, method: str, port: int, request: HttpReq
     if method == "GET" and location.startswith("key?"):  # that page says why the key cannot be shown
         answer = await send_http(port, method, f"/console/{location}", headers)
     is_denied = answer.status in (401, 403) or (method == "GET" and location.startswith("sign-in"))
-    verdict = DENIED if is_denied else OK if answer.status < 400 else FAILED
+    is_unready = (request.path, answer.status) == ("/readyz", 503)  # a node's answer while a new table catches up
+    verdict = DENIED if is_denied else OK if answer.status < 400 or is_unready else FAILED
     text = location or answer.body.decode(errors="replace").rpartition("<main")[2][:300]
     return Outcome(verdict, f"{answer.status} {text}", answer.body)

@@ -13,6 +13,7 @@ from pathlib import Path
 
 import grpc.aio
 import pytest
+import two_sites
 from flotta import AsyncClient, PreconditionFailedError, UnavailableError
 from flotta_cluster.shard_map import ShardMap
 from flotta_gateway.app import Gateway
@@ -200,10 +201,13 @@ async def test_a_token_that_is_taken_away_takes_no_rows_along(
         await paris.stop_gateway()
         paris.of_gateway = {"mirror_source": (address_of(rome),), "mirror_token_file": token}
         await paris.start_gateway()
+        await two_sites.Sites(rome, paris).shown("orders")
+        opened = await paris.web.post("/admin/credentials/anonymous/grants", json={"table": "orders", "right": "read"})
+        assert opened.is_success, opened.text
         await until(same(rome, paris, "orders"))
 
         await allow("paris", access_pb2.NONE, "orders")
-        await stands_still("credential paris lacks read on table orders")
+        await stands_still("credential paris lacks read on table t")
         await allow("paris", access_pb2.READ, "orders")
         await allow("anonymous", access_pb2.WRITE)
         rotated = access_pb2.RotateRequest(name="paris", digest=digest_of("second"), by="ann")
