@@ -11,7 +11,9 @@ import threading
 import time
 import traceback
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from queue import Queue
 from typing import Any
@@ -153,6 +155,51 @@ def test_closing_without_a_gateway_takes_one_call(client: Noted, monkeypatch: py
     monkeypatch.setattr(client, "_call", gone)
     client.close()
     assert calls == ["ReleaseLock"]
+
+
+def test_closing_reports_every_loss_before_it_waits_for_a_gateway(
+    client: Noted, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    lost: Queue[str] = Queue()
+    held = [client.lock("app", key, on_lost=partial(lost.put, key)).__enter__() for key in "abc"]
+
+    def gone(method: str, kind: Any, **how: Any) -> Any:
+        assert method == "KeepAlive" or not any(lock.is_held for lock in held)
+        raise primatomic.Unavailable("nobody answers")
+
+    monkeypatch.setattr(client, "_call", gone)
+    client.close()
+    assert {lost.get(timeout=30) for _ in held} == set("abc")
+
+
+@pytest.mark.parametrize("first_out", [0, 1])
+def test_threads_that_share_a_lock_object_release_only_their_own_acquisitions(client: Noted, first_out: int) -> None:
+    """The second thread gets in because the first has lost the lock."""
+    lock = client.lock("app", "jobs")
+    with ThreadPoolExecutor(1) as first, ThreadPoolExecutor(1) as second:
+        threads = [first, second]
+        held = [thread.submit(lock.__enter__).result() for thread in threads]
+        threads.pop(first_out).submit(lock.__exit__, None, None, None).result()
+        assert not held.pop(first_out).is_held and held[0].is_held
+        threads[0].submit(lock.__exit__, None, None, None).result()
+    assert not client._here().held()
+
+
+async def test_tasks_that_share_a_lock_object_release_only_their_own_acquisitions() -> None:
+    class Generous(primatomic.AsyncClient):
+        async def _call(self, method: str, kind: Any, **how: Any) -> Any:
+            return answer(method)
+
+    async def work(turns: int) -> bool:
+        async with lock as held:
+            for _ in range(turns):
+                await asyncio.sleep(0)
+            return held.is_held
+
+    async with Generous("localhost") as client:
+        lock = client.lock("app", "jobs")
+        assert await asyncio.gather(work(10), work(5), work(15)) == [True] * 3
+        assert not client._here().held()
 
 
 def test_the_error_of_the_work_arrives_whatever_becomes_of_the_release(

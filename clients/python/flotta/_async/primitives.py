@@ -41,6 +41,11 @@ def current_owner() -> object:
     return asyncio.get_running_loop()
 
 
+def current_caller() -> object:
+    """The running task."""
+    return asyncio.current_task()
+
+
 def is_gone(owner: object) -> bool:
     """Whether the event loop is closed, and its connections with it."""
     return isinstance(owner, asyncio.AbstractEventLoop) and owner.is_closed()
@@ -64,10 +69,15 @@ async def certificate_trouble(tls: Tls | None, address: str, details: str) -> st
     return await asyncio.to_thread(found, tls, address, details)
 
 
+def cancellations() -> int:
+    """How many requests to cancel the running task are pending."""
+    task = asyncio.current_task()
+    return 0 if task is None else task.cancelling()
+
+
 def is_cancelled() -> bool:
     """Whether the task is cancelled, and not only its call."""
-    task = asyncio.current_task()
-    return task is not None and task.cancelling() > 0
+    return cancellations() > 0
 
 
 def call_back(function: Callable[[], object], name: str) -> None:

@@ -21,7 +21,7 @@ import math
 import os
 from abc import ABC, abstractmethod
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from types import TracebackType
 from typing import Any, Final, cast
 
@@ -30,7 +30,7 @@ from flotta_proto.primatomic.locks_pb2_grpc import HolderServiceStub, LockServic
 
 from flotta._sync.lock_heartbeat import LockHeartbeat, new_session
 from flotta._sync.lock_lease import SILENT_S, Lease, now_s
-from flotta._sync.primitives import Background, current_owner, is_gone
+from flotta._sync.primitives import Background, current_caller, current_owner, is_gone
 from flotta.errors import UnavailableError
 from flotta.models import Data, Duration, LockInfo
 from flotta.primatomic_arguments import checked
@@ -300,6 +300,8 @@ class Locks(ABC):
             return  # this process was forked, and all locks are its parent's
         if here is None:
             return
+        for held in here.held():  # first, because the waits below may be long, or end early
+            held.lose()
         for held in here.stop():
             held.lose()
             try:
@@ -342,7 +344,8 @@ class LockContext:
     ttl_ms: int | None
     timeout_ms: int | None
     on_lost: Callable[[], object] | None
-    _lease: Lease | None = None
+    # Each open block with the task or thread that entered it. There are several only after a loss of the lock.
+    _entered: dict[Lease, object] = field(default_factory=dict, init=False, repr=False)
 
     def __enter__(self) -> HeldLock:
         locks = self.locks
@@ -353,13 +356,13 @@ class LockContext:
             lease.on_lost.append(self.on_lost)
         if not locks._take(lease, self.timeout_ms):
             raise DeadlineExceeded(f"the lock {self.key!r} was not available within {self.timeout_ms} ms")
-        self._lease = lease
+        self._entered[lease] = current_caller()
         return HeldLock(locks, lease)
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        lease, self._lease = self._lease, None
+        lease = self._leave()
         if lease is None or lease.process != os.getpid():
             return
         try:
@@ -368,3 +371,11 @@ class LockContext:
             if error is None:
                 raise
             error.add_note(f"the lock {self.key!r} was not released: {failure}")
+
+    def _leave(self) -> Lease | None:
+        """The acquisition of the block that ends: the caller's newest, or the oldest if the caller has entered none."""
+        entered, caller = self._entered.copy(), current_caller()
+        lease = next((lease for lease in reversed(entered) if entered[lease] is caller), next(iter(entered), None))
+        if lease is not None:
+            self._entered.pop(lease, None)
+        return lease

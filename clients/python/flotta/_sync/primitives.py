@@ -47,6 +47,11 @@ def current_owner() -> object:
     return os.getpid()
 
 
+def current_caller() -> object:
+    """The running thread; with gevent, the greenlet."""
+    return threading.current_thread()
+
+
 def is_gone(owner: object) -> bool:
     """Always False: closing connections of a parent process here would end them there, too."""
     return False
@@ -98,6 +103,11 @@ def certificate_trouble(tls: Tls | None, address: str, details: str) -> str:
     from flotta_runtime.security.certificate_problems import certificate_problem as found  # few programs need it
 
     return found(tls, address, details)
+
+
+def cancellations() -> int:
+    """Always 0: threads are not cancelled."""
+    return 0
 
 
 def is_cancelled() -> bool:
