@@ -10,15 +10,19 @@ import dis
 import inspect
 import signal
 import traceback
+from asyncio import CancelledError
 from itertools import pairwise
 from types import FrameType
 
 _RAISE = dis.opmap["RAISE_VARARGS"]
 
 
-def is_interruption(error: BaseException, handled: BaseException | None = None) -> bool:
+def is_interruption(error: BaseException, handled: BaseException | None, *, is_cancelled: bool) -> bool:
     """Whether `error` is an interruption or a TimeoutError, contains one, or was raised in response to one. `handled`
-    is the exception that was being handled before the interrupted code began; it does not count."""
+    is the exception that was being handled before the interrupted code began; it does not count.
+
+    A TaskGroup cancels its own block when one of its tasks fails, and then withdraws that request. So the cancellation
+    behind an exception group counts only with `is_cancelled`: a request to cancel the running task is still pending."""
     pending: list[BaseException | None] = [error]
     seen = {id(handled)}
     while pending:
@@ -29,9 +33,12 @@ def is_interruption(error: BaseException, handled: BaseException | None = None) 
         is_exit = not isinstance(cause, Exception | GeneratorExit | BaseExceptionGroup)
         if is_exit or isinstance(cause, TimeoutError) or is_from_signal_handler(cause) or _is_injected(cause):
             return True
-        pending += (cause.__cause__, cause.__context__)
+        context = cause.__context__
         if isinstance(cause, BaseExceptionGroup):
             pending += cause.exceptions
+            if isinstance(context, CancelledError) and not is_cancelled:
+                context = None
+        pending += (cause.__cause__, context)
     return False
 
 
@@ -53,9 +60,11 @@ def _has_handler_arguments(frame: FrameType, caller: FrameType) -> bool:
 
 def _is_injected(error: BaseException) -> bool:
     """Whether another thread raised it with PyThreadState_SetAsyncExc. That takes a class, so the exception has no
-    arguments, and no `raise` statement is at its origin. Built-in classes are left out: C code raises them so, too."""
-    origin = error.__traceback__
-    if error.args or origin is None or type(error).__module__ == "builtins":
+    arguments, and no `raise` statement is at its origin. Native code raises its errors so, too. Therefore built-in
+    classes are left out, and those with a constructor of their own, such as pydantic's ValidationError."""
+    origin, kind = error.__traceback__, type(error)
+    constructor = next(base for base in kind.__mro__ if "__new__" in vars(base))
+    if error.args or origin is None or kind.__module__ == "builtins" or constructor.__module__ != "builtins":
         return False
     while origin.tb_next is not None:
         origin = origin.tb_next

@@ -14,6 +14,7 @@ from fake_shard import FakeShard, async_table, blocking_table
 from flotta import AlreadyExistsError, InvalidArgumentError, OutcomeUnknownError, UnavailableError
 from flotta_proto.flotta.txn_pb2 import CommitRequest, CommitResponse
 from flotta_proto.kvdb.gateway_pb2 import Status
+from pydantic import TypeAdapter
 
 
 class SoftTimeLimitError(Exception):
@@ -99,6 +100,7 @@ def throw(error):
         partial(throw, AlreadyExistsError("the name is taken")),
         partial(json.loads, "{1"),
         partial(next, iter(())),
+        partial(TypeAdapter(int).validate_python, "x"),  # native code raises it, without arguments
     ],
 )
 def test_an_own_error_on_outdated_rows_runs_the_function_again(fail):
@@ -196,6 +198,40 @@ async def converts_a_cancellation():
         raise RuntimeError("stopped") from error
 
 
+async def fails():
+    raise ValueError("sold out")
+
+
+async def fails_in_a_group(*, while_waiting=True):
+    async with asyncio.TaskGroup() as group:
+        group.create_task(fails())
+        if while_waiting:
+            await asyncio.Event().wait()
+
+
+async def is_cancelled_as_its_group_fails():
+    asyncio.get_running_loop().call_soon(asyncio.current_task().cancel)
+    await fails_in_a_group()
+
+
+async def test_a_task_group_that_fails_on_outdated_rows_runs_the_function_again():
+    """The group cancels its parent task. Before Python 3.13, a parent that was leaving the group stays `cancelling`."""
+    shard, waits = FakeShard(k="0"), [True, False, True]
+
+    async def send(request):
+        return shard.answer(request)
+
+    async def function(t):
+        await t.get("k")
+        if waits:
+            shard.write(b"k", b"theirs")
+            await fails_in_a_group(while_waiting=waits.pop())
+        t.put("k", "mine")
+
+    await async_table(send).transact(function)
+    assert shard.values() == {b"k": b"mine"}
+
+
 @pytest.mark.parametrize(
     ("fail", "kind"),
     [
@@ -203,6 +239,7 @@ async def converts_a_cancellation():
         (times_out_in_a_group, ExceptionGroup),
         (is_cancelled, asyncio.CancelledError),
         (converts_a_cancellation, RuntimeError),
+        (is_cancelled_as_its_group_fails, ExceptionGroup),
     ],
 )
 async def test_time_limits_and_cancellations_of_tasks_reach_the_caller(fail, kind):

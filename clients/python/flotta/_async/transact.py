@@ -25,7 +25,7 @@ from flotta_proto.flotta import txn_pb2 as pb
 from flotta import arguments
 from flotta._async import transactions
 from flotta._async.calls import AsyncCalls
-from flotta._async.primitives import returned_by
+from flotta._async.primitives import cancellations, returned_by
 from flotta._async.scans import AsyncPager, AsyncScan
 from flotta.attempts import Attempts
 from flotta.errors import (
@@ -246,13 +246,14 @@ async def transact(
     handled = sys.exception()
     conflicts = 0
     while True:
-        transaction = AsyncTransaction(calls, attempts)
+        transaction, cancellations_before = AsyncTransaction(calls, attempts), cancellations()
         try:
             result = await transaction._run(function)
         except _CLUSTER_FAILURES:
             raise
         except Exception as error:
-            if is_interruption(error, handled) or await transaction._confirm_error(error):
+            is_cancelled = cancellations() > cancellations_before
+            if is_interruption(error, handled, is_cancelled=is_cancelled) or await transaction._confirm_error(error):
                 raise
         else:
             if await transaction._confirm_result():

@@ -26,7 +26,7 @@ from flotta_proto.flotta import txn_pb2 as pb
 from flotta import arguments
 from flotta._sync import transactions
 from flotta._sync.calls import Calls
-from flotta._sync.primitives import returned_by
+from flotta._sync.primitives import cancellations, returned_by
 from flotta._sync.scans import Pager, Scan
 from flotta.attempts import Attempts
 from flotta.errors import (
@@ -245,13 +245,14 @@ def transact(calls: Calls, function: Callable[[Transaction], R], timeout_ms: Dur
     handled = sys.exception()
     conflicts = 0
     while True:
-        transaction = Transaction(calls, attempts)
+        transaction, cancellations_before = Transaction(calls, attempts), cancellations()
         try:
             result = transaction._run(function)
         except _CLUSTER_FAILURES:
             raise
         except Exception as error:
-            if is_interruption(error, handled) or transaction._confirm_error(error):
+            is_cancelled = cancellations() > cancellations_before
+            if is_interruption(error, handled, is_cancelled=is_cancelled) or transaction._confirm_error(error):
                 raise
         else:
             if transaction._confirm_result():
