@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 from pathlib import Path
+from typing import Any
+from unittest.mock import patch
 
 import grpc.aio
 import pytest
@@ -16,6 +18,8 @@ from flotta import (
     UnavailableError,
     VersionMismatchError,
 )
+from flotta_gateway.mirrors.local_shard import LocalShard
+from flotta_gateway.mirrors.mirrors import Mirrors
 from flotta_proto.flotta.mirror_pb2 import PromoteMirrorRequest
 from flotta_proto.flotta.mirror_pb2_grpc import MirrorsStub
 from flotta_runtime.security.method_access import token_metadata
@@ -68,6 +72,34 @@ async def test_a_function_that_writes_nothing_needs_the_source(tmp_path: Path) -
                 await paris.transact(function, timeout_ms=500)
         entry = await paris.get("pear")
         assert entry is not None and [row async for row in paris.scan()] == await paris.batch([Get("pear")]) == [entry]
+
+
+async def test_a_deletion_in_steps_includes_the_keys_that_the_mirror_lacks(tmp_path: Path) -> None:
+    async with two_sites(tmp_path, shards=2) as sites:
+        await sites.shown("default")
+        paris, rome = sites.paris.client, sites.rome.client
+        await paris.put("old:0", "v")
+        reached = asyncio.Event()
+        # Paris applies no further change until one of its clients waits for the source.
+        take, reach = LocalShard.take, Mirrors.reach
+
+        async def take_later(*arguments: Any, **options: Any) -> Any:
+            await reached.wait()
+            return await take(*arguments, **options)
+
+        async def reach_and_resume(*arguments: Any, **options: Any) -> int:
+            reached.set()
+            return await reach(*arguments, **options)
+
+        with patch.object(LocalShard, "take", take_later), patch.object(Mirrors, "reach", reach_and_resume):
+            await rome.put_many({f"old:{number}": "v" for number in range(1, 10)})
+            assert await paris.count("old:") == 1
+            assert await paris.delete_range("old:") == 10
+        assert await rome.count("old:") == 0
+
+        await sites.rome.stop_gateway()
+        with pytest.raises((UnavailableError, OutcomeUnknownError)):
+            await paris.delete_range("old:", timeout_ms=500)
 
 
 async def promote(sites: Sites, table: str) -> None:

@@ -130,20 +130,20 @@ async def delete_range(calls: AsyncCalls, prefix: Data, start: Data, end: Data, 
         return 0
     attempts = calls.attempts(timeout_ms)
     request.keys_only = True
-    pages = AsyncScan(AsyncPager(calls, attempts=attempts), request, 0, PIECE_ROWS).pages()
-    pieces: list[list[bytes]] = []
-    async for page in pages:
-        pieces.append([entry.key for entry in page.entries])
-        if len(pieces) * PIECE_ROWS > TXN_ROWS_MAX:
+    scan = AsyncScan(AsyncPager(calls, attempts=attempts), request, 0, PIECE_ROWS)
+    rows = 0
+    async for _ in scan.pages():
+        rows += PIECE_ROWS
+        if rows > TXN_ROWS_MAX:
             break
     else:
         count = await _delete_at_once(calls, low, high, attempts)
         if count is not None:
             return count
+    # A mirror may lack keys that its source has. It answers a deletion of nothing once it has caught up.
+    await _clear(calls, pb.ClearRequest(table=calls.table, start=b"\0", end=b"\0"), attempts, changes=False)
     total = 0
-    for piece in pieces:
-        total += await _delete_piece(calls, piece, attempts)
-    async for page in pages:
+    async for page in scan.pages():
         total += await _delete_piece(calls, [entry.key for entry in page.entries], attempts)
     return total
 
@@ -154,11 +154,15 @@ async def clear_range(calls: AsyncCalls, prefix: Data, start: Data, end: Data, t
     low, high = bounds_of(request.prefix, request.start, request.end)
     attempts = calls.attempts(timeout_ms)
     clear = pb.ClearRequest(table=calls.table, start=low, end=high, everything=not low and not high)
-    send = partial(calls.cluster.exchange, RangesStub, "Clear", clear, attempts, changes=True, safe=False)
+    if (await _clear(calls, clear, attempts, changes=True)).changing:
+        await delete_range(calls, prefix, start, end, int(attempts.left_s() * 1000))
+
+
+async def _clear(calls: AsyncCalls, request: pb.ClearRequest, attempts: Attempts, *, changes: bool) -> pb.ClearResponse:
+    send = partial(calls.cluster.exchange, RangesStub, "Clear", request, attempts, changes=changes, safe=not changes)
     response: pb.ClearResponse = await calls.past_overload(send, attempts)
     raise_unless_ok(response.status)
-    if response.changing:
-        await delete_range(calls, prefix, start, end, int(attempts.left_s() * 1000))
+    return response
 
 
 async def _delete_at_once(calls: AsyncCalls, low: bytes, high: bytes, attempts: Attempts) -> int | None:

@@ -131,20 +131,20 @@ def delete_range(calls: Calls, prefix: Data, start: Data, end: Data, timeout_ms:
         return 0
     attempts = calls.attempts(timeout_ms)
     request.keys_only = True
-    pages = Scan(Pager(calls, attempts=attempts), request, 0, PIECE_ROWS).pages()
-    pieces: list[list[bytes]] = []
-    for page in pages:
-        pieces.append([entry.key for entry in page.entries])
-        if len(pieces) * PIECE_ROWS > TXN_ROWS_MAX:
+    scan = Scan(Pager(calls, attempts=attempts), request, 0, PIECE_ROWS)
+    rows = 0
+    for _ in scan.pages():
+        rows += PIECE_ROWS
+        if rows > TXN_ROWS_MAX:
             break
     else:
         count = _delete_at_once(calls, low, high, attempts)
         if count is not None:
             return count
+    # A mirror may lack keys that its source has. It answers a deletion of nothing once it has caught up.
+    _clear(calls, pb.ClearRequest(table=calls.table, start=b"\0", end=b"\0"), attempts, changes=False)
     total = 0
-    for piece in pieces:
-        total += _delete_piece(calls, piece, attempts)
-    for page in pages:
+    for page in scan.pages():
         total += _delete_piece(calls, [entry.key for entry in page.entries], attempts)
     return total
 
@@ -155,11 +155,15 @@ def clear_range(calls: Calls, prefix: Data, start: Data, end: Data, timeout_ms: 
     low, high = bounds_of(request.prefix, request.start, request.end)
     attempts = calls.attempts(timeout_ms)
     clear = pb.ClearRequest(table=calls.table, start=low, end=high, everything=not low and not high)
-    send = partial(calls.cluster.exchange, RangesStub, "Clear", clear, attempts, changes=True, safe=False)
+    if (_clear(calls, clear, attempts, changes=True)).changing:
+        delete_range(calls, prefix, start, end, int(attempts.left_s() * 1000))
+
+
+def _clear(calls: Calls, request: pb.ClearRequest, attempts: Attempts, *, changes: bool) -> pb.ClearResponse:
+    send = partial(calls.cluster.exchange, RangesStub, "Clear", request, attempts, changes=changes, safe=not changes)
     response: pb.ClearResponse = calls.past_overload(send, attempts)
     raise_unless_ok(response.status)
-    if response.changing:
-        delete_range(calls, prefix, start, end, int(attempts.left_s() * 1000))
+    return response
 
 
 def _delete_at_once(calls: Calls, low: bytes, high: bytes, attempts: Attempts) -> int | None:
