@@ -128,7 +128,9 @@ def raise_transport(
     if code in _REFUSED:
         too_large = metadata_of(error, "x-flotta-error") == "PAYLOAD_TOO_LARGE"
         kind = errors.PayloadTooLargeError if too_large else _REFUSED[code]
-        raise kind(_FIELD.sub(lambda found: _ARGUMENTS[found[1]], details)) from error
+        if code is grpc.StatusCode.INVALID_ARGUMENT or not details.startswith("table "):  # as in "table x is read-only"
+            details = _FIELD.sub(lambda found: _ARGUMENTS[found[1]], details)
+        raise kind(details) from error
     if code is grpc.StatusCode.UNIMPLEMENTED and later:
         raise errors.InvalidArgumentError(f"the gateway at {address} knows no {later}; upgrade it") from error
     if code is grpc.StatusCode.UNIMPLEMENTED:

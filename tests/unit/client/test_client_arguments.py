@@ -209,6 +209,12 @@ async def test_messages_name_what_the_caller_gave(client, gateway):
         raise_transport(grpc.aio.AioRpcError(grpc.StatusCode.INVALID_ARGUMENT, metadata, metadata, text), "a:7000")
 
 
+def test_a_refusal_about_a_table_keeps_its_words():
+    metadata, text = grpc.aio.Metadata(), "table ns/jobs is read-only"
+    with pytest.raises(flotta.PreconditionFailedError, match=f"^{text}$"):
+        raise_transport(grpc.aio.AioRpcError(grpc.StatusCode.FAILED_PRECONDITION, metadata, metadata, text), "a:7000")
+
+
 def test_a_call_that_is_not_answered_says_where_to_look():
     metadata = grpc.aio.Metadata()
     late = grpc.aio.AioRpcError(
