@@ -185,6 +185,14 @@ def test_threads_that_share_a_lock_object_release_only_their_own_acquisitions(cl
     assert not client._here().held()
 
 
+def test_another_thread_may_end_a_block(client: Noted) -> None:
+    lock = client.lock("app", "jobs")
+    with ThreadPoolExecutor(1) as thread:
+        held = thread.submit(lock.__enter__).result()
+    lock.__exit__(None, None, None)
+    assert not held.is_held and client.told("ReleaseLock")
+
+
 async def test_tasks_that_share_a_lock_object_release_only_their_own_acquisitions() -> None:
     class Generous(primatomic.AsyncClient):
         async def _call(self, method: str, kind: Any, **how: Any) -> Any:
