@@ -66,6 +66,14 @@ def test_a_repeat_leaves_the_grant_of_an_operator_alone():
     assert permission(world) == Right.READ
 
 
+def test_the_limits_of_mirrors_that_are_gone_do_not_pile_up():
+    world = world_of()
+    anonymous = replace(OPEN, grants=(*OPEN.grants, Grant("t99999", Right.NONE)))
+    world.state = replace(world.state, credentials={ANONYMOUS: anonymous})
+    table_id = shown(world, replace(ORDERS, anonymous=0)).table_id
+    assert set(world.state.credentials[ANONYMOUS].grants) == {*OPEN.grants, Grant(table_id, Right.NONE)}
+
+
 def test_a_promoted_mirror_stays_closed():
     world = world_of()
     table_id = shown(world, replace(ORDERS, anonymous=0)).table_id

@@ -39,9 +39,10 @@ def give(draft: Draft, known: Credential, table_id: str, right: Right) -> None:
 
 def lower(draft: Draft, known: Credential, table_id: str, most: Right) -> bool:
     """Reduce the credential's right on a table to `most`, keeping its rate limits. Returns whether it had more."""
-    grants = {grant.scope: grant for grant in known.grants}
     if known.right_on(table_id) <= most:
         return False
+    living = {ALL_TABLES, CLUSTER, *draft.base.tables, *draft.tables}
+    grants = {grant.scope: grant for grant in known.grants if grant.scope in living}
     grants[table_id] = replace(grants.get(table_id) or grants[ALL_TABLES], scope=table_id, right=int(most))
     draft.put_credential(replace(known, grants=tuple(grants[scope] for scope in sorted(grants))))
     return True
