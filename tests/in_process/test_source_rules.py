@@ -18,6 +18,7 @@ from flotta_proto.flotta.txn_pb2 import (
     AddStep,
     CallManyRequest,
     CallRequest,
+    CommitRequest,
     CommitResponse,
     Compare,
     DeleteStep,
@@ -27,7 +28,8 @@ from flotta_proto.flotta.txn_pb2 import (
     TouchStep,
     Txn,
 )
-from flotta_proto.kvdb.gateway_pb2 import KeyValue, Status
+from flotta_proto.flotta.txn_pb2_grpc import TransactionsStub
+from flotta_proto.kvdb.gateway_pb2 import KeyValue, RequestContext, Status
 from lock_programs import Program
 from test_rights import Users
 from test_sources import Site, create, order
@@ -77,6 +79,19 @@ def test_a_reader_cannot_write_under_the_label_of_a_read(cluster, step, branch, 
     assert reader.ask(orders, txn(pb.TXN, **parts)).code == Status.PERMISSION_DENIED
     assert reader.scan(orders).entries == before
     assert reader.ask(orders, txn(pb.READ_TXN, success=[Step(get=GetStep(key=b"k"))])).code == Status.OK
+
+
+@pytest.mark.parametrize("way", ["Ask", "Commit"])
+def test_a_reader_cannot_use_up_the_request_id_of_a_writer(cluster, way):
+    orders, reader, get = table_id(cluster, "orders"), Site(cluster, "reader"), [Step(get=GetStep(key=b"k"))]
+    if way == "Ask":
+        code = reader.ask(orders, txn(pb.READ_TXN, request_id=way, success=get)).code
+    else:
+        request = CommitRequest(table="orders", ctx=RequestContext(request_id=way), txn=Txn(success=get))
+        code = Users(cluster).call("reader", TransactionsStub, "Commit", request).status.code
+    assert code == Status.OK
+    put = pb.Operation(kind=pb.PUT, key=b"k", value=b"1", request_id=way)
+    assert Site(cluster, "writer").ask(orders, put).code == Status.OK
 
 
 def test_the_limits_of_the_gateway_apply(monkeypatch):

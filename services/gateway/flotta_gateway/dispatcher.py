@@ -28,7 +28,7 @@ from flotta_cluster.request_kinds import KINDS
 from flotta_cluster.retry import Failure, Fate
 from flotta_cluster.shard_map import Route
 from flotta_native import key_hashes
-from flotta_proto.flotta.storage_pb2 import DELETE, GET, PUT, Operation, Reply
+from flotta_proto.flotta.storage_pb2 import DELETE, GET, PUT, READ_TXN, Operation, Reply
 from flotta_proto.kvdb.gateway_pb2 import LOW_LATENCY
 from flotta_runtime.clock import Clock
 from flotta_runtime.rpc.turn_service import NativeAttempt as RouterAttempt
@@ -182,7 +182,7 @@ class Dispatcher:
                 route, to = call.route_in(self._maps.current), decision.to
             if route is not None and self.permissions.are_enforced:
                 try:
-                    failure = self._check_rights(call, route.shard_id)
+                    failure = self._check_rights(call, node_request, route.shard_id)
                 except ServiceError as error:
                     self._refuse_for(call, error)
                     return
@@ -239,10 +239,12 @@ class Dispatcher:
         self._open.deadlines.set(call, expires_ms)
         outgoing.setdefault(link, []).append(attempt)
 
-    def _check_rights(self, call: GatewayCall, shard_id: str) -> Failure | None:
+    def _check_rights(self, call: GatewayCall, node_request: Operation, shard_id: str) -> Failure | None:
         """Raise if the caller may not do this now. Returns a Failure while that is not certain yet."""
         table_id = table_of(shard_id)
         self.permissions.check(call, table_id)
+        if call.kind == READ_TXN and not self.permissions.may_write(call, table_id):
+            node_request.request_id = ""  # the shard would store it, and then refuse a write with the same id
         table = self._maps.current.table(call.table)
         closed = table is not None and table.options is not None and table.options.closed
         if closed and self.permissions.allows_anonymous_write(call, table_id):

@@ -29,8 +29,8 @@ AHEAD_MS: Final = 1_000  # a credential may use this much of its limit at once
 
 
 class Permissions:
-    """Without `credentials` everybody may do everything. `let_in`, `check`, `is_unlimited` and `spend` fail then,
-    so their callers look at `are_enforced` or `is_open` first."""
+    """Without `credentials` everybody may do everything. `let_in`, `check`, `may_write`, `is_unlimited` and `spend`
+    fail then, so their callers look at `are_enforced` or `is_open` first."""
 
     def __init__(self, credentials: Credentials | None = None) -> None:
         self.credentials = credentials
@@ -59,6 +59,9 @@ class Permissions:
     def check(self, call: GatewayCall, table_id: str) -> None:
         """Raise PermissionDenied or Unauthenticated if a call may not be made on the table with this id."""
         self._holder(call.presented).require(KINDS[call.kind].right, table_id, call.table)
+
+    def may_write(self, call: GatewayCall, table_id: str) -> bool:
+        return self._holder(call.presented).right_on(table_id) >= Right.WRITE
 
     def check_reader(self, presented: Presented, table_id: str, table: str) -> None:
         """Raise PermissionDenied or Unauthenticated if a client may not read this table."""
