@@ -29,7 +29,6 @@ from flotta_gateway.coordinators import CoordinatorChannels
 from flotta_gateway.mirrors.failures import MirrorFailure, SourceDoubtful
 from flotta_gateway.mirrors.local_shard import LocalShard
 from flotta_gateway.mirrors.mirror_shard import MirrorParts
-from flotta_gateway.mirrors.open_mirrors import new_limit
 from flotta_gateway.mirrors.source_checks import why_doubtful
 from flotta_gateway.mirrors.table_mirror import TableMirror
 from flotta_gateway.mirrors.table_plan import (
@@ -92,13 +91,15 @@ class MirrorOrders:
             return str(failure)
         return ""
 
+    async def limit(self, table: TableMirror, permission: Right) -> bool:
+        """Record what clients without a token may do at the source. Returns and raises the same as `give`."""
+        request = LimitMirrorRequest(table_id=table.mirror.table.table_id, anonymous=permission)
+        return await self._order(MirrorsStub, "Limit", request)
+
     async def give(self, table: TableMirror, there: SourceTables | None) -> bool:
         """Give the order that a mirror needs now. Returns whether there was one. Raises a MirrorFailure, RequestFailed
         or ServiceError."""
         mirror = table.mirror
-        if there is not None and (limit := new_limit(mirror, there)) is not None:
-            request = LimitMirrorRequest(table_id=mirror.table.table_id, anonymous=limit)
-            return await self._order(MirrorsStub, "Limit", request)
         if there is not None and mirror.of.table_id in there.dropped:
             return await self._outlive(table, there)
         if there is not None and mirror.table.table_id in there.mirrored:

@@ -16,6 +16,7 @@ from typing import Any, Final
 
 from flotta_cluster.change_rate import ChangeRate
 from flotta_cluster.errors import ServiceError
+from flotta_cluster.rights import Right
 from flotta_proto.flotta.gateways_pb2 import Gateway
 from flotta_proto.flotta.mirror_pb2 import MirrorStatus, SourceTable
 from flotta_proto.flotta.storage_pb2 import Operation, Reply
@@ -30,7 +31,13 @@ from flotta_gateway.mirrors.failures import MirrorFailure, NotReached, SourceLos
 from flotta_gateway.mirrors.mirror_orders import MirrorOrders
 from flotta_gateway.mirrors.mirror_settings import MirrorSettings
 from flotta_gateway.mirrors.mirror_shard import MirrorParts
-from flotta_gateway.mirrors.open_mirrors import closed_unless_known, open_mirrors_problem
+from flotta_gateway.mirrors.open_mirrors import (
+    closed_unless_known,
+    locks_out_anonymous,
+    new_limit,
+    open_mirrors_problem,
+    source_permission,
+)
 from flotta_gateway.mirrors.promotion import MirrorPromotion
 from flotta_gateway.mirrors.source_news import SourceNews
 from flotta_gateway.mirrors.source_turns import SourceTurns
@@ -140,10 +147,14 @@ class Mirrors:
 
     def open_problem(self) -> str:
         """The problem of the mirrors that this gateway copies and that are more open than their sources, if any."""
-        if self._described is None:
-            return ""
         mirrors = (table.mirror for table in self._tables.values() if table.is_followed)
-        return open_mirrors_problem(mirrors, self._described, self._parts.dispatcher.permissions.anonymous().right_on)
+        local = self._parts.dispatcher.permissions.anonymous().right_on
+        return open_mirrors_problem(mirrors, lambda mirror: self._source_permission(mirror, self._described), local)
+
+    def _source_permission(self, mirror: LocalMirror, there: SourceTables | None) -> Right | None:
+        if locks_out_anonymous(self._news.refusal, has_token=self._has_token):
+            return Right.NONE
+        return source_permission(mirror, there)
 
     # The work
 
@@ -237,6 +248,8 @@ class Mirrors:
             return False
         if not mirror.is_changing:
             table.follow()
+        if (limit := new_limit(mirror, self._source_permission(mirror, there))) is not None:
+            return await self._order(lambda table, _: self._orders.limit(table, limit), table, there)
         return await self._order(self._orders.give, table, there)
 
     async def _order(self, give: Order, table: TableMirror, there: SourceTables | None) -> bool:

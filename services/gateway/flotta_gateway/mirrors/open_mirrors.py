@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
+from flotta_cluster.errors import PermissionDenied, Unauthenticated
 from flotta_cluster.rights import ANONYMOUS, Right
 from flotta_cluster.wording import name_some
 from flotta_proto.flotta.mirror_pb2 import SourceTable
@@ -23,11 +24,19 @@ def closed_unless_known(source: SourceTable) -> SourceTable:
     return assumed
 
 
-def source_permission(mirror: LocalMirror, there: SourceTables) -> Right | None:
+def locks_out_anonymous(refusal: Exception | None, *, has_token: bool) -> bool:
+    """Whether a refused `Describe` proves that clients without a token may do nothing at the source. Every valid token
+    has their permissions, too. An invalid one proves nothing."""
+    return isinstance(refusal, PermissionDenied if has_token else Unauthenticated)
+
+
+def source_permission(mirror: LocalMirror, there: SourceTables | None) -> Right | None:
     """What clients without a token may do at the mirror's source, or at the table that is about to replace it. None if
     the source does not report it."""
-    if there.cluster_id != mirror.of.cluster_id:
+    if there is None or there.cluster_id != mirror.of.cluster_id:
         return None
+    if mirror.of.table_id in there.closed:
+        return Right.NONE
     is_dropped = mirror.of.table_id in there.dropped
     source = there.by_name.get(mirror.name) if is_dropped else there.by_id.get(mirror.of.table_id)
     if source is None or not source.HasField("anonymous"):
@@ -35,20 +44,21 @@ def source_permission(mirror: LocalMirror, there: SourceTables) -> Right | None:
     return Right(min(source.anonymous, Right.ADMIN))
 
 
-def new_limit(mirror: LocalMirror, there: SourceTables) -> Right | None:
+def new_limit(mirror: LocalMirror, permission: Right | None) -> Right | None:
     """The source's permission, if the mirror follows it and the coordinators have recorded another one."""
-    permission = source_permission(mirror, there)
     return permission if mirror.of.HasField("anonymous") and permission != mirror.of.anonymous else None
 
 
-def open_mirrors_problem(mirrors: Iterable[LocalMirror], there: SourceTables, local: Callable[[str], int]) -> str:
-    """The problem for `flotta status`; empty if there is none. `local` returns the permission of clients without a
-    token in this cluster, by table id."""
+def open_mirrors_problem(
+    mirrors: Iterable[LocalMirror], at_source: Callable[[LocalMirror], Right | None], local: Callable[[str], int]
+) -> str:
+    """The problem for `flotta status`; empty if there is none. The functions return the permission of clients without a
+    token: at the mirror's source, and in this cluster by table id."""
     limits = {
         mirror.name: permission
         for mirror in mirrors
         if not mirror.is_hidden
-        and (permission := source_permission(mirror, there)) is not None
+        and (permission := at_source(mirror)) is not None
         and local(mirror.table.table_id) > permission
     }
     if not limits:

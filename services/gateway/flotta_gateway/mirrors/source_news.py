@@ -29,6 +29,7 @@ class SourceNews:
         self._coming: asyncio.Task[DescribeResponse] | None = None
         self._misses = 0  # so often in a row the source has not told its tables
         self.problem = ""
+        self.refusal: Exception | None = None  # why the last look failed
 
     @property
     def is_lost(self) -> bool:
@@ -64,10 +65,10 @@ class SourceNews:
         try:
             described = await (coming or self._source.describe(table_ids, deadline_ms, b"", own_id))
         except (MirrorFailure, ServiceError) as failure:
-            self._misses += 1
+            self._misses, self.refusal = self._misses + 1, failure
             if self.is_lost:
                 self.problem = failure.message
             return None
-        self._state, self._misses = described.state, 0
+        self._state, self._misses, self.refusal = described.state, 0, None
         self.problem = OWN if described.cluster_id == own_id else ""
         return None if self.problem else SourceTables.of(described)

@@ -67,6 +67,11 @@ class SourcesService(SourcesServicer):
         dropped = dropped_tables(current, request.table_ids)
         mirrored = mirrored_tables(current, request.cluster_id)
         answer = pb.DescribeResponse(cluster_id=current.cluster_id, tables=shown, dropped=dropped, mirrored=mirrored)
+        answer.closed.extend(
+            table_id
+            for table_id in request.table_ids
+            if _exists(current, table_id) and not permissions.may(Right.READ, table_id)
+        )
         answer.state = blake2b(answer.SerializeToString(deterministic=True), digest_size=8).digest()
         return answer
 
@@ -88,6 +93,11 @@ def source_tables(current: ShardMap) -> Iterator[pb.SourceTable]:
 
 def _is_source(table: TableRoutes) -> bool:
     return table.options is None or not (table.options.restoring or table.options.HasField("mirror"))
+
+
+def _exists(current: ShardMap, table_id: str) -> bool:
+    table = current.table_by_id(table_id)
+    return table is not None and table.table_id == table_id
 
 
 def mirrored_tables(current: ShardMap, cluster_id: str) -> list[str]:

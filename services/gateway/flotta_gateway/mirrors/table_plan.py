@@ -56,12 +56,14 @@ class SourceTables(NamedTuple):
     by_name: Mapping[str, SourceTable]
     dropped: frozenset[str]  # ids
     mirrored: frozenset[str] = frozenset()  # ids of tables here that the source's cluster mirrors
+    closed: frozenset[str] = frozenset()  # ids of sources that this cluster may not read
 
     @classmethod
     def of(cls, described: DescribeResponse) -> Self:
         by_id = {source.table_id: source for source in described.tables}
         by_name = {source.name: source for source in by_id.values()}
-        return cls(described.cluster_id, by_id, by_name, frozenset(described.dropped), frozenset(described.mirrored))
+        dropped, mirrored, closed = map(frozenset, (described.dropped, described.mirrored, described.closed))
+        return cls(described.cluster_id, by_id, by_name, dropped, mirrored, closed)
 
 
 class Missing(NamedTuple):

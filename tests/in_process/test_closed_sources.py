@@ -1,0 +1,97 @@
+"""A mirror is closed with its source, also if that locks the mirroring cluster out."""
+
+from __future__ import annotations
+
+import pytest
+from calm_cluster import calm_cluster
+from calm_site import CalmSite
+from flotta_cluster.errors import PermissionDenied, Unauthenticated
+from flotta_gateway.mirrors import mirror_orders
+from flotta_gateway.mirrors.open_mirrors import locks_out_anonymous
+from flotta_proto.flotta import access_pb2 as access
+from flotta_proto.flotta import kv_tables_pb2 as kv
+from flotta_proto.flotta.kv_tables_pb2_grpc import KvStub
+from flotta_proto.flotta.mirror_pb2 import CreateMirrorRequest
+from flotta_proto.kvdb.gateway_pb2 import GetRequest
+from test_rights import Users, said
+from test_sources import Site, create
+
+
+def close_table(users):
+    users.grant("anonymous", access.NONE, "orders")
+
+
+def close_cluster(users):
+    """Even `Describe` is refused then."""
+    users.grant("anonymous", access.NONE, scope=access.ALL_TABLES)
+    users.grant("anonymous", access.NONE, scope=access.CLUSTER)
+
+
+def mirrored(rome):
+    """Paris, which mirrors `orders` without a token."""
+    create(rome, "orders")
+    Users(rome).put(None, "orders")
+    paris = CalmSite(rome, "orders")
+    rome.wait(1_000)
+    return paris
+
+
+def request_of_earlier_release(**fields):
+    request = CreateMirrorRequest(**fields)
+    request.source.ClearField("anonymous")
+    return request
+
+
+def is_readable(rome, paris):
+    request = kv.GetRequest(table="orders", get=GetRequest(key=b"k"))
+    return said(rome.call(KvStub, "Get", request, address=paris.world.gateways[0].address)) == "OK"
+
+
+def open_problems(paris):
+    return " ".join(gateway.mirrors.open_problem() for gateway in paris.world.gateways).strip()
+
+
+@pytest.mark.parametrize("close", [close_table, close_cluster])
+def test_a_mirror_that_may_no_longer_read_its_source_is_closed(close):
+    with calm_cluster(shards=1) as rome:
+        paris = mirrored(rome)
+        assert is_readable(rome, paris)
+        close(Users(rome))
+        rome.wait(7_000)
+        anonymous = paris.world.map_rules.newest.credentials["anonymous"]
+        assert anonymous.right_on(paris.world.map_rules.newest.table_named("orders").table_id) == access.NONE
+        assert not open_problems(paris)
+
+
+@pytest.mark.parametrize("close", [close_table, close_cluster])
+def test_such_a_mirror_of_an_earlier_release_is_reported(close, monkeypatch):
+    with calm_cluster(shards=1) as rome:
+        with monkeypatch.context() as patch:
+            patch.setattr(mirror_orders, "CreateMirrorRequest", request_of_earlier_release)
+            paris = mirrored(rome)
+        close(Users(rome))
+        rome.wait(7_000)
+        assert is_readable(rome, paris)
+        assert "orders" in open_problems(paris)
+
+
+def test_a_source_that_is_down_closes_nothing():
+    with calm_cluster(shards=1) as rome:
+        paris = mirrored(rome)
+        rome.world.gateways[0].pause()
+        rome.wait(20_000)
+        assert all(gateway.mirrors.source_lost for gateway in paris.world.gateways)
+        assert is_readable(rome, paris)
+
+
+def test_a_token_without_permissions_closes_mirrors_and_an_invalid_one_does_not():
+    assert locks_out_anonymous(PermissionDenied("credential paris lacks a right to anything"), has_token=True)
+    assert not locks_out_anonymous(Unauthenticated("the token has expired"), has_token=True)
+
+
+def test_only_a_table_that_exists_is_reported_as_closed():
+    """A gateway with an old map must not close the mirror of a new table."""
+    with calm_cluster(shards=1) as rome:
+        orders = create(rome, "orders")
+        close_table(Users(rome))
+        assert list(Site(rome).describe("default", orders, "t99999", "orders").closed) == [orders]
