@@ -77,12 +77,20 @@ class Sites:
 
     def heal(self) -> None:
         """By then Rome has forgotten its changes."""
+        self.forget_changes()
+        self.rome.world.world.network.heal()
+
+    def forget_changes(self) -> None:
         self.rome.wait(1_000)
         for node in self.rome.world.storages:
             for replica in node.table:
                 history = node.table.histories.of(replica.group)
                 history.let_go(history.size)
-        self.rome.world.world.network.heal()
+
+    def order_copy(self) -> None:
+        channel = self.rome.channel(self.paris.world.coordinators[0].address, TOKEN)
+        request = CopyMirrorRequest(table_id="default", by_operator=True)
+        self.rome.run(MirrorsStub(channel).Copy(request, timeout=10, metadata=channel.metadata))
 
     def disks(self) -> dict[Any, ProcessImage]:
         world = self.rome.world
@@ -212,7 +220,13 @@ def test_a_new_copy_needs_no_operator_although_all_rows_were_overwritten(sites: 
 
 @pytest.mark.parametrize(
     ("has_term_log", "lost", "shards"),
-    [(False, "new keys", 0), (True, "new keys", 2), (True, "updates", 0), (True, "deletions", 0)],
+    [
+        (False, "new keys", 0),
+        (False, "new keys", 2),
+        (True, "updates", 0),
+        (True, "deletions", 0),
+        (True, "deletions", 2),
+    ],
 )
 def test_a_source_with_older_disks_takes_nothing_away(sites: Sites, has_term_log: bool, lost: str, shards: int) -> None:
     """It writes until its revisions are beyond the mirror's, restarts once more, and perhaps splits."""
@@ -240,10 +254,38 @@ def test_a_source_with_older_disks_takes_nothing_away(sites: Sites, has_term_log
     sites.until_problem(UNPROVEN)
     sites.rome.wait(10_000)
     assert sites.rows().items() >= {key: row for key, row in rows.items() if row[0] == b"tuesday"}.items()
-    assert shards or sites.rows() == rows
+    assert (shards and not has_term_log) or sites.rows() == rows
 
-    channel = sites.rome.channel(sites.paris.world.coordinators[0].address, TOKEN)
-    request = CopyMirrorRequest(table_id="default", by_operator=True)
-    sites.rome.run(MirrorsStub(channel).Copy(request, timeout=10, metadata=channel.metadata))
+    sites.order_copy()
     taken = dict.fromkeys(KEYS, b"monday") | dict.fromkeys(KEYS[:6], b"wednesday")
     sites.until(lambda: {key: row[0] for key, row in sites.rows().items()} == taken)
+
+
+def test_an_operator_can_order_a_copy_of_a_source_that_has_gone_back_and_split(sites: Sites) -> None:
+    sites.begin()
+    disks = sites.disks()
+    for _ in range(4):
+        sites.put_all(b"lost")
+    sites.until_equal()
+    sites.cut()
+    sites.restart(disks)
+    sites.reshard(2)
+    sites.heal()
+    sites.rome.wait(6_000)
+    assert len(sites.rows()) == len(KEYS)
+    sites.order_copy()
+    sites.until(lambda: not sites.rows())
+
+
+def test_a_mirror_that_has_seen_no_change_since_its_copy_notices_older_disks(sites: Sites) -> None:
+    disks = sites.disks()
+    sites.put(b"only in paris")
+    sites.forget_changes()
+    sites.begin()
+    rows = sites.rows()
+    sites.cut()
+    sites.restart(disks)
+    sites.put_all(b"wednesday")
+    sites.rome.world.world.network.heal()
+    sites.until_problem(UNPROVEN)
+    assert sites.rows() == rows

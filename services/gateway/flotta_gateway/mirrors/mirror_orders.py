@@ -29,7 +29,8 @@ from flotta_gateway.coordinators import CoordinatorChannels
 from flotta_gateway.mirrors.failures import MirrorFailure, SourceDoubtful
 from flotta_gateway.mirrors.local_shard import LocalShard
 from flotta_gateway.mirrors.mirror_shard import MirrorParts
-from flotta_gateway.mirrors.source_checks import why_doubtful
+from flotta_gateway.mirrors.source_checks import UNPROVEN, why_doubtful
+from flotta_gateway.mirrors.source_proofs import has_branched
 from flotta_gateway.mirrors.table_mirror import TableMirror
 from flotta_gateway.mirrors.table_plan import (
     DROP_AFTER_MS,
@@ -127,8 +128,13 @@ class MirrorOrders:
             self._log.info("a mirror is copied anew", table=mirror.name, reason=reason)
             return await self._copy(table, Renewal("", 0))
         if there is not None and (renewal := renewal_of(mirror, there)) is not None:
-            await self._check_source(table, renewal)
-            return await self._renew(table, renewal)
+            landed = await asyncio.gather(*(shard.local.progress() for shard in table.shards))
+            positions = [one.progress for one in landed]
+            # An operator's copy cannot begin while the shard counts differ, so this copy takes its place.
+            is_ordered = not mirror.of.guarded and all(0 < at.copy < mirror.of.copy for at in positions)
+            if not is_ordered:
+                await self._check_source(mirror, positions, renewal.num_shards)
+            return await self._renew(table, renewal, by_operator=is_ordered and not mirror.of.promotion)
         return False
 
     async def _outlive(self, table: TableMirror, there: SourceTables) -> bool:
@@ -157,15 +163,15 @@ class MirrorOrders:
         request = DropMirrorRequest(table_id=mirror.table.table_id, cluster_id=cluster_id, source_id=source_id)
         return await self._order(MirrorsStub, "Drop", request)
 
-    async def _renew(self, table: TableMirror, renewal: Renewal) -> bool:
+    async def _renew(self, table: TableMirror, renewal: Renewal, *, by_operator: bool = False) -> bool:
         mirror = table.mirror
         self._log.info("a mirror is copied anew", table=mirror.name, reason="its source has changed")
-        return await self._copy(table, renewal)
+        return await self._copy(table, renewal, by_operator=by_operator)
 
-    async def _copy(self, table: TableMirror, renewal: Renewal) -> bool:
+    async def _copy(self, table: TableMirror, renewal: Renewal, *, by_operator: bool = False) -> bool:
         mirror = table.mirror
         request = CopyMirrorRequest(table_id=mirror.table.table_id, copy=mirror.of.copy, **renewal._asdict())
-        request.whole = table.is_whole
+        request.whole, request.by_operator = table.is_whole, by_operator
         return await self._order(MirrorsStub, "Copy", request)
 
     async def _check_unused(self, source: SourceTable, current: ShardMap) -> None:
@@ -179,19 +185,21 @@ class MirrorOrders:
             if landed.progress != Progress():
                 raise MirrorFailure("it was a mirror before, and clients may have written to it since")
 
-    async def _check_source(self, table: TableMirror, renewal: Renewal) -> None:
-        """Raise SourceDoubtful if the source's shards have gone back, or were recovered unsafely, since they were
-        copied. Splits and merges keep their revisions. Each shard demands proof before it begins the copy."""
-        of, here, there = table.mirror.of, len(table.shards), renewal.num_shards
-        landed = await asyncio.gather(*(shard.local.progress() for shard in table.shards))
-        source_of = partial(self._parts.source.shard, of.cluster_id, of.table_id, table.mirror.name)
+    async def _check_source(self, mirror: LocalMirror, positions: Sequence[Progress], there: int) -> None:
+        """Raise SourceDoubtful if the source's shards, of which it has `there` now, have gone back or were recovered
+        unsafely since they were copied. Splits and merges keep the source's revisions, but they erase the `positions`
+        of the shards here. After that only rows are left as evidence, and those cannot show a lost deletion."""
+        source_of = partial(self._parts.source.shard, mirror.of.cluster_id, mirror.of.table_id, mirror.name)
         sources = [source_of((index, there)) for index in range(there)]
         revisions = await asyncio.gather(*(source.revision() for source in sources))
-        shared = gcd(here, there)
-        for index, one in enumerate(landed):
+        logs = await asyncio.gather(*(source.terms() for source in sources))
+        shared = gcd(len(positions), there)
+        for index, at in enumerate(positions):
             for other in range(index % shared, there, shared):  # the shards that may have keys of this one
-                if doubt := why_doubtful(one.progress, revisions[other]):
+                if doubt := why_doubtful(at, revisions[other]):
                     raise SourceDoubtful(doubt)
+                if has_branched(at, logs[other]):
+                    raise SourceDoubtful(UNPROVEN)
 
     async def _order(self, stub: Callable[[Any], Any], method: str, request: Any) -> bool:
         """Returns once the order is carried out, and this gateway's map shows that or the deadline has passed."""

@@ -32,8 +32,8 @@ from flotta_gateway.mirrors.failures import (
 from flotta_gateway.mirrors.idle_waits import WAIT_MS, IdleWaits
 from flotta_gateway.mirrors.local_shard import LocalShard
 from flotta_gateway.mirrors.reached import ReachedRevisions
-from flotta_gateway.mirrors.source_checks import why_doubtful
-from flotta_gateway.mirrors.source_proofs import has_branched, prove_rows
+from flotta_gateway.mirrors.source_checks import newest_change, why_doubtful
+from flotta_gateway.mirrors.source_proofs import check_newest_row, has_branched, prove_rows
 from flotta_gateway.mirrors.source_shard import (
     ANSWER_MS,
     CHANGES_BYTES,
@@ -183,6 +183,9 @@ class ShardMirror:
             self._turns.answered()
             if has_branched(at, log):
                 await self._prove(at)
+            elif log.terms and not newest_change(at) and (at.whole or at.key) and self._newest > at.revision:
+                async with self._copying:  # it scans the shard
+                    await check_newest_row(self._source, self._local, at, log)
             if not at.whole:
                 async with self._copying:
                     if self._is_guarded and not at.key:

@@ -15,6 +15,16 @@ def has_branched(at: Progress, log: TermLog) -> bool:
     return bool(newest_change(at)) and lineage_of(Witness(at.changed, at.changed_ms), log) is Lineage.BRANCHED
 
 
+async def check_newest_row(source: FollowedShard, local: LocalShard, at: Progress, log: TermLog) -> None:
+    """Raise SourceDoubtful if the term log speaks against the newest row here. That row stands in for the newest change
+    if the source had forgotten its changes before the copy, and has had none since."""
+    row = await local.newest_row(at.key)
+    if row is None or lineage_of(Witness(row.version, row.update_time_ms), log) is not Lineage.BRANCHED:
+        return
+    if not await source.has_row(row):  # a restored row is older than all terms of its shard
+        raise SourceDoubtful(UNPROVEN)
+
+
 async def prove_rows(source: FollowedShard, local: LocalShard, at: Progress, end: bytes = b"") -> None:
     """Raise SourceDoubtful unless the source once had all rows of the shard here, which is at `at`. Only then a new
     copy loses nothing. `end`: only the keys before it count; empty: all."""
