@@ -10,12 +10,13 @@ import pytest
 from calm_cluster import CalmCluster, calm_cluster
 from calm_site import CalmSite
 from cluster_mirrored import difference, lasting_rows
+from flotta_cluster.request_kinds import KINDS
 from flotta_cluster.values import value_of
 from flotta_embedded.testing.disk_image import ProcessImage
 from flotta_embedded.testing.observed import InvariantChecker
 from flotta_embedded.testing.rpc import TOKEN
 from flotta_gateway.mirrors import source_requests
-from flotta_gateway.mirrors.promotion import NO_REQUEST_IDS
+from flotta_gateway.mirrors.promotion import NO_REQUEST_IDS, OLD_NODES
 from flotta_gateway.mirrors.source_checks import UNPROVEN
 from flotta_proto.flotta import access_pb2, txn_pb2
 from flotta_proto.flotta.mirror_pb2 import CopyMirrorRequest
@@ -27,6 +28,7 @@ from flotta_proto.flotta.txn_pb2_grpc import FunctionsStub, TransactionsStub
 from flotta_proto.kvdb import gateway_pb2 as kv
 from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
 from flotta_storage.mirrors import request_ids
+from flotta_storage.requests import request_handler
 from test_rights import Users
 from test_sources import Site, order
 
@@ -167,16 +169,20 @@ def test_a_retry_after_a_planned_move_gets_the_first_outcome(
     assert [outcome[0] for outcome in outcomes(sites, writes("new "), sites.address)] == [one[0] for one in first]
 
 
+@pytest.mark.parametrize("problem", [NO_REQUEST_IDS, OLD_NODES], ids=["old source", "old nodes here"])
 def test_a_source_that_cannot_hand_over_request_ids_stays_writable(
-    sites: Sites, monkeypatch: pytest.MonkeyPatch
+    sites: Sites, problem: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It refuses the new kinds of requests, as an older release does. The move continues after its upgrade."""
-    monkeypatch.setattr(source_requests, "TAKEN", source_requests.TAKEN - {TERMS, EXPORT_IDS})
+    """One side refuses the new kinds of requests, as an older release does. The move continues after its upgrade."""
+    if problem == OLD_NODES:
+        monkeypatch.setattr(request_handler, "KINDS", {kind: KINDS[kind] for kind in KINDS if kind != IMPORT_IDS})
+    else:
+        monkeypatch.setattr(source_requests, "TAKEN", source_requests.TAKEN - {TERMS, EXPORT_IDS})
     sites.put(b"k")
     sites.begin()
     sites.rome.wait(6_000)
     sites.rome.run(sites.paris.promote("default"))
-    sites.until_problem(NO_REQUEST_IDS)
+    sites.until_problem(problem)
     sites.put(b"k")
     monkeypatch.undo()
     sites.until(lambda: sites.paris.is_promoted("default"))

@@ -35,6 +35,10 @@ NO_REQUEST_IDS: Final = (
     "the source runs a release that cannot hand over request ids, so a retried write could be applied twice: "
     "upgrade it to let the promotion continue, or cancel the promotion"
 )
+OLD_NODES: Final = (
+    "a storage node of this cluster runs a release that cannot import request ids, so a retried write could be applied "
+    "twice: upgrade it to let the promotion continue, or cancel the promotion"
+)
 
 
 class MirrorPromotion:
@@ -73,8 +77,10 @@ class MirrorPromotion:
 
     async def _catch_up(self, there: SourceTables | None) -> None:
         table, of = self._table, self._table.mirror.of
-        source = there.by_id.get(of.table_id) if there is not None else None
-        if there is not None and of.table_id in there.dropped:
+        if there is None:
+            raise PreconditionFailed("the source does not answer, so it cannot be made read-only")
+        source = there.by_id.get(of.table_id)
+        if of.table_id in there.dropped:
             raise SourceDoubtful("the source has dropped this table: promote it with --unsafe to keep its rows")
         if source is None:
             raise PreconditionFailed("the source does not show this table, so it cannot be made read-only")
@@ -119,7 +125,12 @@ class MirrorPromotion:
             if refused.code is KvCode.INVALID_ARGUMENT:
                 raise PreconditionFailed(NO_REQUEST_IDS) from refused
             raise
-        await shard.local.import_ids(page)
+        try:
+            await shard.local.import_ids(page)
+        except RequestFailed as refused:
+            if refused.failure.code is KvCode.INVALID_ARGUMENT and refused.failure.message.startswith("kind is"):
+                raise PreconditionFailed(OLD_NODES) from refused
+            raise
         return page
 
     def _tell_reached(self) -> None:
