@@ -12,14 +12,15 @@ from calm_site import CalmSite
 from cluster_mirrored import difference, lasting_rows
 from flotta_cluster.request_kinds import KINDS
 from flotta_cluster.values import value_of
+from flotta_coordinator.api.mirrors_service import OLD_GATEWAY
 from flotta_embedded.testing.disk_image import ProcessImage
 from flotta_embedded.testing.observed import InvariantChecker
 from flotta_embedded.testing.rpc import TOKEN
-from flotta_gateway.mirrors import source_requests
+from flotta_gateway.mirrors import promotion, source_requests
 from flotta_gateway.mirrors.promotion import NO_REQUEST_IDS, OLD_NODES
 from flotta_gateway.mirrors.source_checks import UNPROVEN
 from flotta_proto.flotta import access_pb2, txn_pb2
-from flotta_proto.flotta.mirror_pb2 import CopyMirrorRequest
+from flotta_proto.flotta.mirror_pb2 import CommitMirrorRequest, CopyMirrorRequest
 from flotta_proto.flotta.mirror_pb2_grpc import MirrorsStub
 from flotta_proto.flotta.operator_pb2 import SetShardCountRequest
 from flotta_proto.flotta.operator_pb2_grpc import OperatorStub
@@ -184,6 +185,17 @@ def test_a_source_that_cannot_hand_over_request_ids_stays_writable(
     sites.rome.run(sites.paris.promote("default"))
     sites.until_problem(problem)
     sites.put(b"k")
+    monkeypatch.undo()
+    sites.until(lambda: sites.paris.is_promoted("default"))
+
+
+def test_a_gateway_that_imports_no_request_ids_cannot_end_a_move(sites: Sites, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(promotion, "CommitMirrorRequest", lambda has_request_ids, **old: CommitMirrorRequest(**old))
+    sites.begin()
+    sites.rome.wait(6_000)
+    sites.rome.run(sites.paris.promote("default"))
+    sites.until_problem(OLD_GATEWAY)
+    assert not sites.paris.is_promoted("default")
     monkeypatch.undo()
     sites.until(lambda: sites.paris.is_promoted("default"))
 

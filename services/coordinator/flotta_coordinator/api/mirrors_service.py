@@ -34,6 +34,10 @@ from flotta_coordinator.core.state import ClusterState, Copied, NodeStatus, Prom
 from flotta_coordinator.member import Context, CoordinatorMember, at_leader, reply_of, time_left_ms
 
 REPORTED_MS: Final = 10_000  # gateways report every 5 s
+OLD_GATEWAY: Final = (
+    "a gateway of this cluster runs a release that cannot import request ids, so a retried write could be applied "
+    "twice: upgrade it to let the promotion continue, or cancel the promotion"
+)
 _LIMITS: Final = "mirrors of closed tables"
 
 
@@ -111,9 +115,11 @@ class MirrorsService(mirror_pb2_grpc.MirrorsServicer):
 
     @at_leader()
     async def Commit(self, request: pb.CommitMirrorRequest, context: Context) -> pb.MirrorResponse:
-        return _answer(
-            await self._submit(mirror_commands.CommitMirror(request.table_id, request.began), PROMOTIONS_LEVEL)
-        )
+        await self._member.ready_session()
+        command = mirror_commands.CommitMirror(request.table_id, request.began)
+        if not request.has_request_ids and not is_done(self._member, command):
+            raise PreconditionFailed(OLD_GATEWAY)
+        return _answer(await self._submit(command, PROMOTIONS_LEVEL))
 
     @at_leader()
     async def Cancel(self, request: pb.MirrorRequest, context: Context) -> pb.MirrorResponse:

@@ -93,7 +93,7 @@ class MirrorPromotion:
 
     async def _commit(self, of: MirrorOf) -> None:
         table = self._table
-        request = CommitMirrorRequest(table_id=table.mirror.table.table_id, began=of.began)
+        request = CommitMirrorRequest(table_id=table.mirror.table.table_id, began=of.began, has_request_ids=True)
         table.is_committed = True  # the map may tell it before the answer comes
         try:
             await self._coordinators.call(MirrorsStub, "Commit", request, self._in(ORDER_MS))
