@@ -191,7 +191,7 @@ class Leadership:
 
     def _prepare(self, state: ClusterState, command: ClusterCommand) -> ClusterCommand | CommandRejection:
         session, level = self._session, self._level()
-        command = with_own_address(state, with_known_author(command, level))
+        command = with_own_address(state, with_known_author(command, level), session.addresses if session else None)
         if session is None:
             return command
         if reason := self.outdated:

@@ -16,6 +16,7 @@ from flotta_coordinator.core.commands.node_commands import RegisterNode
 from flotta_coordinator.core.commands.planner_commands import HandOver
 from flotta_coordinator.core.commands.shard_commands import MoveReplica, SetShardLeader, SetShardReplicas
 from flotta_coordinator.core.commands.table_commands import CreateNamespace, CreateTable, InitShards, StageTable
+from flotta_coordinator.core.node_addresses import NodeAddresses
 from flotta_coordinator.core.planner.placement import awaited, candidates
 from flotta_coordinator.core.results import Applied, CommandRejection, RejectCode
 from flotta_coordinator.core.state import ClusterState, NodeStatus
@@ -40,18 +41,22 @@ def prepare_for_log(
     return command
 
 
-def with_own_address(state: ClusterState, command: ClusterCommand) -> ClusterCommand:
+def with_own_address(
+    state: ClusterState, command: ClusterCommand, known: NodeAddresses | None = None
+) -> ClusterCommand:
     """The command, without a registered address for a node that has joined.
 
     Processes send the internal token to the addresses of such nodes, and registering needs no more than the admin key.
-    So only the node itself changes its address, by a hello or a heartbeat. It also keeps its zone while it is ALIVE.
+    So only the node itself changes its address, by a hello or a heartbeat. It also keeps its zone while it is ALIVE,
+    unless the leader knows that it reports none.
     """
     if not isinstance(command, RegisterNode):
         return command
     node = state.nodes.get(command.node_id)
     if node is None or not node.store_id or not isinstance(apply(state, command, 0), Applied):
         return command
-    return replace(command, address=node.address, zone=node.zone if node.status is NodeStatus.ALIVE else command.zone)
+    keeps_zone = node.status is NodeStatus.ALIVE and not (known is not None and known.reports_no_place(node.node_id))
+    return replace(command, address=node.address, zone=node.zone if keeps_zone else command.zone)
 
 
 def _receivers(state: ClusterState, command: ClusterCommand) -> Iterable[tuple[str, str]]:
