@@ -24,8 +24,11 @@ sys.path.append(str(TESTS.parent / "bench"))
 for name, the_same in (("same", True), ("fresh", False)):
     slow = (hypothesis.HealthCheck.too_slow,)
     examples = 50 if the_same else 100
+    # The explain phase traces. CPython 3.11 loops for ever under a tracer once an asynchronous exception was withdrawn,
+    # which the tests of functions' time limits do.
+    phases = set(hypothesis.Phase) - {hypothesis.Phase.explain}
     hypothesis.settings.register_profile(
-        name, max_examples=examples, deadline=None, derandomize=the_same, suppress_health_check=slow
+        name, phases=phases, max_examples=examples, deadline=None, derandomize=the_same, suppress_health_check=slow
     )
 hypothesis.settings.load_profile(os.environ.get("PROPERTIES", "same"))
 

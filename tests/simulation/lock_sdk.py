@@ -90,7 +90,7 @@ def simulated_sdk(wires: Wires, processes: list[ClientProcess]) -> Iterator[None
         patch.multiple(
             attempts,
             time=SimpleNamespace(monotonic=lambda: scheduler.now_us / US_PER_S),
-            random=stream(wires.world.seed, "locks/backoff"),
+            _JITTER=stream(wires.world.seed, "locks/backoff"),
         ),
         patch.object(lock_lease, "SYSTEM_CLOCK", SimpleNamespace(elapsed_ms=lambda: scheduler.now_ms)),
     ):

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-import random
 import time
+from random import SystemRandom
 
 from flotta_runtime.clock import SYSTEM_CLOCK, Clock
 
@@ -13,6 +13,7 @@ ATTEMPT_MS_MIN = 10  # after a pause: an attempt with less time would only put t
 LAST_ATTEMPT_MS = 250
 """Time that the last pause leaves for an attempt, so that a cluster that is back by then can answer. A call shorter
 than 2.5 s leaves a tenth of its time."""
+_JITTER = SystemRandom()  # retries in background threads must not draw from the generator that a program has seeded
 
 
 class Attempts:
@@ -63,6 +64,6 @@ class Attempts:
     def next_pause_s(self) -> float:
         """The length of the pause that begins now."""
         least_s, self._least_ms = self._least_ms / 1000, 0
-        pause_s = max(self._pause_ms / 1000, least_s) * random.uniform(0.75, 1.25)
+        pause_s = max(self._pause_ms / 1000, least_s) * _JITTER.uniform(0.75, 1.25)
         self._pause_ms = min(max(self._pause_ms, least_s * 1000) * 2, PAUSE_MS_MAX)
         return max(least_s, min(pause_s, self.deadline_s - time.monotonic() - self._last_attempt_s()))

@@ -30,7 +30,7 @@ class PeerLinkOptions:
     connect_timeout_ms: int = 2_000
     backoff_first_ms: int = 50
     backoff_longest_ms: int = 2_000
-    draw: Callable[[], float] = random.random  # from 0 to 1: shortens each backoff by up to a half
+    draw: Callable[[], float] = random.SystemRandom().random  # from 0 to 1: shortens each backoff by up to a half
 
 
 class FrameQueue:
