@@ -9,7 +9,7 @@ from consensus_fakes import CODES, Bench, FakeFollower, FakeHost, FakeMembership
 from flotta_consensus.core.driver import SPILL_CHECK_MS, Driver, DriverLimits
 from flotta_consensus.core.host import HostCodes
 from flotta_consensus.core.log_compaction import LogPolicy
-from flotta_consensus.core.spill import Follower, SpillDecision, SpillView, decide_spill, disk_budget, group_budget
+from flotta_consensus.core.spill import SpillDecision, SpillFollower, SpillView, decide_spill, disk_budget, group_budget
 
 MIB, GIB = 1 << 20, 1 << 30
 # The spill has the entries 41 to 60, and this check removes 61 to 100 from the log.
@@ -20,30 +20,30 @@ VIEW = SpillView(floor=40, compacted=60, compact_to=100, entry_bytes=10, spill_b
     ("followers", "snapshots", "decision"),
     [
         ({}, [50], SpillDecision()),  # not the leader
-        ({9: Follower(100)}, [], SpillDecision()),  # the log has all that it needs
-        ({9: Follower(80)}, [], SpillDecision(80, 200)),
-        ({8: Follower(80), 9: Follower(50)}, [], SpillDecision(50, 600)),
-        ({9: Follower(40)}, [], SpillDecision(40, 600)),
+        ({9: SpillFollower(100)}, [], SpillDecision()),  # the log has all that it needs
+        ({9: SpillFollower(80)}, [], SpillDecision(80, 200)),
+        ({8: SpillFollower(80), 9: SpillFollower(50)}, [], SpillDecision(50, 600)),
+        ({9: SpillFollower(40)}, [], SpillDecision(40, 600)),
         # A follower that needs a snapshot needs only what comes after it.
-        ({9: Follower(0)}, [], SpillDecision()),
-        ({9: Follower(0)}, [70], SpillDecision(70, 300)),
-        ({9: Follower(0)}, [39], SpillDecision()),
-        ({9: Follower(100)}, [70], SpillDecision()),
+        ({9: SpillFollower(0)}, [], SpillDecision()),
+        ({9: SpillFollower(0)}, [70], SpillDecision(70, 300)),
+        ({9: SpillFollower(0)}, [39], SpillDecision()),
+        ({9: SpillFollower(100)}, [70], SpillDecision()),
         # A silent follower starts no spill, but a catch-up survives a pause.
-        ({9: Follower(80, silent_ms=501)}, [], SpillDecision()),
-        ({9: Follower(80, silent_ms=501, has_snapshot=True)}, [], SpillDecision(80, 200)),
-        ({9: Follower(50, silent_ms=30_000)}, [], SpillDecision(50, 600)),
-        ({9: Follower(50, silent_ms=30_001)}, [], SpillDecision()),
-        ({9: Follower(0, silent_ms=30_001)}, [70], SpillDecision()),
-        ({9: Follower(50, silent_ms=None)}, [], SpillDecision()),
+        ({9: SpillFollower(80, silent_ms=501)}, [], SpillDecision()),
+        ({9: SpillFollower(80, silent_ms=501, has_snapshot=True)}, [], SpillDecision(80, 200)),
+        ({9: SpillFollower(50, silent_ms=30_000)}, [], SpillDecision(50, 600)),
+        ({9: SpillFollower(50, silent_ms=30_001)}, [], SpillDecision()),
+        ({9: SpillFollower(0, silent_ms=30_001)}, [70], SpillDecision()),
+        ({9: SpillFollower(50, silent_ms=None)}, [], SpillDecision()),
     ],
 )
-def test_decisions(followers: dict[int, Follower], snapshots: list[int], decision: SpillDecision) -> None:
+def test_decisions(followers: dict[int, SpillFollower], snapshots: list[int], decision: SpillDecision) -> None:
     assert decide_spill(replace(VIEW, followers=followers, snapshots=snapshots), 600) == decision
 
 
 def test_a_spill_that_does_not_fit_is_dropped() -> None:
-    view = replace(VIEW, followers={8: Follower(100), 9: Follower(50)})
+    view = replace(VIEW, followers={8: SpillFollower(100), 9: SpillFollower(50)})
     assert decide_spill(view, 599) == SpillDecision(dropped=frozenset({9}))
 
 

@@ -7,7 +7,7 @@ from collections.abc import Container
 from dataclasses import dataclass, field
 
 import pytest
-from flotta_gateway.watches.batches import Batch
+from flotta_gateway.watches.batches import ChangeBatch
 from flotta_gateway.watches.messages import MESSAGE_BYTES, change_messages
 from flotta_gateway.watches.prefixes import PrefixIndex
 from flotta_gateway.watches.shard_feed import Reading, ShardFeed
@@ -27,7 +27,7 @@ def change(revision: int, *keys: bytes) -> Change:
 
 
 def selected(changes: list[Change], prefix: bytes, after: int = 0) -> list[Change]:
-    batch = Batch(changes, 1)
+    batch = ChangeBatch(changes, 1)
     part = batch.select(prefix, after)
     return [] if part is None else batch.changes_in(part)
 
@@ -69,7 +69,7 @@ class Shard:
         """`postponed` watchers get nothing, and go back to the start of their update."""
         found = [one for one in self.changes if reading.after < one.revision <= upto]
         self.requests.remove(reading)
-        batch = Batch(found, 1)
+        batch = ChangeBatch(found, 1)
         updates, following = self.feed.answered(reading, batch, upto)
         if following is not None:
             assert following is reading
@@ -177,7 +177,7 @@ def test_a_prefix_selects_its_rows_in_their_order_and_its_size_is_an_upper_bound
 
     changes = [change(revision, *(key() for _ in range(rng.randint(1, 4)))) for revision in range(1, rng.randint(2, 6))]
     watchers = [Watcher(key(0)) for _ in range(rng.choice((3, 100)))]
-    index, batch = PrefixIndex[Watcher](), Batch(changes, WatchResponse(changes=changes).ByteSize())
+    index, batch = PrefixIndex[Watcher](), ChangeBatch(changes, WatchResponse(changes=changes).ByteSize())
     for watcher in watchers:
         index.add(watcher)
     parts = {watcher: part for part, group in index.concerned(batch).items() for watcher in group}
@@ -193,7 +193,7 @@ def test_prefixes_that_select_the_same_rows_share_one_part():
     index = PrefixIndex[Watcher]()
     for length in range(1, 101):
         index.add(Watcher(b"k" * length))
-    groups = index.concerned(Batch([change(1, b"other", b"k" * 100), change(2, b"k" * 10)], 1))
+    groups = index.concerned(ChangeBatch([change(1, b"other", b"k" * 100), change(2, b"k" * 10)], 1))
     assert sorted(map(len, groups.values())) == [10, 90]
 
 

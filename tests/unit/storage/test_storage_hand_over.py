@@ -35,7 +35,7 @@ class Host:
 
     async def statuses(self, groups: Sequence[int]) -> list[Any]:
         self.looks.append(list(groups))
-        facts = {"role": flotta_native.ROLE_LEADER, "last_index": 9, "pending_snapshot": {}}
+        facts = {"role": flotta_native.ROLE_LEADER, "last_index": 9, "pending_snapshot": {}, "followers": {}}
         matched, active = {VOTERS[1]: 9, VOTERS[2]: 8}, {VOTERS[1]: True, VOTERS[2]: True}
         return [SimpleNamespace(group=group, matched=matched, recent_active=active, **facts) for group in groups]
 

@@ -20,7 +20,7 @@ from flotta_native import GroupStatus, RaftHost
 from flotta_consensus.api import Failpoints
 from flotta_consensus.core.effects import Effects, Flush, HostEvent
 from flotta_consensus.core.group import Group
-from flotta_consensus.core.spill import Follower, SpillView, decide_spill, is_responding
+from flotta_consensus.core.spill import SpillFollower, SpillView, decide_spill, is_responding
 
 _SHARE_BYTES_MIN = 1 << 20  # each log may have this much, however many logs there are
 
@@ -130,7 +130,7 @@ def _spill_view(group: Group, status: GroupStatus, compact_to: int) -> SpillView
         entry_bytes=max(status.log_bytes // max(status.last_index - compacted, 1), 1),
         spill_bytes=status.spill_bytes,
         followers={
-            replica: Follower(
+            replica: SpillFollower(
                 follower.needs_after, follower.silent_ms, follower.installing or replica in status.pending_snapshot
             )
             for replica, follower in status.followers.items()

@@ -22,7 +22,7 @@ _TIGHT_DISK_SHARE: Final = 8
 _TIGHT_DISK_BYTES_MAX: Final = 64 << 20
 
 
-class Follower(NamedTuple):
+class SpillFollower(NamedTuple):
     needs_after: int  # it needs the entries after this index, once it has the snapshot that is being sent
     silent_ms: int | None = 0  # None: it has not responded to this leader
     has_snapshot: bool = False  # it is receiving or installing one
@@ -35,7 +35,7 @@ class SpillView:
     compact_to: int  # the same after this check
     entry_bytes: int  # the mean size of an entry in the log
     spill_bytes: int = 0
-    followers: Mapping[int, Follower] = field(default_factory=dict)  # empty unless this replica leads
+    followers: Mapping[int, SpillFollower] = field(default_factory=dict)  # empty unless this replica leads
     snapshots: Collection[int] = ()  # indexes of the snapshots that are being written, or are ready to be sent
 
 
@@ -64,7 +64,7 @@ def decide_spill(view: SpillView, bytes_max: int) -> SpillDecision:
     return SpillDecision(after, spill_bytes)
 
 
-def is_responding(follower: Follower, compacted: int) -> bool:
+def is_responding(follower: SpillFollower, compacted: int) -> bool:
     is_catching_up = follower.has_snapshot or follower.needs_after < compacted
     silence_ms_max = SPILLED_SILENCE_MS_MAX if is_catching_up else SILENCE_MS_MAX
     return follower.silent_ms is not None and follower.silent_ms <= silence_ms_max

@@ -19,17 +19,17 @@ from flotta_proto.flotta.watch_pb2 import Change, Range
 ITEM_BYTES: Final = 64  # of a row or a range in a message, besides its keys and value
 
 
-class Part(NamedTuple):
+class BatchPart(NamedTuple):
     """`size` and `items` are upper bounds of its bytes, and of the rows and ranges that are copied to build it."""
 
     size: int
     items: int
     first_change: int
-    rows: range | None = None  # positions in `Batch.keys`; None: whole changes
+    rows: range | None = None  # positions in `ChangeBatch.keys`; None: whole changes
     range_prefix: bytes = b""  # cuts the deleted ranges; empty if the batch has none
 
 
-class Batch:
+class ChangeBatch:
     """`size`: the bytes of the serialised changes."""
 
     def __init__(self, changes: Sequence[Change], size: int) -> None:
@@ -67,21 +67,21 @@ class Batch:
     def _range_bytes(self) -> int:
         return sum(len(start) + len(end) + ITEM_BYTES for _, start, end in self.ranges)
 
-    def select(self, prefix: bytes, after: int = 0) -> Part | None:
+    def select(self, prefix: bytes, after: int = 0) -> BatchPart | None:
         """The part for a watcher that has everything up to revision `after`; None if it is certainly empty."""
         first_change = bisect_right(self.changes, after, key=attrgetter("revision")) if after else 0
         if first_change == len(self.changes):
             return None
         if not prefix:
-            return Part(self._size, len(self.changes), first_change)
+            return BatchPart(self._size, len(self.changes), first_change)
         keys, bound, ranges = self.keys, after_prefix(prefix), len(self.ranges)
         start, end = bisect_left(keys, prefix), bisect_left(keys, bound) if bound else len(keys)
         if start == end and not ranges:
             return None
         size = self._offsets[end] - self._offsets[start] + self._range_bytes + 2 * len(prefix) * ranges
-        return Part(size, end - start + ranges, first_change, range(start, end), prefix if ranges else b"")
+        return BatchPart(size, end - start + ranges, first_change, range(start, end), prefix if ranges else b"")
 
-    def changes_in(self, part: Part) -> list[Change]:
+    def changes_in(self, part: BatchPart) -> list[Change]:
         """The changes that have rows or ranges in a part, each with only those."""
         if part.rows is None:
             return self.changes[part.first_change :]

@@ -16,7 +16,7 @@ from flotta_runtime.rpc.native_calls import StreamContext
 from flotta_gateway.call import Presented
 from flotta_gateway.core.key_budget import KeyBudget
 from flotta_gateway.reply_memory import ReplyMemory
-from flotta_gateway.watches.batches import Batch
+from flotta_gateway.watches.batches import ChangeBatch
 from flotta_gateway.watches.feeds import Feed
 from flotta_gateway.watches.holds import Holds
 from flotta_gateway.watches.messages import change_messages
@@ -34,7 +34,7 @@ class Delivery:
         self._clock = clock
         self.changes_sent = 0
 
-    def deliver(self, feed: Feed[Watcher], batch: Batch, updates: Sequence[Update[Watcher]]) -> None:
+    def deliver(self, feed: Feed[Watcher], batch: ChangeBatch, updates: Sequence[Update[Watcher]]) -> None:
         """Send the updates of one answer. Small ones go first, so that large ones do not delay them."""
         built = 0
         for update in sorted(updates, key=lambda update: update.part.size):

@@ -27,7 +27,7 @@ from flotta_gateway.core.scans import Residue
 from flotta_gateway.dispatcher import Dispatcher
 from flotta_gateway.scanner import Scanner
 from flotta_gateway.watches import positions
-from flotta_gateway.watches.batches import Batch
+from flotta_gateway.watches.batches import ChangeBatch
 from flotta_gateway.watches.hidden_rows import visible_changes
 from flotta_gateway.watches.prefixes import HasPrefix
 from flotta_gateway.watches.shard_feed import Reading, ShardFeed, Update
@@ -80,7 +80,7 @@ class Feed(Generic[W]):
         scanner: Scanner,
         clock: Clock,
         rate: ChangeRate,
-        deliver: Callable[[Feed[W], Batch, Sequence[Update[W]]], None],
+        deliver: Callable[[Feed[W], ChangeBatch, Sequence[Update[W]]], None],
     ) -> None:
         self.table = table
         self.residue = residue
@@ -192,7 +192,7 @@ class Feed(Generic[W]):
         if is_of_namespace(self.table.name):
             changes = visible_changes(changes)
         request.has_advanced = found.upto > reading.after
-        batch = Batch(changes, len(value))
+        batch = ChangeBatch(changes, len(value))
         updates, following = self._watchers.answered(reading, batch, max(found.upto, reading.after))
         if following is None:
             del self._requests[reading]

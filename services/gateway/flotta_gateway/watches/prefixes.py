@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from typing import Generic, Protocol, TypeVar
 
-from flotta_gateway.watches.batches import Batch, Part
+from flotta_gateway.watches.batches import BatchPart, ChangeBatch
 
 
 class HasPrefix(Protocol):
@@ -49,15 +49,15 @@ class PrefixIndex(Generic[W]):
             if not self._lengths[len(watcher.prefix)]:
                 del self._lengths[len(watcher.prefix)]
 
-    def concerned(self, batch: Batch) -> dict[Part, list[W]]:
+    def concerned(self, batch: ChangeBatch) -> dict[BatchPart, list[W]]:
         """The watchers that a batch may concern, by their part of it."""
-        groups: dict[Part, list[W]] = {}
+        groups: dict[BatchPart, list[W]] = {}
         for prefix in self._candidates(batch):
             if (part := batch.select(prefix)) is not None:
                 groups.setdefault(part, []).extend(self._watchers[prefix])
         return groups
 
-    def _candidates(self, batch: Batch) -> Iterable[bytes]:
+    def _candidates(self, batch: ChangeBatch) -> Iterable[bytes]:
         watchers, lengths = self._watchers, self._lengths
         if len(watchers) <= 1 or batch.ranges or len(watchers) <= len(batch.keys) * len(lengths):
             return watchers

@@ -18,7 +18,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Generic, NamedTuple
 
-from flotta_gateway.watches.batches import Batch, Part
+from flotta_gateway.watches.batches import BatchPart, ChangeBatch
 from flotta_gateway.watches.prefixes import PrefixIndex, W
 
 
@@ -53,7 +53,7 @@ class Update(NamedTuple, Generic[W]):
     """A part of a batch, and the watchers that get it. It takes them from revision `after` to `upto`."""
 
     watchers: Sequence[W]
-    part: Part
+    part: BatchPart
     after: int
     upto: int
 
@@ -112,7 +112,7 @@ class ShardFeed(Generic[W]):
         """Whether the shard is known to be beyond a reading, which therefore need not wait for a change."""
         return reading is not self._front or reading.after < reading.goal
 
-    def answered(self, reading: Reading[W], batch: Batch, upto: int) -> tuple[list[Update[W]], Reading[W] | None]:
+    def answered(self, reading: Reading[W], batch: ChangeBatch, upto: int) -> tuple[list[Update[W]], Reading[W] | None]:
         """Take all changes after `reading.after` up to `upto`. Returns who gets what, and the reading that continues;
         None if its watchers have joined another one."""
         changes = batch.changes
