@@ -1,4 +1,4 @@
-"""What a gateway of another cluster may send through `Sources/Ask`, and what it may see. Pure.
+"""Checks the requests that arrive through `Sources/Ask`, and filters their replies. Pure.
 
 `Ask` carries a request in the form that storage nodes take, so no face has checked it, and any client can call it. The
 permission is derived from the request's kind. Therefore the request must do no more than its kind says, and must keep
