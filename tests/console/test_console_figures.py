@@ -13,6 +13,7 @@ PAGE_BYTES_MAX = 100_000
 
 def test_plots_have_titles_lines_and_no_faults(console: Console) -> None:
     page = console.sign_in()
+    page.goto("about:blank")  # a late response of the first page would have no body once that page is left
     loaded: list[Response] = []
     page.on("response", loaded.append)
     console.open("plots?of=cluster")
