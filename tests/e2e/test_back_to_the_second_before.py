@@ -131,6 +131,8 @@ async def test_programs_live_through_a_dropped_table_and_the_loss_of_all_disks(t
             over = await ended(cluster, await cluster.admin("POST", "/admin/backups", {"directory": "noon"}))
             assert over["status"] == "DONE", over
 
+            # A new archive offers times before its first list of tables, but cannot restore them.
+            await archived(cluster, now_ms())
             before_ms = await archived(cluster, now_ms())
             await admin(cluster, "DELETE", "/admin/tables/orders")
             await restored(cluster, tables=["orders"], until=datetime.fromtimestamp(before_ms / 1000, UTC).isoformat())
