@@ -40,7 +40,7 @@ class Seals:
         return text if found == use else None
 
     def signature(self, code: str) -> str:
-        """Of a code for signing in."""
+        """The signature of a sign-in code."""
         digest = hmac.digest(self._secret, b"one-time code\0" + code.encode(), "sha256")
         return b32encode(digest)[:SIGNATURE_CHARS].decode().lower()
 

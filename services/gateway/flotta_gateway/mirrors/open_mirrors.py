@@ -31,8 +31,8 @@ def locks_out_anonymous(refusal: Exception | None, *, has_token: bool) -> bool:
 
 
 def source_permission(mirror: LocalMirror, there: SourceTables | None) -> Right | None:
-    """What clients without a token may do at the mirror's source, or at the table that is about to replace it. None if
-    the source does not report it."""
+    """The permission of clients without a token at the mirror's source, or at the table that is about to replace it.
+    None if the source does not report it."""
     if there is None or there.cluster_id != mirror.of.cluster_id:
         return None
     if mirror.of.table_id in there.closed:

@@ -40,7 +40,7 @@ class Lineage(enum.Enum):
 
 
 def lineage_of(witness: Witness, log: TermLog) -> Lineage:
-    """What the term log of the source's shard says about a change.
+    """Decide from the term log whether the source's shard had a change.
 
     A source can only go back by a restart. The first leader after it has started later than the lost changes were made,
     and its term begins at or before their revisions. A leader that has been running since before the change rules out

@@ -30,7 +30,7 @@ class Writer(Protocol):
 
 @dataclass(slots=True, eq=False)
 class Hold:
-    """What a watcher waits for (`holds.py`). It is kept after the wait, until the source has delivered."""
+    """The limit that a watcher waits for (`holds.py`). It is kept after the wait, until the source has delivered."""
 
     keys: int = 0
     paid: int = 0  # keys that were charged in advance
