@@ -29,8 +29,9 @@ from flotta_proto.flotta.operator_pb2_grpc import OperatorServicer, add_Operator
 from flotta_proto.kvdb import coordinator_pb2 as pb
 from flotta_proto.kvdb import coordinator_pb2_grpc
 from flotta_runtime.rpc.server import GrpcService, build_server
-from free_ports import free_base_port
 from machine import cpu_s
+
+from scripts.free_ports import free_base_port
 
 NODES = 12
 REPLICAS = 3

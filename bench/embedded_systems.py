@@ -18,9 +18,10 @@ from pathlib import Path
 from typing import Any
 
 from figures import Load
-from free_ports import free_base_port
 from generators import Work
 from systems import ROOT, Etcd, Target, etcd
+
+from scripts.free_ports import free_base_port
 
 ANSWER_TIMEOUT_S = 600
 LEADER_TIMEOUT_S = 30

@@ -13,7 +13,6 @@ import json
 import os
 import random
 import re
-import shutil
 import struct
 import subprocess
 import time
@@ -24,6 +23,8 @@ from typing import Any
 
 from figures import Load, load_from
 from systems import ROOT, Target
+
+from scripts.go_tools import go_tool
 
 KEY_FORMAT = b"bench-%08d"
 RUN_TIMEOUT_S = 600
@@ -262,15 +263,6 @@ def shuffled_keys(count: int, seed: int) -> list[bytes]:
     order = list(range(count))
     random.Random(seed).shuffle(order)
     return [KEY_FORMAT % number for number in order]
-
-
-def go_tool(name: str) -> str:
-    """The path of a program that scripts/go_tools.sh has installed."""
-    found = shutil.which(name)
-    if found is None:
-        asked = subprocess.run(["go", "env", "GOPATH"], capture_output=True, text=True, check=True)
-        found = f"{asked.stdout.strip()}/bin/{name}"
-    return found
 
 
 def ghz(target: Target, work: Work, folder: Path) -> Load:

@@ -24,8 +24,9 @@ from pathlib import Path
 from typing import Any
 
 from flotta import AsyncClient
-from free_ports import HTTP_OFFSET, free_base_port
 from machine import alive, cpu_s, wait_for_port
+
+from scripts.free_ports import HTTP_OFFSET, free_base_port
 
 ROOT = Path(__file__).resolve().parent.parent
 CLUSTER = shlex.split(os.environ.get("BENCH_CLUSTER", "")) or [str(ROOT / "scripts" / "local_cluster.py")]

@@ -27,8 +27,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-sys.path.insert(0, str(Path(__file__).resolve().parent.parent / "bench"))
-from free_ports import free_base_port
+sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+from scripts.free_ports import free_base_port
 
 if TYPE_CHECKING:  # `--check` runs before it is installed
     from flotta import Client

@@ -1,4 +1,4 @@
-"""Makes the helpers under tests/harness, and the benchmark's modules, importable by name from every test.
+"""Options and settings that all tests share.
 
 `--transport native|grpcio` runs only that half of the tests that run on both, and everything else that starts services
 with it. By default both halves run, and everything else on what the services' own default is.
@@ -9,18 +9,13 @@ slow is no failure, and what fresh examples find is not for whoever changes some
 
 import gc
 import os
-import sys
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
 import hypothesis
 import pytest
 from flotta_runtime.logging import configure
 
-TESTS = Path(__file__).parent
-sys.path.insert(0, str(TESTS / "harness"))
-sys.path.append(str(TESTS.parent / "bench"))
 for name, the_same in (("same", True), ("fresh", False)):
     slow = (hypothesis.HealthCheck.too_slow,)
     examples = 50 if the_same else 100

@@ -21,7 +21,8 @@ from typing import Any
 import forks
 import pytest
 from conformance_support import Doors, changes_nothing
-from free_ports import free_base_port
+
+from scripts.free_ports import free_base_port
 
 SERVICES = ("coordinator", "storage", "gateway", "admin")
 ANY_PORT = "127.0.0.1:0"

@@ -15,7 +15,8 @@ from pathlib import Path
 
 import pytest
 from dev_process import dev
-from free_ports import free_base_port
+
+from scripts.free_ports import free_base_port
 
 ROOT = Path(__file__).resolve().parents[2]
 EXAMPLES = ROOT / "examples"

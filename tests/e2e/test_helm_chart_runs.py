@@ -18,8 +18,9 @@ import pytest
 from certificates import Authority
 from flotta import Client
 from flotta_runtime.security.tls_files import TlsFiles
-from free_ports import free_base_port
 from helm_chart import pod_of, rendered, variables_of
+
+from scripts.free_ports import free_base_port
 
 VALUES: dict[str, Any] = {
     "coordinators": {

@@ -15,10 +15,11 @@ from typing import Any
 
 import pytest
 import yaml
-from free_ports import free_base_port
-from generators import go_tool
 from helm_chart import CHART, Refused, helm
 from tenacity import retry, retry_if_exception_type, stop_after_delay, wait_fixed
+
+from scripts.free_ports import free_base_port
+from scripts.go_tools import go_tool
 
 SERVER = go_tool("kube-apiserver")
 CONFIG = """apiVersion: v1

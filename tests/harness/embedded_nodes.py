@@ -8,7 +8,8 @@ from pathlib import Path
 from typing import Any
 
 from flotta_embedded import AsyncDatabase, CommandError, CommandTxn, Registry
-from free_ports import free_base_port
+
+from scripts.free_ports import free_base_port
 
 ELECTION_TIMEOUT_MS = 400
 

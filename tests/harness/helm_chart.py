@@ -7,7 +7,8 @@ from pathlib import Path
 from typing import Any
 
 import yaml
-from generators import go_tool
+
+from scripts.go_tools import go_tool
 
 CHART = Path(__file__).resolve().parents[2] / "deploy" / "helm" / "flotta"
 NAMESPACE = "data"

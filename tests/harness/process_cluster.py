@@ -26,7 +26,8 @@ from flotta_proto.kvdb import coordinator_pb2, coordinator_pb2_grpc, gateway_pb2
 from flotta_runtime.config.setting_types import Transport
 from flotta_runtime.security.ssl_contexts import client_ssl_context
 from flotta_runtime.security.tls import Tls, TlsFiles, client_tls, open_channel
-from free_ports import free_base_port
+
+from scripts.free_ports import free_base_port
 
 ROOT = Path(__file__).resolve().parents[2]
 NURSERIES: nursery.Nurseries | None = None

@@ -15,9 +15,10 @@ from typing import Any
 from flotta_admin.archive.s3_settings import S3Settings
 from flotta_admin.archive.s3_store import S3Store
 from flotta_admin.core.archive.places import parse_s3
-from free_ports import free_base_port
-from generators import go_tool
 from pydantic import SecretStr
+
+from scripts.free_ports import free_base_port
+from scripts.go_tools import go_tool
 
 KEY, READER, SECRET = "writer", "reader", "a secret for tests"
 BUCKET = "backups"

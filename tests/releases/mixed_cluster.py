@@ -30,7 +30,7 @@ from mmap import mmap
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parents[1] / "harness"))
-sys.path.append(str(Path(__file__).parents[2] / "bench"))
+sys.path.append(str(Path(__file__).parents[2]))
 
 from command_line import Operator
 from flotta import AsyncClient, AsyncLive

@@ -21,8 +21,9 @@ from random import Random
 import pytest
 from bank_ledger import Book, Transfer, check
 from faults import sh
-from free_ports import free_base_port
 from process_cluster import in_group
+
+from scripts.free_ports import free_base_port
 
 SECONDS = float(os.environ.get("BANK_SECONDS", "10"))
 NODES = "abc"

@@ -18,8 +18,9 @@ from pathlib import Path
 
 import pytest
 from flotta import AsyncClient, Client, Entry, FlottaError
-from free_ports import HTTP_OFFSET
 from process_cluster import ProcessCluster, replicas_equal, running, until
+
+from scripts.free_ports import HTTP_OFFSET
 
 WORKERS = 4  # of each kind of client
 ENOUGH = 5  # writes of each worker between two events

@@ -19,13 +19,14 @@ from flotta_admin.archive import archiver, fulls, rounds, s3_store
 from flotta_admin.archive.store import Store, StoredFile, StoreFailed
 from flotta_admin.copying.shard_client import ShardClient
 from flotta_cluster.errors import Unavailable
-from generators import go_tool
 from s3_server import KEY, READER, SECRET, S3Server, s3_server
 from test_archives import archived
 from test_backup_commands import flotta
 from test_backups_of_tables import create, fill, rows
 from test_restores_to_a_moment import KEYS, named, newest_change_ms
 from whole_cluster import WholeCluster, running, until
+
+from scripts.go_tools import go_tool
 
 
 @pytest.fixture(scope="module")

@@ -17,7 +17,8 @@ from flotta_proto.flotta import cluster_pb2, cluster_pb2_grpc
 from flotta_proto.kvdb import coordinator_pb2 as pb
 from flotta_proto.kvdb import coordinator_pb2_grpc
 from flotta_runtime.rpc.server import Channel, channel
-from free_ports import free_base_port
+
+from scripts.free_ports import free_base_port
 
 TOKEN = "test-token"
 CALL_S = 20.0

@@ -15,8 +15,9 @@ from typing import Any, Final
 
 import httpx
 import yaml
-from free_ports import free_base_port
 from whole_cluster import WholeCluster, running, until
+
+from scripts.free_ports import free_base_port
 
 ROOT: Final = Path(__file__).resolve().parents[3]
 RULES: Final = ROOT / "deploy" / "prometheus" / "flotta.yml"

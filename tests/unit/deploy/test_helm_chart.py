@@ -18,8 +18,9 @@ from flotta_coordinator.settings import CoordinatorSettings
 from flotta_gateway.settings import GatewaySettings
 from flotta_runtime.config.settings_load import load_settings
 from flotta_storage.settings import StorageSettings
-from generators import go_tool
 from helm_chart import CHART, Refused, helm, pod_of, rendered, variables_of
+
+from scripts.go_tools import go_tool
 
 ROOT = CHART.parents[2]
 OLDEST, NEWEST = "1.30", "1.37"
