@@ -1,6 +1,9 @@
-"""Blocks of free ports for clusters of tests and benchmarks, so that they do not disturb each other.
+"""Loopback ports for tests and benchmarks that no other process gets.
 
-A process claims a block by an abstract Unix socket with the block's name, until it ends.
+Port 0 suits a server that binds once and is never missed. Take a port from here if it is chosen before it is bound, is
+bound again after a restart, or must stay closed: the system gives a closed ephemeral port to any other socket.
+
+A process claims a block of ports by binding an abstract Unix socket with the block's name, until it exits.
 """
 
 from __future__ import annotations
@@ -8,15 +11,48 @@ from __future__ import annotations
 import atexit
 import os
 import socket
+from collections import deque
 
 HTTP_OFFSET = 10_000
 PORTS = range(12_000, 22_000)  # these and their HTTP ports are below the system's ephemeral ports
 PORT_BLOCK = 16
+POOL_SIZE = 16 * PORT_BLOCK  # of one process; there are only 625 blocks for all
 _claims: list[socket.socket] = []
+_unused: deque[int] = deque()
+_used: deque[int] = deque()  # oldest first
+
+
+def free_port() -> int:
+    """A free port from this process's pool.
+
+    The pool is used in rotation, so a port that is closed can be returned again `POOL_SIZE` calls later. For one that
+    must stay closed longer than a test, use `free_base_port`.
+    """
+    for _ in range(POOL_SIZE):
+        if not _unused and len(_used) < POOL_SIZE:
+            base = free_base_port()
+            _unused.extend(range(base, base + PORT_BLOCK))
+        port = (_unused or _used).popleft()
+        _used.append(port)
+        if _free(port) and _free(port + HTTP_OFFSET):
+            return port
+    raise RuntimeError(f"all {POOL_SIZE} ports of this process are in use: are servers left running?")
+
+
+def free_address() -> str:
+    """`free_port` as host:port."""
+    return f"127.0.0.1:{free_port()}"
+
+
+os.register_at_fork(after_in_child=_unused.clear)  # the pool stays the parent's
+os.register_at_fork(after_in_child=_used.clear)
 
 
 def free_base_port(count: int = PORT_BLOCK) -> int:
-    """The first of `count` consecutive free ports, whose HTTP ports (`HTTP_OFFSET` higher) are free as well."""
+    """The first of `count` consecutive free ports, whose HTTP ports (`HTTP_OFFSET` higher) are free as well.
+
+    Each call claims a block until the process exits. Prefer `free_port` for ports that need not be consecutive.
+    """
     if count > PORT_BLOCK:
         raise ValueError(f"{count} ports are too many; a block has {PORT_BLOCK}")
     blocks = range(PORTS.start, PORTS.stop, PORT_BLOCK)

@@ -9,7 +9,6 @@ It starts one service of each kind, on free ports of this machine.
 from __future__ import annotations
 
 import asyncio
-import socket
 import sys
 import tempfile
 from collections.abc import Iterator, Mapping, Sequence
@@ -30,6 +29,9 @@ from flotta_runtime.tracing import Tracer
 from flotta_storage.app import start as start_storage
 from flotta_storage.settings import StorageSettings
 from pydantic import SecretStr
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+from scripts.free_ports import free_address
 
 PAGE = Path(__file__).resolve().parent.parent / "docs" / "metrics.md"
 ANY_PORT = "127.0.0.1:0"
@@ -117,7 +119,7 @@ async def _served() -> Mapping[str, Sequence[Family]]:
                 metrics: Metrics = service.metrics
                 return metrics
 
-            address = f"127.0.0.1:{_free_port()}"
+            address = free_address()
             shared: dict[str, Any] = {"internal_token": SecretStr("of this run")}
             peers = (("coordinator-1", address),)
             own = {"http_listen": ANY_PORT, "data_dir": Path(folder) / "coordinator", **shared}
@@ -130,13 +132,6 @@ async def _served() -> Mapping[str, Sequence[Family]]:
             Tracer(lambda _: None, "gateway").watch(gateway)
             found = dict(zip(SERVICES, (coordinator, storage, gateway, admin), strict=True))
             return {service: tuple(_families(metrics)) for service, metrics in found.items()}
-
-
-def _free_port() -> int:
-    """A free port, because the coordinator must know its own address before it binds it."""
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return int(probe.getsockname()[1])
 
 
 def main() -> int:

@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 from dev_process import dev
 
-from scripts.free_ports import free_base_port
+from scripts.free_ports import free_base_port, free_port
 
 ROOT = Path(__file__).resolve().parents[2]
 EXAMPLES = ROOT / "examples"
@@ -69,7 +69,7 @@ def test_the_notebook_runs_from_top_to_bottom(
 
 def test_three_workers_of_a_web_application_share_settings(tmp_path: Path) -> None:
     copied("settings_app.py", tmp_path)
-    port = free_base_port(1)
+    port = free_port()
     command = [sys.executable, "-m", "uvicorn", "--workers", "3", "--port", str(port), "settings_app:app"]
     environ = {**os.environ, "PYTHONPATH": str(tmp_path)}
     with (tmp_path / "log").open("w") as log:
@@ -86,7 +86,7 @@ def test_three_workers_of_a_web_application_share_settings(tmp_path: Path) -> No
 
 def test_all_workers_follow_the_settings_of_a_cluster(tmp_path: Path) -> None:
     copied("live_settings.py", tmp_path)
-    port = free_base_port(1)
+    port = free_port()
     command = [sys.executable, "-m", "uvicorn", "--workers", "3", "--port", str(port), "live_settings:app"]
     with dev(tmp_path / "data") as cluster, (tmp_path / "log").open("w") as log:
         cluster.announced()

@@ -9,7 +9,7 @@ from typing import Any
 
 from flotta_embedded import AsyncDatabase, CommandError, CommandTxn, Registry
 
-from scripts.free_ports import free_base_port
+from scripts.free_ports import free_address
 
 ELECTION_TIMEOUT_MS = 400
 
@@ -48,8 +48,7 @@ class Nodes:
         self.registry = registry
         self.options = options
         self.names = tuple(names)
-        first = free_base_port(len(self.names))
-        self.addresses = {name: f"127.0.0.1:{first + place}" for place, name in enumerate(self.names)}
+        self.addresses = {name: free_address() for name in self.names}
         self.running: dict[str, AsyncDatabase] = {}
 
     def make(self, name: str, peers: Iterable[str]) -> AsyncDatabase:

@@ -15,6 +15,8 @@ from flotta_proto.flotta import cluster_pb2
 from flotta_proto.kvdb import coordinator_pb2 as cp
 from flotta_proto.kvdb import coordinator_pb2_grpc as cp_grpc
 
+from scripts.free_ports import free_port
+
 
 async def wait_until(condition: Callable[[], bool], timeout_s: float = 60) -> None:
     """Return as soon as `condition()` holds; TimeoutError if it never does."""
@@ -51,19 +53,10 @@ class FakeCoordinator(cp_grpc.CoordinatorServicer):
         )
         handler = grpc.method_handlers_generic_handler("flotta.cluster.v1.Cluster", {"ListNotes": list_notes})
         self._server.add_generic_rpc_handlers((handler,))
-        bound = await self._bound(port)
-        self.address = f"127.0.0.1:{bound}"
+        self.address = f"127.0.0.1:{port or free_port()}"
+        self._server.add_insecure_port(self.address)
         await self._server.start()
         return self
-
-    async def _bound(self, port: int) -> int:
-        """Bind the port, and return it. A connection may use the port of a stopped coordinator for a while."""
-        assert self._server is not None
-        async with asyncio.timeout(15):
-            while True:
-                with contextlib.suppress(RuntimeError):
-                    return self._server.add_insecure_port(f"127.0.0.1:{port}")
-                await asyncio.sleep(0.05)
 
     @property
     def port(self) -> int:

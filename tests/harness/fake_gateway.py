@@ -22,6 +22,8 @@ from flotta_proto.kvdb import gateway_pb2 as gw
 from flotta_proto.kvdb import gateway_pb2_grpc
 from flotta_runtime.security.tls import Tls
 
+from scripts.free_ports import free_port
+
 R = TypeVar("R", gw.GetResponse, gw.PutResponse, gw.DeleteResponse)
 Said = gw.Status | grpc.StatusCode | ServiceError | str | None
 """A status to answer, a gRPC code to abort with, an error to refuse the request with, "hang", or None for what a real
@@ -84,7 +86,7 @@ class FakeGateway(gateway_pb2_grpc.KvGatewayServicer, kv_pb2_grpc.KvServicer):
             if self.tables is not None:
                 add_TableKvServicer_to_server(FakeTableKv(self.tables), server)
                 add_TablesServicer_to_server(self.tables, server)
-        place = f"127.0.0.1:{port}"
+        place = f"127.0.0.1:{port or free_port()}"
         if self._tls is None:
             port = self._server.add_insecure_port(place)
         else:

@@ -20,6 +20,8 @@ from flotta_runtime.rpc.turns import Turns
 from flotta_runtime.security.method_access import BAD_TOKEN_TEXT
 from link_port import link_port
 
+from scripts.free_ports import free_port
+
 TOKEN = "a-test-token"
 
 Fault = Callable[[sp.Operation], "sp.Reply | str | None"]
@@ -98,6 +100,7 @@ class FakeNode(sp_grpc.ShardsServicer):
         self._tasks: set[asyncio.Task[None]] = set()
 
     async def start(self, port: int = 0) -> FakeNode:
+        port = port or free_port()
         if self.native:
             self._links = await NodeLinks(self).start(port)
             self.address = f"127.0.0.1:{self._links.port}"

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import socket
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -28,6 +27,8 @@ from flotta_storage.replicas.leader_duties import LeaderDuties
 from flotta_storage.settings import StorageSettings
 from pydantic import SecretStr
 
+from scripts.free_ports import free_address
+
 ANY = "127.0.0.1:0"
 KEY = "api-key"
 SHARED: dict[str, Any] = {"internal_token": "token", "stop_timeout_ms": 1_000}
@@ -35,9 +36,7 @@ SHARED: dict[str, Any] = {"internal_token": "token", "stop_timeout_ms": 1_000}
 
 class WholeCluster:
     def __init__(self, folder: Path, backup_dir: Path | None) -> None:
-        with socket.socket() as probe:
-            probe.bind(("127.0.0.1", 0))
-            self.coordinator = f"127.0.0.1:{probe.getsockname()[1]}"
+        self.coordinator = free_address()
         self.folder = folder
         self.backup_dir = backup_dir
         self.shared = dict(SHARED)  # settings of every service that is started from now on
@@ -82,7 +81,7 @@ class WholeCluster:
         """And a client of it."""
         settings = {**self.shared, **self.of_gateway}
         self.gateway = await start_gateway(
-            GatewaySettings(listen=ANY, http_listen=ANY, coordinators=(self.coordinator,), **settings)
+            GatewaySettings(listen=free_address(), http_listen=ANY, coordinators=(self.coordinator,), **settings)
         )
         self.client = AsyncClient(f"127.0.0.1:{self.gateway.port}", timeout_ms=20_000)
 
@@ -95,7 +94,7 @@ class WholeCluster:
         self.nodes[node_id] = await start_storage(
             StorageSettings(
                 node_id=node_id,
-                listen=ANY,
+                listen=free_address(),
                 http_listen=ANY,
                 coordinators=(self.coordinator,),
                 data_dir=self.folder / node_id,

@@ -26,6 +26,8 @@ from flotta_runtime.rpc.server import GrpcServer, build_server
 from flotta_runtime.security.method_access import Access
 from pydantic import SecretStr
 
+from scripts.free_ports import free_address
+
 TOKEN = "internal-token"
 KEY = "admin-key"
 
@@ -279,7 +281,7 @@ class Member(
         await self.lead()
         return operator_pb2.ListJobsResponse(jobs=[self.cluster.operations[request.number]])
 
-    async def start(self, listen: str = "127.0.0.1:0") -> None:
+    async def start(self, listen: str = "") -> None:
         self.server = build_server(
             [
                 (coordinator_pb2_grpc.add_CoordinatorServicer_to_server, self, "kvdb.coordinator.Coordinator"),
@@ -287,7 +289,7 @@ class Member(
                 (operator_pb2_grpc.add_OperatorServicer_to_server, self, "flotta.cluster.v1.Operator"),
                 *self.more,
             ],
-            listen=listen,
+            listen=listen or free_address(),
             token=Access(TOKEN, belongs=lambda: (f"coordinator-{self.number}", self.cluster.state.cluster_id)),
         )
         self.address = f"127.0.0.1:{await self.server.start()}"
@@ -340,7 +342,7 @@ async def storage_node(shards: FakeShards | None = None) -> AsyncIterator[str]:
             (kvstore_pb2_grpc.add_KVServiceServicer_to_server, FakeNode(), "kvdb.kvstore.KVService"),
             (storage_pb2_grpc.add_ShardsServicer_to_server, shards or FakeShards(), "flotta.storage.v1.Shards"),
         ],
-        listen="127.0.0.1:0",
+        listen=free_address(),
         token=TOKEN,
     )
     try:

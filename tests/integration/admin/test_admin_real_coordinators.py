@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import random
-import socket
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
@@ -25,22 +24,14 @@ from flotta_runtime.own_cluster import OwnCluster
 from flotta_runtime.rpc.server import channel
 from pydantic import SecretStr
 
-
-def free_ports(count: int) -> list[int]:
-    sockets = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
-    try:
-        return [listener.getsockname()[1] for listener in sockets]
-    finally:
-        for bound in sockets:
-            bound.close()
+from scripts.free_ports import free_address
 
 
 class Trio:
     """Three coordinators in this process. Each can be stopped, and started again with its data."""
 
     def __init__(self, folder: Path) -> None:
-        ports = free_ports(3)
-        self.peers = tuple((f"coordinator-{i}", f"127.0.0.1:{port}") for i, port in enumerate(ports, 1))
+        self.peers = tuple((f"coordinator-{i}", free_address()) for i in (1, 2, 3))
         self.folder = folder
         self.running: dict[str, CoordinatorApp] = {}
 

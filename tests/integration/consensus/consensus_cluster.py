@@ -21,6 +21,8 @@ from flotta_runtime.links import Links
 from flotta_runtime.rpc.server import build_server, service_of
 from flotta_runtime.rpc.turns import Turns
 
+from scripts.free_ports import free_address
+
 GROUP = 1
 CLUSTER = "test-cluster"
 TOKEN = "test-token"
@@ -120,7 +122,7 @@ class Process:
         self.host.on_event(self.events.append)
         self._server = build_server(
             [service_of(transport.service)],
-            listen=self.address or "127.0.0.1:0",
+            listen=self.address or free_address(),
             token=TOKEN,
             links=hub,
             turns=turns,

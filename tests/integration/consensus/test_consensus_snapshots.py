@@ -20,6 +20,8 @@ from flotta_consensus.snapshot_stream import SnapshotReceiver
 from flotta_consensus.start_guard import StartGuard
 from flotta_proto.flotta.raft_pb2_grpc import add_RaftTransportServicer_to_server
 
+from scripts.free_ports import free_address
+
 
 class Inbox:
     def __init__(self) -> None:
@@ -54,7 +56,8 @@ class Peer:
         self.directory.adopt(cluster, self.number)
         self.server = grpc.aio.server()
         add_RaftTransportServicer_to_server(self.service, self.server)
-        self.addresses[self.number] = f"127.0.0.1:{self.server.add_insecure_port('127.0.0.1:0')}"
+        self.addresses[self.number] = free_address()
+        self.server.add_insecure_port(self.addresses[self.number])
         await self.server.start()
         if attach:
             self.service.attach(self.inbox, self.incoming)

@@ -18,18 +18,12 @@ from flotta_proto.kvdb import coordinator_pb2 as pb
 from flotta_proto.kvdb import coordinator_pb2_grpc
 from flotta_runtime.rpc.server import Channel, channel
 
-from scripts.free_ports import free_base_port
+from scripts.free_ports import free_address
 
 TOKEN = "test-token"
 CALL_S = 20.0
 WAIT_S = 60.0
 LAST_HAND_OVER_MS = 50
-
-
-def free_ports(count: int) -> list[int]:
-    """That no other test gets, nor the end of a connection while a coordinator is restarted."""
-    base = free_base_port(count)
-    return list(range(base, base + count))
 
 
 async def eventually(condition: Callable[[], Awaitable[Any] | Any], reason: str) -> Any:
@@ -126,10 +120,9 @@ class Coordinators:
     """`count` members; each can be stopped and started again on its directory."""
 
     def __init__(self, root: Path, count: int, **overrides: Any) -> None:
-        ports = free_ports(count)
         self.root = root
         self.patience = Patience(election_ms=10_000, nodes_ms=200)
-        self.peers = tuple((f"c{number}", f"127.0.0.1:{port}") for number, port in enumerate(ports, start=1))
+        self.peers = tuple((f"c{number}", free_address()) for number in range(1, count + 1))
         self.apps: dict[str, CoordinatorApp] = {}
         self._clients: dict[str, Client] = {}
         self._overrides = overrides

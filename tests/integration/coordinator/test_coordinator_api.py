@@ -11,7 +11,7 @@ from unittest import mock
 import grpc
 import grpc.aio
 import pytest
-from coordinator_harness import CALL_S, Client, Coordinators, eventually, free_ports, join_nodes, report_leaders
+from coordinator_harness import CALL_S, Client, Coordinators, eventually, join_nodes, report_leaders
 from flotta_coordinator.app import launch
 from flotta_coordinator.store import MetadataStore
 from flotta_proto.flotta import cluster_pb2, operator_pb2
@@ -19,6 +19,8 @@ from flotta_proto.flotta.operator_pb2_grpc import OperatorStub
 from flotta_proto.kvdb import coordinator_pb2 as pb
 from flotta_proto.kvdb import raft_pb2, raft_pb2_grpc
 from flotta_runtime.errors import StartupError
+
+from scripts.free_ports import free_port
 
 
 async def test_a_cluster_is_bootstrapped_and_survives_a_restart(one: Coordinators) -> None:
@@ -350,7 +352,7 @@ async def test_a_taken_port_and_a_foreign_directory_stop_the_start_with_a_senten
     with pytest.raises(StartupError, match="cannot listen on"):
         await launch(one.settings("c1", data_dir=one.root / "other"))
     await one.stop()
-    port = free_ports(1)[0]
+    port = free_port()
     renamed = (("c9", f"127.0.0.1:{port}"),)
     with pytest.raises(StartupError, match="belongs to node c1, not to node c9"):
         await launch(one.settings("c1", node_id="c9", peers=renamed, listen=renamed[0][1]))

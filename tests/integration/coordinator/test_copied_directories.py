@@ -8,10 +8,12 @@ from pathlib import Path
 
 import grpc.aio
 import pytest
-from coordinator_harness import Client, Coordinators, eventually, free_ports
+from coordinator_harness import Client, Coordinators, eventually
 from flotta_runtime.errors import StartupError
 from test_coordinators_recovered import RecoveryClient
 from test_nodes_and_their_addresses import Nodes, listed
+
+from scripts.free_ports import free_port
 
 
 @pytest.fixture
@@ -110,7 +112,7 @@ async def _at(client: Client, address: str) -> bool:
 
 async def test_a_node_that_the_log_knows_by_an_earlier_start_alone_is_heard(one: Coordinators, nodes: Nodes) -> None:
     """The coordinators may have gone on without the end of their log, and a node says hello only as it starts."""
-    (port,) = free_ports(1)
+    port = free_port()
     await nodes.start("node-1", listen=f"127.0.0.1:{port}")
     await one.stop("c1")
     copied(one, "c1", "copy")

@@ -7,13 +7,15 @@ from contextlib import AsyncExitStack
 from typing import Any
 
 import pytest
-from coordinator_harness import CALL_S, TOKEN, Client, Coordinators, eventually, free_ports
+from coordinator_harness import CALL_S, TOKEN, Client, Coordinators, eventually
 from flotta_proto.flotta.operator_pb2 import RemoveNodeRequest
 from flotta_proto.flotta.operator_pb2_grpc import OperatorStub
 from flotta_proto.kvdb import coordinator_pb2 as pb
 from flotta_runtime.errors import StartupError
 from flotta_storage.app import StorageNode, start
 from flotta_storage.settings import StorageSettings
+
+from scripts.free_ports import free_address, free_port
 
 
 class Nodes:
@@ -26,7 +28,7 @@ class Nodes:
     async def start(self, node_id: str, **settings: Any) -> StorageNode:
         fields: dict[str, Any] = {
             "node_id": node_id,
-            "listen": "127.0.0.1:0",
+            "listen": free_address(),
             "http_listen": "127.0.0.1:0",
             "coordinators": (self._cluster.peers[0][1],),
             "data_dir": self._cluster.root / node_id,
@@ -69,7 +71,7 @@ async def notice(client: Client, node_id: str) -> str:
 
 async def test_what_a_living_node_says_of_itself_stands(one: Coordinators, nodes: Nodes) -> None:
     """An old address that is registered again would cut the node off from all others."""
-    client, (elsewhere,) = one.client("c1"), free_ports(1)
+    client, elsewhere = one.client("c1"), free_port()
     node = await nodes.start("node-1", zone="a")
     await eventually(lambda: placeable(client, "node-1"), "it is found")
     before = await client.map()
@@ -89,7 +91,7 @@ async def test_a_node_that_comes_back_elsewhere_is_found_there_whatever_was_regi
     await nodes.stop("node-1")
     dead = pb.SetNodeStatusRequest(node_id="node-1", status=pb.DEAD)
     assert (await client.coordinator.SetNodeStatus(dead, metadata=client.metadata)).success
-    (elsewhere,) = free_ports(1)
+    elsewhere = free_port()
     node = await nodes.start("node-1", listen=f"127.0.0.1:{elsewhere}")
     assert node.address != first
     await client.register("node-1", first)
@@ -101,7 +103,7 @@ async def test_a_node_that_comes_back_elsewhere_is_found_there_whatever_was_regi
 
 
 async def test_an_address_belongs_to_the_node_that_answers_there(one: Coordinators, nodes: Nodes) -> None:
-    client, (port,) = one.client("c1"), free_ports(1)
+    client, port = one.client("c1"), free_port()
     first = await nodes.start("node-1", listen=f"127.0.0.1:{port}")
     with pytest.raises(StartupError, match=f"{first.address} belongs to node-1, which answers there"):
         await nodes.start("node-2", advertise=first.address)
@@ -116,7 +118,7 @@ async def test_an_address_belongs_to_the_node_that_answers_there(one: Coordinato
 async def test_a_node_that_nobody_finds_gets_no_replicas_and_is_told_of(
     one: Coordinators, nodes: Nodes, host: str
 ) -> None:
-    client, (port, nobodys) = one.client("c1"), free_ports(2)
+    client, port, nobodys = one.client("c1"), free_port(), free_port()
     listen = f"127.0.0.1:{port}"
     wrong = f"{host}:{nobodys if host == '127.0.0.1' else port}"
     await nodes.start("node-1")

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import socket
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack
 from pathlib import Path
@@ -38,6 +37,8 @@ from flotta_runtime.clock import SYSTEM_CLOCK
 from flotta_runtime.security.credentials import digest_of
 from flotta_runtime.security.method_access import token_metadata
 from whole_cluster import ANY, SHARED, WholeCluster, running, until
+
+from scripts.free_ports import free_address
 
 Sites = tuple[WholeCluster, WholeCluster]
 
@@ -460,9 +461,7 @@ async def test_a_credential_of_least_rights_over_tls(sites: Sites, tmp_path: Pat
 
 async def test_a_cluster_does_not_mirror_itself(sites: Sites) -> None:
     rome, _ = sites
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        listen = f"127.0.0.1:{probe.getsockname()[1]}"
+    listen = free_address()
     rome.of_gateway = {"mirror_source": (listen,)}
     gateway = await start_gateway(
         GatewaySettings(listen=listen, http_listen=ANY, coordinators=(rome.coordinator,), **SHARED, **rome.of_gateway)

@@ -17,7 +17,7 @@ import httpx
 import yaml
 from whole_cluster import WholeCluster, running, until
 
-from scripts.free_ports import free_base_port
+from scripts.free_ports import free_address
 
 ROOT: Final = Path(__file__).resolve().parents[3]
 RULES: Final = ROOT / "deploy" / "prometheus" / "flotta.yml"
@@ -69,7 +69,7 @@ async def scraping(folder: Path, ports: list[int]) -> AsyncIterator[Prometheus]:
         "scrape_configs": [{"job_name": "flotta", "static_configs": [{"targets": targets}]}],
     }
     (folder / "prometheus.yml").write_text(yaml.safe_dump(config))
-    address = f"127.0.0.1:{free_base_port(1)}"
+    address = free_address()
     with (folder / "prometheus.log").open("wb") as log:
         process = await asyncio.create_subprocess_exec(
             "prometheus",

@@ -25,6 +25,8 @@ from flotta_storage.app import StorageNode, start
 from flotta_storage.replicas.leader_duties import LeaderDuties
 from flotta_storage.settings import StorageSettings
 
+from scripts.free_ports import free_port
+
 TOKEN = "integration"
 METADATA = (("x-kvdb-internal-token", TOKEN),)
 Code = gateway_pb2.Status.Code
@@ -192,7 +194,7 @@ class Cluster:
         self._ports: dict[str, int] = {}
         self._server: GrpcServer | None = None
         self._channels: dict[str, grpc.aio.Channel] = {}
-        self.coordinator_port = 0
+        self.coordinator_port = free_port()
 
     async def open(self, nodes: int) -> None:
         await self.start_coordinator()
@@ -212,7 +214,7 @@ class Cluster:
             token=TOKEN,
             tls=Tls(self.tls_files) if self.tls_files is not None else None,
         )
-        self.coordinator_port = await self._server.start()
+        await self._server.start()
 
     async def stop_coordinator(self) -> None:
         if self._server is not None:
@@ -222,7 +224,7 @@ class Cluster:
     def settings(self, node_id: str, **fields: Any) -> StorageSettings:
         values: dict[str, Any] = {
             "node_id": node_id,
-            "listen": f"127.0.0.1:{self._ports.get(node_id, 0)}",
+            "listen": f"127.0.0.1:{self._ports.get(node_id) or free_port()}",
             "http_listen": "127.0.0.1:0",
             "coordinators": (f"127.0.0.1:{self.coordinator_port}",),
             "data_dir": self.path / node_id,

@@ -16,6 +16,8 @@ from typing import Any
 import flotta_native as native
 import grpc
 
+from scripts.free_ports import free_address
+
 PATIENCE_S = 60.0
 UNARY, STREAM = "/test.Echo/Unary", "/test.Echo/Stream"
 METHODS = [(UNARY, False), (STREAM, True)]
@@ -41,12 +43,12 @@ class Served:
         self,
         *,
         echo: bool = True,
-        listen: str = "127.0.0.1:0",
+        listen: str = "",
         methods: Sequence[tuple[str, bool]] = METHODS,
         **options: Any,
     ) -> None:
         self.server = native.RpcServer(methods, **options)
-        self.port = self.server.start(listen)
+        self.port = self.server.start(listen or free_address())
         self.address = f"127.0.0.1:{self.port}" if self.port else listen
         self.unary: list[Unary] = []
         self.events: list[Event] = []

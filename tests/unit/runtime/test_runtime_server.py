@@ -21,6 +21,8 @@ from grpc._cython import cygrpc
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection_pb2
 
+from scripts.free_ports import free_address
+
 TRANSPORTS: tuple[Transport, ...] = ("grpcio", "native")
 RAISES: dict[bytes, Exception] = {
     b"not-leader": errors.NotLeader("h:1", shard_id="shard-1"),
@@ -80,7 +82,7 @@ class Running:
                     "kvdb.coordinator.Coordinator",
                 ),
             ],
-            listen="127.0.0.1:0",
+            listen=free_address(),
             token="the-token",
             transport=transport,
             metrics=self.metrics,

@@ -17,6 +17,8 @@ from flotta_runtime.rpc.server import GrpcServer, build_server, client_options
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 from grpc_methods import BIDI, CLIENT_STREAM, NAME, SERVER_STREAM, UNARY, Kind, failure, open_to_all, path, service
 
+from scripts.free_ports import free_address
+
 Serve = Callable[..., Awaitable["Served"]]
 SOON = 60  # seconds after which something that should happen at once counts as never
 
@@ -56,7 +58,7 @@ async def serve(transport: Transport) -> AsyncIterator[Serve]:
         metrics, fatal = Metrics("unit"), list[BaseException]()
         server = build_server(
             [service(methods)],
-            listen="127.0.0.1:0",
+            listen=free_address(),
             token=open_to_all("t", *methods),
             transport=transport,
             metrics=metrics,
