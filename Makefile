@@ -152,33 +152,33 @@ tool-%:
 
 bench: bench-tools build-release ## Put/Get beside etcd and Redis in alternating rounds of one run, what real clients' requests cost, and an idle cluster; PARTS=a,b: others
 	scripts/setup_bench.sh  # PySyncObj, which goes into what was built
-	$(PYTHON) bench/benchmark.py $(if $(PARTS),--parts $(PARTS))
+	$(PYTHON) -m bench run $(if $(PARTS),--parts $(PARTS))
 
 bench-full: bench-tools build-release ## all parts: also programs with the SDK, batches, shards, values, nodes, saturation, start-up, fail-over (more than an hour; PARTS=sdk,core: only these)
 	scripts/setup_bench.sh  # PySyncObj, which goes into what was built
-	$(PYTHON) bench/benchmark.py $(if $(PARTS),--parts $(PARTS),--full)
+	$(PYTHON) -m bench run $(if $(PARTS),--parts $(PARTS),--full)
 
 k6-gateway-bench: tool-k6 build-release ## k6, KvDB's mix: up to 50 clients, 20 % writes, thresholds (50 s); GATEWAY=host:port: another cluster than its own
-	@$(PYTHON) bench/load_tools.py k6-gateway
+	@$(PYTHON) -m bench load-tools k6-gateway
 
 k6-admin-bench: tool-k6 build-release ## k6, KvDB's admin loop: up to 25 operators, all 2xx (40 s); ADMIN=http://host:port ADMIN_API_KEY=…: another cluster
-	@$(PYTHON) bench/load_tools.py k6-admin
+	@$(PYTHON) -m bench load-tools k6-admin
 
 ghz-gateway-bench: tool-ghz build-release ## ghz, KvDB's shape: 20,000 puts, then gets, of one key, c=50; GATEWAY=host:port
-	@$(PYTHON) bench/load_tools.py ghz-gateway
+	@$(PYTHON) -m bench load-tools ghz-gateway
 
 vegeta-admin-bench: tool-vegeta build-release ## vegeta, KvDB's rate: 300 reads a second for 30 s; ADMIN=http://host:port ADMIN_API_KEY=…
-	@$(PYTHON) bench/load_tools.py vegeta-admin
+	@$(PYTHON) -m bench load-tools vegeta-admin
 
 soak: build-release ## MINUTES=10 TTL=0: a cluster used as applications do: speed, memory by the minute, and every write must be there
-	$(PYTHON) bench/soak.py --minutes $(or $(MINUTES),10) --ttl $(or $(TTL),0)
+	$(PYTHON) -m bench soak --minutes $(or $(MINUTES),10) --ttl $(or $(TTL),0)
 
 profile: bench-tools build-release ## where the CPU of gateway and node-1 goes under load; OPERATION=get CONC=200 for others
 	scripts/setup_bench.sh  # py-spy, which goes into what was built
-	$(PYTHON) bench/profiles.py --operation $(or $(OPERATION),put) --conc $(or $(CONC),50)
+	$(PYTHON) -m bench profile --operation $(or $(OPERATION),put) --conc $(or $(CONC),50)
 
 overload: build-release ## attacks of every kind on a gateway, beside a quiet client: a table
-	$(PYTHON) bench/overload.py
+	$(PYTHON) tests/robustness/overload.py
 
 fuzz: ## SECONDS=n: every decoder under a fuzzer for so long each; what it finds goes to native/fuzz/corpus
 	scripts/fuzz.sh $(or $(SECONDS),60)

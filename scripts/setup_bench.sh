@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Installs what the benchmark compares with and drives load with: etcd, Redis, h2load (Debian) and ghz (go install);
-# PySyncObj and redis-py (into the virtual environment); and what bench/profiles.py looks with: perf (Debian), py-spy (a wheel, into the
+# PySyncObj and redis-py (into the virtual environment); and what bench/request_path/profiles.py looks with: perf (Debian), py-spy (a wheel, into the
 # virtual environment).
 set -euo pipefail
 cd "$(dirname "$0")/.."

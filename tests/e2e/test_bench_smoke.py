@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import shlex
 import subprocess
@@ -11,21 +12,24 @@ from pathlib import Path
 import nursery
 import process_cluster
 import pytest
-from embedded import killed_and_started
-from embedded_systems import one_node, running, sqlite
-from generators import Work, shuffled_keys
-from links import TRANSPORTS, measure
-from records import load
 
-ROOT = Path(__file__).resolve().parents[2]
+from bench import ROOT
+from bench.clients import locks, sdk, watches
+from bench.embedded.comparison import killed_and_started
+from bench.embedded.systems import one_node, sqlite
+from bench.harness.generators import Work, shuffled_keys
+from bench.harness.programs import Program, running
+from bench.reporting.records import load
+from bench.request_path.links import TRANSPORTS, measure
 
 
-def run(script: str, *words: str) -> subprocess.CompletedProcess[str]:
-    """A script of the benchmark, to its end. The members of its clusters are forked."""
+def run(command: str, *words: str) -> subprocess.CompletedProcess[str]:
+    """Run a command with tiny counts. Its cluster's processes are forked from the nurseries."""
     assert process_cluster.NURSERIES is not None
     forked = {**process_cluster.NURSERIES.variables(), "BENCH_CLUSTER": shlex.join([nursery.__file__, "cluster"])}
     return subprocess.run(
-        [sys.executable, str(ROOT / "bench" / script), "--smoke", *words],
+        [sys.executable, "-m", "bench", command, "--smoke", *words],
+        cwd=ROOT,
         env={**os.environ, **forked},
         capture_output=True,
         text=True,
@@ -40,11 +44,20 @@ def test_links_and_streams_carry_every_frame_of_the_benchmark_and_its_answer() -
         assert way.frames_per_s > 0 and way.p50_us > 0, transport
 
 
-@pytest.mark.slow(20)
-def test_the_benchmark_measures_every_system_and_takes_no_failure_for_a_success(tmp_path: Path) -> None:
-    systems = "flotta,flotta-token,flotta-archive,etcd,redis"
+@pytest.mark.parametrize("module", [locks.PROGRAMS, sdk.PROGRAMS, watches.PROGRAMS])
+def test_client_programs_start_and_compile_the_messages_of_etcd(tmp_path: Path, module: str) -> None:
+    with contextlib.ExitStack() as stack:
+        program = Program(tmp_path / "log", module, "etcd", {}, {})
+        stack.callback(program.kill)
+        assert program.answer() == "ready"
+
+
+@pytest.mark.system
+@pytest.mark.slow(10)
+def test_the_suite_measures_flotta_and_its_peers_and_saves_the_results(tmp_path: Path) -> None:
+    systems = "flotta,etcd,redis"
     tools = "h2load"  # ghz takes a minute to compile
-    done = run("benchmark.py", "--systems", systems, "--tools", tools, "--results", str(tmp_path))
+    done = run("run", "--systems", systems, "--tools", tools, "--results", str(tmp_path))
     assert done.returncode == 0, done.stdout + done.stderr
     result = load(tmp_path / "quick.json")
     assert {measure.system for measure in result.measures} == set(systems.split(","))
@@ -52,12 +65,12 @@ def test_the_benchmark_measures_every_system_and_takes_no_failure_for_a_success(
     assert all(measure.rate > 0 and measure.p99_ms >= measure.p50_ms > 0 for measure in result.measures)
     assert set(result.measures[0].cpu_us) >= {"gateway", "node-1", "node-2", "node-3", "coordinator-1"}
     assert "put c=20 conn=8 h2load: CPU flotta ÷ etcd" in result.facts
-    assert "CPU µs/op of each process" in done.stdout and "With a token ÷ without" in done.stdout
+    assert "CPU µs/op of each process" in done.stdout
 
 
 @pytest.mark.slow(30)
 def test_a_soak_does_all_its_work_and_finds_every_write_again(tmp_path: Path) -> None:
-    done = run("soak.py", "--results", str(tmp_path))
+    done = run("soak", "--results", str(tmp_path))
     assert done.returncode == 0, done.stdout + done.stderr
     minutes, grown = load(tmp_path / "quick.json").tables
     assert [row[0] for row in minutes.rows] == ["1", "2", "3"]

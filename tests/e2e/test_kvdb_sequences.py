@@ -1,6 +1,6 @@
 """What KvDB's own scripts and load tools do, request by request, on a cluster of KvDB's size: 2 nodes, 8 shards, RF 2.
 
-Everything must be answered well; how fast is printed, not asserted. `bench/load_tools.py` runs the real tools.
+Everything must be answered well; how fast is printed, not asserted. `python -m bench load-tools` runs the real tools.
 """
 
 from __future__ import annotations

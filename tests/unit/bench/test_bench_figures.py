@@ -3,7 +3,8 @@
 import math
 
 import pytest
-from figures import Measure, load_from, percentile, ratios, slope_per_hour, spread
+
+from bench.harness.stats import Measure, load_from, percentile, ratios, slope_per_hour, spread
 
 
 def measure(system: str, number: int, rate: float, cpu_us: float = 100.0) -> Measure:

@@ -8,8 +8,9 @@ from flotta_proto.flotta import kv_pb2
 from flotta_proto.kvdb import gateway_pb2
 from flotta_proto.primatomic import kv_pb2 as primatomic_pb2
 from flotta_proto.regatta import regatta_pb2
-from generators import DIALECTS, Work, dialect_of, parse_ghz, parse_h2load, parse_redis, shuffled_keys
 from google.protobuf import json_format
+
+from bench.harness.generators import DIALECTS, Work, dialect_of, parse_ghz, parse_h2load, parse_redis, shuffled_keys
 
 
 def ghz_report(rows: list[tuple[float, str]], total_ns: int) -> str:

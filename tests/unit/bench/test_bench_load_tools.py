@@ -8,11 +8,12 @@ import stat
 from itertools import pairwise
 from pathlib import Path
 
-import load_tools
 import pytest
-from generators import Work, ghz
-from load_tools import Failed, check_ghz, check_vegeta, main
-from systems import Target
+
+from bench.harness.generators import Work, ghz
+from bench.harness.systems import Target
+from bench.load_tools import run as load_tools
+from bench.load_tools.run import Failed, check_ghz, check_vegeta, main
 
 GHZ = """
 Summary:
@@ -37,7 +38,7 @@ def tools(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 def stand_in(folder: Path, name: str, script: str) -> None:
     path = folder / name
-    path.write_text(f"#!/bin/bash\n{script}\n")
+    path.write_text(f"#!/bin/sh\n{script}\n")
     path.chmod(path.stat().st_mode | stat.S_IXUSR)
 
 

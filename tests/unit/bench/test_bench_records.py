@@ -5,12 +5,13 @@ from dataclasses import asdict, replace
 from pathlib import Path
 
 import pytest
-from benchmark import arguments
-from figures import Measure, Spread
-from goals import GOALS, Goal, goal_table
-from records import QUICK, Result, Table, load, load_all, merged_facts, once, save
-from report import failures, quietness, rate_table, ratio_facts, ratio_table
-from shard_writers import first_after_s, longest_silence_s
+
+from bench.harness.shard_writers import first_after_s, longest_silence_s
+from bench.harness.stats import Measure, Spread
+from bench.reporting.goals import GOALS, Goal, goal_table
+from bench.reporting.records import QUICK, Result, Table, load, load_all, merged_facts, once, save
+from bench.reporting.tables import failures, quietness, rate_table, ratio_facts, ratio_table
+from bench.suite import arguments
 
 TABLE = Table("Speed", ["system", "ops/s"], [["flotta", "1000"], ["etcd", "9"]], note="measured")
 

@@ -8,14 +8,15 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
-import sdk
-from embedded_systems import Program
-from figures import Measure
 from flotta import UnavailableError
 from flotta_cluster.hashing import shard_index
-from sdk_programs import OfSdk, OfThreads, by_threads
-from summary_tables import COMPARED
-from without_leader import place
+
+from bench.clients import sdk
+from bench.clients.sdk_programs import OfSdk, OfThreads, by_threads
+from bench.clients.without_leader import place
+from bench.harness.programs import Program
+from bench.harness.stats import Measure
+from bench.reporting.summary_tables import COMPARED
 
 MEASURE = Measure("", "", 0, 64, 0, 100.0, 1.0, 2.0, 3.0, {"program": 50.0, "node-1": 70.0}, 0.0, 0.0, 0.0)
 
@@ -119,10 +120,9 @@ def test_one_node_has_the_last_shard_alone() -> None:
 
 
 def test_a_program_has_the_variables_that_it_is_given(tmp_path: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    script = tmp_path / "bench" / "tell.py"
-    script.parent.mkdir()
+    script = tmp_path / "print_variable.py"
     script.write_text("import json, os\nprint(json.dumps(os.environ['FLOTTA_PIPELINE']), flush=True)\ninput()\n")
-    monkeypatch.setattr("embedded_systems.ROOT", tmp_path)
-    program = Program(tmp_path / "log", "tell.py", "system", {}, sdk.WITHOUT_PIPELINE)
+    monkeypatch.setattr("bench.harness.programs.ROOT", tmp_path)
+    program = Program(tmp_path / "log", "print_variable", "system", {}, sdk.WITHOUT_PIPELINE)
     assert program.answer() == "0"
     program.kill()

@@ -9,15 +9,16 @@ from typing import Any
 
 import grpc
 import pytest
-from figures import Measure
 from flotta_proto.flotta import kv_pb2
 from flotta_proto.flotta.kv_pb2_grpc import KvServicer, add_KvServicer_to_server
 from flotta_proto.kvdb import gateway_pb2 as pb
-from generators import Work
 from google.protobuf import json_format
-from request_costs import PLAIN, REQUESTS, cell_of, cost_table
-from shapes import SHAPES, prepared
-from systems import Target
+
+from bench.harness.generators import Work
+from bench.harness.shapes import SHAPES, prepared
+from bench.harness.stats import Measure
+from bench.harness.systems import Target
+from bench.throughput.request_costs import PLAIN, REQUESTS, cell_of, cost_table
 
 KEYS = [b"bench-a", b"bench-b", b"bench-c"]
 MESSAGES: dict[str, Any] = {"put": pb.PutRequest, "get": pb.GetRequest}

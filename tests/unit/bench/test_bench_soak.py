@@ -4,10 +4,11 @@ import math
 from dataclasses import replace
 
 import pytest
-from figures import Spread
-from records import once
-from soak_ledger import Ledger
-from soak_minutes import GETS, HEADER, IDS, QUEUE, RATE, SOAK_GOALS, Minute, facts, line, missed, restart_in
+
+from bench.harness.stats import Spread
+from bench.reporting.records import once
+from bench.soak.ledger import Ledger
+from bench.soak.minutes import GETS, HEADER, IDS, QUEUE, RATE, SOAK_GOALS, Minute, facts, line, missed, restart_in
 
 KEY = b"item/1"
 MINUTE = Minute(1, 1000.0, 2.0, 9.0, 1.5, 4.0, 800.0, 1000.0, 300.0, 80.0, 90.0, 0.1, 0.0, 0.2)

@@ -3,9 +3,19 @@
 from __future__ import annotations
 
 import pytest
-from publish import PAGE, SUMMARIES
-from summary import MARKED, NOTHING, Figures, Grid, Look, Sentence, block, filled
-from summary_tables import BLOCKS, latency, latency_unless_failed, milliseconds, rate, rounded, span, text
+
+from bench.reporting.publish import PAGE, SUMMARIES
+from bench.reporting.summary import MARKED, NOTHING, Figures, Grid, Look, Sentence, block, filled
+from bench.reporting.summary_tables import (
+    BLOCKS,
+    latency,
+    latency_unless_failed,
+    milliseconds,
+    rate,
+    rounded,
+    span,
+    text,
+)
 
 PAGE_TEXT = """\
 ### Speed

@@ -4,14 +4,15 @@ import xml.etree.ElementTree as ElementTree
 from dataclasses import replace
 
 import pytest
-from chart import Bars, Lines, chart, nice_ceiling
-from figures import Measure, Spread
-from links import Clock
-from pictures import core_chart, saturation_chart
-from profiles import parse_perf, parse_stacks
-from publish import BEGIN, CHARTS, END, PAGE, TITLES, replaced, section
-from records import Result, Table, once
-from soak_growth import Growth, growth_table, growths
+
+from bench.harness.stats import Measure, Spread
+from bench.reporting.charts import core_chart, saturation_chart
+from bench.reporting.publish import BEGIN, CHARTS, END, PAGE, TITLES, replaced, section
+from bench.reporting.records import Result, Table, once
+from bench.reporting.svg import Bars, Lines, chart, nice_ceiling
+from bench.request_path.links import Clock
+from bench.request_path.profiles import parse_perf, parse_stacks
+from bench.soak.growth import Growth, growth_table, growths
 
 SVG = "{http://www.w3.org/2000/svg}"
 
@@ -142,7 +143,7 @@ def test_the_time_of_a_link_may_end_between_an_answer_and_the_next_frame(
 ) -> None:
     """The benchmark must end then too, though no further answer will come."""
     now = 100.0
-    monkeypatch.setattr("links.time.perf_counter", lambda: now)
+    monkeypatch.setattr("bench.request_path.links.time.perf_counter", lambda: now)
     clock = Clock(1, 2.0)
     assert clock.sends() and not clock.done.is_set()
     if last == "answer":
@@ -155,7 +156,7 @@ def test_the_time_of_a_link_may_end_between_an_answer_and_the_next_frame(
 
 def test_a_link_is_not_done_while_a_frame_is_under_way(monkeypatch: pytest.MonkeyPatch) -> None:
     now = 100.0
-    monkeypatch.setattr("links.time.perf_counter", lambda: now)
+    monkeypatch.setattr("bench.request_path.links.time.perf_counter", lambda: now)
     clock = Clock(2, 2.0)
     assert clock.sends() and clock.sends()
     now = 103.0

@@ -1,0 +1,58 @@
+"""The index of the benchmarks' commands. A command's module is imported only when the command runs."""
+
+from __future__ import annotations
+
+import argparse
+import importlib
+from collections.abc import Sequence
+from typing import NamedTuple
+
+PROGRAM = "python -m bench"
+
+
+class Command(NamedTuple):
+    module: str  # has `main(words)`, which returns the exit code, or None for 0
+    summary: str
+
+
+COMMANDS = {
+    "run": Command("bench.suite", "the suite, compared with etcd and Redis (make bench, make bench-full)"),
+    "soak": Command("bench.soak.run", "speed and memory of a loaded cluster, minute by minute (make soak)"),
+    "load-tools": Command(
+        "bench.load_tools.run", "KvDB's load tests with k6, ghz and vegeta (make k6-gateway-bench, …)"
+    ),
+    "publish": Command("bench.reporting.publish", "write the newest results to bench/figures.md and the manual"),
+    "profile": Command("bench.request_path.profiles", "where a loaded cluster spends its CPU time (make profile)"),
+    "request-path": Command("bench.request_path.stages", "CPU time of each stage of a request, in one process"),
+    "links": Command("bench.request_path.links", "round trips over a native link and over a gRPC stream"),
+    "many-tables": Command("bench.cluster.many_tables", "the time to create a table, and the cost of idle tables"),
+    "table-lifecycle": Command("bench.cluster.table_lifecycle", "create, back up, drop and restore many tables"),
+    "console": Command("bench.cluster.console", "load time and size of the console's first page for a large cluster"),
+    "archive-loss": Command("bench.backups.archive_loss", "the writes that an archive lacks after all disks are lost"),
+    "archive-restore": Command("bench.backups.archive_restore", "restore times of a full backup and of an archive"),
+    "armada-backup": Command("bench.backups.armada", "speed of backups and restores in Armada's format"),
+    "rocksdb-wal": Command("bench.storage.rocksdb_wal", "the cost of RocksDB's write-ahead log"),
+    "shard-families": Command("bench.storage.shard_families", "the cost of one more shard on a node with many shards"),
+    "bulk-apply": Command("bench.storage.bulk_apply", "the time to apply the rows of a mirror, a restore or a merge"),
+}
+
+
+def command_parser(module: str, description: str | None) -> argparse.ArgumentParser:
+    """The argument parser for the command that `module` implements."""
+    (name,) = (name for name, command in COMMANDS.items() if command.module == module)
+    return argparse.ArgumentParser(
+        f"{PROGRAM} {name}", description=description, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+
+
+def main(words: Sequence[str]) -> int:
+    index = "\n".join(f"  {name:<17}{command.summary}" for name, command in COMMANDS.items())
+    parser = argparse.ArgumentParser(
+        PROGRAM,
+        usage="%(prog)s COMMAND [ARGUMENT ...]",
+        description=f"Flotta's benchmarks. `{PROGRAM} COMMAND --help` describes one.\n\ncommands:\n{index}",
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
+    parser.add_argument("command", metavar="COMMAND", choices=COMMANDS, help=argparse.SUPPRESS)
+    name = parser.parse_args(words[:1] or ["--help"]).command
+    return importlib.import_module(COMMANDS[name].module).main(words[1:]) or 0

@@ -1,0 +1,1 @@
+"""The embedded database, compared with PySyncObj, etcd and SQLite."""

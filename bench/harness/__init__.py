@@ -1,0 +1,1 @@
+"""What all benchmarks share: the measured systems, load generators, rounds and statistics."""

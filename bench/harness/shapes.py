@@ -1,0 +1,130 @@
+"""The fields that real clients send beside a key and a value, so that a load generator can send the same requests.
+
+A plain request has a key, a value and, for a read, STRONG. Each other shape is named after the client that sends it.
+
+A request that depends on the state of its key is the only one for this key in its run, so its condition holds when it
+arrives.
+"""
+
+from __future__ import annotations
+
+import secrets
+import time
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
+from typing import Any, Literal
+
+import grpc
+from flotta_proto.flotta import kv_pb2
+from flotta_proto.flotta.kv_pb2_grpc import KvStub
+from flotta_proto.kvdb import gateway_pb2 as pb
+
+from bench.harness.generators import Work, dialect_of
+from bench.harness.systems import Target
+
+LIFE_SPAN_MS = 3_600_000
+BATCH = 500
+TIMEOUT_S = 30
+CALLER = {"tenant_id": "dev", "principal": "bench"}
+STRONG = {"consistency": "STRONG"}
+
+Fields = dict[str, Any]
+
+
+@dataclass(frozen=True)
+class Shape:
+    """`fields`: the fields beside key and value, given the key's present state. `needs`: the state of each key before
+    the run."""
+
+    fields: Callable[[pb.GetResponse], Fields]
+    needs: Literal["", "absent", "known"] = ""
+
+
+def request_id() -> str:
+    """A request id like those of the SDK."""
+    return f"flotta:{time.time_ns() // 1_000_000}:{secrets.token_hex(12)}"
+
+
+def _with_id(**options: Any) -> Callable[[pb.GetResponse], Fields]:
+    """A write of the SDK."""
+    return lambda _: {"ctx": {"request_id": request_id()}, "options": {"require_idempotency": True, **options}}
+
+
+def _of_caller(**more: Any) -> Callable[[pb.GetResponse], Fields]:
+    """A request of KvDB's clients."""
+    return lambda _: {"ctx": {"request_id": request_id(), **CALLER}, **more}
+
+
+def _traced(**more: Any) -> Callable[[pb.GetResponse], Fields]:
+    def fields(_: pb.GetResponse) -> Fields:
+        parent = f"00-{secrets.token_hex(16)}-{secrets.token_hex(8)}-01"
+        return {"ctx": {"request_id": request_id(), **CALLER, "traceparent": parent}, **more}
+
+    return fields
+
+
+def _in_session(known: pb.GetResponse) -> Fields:
+    """A read in the SDK's `session()`. Any replica that has the session's writes may answer."""
+    seen = {"session_revision": str(known.revision), "session_shard_count": known.shard_count}
+    return {"options": {"consistency": "EVENTUAL", "read_mode": "READ_YOUR_WRITES", **seen}}
+
+
+SHAPES: dict[tuple[str, str], Shape] = {
+    ("put", "id"): Shape(lambda _: {"ctx": {"request_id": request_id()}}),
+    ("put", "KvDB"): Shape(_of_caller()),
+    ("put", "KvDB traced"): Shape(_traced()),
+    ("put", "KvDB k6"): Shape(_of_caller(options={"durability": "WAL_SYNC", "require_idempotency": True})),
+    ("put", "id ignored"): Shape(_with_id(require_idempotency=False)),
+    ("put", "SDK"): Shape(_with_id()),
+    ("put", "SDK ttl"): Shape(_with_id(ttl_ms=str(LIFE_SPAN_MS))),
+    ("put", "SDK if_absent"): Shape(_with_id(if_not_exists=True), "absent"),
+    ("put", "SDK if_version"): Shape(
+        lambda known: _with_id(if_version_equals=str(known.kv.version))(known),
+        "known",
+    ),
+    ("get", "id"): Shape(lambda _: {"ctx": {"request_id": request_id()}, "options": STRONG}),
+    ("get", "KvDB"): Shape(_of_caller(options=STRONG)),
+    ("get", "KvDB traced"): Shape(_traced(options=STRONG)),
+    ("get", "KvDB k6"): Shape(_of_caller(options={**STRONG, "read_mode": "READ_YOUR_WRITES"})),
+    ("get", "SDK session"): Shape(_in_session, "known"),
+    ("get", "SDK EVENTUAL"): Shape(lambda _: {"options": {"consistency": "EVENTUAL"}}),
+    ("get", "SDK head_only"): Shape(lambda _: {"options": STRONG, "head_only": True}),
+}
+
+
+def prepared(target: Target, work: Work) -> Work:
+    """The work with a request for each call; plain work stays as it is."""
+    if not work.shape:
+        return work
+    shape = SHAPES[work.operation, work.shape]
+    keys = [work.keys[number % len(work.keys)] for number in range(work.calls)]
+    known = dict.fromkeys(keys, pb.GetResponse())
+    if shape.needs:
+        if len(known) < len(keys):
+            raise SystemExit(
+                f"error: {len(keys)} calls of {work.shape!r} need {len(keys)} different keys, but there are only "
+                f"{len(known)}"
+            )
+        if shape.needs == "absent":
+            _batches(target, [kv_pb2.BatchItem(delete=pb.DeleteRequest(key=key)) for key in keys])
+        else:
+            looks = [kv_pb2.BatchItem(get=pb.GetRequest(key=key, head_only=True)) for key in keys]
+            known = {key: found.get for key, found in zip(keys, _batches(target, looks), strict=True)}
+    plain = dialect_of(target.speaks, work.operation, 1)
+    return replace(work, bodies=[{**plain.json_request([key], work.value), **shape.fields(known[key])} for key in keys])
+
+
+def _batches(target: Target, items: Sequence[kv_pb2.BatchItem]) -> list[kv_pb2.BatchResult]:
+    """The result of each item. SystemExit if one fails."""
+    found: list[kv_pb2.BatchResult] = []
+    metadata = (("authorization", f"Bearer {target.token}"),) if target.token else ()
+    with grpc.insecure_channel(target.address) as channel:
+        stub = KvStub(channel)
+        for start in range(0, len(items), BATCH):
+            request = kv_pb2.BatchRequest(items=items[start : start + BATCH])
+            found += stub.Batch(request, timeout=TIMEOUT_S, metadata=metadata).results
+    for result in found:
+        status = getattr(result, str(result.WhichOneof("response"))).status
+        if status.code not in (pb.Status.OK, pb.Status.NOT_FOUND):
+            raise SystemExit(f"error: {target.name} refused to prepare the keys: {status.message}")
+    return found

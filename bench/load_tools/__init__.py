@@ -1,0 +1,1 @@
+"""KvDB's load tests with k6, ghz and vegeta."""

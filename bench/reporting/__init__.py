@@ -1,0 +1,1 @@
+"""Records of results, and the tables, charts and pages that are made from them."""

@@ -1,0 +1,1 @@
+"""A cluster under an application's load for a long time."""

@@ -1,0 +1,165 @@
+"""The minutes of a soak: their figures, and which of them are compared.
+
+The cluster is young around minute 2. It is compared with minute 30, or the last minute of a shorter run without a
+restart. By minute 9 the shards remember the ids of all writes, since they forget them only after ten minutes. Each time
+the median of three minutes counts. Rates and times are corrected for the speed of the cores, compared with the first
+minute. A node is restarted every ten minutes, first in minute 5, so that no restart disturbs the compared minutes.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from dataclasses import dataclass
+from statistics import median
+
+from bench.harness.stats import Spread, percentile
+from bench.reporting.goals import Goal
+from bench.reporting.records import Table, once
+
+LATE, REMEMBERED = 30, 9
+RESTARTS_FROM, RESTARTS_EVERY = 5, 10
+QUIET_AFTER_RESTART = 2
+BUSY = 0.85  # of a core: a Python process can hardly use more
+
+RATE = "soak: keys/s late ÷ early"
+GETS = "soak: get p50 late ÷ early"
+IDS = "soak: keys/s with ids ÷ without"
+QUEUE = "soak: empty queue late ÷ early"
+SOAK_GOALS = [
+    Goal("keys/s, around minute 30 (or the last) ÷ around minute 2", RATE, 0.85, 1, True),
+    Goal("p50 of a get, around minute 30 (or the last) ÷ around minute 2", GETS, 1.3, 1, False),
+    Goal("keys/s with request ids ÷ without, minutes 7 to 9", IDS, 0.6, 0.8, True),
+    Goal("time to find the queue empty, after all jobs ÷ after the first thousand", QUEUE, 1.5, 1, False),
+]
+HEADER = [
+    "minute",
+    "keys/s",
+    "get p50",
+    "get p99",
+    "empty queue p50",
+    "prefix scan p50",
+    "with ids ÷ without",
+    "node MB",
+    "gateway MB",
+    "coordinator MB",
+    "load generator's CPU %",
+    "other processes' CPU %",
+    "core speed",
+    "remarks",
+]
+
+
+@dataclass(frozen=True)
+class Minute:
+    """Times are in milliseconds, CPU times are shares of the whole machine."""
+
+    number: int
+    keys_per_s: float
+    get_p50: float
+    get_p99: float
+    empty_queue_p50: float
+    prefix_scan_p50: float
+    with_ids: float  # keys/s while batches with and without ids take turns
+    without_ids: float
+    node_mb: float
+    gateway_mb: float
+    coordinator_mb: float
+    load_cpu: float
+    others_cpu: float
+    busiest: float  # greatest share of one core that a process of the load used
+    core_speed: float = 1.0  # compared with the first minute
+    restarted: str = ""
+    unknown: int = 0
+
+    @property
+    def ids_ratio(self) -> float:
+        return ratio(self.with_ids, self.without_ids)
+
+    @property
+    def remarks(self) -> str:
+        found = [f"{self.restarted} restarted"] if self.restarted else []
+        if self.unknown:
+            found.append(f"{self.unknown} writes of unknown outcome")
+        if self.busiest > BUSY:
+            found.append("THE LOAD GENERATOR IS THE LIMIT")
+        return ", ".join(found)
+
+    def cells(self) -> list[str]:
+        times = (self.get_p50, self.get_p99, self.empty_queue_p50, self.prefix_scan_p50)
+        memory = (self.node_mb, self.gateway_mb, self.coordinator_mb)
+        return [
+            str(self.number),
+            f"{self.keys_per_s:.0f}",
+            *(told_ms(time, 1) for time in times),
+            f"{self.ids_ratio:.2f}",
+            *(f"{megabytes:.0f}" for megabytes in memory),
+            f"{self.load_cpu * 100:.0f}",
+            f"{self.others_cpu * 100:.0f}",
+            f"{self.core_speed:.2f}",
+            self.remarks,
+        ]
+
+
+def line(cells: Sequence[str]) -> str:
+    """A row for the screen, printed before the next ones are known."""
+    return "  ".join(cell.rjust(len(name)) for cell, name in zip(cells, HEADER, strict=True)).rstrip()
+
+
+def restart_in(number: int, minutes: int) -> bool:
+    """Whether a node is restarted in this minute of a run with `minutes` minutes."""
+    return number % RESTARTS_EVERY == RESTARTS_FROM and number + QUIET_AFTER_RESTART < minutes
+
+
+def facts(minutes: Sequence[Minute], queue_early_ms: float, queue_late_ms: float) -> dict[str, Spread]:
+    """The facts for the goals; none if the run was too short."""
+    if len(minutes) < REMEMBERED:
+        return {}
+    last = min(LATE + 1, len(minutes))
+    early, late, remembered = minutes[:3], minutes[last - 3 : last], minutes[REMEMBERED - 3 : REMEMBERED]
+    return {
+        RATE: once(ratio(median(map(_rate, late)), median(map(_rate, early)))),
+        GETS: once(slower(median(map(_get, late)), median(map(_get, early)))),
+        IDS: once(median(one.ids_ratio for one in remembered)),
+        QUEUE: once(slower(queue_late_ms, queue_early_ms)),
+    }
+
+
+def _rate(minute: Minute) -> float:
+    """Keys/s, corrected for the speed of the cores."""
+    return ratio(minute.keys_per_s, minute.core_speed)
+
+
+def _get(minute: Minute) -> float:
+    return minute.get_p50 * minute.core_speed
+
+
+def missed(found: dict[str, Spread]) -> list[str]:
+    """A sentence for each goal that was not reached."""
+    return [
+        f"{goal.what}: {found[goal.fact].middle:.2f}, and the goal is {goal.least:g}"
+        for goal in SOAK_GOALS
+        if goal.fact in found and goal.verdict(found[goal.fact].middle) == "NOT MET"
+    ]
+
+
+def minute_table(minutes: Sequence[Minute], title: str, note: str) -> Table:
+    return Table(title, HEADER, [minute.cells() for minute in minutes], note)
+
+
+def ratio(rate: float, other: float) -> float:
+    """0, which reaches no goal, if there is nothing to compare with."""
+    return rate / other if other else 0.0
+
+
+def slower(late_ms: float, early_ms: float) -> float:
+    """How many times slower; infinite, which reaches no goal, if there was no answer."""
+    return math.inf if math.isnan(late_ms + early_ms) else late_ms / early_ms
+
+
+def told_ms(time_ms: float, digits: int) -> str:
+    return "none" if math.isnan(time_ms) else f"{time_ms:.{digits}f}"
+
+
+def p50(times_ms: Sequence[float]) -> float:
+    return percentile(sorted(times_ms), 50)

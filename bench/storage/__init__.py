@@ -1,0 +1,1 @@
+"""Replicas and their RocksDB engine in one process, without a cluster."""

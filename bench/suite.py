@@ -1,0 +1,136 @@
+"""Flotta beside etcd and Redis: same machine, same run. Each part can run alone.
+
+    python -m bench run                                     what `make bench` runs: core, requests and idle
+    python -m bench run --full                              what `make bench-full` runs: all parts
+    python -m bench run --only put --conc 50 --rounds 3     one change, measured quickly
+    python -m bench run --parts failover --kills 5
+    python -m bench run --smoke --full                      every part with tiny counts, to see that it runs
+
+Records are under bench/results, the newest one of each part. A run with settings other than a part's own is saved as
+`quick.json`, which is no record.
+"""
+
+from __future__ import annotations
+
+import argparse
+import sys
+import tempfile
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from pathlib import Path
+
+from bench.clients import locks, sdk, watches
+from bench.cluster import failover, idle, mirrors, startup
+from bench.commands import command_parser
+from bench.embedded import comparison
+from bench.reporting.charts import draw
+from bench.reporting.goals import goal_table
+from bench.reporting.records import EARLIER_NAMES, QUICK, RESULTS, Result, load_all, merged_facts, save
+from bench.request_path import links
+from bench.storage import deletions
+from bench.throughput import batches, core, regatta, request_costs, saturation, sweeps, transactions
+
+PARTS: dict[str, Callable[[argparse.Namespace, Path], Result]] = {
+    "core": core.run,
+    "batches": batches.run,
+    "idle": idle.run,
+    "requests": request_costs.run,
+    "shards": sweeps.shards,
+    "values": sweeps.values,
+    "nodes": sweeps.nodes,
+    "transports": sweeps.transports,
+    "saturation": saturation.run,
+    "startup": startup.run,
+    "failover": failover.run,
+    "links": links.run,
+    "deletions": deletions.run,
+    "transactions": transactions.run,
+    "regatta": regatta.run,
+    "embedded": comparison.run,
+    "locks": locks.run,
+    "sdk": sdk.run,
+    "watches": watches.run,
+    "mirrors": mirrors.run,
+}
+BENCH = ("core", "requests", "idle")
+
+
+def make_parser() -> argparse.ArgumentParser:
+    parser = command_parser(__name__, __doc__)
+    parser.add_argument(
+        "--parts", default=",".join(BENCH), help=f"parts to run, with commas between them: {', '.join(PARTS)}"
+    )
+    parser.add_argument("--full", action="store_true", help="all parts")
+    parser.add_argument("--smoke", action="store_true", help="tiny counts, only to see that everything runs")
+    parser.add_argument("--results", type=Path, default=RESULTS, help="directory of the JSON files")
+    parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--seconds", type=float, default=2.5, help="how long each workload runs")
+    parser.add_argument("--calls", type=int, default=0, help="calls of each workload, instead of --seconds")
+    parser.add_argument("--transport", default="", help="transport of the gateway: native or grpcio; default: its own")
+    parser.add_argument("--kills", type=int, default=30, help="part failover: how many nodes to kill")
+    parser.add_argument(
+        "--startup-keys", type=int, default=1_000_000, help="part startup: how many keys the cluster has"
+    )
+    parser.add_argument("--coordinators", type=int, default=3)
+    narrow = parser.add_argument_group("core only")
+    narrow.add_argument("--only", default="put,get", help="operations: put, get or both")
+    narrow.add_argument(
+        "--systems",
+        default="flotta,etcd,redis",
+        help="flotta-token: a cluster that checks the token of each call; flotta-archive: one that archives",
+    )
+    narrow.add_argument("--conc", default="1,50,200", help="numbers of clients")
+    narrow.add_argument(
+        "--conn", default="1,8", help="numbers of connections that the clients share (one client always has one)"
+    )
+    narrow.add_argument("--tools", default="ghz,h2load", help="h2load runs from c=16 on, over 8 connections")
+    narrow.add_argument("--value-bytes", type=int, default=256)
+    narrow.add_argument("--keys", type=int, default=10_000)
+    narrow.add_argument("--nodes", type=int, default=3)
+    narrow.add_argument("--shards", type=int, default=8)
+    return parser
+
+
+CORE_ONLY = ("only", "systems", "conc", "conn", "tools", "value_bytes", "keys", "nodes", "shards")
+
+
+def arguments(words: Sequence[str] | None = None) -> argparse.Namespace:
+    """The arguments, and `quick`: whether they differ from the parts' own settings."""
+    parser = make_parser()
+    given = parser.parse_args(words)
+    changed = {name for name, value in vars(given).items() if value != parser.get_default(name)}
+    given.quick = bool(changed - {"parts", "full", "results"})
+    if given.full:
+        given.parts = ",".join(PARTS)
+    elif changed & set(CORE_ONLY):
+        given.parts = "core"
+    if given.smoke:
+        given.rounds, given.calls, given.conc, given.conn, given.keys = 1, 200, "20", "8", 200
+        given.coordinators = 1
+    given.parts = ",".join(EARLIER_NAMES.get(part, part) for part in given.parts.split(","))
+    if unknown := set(given.parts.split(",")) - set(PARTS):
+        parser.error(f"--parts: unknown part {', '.join(sorted(unknown))}; choose from {', '.join(PARTS)}")
+    return given
+
+
+def main(words: Sequence[str]) -> int:
+    given = arguments(words)
+    errors: list[str] = []
+    for part in given.parts.split(","):
+        print(f"part {part}", file=sys.stderr, flush=True)
+        with tempfile.TemporaryDirectory(prefix="flotta-bench-") as folder:
+            result = PARTS[part](given, Path(folder))
+        if given.quick:
+            result = replace(result, part=QUICK)
+        save(result, given.results)
+        errors += result.errors
+        print(f"\n{result.text()}")
+    if not given.quick:
+        results = load_all(given.results)
+        print(f"\n{goal_table(merged_facts([*results.values()])).text()}\n")
+        for path in draw(results, given.results):
+            print(f"chart: {path}")
+    print(f"\nrecords: {given.results}")
+    for error in errors:
+        print(f"error: {error}", file=sys.stderr)
+    return 1 if errors else 0

@@ -1,0 +1,1 @@
+"""Rates and latencies of a cluster under load generators."""
