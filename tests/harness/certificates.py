@@ -1,20 +1,18 @@
-"""Certificates for tests, made with the openssl command: an authority, and what it signs."""
+"""Certificates for tests: a CA, and the certificates that it signs."""
 
 from __future__ import annotations
 
 import shutil
-import subprocess
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
+from ipaddress import ip_address
 from pathlib import Path
-from typing import Any
 
 from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.hashes import SHA256
-from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 from flotta_runtime.security.tls import TlsFiles
-
-_EC_KEY = ("-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes")
 
 
 @dataclass(frozen=True)
@@ -31,41 +29,44 @@ class Authority:
     def __init__(self, folder: Path, name: str = "test-ca", *, days: int = 30) -> None:
         folder.mkdir(parents=True, exist_ok=True)
         self.folder = folder
-        self.cert, self._key = folder / "ca.pem", folder / "ca.key"
-        _openssl("req", "-x509", *_EC_KEY, "-keyout", self._key, "-out", self.cert, "-subj", f"/CN={name}")
-        self._date(self.cert, 0, days)
+        self.cert = folder / "ca.pem"
+        self._name = _common_name(name)
+        self._key = _new_key(folder / "ca.key")
+        self._sign_itself(0, days)
 
     def sign(
         self, name: str, names: str = "DNS:localhost,IP:127.0.0.1,IP:::1", *, begins: int = 0, ends: int = 30
     ) -> Pair:
-        """A new certificate for `name` with these subject alternative names, which holds from and to so many days after
-        now. The same name again makes new files."""
-        cert, key, request = (self.folder / f"{name}.{ending}" for ending in ("pem", "key", "csr"))
-        extensions = self.folder / f"{name}.ext"
-        extensions.write_text(f"subjectAltName={names}\n")
-        _openssl("req", *_EC_KEY, "-keyout", key, "-out", request, "-subj", f"/CN={name}")
-        _openssl(
-            *("x509", "-req", "-in", request, "-CA", self.cert, "-CAkey", self._key, "-CAcreateserial"),
-            *("-out", cert, "-extfile", extensions),
-        )
-        self._date(cert, begins, ends)
-        return Pair(cert, key)
+        """A new certificate for `name` with these subject alternative names, valid from `begins` to `ends` days after
+        now. The same name again overwrites the files."""
+        pair = Pair(self.folder / f"{name}.pem", self.folder / f"{name}.key")
+        alternatives = x509.SubjectAlternativeName(map(_alternative_name, names.split(",")))
+        builder = self._builder(_common_name(name), _new_key(pair.key), begins, ends)
+        self._write(pair.cert, builder.add_extension(alternatives, critical=False))
+        return pair
 
     def end(self) -> None:
-        """Let the authority's own certificate end yesterday. The certificates that it signed stay valid."""
-        self._date(self.cert, -2, -1)
+        """Let the CA's own certificate expire yesterday. The certificates that it signed stay valid."""
+        self._sign_itself(-2, -1)
 
-    def _date(self, cert: Path, begins: int, ends: int) -> None:
-        """Sign it anew with other dates, which the command cannot choose in all its releases."""
-        certificate, now = x509.load_pem_x509_certificate(cert.read_bytes()), datetime.now(UTC)
-        builder = x509.CertificateBuilder(
-            certificate.issuer, certificate.subject, certificate.public_key(), certificate.serial_number
+    def _sign_itself(self, begins: int, ends: int) -> None:
+        builder = self._builder(self._name, self._key, begins, ends)
+        self._write(self.cert, builder.add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True))
+
+    def _builder(
+        self, subject: x509.Name, key: ec.EllipticCurvePrivateKey, begins: int, ends: int
+    ) -> x509.CertificateBuilder:
+        now, public_key = datetime.now(UTC), key.public_key()
+        return (
+            x509.CertificateBuilder(self._name, subject, public_key, x509.random_serial_number())
+            .not_valid_before(now + timedelta(begins, -60))
+            .not_valid_after(now + timedelta(ends))
+            .add_extension(x509.SubjectKeyIdentifier.from_public_key(public_key), critical=False)
+            .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key()), critical=False)
         )
-        for extension in certificate.extensions:
-            builder = builder.add_extension(extension.value, extension.critical)
-        builder = builder.not_valid_before(now + timedelta(begins, -60)).not_valid_after(now + timedelta(ends))
-        key: Any = load_pem_private_key(self._key.read_bytes(), None)
-        cert.write_bytes(builder.sign(key, SHA256()).public_bytes(Encoding.PEM))
+
+    def _write(self, cert: Path, builder: x509.CertificateBuilder) -> None:
+        cert.write_bytes(builder.sign(self._key, SHA256()).public_bytes(Encoding.PEM))
 
     def files(self, pair: Pair | None, *, mutual: bool = False, server_name: str | None = None) -> TlsFiles:
         """`pair` shown, this authority trusted; `mutual`: of clients too."""
@@ -93,5 +94,22 @@ def settings(files: TlsFiles) -> dict[str, Path | str]:
     return {name: value for name, value in fields.items() if value is not None}
 
 
-def _openssl(*words: str | Path) -> None:
-    subprocess.run(["openssl", *map(str, words)], check=True, capture_output=True, timeout=60)
+def _new_key(file: Path) -> ec.EllipticCurvePrivateKey:
+    key = ec.generate_private_key(ec.SECP256R1())
+    file.touch(0o600)
+    file.write_bytes(key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()))
+    return key
+
+
+def _common_name(name: str) -> x509.Name:
+    return x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, name)])
+
+
+def _alternative_name(text: str) -> x509.GeneralName:
+    """Parses OpenSSL's notation: `DNS:localhost` or `IP:127.0.0.1`."""
+    kind, _, value = text.strip().partition(":")
+    if kind == "DNS":
+        return x509.DNSName(value)
+    if kind == "IP":
+        return x509.IPAddress(ip_address(value))
+    raise ValueError(f"{text!r} starts with neither DNS: nor IP:")
