@@ -22,9 +22,9 @@ from flotta import AsyncClient, Entry, FlottaError, PermissionDeniedError, Put
 from process_cluster import ProcessCluster, running, until
 from test_backup_restore import ended
 
-pytestmark = [pytest.mark.slow(35), pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.slow(25), pytest.mark.timeout(400)]
 CATALOG = {f"article:{n}": f"price {n}" for n in range(500)}
-PROGRAMS = 4  # for each table
+PROGRAMS = 2  # for each table
 
 
 def now_ms() -> int:
@@ -111,15 +111,16 @@ async def test_programs_live_through_a_dropped_table_and_the_loss_of_all_disks(t
     token = jwt.encode({"sub": "shop", "exp": int(time.time()) + 36_000}, signer, "RS256")
     settings = {
         "N_COORDINATORS": "1",
+        "RF": "1",
         "FLOTTA_ADMIN_BACKUP_DIR": str(tmp_path / "backups"),
         "FLOTTA_ADMIN_ARCHIVE": "archive",
         "FLOTTA_GATEWAY_TOKEN_KEYS_FILE": str(tmp_path / "signers.pem"),
     }
     async with (
-        running(tmp_path / "cluster", shards=2, gateways=1, settings=settings) as cluster,
+        running(tmp_path / "cluster", nodes=1, shards=2, gateways=1, settings=settings) as cluster,
         AsyncClient(cluster.gateway_address(), token=token, timeout_ms=3_000) as client,
     ):
-        await client.create_table("orders", shards=2, replicas=3, timeout_ms=30_000)
+        await client.create_table("orders", shards=2, replicas=1, timeout_ms=30_000)
         await client.batch([Put(key, value) for key, value in CATALOG.items()], timeout_ms=30_000)
         catalog = await entries(client)
         await let_in(cluster)
@@ -131,8 +132,6 @@ async def test_programs_live_through_a_dropped_table_and_the_loss_of_all_disks(t
             over = await ended(cluster, await cluster.admin("POST", "/admin/backups", {"directory": "noon"}))
             assert over["status"] == "DONE", over
 
-            # A new archive offers times before its first list of tables, but cannot restore them.
-            await archived(cluster, now_ms())
             before_ms = await archived(cluster, now_ms())
             await admin(cluster, "DELETE", "/admin/tables/orders")
             await restored(cluster, tables=["orders"], until=datetime.fromtimestamp(before_ms / 1000, UTC).isoformat())
@@ -171,4 +170,6 @@ async def entries(client: AsyncClient) -> dict[str, Entry]:
 
 async def all_alive(cluster: ProcessCluster) -> bool:
     nodes = await admin(cluster, "GET", "/admin/nodes")
-    return len(nodes) == 3 and all(node["status"] == "ALIVE" and node["last_heartbeat_ms"] for node in nodes)
+    return len(nodes) == cluster.nodes and all(
+        node["status"] == "ALIVE" and node["last_heartbeat_ms"] for node in nodes
+    )

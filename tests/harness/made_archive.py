@@ -116,6 +116,7 @@ class MadeArchive:
         self.tables = tables
         self.run = run
         self.cluster_id = cluster_id
+        self.map_version = 3
         self._upto_ms = 0
 
     def save(self, begun_ms: int, ended_ms: int, tables: list[MadeTable] | None = None) -> Path:
@@ -125,17 +126,17 @@ class MadeArchive:
         for table in self.tables if tables is None else tables:
             shards = [_save_shard(growing, table, index) for index in range(len(table.rows))]
             made.append(SavedTable.model_validate({**table.catalog(), "shards": [one.model_dump() for one in shards]}))
-        times = {"begun_ms": begun_ms, "ended_ms": ended_ms}
-        manifest = Manifest(cluster_id=self.cluster_id, map_version=3, **times, tables=made, has_rights=True)
+        facts = {"map_version": self.map_version, "begun_ms": begun_ms, "ended_ms": ended_ms}
+        manifest = Manifest(cluster_id=self.cluster_id, **facts, tables=made, has_rights=True)
         files.complete(directory, encode(manifest))
         return directory
 
-    def end_round(self, now_ms: int, behind: dict[str, tuple[int, str]] | None = None) -> Path:
+    def end_round(self, now_ms: int, behind: dict[str, tuple[int, str]] | None = None, lag_ms: int = 0) -> Path:
         """Write all waiting changes. `behind`: since when changes of a table may be missing, and why, by table id; they
-        go on waiting."""
+        go on waiting. `lag_ms`: how long after `now_ms`, which the round covers, it lists the tables."""
         late, blocks = behind or {}, []
         told = json.dumps([table.catalog() for table in self.tables])
-        blocks.append(Block(catalog=Catalog(time_ms=now_ms, map_version=4, tables=told)))
+        blocks.append(Block(catalog=Catalog(time_ms=now_ms + lag_ms, map_version=self.map_version, tables=told)))
         for table in self.tables:
             blocks += table.blocks() if table.table_id not in late else []
         told_behind = [

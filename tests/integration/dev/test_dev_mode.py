@@ -305,7 +305,7 @@ def test_it_archives_as_an_admin_service_does(tmp_path: Path) -> None:
             client.put("a", "1")
         found = {"from_ms": None}
         for _ in range(300):
-            if found["from_ms"]:
+            if found["from_ms"] and not found["waiting"]:
                 break
             time.sleep(0.1)
             found = json.loads(flotta(run, "archive", "--json").stdout)

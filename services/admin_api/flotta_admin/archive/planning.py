@@ -62,7 +62,7 @@ def make_plan(store: Store, wanted: Wanted) -> Generator[None, None, Plan]:
 
 
 def _read_into(planner: Planner, store: Store, found: reading.Contents, until_ms: int) -> Generator[None, None, None]:
-    size, tables, reached_ms = 0, "", NEVER
+    size, tables, table_ids, reached_ms = 0, "", frozenset[str](), NEVER
     for name in found.changes:
         if name.upto_ms < planner.since_ms:
             continue
@@ -78,9 +78,10 @@ def _read_into(planner: Planner, store: Store, found: reading.Contents, until_ms
                 if kind == "shard":
                     planner.add(block.shard)
                     size += len(block.shard.changes)
-                elif kind == "catalog" and block.catalog.tables != tables:
-                    tables = block.catalog.tables
-                    planner.list_tables(ids_in(tables))
+                elif kind == "catalog":
+                    if block.catalog.tables != tables:
+                        tables, table_ids = block.catalog.tables, ids_in(block.catalog.tables)
+                    planner.list_tables(table_ids, block.catalog.time_ms)
                 elif kind == "round":
                     planner.end_round(block.round)
                     told_ms = max(told_ms, block.round.time_ms)

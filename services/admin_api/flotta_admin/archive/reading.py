@@ -10,10 +10,11 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Iterator
 from dataclasses import dataclass
+from operator import attrgetter
 from typing import Final
 
 from flotta_cluster.errors import PreconditionFailed
-from flotta_proto.flotta.archive_pb2 import Block
+from flotta_proto.flotta.archive_pb2 import Block, Catalog
 from flotta_runtime.saved_rows import split_rows
 
 from flotta_admin.archive.store import Store, StoreFailed
@@ -82,28 +83,45 @@ def is_archive(store: Store) -> bool:
 
 
 def tables_at(store: Store, found: Contents, until_ms: int) -> tuple[list[SavedTable], int]:
-    """The tables at a moment, and the version of the map. If no file of changes tells them, they are those of the last
-    full backup before it, and PreconditionFailed says that there is none. Ignore what their shards say about rows."""
-    before = [name for name in found.changes if name.from_ms < until_ms]
-    around = [name for name in before if name.upto_ms >= until_ms]
-    newest: tuple[int, int, str] | None = None
-    for names in (around, sorted(before, key=lambda name: name.upto_ms)[: -CATALOGS_FROM - 1 : -1]):
-        for name in names if newest is None else ():
-            try:
-                for block in blocks(store, name):
-                    told = block.catalog
-                    if told.tables and told.time_ms < until_ms:
-                        newest = max(newest or (-1, 0, ""), (told.time_ms, told.map_version, told.tables))
-            except (ValueError, FileNotFoundError):
-                continue  # another file may say it
-    if newest is not None:
-        return tables_in(newest[2]), newest[1]
-    fulls = [one for one in found.fulls.values() if one.begun_ms < until_ms]
-    if not fulls:
+    """The tables at a moment, and the version of the map. Ignore what their shards say about rows. PreconditionFailed
+    if the archive has nothing from before the moment.
+
+    Rounds only sample the list of tables, and a table can be restored as soon as it has a full backup. So the tables
+    of the last catalog are completed by those of the full backups that began after it."""
+    catalog, current_ms = _last_catalog(store, found, until_ms)
+    fulls = [
+        full
+        for full in sorted(found.fulls.values(), key=lambda full: full.begun_ms)
+        if current_ms <= full.begun_ms < until_ms and full.map_version >= catalog.map_version
+    ]
+    if not catalog.tables and not fulls:
         text = f"the archive in {store.place} has nothing from before {Moment(until_ms)} any more"
         raise PreconditionFailed(f"{text}; choose a later moment")
-    made = max(fulls, key=lambda one: one.begun_ms)
-    return made.tables, made.map_version
+    listed = {table.table_id: table for table in tables_in(catalog.tables or "[]")}
+    added = {table.table_id: table for full in fulls for table in full.tables if table.table_id not in listed}
+    by_name = {table.name: table for table in (listed | added).values()}  # a reused name belongs to the newer table
+    return list(by_name.values()), max([catalog.map_version, *(full.map_version for full in fulls)])
+
+
+def _last_catalog(store: Store, found: Contents, until_ms: int) -> tuple[Catalog, int]:
+    """The last catalog before a moment, or an empty one, and the last time at which it is known to be current. A joined
+    file omits repeated catalogs, so each round confirms the catalog before it."""
+    before = [name for name in found.changes if name.from_ms < until_ms]
+    around = [name for name in before if name.upto_ms >= until_ms]
+    last, current_ms = Catalog(), 0
+    for names in (around, sorted(before, key=lambda name: name.upto_ms)[: -CATALOGS_FROM - 1 : -1]):
+        for name in () if last.tables else names:
+            catalog = Catalog()
+            try:
+                for block in blocks(store, name):
+                    catalog = block.catalog if block.HasField("catalog") else catalog
+                    time_ms = max(catalog.time_ms, block.round.time_ms)
+                    if catalog.tables and time_ms < until_ms:
+                        last = max(last, catalog, key=attrgetter("time_ms", "map_version"))
+                        current_ms = max(current_ms, time_ms)
+            except (ValueError, FileNotFoundError):
+                continue  # another file may say it
+    return last, current_ms
 
 
 def blocks(store: Store, name: ChangesName) -> Iterator[Block]:

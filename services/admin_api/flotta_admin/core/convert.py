@@ -200,7 +200,7 @@ def archive(report: ArchiveReport, chains: Chains, now_ms: int, size: int) -> Ar
             ArchiveGap(table=gap.table, from_ms=gap.from_ms, until_ms=gap.upto_ms or None, why=gap.why)
             for gap in chains.gaps
         ],
-        waiting=sorted(chains.names[table_id] for table_id in chains.wanted.keys() - chains.roots.keys()),
+        waiting=chains.waiting(report.until_ms),
         bytes=size,
         problem=report.problem(now_ms) or None,
     )

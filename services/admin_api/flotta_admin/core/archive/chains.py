@@ -73,6 +73,7 @@ class Chains:
     wanted: dict[str, frozenset[ShardKey]] = field(default_factory=dict)  # the shards of each table now
     followed: int = field(default=0, compare=False)  # grows when chains begin or end
     _lost: dict[str, list[LostShard]] = field(default_factory=dict)  # by table id
+    _rooted_ms: dict[str, int] = field(default_factory=dict, compare=False)  # since when a table has roots, by id
 
     def tables_are(self, tables: Mapping[str, tuple[str, Collection[ShardKey]]], now_ms: int) -> None:
         """`tables`: name and shards of each table to archive, by id."""
@@ -120,12 +121,19 @@ class Chains:
         chains = {key: self.shards.get(key) for key in wanted}
         if any(chain is None or chain.since > revisions[key] for key, chain in chains.items()):
             return False
+        if table_id not in self.roots:
+            self._rooted_ms[table_id] = root.ended_ms
         self.roots[table_id] = root
         self._lost.pop(table_id, None)
         for gap in self.gaps:
             if gap.table_id == table_id and not gap.upto_ms:
                 gap.upto_ms = max(root.ended_ms, gap.from_ms)
         return True
+
+    def waiting(self, until_ms: int) -> list[str]:
+        """Names of the tables that lack a full backup from which they can be restored to `until_ms`."""
+        ready = {table_id for table_id in self.roots if self._rooted_ms.get(table_id, -1) < until_ms}
+        return sorted(self.names[table_id] for table_id in self.wanted.keys() - ready)
 
     def remember(self, lost: LostShard) -> None:
         """Count a shard among the lost ones until its table has a new root."""
@@ -166,4 +174,5 @@ class Chains:
         self.wanted.pop(table_id, None)
         self.roots.pop(table_id, None)
         self._lost.pop(table_id, None)
+        self._rooted_ms.pop(table_id, None)
         del self.names[table_id]

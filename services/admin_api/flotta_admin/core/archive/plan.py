@@ -57,6 +57,7 @@ class Planner:
         self._shards: dict[ShardKey, ArchivedShard] = {}
         self._holes: list[tuple[int, int]] = []
         self._there: Collection[str] = {table.table_id for table in self._tables}  # ids in the newest catalog
+        self._listed_ms = 0  # time of that catalog
         for table in self._tables:
             self._find_ways(table, fulls)
 
@@ -79,9 +80,9 @@ class Planner:
         if shard is not None:
             shard.add(BlockSpan(block.after, block.upto, block.first_ms, block.last_ms))
 
-    def list_tables(self, table_ids: Collection[str]) -> None:
+    def list_tables(self, table_ids: Collection[str], time_ms: int) -> None:
         """These tables exist from here on. Nobody knows the last changes of one that was dropped."""
-        self._there = table_ids
+        self._there, self._listed_ms = table_ids, time_ms
 
     def end_round(self, told: Round) -> None:
         late = {ShardKey(one.table_id, one.shard_index, one.shard_count): one for one in told.behind}
@@ -175,7 +176,11 @@ class Planner:
     def _is_late(self, table_id: str) -> bool:
         """Whether nothing is missing but the newest changes."""
         ways = self._ways[table_id]
-        return table_id in self._there and bool(ways) and all(one.lacks is None for one in ways[0])
+        return bool(ways) and not self._is_dropped(table_id) and all(one.lacks is None for one in ways[0])
+
+    def _is_dropped(self, table_id: str) -> bool:
+        """A catalog from before the table's first full backup may lack it because it is new."""
+        return table_id not in self._there and self._listed_ms > self._first_ms[table_id]
 
     def _refusal(self, table: SavedTable, ways: list[list[ArchivedShard]]) -> str:
         text = f"{table.name} cannot be restored to {self._named}"
@@ -195,7 +200,7 @@ class Planner:
             return f"{text}: the archive lacks its changes since {self._named.beside(since_ms)}{_because(why)}"
         reached_ms = min(max(one.told_ms, one.last_ms) for one in ways[0])
         reached = self._named.beside(reached_ms)
-        why = "" if table.table_id in self._there else ", and it was dropped soon after"
+        why = ", and it was dropped soon after" if self._is_dropped(table.table_id) else ""
         return f"{text}: the archive has its changes only up to {reached}{why}; choose that moment or an earlier one"
 
 
