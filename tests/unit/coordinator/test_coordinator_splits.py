@@ -82,6 +82,8 @@ def test_the_children_are_awaited_until_their_parent_has_split_and_they_are_led(
     world.report("shard-0", shard_count=6)
     assert (num_shards(world), left(world.state, operation)) == (6, 0)
     assert [world.state.home_of(hashed).shard_id for hashed in range(6)] == [f"shard-{index}" for index in range(6)]
+    for index in range(2, 6):
+        world.report(f"shard-{index}", whole=True)
     world.round()
     assert world.state.operations[operation.number].status is OperationStatus.DONE
     assert world.state.operations[operation.number].outcome == "default has 6 shards, it had 2"
@@ -123,15 +125,44 @@ def test_one_at_a_time_and_not_beside_what_else_moves_or_copies(world: World) ->
     assert f"operation {operation.number}" in refused(world, SetShardCount("default", 8)).message
     assert "the number of shards is being changed" in refused(world, BeginCopy(False, "b")).message
     assert "a split always runs to its end" in refused(world, CancelOperation(operation.number)).message
+
+
+def split_until_children_lead(world: World) -> int:
+    """From 2 shards to 4. Returns the number of the operation."""
+    number = begin(world, 4).number
     for shard_id, count in (("shard-0", 4), ("shard-1", 4), ("shard-2", 0), ("shard-3", 0)):
         world.report(shard_id, shard_count=count)
+    return number
+
+
+def test_the_next_reshard_is_accepted_as_soon_as_a_split_is_done() -> None:
+    world = world_of(factor=len(NODES))  # the planner has no replica to move
+    number = split_until_children_lead(world)
+    for child in ("shard-2", "shard-3"):
+        world.run(3)
+        assert world.state.operations[number].status is OperationStatus.RUNNING
+        world.report(child, whole=True)
     world.round()
-    assert world.state.operations[operation.number].status is OperationStatus.DONE
-    assert "shard-2 is a child of shard-0" in refused(world, SetShardCount("default", 8)).message
-    world.report("shard-2", whole=True)
-    world.report("shard-3", whole=True)
-    world.converge(100)
+    assert world.state.operations[number].status is OperationStatus.DONE
     assert begin(world, 8).steps == 8
+
+
+@pytest.mark.parametrize("is_node_down", [True, False])
+def test_a_split_ends_without_a_replica_that_does_not_come(is_node_down: bool) -> None:
+    """A running split blocks backups."""
+    world = world_of(factor=len(NODES))
+    number = split_until_children_lead(world)
+    world.report("shard-3", whole=True)
+    world.round()
+    if is_node_down:
+        world.observe("n4", NodeStatus.SUSPECT)
+    else:
+        world.tick(POLICY.stall_ms)
+    world.round()
+    operation = world.state.operations[number]
+    assert operation.status is OperationStatus.DONE
+    assert operation.outcome == "default has 4 shards, it had 2; some replicas of shard-2 do not exist yet"
+    assert "shard-2 is a child of shard-0" in refused(world, SetShardCount("default", 8)).message
 
 
 def test_a_shard_without_a_quorum_is_not_asked_to_split(world: World) -> None:

@@ -17,7 +17,7 @@ from flotta_coordinator.core.planner.plan_draft import PlanDraft
 from flotta_coordinator.core.planner.plan_view import ClusterView, Policy
 from flotta_coordinator.core.planner.planner import plan
 from flotta_coordinator.core.state import OUTSIDE, ClusterState, Operation, OperationKind, OperationStatus
-from flotta_coordinator.core.wording import count
+from flotta_coordinator.core.wording import count, name_some
 
 BY_HAND = (
     OperationKind.MOVE,
@@ -45,7 +45,7 @@ def ended(
         *(
             EndOperation(one.number, OperationStatus.DONE if found[0] else OperationStatus.FAILED, found[1])
             for one in orders
-            if (found := _outcome(state, policy, one, levelled)) is not None
+            if (found := _outcome(state, view, policy, one, levelled)) is not None
         ),
     )
 
@@ -58,7 +58,9 @@ def end_of_silent(operation: Operation, silent_ms: int) -> EndOperation:
     return EndOperation(operation.number, OperationStatus.FAILED, text)
 
 
-def _outcome(state: ClusterState, policy: Policy, operation: Operation, levelled: bool) -> tuple[bool, str] | None:
+def _outcome(
+    state: ClusterState, view: ClusterView, policy: Policy, operation: Operation, levelled: bool
+) -> tuple[bool, str] | None:
     """Whether the order was fulfilled, and a sentence about it; None while it is under way."""
     kind, subject, target = operation.kind, operation.subject, operation.target
     if policy.moves_max == 0 and kind not in BY_HAND:
@@ -71,7 +73,7 @@ def _outcome(state: ClusterState, policy: Policy, operation: Operation, levelled
         table = state.tables[subject]
         return True, f"every shard of {table.name} has {count(table.replication_factor, 'replica')}"
     if kind is OperationKind.SHARD_COUNT:
-        return True, f"{state.tables[subject].name} has {target} shards, it had {operation.before}"
+        return _reshard_outcome(state, view, policy, operation)
     if kind in (OperationKind.DRAIN, OperationKind.DECOMMISSION):
         return (
             True,
@@ -90,6 +92,23 @@ def _outcome(state: ClusterState, policy: Policy, operation: Operation, levelled
         members = [member.node_id for member in shard.members]
         reached, text = sorted(members) == sorted(target.split(",")), f"{subject} is on {', '.join(members)}"
     return reached, text if reached else f"{text}: `flotta decisions` tells why"
+
+
+def _reshard_outcome(
+    state: ClusterState, view: ClusterView, policy: Policy, operation: Operation
+) -> tuple[bool, str] | None:
+    """Until the children of a split have all their replicas, their parents cannot move and the table cannot be
+    resharded, so the operation waits for that. But it blocks backups while it runs: it does not wait for a node that is
+    down, nor for longer than `stall_ms`."""
+    name = state.tables[operation.subject].name
+    text = f"{name} has {operation.target} shards, it had {operation.before}"
+    incomplete = [shard for shard in view.shards if shard.table == name and shard.parent]
+    if not incomplete:
+        return True, text
+    is_expected = any(view.alive(shard.members) == len(shard.members) for shard in incomplete)
+    if is_expected and view.resharded.get(operation.number, 0) < policy.stall_ms:
+        return None
+    return True, f"{text}; some replicas of {name_some([shard.shard_id for shard in incomplete])} do not exist yet"
 
 
 def _is_level(view: ClusterView, policy: Policy, decided: Sequence[ClusterCommand]) -> bool:

@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 
 from flotta_coordinator.core.commands import ClusterCommand
 from flotta_coordinator.core.commands.planner_commands import GiveUp, HandOver, MoveShard
+from flotta_coordinator.core.operations.operations import left
 from flotta_coordinator.core.planner.node_doubts import NONE, NodeDoubts
 from flotta_coordinator.core.planner.plan_view import (
     NEVER_MS,
@@ -28,6 +29,7 @@ from flotta_coordinator.core.state import (
     ClusterState,
     Node,
     NodeStatus,
+    OperationKind,
     OperationStatus,
     Shard,
     ShardPhase,
@@ -149,10 +151,17 @@ class PlanMemory:
             for operation in state.operations.values()
             if operation.kind in OUTSIDE and operation.status is OperationStatus.RUNNING
         }
+        resharded = {
+            operation.number: self._age_ms(f"resharded/{operation.number}", operation.begun_ms, now_ms, wall_ms)
+            for operation in state.operations.values()
+            if operation.kind is OperationKind.SHARD_COUNT
+            and operation.status is OperationStatus.RUNNING
+            and not left(state, operation)
+        }
         self._begun = True
         notes = {key: note.text for key, note in state.notes.items()}
         upset_ms = self._since_upset_ms(shards, now_ms)
-        return ClusterView(nodes, tuple(shards), notes, copies, ready, upset_ms, _unfinished(state))
+        return ClusterView(nodes, tuple(shards), notes, copies, ready, upset_ms, _unfinished(state), resharded)
 
     def _since_upset_ms(self, shards: Iterable[ShardView], now_ms: int) -> int:
         before, self._led = self._led, {}

@@ -139,6 +139,7 @@ class ClusterView:
     ready: bool = True  # every node has had the time to be heard by this leader
     upset_ms: int = NEVER_MS  # time since a leadership moved to another node without an order
     unfinished: tuple[UnfinishedRestore, ...] = ()
+    resharded: Mapping[int, int] = field(default_factory=dict)  # reshard without steps left -> ms since the last one
     # Caches: thousands of shards have the same few sets of nodes, and each is looked at several times.
     _living: dict[tuple[str, ...], int] = field(default_factory=dict, init=False, repr=False, compare=False)
     _alive: dict[tuple[str, ...], int] = field(default_factory=dict, init=False, repr=False, compare=False)
