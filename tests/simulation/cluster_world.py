@@ -52,7 +52,7 @@ from flotta_storage.core import keys as shard_keys
 from flotta_storage.core.rows import header_of, value_of
 from flotta_storage.core.shard_state import read_state
 from shard_model import ShardModel
-from shard_world import STATE_FAILPOINTS, RunResult, check_time_goes_on
+from shard_world import STATE_FAILPOINTS, RunResult, check_time_goes_on, idle_time_ms
 from sim.history import History, Operation, Verdict
 from sim.nemesis import Nemesis
 
@@ -189,10 +189,10 @@ class Cluster:
             self.pass_ms(CHECK_MS)
 
     def shard_times(self) -> dict[int, int]:
-        """What the leader of each shard would stamp now."""
+        """The time of each shard at its leader, if no entry is written."""
         serving = [(node, node.backend.duties) for node in self.storages if node.alive and node.backend is not None]
         return {
-            replica.group: node.stamps.of(replica)
+            replica.group: idle_time_ms(node.stamps, replica, node.wall_ms())
             for node, duties in serving
             for replica in node.table
             if duties.leads(replica)

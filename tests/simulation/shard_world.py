@@ -23,9 +23,11 @@ from flotta_embedded.testing.observed import InvariantChecker, ObservedMachine
 from flotta_embedded.testing.transcript import Transcript
 from flotta_embedded.testing.world import World
 from flotta_replica.machine import Machine
+from flotta_storage.clocks.stamps import Stamps
 from flotta_storage.core import keys as shard_keys
 from flotta_storage.core.rows import header_of, value_of
 from flotta_storage.core.shard_state import read_state
+from flotta_storage.replicas.replica_table import Replica
 from shard_admin import Admin, Configurations
 from shard_checks import check_against_log, check_linearizable_keys, tag_of
 from shard_clients import Client, draw_keys
@@ -188,7 +190,7 @@ class ShardWorld:
         for client in self.clients:
             client.stop()
         self.settle(idle=True)
-        check_time_goes_on(lambda ms: scheduler.run_until(scheduler.now_us + ms * US_PER_MS), self.shard_times)
+        check_time_goes_on(lambda ms: scheduler.run_until(scheduler.now_us + ms * US_PER_MS), self.idle_times)
         self.check_time_is_that_of_most()
         self.check()
 
@@ -203,6 +205,16 @@ class ShardWorld:
         leaders = {group: self.admin.leader_of(group) for group in sorted(self.first_voters)}
         times = {group: self.services[node.number].stamp_ms(group) for group, node in leaders.items() if node}
         self.world.transcript.count("shards_ahead", sum(ms > self.world.wall_ms + 1_000 for ms in times.values()))
+        return times
+
+    def idle_times(self) -> dict[int, int]:
+        """The time of each group at its leader, if no entry is written."""
+        times = {}
+        for group in sorted(self.first_voters):
+            if node := self.admin.leader_of(group):
+                service = self.services[node.number]
+                service.look()
+                times[group] = idle_time_ms(service.time.stamps, service.time.replicas[group], node.wall_ms())
         return times
 
     def check_time_is_that_of_most(self) -> None:
@@ -336,6 +348,14 @@ class ShardWorld:
             }
             if found != expected:
                 raise SafetyViolation(f"{told}: rows {found}, by the log {expected}")
+
+
+def idle_time_ms(stamps: Stamps, replica: Replica, wall_ms: int) -> int:
+    """A shard's time at its leader, whose clock is correct and shows `wall_ms`.
+
+    After the peers' clocks were set back, a node remembers their earlier readings for up to `HEARD_MS`. A stamp from
+    those becomes the shard's time only if an entry carries it, so it does not count for an idle shard."""
+    return stamps.of(replica, min(stamps.now_ms(), wall_ms))
 
 
 def check_time_goes_on(wait: Callable[[int], None], times_ms: Callable[[], dict[int, int]]) -> None:
