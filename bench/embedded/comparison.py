@@ -29,7 +29,8 @@ from bench.reporting.tables import by_cell, failures, process_table, quietness, 
 
 READ_KEYS = 10_000
 READ_TOGETHER = 100
-KILL_AFTER_S = 2.0
+KILL_AFTER_S = 2.0  # counted from the first acknowledged command
+FIRST_ACK_TIMEOUT_S = 60
 LAST_PUTS = 200_000  # more than the programs can do before the kill
 
 
@@ -114,14 +115,19 @@ def _facts(measures: Sequence[Measure]) -> dict[str, Spread]:
     return {name: fact for name, fact in found.items() if fact is not None}
 
 
-def killed_and_started(target: Programs, journal: Path) -> Table:
+def killed_and_started(target: Programs, journal: Path, after_s: float = KILL_AFTER_S) -> Table:
     """Kill all processes with SIGKILL under load and start them again. SystemExit if an acknowledged command is
     lost."""
     value = secrets.token_bytes(MANY.value_bytes)
     finished = list(enumerate(target.loads))
     order = target.next_load(LAST_PUTS, MANY.concurrency, value)
     target.leader().tell("put_until_killed", **order, journal=str(journal))
-    time.sleep(KILL_AFTER_S)
+    deadline = time.monotonic() + FIRST_ACK_TIMEOUT_S
+    while not (journal.exists() and journal.stat().st_size):
+        if time.monotonic() > deadline:
+            raise SystemExit(f"error: no command was acknowledged within {FIRST_ACK_TIMEOUT_S} s")
+        time.sleep(0.01)
+    time.sleep(after_s)
     target.kill()
     began_s = time.monotonic()
     target.start()
@@ -130,8 +136,6 @@ def killed_and_started(target: Programs, journal: Path) -> Table:
     looks = [reader.ask("found", load=load, calls=calls, value=data) for load, (calls, data) in finished]
     last = reader.ask("found", journal=str(journal), value=value.hex())
     acknowledged, found = (sum(counts) for counts in zip(*looks, last, strict=True))
-    if not last[0]:
-        raise SystemExit(f"error: no command was acknowledged in the {KILL_AFTER_S:.0f} s before the kill")
     if found < acknowledged:
         raise SystemExit(f"error: only {found} of {acknowledged} acknowledged commands are there after the kill")
     rows = [

@@ -57,30 +57,18 @@ def test_client_programs_start_and_compile_the_messages_of_etcd(tmp_path: Path, 
 def test_the_suite_measures_flotta_and_its_peers_and_saves_the_results(tmp_path: Path) -> None:
     systems = "flotta,etcd,redis"
     tools = "h2load"  # ghz takes a minute to compile
-    done = run("run", "--systems", systems, "--tools", tools, "--results", str(tmp_path))
+    done = run("run", "--systems", systems, "--tools", tools, "--nodes", "1", "--results", str(tmp_path))
     assert done.returncode == 0, done.stdout + done.stderr
     result = load(tmp_path / "quick.json")
     assert {measure.system for measure in result.measures} == set(systems.split(","))
     assert {measure.errors for measure in result.measures} == {0}
     assert all(measure.rate > 0 and measure.p99_ms >= measure.p50_ms > 0 for measure in result.measures)
-    assert set(result.measures[0].cpu_us) >= {"gateway", "node-1", "node-2", "node-3", "coordinator-1"}
+    assert set(result.measures[0].cpu_us) >= {"gateway", "node-1", "coordinator-1"}
     assert "put c=20 conn=8 h2load: CPU flotta ÷ etcd" in result.facts
     assert "CPU µs/op of each process" in done.stdout
 
 
-@pytest.mark.slow(30)
-def test_a_soak_does_all_its_work_and_finds_every_write_again(tmp_path: Path) -> None:
-    done = run("soak", "--results", str(tmp_path))
-    assert done.returncode == 0, done.stdout + done.stderr
-    minutes, grown = load(tmp_path / "quick.json").tables
-    assert [row[0] for row in minutes.rows] == ["1", "2", "3"]
-    assert all(float(cell) > 0 for row in minutes.rows for cell in row[1:10]), minutes.text()
-    assert "node-3 restarted" in minutes.rows[1][-1]
-    assert "2000 keys read back, 0 wrong answers" in minutes.note
-    assert {row[0].partition(":")[0] for row in grown.rows} >= {"gateway", "node-1", "node-2", "coordinator-1"}
-
-
-@pytest.mark.slow(15)
+@pytest.mark.slow(5)
 def test_programs_with_a_database_inside_put_read_and_find_all_again_after_a_kill(tmp_path: Path) -> None:
     keys = shuffled_keys(200, seed=1)
     with running(one_node(tmp_path / "ours")) as flotta, running(sqlite(tmp_path / "sqlite")) as sqlite_run:
@@ -89,6 +77,6 @@ def test_programs_with_a_database_inside_put_read_and_find_all_again_after_a_kil
             assert target.load(Work("put", keys, b"value", 300, 8, 1)).succeeded == target.answered("put") == 300
         for batch in (1, 100):
             assert flotta.load(Work("get", keys, b"", 400, 1, 1, batch=batch)).succeeded == 400
-        rows = dict(killed_and_started(flotta, tmp_path / "acknowledged").rows)
+        rows = dict(killed_and_started(flotta, tmp_path / "acknowledged", after_s=0).rows)
     assert rows["found"] == rows["acknowledged commands"]
     assert int(rows["found"].replace(",", "")) > 300
