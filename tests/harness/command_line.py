@@ -20,7 +20,9 @@ class Operator:
     """The command line, with a configuration file as its only knowledge."""
 
     def __init__(self, cluster: ProcessCluster, config: Path) -> None:
-        coordinators = ",".join(f"127.0.0.1:{cluster.coordinator_port + number}" for number in range(3))
+        coordinators = ",".join(
+            f"127.0.0.1:{cluster.coordinator_port + number}" for number in range(cluster.coordinators)
+        )
         config.write_text(
             f'gateway = ["{cluster.gateway_address(1)}"]\n'
             f'coordinators = "{coordinators}"\n'

@@ -2,11 +2,15 @@
 
 Because a key has one writer that waits for each answer, the value read later must be the last acknowledged one, or
 one whose outcome was unknown and that was tried after it. Anything else is a lost or invented write.
+
+Writers are slow while the test waits for something else, and fast during `acks_grow` and just after it, so that a fault
+that follows meets writes in flight.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -15,10 +19,13 @@ from dataclasses import dataclass, field
 import grpc.aio
 from flotta_proto.kvdb import gateway_pb2
 from flotta_runtime.security.tls import Tls
-from process_cluster import Client, until
+from process_cluster import Client
 
 FAILURES_KEPT = 100
 PATIENT_S = 30
+PAUSE_S = 0.4  # after an acknowledgement
+BACKOFF_S = 0.1  # after a failure
+BURST_TAIL = 2  # writes of a burst that `acks_grow` does not wait for
 OK = gateway_pb2.Status.OK
 CERTAINLY_NOT = {
     gateway_pb2.Status.UNAVAILABLE,
@@ -35,6 +42,7 @@ class KeyRecord:
     acknowledged: int = 0
     maybe: set[int] = field(default_factory=set)
     version: int = 0
+    burst: int = 0  # writes that are to follow without a pause
 
     def allows(self, value: int) -> bool:
         return value == self.acknowledged or value in self.maybe
@@ -52,12 +60,11 @@ class Load:
     stopping: bool = False
     value_bytes: int = 0  # values are filled up with spaces to this length
     tls: Tls | None = None
-    # After each acknowledgement, so that the load does not take all of the machine from processes that start.
-    pause_s: float = 0.1
     failures: list[str] = field(default_factory=list)  # calls without an answer, the first of them
     # Soon given up, so that writers go on where an answer may be lost; PATIENT_S where no call may fail, as one that is
     # only slow would.
     timeout_s: float = 3
+    changed: asyncio.Condition = field(default_factory=asyncio.Condition)  # of `acks` or of a burst
 
     def __post_init__(self) -> None:
         for key in self.keys:
@@ -84,7 +91,7 @@ class Load:
             except grpc.aio.AioRpcError as error:
                 self._failed(f"{error.code().name}: {error.details()}")
                 record.maybe.add(value)
-                await asyncio.sleep(0.02)
+                await asyncio.sleep(BACKOFF_S)
                 continue
             if reply.status.code == OK:
                 if reply.version <= record.version:
@@ -92,12 +99,20 @@ class Load:
                 record.acknowledged, record.version = value, reply.version
                 record.maybe = {attempt for attempt in record.maybe if attempt > value}
                 self.acks[key].append(time.monotonic())
-                await asyncio.sleep(self.pause_s)
+                await self._pause(record)
             else:
                 self._failed(f"answered {reply.status.code}: {reply.status.message}")
                 if reply.status.code not in CERTAINLY_NOT:
                     record.maybe.add(value)
-                await asyncio.sleep(0.02)
+                await asyncio.sleep(BACKOFF_S)
+
+    async def _pause(self, record: KeyRecord) -> None:
+        async with self.changed:
+            self.changed.notify_all()
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(PAUSE_S):
+                    await self.changed.wait_for(lambda: record.burst)
+        record.burst = max(0, record.burst - 1)
 
     def _failed(self, why: str) -> None:
         if len(self.failures) < FAILURES_KEPT:
@@ -147,9 +162,16 @@ async def under_load(load: Load) -> AsyncIterator[None]:
 
 async def acks_grow(load: Load, keys: list[bytes], by: int = 3) -> None:
     """Every one of the keys is acknowledged again, several times."""
-    start = {key: len(load.acks[key]) for key in keys}
+    goals = {key: len(load.acks[key]) + by for key in keys}
 
-    async def grown() -> bool:
-        return all(len(load.acks[key]) >= start[key] + by for key in keys)
+    def behind() -> list[bytes]:
+        return [key for key, goal in goals.items() if len(load.acks[key]) < goal]
 
-    await until(grown, f"writes of {len(keys)} keys go on")
+    for key in keys:
+        load.records[key].burst = by + BURST_TAIL
+    try:
+        async with asyncio.timeout(60), load.changed:
+            load.changed.notify_all()
+            await load.changed.wait_for(lambda: not behind())
+    except TimeoutError as error:
+        raise AssertionError(f"writes of {behind()} do not resume: {load.failures[-3:]}") from error

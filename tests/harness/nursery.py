@@ -13,8 +13,10 @@ from __future__ import annotations
 
 import atexit
 import contextlib
+import functools
 import gc
 import importlib
+import importlib.util
 import json
 import os
 import select
@@ -23,21 +25,29 @@ import socket
 import subprocess
 import sys
 import tempfile
+import traceback
 import zlib
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from types import SimpleNamespace
+from types import ModuleType, SimpleNamespace
 from typing import IO, Any, NoReturn
 
 from flotta_runtime.process.program import server_parts
 
-SCRIPTS = Path(__file__).resolve().parents[2] / "scripts"
+SCRIPT = Path(__file__).resolve().parents[2] / "scripts" / "local_cluster.py"
 VARIABLE = "FLOTTA_TEST_NURSERIES"
 COUNT = 3  # as many as a shard has replicas
 PARTS = ("flotta_coordinator.app", "flotta_storage.app", "flotta_gateway.app", "flotta_admin.service")
+IMPORTED_LATE = (
+    *(f"flotta_gateway.faces.{name}" for name in ("kvdb", "flotta", "primatomic")),
+    *("flotta_gateway.native_handlers", "flotta_gateway.mirrors.sources_service"),
+    *("flotta_runtime.rpc.native_port", "flotta_runtime.rpc.native_turns", "uvicorn.lifespan.off", "encodings.idna"),
+)
+"""What members import only while they start."""
 READ_BEFORE_PYTHON = ("LD_", "MALLOC_", "PYTHON")
 REAP_EVERY_S = 1
 REQUEST_BYTES = 1 << 20
+SCRIPT_TIMEOUT_S = 120
 
 
 # --- the nursery -------------------------------------------------------------------------------------------------
@@ -49,8 +59,10 @@ def serve(address: str) -> Callable[[], object]:
         listener.bind(address)
         listener.listen()
         with server_parts("nursery"):
-            for module in ("shared_validators", "flotta_runtime.process.run", *PARTS):
+            for module in ("shared_validators", "flotta_runtime.process.run", *PARTS, *IMPORTED_LATE):
                 importlib.import_module(module)
+        _build_admin_routes()
+        _script()
         gc.collect()
         gc.freeze()  # what was imported lives on: children need not look at it
         print("ready", flush=True)
@@ -69,6 +81,40 @@ def serve(address: str) -> Callable[[], object]:
                         return born(connection)
 
 
+def _build_admin_routes() -> None:
+    """Fills the caches of FastAPI and `shared_validators`, which is half of the start of an admin service."""
+    from unittest.mock import MagicMock
+
+    from flotta_admin.app import make_app
+
+    make_app(MagicMock(), MagicMock())
+
+
+@functools.cache
+def _script() -> ModuleType:
+    """The script for local clusters, changed so that its members come from the nurseries."""
+    spec = importlib.util.spec_from_file_location(SCRIPT.stem, SCRIPT)
+    assert spec is not None and spec.loader is not None
+    script = sys.modules[SCRIPT.stem] = importlib.util.module_from_spec(spec)
+    spec.loader.exec_module(script)
+    vars(script)["subprocess"] = SimpleNamespace(Popen=Born, run=subprocess.run, DEVNULL=subprocess.DEVNULL)
+    return script
+
+
+def _become_script(connection: socket.socket) -> NoReturn:
+    """Run the script, and answer with its exit code."""
+    signal.alarm(SCRIPT_TIMEOUT_S)
+    try:
+        code = _script().main()
+    except BaseException:
+        traceback.print_exc()
+        code = 1
+    sys.stdout.flush()
+    sys.stderr.flush()
+    connection.sendall(b"%d" % code)
+    os._exit(code)  # the interpreter's own shutdown would cost more than the script
+
+
 def born(connection: socket.socket) -> Callable[[], object]:
     """Take over what the request says, and tell the pid."""
     content, handles, _, _ = socket.recv_fds(connection, REQUEST_BYTES, 1)
@@ -84,6 +130,8 @@ def born(connection: socket.socket) -> Callable[[], object]:
     module, *sys.argv[1:] = request["words"]
     sys.argv[0] = module
     Path("/proc/self/comm").write_text(module[:15])  # for `ps`
+    if module == SCRIPT.stem:
+        _become_script(connection)
     connection.sendall(b"%d" % os.getpid())
     connection.close()
     os.closerange(3, max(map(int, os.listdir("/proc/self/fd"))) + 1)
@@ -101,21 +149,31 @@ class Born:
         self, command: Sequence[str], *, env: Mapping[str, str], cwd: Path, stdout: IO[bytes], **_others: Any
     ) -> None:
         _python, _m, *words = command
-        addresses = env[VARIABLE].split(os.pathsep)
-        request = {"words": words, "environment": dict(env), "folder": str(cwd), "group": os.getgid()}
-        with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as connection:
-            connection.connect(addresses[zlib.crc32(" ".join(words).encode()) % len(addresses)])
-            socket.send_fds(connection, [json.dumps(request).encode()], [stdout.fileno()])
-            self.pid = int(connection.recv(32))
+        self.pid = int(_ask(words, env, cwd, os.getgid(), stdout))
+
+
+def _ask(words: Sequence[str], environment: Mapping[str, str], folder: Path, group: int, output: IO[bytes]) -> bytes:
+    """Have a nursery fork. Returns the child's answer, which is empty if it died first."""
+    addresses = environment[VARIABLE].split(os.pathsep)
+    request = {"words": words, "environment": dict(environment), "folder": str(folder), "group": group}
+    with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as connection:
+        connection.connect(addresses[zlib.crc32(" ".join(words).encode()) % len(addresses)])
+        socket.send_fds(connection, [json.dumps(request).encode()], [output.fileno()])
+        return connection.recv(32)
+
+
+def run_script(words: Sequence[str], environment: Mapping[str, str], group: int | None) -> tuple[bool, str]:
+    """Run the script for local clusters in a fork of a nursery. Returns whether it succeeded, and its output."""
+    with tempfile.TemporaryFile() as output:
+        code = _ask([SCRIPT.stem, *words], environment, Path.cwd(), os.getgid() if group is None else group, output)
+        output.seek(0)
+        return code == b"0", output.read().decode()
 
 
 def cluster(words: Sequence[str]) -> NoReturn:
-    """The script for local clusters, whose processes come from the nurseries."""
-    sys.path.insert(0, str(SCRIPTS))
-    script = importlib.import_module("local_cluster")
-    vars(script)["subprocess"] = SimpleNamespace(Popen=Born, run=subprocess.run, DEVNULL=subprocess.DEVNULL)
+    """Run the script for local clusters in this process."""
     sys.argv[1:] = words
-    sys.exit(script.main())
+    sys.exit(_script().main())
 
 
 # --- who owns them -----------------------------------------------------------------------------------------------

@@ -11,7 +11,7 @@ import subprocess
 import sys
 import urllib.error
 import urllib.request
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any, get_args
@@ -43,12 +43,17 @@ def transport_of_the_run() -> str:
 
 
 class ProcessCluster:
-    """Coordinators, nodes, gateways and admin as real processes under `folder`."""
+    """Coordinators, nodes, gateways and admin as real processes under `folder`.
+
+    Each process costs CPU to start and while it idles. A single coordinator also needs no election, so a test that
+    kills none should ask for one.
+    """
 
     def __init__(
         self,
         folder: Path,
         *,
+        coordinators: int = 3,
         nodes: int = 3,
         shards: int = 4,
         gateways: int = 2,
@@ -63,7 +68,7 @@ class ProcessCluster:
         self.coordinator_port, self.node_port = base, base + 4
         self.gateway_port, self.admin_port = base + 10, base + 14
         self.regatta_port = base + 13 if regatta else 0  # of the first of up to three gateways
-        self.coordinators, self.nodes, self.gateways = 3, nodes, gateways
+        self.coordinators, self.nodes, self.gateways = coordinators, nodes, gateways
         self.shard_count = shards
         self.folder = folder
         # Each coordinator and node under a group id of its own, so that a firewall can tell who sends. Needs root.
@@ -75,11 +80,11 @@ class ProcessCluster:
         self.tls = client_tls(tls)
         self.environment = {
             **os.environ,
-            "N_COORDINATORS": "3",
+            "N_COORDINATORS": str(coordinators),
             "N_NODES": str(nodes),
             "N_GATEWAYS": str(gateways),
             "NUM_SHARDS": str(shards),
-            "RF": "3",
+            "RF": str(min(3, nodes)),
             "COORDINATOR_BASE_PORT": str(self.coordinator_port),
             "NODE_BASE_PORT": str(self.node_port),
             "GATEWAY_PORT": str(self.gateway_port),
@@ -126,21 +131,14 @@ class ProcessCluster:
 
     async def command(self, *words: str, group: int | None = None, variables: Mapping[str, str] | None = None) -> str:
         environment = {**self.environment, **(variables or {})}
-        script = [str(ROOT / "scripts" / "local_cluster.py")]
         if NURSERIES is not None and NURSERIES.suit(environment):
             environment |= await asyncio.to_thread(NURSERIES.variables)
-            script = [nursery.__file__, "cluster"]
-        process = await asyncio.create_subprocess_exec(
-            *(*in_group(group), sys.executable, *script, *words),
-            env=environment,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
-        )
-        output, _ = await asyncio.wait_for(process.communicate(), 120)
-        text = output.decode()
-        if process.returncode != 0:
-            raise RuntimeError(f"{words} failed:\n{text}\n{self.tails()}")
-        return text
+            succeeded, output = await asyncio.to_thread(nursery.run_script, words, environment, group)
+        else:
+            succeeded, output = await _run_script(words, environment, group)
+        if not succeeded:
+            raise RuntimeError(f"{words} failed:\n{output}\n{self.tails()}")
+        return output
 
     def pid(self, name: str) -> int:
         return int((self.folder / "data" / "pids" / f"{name}.pid").read_text().split()[0])
@@ -265,6 +263,18 @@ class ProcessCluster:
         return found
 
 
+async def _run_script(words: Sequence[str], environment: Mapping[str, str], group: int | None) -> tuple[bool, str]:
+    """Like `nursery.run_script`, in a new interpreter."""
+    process = await asyncio.create_subprocess_exec(
+        *(*in_group(group), sys.executable, nursery.SCRIPT, *words),
+        env=environment,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+    )
+    output, _ = await asyncio.wait_for(process.communicate(), nursery.SCRIPT_TIMEOUT_S)
+    return process.returncode == 0, output.decode()
+
+
 def in_group(group: int | None) -> list[str]:
     """What stands before a command that is to run under this group id. Given one itself, subprocess forks, and then
     gRPC's threads here may end the child before it is another program."""
@@ -280,8 +290,10 @@ def https_context(files: TlsFiles) -> ssl.SSLContext:
 
 
 async def until(check: Callable[[], Any], what: str, seconds: float = 60) -> Any:
-    """Repeat an async check until it answers something true."""
+    """Repeat an async check until it answers something true. It backs off, since a check through the admin API costs
+    the cluster about 10 ms of CPU."""
     last: object = None
+    pause_s = 0.03
     try:
         async with asyncio.timeout(seconds):
             while True:
@@ -290,7 +302,8 @@ async def until(check: Callable[[], Any], what: str, seconds: float = 60) -> Any
                         return last
                 except (RuntimeError, OSError, grpc.aio.AioRpcError) as error:
                     last = error
-                await asyncio.sleep(0.1)
+                await asyncio.sleep(pause_s)
+                pause_s = min(1.5 * pause_s, 0.25)
     except TimeoutError as error:
         raise AssertionError(f"{what}: not within {seconds} s; last: {last!r}") from error
 
@@ -299,6 +312,7 @@ async def until(check: Callable[[], Any], what: str, seconds: float = 60) -> Any
 async def running(
     folder: Path,
     *,
+    coordinators: int = 3,
     nodes: int = 3,
     shards: int = 4,
     gateways: int = 2,
@@ -313,6 +327,7 @@ async def running(
     takes seconds, in which those that go last look for others to hand over to."""
     cluster = ProcessCluster(
         folder,
+        coordinators=coordinators,
         nodes=nodes,
         shards=shards,
         gateways=gateways,
