@@ -12,39 +12,40 @@ CLUSTER := $(PYTHON) scripts/local_cluster.py
 unexport PYTHONDONTWRITEBYTECODE
 # Tests wait a good deal: three workers more than there are cores.
 SIDE_BY_SIDE = --numprocesses $(or $(WORKERS),$$(python3 -c 'import os; print(3 + len(os.sched_getaffinity(0)))')) --no-loadscope-reorder
+SLOWEST := --durations 15 --durations-min 5
+COLLECT := $(PYTHON) -m pytest --collect-only --quiet --quiet
 
-.PHONY: bank bank-embedded bank-mirrored built bench-tools container-engine help dev up setup build build-release run-cluster run-gateway bootstrap-cluster smoke-test stop cluster-status logs wipe-data clean format lint \
-	test test-quick test-python test-native sim sim-cluster sim-planted sim-cluster-planted sim-locks sim-locks-planted self-care installing mixed-releases kvdb-sequences bench bench-full k6-gateway-bench k6-admin-bench ghz-gateway-bench vegeta-admin-bench soak profile overload fuzz compose-test proto sync-client docs site wheels sim-embedded release console-pictures
+.PHONY: dev up stop test-quick test format run-cluster run-gateway bootstrap-cluster smoke-test cluster-status \
+	logs wipe-data setup build build-release built wheels proto sync-client clean test-system lint test-native \
+	test-python test-python-system compile-tests container-engine compose-test installing kvdb-sequences \
+	mixed-releases sim sim-cluster sim-locks sim-embedded sim-planted sim-cluster-planted sim-locks-planted bank \
+	bank-mirrored bank-embedded self-care overload fuzz bench-tools bench bench-full soak profile k6-gateway-bench \
+	k6-admin-bench ghz-gateway-bench vegeta-admin-bench docs site console-pictures release help
 
-help: ## list the targets
-	@grep -hE '^[a-z][a-z0-9-]*:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  %-18s %s\n", $$1, $$2}'
+##@ Every day
 
-dev: ## Flotta in one process, ready in seconds; gets what is missing first; ARGS="--data DIR …": options of `flotta dev`
+dev: ## Flotta in one process; builds what is missing first; ARGS="--data DIR …": options of `flotta dev`
 	@python3 scripts/dev.py $(ARGS)
 
-up: setup build run-cluster bootstrap-cluster smoke-test ## everything: tools, build, cluster, bootstrap, smoke test
+up: setup build run-cluster bootstrap-cluster smoke-test ## build, start and bootstrap a local cluster, and run a smoke test
 	@scripts/next_steps.sh
 	@$(CLUSTER) console
 
-setup: ## check the tools, make the virtual environment
-	@scripts/check_tools.sh
-	@test -x $(PYTHON) || python3 -m venv $(VENV)
-	@$(PYTHON) -m pip --version >/dev/null
+stop: ## stop the local cluster; data stays
+	@python3 scripts/local_cluster.py stop
 
-build: ## the Python packages and the native half, into the virtual environment; what is up to date is left alone
-	@python3 scripts/build.py
+test-quick: build ## the tests that start no cluster and are not slow
+	$(PYTHON) -m pytest $(SIDE_BY_SIDE) -m "not slow and not system" tests/unit tests/transcripts tests/in_process tests/releases
 
-build-release: ## the same with the native half as it is shipped: for benchmarks and wheels (takes longer, runs faster)
-	@python3 scripts/build.py --release
+test: ## build, lint and every test that needs only Python, Rust and a C compiler; for any user
+	@python3 scripts/run_tests.py test
 
-built:
-	@test -x $(PYTHON) || { echo 'nothing was built here: `make up` builds a cluster and starts it' >&2; exit 1; }
+format: build ## format all sources
+	$(VENV)/bin/ruff format .
+	$(VENV)/bin/ruff check --fix .
+	cargo fmt --manifest-path native/Cargo.toml
 
-proto: built ## generate the protobuf stubs anew
-	$(PYTHON) hatch_build.py
-
-sync-client: built ## generate the blocking client from the asynchronous one
-	$(PYTHON) scripts/gen_sync_client.py
+##@ Local cluster
 
 run-cluster: build ## start what is missing of the local cluster
 	@$(CLUSTER) start
@@ -58,10 +59,7 @@ bootstrap-cluster: built ## register the nodes and create the shards over HTTP (
 smoke-test: built ## put and get through every gateway
 	@$(CLUSTER) smoke
 
-stop: ## stop the local cluster; data stays
-	@python3 scripts/local_cluster.py stop
-
-cluster-status: ## what runs and what answers
+cluster-status: ## which processes run, and which respond
 	@python3 scripts/local_cluster.py status
 
 logs: ## the last lines of every log
@@ -70,16 +68,42 @@ logs: ## the last lines of every log
 wipe-data: ## delete the local cluster's data and logs (it must be stopped)
 	@python3 scripts/local_cluster.py wipe
 
+##@ Build
+
+setup: ## check the tools and create the virtual environment
+	@scripts/check_tools.sh
+	@test -x $(PYTHON) || python3 -m venv $(VENV)
+	@$(PYTHON) -m pip --version >/dev/null
+
+build: ## install the Python packages and the native module into the virtual environment, if they changed
+	@python3 scripts/build.py
+
+build-release: ## the same with an optimised native module, for benchmarks and wheels
+	@python3 scripts/build.py --release
+
+built:
+	@test -x $(PYTHON) || { echo 'nothing was built here: `make up` builds a cluster and starts it' >&2; exit 1; }
+
+wheels: $(if $(QUICK),build,build-release) ## every wheel that a server image or `make dev` needs, into dist/wheels; QUICK=1: with the native half that `make build` made, as tests do
+	rm -rf dist/wheels && mkdir -p dist/wheels
+	$(PYTHON) -m pip wheel --quiet --wheel-dir dist/wheels --constraint constraints.txt $(if $(QUICK),--no-build-isolation $$(printf -- '--find-links %s ' build/native*),--find-links build/native) ".[server,s3]" pip
+
+proto: built ## generate the protobuf stubs
+	$(PYTHON) hatch_build.py
+
+sync-client: built ## generate the blocking client from the asynchronous one
+	$(PYTHON) scripts/gen_sync_client.py
+
 clean: ## stop the cluster and delete everything that was built
 	@if [ -x $(PYTHON) ] && [ -d data/pids ]; then $(CLUSTER) stop; fi
 	rm -rf build dist native/target bench/results .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache
 	find . -name __pycache__ -not -path './$(VENV)/*' -prune -exec rm -rf {} +
 	rm -rf $(VENV)
 
-format: build ## put all sources into the house style
-	$(VENV)/bin/ruff format .
-	$(VENV)/bin/ruff check --fix .
-	cargo fmt --manifest-path native/Cargo.toml
+##@ Tests
+
+test-system: ## the tests that need root or other programs, which it installs; dist/wheels is then for tests, not for servers
+	@python3 scripts/run_tests.py test-system
 
 lint: build ## style, types and import rules
 	$(VENV)/bin/ruff format --check .
@@ -88,17 +112,37 @@ lint: build ## style, types and import rules
 	$(VENV)/bin/lint-imports
 	cargo fmt --check --manifest-path native/Cargo.toml
 
-test: ## everything CI runs, on a fresh machine too; dist/wheels is then for tests, not for servers
-	@scripts/test.sh
-
 test-native: ## the Rust tests and clippy
 	scripts/test_native.sh
 
-test-quick: build ## in less than three minutes: everything but the slow tests, and what starts processes
-	$(PYTHON) -m pytest $(SIDE_BY_SIDE) -m "not slow" tests/unit tests/transcripts tests/in_process tests/releases
+test-python: build ## the Python tests of `make test`; WORKERS=1: one at a time
+	$(PYTHON) -m pytest $(SIDE_BY_SIDE) -m "not system" $(SLOWEST)
 
-test-python: build ## unit, transcripts, simulation, integration and end to end, without containers; WORKERS=1: one by one
-	$(PYTHON) -m pytest $(SIDE_BY_SIDE) --durations 25 --durations-min 5
+# Collected once, so that the workers import only the files with such tests.
+test-python-system: build ## the Python tests of `make test-system`, once that has installed their programs
+	set -o pipefail; files=$$($(COLLECT) -m system | tee build/collected | grep -o '^tests/.*\.py') || { cat build/collected; exit 1; }; \
+		$(PYTHON) -m pytest $(SIDE_BY_SIDE) -m system $(SLOWEST) $$files
+
+# Every worker imports all tests. Without this, each would also compile them.
+compile-tests: build
+	@$(COLLECT) >build/collected || { cat build/collected; exit 1; }
+
+container-engine:
+	@python3 scripts/compose_test.py --check
+
+compose-test: container-engine wheels ## the docker-compose cluster, on a real engine, end to end
+	$(PYTHON) scripts/compose_test.py
+
+installing: build ## the documented ways to install Flotta elsewhere, compiling included (minutes); INTO=python3.13: for that one
+	COMPILE=1 INTO=$(INTO) $(PYTHON) -m pytest -q tests/e2e/test_installing.py
+
+kvdb-sequences: build ## replay KvDB's own scripts and load tools, request by request; TRANSPORT=grpcio: over grpcio
+	FLOTTA_TEST_TRANSPORT=$(TRANSPORT) $(PYTHON) -m pytest -q -s tests/e2e/test_kvdb_sequences.py
+
+mixed-releases: build ## OTHER=/path/to/a/built/checkout of another release: both in one cluster, while hours of group time pass (three minutes)
+	$(PYTHON) tests/releases/mixed_cluster.py $(OTHER)
+
+##@ Simulators
 
 sim: build ## SEEDS=n: that many fresh seeds; SEED=k: replay one exactly and print its transcript
 	$(PYTHON) tests/simulation/run.py $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),50))
@@ -109,7 +153,7 @@ sim-cluster: build ## SEEDS=n: that many fresh seeds of whole clusters; SEED=k: 
 sim-locks: build ## SEEDS=n: that many fresh seeds of the SDK's lock client; SEED=k: replay one exactly
 	$(PYTHON) tests/simulation/run.py --locks $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),50))
 
-sim-embedded: build ## SEEDS=n: so many seeds for each promise of the embedded database
+sim-embedded: build ## SEEDS=n: that many seeds for each promise of the embedded database
 	SIM_EMBEDDED_SEEDS=$(or $(SEEDS),12) $(PYTHON) -m pytest -q $(SIDE_BY_SIDE) tests/simulation/test_embedded_failover.py \
 		tests/simulation/test_embedded_nemesis.py tests/simulation/test_embedded_transfers.py
 
@@ -122,8 +166,7 @@ sim-cluster-planted: build ## the same for the simulator of whole clusters
 sim-locks-planted: build ## the same for the simulator of lock clients
 	$(PYTHON) tests/simulation/planted.py --locks
 
-self-care: build ## real clusters under load lose, gain and empty nodes, have wrong clocks, and tell why (three minutes); TRANSPORT=grpcio: over that
-	FLOTTA_TEST_TRANSPORT=$(TRANSPORT) $(PYTHON) -m pytest -q -s tests/e2e/test_self_care.py tests/e2e/test_wrong_clocks.py
+##@ Long tests
 
 bank: build ## MINUTES=5: transfers by transactions and calls while nodes are killed, paused and emptied; none may be lost
 	BANK_SECONDS=$$(($(or $(MINUTES),5) * 60)) $(PYTHON) -m pytest -q -s tests/robustness/test_bank.py
@@ -134,14 +177,16 @@ bank-mirrored: build ## MINUTES=10 SEED=7: transfers at two sites that mirror ea
 bank-embedded: build ## MINUTES=5: transfers in an embedded database whose processes are killed, paused and cut off (needs root)
 	BANK_SECONDS=$$(($(or $(MINUTES),5) * 60)) $(PYTHON) -m pytest -q -s tests/robustness/test_embedded_bank.py
 
-mixed-releases: build ## OTHER=/path/to/a/built/checkout of another release: both in one cluster, while hours of group time pass (three minutes)
-	$(PYTHON) tests/releases/mixed_cluster.py $(OTHER)
+self-care: build ## real clusters under load lose, gain and drain nodes, and have wrong clocks; TRANSPORT=grpcio: over grpcio
+	FLOTTA_TEST_TRANSPORT=$(TRANSPORT) $(PYTHON) -m pytest -q -s tests/e2e/test_self_care.py tests/e2e/test_wrong_clocks.py
 
-kvdb-sequences: build ## what KvDB's own scripts and load tools do, request by request; TRANSPORT=grpcio: over that
-	FLOTTA_TEST_TRANSPORT=$(TRANSPORT) $(PYTHON) -m pytest -q -s tests/e2e/test_kvdb_sequences.py
+overload: build-release ## attacks of every kind on a gateway, beside a quiet client: a table
+	$(PYTHON) tests/robustness/overload.py
 
-installing: build ## the documented ways to install Flotta elsewhere, compiling included (minutes); INTO=python3.13: for that one
-	COMPILE=1 INTO=$(INTO) $(PYTHON) -m pytest -q tests/e2e/test_installing.py
+fuzz: ## SECONDS=n: every decoder under a fuzzer for so long each; what it finds goes to native/fuzz/corpus
+	scripts/fuzz.sh $(or $(SECONDS),60)
+
+##@ Benchmarks
 
 # Tools are looked for before minutes go into a build.
 bench-tools:
@@ -158,6 +203,13 @@ bench-full: bench-tools build-release ## all parts: also programs with the SDK, 
 	scripts/setup_bench.sh  # PySyncObj, which goes into what was built
 	$(PYTHON) -m bench run $(if $(PARTS),--parts $(PARTS),--full)
 
+soak: build-release ## MINUTES=10 TTL=0: a cluster used as applications do: speed, memory by the minute, and every write must be there
+	$(PYTHON) -m bench soak --minutes $(or $(MINUTES),10) --ttl $(or $(TTL),0)
+
+profile: bench-tools build-release ## where the CPU of gateway and node-1 goes under load; OPERATION=get CONC=200 for others
+	scripts/setup_bench.sh  # py-spy, which goes into what was built
+	$(PYTHON) -m bench profile --operation $(or $(OPERATION),put) --conc $(or $(CONC),50)
+
 k6-gateway-bench: tool-k6 build-release ## k6, KvDB's mix: up to 50 clients, 20 % writes, thresholds (50 s); GATEWAY=host:port: another cluster than its own
 	@$(PYTHON) -m bench load-tools k6-gateway
 
@@ -170,32 +222,7 @@ ghz-gateway-bench: tool-ghz build-release ## ghz, KvDB's shape: 20,000 puts, the
 vegeta-admin-bench: tool-vegeta build-release ## vegeta, KvDB's rate: 300 reads a second for 30 s; ADMIN=http://host:port ADMIN_API_KEY=…
 	@$(PYTHON) -m bench load-tools vegeta-admin
 
-soak: build-release ## MINUTES=10 TTL=0: a cluster used as applications do: speed, memory by the minute, and every write must be there
-	$(PYTHON) -m bench soak --minutes $(or $(MINUTES),10) --ttl $(or $(TTL),0)
-
-profile: bench-tools build-release ## where the CPU of gateway and node-1 goes under load; OPERATION=get CONC=200 for others
-	scripts/setup_bench.sh  # py-spy, which goes into what was built
-	$(PYTHON) -m bench profile --operation $(or $(OPERATION),put) --conc $(or $(CONC),50)
-
-overload: build-release ## attacks of every kind on a gateway, beside a quiet client: a table
-	$(PYTHON) tests/robustness/overload.py
-
-fuzz: ## SECONDS=n: every decoder under a fuzzer for so long each; what it finds goes to native/fuzz/corpus
-	scripts/fuzz.sh $(or $(SECONDS),60)
-
-wheels: $(if $(QUICK),build,build-release) ## every wheel that a server image or `make dev` needs, into dist/wheels; QUICK=1: with the native half that `make build` made, as tests do
-	rm -rf dist/wheels && mkdir -p dist/wheels
-	$(PYTHON) -m pip wheel --quiet --wheel-dir dist/wheels --constraint constraints.txt $(if $(QUICK),--no-build-isolation $$(printf -- '--find-links %s ' build/native*),--find-links build/native) ".[server,s3]" pip
-
-container-engine:
-	@python3 scripts/compose_test.py --check
-
-compose-test: container-engine wheels ## the docker-compose cluster, on a real engine, end to end
-	$(PYTHON) scripts/compose_test.py
-
-release: ## VERSION=1.2.3: give the next release its number and its place in the changelog; docs/releasing.md has the rest
-	@python3 -B scripts/release.py "$(VERSION)"  # it changes what it imports, so no bytecode may stay
-	@python3 scripts/build.py --versions
+##@ Documentation and releases
 
 docs: build ## generate the pages of settings, commands, metrics and the Python API, the schema of the chart, and the list of public interfaces
 	$(PYTHON) scripts/gen_config_docs.py
@@ -206,8 +233,16 @@ docs: build ## generate the pages of settings, commands, metrics and the Python 
 	cp deploy/prometheus/flotta.yml deploy/helm/flotta/alerts.yml
 	$(PYTHON) scripts/gen_public_surface.py
 
+site: ## the manual as a site, with a search that needs no server, into build/site
+	@python3 scripts/build_site.py
+
 console-pictures: build ## the pictures of docs/console.md, from a cluster that is started, filled and troubled for them (four minutes)
 	$(PYTHON) scripts/console_pictures.py
 
-site: ## the manual as a site, with a search that needs no server, into build/site
-	@python3 scripts/build_site.py
+release: ## VERSION=1.2.3: give the next release its number and its place in the changelog; docs/releasing.md has the rest
+	@python3 -B scripts/release.py "$(VERSION)"  # it changes what it imports, so no bytecode may stay
+	@python3 scripts/build.py --versions
+
+help: ## list the targets
+	@awk -F ':.*## ' '/^##@/ {printf "%s%s\n", gap, substr($$0, 5); gap = "\n"} \
+		/^[a-z][a-z0-9-]*:.*## / {printf "  %-20s %s\n", $$1, $$2}' Makefile

@@ -1,13 +1,18 @@
 #!/usr/bin/env bash
-# Installs what the tests need beyond the build: a container engine with compose, mmdebstrap, network tools, grpcurl, helm,
+# Installs what `make test-system` needs beyond the build: a container engine with compose, mmdebstrap, network tools, grpcurl, helm,
 # an S3 store, systemd with its containers, Prometheus, a browser, and what the benchmark measures with and compares with:
 # h2load, etcd, Redis.
 set -euo pipefail
+if [ "$(id -u)" != 0 ]; then
+    echo '`make test-system` needs root, for containers, mounts and firewall rules; `make test` does not' >&2
+    exit 1
+fi
 compile() { # runs in parallel, because it takes longest and needs none of the packages
     "$(dirname "$0")/go_tools.sh" grpcurl helm
-    # These cannot be compiled this way, so where micromamba is missing, their tests are left out.
-    "$(dirname "$0")/go_tools.sh" kube-apiserver || true
-    "$(dirname "$0")/go_tools.sh" weed || true
+    "$(dirname "$0")/go_tools.sh" kube-apiserver weed || {
+        echo "kube-apiserver and weed must be on the PATH, or micromamba, which installs them" >&2
+        return 1
+    }
     (cd "$(dirname "$0")/../tests/conformance/go" && go build -o /dev/null .) # the tests reuse the compiled packages
 }
 compile &
@@ -34,7 +39,7 @@ want chromium chromium
 want systemd-analyze systemd
 want systemd-nspawn systemd-container
 if [ ${#packages[@]} -gt 0 ]; then
-    if [ "$(id -u)" != 0 ] || ! command -v apt-get >/dev/null 2>&1; then
+    if ! command -v apt-get >/dev/null 2>&1; then
         echo "the tests need these Debian packages: ${packages[*]}" >&2
         exit 1
     fi

@@ -16,6 +16,8 @@ import hypothesis
 import pytest
 from flotta_runtime.logging import configure
 
+pytest_plugins = ["cpu_times", "system_marker"]
+
 for name, the_same in (("same", True), ("fresh", False)):
     slow = (hypothesis.HealthCheck.too_slow,)
     examples = 50 if the_same else 100
@@ -39,7 +41,7 @@ def pytest_configure(config: pytest.Config) -> None:
 
     process_cluster.NURSERIES = nursery.Nurseries()
     has_workers = config.getoption("numprocesses", None) and not hasattr(config, "workerinput")
-    if has_workers and config.getoption("markexpr") != "not slow":  # a quick run starts no cluster
+    if has_workers and "not slow" not in config.getoption("markexpr"):  # a quick run starts no cluster
         process_cluster.NURSERIES.share()
     chosen = config.getoption("--transport")
     if chosen in ("native", "grpcio"):

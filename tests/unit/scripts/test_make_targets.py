@@ -47,6 +47,15 @@ def test_tools_are_looked_for_before_anything_is_built(target, first):
     assert any("build.py" in line for line in would_do[1:])
 
 
+def test_help_lists_every_public_target_in_groups_and_the_everyday_ones_first():
+    groups = [group.splitlines() for group in make(ROOT, "help").stdout.split("\n\n")]
+    targets = {title: [line.split()[0] for line in lines] for title, *lines in groups}
+    assert next(iter(targets.items())) == ("Every day", ["dev", "up", "stop", "test-quick", "test", "format"])
+    surface = (ROOT / "tests" / "releases" / "public_surface.txt").read_text().splitlines()
+    public = [line.removeprefix("make ") for line in surface if line.startswith("make ")]
+    assert sorted(target for group in targets.values() for target in group) == sorted(public)
+
+
 def test_without_a_container_engine_it_says_what_to_install(monkeypatch):
     found = importlib.util.spec_from_file_location("compose_test", ROOT / "scripts" / "compose_test.py")
     script = importlib.util.module_from_spec(found)
