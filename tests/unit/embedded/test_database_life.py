@@ -10,6 +10,7 @@ import textwrap
 import time
 from pathlib import Path
 
+import c_fork
 import pytest
 from embedded_nodes import shop
 from flotta_consensus.snapshot_files import SnapshotDamaged, SnapshotFiles
@@ -54,25 +55,54 @@ def test_a_forked_process_is_told_to_open_its_own(tmp_path: Path) -> None:
     assert run(tmp_path, program) == "True\nTrue\nTrue\nb'v'\n"
 
 
-def test_a_fork_that_python_was_not_told_of_never_reads_its_copy(tmp_path: Path) -> None:
-    program = """
-        import ctypes, os
-        from flotta_embedded import CannotStart, Database, DatabaseClosed
-        with Database("db") as db:
-            db.put(b"k", b"v")
-            child = ctypes.PyDLL(None).fork()  # as uWSGI does it
-            if not child:
-                for use in (db.read, lambda: Database("other")):
+def test_a_fork_by_c_code_is_refused_before_it_reads_or_starts_a_thread(tmp_path: Path) -> None:
+    """In such a child, a second thread can deadlock on the GIL that it inherited."""
+    program = f"""
+        import asyncio, os, sys, threading
+        sys.path.append({str(Path(c_fork.__file__).parent)!r})
+        import c_fork
+        from flotta_embedded import AsyncDatabase, CannotStart, Database, DatabaseClosed
+
+        def use_in_child(*uses):
+            for use in uses:
+                child = c_fork.fork()
+                if not child:
+                    threading.Thread.start = lambda thread: os._exit(7)
                     try:
                         use()
                     except (CannotStart, DatabaseClosed) as error:
                         print("forked" in str(error), flush=True)
-                os._exit(0)
-            assert os.waitpid(child, 0)[1] == 0
-            with db.read() as now:
-                print(now.get(b"k"))
+                    os._exit(0)
+                assert os.waitpid(child, 0)[1] == 0, "the child started a thread"
+
+        async def main():
+            async with AsyncDatabase("db") as db:
+                use_in_child(db.snapshot_now, lambda: Database("other"))
+                await db.put(b"k", b"v")
+                with db.snapshot_now() as now:
+                    print(now.get(b"k"))
+
+        asyncio.run(main())
     """
     assert run(tmp_path, program) == "True\nTrue\nb'v'\n"
+
+
+def test_a_database_that_was_made_before_a_fork_can_be_started_after_it(tmp_path: Path) -> None:
+    program = """
+        import asyncio, os
+        from flotta_embedded import AsyncDatabase
+        db = AsyncDatabase("db")
+
+        async def main():
+            async with db:
+                print(await db.put_if_absent(b"k", b"v"), flush=True)
+
+        if not os.fork():
+            asyncio.run(main())
+            os._exit(0)
+        assert os.wait()[1] == 0
+    """
+    assert run(tmp_path, program) == "True\n"
 
 
 def test_a_forked_process_ends_as_it_wants_to(tmp_path: Path) -> None:

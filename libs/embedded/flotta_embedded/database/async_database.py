@@ -170,8 +170,7 @@ class AsyncDatabase(AsyncDatabaseCalls):
         long, for example while most nodes are down, and `CannotStart` if this node has a problem of its own."""
         if self._node is not None:
             raise RuntimeError("this database runs already")
-        if reason := forks.open_first():
-            raise CannotStart(reason)
+        self._generation = forks.begin_opening()
         for earlier in tuple(_started):
             if self._opening.is_again(earlier._opening):
                 with suppress(WrongLoop):  # the earlier database stays open, and its directory is refused below

@@ -22,6 +22,7 @@ from flotta_replica.registry import Registry
 from flotta_runtime.rpc.server import GrpcService
 from flotta_runtime.security.tls import TlsFiles
 
+from flotta_embedded.database import forks
 from flotta_embedded.database.async_calls import TIMEOUT_MS
 from flotta_embedded.database.async_database import (
     COMMAND_LIMIT_MS,
@@ -60,6 +61,7 @@ class Database:
         election_timeout_ms: int = ELECTION_TIMEOUT_MS,
         unsafe_survivor: bool = False,
     ) -> None:
+        forks.check()  # before the thread starts
         self._database = AsyncDatabase(
             path,
             node=node,

@@ -5,7 +5,8 @@ that the fork opens would wait for these threads for ever. At the end of a proce
 would crash a fork. So a fork that this module has noticed exits before that, if its C library is glibc.
 
 Servers written in C, such as uWSGI, fork without telling Python. Therefore this module has a page of memory that Linux
-clears in each fork since version 4.14. Such a fork is noticed at its first call.
+clears in each fork since version 4.14. Such a fork is noticed at its first call. It must be refused before a thread is
+started: the child's GIL still counts the parent's waiting threads, and two threads that share it can deadlock.
 """
 
 from __future__ import annotations
@@ -15,6 +16,8 @@ import mmap
 import os
 from contextlib import suppress
 from typing import Final
+
+from flotta_embedded.errors import CannotStart
 
 _WIPE_ON_FORK: Final = 18  # MADV_WIPEONFORK of Linux, for which `mmap` has no name
 _page: Final = mmap.mmap(-1, mmap.PAGESIZE, flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS)
@@ -40,12 +43,19 @@ def generation() -> int:
     return _generation
 
 
-def open_first() -> str:
-    """Call it before opening a database. Returns why that is impossible, or an empty text."""
+def check() -> None:
+    """Raise `CannotStart` if this process cannot open a database."""
+    if 0 < _opened <= generation():
+        raise CannotStart(LOST)
+
+
+def begin_opening() -> int:
+    """Call it before opening a database. Returns the generation that will own the database."""
     global _opened
+    check()
     here = generation()
-    _opened = _opened or here + 1
-    return LOST if _opened <= here else ""
+    _opened = here + 1
+    return here
 
 
 def _count() -> None:
