@@ -56,7 +56,7 @@ class Runs:
             with self._watch.lock:
                 self.due_s = NEVER  # `look` may have set it again
                 if self.is_raised:  # `look` may have found that the function had ended
-                    self._raise(None)
+                    self._withdraw()
                     self.was_late = True
                     self.is_raised = False
 
@@ -68,14 +68,21 @@ class Runs:
         was_raised, self.is_raised = self.is_raised, True
         if self.due_s == due_s:
             self.due_s = now_s + AGAIN_S
-            self._raise(TimeUp)
+            self._raise()
         else:
             self.is_raised = was_raised
 
-    def _raise(self, kind: type[BaseException] | None) -> None:
-        """Raise an exception in whatever Python code the thread runs. None withdraws one that has not arrived yet."""
-        raised = ctypes.py_object(kind) if kind is not None else None
-        ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(self.thread), raised)
+    def _raise(self) -> None:
+        """Raise `TimeUp` in whatever Python code the thread runs. It replaces one that has not arrived yet."""
+        ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(self.thread), ctypes.py_object(TimeUp))
+
+    def _withdraw(self) -> None:
+        """Replace a pending exception by one that is caught here: a thread's own arrives as the call returns. Clearing
+        it with NULL would leave CPython 3.11's "exception pending" flag set, and any traced code would loop forever."""
+        try:  # noqa: SIM105 - `suppress` runs Python code, in which the exception could arrive
+            self._raise()
+        except TimeUp:
+            pass
 
 
 class FunctionWatch:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import subprocess
+import sys
 import threading
 import time
 from random import Random
@@ -85,3 +87,22 @@ def test_time_is_up_for_functions_alone(monkeypatch: pytest.MonkeyPatch) -> None
     watch.close()
     assert outside == []
     assert min(ended) > 0
+
+
+def test_a_tracer_still_works_after_a_function_was_ended() -> None:
+    """Debuggers and coverage trace. The program has a process of its own, because the fault is an endless loop."""
+    program = """
+import sys
+from flotta_replica.function_watch import FunctionWatch, TimeUp
+with FunctionWatch(0.001).runs() as runs:
+    try:
+        runs.begin()
+        while True:
+            len("")
+    except TimeUp:
+        runs.end()
+assert runs.was_late
+sys.settrace(lambda *_: None)
+(lambda: None)()
+"""
+    subprocess.run([sys.executable, "-c", program], timeout=30, check=True)
