@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import doctest
 import re
+import threading
 from pathlib import Path
 
 import flotta
@@ -29,7 +30,12 @@ def test_the_examples_print_what_the_page_says(tmp_path: Path, monkeypatch: pyte
         pages["flotta"] = flotta.__doc__ or ""
         for name, text in pages.items():
             text = text.replace("localhost:7000", where["gateway"]).replace("localhost:9001", where["coordinators"])
+            before = set(threading.enumerate())
             test = doctest.DocTestParser().get_doctest(text, {}, name, name, 0)
             assert test.examples, f"{name} shows nothing"
             results = doctest.DocTestRunner(optionflags=doctest.ELLIPSIS).run(test)
             assert results.failed == 0, f"{results.failed} of {results.attempted} examples of {name} failed"
+            for thread in set(threading.enumerate()) - before:
+                if thread.name == "flotta":
+                    thread.join(10)
+                    assert not thread.is_alive(), f"the examples of {name} leave a client, watch or live copy open"
