@@ -49,6 +49,9 @@ class Trio:
                 data_dir=self.folder / name,
                 internal_token=SecretStr(TOKEN),
                 stop_timeout_ms=500,
+                # The fake nodes share this event loop with all callers. A late heartbeat must not change the map.
+                suspect_after_ms=600_000,
+                dead_after_ms=1_200_000,
             )
             self.running[name] = await launch(settings)
         await asyncio.gather(*(app.formed() for app in self.running.values()))
@@ -240,7 +243,7 @@ async def test_many_callers_at_once(stack: AsyncExitStack, tmp_path: Path) -> No
     for web in webs:
         after = (await web.get("/admin/cluster/summary")).json()
         assert (after["total_nodes"], after["total_shards"]) == (2, 8)
-        assert after["map_version"] == before["map_version"]
+        assert after["map_version"] == before["map_version"], (await web.get("/admin/decisions")).text
 
 
 async def give_one_up(cluster: Trio, web: httpx.AsyncClient) -> None:
