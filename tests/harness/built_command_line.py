@@ -2,12 +2,35 @@
 
 from __future__ import annotations
 
+import io
+import os
+import sys
+from collections.abc import Mapping, Sequence
 from functools import cache
+from pathlib import Path
 from typing import Any
+from unittest import mock
 
+import pytest
 import typer.main
 import typer.testing
 from flotta import cli
 
 command_line: Any = cache(cli.build)
 vars(typer.testing)["_get_command"] = cache(typer.main.get_command)  # what a runner builds from it, at every call
+
+
+def run_main(words: Sequence[str], environment: Mapping[str, str]) -> tuple[object, bytes, bytes]:
+    """Call the program's `main` in this process, with /dev/null as its input. Returns exit code, output and errors."""
+    output, errors = io.BytesIO(), io.BytesIO()
+    streams = {"stdout": io.TextIOWrapper(output, "utf-8"), "stderr": io.TextIOWrapper(errors, "utf-8")}
+    with (
+        Path(os.devnull).open() as nothing,
+        mock.patch.dict(os.environ, environment, clear=True),
+        mock.patch.multiple(sys, argv=["flotta", *words], stdin=nothing, **streams),
+        mock.patch.object(sys.modules["__main__"], "__package__", None),  # else the program is "python -m pytest"
+        pytest.raises(SystemExit) as ended,
+    ):
+        cli.main()
+    streams["stderr"].flush()
+    return ended.value.code, output.getvalue(), errors.getvalue()

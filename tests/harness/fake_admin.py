@@ -19,7 +19,7 @@ class FakeAdmin:
         self.operations: dict[str, int] = {}  # "METHOD /path" to the operation whose number is in a header
         self.asked: list[tuple[str, str, str]] = []  # method, target, body
         self._server = ThreadingHTTPServer(("127.0.0.1", 0), self._handler())
-        self._thread = threading.Thread(target=self._server.serve_forever, args=(0.02,), daemon=True)
+        self._thread = threading.Thread(target=self._server.serve_forever, args=(0.005,), daemon=True)
 
     @property
     def url(self) -> str:

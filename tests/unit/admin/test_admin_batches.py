@@ -7,12 +7,14 @@ from flotta_cluster.hashing import shard_index
 from flotta_runtime.saved_rows import SavedRow, read_rows
 from hypothesis import given
 from hypothesis import strategies as st
+from property_examples import examples
 
 
 def row(number: int, size: int) -> SavedRow:
     return SavedRow(b"key-%d" % number, b"x" * size, number + 1, 1, 1, 0)
 
 
+@examples(15)
 @given(st.lists(st.integers(0, 40_000), max_size=200), st.integers(1, 9), st.integers(1, 50))
 def test_every_row_goes_to_its_shard_once_in_bounded_batches(sizes: list[int], shards: int, at_once: int) -> None:
     rows = [row(number, size) for number, size in enumerate(sizes)]

@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import json
-import subprocess
-import sys
 from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
 from typing import Any
 
 import pytest
-from built_command_line import command_line
+from built_command_line import command_line, run_main
 from fake_cluster import FakeCluster, wait_until
 from flotta.command_line.map_changes import MapChange, changes
 from flotta_cluster.shard_map import ShardMap
@@ -175,11 +173,8 @@ async def test_the_shell_completes_commands_nodes_and_shards(environ: dict[str, 
     async def completed(words: str) -> list[str]:
         count = len(words.split(" ")) - 1
         variables = environ | {"_FLOTTA_COMPLETE": "complete_bash", "COMP_WORDS": words, "COMP_CWORD": str(count)}
-        program = "import sys; sys.argv = ['flotta']; from flotta.cli import main; main()"
-        done = await asyncio.to_thread(
-            subprocess.run, [sys.executable, "-c", program], env=variables, capture_output=True, text=True, timeout=60
-        )
-        return done.stdout.split()
+        _, output, _ = await asyncio.to_thread(run_main, [], variables)
+        return output.decode().split()
 
     assert await completed("flotta watch") == ["watch", "watch-map"]
     assert await completed("flotta drain node-") == ["node-1", "node-2", "node-3"]

@@ -8,6 +8,7 @@ import sys
 from pathlib import Path
 
 import pytest
+from built_command_line import run_main
 from fake_gateway import FakeGateway
 from flotta import Client, cli
 from flotta.command_line.tables import PlainConsole, coloured, joined, table
@@ -25,11 +26,20 @@ def address():
         loop.run(gateway.kill())
 
 
+def environment(address):
+    return {**os.environ, "FLOTTA_GATEWAY": address, "FLOTTA_CONFIG": "", "XDG_CONFIG_HOME": "/nonexistent"}
+
+
 def flotta(address, *words, before=(), stdout=subprocess.PIPE, **how):
-    environ = {**os.environ, "FLOTTA_GATEWAY": address, "FLOTTA_CONFIG": "", "XDG_CONFIG_HOME": "/nonexistent"}
+    """As a process, for tests of its standard streams."""
+    command = [*before, *FLOTTA, *words]
     return subprocess.run(
-        [*before, *FLOTTA, *words], env=environ, stdout=stdout, stderr=subprocess.PIPE, timeout=60, check=False, **how
+        command, env=environment(address), stdout=stdout, stderr=subprocess.PIPE, timeout=60, check=False, **how
     )
+
+
+def called(address, *words):
+    return subprocess.CompletedProcess(words, *run_main(words, environment(address)))
 
 
 def stored(address, key, value):
@@ -40,12 +50,12 @@ def stored(address, key, value):
 
 def test_a_value_that_never_came_is_no_empty_one(address):
     """`echo v | docker exec NAME flotta put k`: without -i the command has /dev/null there."""
-    assert flotta(address, "put", "precious", "v").returncode == 0
-    done = flotta(address, "put", "precious", stdin=subprocess.DEVNULL)
+    assert called(address, "put", "precious", "v").returncode == 0
+    done = called(address, "put", "precious")
     assert (done.returncode, done.stderr.splitlines()[0]) == (2, b"flotta: no value given")
-    assert flotta(address, "get", "precious").stdout == b"v\n"
-    assert flotta(address, "put", "precious", "--file", "-", stdin=subprocess.DEVNULL).returncode == 0
-    assert flotta(address, "get", "precious").stdout == b"\n"
+    assert called(address, "get", "precious").stdout == b"v\n"
+    assert called(address, "put", "precious", "--file", "-").returncode == 0
+    assert called(address, "get", "precious").stdout == b"\n"
 
 
 def test_a_value_leaves_as_it_went_in(address):
@@ -78,7 +88,7 @@ def test_get_escapes_on_a_terminal(address):
 
 
 def test_a_missing_key_is_named_as_it_was_typed(address):
-    done = flotta(address, "get", r"C:\temp")
+    done = called(address, "get", r"C:\temp")
     assert done.returncode == 1
     assert done.stderr.startswith(rb"flotta: there is no key 'C:\temp'")
 
@@ -151,15 +161,15 @@ def test_the_words_of_others_stay_text_in_tables():
     ("value", "shown"), [("-5", "-5\n"), ("-----BEGIN KEY-----\nMII", "'-----BEGIN KEY-----")], ids=["number", "PEM"]
 )
 def test_a_dash_in_front_is_told_how_to_be_written(address, value, shown):
-    done = flotta(address, "put", "--json", "dash", value)
+    done = called(address, "put", "--json", "dash", value)
     assert done.returncode == 2
     assert f"flotta put --json dash -- {shown}".encode() in done.stderr
-    assert flotta(address, "put", "dash", "--", value).returncode == 0
-    assert flotta(address, "get", "dash").stdout == value.encode() + b"\n"
+    assert called(address, "put", "dash", "--", value).returncode == 0
+    assert called(address, "get", "dash").stdout == value.encode() + b"\n"
 
 
 def test_help_is_found_as_in_other_tools(address):
-    asked = flotta(address, "put", "--help").stdout
+    asked = called(address, "put", "--help").stdout
     assert b"Usage" in asked
-    assert [flotta(address, *words).stdout for words in (("put", "-h"), ("help", "put"))] == [asked, asked]
-    assert b"Usage" in flotta(address, "help").stdout
+    assert [called(address, *words).stdout for words in (("put", "-h"), ("help", "put"))] == [asked, asked]
+    assert b"Usage" in called(address, "help").stdout

@@ -146,29 +146,29 @@ def test_a_wrong_key_and_none(flotta_cli: Run, admin: FakeAdmin, verb: str) -> N
     assert admin.asked == []
 
 
+REFUSALS = {
+    400: Exit.USAGE,
+    404: Exit.NOT_FOUND,
+    409: Exit.CONDITION,
+    429: Exit.UNAVAILABLE,
+    503: Exit.UNAVAILABLE,
+    504: Exit.UNKNOWN,
+    500: Exit.FAILED,
+}
+
+
 @pytest.mark.parametrize("verb", ADMIN_VERBS)
-@pytest.mark.parametrize(
-    ("status", "code"),
-    [
-        (400, Exit.USAGE),
-        (404, Exit.NOT_FOUND),
-        (409, Exit.CONDITION),
-        (429, Exit.UNAVAILABLE),
-        (503, Exit.UNAVAILABLE),
-        (504, Exit.UNKNOWN),
-        (500, Exit.FAILED),
-    ],
-)
 def test_what_the_admin_service_refuses(
-    flotta_cli: Run, admin: FakeAdmin, monkeypatch: pytest.MonkeyPatch, verb: str, status: int, code: Exit
+    flotta_cli: Run, admin: FakeAdmin, monkeypatch: pytest.MonkeyPatch, verb: str
 ) -> None:
-    monkeypatch.setattr(admin, "answer", lambda *asked: (status, {"error": "E", "message": "the reason"}))
-    ended = flotta_cli(*verb.split(), *sample(verb), FLOTTA_ADMIN=admin.url)
-    if verb in (*READS, *ASK_FIRST) and code is Exit.UNKNOWN:  # nothing was begun that could be in doubt
-        code = Exit.UNAVAILABLE
-        assert "may have been" not in ended.stderr
-    check_told(ended, code)
-    assert "the reason" in ended.stderr
+    for status, code in REFUSALS.items():
+        refusal = (status, {"error": "E", "message": "the reason"})
+        monkeypatch.setattr(admin, "answer", lambda *asked, refusal=refusal: refusal)
+        ended = flotta_cli(*verb.split(), *sample(verb), FLOTTA_ADMIN=admin.url)
+        is_read = verb in (*READS, *ASK_FIRST) and code is Exit.UNKNOWN  # nothing was begun that could be in doubt
+        assert not is_read or "may have been" not in ended.stderr
+        check_told(ended, Exit.UNAVAILABLE if is_read else code)
+        assert "the reason" in ended.stderr, status
 
 
 @pytest.mark.parametrize("verb", VERBS)

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 import typer
-from built_command_line import command_line
+from built_command_line import command_line, run_main
 from fake_gateway import FakeGateway
 from flotta.command_line import fast_parser
 from flotta.command_line import key_commands as cli_key_commands
@@ -86,16 +86,8 @@ async def test_both_ways_say_the_same(gateway: FakeGateway, tmp_path: Path) -> N
     """`--gateway=` is left to the parser."""
     environ = {"XDG_CONFIG_HOME": str(tmp_path), "FLOTTA_DATA": str(tmp_path), "TERM": "dumb"}
 
-    async def ended(*words: str) -> tuple[int | None, bytes, bytes]:
-        process = await asyncio.create_subprocess_exec(
-            *(sys.executable, "-m", "flotta", *words),
-            env=environ,
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.PIPE,
-        )
-        output, errors = await asyncio.wait_for(process.communicate(), 90)
-        return process.returncode, output, errors
+    async def ended(*words: str) -> tuple[object, bytes, bytes]:
+        return await asyncio.to_thread(run_main, words, environ)
 
     gateway.rows.clear()
     assert (await ended("put", "k", "v\xe4", "--gateway", gateway.address))[:2] == (0, b"version 1\n")

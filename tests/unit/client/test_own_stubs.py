@@ -14,32 +14,33 @@ from google.protobuf import descriptor_pool, message_factory
 
 def import_stubs():
     pool = descriptor_pool.Default()
-    pool.AddSerializedFile(bytes.fromhex(sys.argv[1]))
-    return message_factory.GetMessageClass(pool.FindMessageTypeByName(sys.argv[2]))
+    for file in sys.argv[1:]:
+        pool.AddSerializedFile(bytes.fromhex(file))
+    for name in ("kvdb.gateway.GetRequest", "primatomic.v1.GetKeyRequest"):
+        message_factory.GetMessageClass(pool.FindMessageTypeByName(name))().SerializeToString()
 
 def import_sdk():
     import flotta, flotta.primatomic
     from flotta._sync.client import Client
     from flotta_proto.kvdb.gateway_pb2 import GetRequest
-    return GetRequest
+    GetRequest().SerializeToString()
 
-for make in {order}:
-    make()().SerializeToString()
+for step in {order}:
+    step()
 """
+
+
+def own_descriptor(module: str) -> str:
+    file = FileDescriptorProto()
+    import_module(f"flotta_proto.{module}_pb2").DESCRIPTOR.CopyToProto(file)
+    file.name = f"{module.replace('.', '/')}.proto"  # as `protoc -I proto` has it
+    return file.SerializeToString().hex()
 
 
 @pytest.mark.parametrize("protobuf", ["upb", "python"])  # "python" is all that there is for Alpine
 @pytest.mark.parametrize("order", ["(import_stubs, import_sdk)", "(import_sdk, import_stubs)"])
-@pytest.mark.parametrize(
-    ("module", "message"),
-    [("kvdb.gateway", "kvdb.gateway.GetRequest"), ("primatomic.kv", "primatomic.v1.GetKeyRequest")],
-)
-def test_a_program_can_have_its_own_stubs_beside_the_sdk(order: str, module: str, message: str, protobuf: str) -> None:
-    file = FileDescriptorProto()
-    import_module(f"flotta_proto.{module}_pb2").DESCRIPTOR.CopyToProto(file)
-    file.name = f"{module.replace('.', '/')}.proto"  # as `protoc -I proto` has it
-    program = STUBS.format(order=order)
-    command = [sys.executable, "-c", program, file.SerializeToString().hex(), message]
+def test_a_program_can_have_its_own_stubs_beside_the_sdk(order: str, protobuf: str) -> None:
+    command = [sys.executable, "-c", STUBS.format(order=order), *map(own_descriptor, ("kvdb.gateway", "primatomic.kv"))]
     environment = {**os.environ, "PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION": protobuf}
     done = subprocess.run(command, capture_output=True, text=True, check=False, env=environment)
     assert done.returncode == 0, done.stderr

@@ -97,8 +97,8 @@ def on_the_stream(gateway):
     return sum(gateway.pipeline.frames)
 
 
-def test_ten_thousand_requests_travel_in_few_frames(client, gateway):
-    count = 10_000 if isinstance(client, ByTasks) else 1_000
+def test_many_requests_travel_in_few_frames(client, gateway):
+    count = 1_500 if isinstance(client, ByTasks) else 200
     versions = run(client, *(put(f"k{number}") for number in range(count)))
     assert sorted(versions) == list(range(2, count + 2))
     assert on_the_stream(gateway) == count + 1

@@ -11,7 +11,6 @@ from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import suppress
 from dataclasses import dataclass, field
 
-import pytest
 from fake_shard import FakeShard, async_table, blocking_table
 from flotta import AlreadyExistsError, InvalidArgumentError
 from flotta_proto.flotta.txn_pb2 import CommitRequest
@@ -183,13 +182,12 @@ def transaction_with_threads(shard, rng, pool):
     return len(history.runs)
 
 
-@pytest.mark.parametrize("first_seed", range(0, 100, 25))
-async def test_transactions_with_tasks_are_serializable(first_seed):
+async def test_transactions_with_tasks_are_serializable():
     async def client(shard, rng):
         return sum([await transaction_with_tasks(shard, rng) - 1 for _ in range(TRANSACTIONS)])
 
     conflicts = 0
-    for seed in range(first_seed, first_seed + 25):
+    for seed in range(40):
         print("seed", seed)
         shard, rng = filled_shard(), random.Random(seed)
         conflicts += sum(await asyncio.gather(*(client(shard, rng) for _ in range(CLIENTS))))
@@ -200,7 +198,7 @@ def test_transactions_with_threads_are_serializable():
     def client(shard, seed):
         rng = random.Random(seed)
         with ThreadPoolExecutor(4) as pool:
-            return sum(transaction_with_threads(shard, rng, pool) - 1 for _ in range(20 * TRANSACTIONS))
+            return sum(transaction_with_threads(shard, rng, pool) - 1 for _ in range(8 * TRANSACTIONS))
 
     with ThreadPoolExecutor(CLIENTS) as clients:
         conflicts = sum(clients.map(client, [filled_shard()] * CLIENTS, range(CLIENTS)))

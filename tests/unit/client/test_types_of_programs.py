@@ -1,121 +1,13 @@
-"""Type checkers accept ordinary programs that run."""
+"""Programs can use the SDK's types. `make lint` checks such a program: tests/harness/typed_sdk_program.py."""
 
-import subprocess
-import sys
-from pathlib import Path
+from importlib.resources import files
 from typing import get_args
 
 from flotta import Delete, Get, Put, Request
 
-PROGRAM = """
-from collections.abc import Mapping, MutableMapping
-from datetime import timedelta
-from typing import assert_never
 
-from flotta import (
-    AsyncClient, AsyncLive, Change, Client, CompactedError, Data, Delete, Get, Live, Put, Request, Transaction, Watch,
-    primatomic,
-)
-
-client = Client("localhost:7000")
-table = client.table("users")
-photo = b"..."
-table.put_many({"name": "ann", "photo": photo})
-table.put_many({b"name": "ann", b"photo": photo})
-requests = [Put("a", "1"), Delete("b")]
-table.batch(requests)
-saved: dict[str, str] = {}
-table.put_many(saved)
-
-
-def save(found: Mapping[str, Data] | Mapping[bytes, Data], asked: list[Request]) -> None:
-    table.put_many(found)
-    table.batch(asked)
-
-
-def condition(request: Request) -> int | None:
-    match request:
-        case Get():
-            return None
-        case Put() | Delete():
-            return request.if_version
-        case _:
-            assert_never(request)
-
-
-def clear(prefix: str, tell: bool) -> int | None:
-    return table.delete_range(prefix, count=tell)
-
-
-def deleted(prefix: str) -> int:
-    table.delete_range(prefix, count=False)
-    return table.delete_range(prefix)
-
-
-def move(t: Transaction) -> int:
-    t.put("a", "1", ttl_ms=timedelta(seconds=1))
-    return 1
-
-
-def write(held: primatomic.HeldLock, state: Data) -> None:
-    held.put_key("state", state, ttl_ms=timedelta(minutes=1))
-
-
-async def beside(asked: AsyncClient, held: primatomic.AsyncHeldLock, tell: bool) -> int | None:
-    await asked.put_many({"name": "ann", "photo": photo})
-    await held.put_key("state", "done")
-    return await asked.delete_range("a", count=tell)
-
-
-def mirror(copy: dict[bytes, bytes], token: bytes | None) -> bytes:
-    try:
-        with table.watch("a", after=token, timeout_ms=timedelta(seconds=1)) as changes:
-            for change in changes:
-                change.update(copy)
-                for key, value in change.rows:
-                    print(key.decode(), "is gone" if value is None else value.decode(), change.revision)
-        return changes.token
-    except CompactedError:
-        return b""
-
-
-def colour(settings: Mapping[bytes, bytes]) -> str:
-    return settings.get(b"web:colour", b"red").decode()
-
-
-settings: Live[bytes] = client.table("settings").live("web:")
-names: str = colour(settings) + settings["web:name"].decode() + settings.get("web:size", b"5").decode()
-size: bytes | int = settings.get("web:size", 5)
-state: dict[bytes, bytes] = settings.copy()
-
-
-async def follow(asked: AsyncClient, settings: AsyncLive[bytes], copy: MutableMapping[bytes, bytes]) -> str:
-    async with asked.watch(present=True) as changes, await asked.live("web:") as settings:
-        async for change in changes:
-            change.update(copy)
-    return colour(settings)
-
-
-timeouts: Live[str] = primatomic.Client().live("app", "config/")
-wait_ms = int(timeouts.get("config/timeout", b"30"))
-
-
-def revisions(watch: Watch, first: Change) -> list[int]:
-    return [first.revision, *(change.revision for change in watch)]
-
-
-moved: int = table.transact(move)
-with primatomic.Client().lock("app", "jobs", ttl_ms=timedelta(seconds=30), timeout_ms=500) as held:
-    write(held, b"running")
-"""
-
-
-def test_mypy_accepts_an_ordinary_program(tmp_path: Path) -> None:
-    program = tmp_path / "program.py"
-    program.write_text(PROGRAM)
-    command = [sys.executable, "-m", "mypy", "--strict", "--cache-dir", str(tmp_path / "cache"), str(program)]
-    done = subprocess.run(command, capture_output=True, text=True, cwd=tmp_path, check=False)
-    assert done.returncode == 0, done.stdout + done.stderr
+def test_type_checkers_may_read_the_installed_package() -> None:
+    assert files("flotta").joinpath("py.typed").is_file()
 
 
 def test_programs_find_the_kinds_of_requests_in_their_union() -> None:

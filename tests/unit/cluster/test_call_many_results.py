@@ -21,9 +21,9 @@ def response_of(size: int) -> bytes:
 @pytest.mark.parametrize("size", [SMALL_BYTES, SMALL_BYTES + 1, 20_000, 2 << 20])
 def test_a_full_response_is_not_too_large(size: int) -> None:
     count = MESSAGE_BYTES_MAX // size + 1
-    results = CallManyResults(count)
+    results, response = CallManyResults(count), response_of(size)
     for place in range(count):
-        results.put(place, response_of(size))
+        results.put(place, response)
     message = results.message()
     assert results.left == 0 and len(message) <= MESSAGE_BYTES_MAX
     codes = [one.status.code for one in CallManyResponse.FromString(message).results]

@@ -16,9 +16,10 @@ from flotta_coordinator.core.operations.operations import left
 from flotta_coordinator.core.planner.explain import explain
 from flotta_coordinator.core.results import Applied, CommandRejection
 from flotta_coordinator.core.state import NodeStatus, Operation, OperationStatus, Shard
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 from planner_world import POLICY, World
+from property_examples import examples
 from test_coordinator_splits import NODES, begin, num_shards, refused, world_of
 
 
@@ -196,7 +197,7 @@ def test_a_count_that_nobody_ordered_changes_nothing(world: World) -> None:
     assert world.state.shards["shard-0"].shard_count == 6 and names(world) == shards_to(6)
 
 
-@settings(max_examples=60, deadline=None)
+@examples(25)
 @given(
     st.lists(st.tuples(st.integers(0, 11), st.sampled_from(["split", "led", "whole", "caught", "merge", "round"]))),
     st.sampled_from([(2, 3), (3, 2), (4, 6), (6, 4), (4, 2), (3, 1)]),

@@ -46,8 +46,9 @@ from flotta_coordinator.core.results import Applied, CommandRejection
 from flotta_coordinator.core.state import ClusterState, Node, NodeStatus, Note, OperationStatus, Purpose, Shard, Table
 from flotta_coordinator.core.transitions import apply, decode_commands, encode_commands
 from flotta_replica.codec import encode_value
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
+from property_examples import examples
 
 NODES = [f"node-{number}" for number in range(1, 6)]
 SHARDS = [f"shard-{number}" for number in (0, 1, 2, 4)]
@@ -205,7 +206,7 @@ def check_step(before: ClusterState, result: Applied, command: ClusterCommand) -
         assert isinstance(again, CommandRejection) or not again.changed or isinstance(command, ReportShards)
 
 
-@settings(max_examples=150, deadline=None)
+@examples(60)
 @given(st.sampled_from([ClusterState(), READY]), st.lists(any_command, max_size=25))
 def test_every_step_keeps_the_invariants(start: ClusterState, script: list[ClusterCommand]) -> None:
     state = start

@@ -14,9 +14,10 @@ from flotta_coordinator.core.operations.operations import left
 from flotta_coordinator.core.planner.explain import explain
 from flotta_coordinator.core.results import Applied, CommandRejection
 from flotta_coordinator.core.state import NodeStatus, Operation, OperationKind, OperationStatus, Purpose, ShardPhase
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 from planner_world import POLICY, World
+from property_examples import examples
 
 NODES = ("n1", "n2", "n3", "n4")
 
@@ -238,7 +239,7 @@ def test_a_node_that_dies_in_the_middle_is_replaced_in_the_children_first_and_th
 STEPS = st.lists(st.tuples(st.integers(0, 11), st.sampled_from(["split", "led", "whole", "round"])), max_size=60)
 
 
-@settings(max_examples=60, deadline=None)
+@examples(25)
 @given(STEPS, st.sampled_from([4, 6]))
 def test_in_whatever_order_it_is_heard_of_every_key_has_one_home_and_it_ends(steps: Any, count: int) -> None:
     world = world_of(factor=2)

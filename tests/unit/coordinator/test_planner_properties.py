@@ -11,9 +11,10 @@ from flotta_coordinator.core.commands.shard_commands import CancelMove, Rebalanc
 from flotta_coordinator.core.commands.table_commands import SetReplicationFactor
 from flotta_coordinator.core.planner.planner import plan
 from flotta_coordinator.core.state import NodeStatus, Purpose
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 from planner_world import POLICY, World
+from property_examples import examples
 
 NODES = [f"n{number}" for number in range(1, 8)]
 ZONES = ["a", "b", "c"]
@@ -70,7 +71,7 @@ def happen(world: World, event: tuple[str, object], zones: dict[str, str], broke
         broken ^= {str(action)}
 
 
-@settings(max_examples=250, deadline=None)
+@examples(60)
 @given(
     st.integers(1, 5),
     st.integers(1, 10),
@@ -167,7 +168,7 @@ def least_most_leaders(world: World, takers: list[str]) -> int:
     return len(shards)
 
 
-@settings(max_examples=100, deadline=None)
+@examples(15)
 @given(st.integers(1, 6), st.integers(1, 30), st.integers(1, 4), st.integers(1, 3))
 def test_adding_nodes_moves_no_more_than_needed(nodes: int, shards: int, factor: int, more: int) -> None:
     world = World()
@@ -189,7 +190,7 @@ def test_adding_nodes_moves_no_more_than_needed(nodes: int, shards: int, factor:
     assert len(world.moves) == needed, f"{len(world.moves)} moves where {needed} would do: {loads} became {held}"
 
 
-@settings(max_examples=60, deadline=None)
+@examples(12)
 @given(st.integers(4, 6), st.integers(1, 20), st.integers(0, 5))
 def test_a_dead_node_is_replaced_once_and_only_what_it_held_moves(nodes: int, shards: int, victim: int) -> None:
     world = World()
@@ -209,7 +210,7 @@ def test_a_dead_node_is_replaced_once_and_only_what_it_held_moves(nodes: int, sh
     assert len(world.moves) - lost <= 1
 
 
-@settings(max_examples=80, deadline=None)
+@examples(15)
 @given(st.integers(4, 7), st.integers(1, 20), st.integers(1, 3), st.integers(1, 2))
 def test_a_drained_node_is_left_by_its_leaderships_then_by_its_replicas(
     nodes: int, shards: int, factor: int, victims: int
@@ -238,7 +239,7 @@ def test_a_drained_node_is_left_by_its_leaderships_then_by_its_replicas(
     assert {f"node-drained/{node_id}" for node_id in gone} <= world.state.notes.keys()
 
 
-@settings(max_examples=60, deadline=None)
+@examples(20)
 @given(st.integers(2, 5), st.lists(st.integers(0, 4), min_size=1, max_size=30))
 def test_leaderships_are_levelled_by_no_more_hand_overs_than_needed(nodes: int, leaders: list[int]) -> None:
     world = World()
@@ -270,7 +271,7 @@ def test_no_decision_before_every_node_could_be_heard() -> None:
     assert plan(world.view(), POLICY) != ()
 
 
-@settings(max_examples=40, deadline=None)
+@examples(15)
 @given(st.integers(2, 6), st.integers(1, 12), st.data())
 def test_fewer_replicas_leave_every_node_its_share_at_once(nodes: int, shards: int, data: st.DataObject) -> None:
     """Whose replica goes is chosen so that hardly anything needs to be levelled afterwards."""

@@ -4,13 +4,12 @@ is the reason why they are refused."""
 from __future__ import annotations
 
 import asyncio
-import ssl
-import subprocess
 import time
 from pathlib import Path
 
 import pytest
 from certificates import Authority, Pair, replace
+from cryptography import x509
 from flotta_runtime.config.setting_types import Transport
 from flotta_runtime.connection_check import connection_problem
 from flotta_runtime.metrics import Metrics
@@ -38,12 +37,10 @@ def times(tls: Tls, later_s: float = 0.0) -> CertificateTimes:
     return CertificateTimes(tls, now_s=lambda: time.time() + later_s)
 
 
-def test_dates_are_read_as_openssl_reads_them(authority: Authority) -> None:
+def test_dates_are_read_as_another_parser_reads_them(authority: Authority) -> None:
     for cert in (authority.cert, authority.sign("dated", ends=90).cert, authority.sign("far", ends=40_000).cert):
-        said = subprocess.run(
-            ["openssl", "x509", "-in", str(cert), "-noout", "-dates"], check=True, capture_output=True, text=True
-        )
-        begins, ends = (ssl.cert_time_to_seconds(line.partition("=")[2]) for line in said.stdout.splitlines())
+        parsed = x509.load_pem_x509_certificate(cert.read_bytes())
+        begins, ends = parsed.not_valid_before_utc.timestamp(), parsed.not_valid_after_utc.timestamp()
         (found,) = certificates_in(cert.read_bytes())
         assert (found.begins_s, found.ends_s) == (begins, ends)
 

@@ -53,8 +53,12 @@ def test_the_resolver_of_the_system_is_chosen_before_grpc_is_imported(package: s
     """That of grpc knows one address of a name with two lines in /etc/hosts."""
     ended = run(f"import sys, {package}.__main__\nprint('grpc' in sys.modules)")
     assert ended.stdout == "False\n", ended.stderr
+
+
+def test_the_server_parts_choose_the_resolver_of_the_system() -> None:
     code = "import os\nfrom flotta_runtime.process.program import server_parts\nwith server_parts('x'): pass\n"
-    assert run(f"{code}print(os.environ['GRPC_DNS_RESOLVER'])").stdout == "native\n"
+    choice = "os.environ['GRPC_DNS_RESOLVER']"
+    assert run(f"import os\nos.environ.pop('GRPC_DNS_RESOLVER', None)\n{code}print({choice})").stdout == "native\n"
 
 
 VERSIONS = """

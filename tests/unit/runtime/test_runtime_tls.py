@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 import ssl
-import subprocess
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any, ClassVar
 
@@ -14,6 +14,10 @@ import grpc.aio
 import httpx
 import pytest
 from certificates import Authority, Pair, replace
+from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 from flotta_proto.kvdb import kvstore_pb2, kvstore_pb2_grpc
 from flotta_runtime.config.setting_types import Transport
 from flotta_runtime.config.settings import GrpcSettings
@@ -178,7 +182,7 @@ def test_a_replacement_is_taken_and_a_bad_one_is_told_once(authority: Authority,
 def test_a_key_is_taken_once_its_rights_are_corrected(
     authority: Authority, pair: Pair, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Tests run as root, who may read everything."""
+    """Permissions are simulated, because root may read everything."""
     read = Path.read_bytes
 
     def read_with_rights(path: Path) -> bytes:
@@ -254,32 +258,37 @@ async def test_the_files_of_a_service_are_followed(
 # --- what links have against a certificate --------------------------------------------------------------------------
 
 
-def self_signed(folder: Path, *extensions: str) -> Pair:
-    """As `openssl req -x509` makes it, with these extensions."""
+def self_signed(folder: Path, *extensions: x509.ExtensionType) -> Pair:
     pair = Pair(folder / "own.pem", folder / "own.key")
-    words = ["req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-days", "30"]
-    added = [word for extension in extensions for word in ("-addext", extension)]
-    files = ["-keyout", str(pair.key), "-out", str(pair.cert)]
-    subprocess.run(["openssl", *words, *files, "-subj", "/CN=localhost", *added], check=True, capture_output=True)
+    key, now = ec.generate_private_key(ec.SECP256R1()), datetime.now(UTC)
+    name = x509.Name.from_rfc4514_string("CN=localhost")
+    builder = x509.CertificateBuilder(name, name, key.public_key(), 1, now - timedelta(1), now + timedelta(30))
+    for extension in extensions:
+        builder = builder.add_extension(extension, critical=isinstance(extension, x509.BasicConstraints))
+    pair.cert.write_bytes(builder.sign(key, SHA256()).public_bytes(Encoding.PEM))
+    pair.key.write_bytes(key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()))
     return pair
 
 
-NAMED = "subjectAltName=DNS:localhost"
-NO_AUTHORITY = "basicConstraints=critical,CA:FALSE"
+NAMED = x509.SubjectAlternativeName([x509.DNSName("localhost")])
+AUTHORITY = x509.BasicConstraints(ca=True, path_length=None)  # the default of `openssl req -x509`
+NO_AUTHORITY = x509.BasicConstraints(ca=False, path_length=None)
+CLIENT_ONLY = x509.ExtendedKeyUsage([x509.ExtendedKeyUsageOID.CLIENT_AUTH])
+SERVER_ONLY = x509.ExtendedKeyUsage([x509.ExtendedKeyUsageOID.SERVER_AUTH])
 
 
 @pytest.mark.parametrize(
     ("extensions", "words"),
     [
-        ((), "belongs to an authority (CA:TRUE)"),
-        ((NAMED,), "belongs to an authority (CA:TRUE)"),
+        ((AUTHORITY,), "belongs to an authority (CA:TRUE)"),
+        ((AUTHORITY, NAMED), "belongs to an authority (CA:TRUE)"),
         ((NO_AUTHORITY,), "names no host; it needs a subjectAltName"),
-        ((NO_AUTHORITY, NAMED, "extendedKeyUsage=clientAuth"), "must have serverAuth"),
-        ((NO_AUTHORITY, NAMED, "extendedKeyUsage=serverAuth"), "must have clientAuth"),
+        ((NO_AUTHORITY, NAMED, CLIENT_ONLY), "must have serverAuth"),
+        ((NO_AUTHORITY, NAMED, SERVER_ONLY), "must have clientAuth"),
     ],
 )
 def test_a_certificate_that_links_would_refuse_stops_the_start(
-    tmp_path: Path, extensions: tuple[str, ...], words: str
+    tmp_path: Path, extensions: tuple[x509.ExtensionType, ...], words: str
 ) -> None:
     pair = self_signed(tmp_path, *extensions)
     with pytest.raises(StartupError) as caught:
@@ -291,7 +300,7 @@ def test_a_certificate_that_links_would_refuse_stops_the_start(
 def test_what_links_take_is_taken_and_a_replacement_that_they_refuse_is_not(
     authority: Authority, pair: Pair, tmp_path: Path
 ) -> None:
-    one_way = self_signed(tmp_path, NO_AUTHORITY, NAMED, "extendedKeyUsage=serverAuth")
+    one_way = self_signed(tmp_path, NO_AUTHORITY, NAMED, SERVER_ONLY)
     assert linked_tls(Tls(TlsFiles(one_way.cert, one_way.key, None, one_way.cert))) is not None
     many = ",".join(f"DNS:node-{number}.flotta.example" for number in range(40))  # a value with a long length
     replace(pair, authority.sign("many", many))
