@@ -23,14 +23,14 @@ vars(typer.testing)["_get_command"] = cache(typer.main.get_command)  # what a ru
 def run_main(words: Sequence[str], environment: Mapping[str, str]) -> tuple[object, bytes, bytes]:
     """Call the program's `main` in this process, with /dev/null as its input. Returns exit code, output and errors."""
     output, errors = io.BytesIO(), io.BytesIO()
-    streams = {"stdout": io.TextIOWrapper(output, "utf-8"), "stderr": io.TextIOWrapper(errors, "utf-8")}
+    stdout, stderr = io.TextIOWrapper(output, "utf-8"), io.TextIOWrapper(errors, "utf-8")
     with (
         Path(os.devnull).open() as nothing,
         mock.patch.dict(os.environ, environment, clear=True),
-        mock.patch.multiple(sys, argv=["flotta", *words], stdin=nothing, **streams),
+        mock.patch.multiple(sys, argv=["flotta", *words], stdin=nothing, stdout=stdout, stderr=stderr),
         mock.patch.object(sys.modules["__main__"], "__package__", None),  # else the program is "python -m pytest"
         pytest.raises(SystemExit) as ended,
     ):
         cli.main()
-    streams["stderr"].flush()
+    stderr.flush()
     return ended.value.code, output.getvalue(), errors.getvalue()

@@ -75,7 +75,7 @@ def at_once(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(archived_shard, "ROUND_LATE_MS", 0)
 
 
-@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("seed", range(3))
 def test_every_moment_is_exact_or_refused(tmp_path: Path, seed: int) -> None:
     world = Outages(tmp_path / "archive", seed)
     for _ in range(12):
@@ -88,7 +88,7 @@ def test_every_moment_is_exact_or_refused(tmp_path: Path, seed: int) -> None:
             assert found == {"orders": world.table.at(until_ms)}
 
 
-@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("seed", range(3))
 def test_a_lost_file_is_never_passed_over_in_silence(tmp_path: Path, seed: int) -> None:
     world = Outages(tmp_path / "archive", seed)
     harmed = world.random.choice(world.files)

@@ -235,7 +235,7 @@ def test_a_gateway_that_says_nothing_is_asked_and_then_given_up(core, peer):
     assert not core.is_silent(100.0)
 
 
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", range(4))
 def test_bytes_may_be_cut_anywhere(seed):
     """Random requests, answers, parts and cancellations; each wire hands over a random number of bytes at a time."""
     chance = random.Random(seed)

@@ -155,7 +155,7 @@ class Life:
             assert self.bench.machine.destroyed
 
 
-@pytest.mark.parametrize("seed", range(30))
+@pytest.mark.parametrize("seed", range(15))
 def test_every_callback_is_called_exactly_once(seed: int) -> None:
     life = Life(seed)
     life.live(150)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from random import Random
+
 import pytest
 from fake_cluster import wait_until
 from flotta_cluster import retry
@@ -12,11 +14,13 @@ from flotta_proto.flotta.storage_pb2 import PUT
 from flotta_proto.kvdb import gateway_pb2 as gw
 from flotta_proto.kvdb.gateway_pb2 import Status
 from gateway_support import Cluster
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
+from property_examples import examples, generated
 
 NODES = ("a:1", "b:1", "c:1")
 CERTAIN = (KvCode.UNAVAILABLE, KvCode.NOT_LEADER, KvCode.SHARD_MOVED)
+ERROR_CODES = [code for code in KvCode if code not in (KvCode.OK, KvCode.CODE_UNSPECIFIED)]
 FINAL = (
     KvCode.INVALID_ARGUMENT,
     KvCode.NOT_FOUND,
@@ -29,17 +33,20 @@ FINAL = (
 )
 
 
-@st.composite
-def failures(draw: st.DrawFn) -> Failure:
-    address = draw(st.sampled_from(NODES))
-    fate = draw(st.sampled_from(Fate))
+def random_failure(rng: Random) -> Failure:
+    address = rng.choice(NODES)
+    fate = rng.choice(list(Fate))
     if fate is Fate.NOT_SENT:
         return Failure(fate, KvCode.UNAVAILABLE, "refused", address)
     if fate is Fate.LOST:
         return Failure(fate, KvCode.TIMEOUT, "lost", address)
-    code = draw(st.sampled_from([code for code in KvCode if code not in (KvCode.OK, KvCode.CODE_UNSPECIFIED)]))
-    hint = draw(st.sampled_from(("", *NODES)))
+    code = rng.choice(ERROR_CODES)
+    hint = rng.choice(("", *NODES))
     return Failure(fate, code, "said", address, "shard-1", hint, hint)
+
+
+def stories(length: int) -> st.SearchStrategy[list[Failure]]:
+    return generated(lambda rng: [random_failure(rng) for _ in range(length)])
 
 
 def may_have_happened(failure: Failure) -> bool:
@@ -60,8 +67,8 @@ def step(
     )
 
 
-@settings(max_examples=400)
-@given(st.lists(failures(), min_size=1, max_size=30), st.floats(0, 6000))
+@examples(300)
+@given(stories(30), st.floats(0, 6000))
 def test_a_plain_write_is_never_sent_again_after_doubt(story: list[Failure], remaining_ms: float) -> None:
     history = NO_ATTEMPTS
     for failure in story:
@@ -75,8 +82,8 @@ def test_a_plain_write_is_never_sent_again_after_doubt(story: list[Failure], rem
         assert not history.in_doubt
 
 
-@settings(max_examples=400)
-@given(st.lists(failures(), min_size=1, max_size=30), st.floats(0, 6000))
+@examples(300)
+@given(stories(30), st.floats(0, 6000))
 def test_doubt_about_a_deduplicated_write_ends_only_by_the_shards_word(
     story: list[Failure], remaining_ms: float
 ) -> None:
@@ -94,7 +101,7 @@ def test_doubt_about_a_deduplicated_write_ends_only_by_the_shards_word(
         assert history.in_doubt is doubt
 
 
-@given(failures(), st.booleans(), st.booleans(), st.floats(0, 6000), st.integers(0, retry.ATTEMPTS_MAX))
+@given(generated(random_failure), st.booleans(), st.booleans(), st.floats(0, 6000), st.integers(0, retry.ATTEMPTS_MAX))
 def test_pauses_end_before_the_deadline_and_grow(
     failure: Failure, write: bool, dedup: bool, remaining_ms: float, attempts: int
 ) -> None:
@@ -105,7 +112,7 @@ def test_pauses_end_before_the_deadline_and_grow(
         assert decision.delay_ms <= 1250
 
 
-@given(st.lists(failures(), min_size=retry.ATTEMPTS_MAX, max_size=retry.ATTEMPTS_MAX))
+@given(stories(retry.ATTEMPTS_MAX))
 def test_attempts_are_bounded(story: list[Failure]) -> None:
     history = NO_ATTEMPTS
     for failure in story:

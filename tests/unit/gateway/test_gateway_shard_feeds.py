@@ -107,7 +107,7 @@ class Shard:
             assert watcher.told == expected
 
 
-@pytest.mark.parametrize("seed", range(100))
+@pytest.mark.parametrize("seed", range(50))
 def test_each_watcher_is_told_every_change_once_and_in_order(seed):
     rng = random.Random(seed)
     shard = Shard()

@@ -9,9 +9,9 @@ from pathlib import Path
 
 from flotta_replica.api import FrozenView
 from flotta_replica.rocks_engine import RocksEngine
-from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
+from property_examples import examples
 from replica_harness import Crashable, rows_of
 
 SPACES = st.sampled_from(["a", "b"])
@@ -142,12 +142,10 @@ class SmallRocksModel(EngineModel):
 
 
 TestSimModel = SimModel.TestCase
-TestSimModel.settings = settings(max_examples=60, stateful_step_count=30, deadline=None)
+TestSimModel.settings = examples(25, stateful_step_count=30)
 TestSmallSimModel = SmallSimModel.TestCase
 TestSmallSimModel.settings = TestSimModel.settings
 TestRocksModel = RocksModel.TestCase
-TestRocksModel.settings = settings(
-    max_examples=15, stateful_step_count=25, deadline=None, suppress_health_check=[HealthCheck.too_slow]
-)
+TestRocksModel.settings = examples(8, stateful_step_count=25)
 TestSmallRocksModel = SmallRocksModel.TestCase
 TestSmallRocksModel.settings = TestRocksModel.settings

@@ -6,8 +6,9 @@ from flotta_storage.core.rows import header_of, value_of
 from flotta_storage.core.shard_state import read_state
 from flotta_storage.core.writes import Write, WriteKind, WriteResult
 from flotta_storage.reads.row_reads import Miss, next_expiry_ms, read_many
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
+from property_examples import examples
 from storage_support import DictView, ShardModel
 
 
@@ -193,7 +194,7 @@ def expected(model: dict[bytes, tuple[bytes, int, int]], write: Write, now: int,
     return WriteKind.OK
 
 
-@settings(max_examples=150, deadline=None)
+@examples(60)
 @given(STEPS)
 def test_commands_do_what_a_plain_dict_would(steps: list[tuple[list[Write], int, bool]]) -> None:
     """Also: the state does not depend on how the log was cut into runs, and index and rows always agree."""

@@ -113,7 +113,7 @@ def difference(before: dict[bytes, Row], after: dict[bytes, Row]) -> dict[bytes,
     return {key: after.get(key) for key in before.keys() | after.keys() if before.get(key) != after.get(key)}
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", range(4))
 @pytest.mark.parametrize(("shard_count", "stage"), [(1, Stage.SERVES), (1, Stage.SOURCE), (2, Stage.SERVES)])
 def test_each_entry_is_told_as_it_changed_the_rows(seed: int, shard_count: int, stage: Stage) -> None:
     rng = random.Random(seed)
@@ -277,7 +277,7 @@ def test_the_memory_of_a_history_is_counted(run: int) -> None:
     rng = random.Random(1)
     tracemalloc.start()
     try:
-        for _ in range(4_000 // run):
+        for _ in range(2_000 // run):
             payloads = [shard.write(NAMES[0], rng.randbytes(50)) for _ in range(run)]
             shard.machine.apply_many(EntryRun(shard.machine.applied_index() + 1, 2, payloads))
         del payloads

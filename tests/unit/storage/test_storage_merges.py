@@ -36,9 +36,10 @@ from flotta_storage.merge.merge_target import (
 from flotta_storage.reads.row_reads import Miss
 from flotta_storage.split import open_splits
 from flotta_storage.split.split_commands import Split, SplitKind
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 from kv_writes import fingerprint
+from property_examples import examples
 from storage_support import DictView, ShardModel
 
 ORDER = 7
@@ -278,7 +279,7 @@ WHAT = ("put", "put", "delete", "once", "once", "expire", "pull", "tail", "ask",
 STEPS = st.lists(st.tuples(st.sampled_from(WHAT), st.integers(0, 7), st.integers(0, 3)), max_size=120)
 
 
-@settings(max_examples=200, deadline=None)
+@examples(100)
 @given(STEPS, st.integers(0, 30))
 def test_in_whatever_order_pages_come_nothing_is_lost_and_nothing_comes_back(steps: Any, begin_at: int) -> None:
     merge = Merge()

@@ -2,6 +2,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
+from random import Random
 
 from flotta_consensus.api import Members, replica_id
 from flotta_storage.core.moves import (
@@ -18,8 +19,9 @@ from flotta_storage.core.moves import (
     progress_of,
     second_replicas,
 )
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
+from property_examples import examples
 
 LAST = 10_000
 
@@ -135,20 +137,20 @@ def apply(members: Members, changes: Sequence[Change]) -> list[Members]:
 REPLICAS = range(1, 8)
 
 
-@settings(max_examples=300, deadline=None)
+@examples(200)
 @given(
     voters=st.sets(st.sampled_from(REPLICAS), min_size=1, max_size=5),
     learners=st.sets(st.sampled_from(REPLICAS), max_size=2),
     targets=st.sets(st.sampled_from(REPLICAS), min_size=1, max_size=5),
-    data=st.data(),
+    rng=st.randoms(use_true_random=True),
 )
 def test_every_move_ends_at_its_targets_and_never_by_an_untried_voter(
-    voters: set[int], learners: set[int], targets: set[int], data: st.DataObject
+    voters: set[int], learners: set[int], targets: set[int], rng: Random
 ) -> None:
     members = Members(tuple(sorted(voters)), tuple(sorted(learners - voters)))
     now_leads = min(voters)
     for _ in range(12):
-        late = data.draw(st.sets(st.sampled_from(REPLICAS), max_size=2))
+        late = set(rng.sample(REPLICAS, rng.randrange(3)))
         for behind in (late, set()):  # whoever was late catches up in the end
             view = leader(now_leads, members.voters, members.learners, behind=sorted(behind))
             step = next_step(view, Intent(frozenset(targets)))

@@ -1,7 +1,7 @@
 from __future__ import annotations
 
-import itertools
 from dataclasses import replace
+from random import Random
 
 import pytest
 from flotta_consensus.api import replica_id
@@ -19,8 +19,8 @@ from flotta_storage.core.replica_decisions import (
     decide,
     may_remove,
 )
-from hypothesis import given, settings
-from hypothesis import strategies as st
+from hypothesis import given
+from property_examples import examples, generated
 
 NODES = {f"node-{n}": f"localhost:{8000 + n}" for n in range(1, 6)}
 
@@ -171,31 +171,32 @@ def test_only_a_leaders_answer_about_this_very_replica_removes_it() -> None:
     assert not may_remove(MembershipAnswer(11, rid(3, 3), known=True, member=False), local)
 
 
-def shards_of(group: int) -> st.SearchStrategy[MappedShard]:
+def random_shard(rng: Random) -> MappedShard:
+    group = rng.choice([10, 11])
     ids = [rid(n, group * 10 + s) for n in (1, 2, 3) for s in (1, 2, 3)]
-    # Two draws for a set, instead of two for each of its members: drawing is most of what the examples cost.
-    sets = [[placed(*chosen) for chosen in itertools.combinations(ids, size)] for size in range(5)]
-    some = st.one_of([st.sampled_from(of_one_size) for of_one_size in sets])
-    return st.builds(
-        MappedShard,
-        shard_id=st.just(f"shard-{group}"),
-        group=st.just(group),
-        creating=st.booleans(),
-        shard_index=st.just(0),
-        shard_count=st.just(1),
-        first_voters=some,
-        members=some,
-        targets=some,
-        first_shard_count=st.sampled_from([0, 1]),
+    first_voters, members, targets = (placed(*sorted(rng.sample(ids, rng.randrange(5)))) for _ in range(3))
+    return MappedShard(
+        shard_id=f"shard-{group}",
+        group=group,
+        creating=rng.random() < 0.5,
+        shard_index=0,
+        shard_count=1,
+        first_voters=first_voters,
+        members=rng.choice([members, first_voters]),
+        targets=targets,
+        first_shard_count=rng.randrange(2),
     )
 
 
-SHARDS = st.sampled_from([10, 11]).flatmap(shards_of)
-MAPS = st.lists(st.tuples(st.lists(SHARDS, max_size=2), st.integers(1, 4), st.booleans()), max_size=25)
+def random_maps(rng: Random) -> list[tuple[list[MappedShard], int, bool]]:
+    return [
+        ([random_shard(rng) for _ in range(rng.randrange(3))], rng.randint(1, 4), rng.random() < 0.5)
+        for _ in range(rng.randrange(26))
+    ]
 
 
-@settings(max_examples=300, deadline=None)
-@given(MAPS)
+@examples(300)
+@given(generated(random_maps))
 def test_no_sequence_of_maps_makes_two_voters_or_brings_a_replica_back(
     maps: list[tuple[list[MappedShard], int, bool]],
 ) -> None:

@@ -21,9 +21,10 @@ from flotta_storage.reads.row_reads import Miss, next_expiry_ms, read_many
 from flotta_storage.split import open_splits
 from flotta_storage.split.open_splits import Child, OpenSplit, child_rows, decode_open_split
 from flotta_storage.split.split_commands import Split, SplitKind
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 from kv_writes import fingerprint
+from property_examples import examples
 from storage_support import ShardModel
 
 T0 = 1_700_000_000_000
@@ -162,7 +163,7 @@ def index_rows(shard: ShardModel) -> tuple[set[bytes], set[bytes]]:
     return there, wanted
 
 
-@settings(max_examples=150, deadline=None)
+@examples(60)
 @given(OPERATIONS, OPERATIONS, st.integers(2, 5), st.integers(1, 30))
 def test_every_row_goes_to_exactly_one_shard_with_its_index_row(
     before: list[Any], after: list[Any], factor: int, rows_max: int

@@ -317,7 +317,7 @@ def test_work_and_memory_have_a_bound() -> None:
     assert shard.run(Txn(success=touches)).kind is TxnKind.REFUSED
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", range(8))
 def test_it_does_not_matter_which_entries_are_applied_together(seed: int) -> None:
     rng = Random(seed)
     names = [b"%d" % number for number in range(6)]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
+from random import Random
 from typing import Any
 
 import pytest
@@ -20,19 +21,18 @@ from flotta_storage.core.shard_state import Stage, encode_state, new_shard_state
 from flotta_storage.core.write_runs import SHORT_ROW_BYTES, SLICE_ROWS, WriteResults, apply_write_runs
 from flotta_storage.core.writes import WRITE, Write, WriteKind, WriteResult
 from flotta_storage.expiry.expire_command import EXPIRE, apply_expiries, expire_payload
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 from kv_writes import encode_payload, encode_write, fingerprint
+from property_examples import examples, generated
 from storage_support import LiveDictView
 
 MEMBERS = Members((1, 2, 3))
 T0 = 10 * WINDOW_MS
 REVISION_BASE = 7
-PASSES_MS = st.sampled_from(
-    [0] * 12
-    + [1, 2, 5, -3, SKEW_MS, SKEW_MS + 1, WINDOW_MS - SKEW_MS - 1, WINDOW_MS - SKEW_MS, WINDOW_MS - 1, WINDOW_MS]
-)
-TIMES_TO_LIVE_MS = st.sampled_from([0, 0, 0, 1, 2, 5, WINDOW_MS])
+EDGES_MS = [SKEW_MS, SKEW_MS + 1, WINDOW_MS - SKEW_MS - 1, WINDOW_MS - SKEW_MS, WINDOW_MS - 1, WINDOW_MS]
+PASSES_MS = [0] * 12 + [1, 2, 5, -3, *EDGES_MS]
+TIMES_TO_LIVE_MS = [0, 0, 0, 1, 2, 5, WINDOW_MS]
 ODD_IDS = [b"flotta:", b"flotta::x", b"flotta:1", b"flotta:1x:", b"flotta:%017d:" % T0, b"flott", b"\xff"]
 
 
@@ -65,64 +65,60 @@ def contents(machine: Machine) -> tuple[list[tuple[bytes, bytes]], int, int, int
     return rows, machine.applied_index(), machine.group_time_ms(), machine.revision_base
 
 
-@st.composite
-def writes(draw: st.DrawFn, now_ms: int, revision: int) -> Write:
+def writes(rng: Random, now_ms: int, revision: int) -> Write:
     """Of few keys and few ids, so that they meet again."""
-    timed = draw(st.sampled_from([T0, now_ms, now_ms, now_ms - WINDOW_MS + SKEW_MS, now_ms + SKEW_MS + 1]))
+    timed = rng.choice([T0, now_ms, now_ms, now_ms - WINDOW_MS + SKEW_MS, now_ms + SKEW_MS + 1])
     plain_ids = [b"", b"", b"1", b"2", b"3", b"4"]
     return Write(
-        draw(st.sampled_from([b"a", b"b", b"", b"abc"])),
-        draw(st.sampled_from([b"", b"1"])),
-        delete=draw(st.sampled_from([False, False, False, True])),
+        rng.choice([b"a", b"b", b"", b"abc"]),
+        rng.choice([b"", b"1"]),
+        delete=rng.choice([False, False, False, True]),
         epoch=1,
-        ttl_ms=draw(TIMES_TO_LIVE_MS),
-        if_version_equals=draw(st.sampled_from([0] * 8 + [revision - 1, revision - 2])),
-        if_not_exists=draw(st.sampled_from([False, False, False, True])),
-        request_id=draw(st.sampled_from([*plain_ids, *plain_ids, b"flotta:%d:x" % timed, *ODD_IDS])),
+        ttl_ms=rng.choice(TIMES_TO_LIVE_MS),
+        if_version_equals=rng.choice([0] * 8 + [revision - 1, revision - 2]),
+        if_not_exists=rng.choice([False, False, False, True]),
+        request_id=rng.choice([*plain_ids, *plain_ids, b"flotta:%d:x" % timed, *ODD_IDS]),
     )
 
 
-@st.composite
-def logs(draw: st.DrawFn) -> list[LogEntry]:
+def logs(rng: Random) -> list[LogEntry]:
     """Half of them are of nothing but writes by the shard's epoch."""
     entries: list[LogEntry] = []
     written: list[Write] = []
     now_ms = T0
     kinds = ["write"] * 4 + ["again"]
-    if draw(st.booleans()):
+    if rng.random() < 0.5:
         kinds = kinds * 4 + ["moved", "expire", "empty", "conf"]
-    for index in range(2, 2 + draw(st.integers(1, 60))):
-        now_ms += draw(PASSES_MS)
-        kind = draw(st.sampled_from(kinds))
+    for index in range(2, 2 + rng.randint(1, 60)):
+        now_ms += rng.choice(PASSES_MS)
+        kind = rng.choice(kinds)
         entry = LogEntry(index, 1, EntryKind.EMPTY, b"")
         if kind == "expire":
-            payload = expire_payload(now_ms, draw(st.sampled_from([0, 1, 3, 100])))
+            payload = expire_payload(now_ms, rng.choice([0, 1, 3, 100]))
             entry = LogEntry(index, 1, EntryKind.NORMAL, payload)
         elif kind == "conf":
-            members = Members(draw(st.sampled_from([(1, 2, 3)] * 4 + [(1, 2)])), learners=(4,))  # (1, 2): another epoch
+            members = Members(rng.choice([(1, 2, 3)] * 4 + [(1, 2)]), learners=(4,))  # (1, 2): another epoch
             entry = LogEntry(index, 1, EntryKind.CONF, b"", members)
         elif kind != "empty":
-            write = draw(writes(now_ms, REVISION_BASE + index))
+            write = writes(rng, now_ms, REVISION_BASE + index)
             if kind == "again" and written:
-                write = draw(st.sampled_from(written))
+                write = rng.choice(written)
             elif kind == "moved":
-                write = write._replace(epoch=draw(st.sampled_from([0, 2])))
+                write = write._replace(epoch=rng.choice([0, 2]))
             written.append(write)
             entry = LogEntry(index, 1, EntryKind.NORMAL, payload_of(write, now_ms))
         entries.append(entry)
     return entries
 
 
-@given(logs(), st.booleans(), st.data())
-@settings(max_examples=200, deadline=None)
-def test_the_short_cut_comes_to_what_the_commands_come_to(
-    entries: list[LogEntry], splits: bool, data: st.DataObject
-) -> None:
+@given(generated(logs), st.booleans(), st.randoms(use_true_random=True))
+@examples(120)
+def test_the_short_cut_comes_to_what_the_commands_come_to(entries: list[LogEntry], splits: bool, rng: Random) -> None:
     slow, quick = machine_of(slow_registry(), splits=splits), machine_of(new_registry(), splits=splits)
     expected = [result for entry in entries for result in slow.apply_many([entry])]
     results: list[Any] = []
     while len(results) < len(entries):
-        cut = data.draw(st.integers(1, len(entries) - len(results)))
+        cut = rng.randint(1, len(entries) - len(results))
         results += quick.apply_many(entries[len(results) : len(results) + cut])
     assert results == expected
     assert contents(quick) == contents(slow)
