@@ -4,33 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import shutil
-import subprocess
-import sys
-import textwrap
 import time
 from pathlib import Path
 
-import c_fork
 import pytest
 from embedded_nodes import shop
+from embedded_programs import run
 from flotta_consensus.snapshot_files import SnapshotDamaged, SnapshotFiles
 from flotta_embedded import AsyncDatabase, CannotStart, CommandError, CommandTxn, Database, DatabaseClosed, Registry
-
-
-def run(folder: Path, program: str, *, code: int = 0) -> str:
-    """What a program printed, its errors and warnings included, but not that Python 3.12 warns of every fork."""
-    warnings = ("-W", "default", "-W", "ignore:This process:DeprecationWarning")
-    done = subprocess.run(
-        [sys.executable, *warnings, "-c", textwrap.dedent(program)],
-        cwd=folder,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-        text=True,
-        timeout=60,
-        check=False,
-    )
-    assert done.returncode == code, done.stdout
-    return done.stdout
 
 
 def test_a_forked_process_is_told_to_open_its_own(tmp_path: Path) -> None:
@@ -57,9 +38,8 @@ def test_a_forked_process_is_told_to_open_its_own(tmp_path: Path) -> None:
 
 def test_a_fork_by_c_code_is_refused_before_it_reads_or_starts_a_thread(tmp_path: Path) -> None:
     """In such a child, a second thread can deadlock on the GIL that it inherited."""
-    program = f"""
-        import asyncio, os, sys, threading
-        sys.path.append({str(Path(c_fork.__file__).parent)!r})
+    program = """
+        import asyncio, os, threading
         import c_fork
         from flotta_embedded import AsyncDatabase, CannotStart, Database, DatabaseClosed
 

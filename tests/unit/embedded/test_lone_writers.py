@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-import os
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
+from embedded_programs import run
 from flotta_consensus.core.driver import Driver
 from flotta_consensus.group_host import GroupHost
 from flotta_embedded import AsyncDatabase, CommandError, CommandTxn, DatabaseClosed, DatabaseError, Registry
@@ -134,17 +132,7 @@ asyncio.run(main())
 
 
 def test_a_slow_disk_does_not_hold_up_the_event_loop(tmp_path: Path) -> None:
-    environment = os.environ | {"FLOTTA_FAILPOINTS": "raft.before_sync=sleep:10"}
-    ended = subprocess.run(
-        [sys.executable, "-c", SLOW],
-        cwd=tmp_path,
-        env=environment,
-        capture_output=True,
-        text=True,
-        timeout=60,
-        check=False,
-    )
-    assert ended.stdout == "59 True\n", ended.stderr
+    assert run(tmp_path, SLOW, FLOTTA_FAILPOINTS="raft.before_sync=sleep:10") == "59 True\n"
 
 
 OVERTAKEN = """
@@ -171,9 +159,4 @@ asyncio.run(main())
 
 
 def test_an_entry_whose_caller_has_given_up_is_not_taken_for_the_next_one(tmp_path: Path) -> None:
-    environment = os.environ | {"FLOTTA_FAILPOINTS": "raft.before_sync=sleep:400"}
-    command = [sys.executable, "-c", OVERTAKEN]
-    ended = subprocess.run(
-        command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=60, check=False
-    )
-    assert ended.stdout == "unknown\nb'1' b'2'\n", ended.stderr
+    assert run(tmp_path, OVERTAKEN, FLOTTA_FAILPOINTS="raft.before_sync=sleep:400") == "unknown\nb'1' b'2'\n"
