@@ -104,7 +104,7 @@ class DevCluster:
         self, directory: Path, token: SecretStr, api_key: SecretStr, stack: contextlib.AsyncExitStack
     ) -> None:
         settings = self._settings
-        self.coordinator_address = f"{HOST}:{_free_port()}"
+        self.coordinator_address = f"{HOST}:{_reserve_port(stack)}"
         coordinators = (self.coordinator_address,)
         files = {name: getattr(settings, name) for name in TlsSettings.model_fields if name.startswith("tls_")}
         shared: dict[str, Any] = {**files, "internal_token": token}
@@ -213,11 +213,13 @@ def _keep_out_of_git(directory: Path) -> None:
         file.writelines(f"/{name}\n" for name in (".gitignore", *OUR_FILES))
 
 
-def _free_port() -> int:
-    """A free loopback port, because the coordinator must know its own address before it binds it."""
-    with socket.socket() as probe:
-        probe.bind((HOST, 0))
-        return int(probe.getsockname()[1])
+def _reserve_port(stack: contextlib.AsyncExitStack) -> int:
+    """A loopback port for the coordinator, which must know its address before it binds it. While a socket is bound to
+    the port, Linux assigns it to no other. With SO_REUSEADDR on both, the coordinator can still listen there."""
+    reserved = stack.enter_context(socket.socket())
+    reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    reserved.bind((HOST, 0))
+    return int(reserved.getsockname()[1])
 
 
 def _is_free(port: int) -> bool:

@@ -319,3 +319,18 @@ def test_an_archive_outside_of_the_backups_is_refused(tmp_path: Path) -> None:
         assert run.process.wait(timeout=90) != 0
         assert run.process.stderr is not None
         assert b"it must be the name of a folder below backup_dir" in run.process.stderr.read()
+
+
+async def test_the_coordinators_port_is_reserved_until_it_listens(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster = app.DevCluster(DevSettings(data_dir=tmp_path, gateway_port=0, admin_port=0))
+
+    async def take_the_port(settings: object) -> None:
+        with socket.socket() as other, pytest.raises(OSError, match="in use"):
+            other.bind(("127.0.0.1", int(cluster.coordinator_address.rpartition(":")[2])))
+        raise RuntimeError("the port was reserved")
+
+    monkeypatch.setattr(app, "start_coordinator", take_the_port)
+    with pytest.raises(RuntimeError, match="the port was reserved"):
+        await cluster.start()
