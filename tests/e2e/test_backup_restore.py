@@ -1,4 +1,4 @@
-"""A real cluster of 3 nodes and 4 shards is backed up under load, wiped, and restored into 4 nodes and 8 shards.
+"""A real cluster of 3 nodes and 2 shards is backed up under load, wiped, and restored into 4 nodes and 4 shards.
 
 There are enough rows for several pieces of each file, and several batches for each new shard.
 """
@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import shutil
-import time
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
@@ -15,11 +14,11 @@ from typing import Any
 import pytest
 from flotta import AsyncClient, Entry, Put
 from flotta.models import Get
-from load import PATIENT_S, Load, acks_grow, under_load
-from process_cluster import ProcessCluster, replicas_equal, running, until
+from load import PATIENT_S, Load, acks_grow, key_of_each_shard, under_load
+from process_cluster import ProcessCluster, operation_ends, replicas_equal, running, until
 
-pytestmark = [pytest.mark.slow(30), pytest.mark.timeout(480)]
-KEYS = [f"user/{n}" for n in range(10_000)]
+pytestmark = [pytest.mark.slow(8), pytest.mark.timeout(480)]
+KEYS = [f"user/{n}" for n in range(5_000)]
 EXPIRING = set(KEYS[::50])
 BATCH = 1_000
 
@@ -49,50 +48,29 @@ async def entries(client: AsyncClient, keys: Iterable[str]) -> dict[str, Entry]:
     return entries
 
 
-async def ended(cluster: ProcessCluster, order: tuple[int, Any]) -> dict[str, Any]:
-    status, body = order
-    assert status == 200, body
-    number = body["operation"]["id"]
-    steps: set[int] = set()
-
-    async def is_over() -> dict[str, Any] | None:
-        status, now = await cluster.admin("GET", f"/admin/ops/{number}")
-        if status != 200:
-            return None
-        steps.add(now["steps_done"])
-        return None if now["status"] == "RUNNING" else now
-
-    began = time.monotonic()
-    operation: dict[str, Any] = await until(is_over, f"operation {number} ends", 240)
-    took_s = time.monotonic() - began
-    print(f"{operation['text']}: {operation['status']} after {took_s:.1f} s, {operation['outcome']}, {steps}")
-    return operation
-
-
 async def test_all_keys_come_back_equal_in_a_cluster_of_another_size(tmp_path: Path) -> None:
     backups = tmp_path / "backups"
-    settings = {"FLOTTA_ADMIN_BACKUP_DIR": str(backups), "N_COORDINATORS": "1"}
-    async with running(tmp_path / "old", nodes=3, shards=4, settings=settings) as old:
+    settings = {"FLOTTA_ADMIN_BACKUP_DIR": str(backups)}
+    async with running(tmp_path / "old", coordinators=1, shards=2, gateways=1, settings=settings) as old:
         async with AsyncClient(old.gateway_address(1), timeout_ms=30_000) as client:
             await fill(client)
             saved = await entries(client, KEYS)
-        addresses = [old.gateway_address(1), old.gateway_address(2)]
-        load = Load(addresses, [b"hot %d" % n for n in range(8)], timeout_s=PATIENT_S)
+        load = Load([old.gateway_address()], key_of_each_shard("hot", 4), timeout_s=PATIENT_S)
         async with under_load(load):
             await acks_grow(load, load.keys)
             before = {key: record.acknowledged for key, record in load.records.items()}
-            over = await ended(old, await old.admin("POST", "/admin/backups", {"directory": "whole"}))
-            assert (over["status"], over["steps_done"], over["steps_total"]) == ("DONE", 4, 4), over
+            over = await operation_ends(old, await old.admin("POST", "/admin/backups", {"directory": "whole"}))
+            assert (over["status"], over["steps_done"], over["steps_total"]) == ("DONE", 2, 2), over
             await acks_grow(load, load.keys)
         assert load.failures == []
         print(f"{load.total()} writes were acknowledged meanwhile")
     await asyncio.to_thread(shutil.rmtree, tmp_path / "old")
-    new = ProcessCluster(tmp_path / "new", nodes=4, shards=8, settings=settings)
+    new = ProcessCluster(tmp_path / "new", coordinators=1, nodes=4, shards=4, gateways=1, settings=settings)
     try:
         await new.start()
 
         async def restoring() -> tuple[int, Any] | None:
-            sizes = {"num_shards": 8, "replication_factor": 3}
+            sizes = {"num_shards": 4, "replication_factor": 3}
             answer = await new.admin("POST", "/admin/restores", {"directory": "whole", **sizes})
             return answer if answer[0] == 200 else None  # not before all nodes have been heard
 
@@ -101,10 +79,10 @@ async def test_all_keys_come_back_equal_in_a_cluster_of_another_size(tmp_path: P
             return status == 200 and len(nodes) == 4 and all(node["status"] == "ALIVE" for node in nodes)
 
         await until(all_heard, "four nodes are ALIVE")
-        over = await ended(new, await until(restoring, "a restore has begun"))
-        assert (over["status"], over["steps_done"], over["steps_total"]) == ("DONE", 8, 8), over
+        over = await operation_ends(new, await until(restoring, "a restore has begun"))
+        assert (over["status"], over["steps_done"], over["steps_total"]) == ("DONE", 4, 4), over
         shards = await new.shards()
-        assert len(shards) == 8
+        assert len(shards) == 4
         assert {len(shard["replicas"]) for shard in shards.values()} == {3}
         assert {node for shard in shards.values() for node in shard["replicas"]} == {f"node-{n}" for n in range(1, 5)}
         async with AsyncClient(new.gateway_address(1), timeout_ms=30_000) as client:

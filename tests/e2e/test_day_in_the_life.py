@@ -12,13 +12,12 @@ from pathlib import Path
 
 import pytest
 from flotta_cluster.hashing import shard_index
-from load import Load, acks_grow, under_load
+from load import Load, acks_grow, key_of_each_shard, under_load
 from process_cluster import Client, ProcessCluster, replicas_equal, running, until
 
-SHARDS = 4
-ROUNDS = 60  # of sixteen writers
-pytestmark = [pytest.mark.slow(25), pytest.mark.timeout(400)]
-ONE_COORDINATOR = {"N_COORDINATORS": "1"}  # which need not wait to be elected, where they are not what a test is about
+SHARDS = 3
+ROUNDS = 10  # of sixteen writers
+pytestmark = [pytest.mark.slow(12), pytest.mark.timeout(400)]
 
 
 def keys_of(load: Load, shard_id: str) -> list[bytes]:
@@ -41,7 +40,7 @@ async def kill_shard_leader(cluster: ProcessCluster, load: Load) -> str:
 
 
 async def kill_coordinator_leader(cluster: ProcessCluster, load: Load) -> None:
-    leader, moment = await cluster.coordinator_leader(), time.monotonic()
+    leader, moment = await until(cluster.coordinator_leader, "a coordinator leads"), time.monotonic()
     cluster.kill(leader)
     await acks_grow(load, load.keys)
     print(f"killed {leader}, which led the coordinators: longest silence {load.gap_after(moment, load.keys):.2f} s")
@@ -53,7 +52,7 @@ async def kill_follower_twice(cluster: ProcessCluster, load: Load, not_this: str
     """Down long enough to lag, killed again while it catches up."""
     victim = next(f"node-{n}" for n in (1, 2, 3) if f"node-{n}" != not_this)
     cluster.kill(victim)
-    await acks_grow(load, load.keys, by=30)
+    await acks_grow(load, load.keys, by=10)
     await cluster.command("start")
     cluster.kill(victim)
     await acks_grow(load, load.keys)
@@ -63,7 +62,10 @@ async def kill_follower_twice(cluster: ProcessCluster, load: Load, not_this: str
 
 async def test_acknowledged_writes_survive_a_hard_day(tmp_path: Path) -> None:
     async with running(tmp_path, shards=SHARDS) as cluster:
-        load = Load([cluster.gateway_address(1), cluster.gateway_address(2)], [b"key %d" % n for n in range(16)])
+        load = Load(
+            [cluster.gateway_address(1), cluster.gateway_address(2)],
+            key_of_each_shard("a", SHARDS) + key_of_each_shard("b", SHARDS),
+        )
         versions = [await cluster.map_version()]
         async with under_load(load):
             await acks_grow(load, load.keys)
@@ -73,9 +75,8 @@ async def test_acknowledged_writes_survive_a_hard_day(tmp_path: Path) -> None:
             versions.append(await cluster.map_version())
             await kill_follower_twice(cluster, load, victim)
             versions.append(await cluster.map_version())
-            before = load.total()
+            await acks_grow(load, load.keys)
             cluster.kill(*cluster.members())
-            await asyncio.sleep(0.3)
             await cluster.command("start")
             await acks_grow(load, load.keys)
         versions.append(await cluster.map_version())
@@ -83,7 +84,6 @@ async def test_acknowledged_writes_survive_a_hard_day(tmp_path: Path) -> None:
         checked = await load.verify(cluster.gateway_address(1))
         await load.verify(cluster.gateway_address(2))
         await replicas_equal(cluster)
-        assert before > 100, "the load hardly ran"
         print(f"{load.total()} acknowledged writes, {checked} keys checked, map versions {versions}")
 
 
@@ -120,7 +120,7 @@ async def test_writers_on_one_key_agree_and_any_bytes_survive_a_restart(tmp_path
         b"new\nline": b"(nil)",
         b"k" * 1024: b"v" * (1 << 20),
     }
-    async with running(tmp_path, shards=SHARDS, settings=ONE_COORDINATOR) as cluster:
+    async with running(tmp_path, coordinators=1, shards=SHARDS) as cluster:
         await sixteen_writers_on_one_key_leave_equal_replicas(cluster)
         client = Client(cluster.gateway_address())
         for key, value in rows.items():

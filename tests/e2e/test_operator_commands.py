@@ -7,27 +7,23 @@ from __future__ import annotations
 import asyncio
 import json
 import re
-from itertools import pairwise
 from pathlib import Path
 
 import pytest
 from command_line import Operator
-from load import PATIENT_S, Load, under_load
-from process_cluster import ROOT, ProcessCluster, replicas_equal, running, until
+from load import PATIENT_S, Load, key_of_each_shard, under_load
+from process_cluster import QUICK_PLANS, ROOT, ProcessCluster, replicas_equal, running, until
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(240)]
-SHARDS = 4
+pytestmark = [pytest.mark.slow(15), pytest.mark.timeout(240)]
+SHARDS = 3
 UPGRADING = ROOT / "docs" / "upgrading.md"
-HASTE = {
-    "FLOTTA_COORDINATOR_PLAN_EVERY_MS": "100",
-    "FLOTTA_COORDINATOR_SETTLE_MS": "1000",
-}
+HASTE = {**QUICK_PLANS, "FLOTTA_COORDINATOR_SETTLE_MS": "1000"}
 
 
 async def test_an_operators_day(tmp_path: Path) -> None:
     async with running(tmp_path, nodes=4, shards=SHARDS, gateways=1, settings=HASTE) as cluster:
         operator = Operator(cluster, tmp_path / "config.toml")
-        load = Load([cluster.gateway_address(1)], [b"key %d" % number for number in range(8)], timeout_s=PATIENT_S)
+        load = Load([cluster.gateway_address(1)], key_of_each_shard("key", SHARDS), timeout_s=PATIENT_S)
 
         async def stable() -> bool:
             shards = (await cluster.shards()).values()
@@ -86,16 +82,17 @@ async def test_an_operators_day(tmp_path: Path) -> None:
         assert not load.failures
         await load.verify(cluster.gateway_address(1))
         await replicas_equal(cluster)
-        await restart_as_documented(cluster, operator, ["node-1", "node-3", "coordinator-1"])
+        await restart_as_documented(cluster, operator, ["node-1", "coordinator-1"])
 
 
 async def restart_as_documented(cluster: ProcessCluster, operator: Operator, names: list[str]) -> None:
-    """The steps of docs/upgrading.md: while a process is away, the next one must not go."""
+    """The steps of docs/upgrading.md: while a process is away, no other of its kind may restart."""
     (command,) = re.findall(r"^ *flotta (may-restart node-1 --wait)$", UPGRADING.read_text(), re.MULTILINE)
-    for name, following in pairwise([*names, "node-4"]):
+    for name in names:
         await operator.run(*command.replace("node-1", name).split())
         await cluster.command("stop", name)
-        await operator.run("may-restart", following, code=0 if name[:4] != following[:4] else 1)
+        for other in ("node-3", "coordinator-2"):
+            await operator.run("may-restart", other, code=1 if name[:4] == other[:4] else 0)
         await operator.run("put", f"while {name} is away", "v")
         await cluster.command("start", name)
-    await operator.run("may-restart", "node-4", "--wait")
+        await operator.run("may-restart", "node-3", "--wait")

@@ -13,23 +13,21 @@ import pytest
 from command_line import Operator
 from flotta_cluster.hashing import shard_index
 from flotta_proto.kvdb import gateway_pb2
-from load import Load, acks_grow, under_load
-from process_cluster import Client, ProcessCluster, replicas_equal, running, until
+from load import Load, acks_grow, key_of_each_shard, under_load
+from process_cluster import QUICK_PLANS, Client, ProcessCluster, replicas_equal, running, until
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(240)]
+pytestmark = [pytest.mark.slow(12), pytest.mark.timeout(240)]
 SHARDS = 4
 OK = gateway_pb2.Status.OK
 HASTE = {
+    **QUICK_PLANS,
     "FLOTTA_COORDINATOR_SUSPECT_AFTER_MS": "2000",
-    "FLOTTA_COORDINATOR_DEAD_AFTER_MS": "4000",
+    "FLOTTA_COORDINATOR_DEAD_AFTER_MS": "3000",
     "FLOTTA_COORDINATOR_RECOVER_AFTER_MS": "200",
-    "FLOTTA_COORDINATOR_PLAN_EVERY_MS": "100",
     "FLOTTA_COORDINATOR_REPLACE_AFTER_MS": "200",
     "FLOTTA_COORDINATOR_SETTLE_MS": "1000",
-    "FLOTTA_STORAGE_DUTIES_MS": "50",
-    "N_COORDINATORS": "1",  # which need not wait to be elected
 }
-KEYS = [b"key %d" % number for number in range(24)]
+KEYS = key_of_each_shard("a", SHARDS) + key_of_each_shard("b", SHARDS)
 LOST = {"node-1", "node-2"}
 
 
@@ -51,7 +49,7 @@ async def whole(cluster: ProcessCluster) -> bool:
 
 
 async def test_shards_that_lost_their_quorum_are_recovered_and_whole_again(tmp_path: Path) -> None:
-    async with running(tmp_path, nodes=4, shards=SHARDS, gateways=1, settings=HASTE) as cluster:
+    async with running(tmp_path, coordinators=1, nodes=4, shards=SHARDS, gateways=1, settings=HASTE) as cluster:
         operator = Operator(cluster, tmp_path / "config.toml")
         shards: dict[str, Any] = await until(lambda: spread(cluster), "all shards are spread over the nodes")
         stuck = {name for name, shard in shards.items() if len(LOST & set(shard["replicas"])) == 2}

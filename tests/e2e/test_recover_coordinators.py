@@ -15,7 +15,7 @@ from flotta_runtime.security.tls import open_channel
 from load import Load, acks_grow, under_load
 from process_cluster import ProcessCluster, replicas_equal, running, start_is_refused, until
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(240)]
+pytestmark = [pytest.mark.slow(15), pytest.mark.timeout(240)]
 NAMES = ("coordinator-1", "coordinator-2", "coordinator-3")
 GHOSTS = 3
 LEAP = 1 << 32
@@ -56,10 +56,10 @@ async def nodes_have_seen(cluster: ProcessCluster, version: int) -> bool:
 
 
 async def test_the_last_coordinator_goes_on_alone_and_others_join_it(tmp_path: Path) -> None:
-    async with running(tmp_path, shards=2, gateways=1) as cluster:
+    async with running(tmp_path, shards=1, gateways=1) as cluster:
         operator = Operator(cluster, tmp_path / "config.toml")
-        load = Load([cluster.gateway_address(1)], [b"key %d" % number for number in range(6)])
-        leader = await cluster.coordinator_leader()
+        load = Load([cluster.gateway_address(1)], [b"key %d" % number for number in range(2)])
+        leader = await until(cluster.coordinator_leader, "a coordinator leads")
         survivor = next(name for name in NAMES if name != leader)
         lost = [name for name in NAMES if name != survivor]
         named = [word for name in lost for word in ("--gone", name)]

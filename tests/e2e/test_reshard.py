@@ -1,5 +1,5 @@
-"""A real cluster goes from 6 shards to 4 under load, and to 6 again while the coordinator that leads is killed: each
-time all shards split into 12, and these merge.
+"""A real cluster goes from 2 shards to 3 under load, and to 2 again while the coordinator that leads is killed: each
+time all shards split into 6, and these merge.
 
 Chains of conditional writes show that nothing is lost and nothing is done twice: each put names the version before it.
 """
@@ -16,19 +16,16 @@ from typing import Any
 import pytest
 from flotta import AsyncClient, Entry, FlottaError, Put
 from flotta.models import Get
-from load import PATIENT_S, Load, acks_grow, under_load
-from process_cluster import ProcessCluster, replicas_equal, running, until
+from load import PATIENT_S, Load, acks_grow, key_of_each_shard, under_load
+from process_cluster import QUICK_PLANS, ProcessCluster, operation_ends, replicas_equal, running, until
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(240)]
-ROWS = {f"row/{n}": f"value {n} " + "x" * (n % 200) for n in range(3_000)}
+pytestmark = [pytest.mark.slow(10), pytest.mark.timeout(240)]
+ROWS = {f"row/{n}": f"value {n} " + "x" * (n % 200) for n in range(400)}
 EXPIRING = set(list(ROWS)[::7])
-BATCH = 1_000
-REST_S = 0.03  # of a writer after each answer, and of scans: else they take the machine from the shards
-HASTE = {
-    "FLOTTA_COORDINATOR_SUSPECT_AFTER_MS": "2000",
-    "FLOTTA_COORDINATOR_PLAN_EVERY_MS": "100",
-    "FLOTTA_STORAGE_DUTIES_MS": "50",
-}
+BATCH = 200
+PAGE = 50  # rows, so that a scan reads each shard in several steps
+REST_S = 0.1  # of a writer after each answer, and of a scan after each page
+HASTE = {**QUICK_PLANS, "FLOTTA_COORDINATOR_SUSPECT_AFTER_MS": "2000"}
 
 
 class Chains:
@@ -39,8 +36,18 @@ class Chains:
         self.failures: list[str] = []
         self.longest_s = 0.0
 
+    async def grow(self) -> None:
+        """Every chain gets another link, and none has failed."""
+        before = dict(self.last)
+
+        async def grown() -> bool:
+            assert self.failures == []
+            return all(self.last[key] > link for key, link in before.items())
+
+        await until(grown, "every chain grows")
+
     async def run(self, client: AsyncClient, key: str, stopping: asyncio.Event) -> None:
-        number, version = 0, 0
+        number, version = self.last[key] = 0, 0
         while not stopping.is_set():
             began = time.monotonic()
             try:
@@ -61,7 +68,7 @@ async def chains(cluster: ProcessCluster) -> AsyncIterator[Chains]:
     smart = AsyncClient.smart(*coordinators, internal_token=cluster.internal_token(), timeout_ms=20_000)
     plain = AsyncClient(cluster.gateway_address(1), timeout_ms=20_000)
     async with smart, plain, asyncio.TaskGroup() as tasks:
-        for number in range(8):
+        for number in range(4):
             client, name = (smart, "smart") if number % 2 else (plain, "plain")
             tasks.create_task(chains_written.run(client, f"{name}/{number}", stopping))
         try:
@@ -79,10 +86,13 @@ async def scans(client: AsyncClient, stopping: asyncio.Event) -> int:
     """One whole scan after the other, each of which must have every row once; how many there were."""
     done = 0
     while not stopping.is_set():
-        keys = [entry.key async for entry in client.scan("row/", keys_only=True)]
+        keys = []
+        async for entry in client.scan("row/", keys_only=True, page_size=PAGE):
+            keys.append(entry.key)
+            if len(keys) % PAGE == 0:
+                await asyncio.sleep(REST_S)
         assert sorted(key.decode() for key in keys) == sorted(ROWS)
         done += 1
-        await asyncio.sleep(REST_S)
     return done
 
 
@@ -105,16 +115,7 @@ async def fill(client: AsyncClient) -> dict[str, int]:
 
 
 async def ended(cluster: ProcessCluster, order: tuple[int, Any]) -> dict[str, Any]:
-    status, body = order
-    assert status == 200, body
-    began, number = time.monotonic(), body["operation"]["id"]
-
-    async def is_over() -> dict[str, Any] | None:
-        status, now = await cluster.admin("GET", f"/admin/ops/{number}")
-        return now if status == 200 and now["status"] != "RUNNING" else None
-
-    operation: dict[str, Any] = await until(is_over, f"operation {number} ends", 90)
-    print(f"{operation['text']}: {operation['status']} after {time.monotonic() - began:.1f} s")
+    operation = await operation_ends(cluster, order)
     assert (operation["status"], operation["steps_done"]) == ("DONE", operation["steps_total"]), operation
     return operation
 
@@ -134,38 +135,39 @@ async def change(cluster: ProcessCluster, number: int) -> tuple[int, Any]:
 
 
 async def test_any_number_of_shards_under_load_and_again_while_a_coordinator_is_killed(tmp_path: Path) -> None:
-    async with running(tmp_path, nodes=3, shards=6, gateways=2, settings=HASTE) as cluster:
+    async with running(tmp_path, nodes=3, shards=2, gateways=2, settings=HASTE) as cluster:
         addresses = [cluster.gateway_address(1), cluster.gateway_address(2)]
-        load = Load(addresses, [b"key %d" % n for n in range(12)], timeout_s=PATIENT_S)
+        load = Load(addresses, key_of_each_shard("key", 6), timeout_s=PATIENT_S)
         async with AsyncClient(addresses[0], timeout_ms=30_000) as client, chains(cluster) as written:
             versions = await fill(client)
+            await written.grow()
             stopping = asyncio.Event()
             scanning = asyncio.create_task(scans(client, stopping))
             async with under_load(load):
                 await acks_grow(load, load.keys)
                 status, refused = await change(cluster, 4095)
                 assert status == 412 and "needs 8190 shards for a while; the limit is 4096" in refused["message"]
-                over = await ended(cluster, await change(cluster, 4))
-                assert over["outcome"] == "default has 4 shards, it had 6"
+                over = await ended(cluster, await change(cluster, 3))
+                assert over["outcome"] == "default has 3 shards, it had 2"
                 await acks_grow(load, load.keys)
             stopping.set()
             assert await scanning > 0
-            assert (load.failures, written.failures) == ([], [])
+            await written.grow()
+            assert load.failures == []
             print(
                 f"the longest write of a chain took {written.longest_s:.2f} s; {load.total()} acknowledged beside them"
             )
-            assert sorted(await cluster.shards()) == [f"shard-{index}" for index in range(4)]
+            assert sorted(await cluster.shards()) == [f"shard-{index}" for index in range(3)]
             await check_rows(client, versions)
 
-            order = await change(cluster, 6)
-            cluster.kill(await cluster.coordinator_leader())
+            order = await change(cluster, 2)
+            cluster.kill(await until(cluster.coordinator_leader, "a coordinator leads"))
             await ended(cluster, order)
             await check_rows(client, versions)
-            assert written.failures == []
+            await written.grow()
             cluster.shard_count = len(await cluster.shards())
-            assert cluster.shard_count == 6
-            for key, (number, version) in written.last.items():
-                assert number > 10, "every chain has grown"
+            assert cluster.shard_count == 2
+            for key, (_, version) in list(written.last.items()):
                 entry = await client.get(key)
                 assert entry is not None and entry.version >= version
         await load.verify(addresses[1])

@@ -16,18 +16,17 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from load import PATIENT_S, Load, acks_grow, under_load
-from process_cluster import ProcessCluster, replicas_equal, running, until
+from load import PATIENT_S, Load, acks_grow, key_of_each_shard, under_load
+from process_cluster import QUICK_PLANS, ProcessCluster, operation_ends, replicas_equal, running, until
 
-pytestmark = [pytest.mark.slow(20), pytest.mark.timeout(240)]
+pytestmark = [pytest.mark.slow(10), pytest.mark.timeout(240)]
 SHARDS = 4
 HASTE = {
+    **QUICK_PLANS,
     "FLOTTA_COORDINATOR_SUSPECT_AFTER_MS": "2000",
-    "FLOTTA_COORDINATOR_DEAD_AFTER_MS": "4000",
-    "FLOTTA_COORDINATOR_PLAN_EVERY_MS": "100",
+    "FLOTTA_COORDINATOR_DEAD_AFTER_MS": "3000",
     "FLOTTA_COORDINATOR_REPLACE_AFTER_MS": "200",
     "FLOTTA_COORDINATOR_SETTLE_MS": "1000",
-    "FLOTTA_STORAGE_DUTIES_MS": "50",
 }
 
 
@@ -63,10 +62,11 @@ class Scene:
 @asynccontextmanager
 async def hasty(folder: Path, nodes: int, zones: str = "local", coordinators: int = 1) -> AsyncIterator[Scene]:
     """Several coordinators only where one of them dies: one alone need not wait to be elected."""
-    settings = {**HASTE, "ZONES": zones, "N_COORDINATORS": str(coordinators)}
-    async with running(folder, nodes=nodes, shards=SHARDS, gateways=2, settings=settings) as cluster:
-        addresses = [cluster.gateway_address(1), cluster.gateway_address(2)]
-        yield Scene(cluster, Load(addresses, [b"key %d" % n for n in range(12)], timeout_s=PATIENT_S))
+    settings = {**HASTE, "ZONES": zones}
+    async with running(
+        folder, coordinators=coordinators, nodes=nodes, shards=SHARDS, gateways=1, settings=settings
+    ) as cluster:
+        yield Scene(cluster, Load([cluster.gateway_address()], key_of_each_shard("key", SHARDS), timeout_s=PATIENT_S))
 
 
 async def decisions(cluster: ProcessCluster, **query: str) -> list[dict[str, Any]]:
@@ -190,21 +190,6 @@ async def test_replicas_lie_in_different_zones_and_a_lost_zone_is_stood_in_for_u
         await scene.finish()
 
 
-async def ended(cluster: ProcessCluster, order: tuple[int, Any]) -> dict[str, Any]:
-    """The operation that an order began, once it is no longer under way."""
-    status, body = order
-    assert status == 200, body
-    print(body["message"])
-    number = body["operation"]["id"]
-
-    async def is_over() -> dict[str, Any] | None:
-        status, now = await cluster.admin("GET", f"/admin/ops/{number}")
-        return now if status == 200 and now["status"] != "RUNNING" else None
-
-    operation: dict[str, Any] = await until(is_over, f"operation {number} ends", 60)
-    return operation
-
-
 async def test_a_new_node_gets_its_share_and_a_drain_goes_on_when_its_coordinator_dies(tmp_path: Path) -> None:
     async with hasty(tmp_path, 3, coordinators=3) as scene:
         cluster, load = scene.cluster, scene.load
@@ -215,12 +200,11 @@ async def test_a_new_node_gets_its_share_and_a_drain_goes_on_when_its_coordinato
             await until(lambda: share_of(cluster, added), f"{added} has its share", 60)
             scene.note(f"sees that {added} holds and leads as much as the others, or one less or more; drains node-1")
             order = await cluster.admin("POST", "/admin/nodes/node-1/drain")
-            leader = await cluster.coordinator_leader()
+            leader = await until(cluster.coordinator_leader, "a coordinator leads")
             scene.note(f"kills {leader}, which leads the coordinators")
             cluster.kill(leader)  # another one goes on with the drain
-            over = await ended(cluster, order)
+            over = await operation_ends(cluster, order)
             scene.note("sees that the drain is done")
-            await cluster.command("start", leader)
             assert (over["status"], over["steps_done"]) == ("DONE", over["steps_total"]), over
             assert all("node-1" not in shard["replicas"] for shard in (await cluster.shards()).values())
             await acks_grow(load, load.keys)
@@ -252,7 +236,7 @@ async def test_a_rebalance_undoes_what_was_placed_by_hand_and_the_replication_fa
 
             await until(placed, "all shards are where they were placed", 60)
             scene.note("orders a rebalance")
-            over = await ended(cluster, await cluster.admin("POST", "/admin/cluster/rebalance"))
+            over = await operation_ends(cluster, await cluster.admin("POST", "/admin/cluster/rebalance"))
             assert over["status"] == "DONE", over
             await until(lambda: spread(cluster), "what was done by hand is undone")  # leaders may just be changing
             for replication_factor in (2, 3):
@@ -260,9 +244,8 @@ async def test_a_rebalance_undoes_what_was_placed_by_hand_and_the_replication_fa
                 order = await cluster.admin(
                     "POST", "/admin/cluster/replication-factor", {"replication_factor": replication_factor}
                 )
-                assert (await ended(cluster, order))[
-                    "outcome"
-                ] == f"every shard of default has {replication_factor} replicas"
+                over = await operation_ends(cluster, order)
+                assert over["outcome"] == f"every shard of default has {replication_factor} replicas"
                 assert {len(shard["replicas"]) for shard in (await cluster.shards()).values()} == {replication_factor}
                 await acks_grow(load, load.keys)
         await scene.finish()

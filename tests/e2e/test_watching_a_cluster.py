@@ -9,10 +9,11 @@ from pathlib import Path
 import flotta
 import pytest
 from flotta import AsyncClient, AsyncTable
+from load import key_of_each_shard
 from process_cluster import ProcessCluster, running, until
 
-pytestmark = [pytest.mark.slow(30), pytest.mark.timeout(240)]
-KEYS = [b"user:%d" % number for number in range(8)]
+pytestmark = [pytest.mark.slow(8), pytest.mark.timeout(240)]
+KEYS = key_of_each_shard("user:a", 2) + key_of_each_shard("user:b", 2)
 
 
 class Follower:
@@ -40,7 +41,7 @@ async def write(table: AsyncTable, key: bytes) -> None:
     while True:
         number += 1
         await table.put(key, str(number), timeout_ms=60_000)
-        await asyncio.sleep(0.01)
+        await asyncio.sleep(0.05)
 
 
 async def restart(cluster: ProcessCluster, *names: str) -> None:
@@ -49,7 +50,7 @@ async def restart(cluster: ProcessCluster, *names: str) -> None:
 
 
 async def test_a_watch_tells_each_change_once_while_processes_are_killed(tmp_path: Path) -> None:
-    async with running(tmp_path, shards=4, gateways=2) as cluster:
+    async with running(tmp_path, coordinators=1, shards=1, gateways=2) as cluster:
         addresses = [cluster.gateway_address(1), cluster.gateway_address(2)]
         async with AsyncClient(*addresses) as client, AsyncClient(*addresses, timeout_ms=60_000) as writer:
             made = await writer.create_table("people", shards=2)
@@ -91,10 +92,10 @@ async def test_a_watch_tells_each_change_once_while_processes_are_killed(tmp_pat
                 assert values == list(range(values[0], int(rows[key]) + 1)), f"{key!r} was told {values}"
 
             await restart(cluster, *(name for name in cluster.members() if name.startswith(("node", "gateway"))))
-            await written.put("user:0", "0")
+            await written.put(KEYS[0], "0")
 
             async def follows() -> bool:
-                return live["user:0"] == b"0"
+                return live[KEYS[0]] == b"0"
 
             await until(follows, "the live copy goes on after a restart of all nodes")
             await writer.drop_table("people")

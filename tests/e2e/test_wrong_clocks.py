@@ -13,13 +13,14 @@ from pathlib import Path
 import flotta
 import pytest
 from faults import WallClock
+from load import key_of_each_shard
 from process_cluster import running, until
 
-pytestmark = [pytest.mark.slow(25), pytest.mark.timeout(300)]
-KEYS = 16  # on all shards
-TTL_S = 3.0
-LATE_S = 2.0  # docs/consistency.md
-SEEN_FOR_S = 5.0  # a clock that is wrong, and one that is right again
+pytestmark = [pytest.mark.system, pytest.mark.slow(20), pytest.mark.timeout(300)]
+SHARDS = 3  # each node leads one
+TTL_S = 2.0
+GONE_WITHIN_S = 50  # far less than the clocks are wrong by; test_clocks.py checks the exact bound in virtual time
+SEEN_FOR_S = 4.0  # a clock that is wrong, and one that is right again
 
 
 class Writers:
@@ -27,14 +28,15 @@ class Writers:
 
     def __init__(self, client: flotta.AsyncClient) -> None:
         self._client = client
-        self.acknowledged = [0] * KEYS
+        self.keys = key_of_each_shard("counter", SHARDS)
+        self.acknowledged = [0] * SHARDS
         self.refused: list[str] = []
         self._stopping = False
 
     async def _write(self, number: int) -> None:
         while not self._stopping:
             try:
-                await self._client.put(f"counter {number}", str(self.acknowledged[number] + 1))
+                await self._client.put(self.keys[number], str(self.acknowledged[number] + 1))
                 self.acknowledged[number] += 1
             except flotta.FlottaError as error:
                 self.refused.append(repr(error))
@@ -43,7 +45,7 @@ class Writers:
     @asynccontextmanager
     async def at_work(self) -> AsyncIterator[None]:
         async with asyncio.TaskGroup() as group:
-            for number in range(KEYS):
+            for number in range(SHARDS):
                 group.create_task(self._write(number))
             try:
                 yield
@@ -51,20 +53,17 @@ class Writers:
                 self._stopping = True
 
 
-async def lives(client: flotta.AsyncClient, key: str) -> None:
+async def lives(client: flotta.AsyncClient, key: bytes) -> None:
     """Put a key with a TTL, and look at it until it is gone."""
     sent = time.monotonic()
     await client.put(key, "x", ttl_ms=TTL_S * 1000)
-    put = time.monotonic()
-    while True:
-        began_s = time.monotonic()
-        entry = await client.get(key)
-        answered = time.monotonic()
-        if entry is None:
-            assert answered - sent >= TTL_S, f"{key} was gone {answered - sent:.2f} s after its put began"
-            return
-        assert began_s - put < TTL_S + LATE_S, f"{key} was there {began_s - put:.2f} s after its put had ended"
-        await asyncio.sleep(0.2)
+
+    async def gone() -> bool:
+        return await client.get(key) is None
+
+    await until(gone, f"{key!r} expires", GONE_WITHIN_S)
+    lived_s = time.monotonic() - sent
+    assert lived_s >= TTL_S, f"{key!r} was gone {lived_s:.2f} s after its put began"
 
 
 async def test_wrong_clocks_refuse_no_write_and_change_no_ttl(tmp_path: Path) -> None:
@@ -74,7 +73,7 @@ async def test_wrong_clocks_refuse_no_write_and_change_no_ttl(tmp_path: Path) ->
         clocks[f"node-{number}"] = WallClock(folder)
     variables = {name: clock.variables() for name, clock in clocks.items()}
     async with (
-        running(tmp_path, gateways=1, variables=variables) as cluster,
+        running(tmp_path, coordinators=1, shards=SHARDS, gateways=1, variables=variables) as cluster,
         flotta.AsyncClient(cluster.gateway_address(), timeout_ms=60_000) as client,
     ):
         writers = Writers(client)
@@ -82,7 +81,7 @@ async def test_wrong_clocks_refuse_no_write_and_change_no_ttl(tmp_path: Path) ->
         async def check(what: str) -> None:
             before = list(writers.acknowledged)
             await asyncio.gather(
-                *(lives(client, f"{what} {number}") for number in range(KEYS)), asyncio.sleep(SEEN_FOR_S)
+                *(lives(client, key) for key in key_of_each_shard(what, SHARDS)), asyncio.sleep(SEEN_FOR_S)
             )
 
             async def all_went_on() -> bool:
@@ -93,8 +92,11 @@ async def test_wrong_clocks_refuse_no_write_and_change_no_ttl(tmp_path: Path) ->
             print(f"{what:<22} {written:>5} writes acknowledged, {len(writers.refused)} refused so far")
             assert not writers.refused, writers.refused[:3]
 
+        async def node_1_leads() -> bool:
+            return all(writers.acknowledged) and "node-1" in {s["leader"] for s in (await cluster.shards()).values()}
+
         async with writers.at_work():
-            await check("right clocks")
+            await until(node_1_leads, "node-1 leads a shard")
             clocks["node-1"].set("+1h")
             await check("node-1 at +1h")
             clocks["node-1"].set("+0")
@@ -104,5 +106,5 @@ async def test_wrong_clocks_refuse_no_write_and_change_no_ttl(tmp_path: Path) ->
                 await check(f"all nodes at {offset}")
         assert not writers.refused, writers.refused[:3]
         for number, value in enumerate(writers.acknowledged):
-            entry = await client.get(f"counter {number}")
+            entry = await client.get(writers.keys[number])
             assert entry is not None and entry.value == b"%d" % value

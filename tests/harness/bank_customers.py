@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import time
-from itertools import count
+from collections.abc import Iterator, Sequence
+from itertools import count, takewhile
 from random import Random
 from typing import Any
 
-from bank_ledger import NAMES, PAUSE_S, TRANSFER, TRANSFERS, Book, Transfer
+from bank_ledger import NAMES, PAUSE_S, SECONDS, TRANSFER, TRANSFERS, Book, Transfer
 from flotta import AsyncTable, AsyncTransaction, OutcomeUnknownError, PreconditionFailedError
 from flotta.errors import FlottaError
+from process_cluster import until
 
 
 class TooPoor(Exception):
@@ -62,6 +64,26 @@ async def customer(bank: AsyncTable, name: str, transfer: Any, book: Book) -> No
         await asyncio.sleep(PAUSE_S)
 
 
+async def each_transfers(book: Book, *kinds: str) -> None:
+    """Wait until, for each of these prefixes, a customer with such a name has a new transfer acknowledged, and an
+    auditor has another snapshot."""
+    since_s, snapshots = time.monotonic(), len(book.seen)
+
+    async def done() -> bool:
+        names = [transfer.name for transfer in book.transfers if transfer.number and transfer.began_s > since_s]
+        return len(book.seen) > snapshots and all(any(name.startswith(kind) for name in names) for kind in kinds)
+
+    await until(done, f"customers {kinds} transfer money", 120)
+
+
+def fault_rounds(faults: Sequence[str], random: Random) -> Iterator[str]:
+    """All faults in a random order; in a campaign again and again, until its time is over."""
+    end_s = time.monotonic() + SECONDS
+    yield from random.sample(faults, len(faults))
+    while time.monotonic() < end_s:
+        yield from takewhile(lambda _: time.monotonic() < end_s, random.sample(faults, len(faults)))
+
+
 async def auditor(bank: AsyncTable, book: Book) -> None:
     """Looks at all accounts at one moment."""
     while not book.stopping:
@@ -70,6 +92,7 @@ async def auditor(bank: AsyncTable, book: Book) -> None:
                 last = await view.get(TRANSFERS)
                 balances = {entry.key.decode(): int(entry.value) async for entry in view.scan("account:")}
         except FlottaError:  # its node has gone
+            await asyncio.sleep(0.1)
             continue
         book.seen.append((int(last.value) if last is not None else 0, balances))
         await asyncio.sleep(0.3)

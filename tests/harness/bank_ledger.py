@@ -10,12 +10,14 @@ from __future__ import annotations
 import os
 from dataclasses import dataclass, field
 
-ACCOUNTS, START = 1_000, 100
+SECONDS = float(os.environ.get("BANK_SECONDS", "0"))
+"""The length of a campaign. Without one, a test has a small bank, and causes each fault once."""
+ACCOUNTS, START = 1_000 if SECONDS else 100, 100
 TAG = "{bank}"  # in each key, so that all are in the same shard of a table with tags
 NAMES = [f"account:{TAG}:{number:04}" for number in range(ACCOUNTS)]
 TRANSFERS = f"transfers:{TAG}".encode()  # has the number of the last transfer
 TRANSFER = f"transfer:{TAG}:".encode()  # before the number of a transfer, under which its name is
-PAUSE_S = 0.0 if "BANK_SECONDS" in os.environ else 0.05
+PAUSE_S = 0.0 if SECONDS else 0.1
 """Of a customer after each transfer. A campaign may have the whole machine; a test shares it with others."""
 
 

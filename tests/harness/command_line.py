@@ -12,12 +12,13 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
-import forks
+from built_command_line import command_line
 from process_cluster import ProcessCluster
+from typer.testing import CliRunner
 
 
 class Operator:
-    """The command line, with a configuration file as its only knowledge."""
+    """The command line, with a configuration file as its only knowledge. Commands run in this process."""
 
     def __init__(self, cluster: ProcessCluster, config: Path) -> None:
         coordinators = ",".join(
@@ -29,14 +30,15 @@ class Operator:
             f'admin = "http://127.0.0.1:{cluster.admin_port}"\n'
             'admin_key_file = "data/admin-api-key"\n'
         )
-        clean = {name: value for name, value in os.environ.items() if not name.startswith(("FLOTTA_", "KVDB_"))}
-        self._environment = {**clean, "FLOTTA_CONFIG": str(config)}
+        hidden = dict.fromkeys(name for name in os.environ if name.startswith(("FLOTTA_", "KVDB_")))
+        self._variables: dict[str, str | None] = {**hidden, "FLOTTA_CONFIG": str(config)}
 
     async def run(self, *arguments: str, code: int = 0) -> str:
         """What a command printed; it must end with `code`."""
-        ended = await asyncio.to_thread(forks.run, forks.COMMANDS, forks.FLOTTA, arguments, self._environment)
-        assert ended.code == code, f"{arguments} ended with {ended.code}: {ended.errors}"
-        return ended.output
+        runner = CliRunner(env=self._variables)
+        result = await asyncio.to_thread(runner.invoke, command_line(), arguments, catch_exceptions=False)
+        assert result.exit_code == code, f"{arguments} ended with {result.exit_code}: {result.stderr}"
+        return result.stdout
 
     async def told(self, *arguments: str) -> Any:
         return json.loads(await self.run(*arguments, "--json"))
@@ -46,7 +48,7 @@ class Operator:
         """`watch-map` while the block runs."""
         process = await asyncio.create_subprocess_exec(
             *(sys.executable, "-m", "flotta", "watch-map", "--json"),
-            env=self._environment,
+            env={name: value for name, value in {**os.environ, **self._variables}.items() if value is not None},
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
         )

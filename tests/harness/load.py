@@ -11,12 +11,14 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import itertools
 import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 
 import grpc.aio
+from flotta_cluster.hashing import shard_index
 from flotta_proto.kvdb import gateway_pb2
 from flotta_runtime.security.tls import Tls
 from process_cluster import Client
@@ -158,6 +160,14 @@ async def under_load(load: Load) -> AsyncIterator[None]:
             yield
         finally:
             load.stopping = True
+
+
+def key_of_each_shard(prefix: str, shards: int) -> list[bytes]:
+    """One key for each shard of a table, in the order of the shards."""
+    return [
+        next(key for number in itertools.count() if shard_index(key := f"{prefix} {number}".encode(), shards) == shard)
+        for shard in range(shards)
+    ]
 
 
 async def acks_grow(load: Load, keys: list[bytes], by: int = 3) -> None:

@@ -32,6 +32,8 @@ from scripts.free_ports import free_base_port
 ROOT = Path(__file__).resolve().parents[2]
 NURSERIES: nursery.Nurseries | None = None
 """Where the members of clusters come from; None: each is started as operators start it."""
+QUICK_PLANS = {"FLOTTA_COORDINATOR_PLAN_EVERY_MS": "100", "FLOTTA_STORAGE_DUTIES_MS": "100"}
+"""Settings with which the steps of moves, splits and merges follow each other without long waits."""
 
 
 def transport_of_the_run() -> str:
@@ -76,6 +78,7 @@ class ProcessCluster:
         # Environment variables that one member alone is started with at first.
         self.variables = variables or {}
         self.gone: set[str] = set()  # nodes that a test stopped for good
+        self._killed: set[int] = set()  # pids, since the last command
         self.tls_files = tls
         self.tls = client_tls(tls)
         self.environment = {
@@ -130,6 +133,7 @@ class ProcessCluster:
         await self.command("start")
 
     async def command(self, *words: str, group: int | None = None, variables: Mapping[str, str] | None = None) -> str:
+        await self._killed_have_exited()
         environment = {**self.environment, **(variables or {})}
         if NURSERIES is not None and NURSERIES.suit(environment):
             environment |= await asyncio.to_thread(NURSERIES.variables)
@@ -155,9 +159,20 @@ class ProcessCluster:
     def log(self, name: str) -> str:
         return (self.folder / "logs" / f"{name}.log").read_text(errors="replace")
 
-    def kill(self, *names: str) -> None:
+    def kill(self, *names: str, by: signal.Signals = signal.SIGKILL) -> None:
+        """The next `command` waits until they have exited."""
         for name in names:
-            os.kill(self.pid(name), signal.SIGKILL)
+            os.kill(self.pid(name), by)
+            self._killed.add(self.pid(name))
+
+    async def _killed_have_exited(self) -> None:
+        """Until its last thread has exited, a killed process looks alive to the script, or holds its port and locks."""
+
+        async def exited() -> bool:
+            return not any(map(_has_threads, self._killed))
+
+        await until(exited, f"the processes {sorted(self._killed)} have exited")
+        self._killed.clear()
 
     async def end(self) -> None:
         """Kill all processes that still run, and delete their pid files."""
@@ -261,6 +276,15 @@ class ProcessCluster:
                 row = (replica.applied_index, replica.keys, replica.sha256.hex())
                 found.setdefault(replica.shard_id, {})[f"node-{n}"] = row
         return found
+
+
+def _has_threads(pid: int) -> bool:
+    """The main thread of a process is a zombie before its other threads have exited."""
+    try:
+        state = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0]
+        return state != "Z" or len(os.listdir(f"/proc/{pid}/task")) > 1
+    except (FileNotFoundError, ProcessLookupError):
+        return False
 
 
 async def _run_script(words: Sequence[str], environment: Mapping[str, str], group: int | None) -> tuple[bool, str]:
@@ -376,6 +400,21 @@ async def start_is_refused(cluster: ProcessCluster, name: str) -> str:
     await until(ended, f"{name} does not start")
     written = cluster.log(name)[before:].splitlines(keepends=True)
     return "".join(line for line in written if '"level": "info"' not in line)
+
+
+async def operation_ends(cluster: ProcessCluster, answer: tuple[int, Any]) -> dict[str, Any]:
+    """The operation that an answer of the admin API announced, once it no longer runs."""
+    status, body = answer
+    assert status == 200, body
+    number = body["operation"]["id"]
+
+    async def is_over() -> dict[str, Any] | None:
+        status, now = await cluster.admin("GET", f"/admin/ops/{number}")
+        return now if status == 200 and now["status"] != "RUNNING" else None
+
+    operation: dict[str, Any] = await until(is_over, f"operation {number} ends", 120)
+    print(f"{operation['text']}: {operation['status']}, {operation['outcome']}")
+    return operation
 
 
 class Client:

@@ -33,6 +33,7 @@ KIB_PER_MIB = 1_024
 class Quiet:
     """One call at a time, a put and a get in turn; what failed, and how long each call took."""
 
+    pause_s: float
     calls: int = 0
     failures: list[str] = field(default_factory=list)
     took_ms: list[float] = field(default_factory=list)
@@ -57,7 +58,7 @@ class Quiet:
                 self.failures.append(f"{Status.Code.Name(answer.code)}: {answer.message}")
             elif expected != value:
                 self.failures.append(f"read {expected!r}, written {value!r}")
-            await asyncio.sleep(QUIET_PAUSE_S)
+            await asyncio.sleep(self.pause_s)
 
     def percentile_ms(self, share: float) -> float:
         ranked = sorted(self.took_ms)
@@ -65,9 +66,9 @@ class Quiet:
 
 
 @asynccontextmanager
-async def quiet_client(client: Client) -> AsyncIterator[Quiet]:
+async def quiet_client(client: Client, pause_s: float) -> AsyncIterator[Quiet]:
     """It calls while the block runs."""
-    quiet, over = Quiet(), asyncio.Event()
+    quiet, over = Quiet(pause_s), asyncio.Event()
     task = asyncio.create_task(quiet.run(client, over))
     try:
         yield quiet
@@ -140,9 +141,10 @@ def _event(line: str) -> str:
 
 class Siege:
     """Attacks on one member of a cluster. `gateway` serves the quiet client: the attacked one itself, or one behind
-    which it stands."""
+    which it stands. `pause_s`: between the quiet client's calls."""
 
-    def __init__(self, cluster: ProcessCluster, member: str, address: str) -> None:
+    def __init__(self, cluster: ProcessCluster, member: str, address: str, pause_s: float = QUIET_PAUSE_S) -> None:
+        self._pause_s = pause_s
         self.cluster, self.member, self.address = cluster, member, address
 
     async def prepare(self) -> None:
@@ -169,11 +171,11 @@ class Siege:
         once the log holds all these events."""
         pid, client = self.cluster.pid(self.member), Client(self.cluster.gateway_address())
         try:
-            async with quiet_client(client) as alone:
+            async with quiet_client(client, self._pause_s) as alone:
                 await asyncio.sleep(alone_s)
             before, log_before = held(pid), len(self.cluster.log(self.member))
             reset_peak(pid)
-            async with quiet_client(client) as beside:
+            async with quiet_client(client, self._pause_s) as beside:
                 seen = await self._attacked((attack, *also), seconds, until, log_before, full=full)
             after = await self._settled(pid, before)
         finally:

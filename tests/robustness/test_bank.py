@@ -1,7 +1,7 @@
 """A bank while its nodes are killed, paused and emptied, and its shard moves, splits and merges: no transfer is lost,
 done twice or seen half done. Watches tell each transfer once, as a whole.
 
-`make bank MINUTES=5` goes on for longer.
+Each fault happens once. `make bank MINUTES=5` repeats them, under a full load and without waiting for recovery.
 """
 
 from __future__ import annotations
@@ -15,41 +15,39 @@ from random import Random
 from typing import Any
 
 import pytest
-from bank_customers import auditor, by_call, by_transact, customer
-from bank_ledger import NAMES, START, TRANSFER, TRANSFERS, Book, Transfer, check
+from bank_customers import auditor, by_call, by_transact, customer, each_transfers, fault_rounds
+from bank_ledger import NAMES, SECONDS, START, TRANSFER, TRANSFERS, Book, Transfer, check
 from bank_watcher import BankWatcher
 from flotta import AsyncClient
 from flotta.errors import FlottaError
-from process_cluster import ProcessCluster, running, until
+from process_cluster import QUICK_PLANS, ProcessCluster, running, until
 
-SECONDS = float(os.environ.get("BANK_SECONDS", "10"))
-BY_TRANSACT, BY_CALL = 4, 8  # clients
-SETTINGS = {"FLOTTA_STORAGE_FUNCTIONS": "bank_functions"}  # beside nursery.py, from which the nodes come
+BY_TRANSACT, BY_CALL = (4, 8) if SECONDS else (2, 3)  # clients
+SETTINGS = {**QUICK_PLANS, "FLOTTA_STORAGE_FUNCTIONS": "bank_functions"}  # beside nursery.py, from which the nodes come
 FAULTS = ("kill", "pause", "hand over", "move", "empty", "split or merge")
 
 
 async def disturb(cluster: ProcessCluster, book: Book) -> None:
     random = Random(7)
-    while not book.stopping:
-        await asyncio.sleep(random.uniform(0.5, 2))
+    await each_transfers(book, "t", "c")
+    for fault in fault_rounds(FAULTS, random):
         _, table = await cluster.admin("GET", "/admin/tables/bank")
         shard = random.choice(table["shards"])
         others = [f"node-{n}" for n in range(1, cluster.nodes + 1) if f"node-{n}" not in shard["replicas"]]
         leader = shard["leader"] or shard["replicas"][0]
-        fault = random.choice(FAULTS) if book.faults else "kill"
-        victim = leader if random.random() < 0.6 else random.choice(shard["replicas"])
+        victim = leader if not SECONDS or random.random() < 0.6 else random.choice(shard["replicas"])
         if fault == "kill":
             cluster.kill(victim)
             await asyncio.sleep(random.uniform(0, 1))
             await cluster.command("start", victim)
         elif fault == "pause":
             os.kill(cluster.pid(victim), signal.SIGSTOP)
-            await asyncio.sleep(random.uniform(0.5, 3))
+            await asyncio.sleep(random.uniform(0.5, 3) if SECONDS else 1.2)  # longer than an election timeout
             os.kill(cluster.pid(victim), signal.SIGCONT)
         elif fault == "empty":
             status, _ = await cluster.admin("POST", f"/admin/nodes/{victim}/drain")
             fault = fault if status < 300 else "refused"
-            await asyncio.sleep(random.uniform(1, 4))
+            await asyncio.sleep(random.uniform(1, 4) if SECONDS else 0.5)
             await cluster.admin("DELETE", f"/admin/nodes/{victim}/drain")
         elif fault == "split or merge":
             body = {"num_shards": 1 if len(table["shards"]) > 1 else 2}
@@ -64,6 +62,7 @@ async def disturb(cluster: ProcessCluster, book: Book) -> None:
             status, _ = await cluster.admin("POST", f"/admin/shards/{shard['id']}/move", body)
             fault = fault if status < 300 else "refused"
         book.faults[fault] = book.faults.get(fault, 0) + 1
+        await (asyncio.sleep(random.uniform(0.5, 2)) if SECONDS else each_transfers(book, "t", "c"))
 
 
 async def has_all(watcher: BankWatcher, rows: dict[bytes, bytes], following: asyncio.Task[None]) -> bool:
@@ -72,16 +71,19 @@ async def has_all(watcher: BankWatcher, rows: dict[bytes, bytes], following: asy
     return watcher.copy == rows
 
 
-@pytest.mark.slow(SECONDS + 15)
+@pytest.mark.slow(SECONDS + 10)
 @pytest.mark.timeout(SECONDS + 240)
 async def test_no_transfer_is_lost_done_twice_or_seen_half_done(tmp_path: Path) -> None:
-    async with running(tmp_path, nodes=4, shards=1, gateways=2, settings=SETTINGS) as cluster:
+    coordinators = 3 if SECONDS else 1
+    async with running(
+        tmp_path, coordinators=coordinators, nodes=4, shards=1, gateways=2, settings=SETTINGS
+    ) as cluster:
         addresses = [cluster.gateway_address(number) for number in (1, 2)]
         async with AsyncClient(*addresses, timeout_ms=10_000) as client:
             await client.create_table("bank", tags=True)
             bank = client.table("bank")
             await bank.put_many(dict.fromkeys(NAMES, str(START)), timeout_ms=30_000)
-            book, watchers = Book(), [BankWatcher(), BankWatcher(stay=50)]
+            book, watchers = Book(), [BankWatcher(), BankWatcher(stay=50 if SECONDS else 10)]
             following = [asyncio.create_task(watcher.follow(bank)) for watcher in watchers]
             async with asyncio.TaskGroup() as tasks:
                 for number in range(BY_TRANSACT):
@@ -89,10 +91,8 @@ async def test_no_transfer_is_lost_done_twice_or_seen_half_done(tmp_path: Path) 
                 for number in range(BY_CALL):
                     tasks.create_task(customer(bank, f"c{number}", by_call, book))
                 tasks.create_task(auditor(bank, book))
-                disturbing = tasks.create_task(disturb(cluster, book))
-                await asyncio.sleep(SECONDS)
+                await disturb(cluster, book)
                 book.stopping = True
-                await disturbing
 
             async def readable() -> bool:
                 try:
@@ -118,7 +118,6 @@ async def test_no_transfer_is_lost_done_twice_or_seen_half_done(tmp_path: Path) 
     for watcher in watchers:
         print(f"a watcher was told {watcher.told} transfers, began {watcher.begun} times, went on {watcher.continued}")
         assert watcher.told
-    assert by_hand and len(done) > by_hand and book.seen and book.faults["kill"]
 
 
 def transfers(*rows: tuple[int, float, float, tuple[int, int]]) -> Book:

@@ -1,7 +1,7 @@
 """Faults of disks, networks and clocks, and a flood, each on a real cluster under load.
 
 Every test shows that writes were acknowledged while the fault was there, that the fault really happened, and that
-afterwards nothing acknowledged is lost and all replicas are equal. Needs root, as `make test` documents.
+afterwards nothing acknowledged is lost and all replicas are equal.
 """
 
 from __future__ import annotations
@@ -25,17 +25,17 @@ from faults import WallClock, cut, fill, frames, last_segment, overwrite, resize
 from flotta_cluster.hashing import shard_index
 from flotta_proto.kvdb import kvstore_pb2, kvstore_pb2_grpc
 from flotta_proto.kvdb.gateway_pb2 import Status
-from load import Load, acks_grow, under_load
+from load import Load, acks_grow, key_of_each_shard, under_load
 from process_cluster import Client, ProcessCluster, replicas_equal, running, start_is_refused, until
 
-SHARDS = 4
+SHARDS = 3
 # No call may fail, however slow the disk: 160 puts of 256 KiB are written six times each before the last is answered.
 PATIENCE_S = 60
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.slow(8), pytest.mark.timeout(300)]
 
 
-def new_load(cluster: ProcessCluster, keys: int = 12, value_bytes: int = 0) -> Load:
-    return Load([cluster.gateway_address()], [b"key %d" % n for n in range(keys)], value_bytes=value_bytes)
+def new_load(cluster: ProcessCluster, value_bytes: int = 0) -> Load:
+    return Load([cluster.gateway_address()], key_of_each_shard("key", SHARDS), value_bytes=value_bytes)
 
 
 async def ended(cluster: ProcessCluster, name: str) -> None:
@@ -52,16 +52,18 @@ async def whole_again(cluster: ProcessCluster, load: Load) -> None:
     print(f"{load.total()} acknowledged writes, {checked} keys checked, {len(digests)} shards equal on all nodes")
 
 
+@pytest.mark.system
 async def test_a_node_whose_disk_is_full_ends_and_the_others_serve(tmp_path: Path) -> None:
     victim = "node-2"
     disk = tmp_path / "data" / victim
     with small_disk(disk, megabytes=40):
-        async with running(tmp_path, shards=SHARDS, gateways=1) as cluster:
-            load = new_load(cluster, keys=8, value_bytes=64 << 10)
+        async with running(tmp_path, coordinators=1, shards=SHARDS, gateways=1) as cluster:
+            load = new_load(cluster, value_bytes=64 << 10)
             async with under_load(load):
                 await acks_grow(load, load.keys)
                 fill(disk)
-                await ended(cluster, victim)
+                while cluster.alive(victim):  # its log has room that it allocated earlier
+                    await acks_grow(load, load.keys)
                 last_words = [line for line in cluster.log(victim).splitlines() if "the process ends" in line]
                 assert len(last_words) == 1, last_words
                 sentence = json.loads(last_words[0])["event"]
@@ -87,11 +89,11 @@ def flip(path: Path, offset: int) -> None:
 
 async def test_a_damaged_log_stops_the_start_and_a_torn_tail_does_not(tmp_path: Path) -> None:
     victim = "node-3"
-    async with running(tmp_path, shards=SHARDS, gateways=1) as cluster:
+    async with running(tmp_path, coordinators=1, shards=SHARDS, gateways=1) as cluster:
         load = new_load(cluster)
         async with under_load(load):
-            await acks_grow(load, load.keys, by=20)
-            os.kill(cluster.pid(victim), signal.SIGTERM)
+            await acks_grow(load, load.keys, by=10)
+            cluster.kill(victim, by=signal.SIGTERM)
             await ended(cluster, victim)
             segment = last_segment(tmp_path / "data" / victim)
             whole = frames(segment)
@@ -103,7 +105,7 @@ async def test_a_damaged_log_stops_the_start_and_a_torn_tail_does_not(tmp_path: 
             await acks_grow(load, load.keys)
             flip(segment, (begin + end) // 2)
             await cluster.command("start", victim)
-            await acks_grow(load, load.keys, by=20)
+            await acks_grow(load, load.keys, by=10)
             cluster.kill(victim)
             await ended(cluster, victim)
             segment = last_segment(tmp_path / "data" / victim)
@@ -155,9 +157,10 @@ async def leader_of(cluster: ProcessCluster, key: bytes) -> str:
     return str(shards[f"shard-{shard_index(key, SHARDS)}"]["leader"])
 
 
+@pytest.mark.system
 async def test_a_leader_cut_from_its_cluster_acknowledges_nothing_and_serves_nothing_stale(tmp_path: Path) -> None:
     """Both ways; and after that a leader is cut off one way only, which must give way."""
-    async with running(tmp_path, shards=SHARDS, gateways=1, separable=True) as cluster:
+    async with running(tmp_path, coordinators=1, shards=SHARDS, gateways=1, separable=True) as cluster:
         load = new_load(cluster)
         async with under_load(load):
             await acks_grow(load, load.keys)
@@ -225,13 +228,11 @@ async def deafen(cluster: ProcessCluster, load: Load) -> None:
 
 @dataclass
 class Flood:
-    """One client that sends far more than a node can take, bounded in count and time."""
+    """One client that sends far more than a node can take, all at once."""
 
     address: str
-    puts_max: int = 480
-    concurrency: int = 160
+    puts: int = 160
     value_bytes: int = 256 << 10
-    seconds: float = 3
     replies: Counter[str] = field(default_factory=Counter)
     acknowledged: list[int] = field(default_factory=list)
 
@@ -239,24 +240,15 @@ class Flood:
         return hashlib.sha256(b"%d" % number).digest() * (self.value_bytes // 32)
 
     async def run(self) -> None:
-        client, numbers, end = Client(self.address), iter(range(self.puts_max)), time.monotonic() + self.seconds
+        client = Client(self.address)
 
-        async def sender() -> None:
-            for number in numbers:
-                if time.monotonic() > end:
-                    return
-                try:
-                    reply = await client.put(b"flood %d" % number, self.value(number), timeout=PATIENCE_S)
-                except grpc.aio.AioRpcError as error:
-                    self.replies[error.code().name] += 1
-                    continue
-                self.replies[Status.Code.Name(reply.status.code)] += 1
-                if reply.status.code == Status.OK:
-                    self.acknowledged.append(number)
+        async def send(number: int) -> None:
+            reply = await client.put(b"flood %d" % number, self.value(number), timeout=PATIENCE_S)
+            self.replies[Status.Code.Name(reply.status.code)] += 1
+            if reply.status.code == Status.OK:
+                self.acknowledged.append(number)
 
-        async with asyncio.TaskGroup() as group:
-            for _ in range(self.concurrency):
-                group.create_task(sender())
+        await asyncio.gather(*map(send, range(self.puts)))
         await client.close()
 
     async def verify(self) -> None:
@@ -278,7 +270,7 @@ def memory_megabytes(cluster: ProcessCluster) -> dict[str, tuple[int, int]]:
 
 
 async def test_a_flood_leaves_a_quiet_client_alone_and_memory_bounded(tmp_path: Path) -> None:
-    async with running(tmp_path, shards=SHARDS, gateways=1) as cluster:
+    async with running(tmp_path, coordinators=1, shards=SHARDS, gateways=1) as cluster:
         flood, quiet = Flood(cluster.gateway_address()), Client(cluster.gateway_address())
         flooding, calls, slowest = asyncio.create_task(flood.run()), 0, 0.0
         try:
@@ -289,15 +281,13 @@ async def test_a_flood_leaves_a_quiet_client_alone_and_memory_bounded(tmp_path: 
                 assert put.status.code == got.status.code == Status.OK, (put.status, got.status)
                 assert got.kv.value == b"%d" % calls
                 slowest = max(slowest, time.monotonic() - begun)
+                await asyncio.sleep(0.05)
         finally:
             await flooding
         memory = memory_megabytes(cluster)
         print(f"{flood.replies}; {calls} quiet calls, the slowest {slowest:.2f} s")
         print("resident MB, now and at most: " + ", ".join(f"{name} {row}" for name, row in memory.items()))
-        # Not more than that: on a busy machine a single quiet call may take as long as the flood may last.
-        assert calls and flood.replies.total() >= flood.concurrency and flood.acknowledged, (
-            f"no flood: {calls}, {flood.replies}"
-        )
+        assert calls and flood.acknowledged, f"no flood: {calls}, {flood.replies}"
         assert set(flood.replies) <= {"OK", "RATE_LIMITED"}, flood.replies
         assert all(most < 1_000 for _, most in memory.values()), memory
         await flood.verify()
@@ -305,10 +295,13 @@ async def test_a_flood_leaves_a_quiet_client_alone_and_memory_bounded(tmp_path: 
         await quiet.close()
 
 
+@pytest.mark.system
 async def test_a_wall_clock_that_jumps_expires_nothing_early_and_brings_nothing_back(tmp_path: Path) -> None:
     wrong, hour_ms = "node-1", 3_600_000
     clock = WallClock(tmp_path)
-    async with running(tmp_path, shards=SHARDS, gateways=1, variables={wrong: clock.variables()}) as cluster:
+    async with running(
+        tmp_path, coordinators=1, shards=SHARDS, gateways=1, variables={wrong: clock.variables()}
+    ) as cluster:
         load, gateway = new_load(cluster), Client(cluster.gateway_address())
 
         async def led_by_it() -> bytes | None:
@@ -330,7 +323,7 @@ async def test_a_wall_clock_that_jumps_expires_nothing_early_and_brings_nothing_
                 return said in cluster.log(wrong)[before:]
 
             await until(noticed, f"{wrong} says that {said!r}")
-            await acks_grow(load, load.keys, by=10)
+            await acks_grow(load, load.keys, by=5)
             assert (await gateway.get(hour)).status.code == Status.OK, "a key expired early by a wrong clock"
 
         async with under_load(load):

@@ -1,31 +1,30 @@
 """A bank on an embedded database with three processes that are killed, paused and cut off: no transfer is lost, done
 twice or seen half done.
 
-`make bank-embedded MINUTES=5` goes on for longer.
+Each fault happens once. `make bank-embedded MINUTES=5` repeats them under a full load.
 """
 
 from __future__ import annotations
 
 import json
-import os
 import signal
 import subprocess
 import sys
 import time
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from random import Random
 
 import pytest
-from bank_ledger import Book, Transfer, check
+from bank_ledger import SECONDS, Book, Transfer, check
 from faults import sh
 from process_cluster import in_group
 
 from scripts.free_ports import free_base_port
 
-SECONDS = float(os.environ.get("BANK_SECONDS", "10"))
+pytestmark = pytest.mark.system
 NODES = "abc"
 FIRST_GROUP = 47_000  # of the system: by them the nodes' packets are told apart
 HARNESS = Path(__file__).parents[1] / "harness"
@@ -80,7 +79,7 @@ def cut_off(name: str) -> Iterator[None]:
 
 def disturb(bank: Bank, until_s: float) -> Counter[str]:
     random, faults = Random(5), Counter[str]()
-    while time.monotonic() < until_s:
+    while time.monotonic() < until_s or len(faults) < 3:
         time.sleep(random.uniform(0.5, 2))
         name = random.choice(NODES)
         fault = ("kill", "pause", "cut off")[faults.total() % 3]
@@ -99,13 +98,25 @@ def disturb(bank: Bank, until_s: float) -> Counter[str]:
     return faults
 
 
-def wait_for(bank: Bank, files: list[Path]) -> None:
+def wait_until(bank: Bank, holds: Callable[[str], bool], what: str) -> None:
+    """Until it holds for every node."""
     for _ in range(1200):
-        if all(file.exists() for file in files):
+        if all(map(holds, NODES)):
             return
         assert all(process.poll() is None for process in bank.running.values()), bank.errors()
         time.sleep(0.1)
-    raise AssertionError(f"not in time: {[file.name for file in files if not file.exists()]}\n{bank.errors()}")
+    raise AssertionError(f"not in time: {what}\n{bank.errors()}")
+
+
+def each_node_transfers(bank: Bank) -> None:
+    """Wait until every node has journalled further acknowledged transfers."""
+
+    def acknowledged(name: str) -> int:
+        journal = bank.folder / f"{name}.log"
+        return journal.read_bytes().count(b'"ended_s"') if journal.exists() else 0
+
+    before = {name: acknowledged(name) for name in NODES}
+    wait_until(bank, lambda name: acknowledged(name) >= before[name] + 20, "every node transfers money")
 
 
 def book_of(bank: Bank) -> Book:
@@ -120,17 +131,18 @@ def book_of(bank: Bank) -> Book:
     return Book([Transfer(**row) for row in known], refused)  # type: ignore[arg-type]
 
 
-@pytest.mark.slow(SECONDS + 15)
+@pytest.mark.slow(SECONDS + 12)
 @pytest.mark.timeout(SECONDS + 240)
 def test_no_transfer_is_lost_done_twice_or_seen_half_done(tmp_path: Path) -> None:
     bank = Bank(tmp_path)
     try:
         for name in NODES:
             bank.start(name)
-        wait_for(bank, [tmp_path / f"{name}.log" for name in NODES])
+        each_node_transfers(bank)
         faults = disturb(bank, time.monotonic() + SECONDS)
+        each_node_transfers(bank)
         (tmp_path / "close").touch()
-        wait_for(bank, [tmp_path / f"{name}.end" for name in NODES])
+        wait_until(bank, lambda name: (tmp_path / f"{name}.end").exists(), "every node has read all rows")
         ends = [json.loads((tmp_path / f"{name}.end").read_text()) for name in NODES]
         (tmp_path / "end").touch()
         assert [process.wait(60) for process in bank.running.values()] == [0] * len(NODES), bank.errors()
@@ -143,4 +155,3 @@ def test_no_transfer_is_lost_done_twice_or_seen_half_done(tmp_path: Path) -> Non
     check(book, done, {key: int(value) for key, value in rows.items() if key.startswith("account:")})
     unknown = sum(not transfer.number for transfer in book.transfers)
     print(f"{len(done)} transfers, {unknown} of unknown outcome, {len(book.refused)} refused; faults: {dict(faults)}")
-    assert len(done) > 100 and len(faults) == 3

@@ -10,6 +10,8 @@ import pytest
 from faults import fill, small_disk
 from flotta_replica.rocks_engine import RocksEngine
 
+pytestmark = pytest.mark.system
+
 
 def test_dropped_spaces_wait_for_room_to_be_deleted_in(tmp_path: Path) -> None:
     disk = tmp_path / "disk"

@@ -15,6 +15,7 @@ from flotta_proto.flotta.storage_pb2 import CompactRequest
 from flotta_runtime.errors import StartupError
 from storage_cluster import METADATA, Cluster, Code, delete, get, put
 
+pytestmark = pytest.mark.system
 NODES = ["node-1", "node-2", "node-3"]
 MEGABYTES = 160
 SHARDS = 2
@@ -46,7 +47,7 @@ async def delete_all(cluster: Cluster, keys: list[bytes]) -> None:
             assert {code for code in codes if code not in NO_LEADER} | set(later) == {Code.OK}
 
 
-@pytest.mark.slow
+@pytest.mark.slow(8)
 async def test_disks_that_are_full_of_rows_are_emptied_by_deletes(tmp_path: Path) -> None:
     with ExitStack() as disks:
         for node_id in NODES:

@@ -9,7 +9,6 @@ a channel that waits before it connects again knows of none.
 from __future__ import annotations
 
 import asyncio
-import os
 import signal
 import time
 from collections import Counter
@@ -27,17 +26,17 @@ from process_cluster import ProcessCluster, replicas_equal, running, until
 
 from scripts.free_ports import HTTP_OFFSET
 
-WORKERS = 8
-SHARDS = 4
+WORKERS = 4
+SHARDS = 2
 ENOUGH = 3  # exchanges of each worker between two events; the first of them may have begun before
-PAUSE_S = 0.06  # of a worker between two exchanges
-CALM_PAUSE_S = 0.2  # the same while a process starts, which needs the machine
+BUSY_PAUSE_S = 0.03  # of a worker between two exchanges while a process stops
+CALM_PAUSE_S = 0.3  # at all other times
 SPREADING = [
     ("grpc.service_config", '{"loadBalancingConfig": [{"round_robin": {}}]}'),
     *((f"grpc.{which}_reconnect_backoff_ms", 200) for which in ("initial", "min", "max")),
 ]
 TIMEOUT_S = 15
-pytestmark = [pytest.mark.slow(30), pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.slow(6), pytest.mark.timeout(300)]
 
 Exchange = Callable[[bytes, bytes], Awaitable[None]]
 """Put a value under a key and read it back; raises if either fails."""
@@ -52,7 +51,7 @@ class Callers:
     calls: list[int] = field(default_factory=lambda: [0] * WORKERS)  # of each worker
     failures: list[str] = field(default_factory=list)
     longest_s: float = 0
-    pause_s: float = PAUSE_S
+    pause_s: float = CALM_PAUSE_S
 
     async def run(self, stopping: asyncio.Event) -> None:
         async with asyncio.TaskGroup() as group:
@@ -129,16 +128,23 @@ async def flowing(callers: list[Callers]) -> None:
     await until(enough, f"{ENOUGH} exchanges of every worker")
 
 
-async def terminate(cluster: ProcessCluster, name: str) -> float:
-    """SIGTERM; how long it took to end."""
-    begun = time.monotonic()
-    os.kill(cluster.pid(name), signal.SIGTERM)
+async def terminate(cluster: ProcessCluster, name: str, callers: list[Callers]) -> float:
+    """SIGTERM, with many calls before and after it; how long it took to end."""
 
     async def gone() -> bool:
         return not cluster.alive(name)
 
+    for caller in callers:
+        caller.pause_s = BUSY_PAUSE_S
+    await flowing(callers)
+    begun = time.monotonic()
+    cluster.kill(name, by=signal.SIGTERM)
     await until(gone, f"{name} has ended")
-    return time.monotonic() - begun
+    took_s = time.monotonic() - begun
+    await flowing(callers)
+    for caller in callers:
+        caller.pause_s = CALM_PAUSE_S
+    return took_s
 
 
 async def page(port: int, path: str) -> list[bytes]:
@@ -151,18 +157,14 @@ async def page(port: int, path: str) -> list[bytes]:
         writer.close()
 
 
-async def start_again(cluster: ProcessCluster, name: str, port: int, callers: list[Callers]) -> None:
-    """Back, and /readyz says so. Calls go on meanwhile, but fewer."""
+async def start_again(cluster: ProcessCluster, name: str, port: int) -> None:
+    """Back, and /readyz says so."""
 
     async def ready() -> bool:
         return (await page(port, "/readyz"))[0].split()[1] == b"200"
 
-    for caller in callers:
-        caller.pause_s = CALM_PAUSE_S
     await cluster.command("start", name)
     await until(ready, f"{name} is ready")
-    for caller in callers:
-        caller.pause_s = PAUSE_S
 
 
 async def reached(port: int) -> None:
@@ -190,19 +192,15 @@ def none_failed(*callers: Callers) -> None:
 async def test_gateways_that_stop_lose_no_call(tmp_path: Path, transport: Transport) -> None:
     """The first one is back when the second one stops, so both clients must return to it."""
     ended: list[tuple[str, float]] = []
-    async with running(tmp_path, shards=SHARDS, gateways=2, transport=transport) as cluster:
+    async with running(tmp_path, coordinators=1, nodes=1, shards=1, gateways=2, transport=transport) as cluster:
         first, second = cluster.gateway_port, cluster.gateway_port + 1
         async with both_clients([cluster.gateway_address(1), cluster.gateway_address(2)]) as callers:
             await reached(first)
             await reached(second)
-            await flowing(callers)
-            ended.append(("gateway", await terminate(cluster, "gateway")))
-            await flowing(callers)
-            await start_again(cluster, "gateway", first, callers)
+            ended.append(("gateway", await terminate(cluster, "gateway", callers)))
+            await start_again(cluster, "gateway", first)
             await reached(first)
-            await flowing(callers)
-            ended.append(("gateway-2", await terminate(cluster, "gateway-2")))
-            await flowing(callers)
+            ended.append(("gateway-2", await terminate(cluster, "gateway-2", callers)))
         told(callers, ended, transport)
         # grpcio's server cancels a call now and then that comes while it stops: only a client that sends it again by
         # itself does not see that.
@@ -222,15 +220,13 @@ async def leader(cluster: ProcessCluster) -> str:
 async def test_storage_nodes_that_stop_hand_over_first_and_lose_no_call(tmp_path: Path) -> None:
     """A leader that stops waits until a follower is close to its log. The second node may hand over to the first."""
     ended: list[tuple[str, float]] = []
-    async with running(tmp_path, shards=SHARDS, gateways=2) as cluster:
+    async with running(tmp_path, coordinators=1, shards=SHARDS, gateways=2) as cluster:
         async with both_clients([cluster.gateway_address(1), cluster.gateway_address(2)]) as callers:
             for _ in range(2):
-                await flowing(callers)
                 name = await leader(cluster)
-                ended.append((name, await terminate(cluster, name)))
+                ended.append((name, await terminate(cluster, name, callers)))
                 assert "stopping as a leader" not in cluster.log(name), "a leadership was not handed over"
-                await flowing(callers)
-                await start_again(cluster, name, cluster.port(name), callers)
+                await start_again(cluster, name, cluster.port(name))
         told(callers, ended, "links")
         none_failed(*callers)
         await replicas_equal(cluster)

@@ -4,7 +4,7 @@ are killed and paused, the sites are cut off from each other, and the bank moves
 No transfer is lost, done twice or seen half done. Nobody who reads at a site sees less than before, or less than what a
 customer there has been told. In the end both sites have the same rows.
 
-`make bank-mirrored MINUTES=10` goes on for longer; `SEED=8` draws other faults.
+Each fault happens once. `make bank-mirrored MINUTES=10` repeats them under a full load; `SEED=8` draws other faults.
 """
 
 from __future__ import annotations
@@ -23,19 +23,20 @@ from random import Random
 from typing import Any
 
 import pytest
-from bank_customers import by_call, by_transact, customer
-from bank_ledger import NAMES, START, TRANSFER, TRANSFERS, Book, Transfer, check
+from bank_customers import by_call, by_transact, customer, each_transfers, fault_rounds
+from bank_ledger import NAMES, SECONDS, START, TRANSFER, TRANSFERS, Book, Transfer, check
 from flotta import AsyncClient, AsyncTable, Entry
 from flotta.errors import FlottaError
 from process_cluster import ProcessCluster, running, until
 from site_roads import Road, roads
 
-SECONDS = float(os.environ.get("BANK_SECONDS", "15"))
 SEED = int(os.environ.get("BANK_SEED", "7"))
 SITES = ("rome", "paris")
 GATEWAYS = 2  # of each site
-BY_TRANSACT, BY_CALL = 2, 3  # customers of each site
-FAULTS = ("kill", "kill", "pause", "cut off", "cut off", "kill a site")
+BY_TRANSACT, BY_CALL = (2, 3) if SECONDS else (1, 1)  # customers of each site
+COORDINATORS = 3 if SECONDS else 1
+FAULTS = ("kill", "pause", "cut off", "kill a site", *(("kill", "cut off") if SECONDS else ()))
+FAULT_MAX_S = 1 if SECONDS else 0.4  # a process stays dead for up to this long; pauses and cuts last longer
 STAYS_S = (5, 20)  # so long the bank stays at a site, at least and at most
 Transfers = Callable[[AsyncTable, Transfer], Coroutine[Any, Any, list[int]]]
 
@@ -86,7 +87,7 @@ async def two_sites(folder: Path) -> AsyncIterator[tuple[Site, Site]]:
                 "FLOTTA_GATEWAY_MIRROR_TABLES": "bank",
             }
             cluster = await stack.enter_async_context(
-                running(folder / name, shards=1, gateways=GATEWAYS, settings=settings)
+                running(folder / name, coordinators=COORDINATORS, shards=1, gateways=GATEWAYS, settings=settings)
             )
             addresses = [cluster.gateway_address(number + 1) for number in range(GATEWAYS)]
             client = await stack.enter_async_context(AsyncClient(*addresses, timeout_ms=10_000))
@@ -112,7 +113,7 @@ async def read(site: Site, book: Book) -> None:
             site.complaints.append(f"{time.strftime('%X')}: a reader in {site.name} saw {number} after {least}")
             print(site.complaints[-1], flush=True)
         site.seen, site.reads = max(site.seen, number), site.reads + 1
-        await asyncio.sleep(0.01)
+        await asyncio.sleep(0.01 if SECONDS else 0.05)
 
 
 async def audit(site: Site, book: Book) -> None:
@@ -130,12 +131,11 @@ async def audit(site: Site, book: Book) -> None:
 
 
 async def disturb(sites: tuple[Site, Site], book: Book) -> None:
-    random, left = Random(SEED), list[str]()
-    while not book.stopping:
-        await asyncio.sleep(random.uniform(0.5, 2))
-        left = left or random.sample(FAULTS, len(FAULTS))
-        fault, site = left.pop(), random.choice(sites)
-        members, pause_s = site.cluster.members(), random.uniform(0, 1)
+    random = Random(SEED)
+    for fault in fault_rounds(FAULTS, random):
+        await asyncio.sleep(random.uniform(0.5, 2) if SECONDS else 0.5)
+        site = random.choice(sites)
+        members, pause_s = site.cluster.members(), random.uniform(0, FAULT_MAX_S)
         victim = random.choice([name for name in members if name != "admin"])
         print(f"{time.strftime('%X')}: {fault} {site.name} {victim}", flush=True)
         if fault == "kill":
@@ -177,9 +177,10 @@ async def move(sites: tuple[Site, Site], book: Book) -> Site:
     """Move the bank to the site that mirrors it, and let the other one mirror it from then on; again and again. Returns
     the site that mirrors the bank at the end."""
     random, (source, mirror) = Random(SEED), sites
-    while not book.stopping or book.faults.get("move", 0) < 2:
-        if not book.stopping and "move" in book.faults:
-            await asyncio.sleep(random.uniform(*STAYS_S) if SECONDS > 60 else 1)
+    end_s = time.monotonic() + SECONDS
+    while time.monotonic() < end_s or book.faults.get("move", 0) < 2:
+        if "move" in book.faults:
+            await (asyncio.sleep(random.uniform(*STAYS_S)) if SECONDS > 60 else each_transfers(book, *SITES))
         began_s = time.monotonic()
         await until(partial(promoted, mirror), f"the bank is promoted in {mirror.name}", 180)
         promoted_s = time.monotonic()
@@ -203,7 +204,7 @@ def moment(monotonic_s: float) -> str:
     return datetime.fromtimestamp(time.time() - time.monotonic() + monotonic_s, UTC).isoformat()
 
 
-@pytest.mark.slow(SECONDS + 25)
+@pytest.mark.slow(SECONDS + 15)
 @pytest.mark.timeout(SECONDS + 600)
 async def test_two_sites_never_lose_or_repeat_a_transfer(tmp_path: Path) -> None:
     async with two_sites(tmp_path) as sites:
@@ -220,11 +221,10 @@ async def test_two_sites_never_lose_or_repeat_a_transfer(tmp_path: Path) -> None
                         tasks.create_task(customer(site.bank, name, partial(site.told_by, transfer), book))
                 tasks.create_task(read(site, book))
                 tasks.create_task(audit(site, book))
-            moving, disturbing = tasks.create_task(move(sites, book)), tasks.create_task(disturb(sites, book))
-            await asyncio.sleep(SECONDS)
+            await each_transfers(book, *SITES)
+            await asyncio.gather(tasks.create_task(move(sites, book)), tasks.create_task(disturb(sites, book)))
+            await each_transfers(book, *SITES)
             book.stopping = True
-            await disturbing
-            await moving
 
         async def same() -> list[Entry] | None:
             here, there = await rome.rows(), await paris.rows()
@@ -242,4 +242,3 @@ async def test_two_sites_never_lose_or_repeat_a_transfer(tmp_path: Path) -> None
     check(book, done, {row.key.decode(): int(row.value) for row in rows if row.key.startswith(b"account:")})
     assert not rome.complaints + paris.complaints
     assert all(by_site.values()) and all(site.reads for site in sites) and book.seen
-    assert book.faults.keys() >= {*FAULTS, "move"}

@@ -26,7 +26,7 @@ FLOODS = {
 """What is cut or slowed down at once, and the line in the log."""
 GIVEN_UP = {"a client leaves its requests unfinished", "a client does not read its reply"}
 """After `stall_ms`, 20 s."""
-pytestmark = [pytest.mark.slow(40), pytest.mark.timeout(450)]
+pytestmark = [pytest.mark.slow(30), pytest.mark.timeout(450)]
 
 
 def held(outcome: Outcome, fresh: Held) -> list[str]:
@@ -42,14 +42,14 @@ async def test_floods_are_cut_and_who_stands_still_is_given_up_and_both_are_told
     reads: all at the same time, until the server has had enough."""
     standing = [BY_NAME[name] for name in ("half-frame", "half-message", "gives-no-window", "reads-nothing")]
     outcomes: list[Outcome] = []
-    async with running(tmp_path, gateways=1, transport="native") as cluster:
-        besieged = Siege(cluster, "gateway", cluster.gateway_address())
+    async with running(tmp_path, coordinators=1, nodes=1, shards=1, gateways=1, transport="native") as cluster:
+        besieged = Siege(cluster, "gateway", cluster.gateway_address(), pause_s=0.2)
         await besieged.prepare()
         for name, event in FLOODS.items():
             full = name == "flood"
-            outcomes.append(await besieged.carry_out(BY_NAME[name], MOST_S, full=full, alone_s=0.3, until={event}))
+            outcomes.append(await besieged.carry_out(BY_NAME[name], MOST_S, full=full, alone_s=0.05, until={event}))
             assert event in held(outcomes[-1], outcomes[0].before), name
         outcome = await besieged.carry_out(
-            BY_NAME["streams"], MOST_S, full=False, alone_s=0.3, also=standing, until=GIVEN_UP
+            BY_NAME["streams"], MOST_S, full=False, alone_s=0.05, also=standing, until=GIVEN_UP
         )
         assert set(held(outcome, outcomes[0].before)) >= GIVEN_UP

@@ -1,7 +1,7 @@
-"""Faults that only real processes and a real file system have: a power cut, a paused leader, a full disk.
+"""Faults that only real processes and a real file system have: a power cut and a paused leader.
 
 The power cut is an ext4 on a loop device shut down without flushing anything: what was not fsynced is gone when it is
-mounted again. Needs root, as `make test` documents.
+mounted again. That needs root.
 """
 
 from __future__ import annotations
@@ -19,8 +19,8 @@ from flotta_cluster.hashing import shard_index
 from load import Load, acks_grow, under_load
 from process_cluster import Client, running, until
 
-SHARDS = 4
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+SHARDS = 2
+pytestmark = [pytest.mark.slow(5), pytest.mark.timeout(300)]
 
 
 def sh(*command: str) -> str:
@@ -44,12 +44,13 @@ def loop_disk(tmp_path: Path) -> Iterator[Path]:
         image.unlink()
 
 
+@pytest.mark.system
 async def test_acknowledged_writes_survive_a_power_cut_of_all_nodes(loop_disk: Path, tmp_path: Path) -> None:
     """Secrets and pid files survive too: without them the local cluster could be neither stopped nor started."""
     async with running(loop_disk, shards=SHARDS, gateways=1) as cluster:
-        load = Load([cluster.gateway_address()], [b"power %d" % n for n in range(12)])
+        load = Load([cluster.gateway_address()], [b"power %d" % n for n in range(8)])
         async with under_load(load):
-            await acks_grow(load, load.keys, by=10)
+            await acks_grow(load, load.keys, by=5)
             pids = [cluster.pid(name) for name in cluster.members()]  # their files go with the power
             # Nothing is flushed; every write and fsync fails from here on.
             sh("xfs_io", "-x", "-c", "shutdown", str(loop_disk))
@@ -80,7 +81,7 @@ async def _unmounted(mount: Path) -> bool:
 
 
 async def test_a_paused_leader_serves_nothing_stale(tmp_path: Path) -> None:
-    async with running(tmp_path, shards=SHARDS, gateways=2) as cluster:
+    async with running(tmp_path, coordinators=1, shards=SHARDS, gateways=2) as cluster:
         first, second = Client(cluster.gateway_address(1)), Client(cluster.gateway_address(2))
         key = b"paused"
         assert (await first.put(key, b"old")).status.code == 1

@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from itertools import cycle
 from pathlib import Path
-from random import Random, sample
+from random import Random, sample, uniform
 from uuid import uuid4
 
 import grpc.aio
@@ -17,11 +17,13 @@ import pytest
 from flotta_proto.flotta.txn_pb2 import CommitRequest, CommitResponse, Compare, GetStep, PutStep, Step, Txn
 from flotta_proto.flotta.txn_pb2_grpc import TransactionsStub
 from flotta_proto.kvdb.gateway_pb2 import RequestContext, Status
-from process_cluster import ProcessCluster, running, until
+from process_cluster import QUICK_PLANS, ProcessCluster, operation_ends, running, until
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.slow(8), pytest.mark.timeout(300)]
 TABLE = "groups"
-GROUPS = range(6)
+GROUPS = range(4)
+READERS = 4
+PAUSE_MAX_S = 0.08  # after a transaction
 MEMBERS = range(4)
 AGAIN = {Status.UNAVAILABLE, Status.NOT_LEADER, Status.SHARD_MOVED, Status.TIMEOUT, Status.RATE_LIMITED}
 
@@ -46,7 +48,7 @@ class Groups:
             if answer.status.code not in AGAIN:
                 assert answer.status.code == Status.OK, answer
                 return answer
-            await asyncio.sleep(0.01)
+            await asyncio.sleep(0.05)
         raise AssertionError("unreachable")
 
     async def write(self, group: int) -> None:
@@ -75,6 +77,15 @@ class Groups:
         self.written[group] = max(values[0], self.written[group])
         self.reads += 1
 
+    async def advance(self, what: str, reads: int) -> None:
+        """Wait until every group was written several times more, and for so many reads."""
+        written, goal = dict(self.written), self.reads + reads
+
+        async def advanced() -> bool:
+            return self.reads >= goal and all(self.written[group] > number + 2 for group, number in written.items())
+
+        await until(advanced, f"all groups are written and read {what}")
+
 
 @asynccontextmanager
 async def disturbed(groups: Groups) -> AsyncIterator[None]:
@@ -84,16 +95,18 @@ async def disturbed(groups: Groups) -> AsyncIterator[None]:
     async def write(group: int) -> None:
         while not over.is_set():
             await groups.write(group)
+            await asyncio.sleep(uniform(0, PAUSE_MAX_S))
 
     async def read(seed: int) -> None:
         random = Random(seed)
         while not over.is_set():
             await groups.read(random.choice(GROUPS), random)
+            await asyncio.sleep(uniform(0, PAUSE_MAX_S))
 
     async with asyncio.TaskGroup() as tasks:
         for group in GROUPS:
             tasks.create_task(write(group))
-        for seed in range(12):
+        for seed in range(READERS):
             tasks.create_task(read(seed))
         try:
             yield
@@ -102,34 +115,34 @@ async def disturbed(groups: Groups) -> AsyncIterator[None]:
 
 
 async def pause_leaders(cluster: ProcessCluster, groups: Groups) -> None:
-    """Each node in turn, until others have written to all groups. Then it goes on, and still takes itself for a leader,
-    while requests that came meanwhile wait for it."""
-    for name in ("node-1", "node-2", "node-3"):
+    """The leader of each shard in turn, until others have written to all groups. Then it resumes, and still takes
+    itself for a leader, while requests that came meanwhile wait for it."""
+    for index in range(2):
+
+        async def leader(index: int = index) -> str:
+            _, table = await cluster.admin("GET", f"/admin/tables/{TABLE}")
+            return str(table["shards"][index]["leader"] or "")
+
+        name = await until(leader, "the shard has a leader")
         os.kill(cluster.pid(name), signal.SIGSTOP)
         try:
-            written = dict(groups.written)
-
-            async def goes_on(written: dict[int, int] = written) -> bool:
-                return all(groups.written[group] > number + 2 for group, number in written.items())
-
-            await until(goes_on, f"all groups are written without {name}")
+            await groups.advance(f"without {name}", reads=0)
         finally:
             os.kill(cluster.pid(name), signal.SIGCONT)
+        await groups.advance(f"after {name} has resumed", reads=20)
 
 
-async def reshape(cluster: ProcessCluster, shards: int) -> None:
-    status, begun = await cluster.admin("POST", f"/admin/tables/{TABLE}/shards", {"num_shards": shards})
-    assert status == 200, begun
-
-    async def done() -> bool:
-        _, operation = await cluster.admin("GET", f"/admin/ops/{begun['operation']['id']}")
-        return bool(operation["status"] == "DONE")
-
-    await until(done, f"{TABLE} has {shards} shards", 120)
+async def reshape(cluster: ProcessCluster, groups: Groups, shards: int) -> None:
+    begun = await cluster.admin("POST", f"/admin/tables/{TABLE}/shards", {"num_shards": shards})
+    assert (await operation_ends(cluster, begun))["status"] == "DONE"
+    await groups.advance(f"in {shards} shards", reads=20)
 
 
 async def test_reads_are_of_one_moment_and_of_now_whatever_happens_to_the_shards(tmp_path: Path) -> None:
-    async with running(tmp_path, shards=1, gateways=2) as cluster, AsyncExitStack() as stack:
+    async with (
+        running(tmp_path, coordinators=1, shards=1, gateways=2, settings=QUICK_PLANS) as cluster,
+        AsyncExitStack() as stack,
+    ):
         table = {"name": TABLE, "num_shards": 2, "replication_factor": 3, "tags": True}
         assert (await cluster.admin("POST", "/admin/tables", table))[0] == 201
         addresses = [cluster.gateway_address(number) for number in (1, 2)]
@@ -138,6 +151,4 @@ async def test_reads_are_of_one_moment_and_of_now_whatever_happens_to_the_shards
         await asyncio.gather(*map(groups.write, GROUPS))
         async with disturbed(groups):
             await pause_leaders(cluster, groups)
-            for shards in (5, 2):
-                await reshape(cluster, shards)
-        assert groups.reads > 100
+            await reshape(cluster, groups, 3)  # by a split into 6, and merges

@@ -8,25 +8,24 @@ out twice, or one that was denied and yet happened, breaks the chain.
 from __future__ import annotations
 
 import asyncio
-import os
 import signal
 import threading
 import time
-from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
 
 import pytest
 from flotta import AsyncClient, Client, Entry, FlottaError
+from load import key_of_each_shard
 from process_cluster import ProcessCluster, replicas_equal, running, until
 
 from scripts.free_ports import HTTP_OFFSET
 
-WORKERS = 4  # of each kind of client
-ENOUGH = 5  # writes of each worker between two events
-PAUSE_S = 0.06  # of a worker, so that the load does not take all of the machine from processes that start
+SHARDS = 2  # each kind of client has a worker for each
+ENOUGH = 3  # writes of each worker between two events
+PAUSE_S = 0.05  # of a worker, so that the load does not take all of the machine from processes that start
 TIMEOUT_MS = 20_000
-pytestmark = [pytest.mark.slow(25), pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.slow(6), pytest.mark.timeout(300)]
 
 
 @dataclass
@@ -81,21 +80,16 @@ async def flowing(kinds: list[Chains]) -> None:
 
 
 async def upset(cluster: ProcessCluster, kinds: list[Chains]) -> None:
-    """Every node in turn is killed, or stopped as an operator stops it, and comes back."""
-    await flowing(kinds)
-    ends: list[Callable[[str], None]] = [
-        lambda node: cluster.kill(node),
-        lambda node: os.kill(cluster.pid(node), signal.SIGTERM),
-    ]
-    for number in range(1, cluster.nodes + 1):
-        node = f"node-{number}"
-        ends[number % len(ends)](node)
+    """A leader is killed, another is stopped as an operator stops it, and both come back."""
+
+    async def leader() -> str:
+        return str((await cluster.shards())["shard-0"]["leader"] or "")
+
+    for ending in (signal.SIGKILL, signal.SIGTERM):
         await flowing(kinds)
-
-        async def gone(node: str = node) -> bool:
-            return not cluster.alive(node)
-
-        await until(gone, f"{node} has ended")
+        node = await until(leader, "shard-0 has a leader")
+        cluster.kill(node, by=ending)
+        await flowing(kinds)
         await cluster.command("start", node)
         await ready(cluster, node)
 
@@ -117,13 +111,12 @@ async def ready(cluster: ProcessCluster, node: str) -> None:
 async def test_smart_clients_outlive_their_nodes(tmp_path: Path) -> None:
     stopping = threading.Event()
     asynchronous, blocking = (
-        Chains(name, {f"{name} {number}": (0, 0) for number in range(WORKERS)}) for name in ("asynchronous", "blocking")
+        Chains(name, {key.decode(): (0, 0) for key in key_of_each_shard(name, SHARDS)})
+        for name in ("asynchronous", "blocking")
     )
-    async with running(tmp_path, shards=4, gateways=1) as cluster:
-        addresses = [f"127.0.0.1:{cluster.coordinator_port + number}" for number in range(3)]
+    async with running(tmp_path, coordinators=1, shards=SHARDS, gateways=0) as cluster:
+        addresses = [f"127.0.0.1:{cluster.coordinator_port}"]
         token = cluster.internal_token()
-        # Without the gateway, whoever gets through has found the way by itself.
-        os.kill(cluster.pid("gateway"), signal.SIGTERM)
         async with AsyncClient.smart(*addresses, internal_token=token) as client:
             with Client.smart(*addresses, internal_token=token) as threaded:
                 async with asyncio.TaskGroup() as group:

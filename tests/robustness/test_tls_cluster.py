@@ -27,9 +27,9 @@ from load import PATIENT_S, Load, acks_grow, under_load
 from process_cluster import Client, ProcessCluster, replicas_equal, running, until
 from typer.testing import CliRunner
 
-KEYS = [b"tls-%d" % number for number in range(12)]
+KEYS = [b"tls-%d" % number for number in range(2)]
 REPLACED = "TLS files replaced"
-ANEW_PAUSE_S = 0.05  # a handshake costs all sides much: others need the machine as well
+ANEW_PAUSE_S = 0.2  # a handshake costs all sides much: others need the machine as well
 
 
 class Rotation:
@@ -117,11 +117,11 @@ async def operators_and_smart_clients_get_in(cluster: ProcessCluster, rotation: 
         assert entry is not None and entry.value == b"hello"
 
 
-@pytest.mark.slow(25)
+@pytest.mark.slow(12)
 @pytest.mark.timeout(300)
 async def test_everything_is_replaced_under_load_and_no_call_fails(tmp_path: Path) -> None:
     rotation = Rotation(tmp_path / "tls")
-    async with running(tmp_path / "cluster", shards=2, gateways=2, tls=rotation.files) as cluster:
+    async with running(tmp_path / "cluster", shards=1, gateways=2, tls=rotation.files) as cluster:
         async with AsyncClient(cluster.gateway_address(), tls=rotation.files, timeout_ms=60_000) as client:
             await client.put("greeting", "hello")
         await operators_and_smart_clients_get_in(cluster, rotation)

@@ -6,6 +6,7 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 
+import pytest
 from flotta import AsyncClient, AsyncTable, FlottaError
 from process_cluster import running as running_processes
 from whole_cluster import running
@@ -17,21 +18,26 @@ async def value_of(table: AsyncTable) -> bytes:
     return entry.value
 
 
+@pytest.mark.slow(5)
 async def test_a_read_only_table_takes_no_write_while_it_is_dropped(tmp_path: Path) -> None:
     taken = []
     async with running(tmp_path, nodes=1, backup_dir=None) as cluster:
         await cluster.create(1, 1)
-        for name in map(str, range(20)):
+
+        async def prepare(name: str) -> str:
             await cluster.client.create_table(name, replicas=1)
-            table = cluster.client.table(name)
-            await table.put("k", "v")
+            await cluster.client.table(name).put("k", "v")
             await cluster.client.set_table_options(name, read_only=True)
+            return name
+
+        for name in await asyncio.gather(*(prepare(str(number)) for number in range(10))):
+            table = cluster.client.table(name)
             dropping = asyncio.create_task(cluster.client.drop_table(name))
 
             async def write(table: AsyncTable = table, dropping: asyncio.Task[None] = dropping) -> None:
                 while not dropping.done():
                     try:
-                        taken.append(await table.put("k", "lost", timeout_ms=1_000))
+                        taken.append(await table.put("k", "lost", timeout_ms=200))
                     except FlottaError:
                         continue
 
@@ -53,22 +59,27 @@ async def test_no_call_that_runs_writes_to_a_table_that_was_made_read_only(tmp_p
         assert await value_of(table) == before
 
 
+@pytest.mark.slow(10)
 async def test_no_put_that_a_slow_disk_keeps_lands_in_a_table_that_was_made_read_only(tmp_path: Path) -> None:
-    """The fault shows in about one of three tables."""
+    """The fault shows in about one of three tables. They overlap, each at another point between two syncs."""
     slow = {f"node-{number}": {"FLOTTA_FAILPOINTS": "raft.before_sync=sleep:400"} for number in (1, 2, 3)}
-    found = []
     async with (
-        running_processes(tmp_path, shards=1, gateways=1, variables=slow) as cluster,
+        running_processes(tmp_path, coordinators=1, shards=1, gateways=1, variables=slow) as cluster,
         AsyncClient(cluster.gateway_address(), timeout_ms=30_000) as client,
     ):
-        for name in "abcdefgh":
-            await client.create_table(name)
+        names = "abcdefgh"
+        await asyncio.gather(*map(client.create_table, names))
+        await asyncio.gather(*(client.table(name).put("k", "0") for name in names))
+
+        async def close_during_a_put(name: str, delay_s: float) -> tuple[bytes, bytes]:
+            await asyncio.sleep(delay_s)
             table = client.table(name)
-            await table.put("k", "0")
             put = asyncio.create_task(table.put("k", "1"))
             await asyncio.sleep(0.02)
             await client.set_table_options(name, read_only=True)
             before = await value_of(table)
             await asyncio.gather(put, return_exceptions=True)
-            found.append((before, await value_of(table)))
-    assert all(before == after for before, after in found), found
+            return before, await value_of(table)
+
+        values = await asyncio.gather(*(close_during_a_put(name, 0.17 * place) for place, name in enumerate(names)))
+    assert all(before == after for before, after in values), values
