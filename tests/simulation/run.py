@@ -8,6 +8,7 @@ A replay runs the seed twice, the second time in silence, and fails if the two t
 from __future__ import annotations
 
 import argparse
+import gc
 import sys
 import time
 from pathlib import Path
@@ -46,6 +47,8 @@ def main() -> int:
     parser.add_argument("--locks", action="store_true", help="the SDK's lock client against a cluster")
     parser.add_argument("--mirrored", action="store_true", help="only seeds with a second cluster, with --cluster")
     options = parser.parse_args()
+    gc.freeze()  # the modules live to the end
+    gc.set_threshold(50_000, 20, 20)
     simulator = LOCKS if options.locks else CLUSTER if options.cluster else SHARDS
     if options.seed is not None:
         return replay(simulator, options.seed, quiet=options.quiet, once=options.once)

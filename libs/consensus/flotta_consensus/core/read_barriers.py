@@ -173,6 +173,8 @@ class Barriers:
     def requests(self, now_ms: int) -> list[tuple[int, int]]:
         """(group, request id) for each ReadIndex request to make now."""
         made: list[tuple[int, int]] = []
+        if not self._asking:  # nearly always
+            return made
         for group, reads in list(self._asking.items()):
             if reads.wants_request(now_ms):
                 made.append((group, self._new_id()))

@@ -5,9 +5,10 @@ Invariants: time never goes back, and a cancelled event never runs.
 
 from __future__ import annotations
 
-import heapq
 import random
 from collections.abc import Callable
+from heapq import heappop, heappush
+from typing import Any
 
 US_PER_MS = 1_000
 US_PER_S = 1_000_000
@@ -18,17 +19,14 @@ def stream(seed: int, name: str) -> random.Random:
     return random.Random(f"flotta-sim/{seed}/{name}")
 
 
-class ScheduledEvent:
-    """A scheduled callback. A cancelled one does nothing."""
+class ScheduledEvent(list[Any]):
+    """A scheduled callback: `[time, number of its arrival, action]`. A list is built and compared without running
+    Python code, which matters at tens of thousands of events for each seed."""
 
-    __slots__ = ("action", "at_us")
-
-    def __init__(self, at_us: int, action: Callable[[], None]) -> None:
-        self.at_us = at_us
-        self.action: Callable[[], None] | None = action
+    __slots__ = ()
 
     def cancel(self) -> None:
-        self.action = None
+        self[2] = None
 
 
 class Scheduler:
@@ -37,7 +35,7 @@ class Scheduler:
     def __init__(self) -> None:
         self.now_us = 0
         self.steps = 0
-        self._heap: list[tuple[int, int, ScheduledEvent]] = []
+        self._heap: list[ScheduledEvent] = []
         self._arrivals = 0
 
     @property
@@ -46,9 +44,9 @@ class Scheduler:
 
     def at(self, at_us: int, action: Callable[[], None]) -> ScheduledEvent:
         """Schedule `action` for this time. If the time has passed, the event is due now, behind the others of now."""
-        event = ScheduledEvent(max(at_us, self.now_us), action)
         self._arrivals += 1
-        heapq.heappush(self._heap, (event.at_us, self._arrivals, event))
+        event = ScheduledEvent((at_us if at_us > self.now_us else self.now_us, self._arrivals, action))
+        heappush(self._heap, event)
         return event
 
     def after(self, delay_us: int, action: Callable[[], None]) -> ScheduledEvent:
@@ -61,7 +59,7 @@ class Scheduler:
             raise ValueError(f"period_us {period_us} must be positive")
 
         def again() -> None:
-            self.after(period_us, again)
+            self.at(self.now_us + period_us, again)
             action()
 
         self.after(period_us if first_us is None else first_us, again)
@@ -69,22 +67,21 @@ class Scheduler:
     def step(self) -> bool:
         """Run the next event. False if there is none."""
         while self._heap:
-            at_us, _, event = heapq.heappop(self._heap)
-            action = event.action
-            if action is None:
-                continue
-            self.now_us = at_us
-            self.steps += 1
-            event.action = None
-            action()
-            return True
+            at_us, _, action = heappop(self._heap)
+            if action is not None:
+                self.now_us = at_us
+                self.steps += 1
+                action()
+                return True
         return False
 
     def run_until(self, until_us: int) -> None:
         """Run all events up to and including this time, and set the clock to it."""
-        while self._heap and self._heap[0][0] <= until_us:
-            if self._heap[0][2].action is None:
-                heapq.heappop(self._heap)  # `step` would run the event after a cancelled one, which may be later
-            else:
-                self.step()
+        heap = self._heap
+        while heap and heap[0][0] <= until_us:
+            at_us, _, action = heappop(heap)
+            if action is not None:
+                self.now_us = at_us
+                self.steps += 1
+                action()
         self.now_us = max(self.now_us, until_us)

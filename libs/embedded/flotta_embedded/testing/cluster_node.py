@@ -8,10 +8,10 @@ other end is a fault that the simulation reports.
 
 from __future__ import annotations
 
-import asyncio
 import hashlib
 import random
 from abc import abstractmethod
+from asyncio import _get_running_loop, _set_running_loop
 from collections.abc import Callable
 from typing import Any, Protocol
 
@@ -198,7 +198,7 @@ class ClusterNode(SimNode):
     def turn_once(self) -> bool:
         busy = self.loop is not None and self.loop.run_ready()
         if self._host is not None and not self.host_waits and self._doom is None:
-            busy = super().turn_once() or busy
+            busy = SimNode.turn_once(self) or busy
         return busy
 
     def _run_ticks(self, ticks: int) -> None:
@@ -259,17 +259,14 @@ class ClusterNode(SimNode):
     def dial(self, token: str | None = TOKEN) -> Dial:
         return sim_dial(self.cluster.wires, self, token)
 
-    def _guard(self, action: Callable[[], None]) -> bool:
-        return super()._guard(lambda: self._inside(action))
-
     def _inside(self, action: Callable[[], None]) -> None:
         """Run an action as a callback of the process's event loop."""
-        before = asyncio._get_running_loop()
-        asyncio._set_running_loop(self.loop)
+        before = _get_running_loop()
+        _set_running_loop(self.loop)
         try:
             action()
         finally:
-            asyncio._set_running_loop(before)
+            _set_running_loop(before)
         doom, self._doom = self._doom, None
         if doom is not None:
             raise doom

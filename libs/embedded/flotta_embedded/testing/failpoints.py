@@ -5,18 +5,15 @@
 
 from __future__ import annotations
 
-from collections import Counter
-
 
 class ProcessKilled(BaseException):
     """The simulated process has ended."""
 
 
 class SimFailpoints:
-    """Implements `Failpoints`: counts how often each point is passed, and ends the process at an armed one."""
+    """Implements `Failpoints`: ends the process at an armed point."""
 
     def __init__(self) -> None:
-        self.passed: Counter[str] = Counter()
         self._armed: dict[str, int] = {}
 
     def arm(self, name: str, hits: int = 1) -> None:
@@ -29,7 +26,6 @@ class SimFailpoints:
         self._armed.clear()
 
     def reach(self, name: str) -> None:
-        self.passed[name] += 1
         left = self._armed.get(name)
         if left is None:
             return

@@ -62,7 +62,6 @@ class SimLoop(asyncio.AbstractEventLoop):
         self._rate = rate
         self._ready: deque[asyncio.Handle] = deque()
         self._numbers = 0
-        self._raised: BaseException | None = None
         self._tasks: dict[SimTask, None] = {}
         self._failed: list[SimTask] = []
         self.keeps_failed = False  # whether `unseen` gets the tasks that fail from now on
@@ -110,17 +109,15 @@ class SimLoop(asyncio.AbstractEventLoop):
 
     def run_ready(self) -> bool:
         """Run the callbacks that are ready now. False if there are none. Raises the exception of a callback."""
-        left = len(self._ready)
+        ready = self._ready
+        left = len(ready)
         if not left:
             return False
         while left and not self.killed:
-            handle = self._ready.popleft()
+            handle: Any = ready.popleft()
             left -= 1
-            if not handle.cancelled():
-                handle._run()
-            if self._raised is not None:
-                raised, self._raised = self._raised, None
-                raise raised
+            if not handle._cancelled:
+                handle._context.run(handle._callback, *handle._args)
         return True
 
     # -- what asyncio asks of a loop ------------------------------------------------------------------------------
@@ -150,7 +147,7 @@ class SimLoop(asyncio.AbstractEventLoop):
         handle = asyncio.TimerHandle(when, callback, args, self, context)
 
         def due() -> None:
-            if not self.killed and not handle.cancelled():
+            if not self.killed and not handle._cancelled:
                 self._ready.append(handle)
                 self._wake()
 
@@ -196,14 +193,9 @@ class SimLoop(asyncio.AbstractEventLoop):
         return future
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
-        """Keep the exception of a callback. Those of tasks that nobody awaits are left to `unseen`; production only
-        logs them."""
-        error = context.get("exception")
-        if isinstance(error, BaseException) and "handle" in context:
-            self._raised = error
+        """Exceptions of tasks that nobody awaits are left to `unseen`; production only logs them."""
 
-    def get_debug(self) -> bool:
-        return False
+    get_debug = bool  # returns False without running Python code: each handle, future and task calls it
 
     def is_running(self) -> bool:
         return not self.killed

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import enum
 import random
-from collections import Counter, deque
+from collections import defaultdict, deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
@@ -70,7 +70,7 @@ class Network:
         self.profile = profile
         self._cut: set[tuple[int, int]] = set()
         self._clogged_until_us: dict[tuple[int, int], int] = {}
-        self._under_way: Counter[tuple[int, int]] = Counter()
+        self._under_way: defaultdict[tuple[int, int], int] = defaultdict(int)
         self._arrival_last_us: dict[tuple[int, int], int] = {}
         self._sent: deque[tuple[int, int, Callable[[], None]]] = deque(maxlen=64)
         self._stable_until_us = 0
@@ -118,9 +118,9 @@ class Network:
         return True
 
     def _delay_us(self) -> int:
-        spread_us = self.profile.delay_mean_us - self.profile.delay_min_us
-        extra_us = self._rng.expovariate(1 / spread_us) if spread_us > 0 else 0.0
-        return self.profile.delay_min_us + int(extra_us)
+        profile = self.profile
+        spread_us = profile.delay_mean_us - profile.delay_min_us
+        return profile.delay_min_us + (int(self._rng.expovariate(1 / spread_us)) if spread_us > 0 else 0)
 
     def _carry(
         self,
@@ -131,7 +131,9 @@ class Network:
         ordered: bool = True,
         lost: Callable[[], None] | None = None,
     ) -> None:
-        at_us = max(self._scheduler.now_us, self._clogged_until_us.get(link, 0)) + delay_us
+        at_us = self._scheduler.now_us + delay_us
+        if link in self._clogged_until_us:
+            at_us = max(at_us, self._clogged_until_us[link] + delay_us)
         if ordered and not self.profile.reorder:
             at_us = max(at_us, self._arrival_last_us.get(link, 0))
             self._arrival_last_us[link] = at_us

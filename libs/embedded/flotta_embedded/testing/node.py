@@ -281,35 +281,31 @@ class SimNode(ABC):
     def run(self, action: Callable[[], None]) -> None:
         """Run an action inside the process, after a pause if there is one. Does nothing if the process is dead, or
         paused with a full inbox."""
-        if not self.alive:
-            return
-        if self.paused:
+        if self.paused:  # only a living process is paused
             if len(self._inbox) < INBOX_MAX:
                 self._inbox.append(action)
-            return
-        self._at_rest = False
-        self._guard(action)
-        self.wake()
+        elif self.alive:
+            self._at_rest = False
+            self._guard(action)
+            self.wake()
 
     def wake(self) -> None:
-        if not self.alive or self._turn_scheduled:
+        if self._turn_scheduled or not self.alive:
             return
         self._turn_scheduled = True
-        incarnation = self.incarnation
-        delay_us = 20 + self.rng.randrange(200) + self.turn_delay_us
+        while (jitter_us := self.rng.getrandbits(8)) >= 200:  # what `randrange(200)` draws, at a third of its cost
+            pass
+        scheduler = self.world.scheduler
+        scheduler.at(scheduler.now_us + 20 + jitter_us + self.turn_delay_us, partial(self._turn, self.incarnation))
 
-        def turn() -> None:
-            if self.incarnation == incarnation and self.alive:
-                self._turn_scheduled = False
-                self.run_turn()
-
-        self.world.scheduler.after(delay_us, turn)
-
-    def run_turn(self) -> None:
+    def _turn(self, incarnation: int) -> None:
+        if self.incarnation != incarnation or not self.alive:
+            return
+        self._turn_scheduled = False
         if self.paused:
             self._inbox.append(lambda: None)  # after the pause this wakes the process
-            return
-        self._guard(self._turns)
+        else:
+            self._guard(self._turns)
 
     def _turns(self) -> None:
         self._at_rest = False
@@ -321,13 +317,16 @@ class SimNode(ABC):
 
     def turn_once(self) -> bool:
         """Do everything that is due. False if there was nothing."""
-        driver = self.driver
-        driver.submit(self.now_ms)
-        rounds = self._drive(self.host)
-        effects = driver.turn(self.now_ms)
-        self._carry_out(effects)
-        self._watch_due()
-        return bool(rounds or effects) or driver.behind
+        driver, host, now_ms = self.driver, self.host, self.now_ms
+        driver.submit(now_ms)
+        rounds = self._drive(host)
+        effects = driver.turn(now_ms)
+        has_effects = bool(effects)
+        if has_effects:
+            self._carry_out(effects)
+        if self._delays:
+            self._watch_due()
+        return has_effects or bool(rounds) or driver.behind
 
     def _drive(self, host: flotta_native.RaftHost) -> int:
         """Run the host. Packets that it had sent before it died still arrive."""
@@ -341,7 +340,7 @@ class SimNode(ABC):
 
     def _watch_due(self) -> None:
         """Schedule a turn for the end of the host's next delay."""
-        due_us = self.host.due_us() if self._delays else None
+        due_us = self.host.due_us()
         if due_us is None or due_us == self._due_us:
             return
         self._due_us = due_us
@@ -386,7 +385,7 @@ class SimNode(ABC):
     def _tick(self) -> None:
         if self.paused:
             self._ticks_missed += 1
-        elif self.alive:
+        elif self._host is not None:
             self._run_ticks(1)
 
     def _run_ticks(self, ticks: int) -> None:
@@ -414,7 +413,7 @@ class SimNode(ABC):
         """Run tested code. An injected fault may end the process; any other exception ends the simulation. True if the
         process lives."""
         try:
-            action()
+            self._inside(action)
             return True
         except (ProcessKilled, flotta_native.FailpointReached) as death:
             self.world.transcript.count("failpoint_deaths")
@@ -427,6 +426,10 @@ class SimNode(ABC):
             self.world.transcript.count("disk_deaths")
             self._die(f"disk: {type(failure).__name__}")
         return False
+
+    def _inside(self, action: Callable[[], None]) -> None:
+        """Run an action as code of this process."""
+        action()
 
     def _die(self, why: str) -> None:
         self.crash(power=self.rng.random() < 0.7, why=why)
