@@ -60,6 +60,7 @@ def encode_command(name: str, version: int, stamp_ms: int, args: bytes) -> bytes
 
 _NONE, _FALSE, _TRUE, _INT, _STR, _BYTES, _LIST, _DICT = range(8)
 _TAGS = tuple(bytes((tag,)) for tag in range(8))
+_ENDS_EARLY = "encoded value ends early"
 
 
 def encode_value(value: Any, *, bytes_max: int = VALUE_BYTES_MAX) -> bytes:
@@ -90,7 +91,7 @@ def _encode(value: Any, parts: list[bytes], depth: int) -> None:
         parts += (_TAGS[_STR], len(text).to_bytes(4, "big"), text)
     elif isinstance(value, int):
         parts += (_TAGS[_INT], _encode_int(value))
-    elif isinstance(value, list | tuple):
+    elif isinstance(value, (list, tuple)):
         parts += (_TAGS[_LIST], len(value).to_bytes(4, "big"))
         for item in value:
             _encode(item, parts, depth + 1)
@@ -110,7 +111,7 @@ def _encode_int(value: int) -> bytes:
 def _encode_items(value: dict[Any, Any], depth: int) -> list[bytes]:
     items: list[tuple[bytes, bytes]] = []
     for key, item in value.items():
-        if isinstance(key, bool) or not isinstance(key, str | bytes | int):
+        if isinstance(key, bool) or not isinstance(key, (str, bytes, int)):
             raise TypeError(f"dict key of type {type(key).__name__} has no canonical encoding (str, bytes, int have)")
         encoded_key: list[bytes] = []
         _encode(key, encoded_key, depth + 1)
@@ -130,36 +131,33 @@ def decode_value(encoded: bytes) -> Any:
     return value
 
 
-def _take(encoded: bytes, at: int, length: int) -> bytes:
-    taken = encoded[at : at + length]
-    if len(taken) != length:
-        raise ValueError("encoded value ends early")
-    return taken
-
-
 def _decode(encoded: bytes, at: int, depth: int) -> tuple[Any, int]:
     if depth > VALUE_DEPTH_MAX:
         raise ValueError(f"value is nested deeper than {VALUE_DEPTH_MAX}")
-    tag = _take(encoded, at, 1)[0]
+    size = len(encoded)
+    if at >= size:
+        raise ValueError(_ENDS_EARLY)
+    tag = encoded[at]
     at += 1
     if tag <= _TRUE:
         return (None, False, True)[tag], at
     if tag == _INT:
-        length = _take(encoded, at, 1)[0]
-        number = int.from_bytes(_take(encoded, at + 1, length), "big", signed=True)
-        if length != number.bit_length() // 8 + 1:
+        if at >= size or (end := at + 1 + encoded[at]) > size:
+            raise ValueError(_ENDS_EARLY)
+        number = int.from_bytes(encoded[at + 1 : end], "big", signed=True)
+        if encoded[at] != number.bit_length() // 8 + 1:
             raise ValueError("integer is not in its shortest encoding")
-        return number, at + 1 + length
+        return number, end
     if tag > _DICT:
         raise ValueError(f"unknown value tag {tag}")
-    count = int.from_bytes(_take(encoded, at, 4), "big")
+    count = int.from_bytes(encoded[at : at + 4], "big")
     at += 4
+    if count > size - at:  # also if the count itself is cut off; each item has at least one byte
+        raise ValueError(_ENDS_EARLY)
     if tag == _STR:
-        return _take(encoded, at, count).decode(), at + count
+        return encoded[at : at + count].decode(), at + count
     if tag == _BYTES:
-        return _take(encoded, at, count), at + count
-    if count > len(encoded) - at:
-        raise ValueError("encoded value ends early")
+        return encoded[at : at + count], at + count
     if tag == _LIST:
         items: list[Any] = []
         for _ in range(count):
@@ -175,7 +173,7 @@ def _decode_dict(encoded: bytes, at: int, count: int, depth: int) -> tuple[dict[
     for _ in range(count):
         key_at = at
         key, at = _decode(encoded, at, depth + 1)
-        if isinstance(key, bool) or not isinstance(key, str | bytes | int):
+        if type(key) not in (str, bytes, int):
             raise ValueError(f"dict key of type {type(key).__name__}")
         encoded_key = encoded[key_at:at]
         if encoded_key <= previous:

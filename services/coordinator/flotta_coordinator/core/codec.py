@@ -19,6 +19,7 @@ from flotta_replica.codec import decode_value, encode_value
 T = TypeVar("T")
 
 _LATER = "later"
+_SCALARS = frozenset((str, int, bool))  # most values; checked first, because inspecting other types is slow
 
 
 def later(default: T) -> T:
@@ -34,6 +35,8 @@ def is_later(item: dataclasses.Field[Any]) -> bool:
 
 def to_plain(value: Any) -> Any:
     """The value as dicts, lists, numbers and strings."""
+    if type(value) in _SCALARS:
+        return value
     if isinstance(value, enum.Enum):
         return value.value
     if dataclasses.is_dataclass(value) and not isinstance(value, type):
@@ -65,6 +68,8 @@ def _fields(kind: Any) -> dict[str, Any]:
 
 
 def _decode(kind: Any, plain: Any, where: str) -> Any:
+    if type(plain) is kind and kind in _SCALARS:
+        return plain
     if dataclasses.is_dataclass(kind):
         return _decode_dataclass(kind, plain, where)
     origin = typing.get_origin(kind)
