@@ -672,25 +672,31 @@ def founded(cluster: Cluster, *, restored: bool) -> None:
         cluster.do((name_of(request), request(cluster)))
 
 
+def record_log(seed: int, steps: int, *, restored: bool) -> Cluster:
+    """Run a new cluster until its log has `steps` entries."""
+    cluster = Cluster(seed)
+    founded(cluster, restored=restored)
+    while len(cluster.entries) < steps:
+        mutations = []
+        for choice in cluster.random.choices(ASKED, WEIGHTS, k=cluster.random.choice((1, 1, 1, 1, 4))):
+            try:
+                fields = choice(cluster)
+            except (IndexError, ValueError):
+                continue
+            by = {"author": "credential ann"} if len(cluster.entries) % 3 == 0 else {}
+            mutations.append((name_of(choice), fields | by))
+        if mutations:
+            cluster.do(*mutations)
+    cluster.mark()
+    return cluster
+
+
 def record_coordinators() -> dict[str, CoordinatorLog]:
     """ValueError if the release knows a command that changes nothing in them."""
     changes: Counter[str] = Counter()
     logs = {}
     for seed, (name, restored) in enumerate({"founded": False, "restored": True}.items()):
-        cluster = Cluster(seed)
-        founded(cluster, restored=restored)
-        while len(cluster.entries) < STEPS:
-            mutations = []
-            for choice in cluster.random.choices(ASKED, WEIGHTS, k=cluster.random.choice((1, 1, 1, 1, 4))):
-                try:
-                    fields = choice(cluster)
-                except (IndexError, ValueError):
-                    continue
-                by = {"author": "credential ann"} if len(cluster.entries) % 3 == 0 else {}
-                mutations.append((name_of(choice), fields | by))
-            if mutations:
-                cluster.do(*mutations)
-        cluster.mark()
+        cluster = record_log(seed, STEPS, restored=restored)
         changes += cluster.changes
         logs[name] = CoordinatorLog(cluster.entries, cluster.marks)
     if few := sorted(name for name in command_names() if changes[name] < CHANGES_MIN):

@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import hashlib
 import lzma
+from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
+from functools import cache
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -28,6 +30,7 @@ KINDS = {
     wire.CHANGES: "notes of changes",
     wire.TABLES: "the shard's records",
 }
+_PREFIX_BYTES_MAX = max(map(len, KINDS))
 
 Kinds = dict[str, list[Any]]
 
@@ -55,6 +58,12 @@ class RecordedLog:
         return self.entries[index - 1 : last - 1]
 
 
+def recorded_files(suffix: str) -> list[Path]:
+    """The logs of all releases. Of files with equal bytes only the first is returned: their replays would be equal."""
+    paths = sorted(FOLDER.glob(f"*/*{suffix}"))
+    return sorted({path.read_bytes(): path for path in reversed(paths)}.values())
+
+
 def digest_of_results(results: Iterable[Any]) -> bytes:
     digest = _new_digest()
     for result in results:
@@ -63,21 +72,19 @@ def digest_of_results(results: Iterable[Any]) -> bytes:
 
 
 def digest_of_rows(rows: Iterable[Row]) -> Kinds:
-    counts: dict[str, int] = {}
-    digests: dict[str, Any] = {}
-    for row in rows:
-        kind = _kind(row[0])
-        counts[kind] = counts.get(kind, 0) + 1
-        digests.setdefault(kind, _new_digest()).update(b"%d %d " % (len(row[0]), len(row[1])) + row[0] + row[1])
-    return {kind: [count, digests[kind].digest()] for kind, count in counts.items()}
+    by_kind: defaultdict[str, list[bytes]] = defaultdict(list)
+    for key, value in rows:
+        by_kind[_kind(key[:_PREFIX_BYTES_MAX])].append(b"%d %d %b%b" % (len(key), len(value), key, value))
+    return {kind: [len(lines), _new_digest(b"".join(lines)).digest()] for kind, lines in by_kind.items()}
 
 
+@cache
 def _kind(key: bytes) -> str:
     return KINDS[max((prefix for prefix in KINDS if key.startswith(prefix)), key=len)]
 
 
-def _new_digest() -> Any:
-    return hashlib.blake2b(digest_size=8)
+def _new_digest(data: bytes = b"") -> Any:
+    return hashlib.blake2b(data, digest_size=8)
 
 
 def write_log(path: Path, log: RecordedLog) -> None:

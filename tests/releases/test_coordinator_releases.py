@@ -12,27 +12,28 @@ from pathlib import Path
 from random import Random
 
 import pytest
-from coordinator_scenario import record_coordinators
+from coordinator_scenario import ASKED, name_of, record_log
 from flotta_coordinator.core import state
 from flotta_coordinator.core.codec import is_later
 from flotta_coordinator.core.transitions import COMMANDS
 from flotta_coordinator.rows import ClusterHead
-from flotta_replica.codec import decode_value
 from release_coordinators import SUFFIX, Coordinator, CoordinatorLog, command_names, entry_of, read_log
-from release_log import FOLDER
+from release_log import FOLDER, recorded_files
 
-FILES = sorted(FOLDER.glob(f"*/*{SUFFIX}"))
+FILES = recorded_files(SUFFIX)
 FIELDS = FOLDER / "4eb2140" / "coordinator-fields.txt"
+RESTARTS = 4
 
 
 def replay(log: CoordinatorLog, *, restarts: bool = False) -> None:
     replica, random = Coordinator(), Random(len(log.entries))
+    restart_after = {mark.index for mark in random.sample(log.marks, RESTARTS)} if restarts else set()
     for mark in log.marks:
         while replica.index < mark.index:
             first = replica.index - 1
             replica.apply(log.entries[first : min(first + random.choice((1, 1, 2, 9)), mark.index - 1)])
         assert replica.digest() == mark.rows, f"rows differ after entry {mark.index}"
-        if restarts and random.random() < 0.2:
+        if mark.index in restart_after:
             replica.restart()
 
 
@@ -50,17 +51,11 @@ def test_a_command_that_did_something_else_is_noticed() -> None:
         replay(log)
 
 
-def test_what_this_release_records_has_every_command_and_comes_to_the_same_again() -> None:
-    logs = record_coordinators()
-    for log in logs.values():
-        replay(log)
-    called = {name for log in logs.values() for entry in log.entries for name, _ in decode_value(args_of(entry))}
-    assert called == command_names()
-
-
-def args_of(entry: bytes) -> bytes:
-    """What follows the name and version of the only command that such an entry calls."""
-    return entry.partition(b"coordinator.mutate@1")[2]
+def test_the_scenario_has_every_command_and_its_log_comes_to_the_same_again() -> None:
+    """A short log. `record.py` records long ones, and fails unless every command changes something in them."""
+    assert {name_of(request) for request in ASKED} == command_names()
+    cluster = record_log(1, 300, restored=True)
+    replay(CoordinatorLog(cluster.entries, cluster.marks))
 
 
 def known_fields() -> Iterator[str]:

@@ -8,9 +8,9 @@ from random import Random
 import pytest
 from release_coordinators import CoordinatorLog, read_log
 from release_database import SUFFIX, Database, record_database
-from release_log import FOLDER
+from release_log import recorded_files
 
-FILES = sorted(FOLDER.glob(f"*/*{SUFFIX}"))
+FILES = recorded_files(SUFFIX)
 
 
 def replay(log: CoordinatorLog, *, restarts: bool) -> None:

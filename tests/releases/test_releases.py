@@ -6,24 +6,22 @@ So every row counts, also those that only wait to be swept, and all of them at a
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from itertools import accumulate, cycle
 from pathlib import Path
 from random import Random
 from typing import Any
 
 import pytest
+import release_shards
 import release_wire as wire
 from flotta_replica import block_scans
 from record import record
-from release_log import FOLDER, SUFFIX, RecordedLog, digest_of_results, digest_of_rows, read_log
-from release_replica import Replica, Snapshot, Start
+from release_log import SUFFIX, RecordedLog, digest_of_results, digest_of_rows, read_log, recorded_files
+from release_replica import Replica, Snapshot, Start, command_names
 
-FILES = sorted(FOLDER.glob(f"*/*{SUFFIX}"))
+FILES = recorded_files(SUFFIX)
 ENGINES = ("simulated", "rocksdb")
-
-Ends = Callable[[RecordedLog], Iterator[int]]
-"""The last index of each batch."""
 
 
 class Replay:
@@ -68,6 +66,7 @@ class Replay:
 
 
 def singly(log: RecordedLog) -> Iterator[int]:
+    """Like the next two functions, returns the last index of each batch."""
     return iter(range(2, len(log.entries) + 2))
 
 
@@ -79,7 +78,7 @@ def at_random(log: RecordedLog) -> Iterator[int]:
     """Often a few hundred together, and mostly to a mark."""
     random = Random(len(log.entries))
     marks = [mark.applied for mark in log.marks]
-    most = len(marks) // 6
+    most = max(1, len(marks) // 6)
     index = 1
     while index < marks[-1]:
         ahead = [mark for mark in marks if mark > index]
@@ -98,11 +97,10 @@ def log(request: pytest.FixtureRequest) -> RecordedLog:
     return read_log(request.param)
 
 
-@pytest.mark.parametrize("engine", ENGINES)
-@pytest.mark.parametrize("ends", [singly, as_recorded, at_random])
-def test_a_log_comes_to_what_it_came_to(log: RecordedLog, ends: Ends, engine: str, tmp_path: Path) -> None:
-    replay = Replay(log, engine, tmp_path)
-    for last in ends(log):
+def test_a_log_comes_to_what_it_came_to(log: RecordedLog, tmp_path: Path) -> None:
+    """Entry by entry, so that every mark is compared. The tests below apply batches, also to RocksDB."""
+    replay = Replay(log, "simulated", tmp_path)
+    for last in singly(log):
         replay.apply_to(last)
     replay.compare_results()
     replay.replica.close()
@@ -133,9 +131,8 @@ def test_and_so_it_does_through_restarts_and_restores(log: RecordedLog, engine: 
     replay.replica.close()
 
 
-@pytest.mark.parametrize("engine", ENGINES)
-def test_a_replica_that_lags_goes_on_from_that_releases_snapshot(log: RecordedLog, engine: str, tmp_path: Path) -> None:
-    replay = Replay(log, engine, tmp_path)
+def test_a_replica_that_lags_goes_on_from_that_releases_snapshot(log: RecordedLog, tmp_path: Path) -> None:
+    replay = Replay(log, "rocksdb", tmp_path)
     lagging = [last for last in as_recorded(log) if last < log.snapshot.applied // 2]
     for last in lagging:
         replay.apply_to(last)
@@ -160,8 +157,11 @@ def test_a_row_that_was_not_swept_is_noticed(tmp_path: Path) -> None:
             replay.apply_to(last)
 
 
-def test_what_this_release_records_it_comes_to_again(tmp_path: Path) -> None:
-    """So that it can be recorded when it is made: every command that it knows is in some log."""
+def test_what_this_release_records_it_comes_to_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """So that it can be recorded when it is made: every command that it knows is in some log. It has fewer marks
+    than a release's, because they take most of the time."""
+    monkeypatch.setattr(release_shards, "MARK_EVERY", 300)
+    monkeypatch.setattr(release_shards, "USUAL", command_names())
     for log in record().values():
         replay = Replay(log, "simulated", tmp_path)
         for last in at_random(log):
