@@ -1,6 +1,7 @@
 """What a client is answered, row by row: real gateway, coordinator and storage code in this process."""
 
 import pytest
+from calm_cluster import small_cluster
 from flotta_proto.kvdb.gateway_pb2 import (
     DeleteRequest,
     GetRequest,
@@ -49,16 +50,17 @@ def test_a_row_expires_while_nobody_waits_for_it(calm):
     assert code_of(ask(calm, GetRequest(key=b"short"))) == "NOT_FOUND"
 
 
-def test_a_request_that_comes_again_is_done_once(calm):
+def test_a_request_that_comes_again_is_done_once():
     """A minute later, too, which passes here in a moment."""
-    first = PutRequest(
-        ctx=RequestContext(request_id=f"flotta:{calm.world.world.wall_ms}:1"),
-        key=b"once",
-        value=b"1",
-        options=WriteOptions(require_idempotency=True),
-    )
-    version = ask(calm, first).version
-    calm.wait(60_000)
-    assert ask(calm, first).version == version
-    read = ask(calm, GetRequest(key=b"once", options=ReadOptions()))
-    assert (read.kv.value, read.kv.version) == (b"1", version)
+    with small_cluster() as calm:
+        first = PutRequest(
+            ctx=RequestContext(request_id=f"flotta:{calm.world.world.wall_ms}:1"),
+            key=b"once",
+            value=b"1",
+            options=WriteOptions(require_idempotency=True),
+        )
+        version = ask(calm, first).version
+        calm.wait(60_000)
+        assert ask(calm, first).version == version
+        read = ask(calm, GetRequest(key=b"once", options=ReadOptions()))
+        assert (read.kv.value, read.kv.version) == (b"1", version)

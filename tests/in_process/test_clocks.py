@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from calm_cluster import CalmCluster, calm_cluster
+from calm_cluster import CalmCluster, small_cluster
 from cluster_clients import ClientClock
 from flotta._async.calls import AsyncCalls
 from flotta.messages import get_request
@@ -18,6 +18,8 @@ from flotta_proto.flotta.operator_pb2_grpc import OperatorStub
 from flotta_proto.kvdb import gateway_pb2 as pb
 from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
 from flotta_runtime.security.method_access import token_metadata
+
+pytestmark = pytest.mark.slow(1)
 
 HOUR_MS = 3_600_000
 LEAP_MS = 8_000  # in place of a minute, which only takes longer
@@ -54,7 +56,7 @@ class Sdk:
 
 @pytest.fixture
 def cluster() -> Iterator[CalmCluster]:
-    with calm_cluster(shards=3, leap_ms=LEAP_MS) as cluster:
+    with small_cluster(nodes=3, shards=3, leap_ms=LEAP_MS) as cluster:
         yield cluster
 
 
@@ -92,7 +94,7 @@ def test_two_nodes_are_left_and_their_clocks_are_apart(cluster: CalmCluster, off
 
 
 def test_all_clocks_leap_for_a_moment() -> None:
-    with calm_cluster(shards=3) as cluster:
+    with small_cluster(nodes=3, shards=3) as cluster:
         sdk = Sdk(cluster)
         assert sdk.put("lasting", 10 * 60_000)
         set_clocks(cluster, *[8 * HOUR_MS] * 3)
@@ -106,7 +108,7 @@ def test_all_clocks_leap_for_a_moment() -> None:
 @pytest.mark.parametrize("off_ms", [2 * HOUR_MS, -2 * HOUR_MS])
 def test_all_clocks_were_wrong_for_long_and_are_set_right(off_ms: int) -> None:
     """What is put meanwhile lives to its end before the nodes believe clocks that leap ahead."""
-    with calm_cluster(shards=3, leap_ms=30_000) as cluster:
+    with small_cluster(nodes=3, shards=3, leap_ms=30_000) as cluster:
         set_clocks(cluster, *[off_ms] * 3)
         cluster.wait(33_000)
         wrong = Sdk(cluster, off_ms)
@@ -190,7 +192,7 @@ def test_a_node_without_a_quorum_stops_in_time_though_its_shards_are_ahead(clust
 @pytest.mark.parametrize("ahead", [0, 1], ids=["the target is", "the source is"])
 def test_shards_merge_one_of_which_is_ahead(ahead: int) -> None:
     """Each key lives as long as it was given, wherever it was, and a request id that was used stays used."""
-    with calm_cluster(shards=2, leap_ms=LEAP_MS) as cluster:
+    with small_cluster(nodes=3, shards=2, leap_ms=LEAP_MS) as cluster:
         keys = [next(f"{n}" for n in range(99) if shard_index(b"%d" % n, 2) == index) for index in (0, 1)]
         set_clocks(cluster, *[2 * HOUR_MS] * 3)
         cluster.wait(LASTING_MS)

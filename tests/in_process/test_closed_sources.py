@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from calm_cluster import calm_cluster
+from calm_cluster import small_cluster
 from calm_site import CalmSite
 from flotta_cluster.errors import PermissionDenied, Unauthenticated
 from flotta_gateway.mirrors import mirror_orders
@@ -53,7 +53,7 @@ def open_problems(paris):
 
 @pytest.mark.parametrize("close", [close_table, close_cluster])
 def test_a_mirror_that_may_no_longer_read_its_source_is_closed(close):
-    with calm_cluster(shards=1) as rome:
+    with small_cluster() as rome:
         paris = mirrored(rome)
         assert is_readable(rome, paris)
         close(Users(rome))
@@ -65,7 +65,7 @@ def test_a_mirror_that_may_no_longer_read_its_source_is_closed(close):
 
 @pytest.mark.parametrize("close", [close_table, close_cluster])
 def test_such_a_mirror_of_an_earlier_release_is_reported(close, monkeypatch):
-    with calm_cluster(shards=1) as rome:
+    with small_cluster() as rome:
         with monkeypatch.context() as patch:
             patch.setattr(mirror_orders, "CreateMirrorRequest", request_of_earlier_release)
             paris = mirrored(rome)
@@ -76,7 +76,7 @@ def test_such_a_mirror_of_an_earlier_release_is_reported(close, monkeypatch):
 
 
 def test_a_source_that_is_down_closes_nothing():
-    with calm_cluster(shards=1) as rome:
+    with small_cluster() as rome:
         paris = mirrored(rome)
         rome.world.gateways[0].pause()
         rome.wait(20_000)
@@ -91,7 +91,7 @@ def test_a_token_without_permissions_closes_mirrors_and_an_invalid_one_does_not(
 
 def test_only_a_table_that_exists_is_reported_as_closed():
     """A gateway with an old map must not close the mirror of a new table."""
-    with calm_cluster(shards=1) as rome:
+    with small_cluster() as rome:
         orders = create(rome, "orders")
         close_table(Users(rome))
         assert list(Site(rome).describe("default", orders, "t99999", "orders").closed) == [orders]

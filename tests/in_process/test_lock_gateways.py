@@ -7,14 +7,18 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from calm_cluster import CalmCluster, calm_cluster
+from calm_cluster import CalmCluster, small_cluster
 from flotta_embedded.testing.clock import US_PER_MS
 from lock_programs import Program
 
+pytestmark = pytest.mark.slow(1)
+
+replicated = pytest.mark.parametrize("cluster", [3], indirect=True, ids=["3 nodes"])
+
 
 @pytest.fixture
-def cluster() -> Iterator[CalmCluster]:
-    with calm_cluster(gateways=2) as cluster:
+def cluster(request: pytest.FixtureRequest) -> Iterator[CalmCluster]:
+    with small_cluster(nodes=getattr(request, "param", 1), gateways=2) as cluster:
         yield cluster
 
 
@@ -49,6 +53,7 @@ def hand_over(cluster: CalmCluster, to: Any) -> None:
     raise AssertionError(f"{to.name} does not lead")
 
 
+@replicated
 def test_a_leader_that_leads_again_knows_what_others_gave_away(cluster: CalmCluster, program: Program) -> None:
     first, _ = leader(cluster)
     cluster.wait(3_000)
@@ -104,6 +109,7 @@ def test_what_a_client_gave_up_elsewhere_does_not_come_back(cluster: CalmCluster
     assert holder.release() is True and program.another(gateway=1).acquire(timeout_ms=500)
 
 
+@replicated
 @pytest.mark.parametrize("after_us", [500, 2_000, 4_000])
 def test_an_acquisition_that_is_cancelled_at_once_leaves_no_lock(
     cluster: CalmCluster, program: Program, after_us: int
@@ -120,6 +126,7 @@ def test_an_acquisition_that_is_cancelled_at_once_leaves_no_lock(
     assert waits.done()
 
 
+@replicated
 def test_who_asks_again_while_another_node_takes_over_keeps_its_place(cluster: CalmCluster, program: Program) -> None:
     program.claim = "holder"
     assert program.acquire()

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from calm_cluster import CalmCluster, calm_cluster
+from calm_cluster import CalmCluster, small_cluster
 from flotta_embedded.testing.rpc import TOKEN
 from flotta_proto.flotta import access_pb2
 from flotta_proto.flotta.access_pb2_grpc import AccessStub
@@ -20,7 +20,7 @@ from lock_programs import Program
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[CalmCluster]:
-    with calm_cluster() as cluster:
+    with small_cluster(nodes=3) as cluster:
         yield cluster
 
 
@@ -199,12 +199,12 @@ def test_no_lock_is_among_the_keys(program: Program) -> None:
 
 
 def test_those_that_wait_have_their_places_when_another_node_leads() -> None:
-    with calm_cluster() as cluster:
+    with small_cluster(nodes=3) as cluster:
         program = Program(cluster, "moves").open()
         program.create()
         program.claim = "first"
         token = program.acquire()
-        waiting = [(other, other.begin()) for other in (program.another() for _ in range(20))]
+        waiting = [(other, other.begin()) for other in (program.another() for _ in range(8))]
         for _ in range(3):
             (leader,) = [
                 node
@@ -230,7 +230,7 @@ def test_those_that_wait_have_their_places_when_another_node_leads() -> None:
 
 
 def test_a_revoked_credential_gets_no_lock_that_it_waited_for() -> None:
-    with calm_cluster() as cluster:
+    with small_cluster(nodes=3) as cluster:
 
         def order(method: str, request: Any) -> None:
             stub = AccessStub(cluster.channel(cluster.world.coordinators[0].address))

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from calm_cluster import CalmCluster, calm_cluster
+from calm_cluster import CalmCluster, small_cluster
 from calm_site import CalmSite
 from cluster_mirrored import difference, lasting_rows
 from flotta_cluster.request_kinds import KINDS
@@ -32,6 +32,8 @@ from flotta_storage.mirrors import request_ids
 from flotta_storage.requests import request_handler
 from test_rights import Users
 from test_sources import Site, order
+
+pytestmark = pytest.mark.slow(1)
 
 KEYS = [b"key %d" % number for number in range(12)]
 
@@ -125,7 +127,7 @@ class Sites:
 
 @pytest.fixture
 def sites(request: pytest.FixtureRequest) -> Iterator[Sites]:
-    with calm_cluster(shards=getattr(request, "param", 1)) as cluster:
+    with small_cluster(shards=getattr(request, "param", 1)) as cluster:
         yield Sites(cluster)
 
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import grpc.aio
 import pytest
-from calm_cluster import calm_cluster
+from calm_cluster import small_cluster
 from calm_site import CalmSite
 from flotta_proto.primatomic import kv_pb2, memory_pb2
 from flotta_proto.primatomic.kv_pb2_grpc import KeyValueServiceStub as Keys
@@ -16,13 +16,13 @@ KEY: dict[str, Any] = {"namespace": "app", "key": "k"}
 
 
 def test_the_source_decides_that_a_value_differs_or_a_region_is_missing() -> None:
-    with calm_cluster(shards=1) as cluster:
+    with small_cluster() as cluster:
         cluster.call(Keys, "CreateNamespace", kv_pb2.CreateNamespaceRequest(namespace="app"))
         cluster.call(Keys, "PutKey", kv_pb2.PutKeyRequest(**KEY, value=b"old"))
         gateways, network = CalmSite(cluster, "ns/app").world.gateways, cluster.world.world.network
 
-        def in_paris(stub: Any, method: str, request: Any) -> Any:
-            return cluster.call(stub, method, request, address=gateways[0].address, timeout=30)
+        def in_paris(stub: Any, method: str, request: Any, timeout: float = 30) -> Any:
+            return cluster.call(stub, method, request, address=gateways[0].address, timeout=timeout)
 
         swap = kv_pb2.CompareAndSwapRequest(**KEY, expected=b"new", newValue=b"newer")
         write = memory_pb2.WriteMemoryRequest(**KEY, data=b"bytes")
@@ -37,7 +37,7 @@ def test_the_source_decides_that_a_value_differs_or_a_region_is_missing() -> Non
             ((Memory, "ReadMemory", memory_pb2.ReadMemoryRequest(**KEY)), grpc.StatusCode.NOT_FOUND),
         ):
             with pytest.raises(grpc.aio.AioRpcError) as raised:
-                in_paris(*call)
+                in_paris(*call, timeout=8)
             assert raised.value.code() == code, call
         assert in_paris(Keys, "GetKey", kv_pb2.GetKeyRequest(**KEY)).value == b"old"
 

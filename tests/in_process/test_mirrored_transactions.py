@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from calm_cluster import CalmCluster, calm_cluster
+from calm_cluster import CalmCluster, small_cluster
 from calm_site import CalmSite
 from flotta_embedded.testing.rpc import TOKEN
 from flotta_proto.flotta import access_pb2
@@ -51,7 +51,7 @@ class Sites:
 
 @pytest.fixture
 def sites() -> Iterator[Sites]:
-    with calm_cluster(shards=1) as cluster:
+    with small_cluster() as cluster:
         yield Sites(cluster)
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 import pytest
-from calm_cluster import CalmCluster, calm_cluster
+from calm_cluster import CalmCluster, small_cluster
 from calm_site import CalmSite
 from flotta_proto.flotta.tables_pb2 import SetTableOptionsRequest
 from flotta_proto.flotta.tables_pb2_grpc import TablesStub
@@ -19,7 +19,7 @@ REFUSED = "FAILED_PRECONDITION"
 
 @pytest.fixture
 def cluster() -> Iterator[CalmCluster]:
-    with calm_cluster(shards=1) as cluster:
+    with small_cluster() as cluster:
         yield cluster
 
 

@@ -2,7 +2,7 @@
 
 import grpc
 import pytest
-from calm_cluster import calm_cluster
+from calm_cluster import calm_cluster, small_cluster
 from flotta_embedded.testing.rpc import TOKEN
 from flotta_proto.flotta import kv_pb2, kv_tables_pb2, operator_pb2, tables_pb2
 from flotta_proto.flotta.kv_tables_pb2_grpc import KvStub
@@ -157,7 +157,7 @@ def test_a_table_that_splits_is_dropped_once_that_is_done(calm):
     assert order(calm, "SetShardCount", SetShardCountRequest(table="splits", num_shards=3)).success
     code, text = refused(calm, "Drop", tables_pb2.DropTableRequest(name="splits"))
     assert code == "FAILED_PRECONDITION" and "is under way; wait for it" in text
-    calm.wait(20_000)
+    calm.wait(8_000)
     assert {key: get(calm, "splits", key).kv.version for key in rows} == rows
     drop(calm, "splits")
     assert "splits" not in names(calm)
@@ -165,7 +165,7 @@ def test_a_table_that_splits_is_dropped_once_that_is_done(calm):
 
 def test_a_table_without_a_quorum_is_not_dropped():
     """A replica that comes back could acknowledge writes."""
-    with calm_cluster() as calm:
+    with small_cluster(nodes=3) as calm:
         create(calm, "stuck")
         put(calm, "stuck", b"k", b"kept")
         lost = calm.world.storages[:2]

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from itertools import pairwise
 
 import pytest
-from calm_cluster import CalmCluster, calm_cluster
+from calm_cluster import CalmCluster, small_cluster
 from flotta_gateway import reply_memory
 from flotta_proto.flotta import access_pb2, txn_pb2, txn_pb2_grpc
 from flotta_proto.flotta.mirror_pb2 import AskRequest
@@ -20,7 +20,7 @@ from test_watched_changes import Watch, put
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[CalmCluster]:
-    with calm_cluster() as cluster:
+    with small_cluster(shards=2) as cluster:
         yield cluster
 
 

@@ -12,12 +12,13 @@ flow control, RocksDB, signals) is for tests/integration and tests/e2e.
 from __future__ import annotations
 
 from collections.abc import Coroutine, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
+from dataclasses import replace
 from typing import Any, TypeVar
 
 from cluster_profile import ClusterProfile
 from cluster_world import Cluster
-from flotta_embedded.testing.clock import US_PER_MS
+from flotta_embedded.testing.clock import US_PER_MS, US_PER_S
 from flotta_embedded.testing.muted_logs import muted_logs
 from flotta_embedded.testing.network import NetworkProfile
 from flotta_embedded.testing.outsider import Outsider
@@ -92,13 +93,28 @@ class CalmCluster:
         scheduler.run_until(scheduler.now_us + ms * US_PER_MS)
 
 
-@contextmanager
 def calm_cluster(
     *, shards: int = 2, nodes: int = 3, factor: int = 3, leap_ms: int = LEAP_MS, gateways: int = 1
-) -> Iterator[CalmCluster]:
+) -> AbstractContextManager[CalmCluster]:
     """One that is whole, with a table of so many shards. Nodes believe clocks that have leapt for `leap_ms`."""
+    return _running(calm(shards, nodes, factor, leap_ms, gateways))
+
+
+def small_cluster(
+    *, shards: int = 1, nodes: int = 1, leap_ms: int = LEAP_MS, gateways: int = 1
+) -> AbstractContextManager[CalmCluster]:
+    """For tests that wait long: most of the cost of virtual time is the heartbeats of idle Raft groups. It has one
+    coordinator, a replica of each shard on every node, and fewer heartbeats. An election begins after 1 to 2 s."""
+    raft = RaftProfile(tick_ms=200, election_ticks=5)
+    network = NetworkProfile(tick_us=US_PER_S)  # it draws no faults
+    profile = calm(shards, nodes, nodes, leap_ms, gateways)
+    return _running(replace(profile, coordinators=1, slowdown=3, raft=raft, network=network))
+
+
+@contextmanager
+def _running(profile: ClusterProfile) -> Iterator[CalmCluster]:
     with muted_logs():
-        world = Cluster(calm(shards, nodes, factor, leap_ms, gateways))
+        world = Cluster(profile)
         try:
             world.operator.stop()
             world.scans.stop()

@@ -14,10 +14,10 @@ from flotta_proto.flotta.mirror_pb2_grpc import MirrorsStub
 class CalmSite:
     """`world` has the processes of the site. They end with those of `cluster`."""
 
-    def __init__(self, cluster: CalmCluster, *tables: str) -> None:
+    def __init__(self, cluster: CalmCluster, *tables: str, nodes: int = 1) -> None:
         """Returns once the site has all rows of `tables`."""
         self._cluster = cluster
-        self.world = MirrorSite(cluster.world, 1)
+        self.world = MirrorSite(cluster.world, coordinators=1, nodes=nodes)
         cluster.world.pass_until(lambda: next((name for name in tables if not self._table(name)), ""), "no mirror")
 
     def _table(self, name: str) -> Any:

@@ -55,6 +55,8 @@ class ClusterProfile:
     watches: bool = False  # somebody watches the rows
     copies: tuple[str, ...] = ()  # of data directories, that operators start
     copy_every_ms: int = 1_000
+    coordinators: int = 3
+    slowdown: int = 1  # multiplies the periods of heartbeats and other background work of services
     site: int = 0  # coordinators of a second cluster, which mirrors this one; 0: there is none
 
     def describe(self) -> str:

@@ -19,18 +19,18 @@ def peers_named(names: Sequence[str]) -> Peers:
     return tuple((name, f"{name}:1") for name in names)
 
 
-def coordinator_settings(name: str, peers: Peers) -> CoordinatorSettings:
+def coordinator_settings(name: str, peers: Peers, slowdown: int = 1) -> CoordinatorSettings:
     return CoordinatorSettings(
         node_id=name,
         peers=peers,
         internal_token=TOKEN,
         data_dir=Path("/nonexistent"),
-        suspect_after_ms=1_500,
-        dead_after_ms=4_000,
-        liveness_check_ms=250,
+        suspect_after_ms=1_500 * slowdown,
+        dead_after_ms=4_000 * slowdown,
+        liveness_check_ms=250 * slowdown,
         watch_heartbeat_ms=2_000,
         commit_timeout_ms=3_000,
-        plan_every_ms=500,
+        plan_every_ms=500 * slowdown,
         replace_after_ms=3_000,
         settle_ms=400,
         flap_window_ms=10_000,
@@ -40,17 +40,19 @@ def coordinator_settings(name: str, peers: Peers) -> CoordinatorSettings:
     )
 
 
-def storage_settings(name: str, coordinators: Sequence[str], catch_up_entries: int) -> StorageSettings:
+def storage_settings(
+    name: str, coordinators: Sequence[str], catch_up_entries: int, slowdown: int = 1
+) -> StorageSettings:
     return StorageSettings(
         node_id=name,
         coordinators=coordinators,
         internal_token=TOKEN,
         data_dir=Path("/nonexistent"),
-        heartbeat_ms=400,
+        heartbeat_ms=400 * slowdown,
         report_ms=2_000,
         map_poll_ms=800,
         map_idle_ms=5_000,
-        duties_ms=150,
+        duties_ms=150 * slowdown,
         catch_up_entries=catch_up_entries,
     )
 

@@ -94,7 +94,7 @@ class MirrorSite:
 
     cluster_id = "mirroring"
 
-    def __init__(self, source: Cluster, coordinators: int) -> None:
+    def __init__(self, source: Cluster, coordinators: int, nodes: int = NODES) -> None:
         self.source = source
         self.profile = source.profile
         self.world, self.wires, self.dead_loops = source.world, source.wires, source.dead_loops
@@ -103,15 +103,16 @@ class MirrorSite:
         self.replicas = stream(self.world.seed, "site/replicas").choice((1, 3, 3))
         """Of each shard."""
         self.faults = SiteFaults(self)
+        slowdown = source.profile.slowdown
         peers = peers_named([f"mirror-coordinator-{number}" for number in range(1, coordinators + 1)])
         known = self.coordinator_addresses = tuple(address for _, address in peers)
         self.coordinators = [
-            CoordinatorNode(self, number, coordinator_settings(name, peers))
+            CoordinatorNode(self, number, coordinator_settings(name, peers, slowdown))
             for number, (name, _) in enumerate(peers, FIRST_COORDINATOR)
         ]
         self.storages = [
-            StorageProcess(self, number, storage_settings(f"mirror-node-{number}", known, 256))
-            for number in range(FIRST_STORAGE, FIRST_STORAGE + NODES)
+            StorageProcess(self, number, storage_settings(f"mirror-node-{number}", known, 256, slowdown))
+            for number in range(FIRST_STORAGE, FIRST_STORAGE + nodes)
         ]
         sources = tuple(gateway.address for gateway in source.gateways)
         self.gateways = [

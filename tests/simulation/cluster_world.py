@@ -61,7 +61,6 @@ QUIET_LOAD_MS = 1_000
 CHECK_MS = 50
 DEDUP_ROWS_END = prefix_end(DEDUP_ROWS)
 FIRST_STORAGE, FIRST_GATEWAY, FIRST_OUTSIDER = 11, 31, 1_001
-COORDINATORS = 3
 
 
 class Cluster:
@@ -75,9 +74,10 @@ class Cluster:
         seed = profile.seed
         scheduler = Scheduler()
         transcript = Transcript(scheduler, echo=echo)
+        coordinators = range(1, profile.coordinators + 1)
         storages = range(FIRST_STORAGE, FIRST_STORAGE + profile.nodes + profile.spares)
         gateways = range(FIRST_GATEWAY, FIRST_GATEWAY + profile.gateways)
-        numbers = [*range(1, COORDINATORS + 1), *storages, *gateways, *site_numbers(profile.site)]
+        numbers = [*coordinators, *storages, *gateways, *site_numbers(profile.site)]
         network = Network(scheduler, transcript, stream(seed, "cluster/weather"), numbers, profile.network)
         self.observer = InvariantChecker(scheduler)
         self.coordination = InvariantChecker(scheduler)
@@ -87,14 +87,15 @@ class Cluster:
         self.dead_loops: list[SimLoop] = []
         self.failure: BaseException | None = None
         transcript.note("world", profile.describe())
-        peers = peers_named([f"coordinator-{number}" for number in range(1, COORDINATORS + 1)])
+        peers = peers_named([f"coordinator-{number}" for number in coordinators])
         known = self.coordinator_addresses = tuple(address for _, address in peers)
         self.coordinators = [
-            CoordinatorNode(self, number, coordinator_settings(name, peers))
+            CoordinatorNode(self, number, coordinator_settings(name, peers, profile.slowdown))
             for number, (name, _) in enumerate(peers, 1)
         ]
         self.storages = [
-            StorageProcess(self, n, storage_settings(f"node-{n}", known, profile.catch_up_entries)) for n in storages
+            StorageProcess(self, n, storage_settings(f"node-{n}", known, profile.catch_up_entries, profile.slowdown))
+            for n in storages
         ]
         self.gateways = [GatewayProcess(self, n, f"gateway-{n}", gateway_settings(known)) for n in gateways]
         self.map_rules, self.shard_rules, self.views = MapRules(self), ShardRules(self), Views(self)

@@ -62,7 +62,7 @@ class LockWorld:
             self._finish([self._processes[0].loop.create_task(self._create(gateways[0]))])
             addresses = [",".join(self._rng.sample(gateways, len(gateways))) for _ in self._processes]
             if self._move == "planned":
-                self._site = CalmSite(self._calm, TABLE)
+                self._site = CalmSite(self._calm, TABLE, nodes=3)
                 addresses[-1] = self._site.world.gateways[0].address
             users = [LockUser(*both, self._checks) for both in zip(self._processes, addresses, strict=True)]
             tasks = [task for user in users for task in self._start(user)]
