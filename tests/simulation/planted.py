@@ -89,9 +89,13 @@ class Garden:
         the installed module serves, and nothing is built."""
         shutil.rmtree(self.tree, ignore_errors=True)
         shutil.rmtree(self.site, ignore_errors=True)  # of an earlier run
-        ignore = shutil.ignore_patterns("target", "__pycache__", ".mypy_cache", ".ruff_cache")
+        ignore = shutil.ignore_patterns("target", ".mypy_cache", ".ruff_cache")
         for part in PARTS:
-            shutil.copytree(ROOT / part, self.tree / part, ignore=ignore, copy_function=shutil.copy)
+            # Python files keep their times, so their bytecode stays valid. Rust files must look new to Cargo, because
+            # the target folder may hold the last planted bug.
+            copy = shutil.copy if part == "native" else shutil.copy2
+            if native or part != "native":
+                shutil.copytree(ROOT / part, self.tree / part, ignore=ignore, copy_function=copy)
         if native:
             self.build()
         self._module_is_clean = True

@@ -1,8 +1,9 @@
-"""Whole simulated clusters: the newest seeds of the corpus, some more, and that a run is a function of its seed.
+"""Whole simulated clusters: some fixed seeds, the newest of the corpus, and that a run is a function of its seed.
 
-SIM_CLUSTER_SEEDS sets how many more run (default 2), SIM_BASE the first one. By default they are the same every time:
-what fresh ones find (docs/testing.md) is for a campaign to find, not for whoever changes something else.
-`make sim-cluster` runs the whole corpus and draws fresh ones.
+SIM_CLUSTER_SEEDS sets how many seeds run (default 4), SIM_BASE the first one. They are fixed, so that a change fails
+only for its own faults. `make sim-cluster` runs the whole corpus and draws fresh seeds.
+
+Seeds with a second cluster cost four times as much, and are left to it too. `test_cluster_mirrors.py` has a small run.
 """
 
 from __future__ import annotations
@@ -14,34 +15,26 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from campaign import CLUSTER, read_corpus, run_campaign
-from cluster_profile import draw_cluster
+from campaign import CLUSTER, fresh_seeds, read_corpus
+from cluster_profile import draw_cluster, draw_site
 from cluster_world import run_cluster
 
 HERE = Path(__file__).parent
-SEEDS = int(os.environ.get("SIM_CLUSTER_SEEDS", "2"))
-BASE = int(os.environ.get("SIM_BASE", "900001"))
-NEWEST = 4  # the older a seed is, the less it still does of what it was found by
+COUNT = int(os.environ.get("SIM_CLUSTER_SEEDS", "4"))
+BASE = int(os.environ.get("SIM_BASE", "900009"))
 
 
-@pytest.mark.slow(12)
-@pytest.mark.parametrize(("seed", "note"), read_corpus(CLUSTER.corpus)[-NEWEST:])
-def test_the_newest_cluster_seeds_that_failed(seed: int, note: str) -> None:
+def has_one_cluster(seed: int) -> bool:
+    return not draw_site(seed)
+
+
+@pytest.mark.slow(4)
+@pytest.mark.parametrize("seed", fresh_seeds(COUNT, BASE, has_one_cluster))
+def test_a_cluster_survives_its_faults(seed: int) -> None:
     result = CLUSTER.run(seed, None)
-    assert not result.violation, f"{note}: {result.violation}\n{CLUSTER.reproduce(seed)}"
+    assert not result.violation, f"{result.violation}\n{CLUSTER.reproduce(seed)}"
 
 
-@pytest.mark.slow(25)
-@pytest.mark.timeout(120 + 40 * SEEDS)
-def test_more_clusters() -> None:
-    campaign = run_campaign(CLUSTER, range(BASE, BASE + SEEDS), print)
-    print(campaign.summary())
-    assert not campaign.failures(), campaign.summary()
-    if SEEDS >= 100:
-        assert not campaign.missing(), campaign.summary()
-
-
-@pytest.mark.timeout(120)
 def test_copies_of_processes_are_refused() -> None:
     """The seeds above need not draw any."""
     quiet = replace(draw_cluster(3, run_ms=10_000), nodes=4, shards=1, factor=3, clients=3, events=(), any_count=False)
@@ -50,12 +43,12 @@ def test_copies_of_processes_are_refused() -> None:
     assert result.counts["copies_refused"] > 0
 
 
-@pytest.mark.slow(15)
+@pytest.mark.slow(6)
 @pytest.mark.timeout(300)
-def test_a_cluster_is_a_function_of_its_seed() -> None:
-    """Here, and in a fresh process whose hashes of strings differ. The seed takes little time, and is none of those
-    above."""
-    seed = 900_000
+def test_the_newest_seed_that_failed_passes_and_is_deterministic() -> None:
+    """Here, and in a fresh process whose hashes of strings differ. The seed is the newest one that failed: the older a
+    seed is, the less it still does of what it was found by."""
+    seed = [seed for seed, _ in read_corpus(CLUSTER.corpus) if has_one_cluster(seed)][-1]
     ended = subprocess.run(
         [sys.executable, str(HERE / "run.py"), "--cluster", "--seed", str(seed), "--quiet", "--once"],
         env={**os.environ, "PYTHONHASHSEED": "77"},

@@ -24,10 +24,10 @@ ORDERS = Table("orders", 1, 3, number=10_005)
 MIRROR = replace(ORDERS, number=10_007, mirror=MirrorRecord("simulated", ORDERS.table_id))
 
 
-@pytest.mark.slow(15)
+@pytest.mark.slow(5)
 @pytest.mark.timeout(300)
 def test_a_second_cluster_mirrors_the_first() -> None:
-    """The seeds of other tests need not have one."""
+    """The seeds of other tests have none."""
     quiet = replace(draw_cluster(3, alone=True, run_ms=8_000), nodes=4, shards=2, clients=2, events=(), copies=())
     result = run_cluster(replace(quiet, site=1, any_count=False, bank=False, locks=False, watches=False))
     assert not result.violation

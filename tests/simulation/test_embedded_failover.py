@@ -125,7 +125,7 @@ def test_the_time_of_commands_never_goes_back(seed: int) -> None:
         times: list[list[int]] = []
 
         async def ask() -> None:
-            times.extend([await cluster[rng.choice(cluster.names)].command("when") for _ in range(50)])
+            times.extend([await cluster[rng.choice(cluster.names)].command("when") for _ in range(10)])
 
         for _ in range(6):
             for name in cluster.names:

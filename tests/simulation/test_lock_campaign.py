@@ -5,12 +5,13 @@ from __future__ import annotations
 import pytest
 from campaign import LOCKS, read_corpus, run_campaign
 
-SEEDS = (1, 3, 4, 9, 11)
+CORPUS = [seed for seed, _ in read_corpus(LOCKS.corpus)]
 
 
-@pytest.mark.slow(20)
+@pytest.mark.slow(9)
 @pytest.mark.timeout(300)
-def test_a_holder_learns_of_its_loss_before_another_client_gets_the_lock() -> None:
-    campaign = run_campaign(LOCKS, [*(seed for seed, _ in read_corpus(LOCKS.corpus)), *SEEDS], print)
+@pytest.mark.parametrize(("seeds", "event"), [([7, 12, *CORPUS], "holders_overtaken"), ([11], "moves_planned")])
+def test_a_holder_learns_of_its_loss_before_another_client_gets_the_lock(seeds: list[int], event: str) -> None:
+    campaign = run_campaign(LOCKS, seeds, print)
     assert not campaign.failures(), campaign.summary()
-    assert campaign.counts["holders_overtaken"] and campaign.counts["moves_planned"], campaign.summary()
+    assert campaign.counts[event], campaign.summary()

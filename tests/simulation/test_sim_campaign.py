@@ -1,7 +1,7 @@
-"""The simulated shard cluster: the corpus, some fresh seeds, and that a run is a function of its seed.
+"""The simulated shard cluster: the corpus, some fixed seeds, and that a run is a function of its seed.
 
-SIM_SEEDS sets how many fresh seeds run (default 8), SIM_BASE the first one. `make sim` runs more, and fails if they
-never caused an important event.
+SIM_SEEDS sets how many seeds run (default 20), SIM_BASE the first one. They are fixed, so that a change fails only for
+its own faults. `make sim` draws fresh ones, and fails if they never caused an important event.
 """
 
 from __future__ import annotations
@@ -9,18 +9,17 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
-import time
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from campaign import SHARDS, Campaign, marked_seeds, read_corpus, run_campaign
+from campaign import SHARDS, Campaign, marked_seeds, read_corpus
 from shard_world import run_seed
 from sim.profile import ClockProfile, draw_profile
 
 HERE = Path(__file__).parent
-SEEDS = int(os.environ.get("SIM_SEEDS", "8"))
-BASE = int(os.environ.get("SIM_BASE", str(int(time.time()) % (1 << 40))))
+SEEDS = int(os.environ.get("SIM_SEEDS", "20"))
+BASE = int(os.environ.get("SIM_BASE", "1"))
 
 
 @pytest.mark.parametrize(("seed", "note"), read_corpus(SHARDS.corpus))
@@ -29,16 +28,13 @@ def test_every_seed_that_ever_failed(seed: int, note: str) -> None:
     assert not result.violation, f"{note}: {result.violation}\n{SHARDS.reproduce(seed)}"
 
 
-@pytest.mark.slow(15)
-@pytest.mark.timeout(60 + 20 * SEEDS)
-def test_fresh_seeds() -> None:
-    campaign = run_campaign(SHARDS, range(BASE, BASE + SEEDS), print)
-    print(campaign.summary())
-    assert not campaign.failures(), campaign.summary()
-    if SEEDS >= 25:
-        assert not campaign.missing(), campaign.summary()
+@pytest.mark.parametrize("seed", range(BASE, BASE + SEEDS))
+def test_shards_survive_their_faults(seed: int) -> None:
+    result = SHARDS.run(seed, None)
+    assert not result.violation, f"{result.violation}\n{SHARDS.reproduce(seed)}"
 
 
+@pytest.mark.slow(4)
 def test_a_run_is_a_function_of_its_seed() -> None:
     """Twice in this process, and in a fresh one whose hashes of strings differ."""
     seed = 20_261_121

@@ -6,11 +6,11 @@ from __future__ import annotations
 import re
 import shutil
 import subprocess
-import sys
 from pathlib import Path
 
 import planted
 import pytest
+from ruff import find_ruff_bin
 
 PATCHES = planted.read_patches([])
 CLUSTER_PATCHES = planted.read_patches([], planted.CLUSTER_PATCHES)
@@ -29,7 +29,7 @@ def test_every_patch_applies_and_leaves_valid_sources(patch: planted.Patch, tmp_
     assert done.returncode == 0, f"make {patch.path.name} anew: {done.stdout}{done.stderr}"
     assert len(patch.what) > 20
     sources = [name for name in touched if name.endswith(".py")]
-    ruff = [sys.executable, "-m", "ruff", "check", "--isolated", "--no-cache", "--select", "F821", *sources]
+    ruff = [find_ruff_bin(), "check", "--isolated", "--no-cache", "--select", "F821", *sources]
     if sources:
         checked = subprocess.run(ruff, cwd=tmp_path, capture_output=True, text=True)
         assert checked.returncode == 0, f"{patch.path.name} plants more than its bug: {checked.stdout}"
@@ -60,6 +60,7 @@ def test_the_bugs_that_must_be_there_are() -> None:
     }
 
 
+@pytest.mark.slow(3)
 @pytest.mark.timeout(240)
 def test_a_bug_of_a_cluster_is_found(tmp_path: Path) -> None:
     garden = planted.Garden(tmp_path)
@@ -70,13 +71,14 @@ def test_a_bug_of_a_cluster_is_found(tmp_path: Path) -> None:
     garden.weed(patch)
 
 
+@pytest.mark.slow(3)
 @pytest.mark.timeout(240)
 def test_a_bug_of_the_lock_client_is_found(tmp_path: Path) -> None:
     garden = planted.Garden(tmp_path)
     garden.dig(native=False)
     (patch,) = planted.read_patches(["new-locks-delay-heartbeats"], planted.LOCK_PATCHES)
     garden.plant(patch)
-    assert "without any fault" in garden.run(12, 1, ["--locks"]).how
+    assert "without any fault" in garden.run(12, 4, ["--locks"]).how
 
 
 def test_a_patch_says_what_it_breaks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
