@@ -14,6 +14,12 @@ from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
 from flotta_runtime.rpc.server import token_metadata
 
 
+@pytest.fixture(scope="module")
+def calm():
+    with small_cluster(nodes=3, shards=2) as cluster:
+        yield cluster
+
+
 def create(calm, name, **numbers):
     return calm.call(TablesStub, "Create", tables_pb2.CreateTableRequest(name=name, **numbers), timeout=20)
 

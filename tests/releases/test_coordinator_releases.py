@@ -37,6 +37,7 @@ def replay(log: CoordinatorLog, *, restarts: bool = False) -> None:
             replica.restart()
 
 
+@pytest.mark.slow(1)
 @pytest.mark.parametrize("path", FILES, ids=lambda path: f"{path.parent.name}-{path.name.removesuffix(SUFFIX)}")
 def test_the_coordinators_log_comes_to_what_it_came_to(path: Path) -> None:
     """With restarts along it; what this release records is replayed without any."""
