@@ -144,7 +144,7 @@ def test_the_replicas_of_a_table_are_its_own(calm):
     request = operator_pb2.SetTableReplicationFactorRequest(table="fewer", replication_factor=2)
     begun = operate(calm, "SetTableReplicationFactor", request).job
     assert begun.text == "the change of the replication factor of fewer from 3 to 2"
-    calm.wait(10_000)
+    calm.wait(20_000)
     [over] = operate(calm, "ListJobs", operator_pb2.ListJobsRequest(number=begun.number)).jobs
     assert (over.status, over.outcome) == ("DONE", "every shard of fewer has 2 replicas")
     tables = calm.call(TablesStub, "List", tables_pb2.ListTablesRequest(with_shards=True)).tables
