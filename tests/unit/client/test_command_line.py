@@ -547,11 +547,13 @@ for package in (flotta, flotta_cluster):
         if not module.name.endswith("__main__"):
             import_module(module.name)
 from flotta.cli import main
-sys.argv = ["flotta", *sys.argv[1:]]
-main()
+for word in ("--help", "dev"):
+    sys.argv = ["flotta", word]
+    try:
+        main()
+    except SystemExit as ended:
+        print(word, "exits with", ended.code, file=sys.stderr)
 """
-    shown = subprocess.run([sys.executable, "-c", program, "--help"], capture_output=True, timeout=60)
-    assert shown.returncode == 0, shown.stderr
-    started = subprocess.run([sys.executable, "-c", program, "dev"], capture_output=True, timeout=60)
-    assert started.returncode == 2
-    assert b"install them with: " in started.stderr
+    errors = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=60).stderr
+    assert errors.startswith("--help exits with 0\n") and errors.endswith("dev exits with 2\n"), errors
+    assert "install them with: " in errors

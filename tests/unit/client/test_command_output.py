@@ -15,6 +15,8 @@ from flotta.command_line.tables import PlainConsole, coloured, joined, table
 from flotta.plain_text import printable, shown
 from loop_thread import LoopThread
 
+pytestmark = pytest.mark.slow(5)
+
 FLOTTA = [sys.executable, "-m", "flotta"]
 
 

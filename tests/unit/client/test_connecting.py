@@ -117,6 +117,7 @@ async def test_every_address_of_a_name_in_the_hosts_file_is_tried(gateway, kind,
         await closing
 
 
+@pytest.mark.slow(3)
 @pytest.mark.parametrize("kind", [AsyncClient, Client])
 async def test_an_address_that_says_nothing_leaves_time_for_the_others_of_its_name(
     gateway, kind, tmp_path, monkeypatch
@@ -135,6 +136,7 @@ async def test_an_address_that_says_nothing_leaves_time_for_the_others_of_its_na
             await closing
 
 
+@pytest.mark.slow(4)
 async def test_who_takes_connections_and_says_nothing_leaves_no_doubt_and_time_for_the_next(gateway):
     with socket.create_server(("127.0.0.1", 0)) as silent:
         address = f"127.0.0.1:{silent.getsockname()[1]}"

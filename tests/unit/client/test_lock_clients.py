@@ -61,8 +61,9 @@ def test_a_lock_with_a_short_life_is_renewed_whatever_the_client_had_before(clie
     with client.lock("app", "first"):
         pass
     with client.lock("app", "short") as held:
-        time.sleep(3 * LIFE_MS / 1000)
-        assert held.is_held and client.told("KeepAlive short")
+        while held.is_held and not client.told("KeepAlive short"):
+            time.sleep(0.02)
+        assert held.is_held
     client.close()
 
 

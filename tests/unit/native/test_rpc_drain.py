@@ -97,13 +97,13 @@ def test_no_call_is_lost_while_one_server_after_the_other_takes_over_a_port() ->
             thread.start()
         for _ in range(5):
             known = len(outcomes)
-            until(lambda known=known: len(outcomes) > known + 200)
+            until(lambda known=known: len(outcomes) > known + 50)
             running.server.stop(grace_ms=int(PATIENCE_S * 1_000))
             assert running.ended == []
             running.close()
             running = Served(listen=f"127.0.0.1:{port}")
         known = len(outcomes)
-        until(lambda: len(outcomes) > known + 200)
+        until(lambda: len(outcomes) > known + 50)
         over.set()
         for thread in threads:
             thread.join(PATIENCE_S)

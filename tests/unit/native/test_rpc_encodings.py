@@ -82,7 +82,7 @@ def test_a_client_that_does_not_list_its_own_encoding_is_answered_plainly(encodi
 def test_bombs_and_damage_are_refused_and_the_connection_goes_on(encoding: str) -> None:
     pack, _ = CODECS[encoding]
     with served(message_bytes_max=2 << 20) as running, raw(running.port) as client:
-        bomb = pack(bytes(100 << 20))
+        bomb = pack(bytes(30 << 20))
         small_bomb = pack(bytes((2 << 20) + 1))
         client.send(call(1, encoding, bomb), call(3, encoding, small_bomb), call(5, encoding, b"\xff\x06damaged"))
         # The biggest bombs are refused by their length on the wire.

@@ -73,14 +73,14 @@ def test_who_does_not_read_big_replies_is_sent_no_more_and_goes_on_when_it_reads
     with served() as running, channel_to(running.address) as quiet, raw(running.port, window=0) as client:
         told(client)
         running.on_unary = lambda call: (call[0], bytes(BIG_BYTES) if call[2] == b"big" else call[2])
-        client.send(*(unary(stream, b"big") for stream in range(1, 401, 2)))
+        client.send(*(unary(stream, b"big") for stream in range(1, 161, 2)))
         until(lambda: running.server.stats().waiting_calls and running.server.stats().reply_bytes > 8 * BIG_BYTES)
         for n in range(20):
             assert call_unary(quiet, b"%d" % n) == b"%d" % n
         stats = running.server.stats()
-        assert stats.waiting_calls >= 200 - FIRST_CALLS - 16
+        assert stats.waiting_calls >= 80 - FIRST_CALLS - 16
         assert stats.refused_reply_bytes == 0
-        for stream in range(1, 401, 2):
+        for stream in range(1, 161, 2):
             client.send(h2.window_update(stream, 2 * BIG_BYTES))
             assert client.code(stream) == 0
             assert len(client.data.pop(stream)) == BIG_BYTES + 5

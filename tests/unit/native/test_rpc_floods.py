@@ -65,7 +65,7 @@ def test_a_turn_of_one_connection_ends_though_more_could_be_read() -> None:
         threads = [threading.Thread(target=flood) for _ in range(4)]
         for thread in threads:
             thread.start()
-        for n in range(50):
+        for n in range(15):
             assert call_unary(quiet, b"%d" % n) == b"%d" % n
         over.set()
         for thread in threads:

@@ -6,6 +6,7 @@ import random
 from collections.abc import Callable, Iterator
 from itertools import pairwise
 from pathlib import Path
+from random import Random
 
 import pytest
 from flotta_embedded.testing import SimEngine
@@ -17,7 +18,10 @@ from flotta_replica.rocks_engine import RocksEngine
 from hypothesis import given
 from hypothesis import strategies as st
 
-KEYS = st.binary(max_size=2)
+
+def random_keys(rng: Random, count: int) -> list[bytes]:
+    """Of few letters, so that keys and bounds meet."""
+    return [bytes(rng.choices(b"\x00\x01k\xff", k=rng.randrange(3))) for _ in range(count)]
 
 
 class Rows:
@@ -62,27 +66,29 @@ def engine(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
     engine.close()
 
 
-@given(data=st.data())
-def test_looks_find_what_is_there_whatever_was_looked_for_before(engine: Engine, data: st.DataObject) -> None:
+@given(rng=st.randoms(use_true_random=True))
+def test_looks_find_what_is_there_whatever_was_looked_for_before(engine: Engine, rng: Random) -> None:
     rows = Rows(engine)
     frozen, frozen_plain = FrozenGapView(engine.freeze("s"), rows.view, rows.gaps), engine.freeze("s")
-    for _ in range(data.draw(st.integers(1, 40))):
-        what = data.draw(st.sampled_from(["write", "look", "look", "due", "freeze", "frozen look"]))
+    for _ in range(rng.randint(1, 40)):
+        what = rng.choice(["write", "look", "look", "due", "freeze", "frozen look"])
         if what == "write":
-            bounds = data.draw(st.none() | st.lists(KEYS, min_size=2, max_size=2))
-            deletes = data.draw(st.sets(KEYS, max_size=4))
-            rows.write(data.draw(st.dictionaries(KEYS, KEYS, max_size=4)), deletes, bounds)
+            bounds = rng.choice([None, random_keys(rng, 2)])
+            deletes = set(random_keys(rng, rng.randrange(5)))
+            rows.write(
+                {key: rng.randbytes(rng.randrange(3)) for key in random_keys(rng, rng.randrange(5))}, deletes, bounds
+            )
         elif what == "freeze":
             frozen.close()
             frozen_plain.close()
             frozen, frozen_plain = FrozenGapView(engine.freeze("s"), rows.view, rows.gaps), engine.freeze("s")
         elif what == "due":
-            low, high, end = sorted(data.draw(st.lists(KEYS, min_size=3, max_size=3)))
+            low, high, end = sorted(random_keys(rng, 3))
             due = [key for key, _ in rows.plain.scan(low, high, limit=2)]
             assert rows.view.due(low, high, end, 2) == due
         else:
-            low, high = data.draw(KEYS), data.draw(st.none() | KEYS)
-            reverse, limit = data.draw(st.booleans()), data.draw(st.none() | st.integers(0, 3))
+            (low,), high = random_keys(rng, 1), rng.choice([None, *random_keys(rng, 1)])
+            reverse, limit = rng.random() < 0.5, rng.choice([None, rng.randrange(4)])
             seen, plain = (frozen, frozen_plain) if what == "frozen look" else (rows.view, rows.plain)
             found = list(seen.scan(low, high, reverse=reverse, limit=limit))
             assert found == list(plain.scan(low, high, reverse=reverse, limit=limit))

@@ -196,17 +196,15 @@ DAMAGES: list[tuple[Callable[[bytes], bytes], str]] = [
 ]
 
 
-@pytest.mark.parametrize(("damage", "reason"), DAMAGES)
-def test_a_damaged_stream_changes_nothing(
-    crashable: Crashable, registry: Registry, damage: Callable[[bytes], bytes], reason: str
-) -> None:
+def test_a_damaged_stream_changes_nothing(crashable: Crashable, registry: Registry) -> None:
     source = filled()
     machine = Machine.create(crashable.engine, "m", registry, members=MEMBERS)
     before = rows_of(machine.view())
-    with pytest.raises(ValueError, match=reason):
-        install(machine, damage(stream(source)), source)
-    assert rows_of(machine.view()) == before
-    assert crashable.engine.spaces() == ["m@1"]
+    for damage, reason in DAMAGES:
+        with pytest.raises(ValueError, match=reason):
+            install(machine, damage(stream(source)), source)
+        assert rows_of(machine.view()) == before, reason
+        assert crashable.engine.spaces() == ["m@1"], reason
     install(machine, stream(source), source)
     assert rows_of(machine.view()) == rows_of(source.view())
 

@@ -17,6 +17,8 @@ from flotta_replica.rocks_engine import RocksEngine
 from flotta_replica.rocks_views import RocksView
 from replica_harness import rows_of
 
+pytestmark = pytest.mark.slow(4)
+
 KILLED = """
 import os, signal, sys
 from flotta_replica.rocks_engine import RocksEngine

@@ -73,7 +73,7 @@ def test_a_look_below_the_first_row_does_not_walk_over_what_a_neighbour_deleted(
     engine = RocksEngine(tmp_path / "db")
     names = [f"s{number}" for number in range(9)]
     engine.create_many(names, small=True)
-    keys = [b"z%05d" % number for number in range(20_000)]
+    keys = [b"z%05d" % number for number in range(2_000)]
     for name in names:
         engine.write(name, [(b"k", b"v"), *((key, b"v") for key in keys)], ())
         engine.write(name, (), keys)

@@ -177,9 +177,12 @@ async def test_a_set_without_usable_keys_takes_the_old_ones_away(left: str) -> N
             async with asyncio.timeout(HELD_S):
                 assert credentials.next_look is not None
                 await credentials.next_look()
-            for key, kid in ((OLD, "old"), (NEW, "new")):
-                with pytest.raises(Unavailable):
-                    await credentials.soon(token(key, kid))
+            for presented in (token(OLD, "old"), token(NEW, "new")):
+                for _ in range(3):  # also after fetches that began when the token was known to be waiting
+                    with pytest.raises(Unavailable):
+                        credentials.holder(presented)
+                    async with asyncio.timeout(HELD_S):
+                        await credentials.next_look()
             server.answer = body(key_set(public(NEW, "new")))
             assert await until_known(credentials, token(NEW, "new")) == "billing"
 

@@ -3,9 +3,14 @@ before they import anything."""
 
 import importlib.metadata
 import json
+import os
+import pkgutil
+import signal
 import subprocess
 import sys
+import tomllib
 from pathlib import Path
+from unittest import mock
 
 import pytest
 from flotta_runtime.process.program import how_to_install, server_parts, wanted_native
@@ -61,24 +66,16 @@ def test_the_server_parts_choose_the_resolver_of_the_system() -> None:
     assert run(f"import os\nos.environ.pop('GRPC_DNS_RESOLVER', None)\n{code}print({choice})").stdout == "native\n"
 
 
-VERSIONS = """
-import importlib, sys, tomllib
-for name, place in tomllib.load(open(sys.argv[1], "rb"))["project"]["scripts"].items():
-    module, _, function = place.partition(":")
-    sys.argv = [name, "--version"]
-    try:
-        getattr(importlib.import_module(module), function)()
-    except SystemExit as end:
-        print(name, end.code)
-"""
-
-
-def test_every_program_tells_its_release() -> None:
+def test_every_program_tells_its_release(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
     pyproject = Path(__file__).resolve().parents[3] / "pyproject.toml"
-    ended = subprocess.run([sys.executable, "-c", VERSIONS, pyproject], capture_output=True, text=True, timeout=90)
-    names = ["flotta", *PROGRAMS]
-    release = importlib.metadata.version("flotta")
-    assert ended.stdout.splitlines() == [line for name in names for line in (f"{name} {release}", f"{name} 0")]
+    scripts = tomllib.loads(pyproject.read_text("utf-8"))["project"]["scripts"]
+    assert list(scripts) == ["flotta", *PROGRAMS]
+    monkeypatch.setattr(signal, "signal", lambda *_: None)  # a service would make this process ignore SIGHUP
+    for name, place in scripts.items():
+        monkeypatch.setattr(sys, "argv", [name, "--version"])
+        with mock.patch.dict(os.environ), pytest.raises(SystemExit) as ended:
+            pkgutil.resolve_name(place)()
+        assert (ended.value.code, capsys.readouterr().out) == (0, f"{name} {importlib.metadata.version('flotta')}\n")
 
 
 def test_the_wanted_version_is_the_one_that_the_package_names() -> None:

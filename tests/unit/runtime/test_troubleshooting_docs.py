@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 import re
 from collections.abc import Iterator
+from functools import cache
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -40,11 +41,19 @@ def test_the_messages_are_those_of_the_programs() -> None:
     cells = re.findall(r"^\| (`+)(.+?)\1 \|", page, re.MULTILINE)
     assert len(cells) > 25
     sources = [path for folder in FOLDERS for path in (ROOT / folder).rglob("*.py") if "_pb2" not in path.name]
-    known = {text for path in sources for text in texts(ast.parse(path.read_text("utf-8")))}
-    whole = [text for text in known if len(text.replace("…", "")) >= LITERAL_MIN]
+    words = {path: set(path.read_text("utf-8").split()) for path in sources}
+
+    @cache
+    def texts_in(path: Path) -> set[str]:
+        return set(texts(ast.parse(path.read_text("utf-8"))))
 
     def is_known(message: str) -> bool:
-        """A part of a text, or a whole one with words filled in."""
-        return any(has(text, message) for text in known) or any(has(message, text) for text in whole)
+        """A part of a text, or a whole one with words filled in. Parsing is slow, so likely files come first."""
+        wanted = set(message.split())
+        return any(
+            has(text, message) or (len(text.replace("…", "")) >= LITERAL_MIN and has(message, text))
+            for path in sorted(sources, key=lambda path: len(wanted - words[path]))
+            for text in texts_in(path)
+        )
 
     assert [message for _, message in cells if not is_known(message.strip())] == []
