@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import Any
+from unittest import mock
 
 import pytest
 from flotta_admin.copying import shard_client as nodes_module
@@ -146,3 +148,27 @@ async def test_a_copy_without_answers_fails_with_the_last_reason(what: str, monk
         work: Callable[[], Any] = setup.dump if what == "dump" else lambda: setup.links.load("shard-0", b"r", 1)
         with pytest.raises(Unavailable, match="shard-0: no answer for 0 s: no quorum"):
             await work()
+
+
+async def test_a_cancellation_that_arrives_with_a_refusal_ends_the_dump() -> None:
+    """Otherwise the refusal is retried, and a cancelled backup runs on for a minute."""
+    answer: asyncio.Future[pb.DumpPart] = asyncio.get_running_loop().create_future()
+    is_reading = asyncio.Event()
+
+    async def read() -> pb.DumpPart:
+        is_reading.set()
+        try:
+            return await answer
+        finally:
+            reading.cancel()
+
+    async def dump() -> None:
+        with suppress(Unavailable):
+            await nodes_module._read(mock.Mock(read=read), mock.AsyncMock(), mock.Mock())
+        await asyncio.sleep(0)  # the backoff before a retry
+
+    reading = asyncio.create_task(dump())
+    await is_reading.wait()
+    answer.set_exception(Unavailable("no leader"))
+    await asyncio.wait([reading])
+    assert reading.cancelled()

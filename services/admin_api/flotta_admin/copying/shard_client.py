@@ -175,7 +175,8 @@ async def _read(
     head, end, taken = pb.DumpHead(), None, 0
     while True:
         try:
-            part = await asyncio.wait_for(call.read(), PIECE_TIMEOUT_S)
+            async with asyncio.timeout(PIECE_TIMEOUT_S):  # `wait_for` of Python 3.11 can swallow a cancellation
+                part = await call.read()
         except TimeoutError as error:
             raise Timeout(f"the node sent nothing for {PIECE_TIMEOUT_S:.0f} s") from error
         if part is grpc.aio.EOF:

@@ -173,7 +173,8 @@ class Connections:
         self._gone.clear()
         if self._open:
             with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(self._gone.wait(), grace_ms / 1000)
+                async with asyncio.timeout(grace_ms / 1000):
+                    await self._gone.wait()
 
 
 def _bytes_of(replies: Iterable[Reply]) -> int:

@@ -117,6 +117,7 @@ async def _pieces(messages: AsyncIterator[pb.RestoreMessage]) -> AsyncIterator[b
 async def _next(messages: AsyncIterator[pb.RestoreMessage]) -> pb.RestoreMessage | None:
     """The next message; None at the end. Raises Timeout if the client is silent for too long."""
     try:
-        return await asyncio.wait_for(anext(messages, None), SILENCE_S)
+        async with asyncio.timeout(SILENCE_S):
+            return await anext(messages, None)
     except TimeoutError as error:
         raise Timeout(f"the client has sent nothing for {SILENCE_S:.0f} s") from error
