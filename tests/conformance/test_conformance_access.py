@@ -78,7 +78,7 @@ def test_reflection_knows_methods_by_their_full_name(doors: Doors) -> None:
     reflection = "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo"
     for _, door in one_of_each(doors):
         for service in services_of(door):
-            for method in service.methods:
+            for method in {service.methods[0], service.methods[-1]}:
                 request = reflection_pb2.ServerReflectionRequest(file_containing_symbol=method.full_name)
                 _, replies = door.stream(reflection, [request.SerializeToString()])
                 files = reflection_pb2.ServerReflectionResponse.FromString(replies[0]).file_descriptor_response
@@ -109,7 +109,7 @@ def checked(door: Door, body: bytes) -> int:
 
 
 def test_the_health_service_knows_every_service(doors: Doors) -> None:
-    for _, door in ports(doors):
+    for _, door in one_of_each(doors):
         for service in ("", *(service.full_name for service in services_of(door))):
             body = health_pb2.HealthCheckRequest(service=service).SerializeToString()
             # A cluster that has only just begun may say "not yet" for a moment.

@@ -13,7 +13,7 @@ from flotta import AsyncClient, Delete, Get, Put
 from flotta_proto.flotta.kv_pb2 import BatchItem, BatchRequest, BatchResponse
 from flotta_proto.kvdb import gateway_pb2 as pb
 
-pytestmark = pytest.mark.parametrize("transport", ["native", "grpcio"])
+both_transports = pytest.mark.parametrize("transport", ["native", "grpcio"])
 BATCH = "/flotta.kv.v1.Kv/Batch"
 ITEMS_MAX = 1_000
 BYTES_MAX = 33 * MIB // 2
@@ -60,6 +60,7 @@ def test_as_many_as_there_may_be_over_all_shards(doors: Doors) -> None:
     assert set(codes(ask(doors, *map(get, keys)))) == {"NOT_FOUND"}
 
 
+@both_transports
 def test_items_succeed_and_fail_alone(doors: Doors) -> None:
     first = pb.WriteOptions(if_not_exists=True)
     ask(doors, delete(b"new"))
@@ -104,6 +105,7 @@ def test_request_ids_make_items_repeatable(doors: Doors) -> None:
     assert ([response.version for response in again], set(codes(again))) == (first, {"OK"})
 
 
+@both_transports
 def test_what_is_wrong_as_a_whole_changes_nothing(doors: Doors) -> None:
     def all_of_them() -> None:
         items = [put(b"too-many-%d" % number) for number in range(ITEMS_MAX + 1)]
@@ -120,6 +122,7 @@ def test_what_is_wrong_as_a_whole_changes_nothing(doors: Doors) -> None:
     changes_nothing(doors, all_of_them)
 
 
+@both_transports
 def test_bad_items_alone_change_nothing(doors: Doors) -> None:
     def all_of_them() -> None:
         bad = ask(doors, put(b""), put(b"k" * 2_000), delete(b""), put(b"k", options=pb.WriteOptions(ttl_ms=1 << 43)))
@@ -138,6 +141,7 @@ def test_the_largest_value_fits_and_too_many_of_them_are_refused_one_by_one(door
     assert codes(ask(doors, delete(b"largest"), delete(b"small"))) == ["OK", "OK"]
 
 
+@both_transports
 def test_items_and_requests_are_counted(doors: Doors) -> None:
     port = Http(int(doors.gateway.address.rpartition(":")[2]) + 10_000)
 

@@ -1,14 +1,12 @@
 """A cluster before shard-init: too early is refused with a reason, at each door, and leaves no trace.
 
-Its own processes: one coordinator, an admin service, a gateway and, later, a node that was announced but never came.
+It has a coordinator, an admin service, a gateway and, later, a node that was announced but never came.
 """
 
 from __future__ import annotations
 
-import asyncio
 import time
 from collections.abc import Callable, Iterator
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -16,19 +14,18 @@ from conformance_support import CLUSTER, COORDINATOR, GATEWAY, Door, Http, names
 from flotta_proto.flotta import cluster_pb2
 from flotta_proto.kvdb import coordinator_pb2 as pb
 from flotta_proto.kvdb import gateway_pb2
-from process_cluster import ProcessCluster
-
-TOKEN, KEY = "empty-cluster-token", "empty-cluster-key"
+from whole_cluster import KEY, SHARED, WholeCluster, running_in_thread
 
 
 class Empty:
     """The doors of the cluster."""
 
-    def __init__(self, cluster: ProcessCluster) -> None:
-        self.coordinator = Door(f"127.0.0.1:{cluster.coordinator_port}", TOKEN)
-        self.gateway = Door(cluster.gateway_address(), None)
-        self.gateway_http = Http(cluster.gateway_port + 10_000)
-        self.admin = Http(cluster.admin_port, KEY)
+    def __init__(self, cluster: WholeCluster) -> None:
+        assert cluster.gateway is not None
+        self.coordinator = Door(cluster.coordinator, SHARED["internal_token"])
+        self.gateway = Door(f"127.0.0.1:{cluster.gateway.port}", None)
+        self.gateway_http = Http(cluster.gateway.http_port)
+        self.admin = Http(cluster.admin.port, KEY)
 
     def trace(self) -> tuple[Any, ...]:
         request = cluster_pb2.CoordinatorStatusRequest()
@@ -54,21 +51,11 @@ class Empty:
 
 @pytest.fixture(scope="module")
 def empty(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Empty]:
-    cluster = ProcessCluster(Path(tmp_path_factory.mktemp("empty")), gateways=1)
-    secrets = {"KVDB_INTERNAL_GRPC_TOKEN": TOKEN, "KVDB_ADMIN_SECURITY_API_KEY": KEY}
-    cluster.environment |= {"N_COORDINATORS": "1", **secrets}
-    empty_cluster = Empty(cluster)
-    members = ("coordinator-1", "gateway", "admin")
-    try:
-        asyncio.run(cluster.command("start", *members))
-        _until_ready(empty_cluster)
-        yield empty_cluster
-    finally:
-        empty_cluster.coordinator.close()
-        empty_cluster.gateway.close()
-        asyncio.run(cluster.command("stop"))
-    for name in members:
-        assert '"event": "stopped"' in cluster.log(name), f"{name} did not end as it should:\n{cluster.tails()}"
+    with running_in_thread(tmp_path_factory.mktemp("empty"), nodes=0, backup_dir=None) as (_, cluster):
+        doors = Empty(cluster)
+        with doors.coordinator.channel, doors.gateway.channel:
+            _until_ready(doors)
+            yield doors
 
 
 def _until_ready(empty_cluster: Empty) -> None:
@@ -154,11 +141,5 @@ def test_shard_init_on_a_node_that_never_came(empty: Empty) -> None:
         assert not reply.success and reply.rejection.code == "FAILED_PRECONDITION", reply
         names(reply.message, "ghost", "heartbeat")
 
-    for _ in range(5):  # its silence is noticed meanwhile: SUSPECT, then DEAD, once each
-        before = empty.trace()
-        refused_for_now()
-        after = empty.trace()
-        if after == before:
-            break
-    assert after == before
+    empty.unchanged_by(refused_for_now)
     assert empty.admin.call("GET", "/admin/config")[1]["num_shards"] == 0

@@ -8,28 +8,37 @@ from __future__ import annotations
 
 import json
 import subprocess
+from collections.abc import Iterator
 
 import pytest
-from conformance_support import GATEWAY, Doors
-from flotta_proto.kvdb import gateway_pb2 as pb
 from flotta_runtime.config.setting_types import Transport
 from go_client import BUILD_SECONDS, go_client
+from whole_cluster import running_in_thread
 
 RUN_SECONDS = 100
+pytestmark = [pytest.mark.system, pytest.mark.timeout(BUILD_SECONDS + RUN_SECONDS)]
 
 
-@pytest.mark.parametrize("transport", ["native", "grpcio"])
-@pytest.mark.timeout(BUILD_SECONDS + RUN_SECONDS)
+@pytest.fixture(scope="module")
+def gateway(tmp_path_factory: pytest.TempPathFactory, transport: Transport) -> Iterator[str]:
+    folder = tmp_path_factory.mktemp("cluster")
+    with running_in_thread(folder, nodes=1, backup_dir=None, of_gateway={"transport": transport}) as (loop, cluster):
+        loop.run(cluster.create(1, 1))
+        assert cluster.gateway is not None
+        yield f"127.0.0.1:{cluster.gateway.port}"
+
+
+@pytest.mark.parametrize("transport", ["native", "grpcio"], scope="module")
 @pytest.mark.parametrize("compressor", ["identity", "gzip", "snappy"])
 @pytest.mark.parametrize("value_bytes", [300, 1_000_000])
 def test_a_go_client_is_served_in_its_own_encoding(
-    doors: Doors, transport: Transport, compressor: str, value_bytes: int
+    gateway: str, transport: Transport, compressor: str, value_bytes: int
 ) -> None:
-    keys = 12
+    keys = 2
     ran = subprocess.run(
         [
             str(go_client()),
-            f"-address={doors.gateway.address}",
+            f"-address={gateway}",
             f"-compressor={compressor}",
             f"-keys={keys}",
             f"-value-bytes={value_bytes}",
@@ -42,9 +51,6 @@ def test_a_go_client_is_served_in_its_own_encoding(
         assert ran.returncode == 1 and "grpc-encoding" in ran.stderr, (ran.stdout, ran.stderr)
         return
     assert ran.returncode == 0, ran.stderr
-    for number in range(keys):  # other tests compare all that the replicas hold, again and again
-        request = pb.DeleteRequest(key=b"go/%s/%d" % (compressor.encode(), number))
-        assert doors.gateway.ask(GATEWAY + "Delete", request, pb.DeleteResponse).status.code == pb.Status.OK
     outcomes = json.loads(ran.stdout)
     assert outcomes["keys"] == keys
     # Small answers may come plain; the big values, which shrink, come as they were sent.

@@ -11,7 +11,7 @@ from conformance_support import GARBAGE, MIB, Doors, changes_nothing, names, ref
 from flotta_proto.flotta.kv_pb2 import BatchItem, BatchRequest, BatchResponse, ScanRequest, ScanResponse
 from flotta_proto.kvdb import gateway_pb2 as pb
 
-pytestmark = pytest.mark.parametrize("transport", ["native", "grpcio"])
+both_transports = pytest.mark.parametrize("transport", ["native", "grpcio"])
 BATCH = "/flotta.kv.v1.Kv/Batch"
 SCAN = "/flotta.kv.v1.Kv/Scan"
 PREFIX = b"scan:"
@@ -60,6 +60,7 @@ def shown(responses: list[ScanResponse]) -> list[tuple[bytes, bytes]]:
     return [(entry.key, entry.value) for response in responses for entry in response.entries]
 
 
+@both_transports
 def test_all_rows_of_all_shards_in_order(rows: Doors) -> None:
     responses = pages(rows, prefix=PREFIX, limit=100)
     assert shown(responses) == sorted(ROWS.items())
@@ -122,6 +123,7 @@ def test_large_rows_come_within_bounds(doors: Doors) -> None:
     batch(doors, [BatchItem(delete=pb.DeleteRequest(key=key)) for key in large])
 
 
+@both_transports
 def test_bad_input_is_named_and_changes_nothing(rows: Doors) -> None:
     token = page(rows, prefix=PREFIX, limit=10).next_page_token
 

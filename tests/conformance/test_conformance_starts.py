@@ -21,8 +21,11 @@ from typing import Any
 import forks
 import pytest
 from conformance_support import Doors, changes_nothing
+from flotta_coordinator.app import start as start_coordinator
+from flotta_coordinator.settings import CoordinatorSettings
+from loop_thread import LoopThread
 
-from scripts.free_ports import free_base_port
+from scripts.free_ports import free_address, free_base_port
 
 SERVICES = ("coordinator", "storage", "gateway", "admin")
 ANY_PORT = "127.0.0.1:0"
@@ -327,31 +330,18 @@ def test_a_coordinator_that_lost_its_directory_or_has_another(site: Site, down: 
 
 def test_a_storage_node_of_another_cluster(site: Site, down: Callable[[str], None], tmp_path: Path) -> None:
     """A second cluster of one coordinator; a node of the first is started against it, with its own directory."""
-    base = free_base_port(1)
-    peers = f"coordinator-1=127.0.0.1:{base}"
-    command = [
-        "--node-id",
-        "coordinator-1",
-        "--peers",
-        peers,
-        "--data-dir",
-        str(tmp_path / "c"),
-        "--http-listen",
-        ANY_PORT,
-    ]
-    with (tmp_path / "log").open("wb") as log:
-        other = subprocess.Popen(
-            [sys.executable, "-m", "flotta_coordinator", *command], env=site.env, stdout=log, stderr=log
-        )
-    try:
-        while not answers(base):  # the node would look for its own cluster meanwhile
-            assert other.poll() is None, (tmp_path / "log").read_text()
-            time.sleep(0.05)
-        site.coordinators = f"127.0.0.1:{base}"
-        down("node-1")
-        mine = site.copy("node-1")
-        site.storage("node-1", mine, "refuses node node-1", "belongs to cluster " + site.doors.state().cluster_id)
-        site.coordinator("coordinator-1", site.copy("coordinator-1"), "belongs to the coordinators", peers=peers)
-    finally:
-        other.terminate()
-        assert other.wait(30) == 0, (tmp_path / "log").read_text()
+    address = free_address()
+    peers = (("coordinator-1", address),)
+    where = {"listen": address, "http_listen": ANY_PORT, "data_dir": tmp_path / "c"}
+    settings = CoordinatorSettings(node_id="coordinator-1", peers=peers, internal_token=site.doors.token, **where)
+    with LoopThread() as loop:
+        other = loop.run(start_coordinator(settings))
+        try:
+            site.coordinators = address
+            down("node-1")
+            mine = site.copy("node-1")
+            site.storage("node-1", mine, "refuses node node-1", "belongs to cluster " + site.doors.state().cluster_id)
+            words = "belongs to the coordinators"
+            site.coordinator("coordinator-1", site.copy("coordinator-1"), words, peers=f"coordinator-1={address}")
+        finally:
+            loop.run(other.stop())

@@ -75,15 +75,16 @@ def test_kvservice_refuses_bad_keys_and_values(doors: Doors) -> None:
                 refused(door.raw(KV + method, too_long), "INVALID_ARGUMENT", "key", "1025", "1024")
                 refused(door.raw(KV + method, GARBAGE), "INVALID_ARGUMENT", request.DESCRIPTOR.full_name)
                 refused(door.raw(KV + method, b"\x0a\x05ab"), "INVALID_ARGUMENT", "key", "cut short")
-            large = kv.KeyValueRequest(key=KEY, value=bytes(VALUE_MAX + 1)).SerializeToString()
-            answer = door.raw(KV + "Set", large)
-            refused(answer, "INVALID_ARGUMENT", "value", str(VALUE_MAX + 1), str(VALUE_MAX))
-            assert answer.trailers["x-flotta-error"] == "PAYLOAD_TOO_LARGE"
-            larger = kv.KeyValueRequest(key=KEY, value=bytes(17 * MIB)).SerializeToString()
-            refused(door.raw(KV + "Set", larger), "RESOURCE_EXHAUSTED", "larger than max", f"value {VALUE_MAX}")
             for method in ("ReplicateSet", "ReplicateDelete"):
                 refused(door.raw(KV + method, b""), "FAILED_PRECONDITION", "Raft")
             refused(door.raw("/kvdb.replication.ReplicationService/Replicate", b""), "UNIMPLEMENTED", "Raft")
+        door = leader_of(doors, "shard-0")
+        large = kv.KeyValueRequest(key=KEY, value=bytes(VALUE_MAX + 1)).SerializeToString()
+        answer = door.raw(KV + "Set", large)
+        refused(answer, "INVALID_ARGUMENT", "value", str(VALUE_MAX + 1), str(VALUE_MAX))
+        assert answer.trailers["x-flotta-error"] == "PAYLOAD_TOO_LARGE"
+        larger = kv.KeyValueRequest(key=KEY, value=bytes(17 * MIB)).SerializeToString()
+        refused(door.raw(KV + "Set", larger), "RESOURCE_EXHAUSTED", "larger than max", f"value {VALUE_MAX}")
 
     changes_nothing(doors, all_of_them)
 

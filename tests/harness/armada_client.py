@@ -9,6 +9,7 @@ import grpc
 import pytest
 from flotta_proto.regatta import regatta_pb2 as pb
 from flotta_proto.regatta.maintenance_pb2_grpc import MaintenanceStub
+from flotta_proto.regatta.mvcc_pb2 import RequestOp
 from flotta_proto.regatta.regatta_pb2_grpc import ClusterStub, KVStub, MetricsStub, TablesStub
 
 
@@ -24,8 +25,6 @@ class Armada:
         self.kv, self.tables = KVStub(self.channel), TablesStub(self.channel)
         self.cluster, self.metrics = ClusterStub(self.channel), MetricsStub(self.channel)
         self.maintenance = MaintenanceStub(self.channel)
-        self.gateway = ""  # the address of the gateway's own port
-        self.node_metrics: Callable[[], list[str]] = list  # the pages of the storage nodes, for tests of them
 
     def table(self, name: str) -> bytes:
         self.tables.Create(pb.CreateTableRequest(name=name))
@@ -34,6 +33,11 @@ class Armada:
     def put(self, table: bytes, rows: dict[bytes, bytes]) -> None:
         for key, value in rows.items():
             self.kv.Put(pb.PutRequest(table=table, key=key, value=value))
+
+    def put_together(self, table: bytes, rows: dict[bytes, bytes]) -> None:
+        """In one transaction."""
+        puts = [RequestOp(request_put=RequestOp.Put(key=key, value=value)) for key, value in rows.items()]
+        self.kv.Txn(pb.TxnRequest(table=table, success=puts), timeout=60)
 
     def range(self, table: bytes, key: bytes, range_end: bytes = b"", **options: Any) -> pb.RangeResponse:
         return self.kv.Range(pb.RangeRequest(table=table, key=key, range_end=range_end, linearizable=True, **options))

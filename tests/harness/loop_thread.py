@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from types import TracebackType
 from typing import Any, Self, TypeVar
 
@@ -14,8 +14,8 @@ T = TypeVar("T")
 class LoopThread:
     """Runs coroutines for a thread without a loop; use it as a context manager."""
 
-    def __init__(self) -> None:
-        self._loop = asyncio.new_event_loop()
+    def __init__(self, new_loop: Callable[[], asyncio.AbstractEventLoop] = asyncio.new_event_loop) -> None:
+        self._loop = new_loop()
         self._thread = threading.Thread(target=self._loop.run_forever, name="test loop", daemon=True)
 
     def run(self, work: Coroutine[Any, Any, T], timeout_s: float = 30) -> T:

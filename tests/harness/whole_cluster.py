@@ -3,17 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import asynccontextmanager, contextmanager
 from pathlib import Path
 from typing import Any
 from unittest import mock
 
 import httpx
-import shared_validators  # noqa: F401 - many admin services start here
+import uvloop
+from cheap_admin import http_client, start_admin
 from flotta import AsyncClient
 from flotta_admin.service import AdminService
-from flotta_admin.service import start as start_admin
 from flotta_admin.settings import AdminSettings
 from flotta_coordinator.app import CoordinatorApp
 from flotta_coordinator.app import start as start_coordinator
@@ -25,6 +25,7 @@ from flotta_storage.app import StorageNode
 from flotta_storage.app import start as start_storage
 from flotta_storage.replicas.leader_duties import LeaderDuties
 from flotta_storage.settings import StorageSettings
+from loop_thread import LoopThread
 from pydantic import SecretStr
 
 from scripts.free_ports import free_address
@@ -98,10 +99,7 @@ class WholeCluster:
                 http_listen=ANY,
                 coordinators=(self.coordinator,),
                 data_dir=self.folder / node_id,
-                tick_ms=20,
-                election_ticks=20,  # a slow disk must not cost a leader its place
-                heartbeat_ms=100,
-                **self.of_nodes,
+                **{"heartbeat_ms": 250, **self.of_nodes},
                 **self.shared,
             )
         )
@@ -119,12 +117,7 @@ class WholeCluster:
                 **shared,
             )
         )
-        self.web = httpx.AsyncClient(
-            base_url=f"http://127.0.0.1:{self.admin.port}",
-            headers={"X-Admin-Api-Key": KEY},
-            trust_env=False,
-            timeout=30,
-        )
+        self.web = http_client(self.admin.port, {"X-Admin-Api-Key": KEY})
 
     async def stop_admin(self) -> None:
         await self.web.aclose()
@@ -181,9 +174,12 @@ class WholeCluster:
 
 
 async def until(check: Callable[[], Awaitable[bool]], seconds: float = 60) -> None:
+    """Polls with backoff, because most checks are HTTP requests, which take CPU time from what is waited for."""
+    pause_s = 0.02
     async with asyncio.timeout(seconds):
-        while not await check():  # noqa: ASYNC110 - any state at all, which nobody signals
-            await asyncio.sleep(0.05)
+        while not await check():
+            await asyncio.sleep(pause_s)
+            pause_s = min(1.5 * pause_s, 0.25)
 
 
 @asynccontextmanager
@@ -207,3 +203,15 @@ async def running(
         yield cluster
     finally:
         await cluster.close()
+
+
+@contextmanager
+def running_in_thread(folder: Path, **options: Any) -> Iterator[tuple[LoopThread, WholeCluster]]:
+    """`running`, for tests with blocking clients."""
+    with LoopThread(uvloop.new_event_loop) as loop:
+        context = running(folder, **options)
+        cluster = loop.run(context.__aenter__())
+        try:
+            yield loop, cluster
+        finally:
+            loop.run(context.__aexit__(None, None, None))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, NamedTuple
@@ -22,6 +23,7 @@ PIPELINE = "flotta.pipeline.v1.Pipeline/Open"
 OK, DENIED, FAILED = "OK", "DENIED", "FAILED"
 _DENIALS = ("checks no credentials", "table not found")
 """Refusals under other codes: of a storage node, and for Armada's clients, which do not see closed tables."""
+_NUMBERS = itertools.count(1)
 _GRPC_CODES = {code.value[0]: code.name for code in grpc.StatusCode}
 
 
@@ -83,17 +85,19 @@ def _first_reply(port: Port, name: str, bodies: list[bytes], options: dict[str, 
 
 
 async def _in_pipeline(port: Port, name: str, bodies: list[bytes], caller: Caller) -> tuple[str, str, bytes]:
-    call = port.channel.stream_stream(f"/{PIPELINE}")(metadata=caller.metadata, timeout=TIMEOUT_S)
-    await call.read()  # the greeting
-    frame = pipeline_pb2.RequestFrame(requests=[{"number": 1, "method": f"/{name}", "message": bodies[0]}])
-    await call.write(frame.SerializeToString())
-    body = b""
-    while True:
-        for reply in pipeline_pb2.ReplyFrame.FromString(await call.read()).replies:
-            body += reply.message
-            if not reply.more:
-                call.cancel()
-                return _GRPC_CODES[reply.code], reply.details, body
+    if caller.name not in port.pipelines:
+        port.pipelines[caller.name] = port.channel.stream_stream(f"/{PIPELINE}")(metadata=caller.metadata)
+        await port.pipelines[caller.name].read()  # the greeting
+    call, body = port.pipelines[caller.name], b""
+    request = {"number": next(_NUMBERS), "method": f"/{name}", "message": bodies[0]}
+    async with asyncio.timeout(TIMEOUT_S):
+        await call.write(pipeline_pb2.RequestFrame(requests=[request]).SerializeToString())
+        while True:
+            for reply in pipeline_pb2.ReplyFrame.FromString(await call.read()).replies:
+                assert reply.number == request["number"]
+                body += reply.message
+                if not reply.more:
+                    return _GRPC_CODES[reply.code], reply.details, body
 
 
 def _status_in(reply: Message) -> tuple[str, str] | None:

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Collection
 from contextlib import AsyncExitStack, asynccontextmanager, closing
 from pathlib import Path
 from typing import Any, NamedTuple
 from unittest import mock
 
+import cheap_admin
 import grpc.aio
 import httpx
 from flotta_admin import callers as admin_callers
@@ -104,6 +105,7 @@ class Port(NamedTuple):
     channel: grpc.aio.Channel
     blocking: grpc.Channel
     methods: dict[str, MethodDescriptor]
+    pipelines: dict[str, Any]  # open calls, by caller
 
 
 class MatrixCluster:
@@ -116,6 +118,7 @@ class MatrixCluster:
         self.registered = registered
         self.ports: dict[str, list[Port]] = {}
         self.shutdown = mock.Mock()
+        self.callers: Collection[str] = CALLERS  # for whom requests are being prepared
         self.cookies: dict[str, str] = {}
         self.locks: list[tuple[str, str, dict[str, str]]] = []  # that may be held: by whom, "RW" or "", and which
         self._digests: dict[int, ReplicaDigest] = {}  # by group; rows change only by log entries
@@ -134,7 +137,7 @@ class MatrixCluster:
             channel = await stack.enter_async_context(grpc.aio.insecure_channel(f"127.0.0.1:{number}"))
             blocking = stack.enter_context(grpc.insecure_channel(f"127.0.0.1:{number}"))
             methods = await asyncio.to_thread(reflected_methods, blocking)
-            self.ports.setdefault(service, []).append(Port(label, number, channel, blocking, methods))
+            self.ports.setdefault(service, []).append(Port(label, number, channel, blocking, methods, {}))
 
     async def populate(self) -> None:
         await self.whole.create(1, 1)
@@ -258,16 +261,18 @@ class MatrixCluster:
 
     async def protect(self, table: str) -> str:
         """Give the callers their permissions on a table."""
-        for right in RIGHTS:
-            await self._grant(f"{right}-closed", "none", table=table)
-        for right in RIGHTS:
-            await self._grant(right, right, table=table)
+        rights = [right for right in RIGHTS if right in self.callers]
+        closed = [f"{right}-closed" for right in RIGHTS if f"{right}-closed" in self.callers]
+        await asyncio.gather(*(self._grant(name, "none", table=table) for name in closed))
+        await asyncio.gather(*(self._grant(right, right, table=table) for right in rights))
         table_id = self.table_id(table)
 
         def knows(gateway: Gateway) -> bool:
             holders = gateway._credentials._holders
-            rights = [holders[right].right_on(table_id) for right in RIGHTS if right in holders]
-            return rights == [1, 2, 3] and gateway.core.maps.current.table(table) is not None
+            known = all(
+                right in holders and holders[right].right_on(table_id) == RIGHTS.index(right) + 1 for right in rights
+            )
+            return known and gateway.core.maps.current.table(table) is not None
 
         await eventually(lambda: all(map(knows, self.gateways)))
         return table
@@ -352,11 +357,12 @@ async def eventually(check: Callable[[], object]) -> None:
 async def matrix_cluster(folder: Path) -> AsyncIterator[MatrixCluster]:
     (folder / "backups").mkdir()
     async with AsyncExitStack() as stack:
+        cheap_admin.unused_applications.clear()  # only an application that is built is recorded
         registered = stack.enter_context(recording())
         # All callers share an address, which would have to wait after the wrong keys of some.
         stack.enter_context(mock.patch.object(admin_callers, "WRONG_KEYS_AT_ONCE", 1_000_000))
         options = {
-            "of_nodes": {"functions": "shop_functions"},
+            "of_nodes": {"functions": "shop_functions", "tick_ms": 250, "heartbeat_ms": 1_000},
             "of_gateway": {"regatta_listen": ANY, "transport": "native"},
         }
         with mock.patch.object(StorageNode, "request_stop") as shutdown:  # the node keeps it for `KVService/Shutdown`

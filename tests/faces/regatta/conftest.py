@@ -1,45 +1,30 @@
-"""A cluster whose gateway serves clients of Armada and Regatta."""
+"""Clusters whose gateways serve clients of Armada and Regatta."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
-from pathlib import Path
+from contextlib import ExitStack
 
 import pytest
 from armada_client import Armada
-from loop_thread import LoopThread
-from whole_cluster import running
-
-
-@contextmanager
-def served(folder: Path, nodes: int, **of_gateway: object) -> Iterator[Armada]:
-    """A client of a cluster whose gateway has these settings."""
-    gateway = {"regatta_listen": "127.0.0.1:0", **of_gateway}
-    with LoopThread() as loop:
-        context = running(folder, nodes=nodes, backup_dir=None, of_gateway=gateway, of_nodes={"regatta_metrics": True})
-        cluster = loop.run(context.__aenter__())
-        try:
-            loop.run(cluster.create(2, nodes))
-            assert cluster.gateway is not None
-            (port,) = cluster.gateway.other_ports
-            client = Armada(port)
-            client.gateway = f"127.0.0.1:{cluster.gateway.port}"
-            client.node_metrics = lambda: [node.metrics.render().decode() for node in cluster.nodes.values()]
-            yield client
-            client.channel.close()
-        finally:
-            loop.run(context.__aexit__(None, None, None))
+from armada_cluster import ArmadaCluster, armada_cluster
+from service_loop import pytest_asyncio_loop_factories  # noqa: F401 - a hook
 
 
 @pytest.fixture(scope="module")
-def armada(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Armada]:
-    with served(tmp_path_factory.mktemp("cluster"), 3) as client:
-        yield client
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ArmadaCluster]:
+    """One node, because the face answers the same however many replicas there are."""
+    with armada_cluster(tmp_path_factory.mktemp("cluster")) as cluster:
+        yield cluster
 
 
 @pytest.fixture(scope="module")
-def serve(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[..., Armada]]:
-    """Starts a cluster with one node, whose gateway has the settings that are given."""
+def armada(cluster: ArmadaCluster) -> Armada:
+    return cluster.client
+
+
+@pytest.fixture(scope="module")
+def serve(cluster: ArmadaCluster) -> Iterator[Callable[..., Armada]]:
+    """Starts another gateway of the cluster with the given settings, and returns a client of it."""
     with ExitStack() as stack:
-        yield lambda **of_gateway: stack.enter_context(served(tmp_path_factory.mktemp("cluster"), 1, **of_gateway))
+        yield lambda **settings: stack.enter_context(cluster.gateway(**settings))

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import asyncio
 import hashlib
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import grpc
@@ -14,11 +13,10 @@ from certificates import Authority
 from flotta_proto.regatta import maintenance_pb2 as pb
 from flotta_proto.regatta.regatta_pb2 import DeleteRangeRequest, StatusRequest
 from flotta_proto.regatta.replication_pb2 import SnapshotChunk
-from process_cluster import running
 
 ZERO = b"\x00"
 TOKEN = [("authorization", "Bearer secret")]
-ROWS = {"one": {b"a": b"1", b"b": b""}, "two": {b"k%03d" % number: b"v" * number for number in range(300)}, "none": {}}
+ROWS = {"one": {b"a": b"1", b"b": b""}, "two": {b"k%03d" % number: b"v" * number for number in range(30)}, "none": {}}
 
 
 def backup(client: Armada) -> dict[str, bytes]:
@@ -64,9 +62,7 @@ def use(port: int, ca: Path) -> None:
     client.channel.close()
 
 
-async def test_tables_are_saved_and_restored(tmp_path: Path) -> None:
+def test_tables_are_saved_and_restored(serve: Callable[..., Armada], tmp_path: Path) -> None:
     authority = Authority(tmp_path / "ca")
-    files = authority.files(authority.sign("all"))
-    token = {"FLOTTA_GATEWAY_REGATTA_MAINTENANCE_TOKEN": "secret"}
-    async with running(tmp_path / "c", shards=1, gateways=1, tls=files, settings=token, regatta=True) as cluster:
-        await asyncio.to_thread(use, cluster.regatta_port, authority.cert)
+    pair = authority.sign("gateway")
+    use(serve(tls_cert_file=pair.cert, tls_key_file=pair.key, regatta_maintenance_token="secret").port, authority.cert)

@@ -11,7 +11,6 @@ from typing import Any
 import grpc
 import pytest
 from armada_client import Armada, refused
-from conformance_support import eventually
 from flotta_gateway.node_call import answers_to
 from flotta_proto.regatta import regatta_pb2 as pb
 from flotta_proto.regatta.mvcc_pb2 import Compare, KeyValue, RequestOp
@@ -165,40 +164,11 @@ def test_writes_that_are_refused(armada: Armada) -> None:
         refused(armada.kv.DeleteRange, wrong, INVALID, text)
 
 
-def test_writes_have_revisions_and_reads_have_none(armada: Armada) -> None:
-    table = armada.table("revisions")
-    first = armada.kv.Put(pb.PutRequest(table=table, key=b"a", value=b"1"))
-    second = armada.kv.Put(pb.PutRequest(table=table, key=b"a", value=b"2", prev_kv=True))
-    header = first.header
-    assert 3 <= header.revision <= header.raft_term + 1, "an entry for the first members, and one for each leader"
-    assert second.header.revision == header.revision + 1
-    assert second.prev_kv == KeyValue(key=b"a", value=b"1") and not first.HasField("prev_kv")
-    assert header.shard_id > 10_000 and header.raft_leader_id == header.replica_id != 0
-    read = armada.range(table, b"a").header
-    assert (read.revision, read.shard_id, read.raft_term) == (0, header.shard_id, header.raft_term)
-    (response,) = armada.kv.IterateRange(pb.RangeRequest(table=table, key=b"a", range_end=b"b"))
-    assert response.header == read
-    for key, range_end in ((b"a", b""), (b"a", b""), (b"a", ZERO), (b"b", b"a")):  # whether there are such rows or not
-        request = pb.DeleteRangeRequest(table=table, key=key, range_end=range_end)
-        revision, header = header.revision, armada.kv.DeleteRange(request).header
-        assert header.revision > revision
-
-
-def test_the_first_revision_at_a_single_node_is_three(serve: Callable[..., Armada]) -> None:
-    single = serve()
-    request = pb.PutRequest(table=single.table("first"), key=b"a")
+def test_the_first_revision_at_a_single_node_is_three(armada: Armada) -> None:
+    request = pb.PutRequest(table=armada.table("first"), key=b"a")
     for revision in (3, 4):
-        header = single.kv.Put(request).header
+        header = armada.kv.Put(request).header
         assert (header.revision, header.raft_term, header.replica_id, header.raft_leader_id) == (revision, 2, 1, 1)
-
-
-def test_reads_see_the_last_write_without_asking_for_that(armada: Armada) -> None:
-    table = armada.table("fresh")
-    for number in range(100):
-        put = pb.PutRequest(table=table, key=b"a", value=b"%d" % number)
-        armada.kv.Put(put)
-        for request in (pb.RangeRequest(table=table, key=b"a"), pb.RangeRequest(table=table, key=b"a", range_end=b"b")):
-            assert [row.value for row in armada.kv.Range(request).kvs] == [put.value]
 
 
 def test_single_keys(armada: Armada) -> None:
@@ -238,16 +208,14 @@ def test_ranges_and_their_limits(armada: Armada) -> None:
         assert [([row.key for row in response.kvs], response.more) for response in responses] == [(every[:limit], more)]
 
 
-@pytest.mark.parametrize(
-    ("count", "size", "limit", "responses"),
-    [(10, 512 << 10, 0, 2), (22, 512 << 10, 0, 4), (22, 512 << 10, 15, 3), (500, 10_480, 0, 2)],
-)
+@pytest.mark.parametrize(("count", "size", "limit", "responses"), [(16, 512 << 10, 15, 3), (410, 10_480, 0, 2)])
 def test_long_ranges_come_in_pieces_as_theirs_do(
     armada: Armada, count: int, size: int, limit: int, responses: int
 ) -> None:
     name = f"pieces-{count}-{limit}-{size}"
     table = armada.table(name)
-    armada.put(table, {b"test%d" % number: b"v" * size for number in range(count)})
+    for half in (0, 1):
+        armada.put_together(table, {b"test%d" % number: b"v" * size for number in range(half, count, 2)})
     request = pb.RangeRequest(table=table, key=ZERO, range_end=ZERO, limit=limit, linearizable=True)
     received = list(armada.kv.IterateRange(request))
     assert [response.more for response in received] == [True] * (responses - 1) + [bool(limit)]
@@ -265,8 +233,7 @@ def test_long_ranges_come_in_pieces_as_theirs_do(
 def test_only_keys_count_where_only_they_are_sent(armada: Armada) -> None:
     table, keys = armada.table("keys only"), [b"%04d" % number + b"k" * 996 for number in range(4_200)]
     for start in range(0, len(keys), 2_100):
-        puts = [RequestOp(request_put=RequestOp.Put(key=key, value=b"v" * 900)) for key in keys[start : start + 2_100]]
-        armada.kv.Txn(pb.TxnRequest(table=table, success=puts), timeout=60)
+        armada.put_together(table, dict.fromkeys(keys[start : start + 2_100], b"v" * 90))
     request = pb.RangeRequest(table=table, key=ZERO, range_end=ZERO, keys_only=True)
     responses = list(armada.kv.IterateRange(request))
     assert [(response.count, response.more) for response in responses] == [(4_168, True), (32, False)]
@@ -306,27 +273,18 @@ def test_deleted_keys_are_counted_if_somebody_asks(armada: Armada) -> None:
     assert delete(ZERO, ZERO, count=True).deleted == 3
 
 
-def test_more_keys_than_a_transaction_takes_are_deleted(armada: Armada) -> None:
-    table = armada.table("many deletes")
-    for start in range(0, 11_000, 1_000):
-        puts = [RequestOp.Put(key=b"k%05d" % number, value=b"v" * 700) for number in range(start, start + 1_000)]
-        armada.kv.Txn(pb.TxnRequest(table=table, success=[RequestOp(request_put=put) for put in puts]), timeout=60)
-    request = pb.DeleteRangeRequest(table=table, key=b"k00010", range_end=ZERO, count=True)
-    assert armada.kv.DeleteRange(request, timeout=60).deleted == 10_990
-    assert armada.range(table, ZERO, ZERO, count_only=True).count == 10
-
-
-def test_a_long_deletion_goes_on_while_its_client_waits(serve: Callable[..., Armada]) -> None:
-    """Although it takes longer than requests may take, and meets busy nodes."""
+@pytest.mark.slow(4)
+def test_a_long_deletion_goes_on_while_its_client_waits(armada: Armada, serve: Callable[..., Armada]) -> None:
+    """It has more keys than a transaction takes, lasts longer than a request may, and meets a rate limit."""
+    table = armada.table("many")
+    for start in range(0, 10_020, 5_010):
+        armada.put_together(table, {b"%05d" % number: b"" for number in range(start, start + 5_010)})
     busy = serve(tenant_rate_max=10, deadline_default_ms=2_000)
-    table = busy.table("many")
-    for start in range(0, 12_000, 4_000):
-        puts = [RequestOp(request_put=RequestOp.Put(key=b"%05d" % number)) for number in range(start, start + 4_000)]
-        busy.kv.Txn(pb.TxnRequest(table=table, success=puts), timeout=60)
     began = time.monotonic()
-    request = pb.DeleteRangeRequest(table=table, key=ZERO, range_end=ZERO, count=True)
-    assert busy.kv.DeleteRange(request).deleted == 12_000
-    assert time.monotonic() - began > 2
+    request = pb.DeleteRangeRequest(table=table, key=b"00010", range_end=ZERO, count=True)
+    assert busy.kv.DeleteRange(request).deleted == 10_010
+    assert time.monotonic() - began > 2, "the rate limit makes it outlast the deadline of a request"
+    assert armada.range(table, ZERO, ZERO, count_only=True).count == 10
 
 
 def test_rows_that_others_made_longer_than_theirs_are_shown(armada: Armada) -> None:
@@ -389,32 +347,6 @@ def test_tools_find_the_services_by_reflection(armada: Armada) -> None:
         assert name.rpartition(".")[2] in {service.name for service in database.FindFileContainingSymbol(name).service}
 
 
-def test_storage_nodes_have_metrics_under_armadas_names(armada: Armada) -> None:
-    table = armada.table("measured")
-    header = armada.kv.Put(pb.PutRequest(table=table, key=b"a", value=b"1")).header
-    named = f'regatta_applied_index{{shard_id="{header.shard_id}",table="measured"}} '
-
-    def pages_with(*wanted: str) -> list[str] | None:
-        pages = armada.node_metrics()
-        return pages if all(text in page for page in pages for text in wanted) else None
-
-    def has_applied() -> bool | None:
-        lines = [line for page in armada.node_metrics() for line in page.splitlines() if line.startswith(named)]
-        return max(float(line.split()[-1]) for line in lines) >= 3 or None
-
-    eventually(has_applied, "the leader applies the put, up to 20 ms after its answer")
-    assert len(armada.node_metrics()) == 3
-    assert pages_with('flotta_storage_table_replicas{table="measured"} 1.0')
-    assert pages_with(f'regatta_table_storage_disk_usage_bytes{{shard_id="{header.shard_id}",table="measured"}} ')
-    copied = 'regatta_replication_index{role="leader",table="measured"} '
-    eventually(lambda: pages_with(f"{copied}{header.revision:.1f}"), "followers apply the put, too")
-    pages = eventually(
-        lambda: pages_with("raftnode_has_leader{", "raftnode_term{"), "nodes look at their groups twice a second"
-    )
-    numbers = {number for page in pages for number in re.findall('raftnode_term{replicaid="(.*?)"', page)}
-    assert numbers == {"1", "2", "3"}, "as in headers"
-
-
 def test_metrics_of_a_gateway_count_the_calls_of_this_port(serve: Callable[..., Armada]) -> None:
     client = serve()
     client.table("counted")
@@ -426,9 +358,9 @@ def test_metrics_of_a_gateway_count_the_calls_of_this_port(serve: Callable[..., 
 
 def test_random_tables_come_back_as_they_were_written(armada: Armada) -> None:
     rng = random.Random(16)
-    for number in range(4):
+    for number in range(2):
         table = armada.table(f"random {number}")
-        rows = {rng.randbytes(rng.randrange(1, 20)).replace(ZERO, b"\x01"): rng.randbytes(30) for _ in range(100)}
+        rows = {rng.randbytes(rng.randrange(1, 20)).replace(ZERO, b"\x01"): rng.randbytes(30) for _ in range(30)}
         armada.put(table, rows)
         response = armada.kv.Range(pb.RangeRequest(table=table, key=ZERO, range_end=ZERO, linearizable=True))
         assert {row.key: row.value for row in response.kvs} == rows

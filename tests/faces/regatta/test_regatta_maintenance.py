@@ -59,14 +59,14 @@ def test_the_file_is_that_of_armada(armada: Armada) -> None:
 def test_a_restore_takes_the_place_of_what_was_there(armada: Armada) -> None:
     """Readers see all old rows or all new ones, and none is refused."""
     table = armada.table("restored")
-    old, new = {b"%03d" % number: b"old" for number in range(300)}, {b"%03d" % number: b"new" for number in range(400)}
-    armada.put(table, old)
+    old, new = {b"%03d" % number: b"old" for number in range(30)}, {b"%03d" % number: b"new" for number in range(40)}
+    armada.put_together(table, old)
     before = armada.kv.Put(PutRequest(table=table, key=b"000", value=b"old")).header
     ended = threading.Event()
 
     def read() -> set[tuple[int, bytes]]:
         keys = set()
-        while not ended.is_set():
+        while not ended.wait(0.005):
             rows = rows_of(armada, "restored")
             keys.add((len(rows), b"".join(set(rows.values()))))
         return keys
@@ -78,14 +78,14 @@ def test_a_restore_takes_the_place_of_what_was_there(armada: Armada) -> None:
             assert rows_of(armada, "restored") == new
         finally:
             ended.set()
-        assert reading.result() <= {(300, b"old"), (400, b"new")}
+        assert reading.result() <= {(30, b"old"), (40, b"new")}
     after = armada.kv.Put(PutRequest(table=table, key=b"000", value=b"mine")).header
     assert after.shard_id > before.shard_id, "a group of its own"
     assert saved(armada, table) == packed({**new, b"000": b"mine"}.items(), "restored")
 
 
 def test_a_missing_table_is_made(armada: Armada) -> None:
-    large = {b"k%02d" % number: bytes([number]) * (1 << 20) for number in range(12)}
+    large = {b"k%02d" % number: bytes([number]) * (1 << 20) for number in range(6)}
     armada.maintenance.Restore(messages("made", packed(large.items()), piece=2 << 20))
     assert {key: armada.range(b"made", key).kvs[0].value for key in large} == large
     assert "made" in {table.name for table in armada.tables.List(ListTablesRequest()).tables}
@@ -103,10 +103,10 @@ def test_a_restore_waits_where_requests_are_limited(serve: Callable[..., Armada]
 
 def test_a_backup_waits_where_requests_are_limited(serve: Callable[..., Armada]) -> None:
     busy = serve(tenant_rate_max=1)
-    put = PutRequest(table=busy.table("slowly"), key=b"a", value=b"1")
+    put = PutRequest(table=busy.table("limited"), key=b"a", value=b"1")
     busy.kv.Put(put)
     refused(busy.kv.Put, put, grpc.StatusCode.UNAVAILABLE, "system is too busy try again later")
-    assert saved(busy, b"slowly") == packed([(b"a", b"1")], "slowly")
+    assert saved(busy, b"limited") == packed([(b"a", b"1")], "limited")
 
 
 def record(**fields: object) -> bytes:

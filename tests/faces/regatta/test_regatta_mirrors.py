@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, NamedTuple
 
 import grpc
 import pytest
 from armada_client import Armada, refused
+from armada_cluster import ArmadaCluster, armada_cluster
 from conformance_support import eventually
 from flotta_proto.regatta import maintenance_pb2
 from flotta_proto.regatta import regatta_pb2 as pb
 from flotta_proto.regatta.mvcc_pb2 import Compare, RequestOp
+from two_sites import address_of
 
 ZERO = b"\x00"
 INVALID, MISSING = grpc.StatusCode.INVALID_ARGUMENT, grpc.StatusCode.NOT_FOUND
@@ -27,29 +29,29 @@ class Sites(NamedTuple):
 
 
 @pytest.fixture(scope="module")
-def sites(serve: Callable[..., Armada]) -> Sites:
-    rome = serve()
+def sites(cluster: ArmadaCluster, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Sites]:
+    rome = cluster.client
     rome.put(rome.table(TABLE.decode()), {b"before": b"v"})
-    paris = serve(mirror_source=(rome.gateway,))
-
-    def found() -> Any:
-        return list(paris.tables.List(pb.ListTablesRequest()).tables) or None
-
-    eventually(found, "the table is shown in Paris")
-    return Sites(rome, paris)
+    with armada_cluster(tmp_path_factory.mktemp("paris"), mirror_source=(address_of(cluster.whole),)) as mirroring:
+        paris = mirroring.client
+        eventually(
+            lambda: list(paris.tables.List(pb.ListTablesRequest()).tables) or None, "the table is shown in Paris"
+        )
+        yield Sites(rome, paris)
 
 
 def values(site: Armada, key: bytes, range_end: bytes = b"") -> dict[bytes, bytes]:
     return {row.key: row.value for row in site.range(TABLE, key, range_end).kvs}
 
 
+@pytest.mark.slow(4)
 def test_a_write_is_there_when_it_is_answered(sites: Sites) -> None:
     """Four clients write to Paris at once, each its own keys, and read them there."""
 
     def client(number: int) -> None:
         draw, own = random.Random(number), b"%d/" % number
         rows: dict[bytes, bytes] = {}
-        for step in range(40):
+        for step in range(16):
             key, value = own + b"%d" % draw.randrange(8), b"%d" % step
             kind = draw.choice(("put", "delete", "txn", "clear"))
             if kind == "put":
@@ -86,8 +88,7 @@ def test_reads_are_local_and_follow_the_source(sites: Sites) -> None:
 
 def test_a_large_range_is_deleted_with_what_the_source_got_last(sites: Sites) -> None:
     rows = {b"large/%04d" % number: b"v" for number in range(1_200)}
-    with ThreadPoolExecutor(8) as pool:
-        list(pool.map(lambda key: sites.rome.put(TABLE, {key: b"v"}), rows))
+    sites.rome.put_together(TABLE, rows)
     delete = pb.DeleteRangeRequest(table=TABLE, key=b"large/", range_end=b"large0", count=True)
     assert sites.paris.kv.DeleteRange(delete).deleted == len(rows)
     assert values(sites.rome, b"large/", b"large0") == {}

@@ -25,11 +25,11 @@ def look(client: Armada) -> None:
 
 
 async def test_a_backup_fails_while_a_table_does_not_answer(tmp_path: Path) -> None:
-    gateway = {"regatta_listen": "127.0.0.1:0"}
+    gateway = {"regatta_listen": "127.0.0.1:0", "deadline_default_ms": 300}
     async with running(tmp_path, nodes=1, backup_dir=None, of_gateway=gateway) as cluster:
         await cluster.create(1, 1)
         assert cluster.gateway is not None
         client = Armada(cluster.gateway.other_ports[0])
-        await asyncio.to_thread(client.table, "orders")
+        await asyncio.to_thread(client.tables.Create, regatta_pb2.CreateTableRequest(name="orders"), timeout=60)
         await cluster.nodes.pop("node-1").stop()
         await asyncio.to_thread(look, client)

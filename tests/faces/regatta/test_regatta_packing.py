@@ -45,6 +45,6 @@ def status_of_put(port: int, request: PutRequest) -> str:
 @pytest.mark.parametrize("transport", ["native", "grpcio"])
 def test_packed_messages_are_taken_beside_either_transport(serve: Callable[..., Armada], transport: str) -> None:
     client = serve(transport=transport)
-    table = client.table("packed")
+    table = client.table(transport)
     assert status_of_put(client.port, PutRequest(table=table, key=b"k", value=b"v" * 1_000)) == "0"
     assert client.range(table, b"k").kvs[0].value == b"v" * 1_000

@@ -8,8 +8,8 @@ from contextlib import asynccontextmanager
 from typing import Any, TypeVar
 
 import httpx
-import shared_validators  # noqa: F401 - many services start here
-from flotta_admin.service import AdminService, start
+from cheap_admin import http_client, start_admin
+from flotta_admin.service import AdminService
 from flotta_admin.settings import AdminSettings
 from flotta_cluster import errors
 from flotta_proto.flotta import (
@@ -363,7 +363,7 @@ async def admin(addresses: tuple[str, ...], **changes: Any) -> AsyncIterator[Adm
         "ping_timeout_ms": 5_000,
         **changes,
     }
-    service = await start(AdminSettings(**settings))
+    service = await start_admin(AdminSettings(**settings))
     try:
         yield service
     finally:
@@ -371,13 +371,7 @@ async def admin(addresses: tuple[str, ...], **changes: Any) -> AsyncIterator[Adm
 
 
 def client(service: AdminService, **headers: str) -> httpx.AsyncClient:
-    return httpx.AsyncClient(
-        base_url=f"http://127.0.0.1:{service.port}",
-        headers={"X-Admin-Api-Key": KEY, **headers},
-        trust_env=False,
-        timeout=30,
-        verify=False,
-    )
+    return http_client(service.port, {"X-Admin-Api-Key": KEY, **headers})
 
 
 async def sign_in(web: httpx.AsyncClient) -> None:

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 from coordinator_harness import Coordinators
+from service_loop import pytest_asyncio_loop_factories  # noqa: F401 - a hook
 
 
 @pytest.fixture(autouse=True)

@@ -12,8 +12,14 @@ from fake_node import TOKEN
 from flotta_gateway.app import Gateway, start
 from flotta_gateway.settings import GatewaySettings
 from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
+from service_loop import pytest_asyncio_loop_factories  # noqa: F401 - a hook
 
 StartGateway = Callable[..., Awaitable[tuple[Gateway, KvGatewayStub]]]
+
+
+@pytest.fixture(autouse=True)
+def short_mirror_rounds(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("flotta_gateway.mirrors.mirrors.ROUND_MS", 1_000)
 
 
 @pytest.fixture

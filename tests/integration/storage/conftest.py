@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 from flotta_runtime.security.tls import TlsFiles
+from service_loop import pytest_asyncio_loop_factories  # noqa: F401 - a hook
 from storage_cluster import Cluster
 
 

@@ -1,0 +1,13 @@
+import pytest
+from flotta.command_line import orders
+from flotta_admin import compactions
+from flotta_admin.copying import restore, restored_tables
+from service_loop import pytest_asyncio_loop_factories  # noqa: F401 - a hook
+
+
+@pytest.fixture(autouse=True)
+def short_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(orders, "POLL_S", 0.1)
+    monkeypatch.setattr(compactions, "LOOK_EVERY_S", 0.1)
+    monkeypatch.setattr(restore, "LOOK_EVERY_S", 0.1)
+    monkeypatch.setattr(restored_tables, "PAUSE_S", 0.1)
