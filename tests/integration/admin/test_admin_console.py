@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import json
 import re
-from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
@@ -100,25 +99,26 @@ async def test_services_with_the_same_secrets_share_sessions_and_others_do_not(c
             assert (answer.status_code, answer.headers["location"]) == (303, "sign-in")
 
 
-@pytest.mark.parametrize(
-    ("headers", "status"),
-    [
-        ({"origin": "http://db1:8089", "host": "db1:8089"}, 303),
-        ({"origin": "https://ops.example", "host": "127.0.0.1:8089", "x-forwarded-host": "ops.example"}, 303),
-        ({"origin": "https://ops.example", "x-forwarded-host": "ops.example, inner.example"}, 303),
-        ({"origin": "https://ops.example", "sec-fetch-site": "same-origin"}, 303),
-        ({"origin": "http://db1:9999", "host": "db1:8089"}, 403),
-        ({"origin": "http://db1:8089", "host": "db1:8089", "sec-fetch-site": "same-site"}, 403),
-        ({"origin": "null", "host": "db1:8089"}, 403),
-        ({"origin": "", "host": "", "x-forwarded-host": ""}, 403),
-    ],
-)
-async def test_forms_of_other_sites_are_refused(cluster: Cluster, headers: Mapping[str, str], status: int) -> None:
-    async with admin(cluster.addresses) as service, browser(service, **headers) as web:
-        answer = await sign_in(web)
-        assert answer.status_code == status
-        if status == 403:
-            assert "let the proxy pass on the header Host" in answer.text and "set-cookie" not in answer.headers
+FORMS = [
+    ({"origin": "http://db1:8089", "host": "db1:8089"}, 303),
+    ({"origin": "https://ops.example", "host": "127.0.0.1:8089", "x-forwarded-host": "ops.example"}, 303),
+    ({"origin": "https://ops.example", "x-forwarded-host": "ops.example, inner.example"}, 303),
+    ({"origin": "https://ops.example", "sec-fetch-site": "same-origin"}, 303),
+    ({"origin": "http://db1:9999", "host": "db1:8089"}, 403),
+    ({"origin": "http://db1:8089", "host": "db1:8089", "sec-fetch-site": "same-site"}, 403),
+    ({"origin": "null", "host": "db1:8089"}, 403),
+    ({"origin": "", "host": "", "x-forwarded-host": ""}, 403),
+]
+
+
+async def test_forms_of_other_sites_are_refused(cluster: Cluster) -> None:
+    async with admin(cluster.addresses) as service:
+        for headers, status in FORMS:
+            async with browser(service, **headers) as web:
+                answer = await sign_in(web)
+            assert answer.status_code == status, headers
+            if status == 403:
+                assert "let the proxy pass on the header Host" in answer.text and "set-cookie" not in answer.headers
 
 
 async def test_a_cookie_is_for_the_console_alone_and_secure_under_tls(cluster: Cluster, tmp_path: Path) -> None:
@@ -152,10 +152,10 @@ async def test_every_link_is_relative_also_below_a_path(cluster: Cluster) -> Non
                 assert (file.status_code, "immutable" in file.headers["cache-control"]) == (200, True)
 
 
-@pytest.mark.parametrize("to", ["//evil.example", "https://evil.example", "/admin", "a\r\nb", "../x", "sign in"])
-async def test_signing_in_leads_to_pages_of_the_console_alone(cluster: Cluster, to: str) -> None:
+async def test_signing_in_leads_to_pages_of_the_console_alone(cluster: Cluster) -> None:
     async with admin(cluster.addresses) as service, browser(service) as web:
-        assert (await sign_in(web, to=to)).headers["location"] == "."
+        for to in ("//evil.example", "https://evil.example", "/admin", "a\r\nb", "../x", "sign in"):
+            assert (await sign_in(web, to=to)).headers["location"] == ".", to
         assert (await sign_in(web, to="table?name=a%20b")).headers["location"] == "table?name=a%20b"
 
 
@@ -188,7 +188,7 @@ async def test_a_token_lets_in_until_it_is_revoked(tmp_path: Path) -> None:
             return (await api.post(CODES, headers=bearer)).status_code == 200
 
         await until(may_act)
-        options: dict[str, Any] = {"base_url": base, "headers": {"origin": base}, "trust_env": False}
+        options: dict[str, Any] = {"base_url": base, "headers": {"origin": base}, "trust_env": False, "verify": False}
         async with httpx.AsyncClient(**options) as typed, httpx.AsyncClient(**options) as by_code:
             assert (await sign_in(typed, token)).status_code == 303
             made = (await api.post(CODES, headers=bearer)).json()

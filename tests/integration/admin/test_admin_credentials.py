@@ -6,16 +6,15 @@ from pathlib import Path
 from typing import Any
 
 import httpx
-import pytest
 from whole_cluster import running, until
 
 AT = "/admin/credentials"
 
 
 async def test_credentials_are_created_granted_rotated_and_dropped(tmp_path: Path) -> None:
-    async with running(tmp_path, nodes=3, backup_dir=None) as cluster:
+    async with running(tmp_path, nodes=1, backup_dir=None) as cluster:
         web = cluster.web
-        await cluster.create(2, 3)
+        await cluster.create(1, 1)
         assert (await web.get(AT)).json() == []
         credential = (await web.post(AT, json={"name": "billing"})).json()
         assert credential["token"].startswith("flotta_") and credential["message"] == "billing is created"
@@ -30,6 +29,8 @@ async def test_credentials_are_created_granted_rotated_and_dropped(tmp_path: Pat
 
         await check_bad_input(web)
         await check_rights_on_the_cluster(web, replaced["token"])
+
+        await check_wrong_tokens(web)
 
         assert (await web.delete(f"{AT}/billing")).json()["message"] == "billing is gone"
         assert (await web.delete(f"{AT}/billing")).status_code == 404
@@ -83,10 +84,7 @@ async def check_rights_on_the_cluster(web: httpx.AsyncClient, token: str) -> Non
     await reached("admin", (200, 200))
 
 
-@pytest.mark.parametrize("header", ["", "Bearer", "Bearer wrong", "Basic YTpi", "Bearer " + "x" * 9_000])
-async def test_a_wrong_token_does_not_open_the_admin_api(tmp_path: Path, header: str) -> None:
-    async with running(tmp_path, nodes=1, backup_dir=None) as cluster:
-        await cluster.web.post(AT, json={"name": "billing"})
-        headers = {"X-Admin-Api-Key": "", "Authorization": header}
-        answer = await cluster.web.get("/admin/nodes", headers=headers)
-        assert (answer.status_code, answer.json()["error"]) == (401, "invalid_api_key")
+async def check_wrong_tokens(web: httpx.AsyncClient) -> None:
+    for header in ("", "Bearer", "Bearer wrong", "Basic YTpi", "Bearer " + "x" * 9_000):
+        answer = await web.get("/admin/nodes", headers={"X-Admin-Api-Key": "", "Authorization": header})
+        assert (answer.status_code, answer.json()["error"]) == (401, "invalid_api_key"), header[:20]

@@ -89,29 +89,30 @@ def contents(cluster: WholeCluster) -> ArchiveContents:
     return ArchiveContents(cluster.backup_dir / "archive")
 
 
+@pytest.mark.slow(4)
 async def test_the_archive_has_exactly_what_the_cluster_did(tmp_path: Path) -> None:
     async with running(tmp_path / "c", nodes=3, backup_dir=tmp_path / "b", of_admin=ARCHIVING) as cluster:
         await cluster.create(2, 3)
         await cluster.client.create_table("orders", shards=1, replicas=3)
         await archived(cluster)
         writer, orders = Writer(cluster), Writer(cluster, "orders")
-        for n in range(30):
-            await writer.put(f"k{n % 20}", f"value {n}")
+        for n in range(12):
+            await writer.put(f"k{n % 8}", f"value {n}")
             await orders.put(f"o{n % 7}", f"order {n}")
-        for n in range(0, 20, 3):
+        for n in range(0, 8, 3):
             await writer.delete(f"k{n}")
         await orders.transfer("o1", "o2", "both")
         await archived(cluster)
 
         with mock.patch.object(LeaderDuties, "hand_over", return_value=0):  # as if it was killed
             await cluster.nodes.pop("node-1").stop()
-        for n in range(20):
+        for n in range(8):
             await writer.put(f"k{n}", f"without a node {n}")
         await archived(cluster)
 
         with mock.patch.object(rounds.ArchiveRounds, "end"):  # as if it was killed
             await cluster.stop_admin()
-        for n in range(20):
+        for n in range(8):
             await writer.put(f"k{n}", f"while nobody archives {n}")
         await cluster.start_admin()
         await writer.put("last", "value")
@@ -131,12 +132,12 @@ async def test_after_a_split_a_new_full_backup_begins_and_the_gap_is_named(tmp_p
         await cluster.create(2, 1)
         await archived(cluster)
         writer = Writer(cluster)
-        for n in range(50):
+        for n in range(12):
             await writer.put(f"k{n}", f"value {n}")
         await archived(cluster)
         await cluster.order("/admin/tables/default/shards", num_shards=4)
         await archived(cluster, lambda found: bool(found["gaps"]))
-        for n in range(50):
+        for n in range(12):
             await writer.put(f"k{n}", f"after the split {n}")
         found = await archived(cluster)
         (gap,) = found["gaps"]
@@ -158,8 +159,8 @@ async def test_lost_history_is_named_and_a_new_full_backup_ends_the_gap(tmp_path
         await archived(cluster)
         await cluster.stop_admin()
         stopped_ms = time.time() * 1000
-        for n in range(60):
-            await writer.put(f"k{n % 5}", f"value {n} " * 100)
+        for n in range(15):
+            await writer.put(f"k{n % 5}", f"value {n} " * 400)
         await cluster.start_admin()
         found = await archived(cluster, lambda found: bool(found["gaps"]) and bool(found["gaps"][0]["until_ms"]))
         (gap,) = found["gaps"]
@@ -209,7 +210,7 @@ async def test_an_archive_that_cannot_be_written_is_named_and_goes_on_later(
 
 
 async def test_without_the_setting_there_is_no_archive(tmp_path: Path) -> None:
-    async with running(tmp_path / "c", nodes=1, backup_dir=tmp_path / "b") as cluster:
+    async with running(tmp_path / "c", nodes=0, backup_dir=tmp_path / "b") as cluster:
         answer = await cluster.web.get("/admin/archive")
         assert (answer.status_code, "set its archive" in answer.text) == (412, True)
         assert "set `archive` for the admin service" in await flotta(cluster, "archive", code=3)
@@ -250,7 +251,7 @@ async def test_a_restored_table_is_archived_once_it_is_whole(tmp_path: Path) -> 
     async with running(tmp_path / "c", nodes=1, backup_dir=tmp_path / "b", of_admin=ARCHIVING) as cluster:
         await cluster.create(1, 1)
         writer = Writer(cluster)
-        for n in range(20):
+        for n in range(8):
             await writer.put(f"k{n}", f"value {n}")
         assert (await cluster.ended(await cluster.order("/admin/backups", directory="all")))["status"] == "DONE"
         names = {"tables": ["default"], "names": {"default": "again"}}

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import socket
 import threading
 import time
@@ -26,13 +25,11 @@ from test_backups_of_tables import create, fill, rows
 from test_restores_to_a_moment import KEYS, named, newest_change_ms
 from whole_cluster import WholeCluster, running, until
 
-from scripts.go_tools import go_tool
+pytestmark = pytest.mark.system
 
 
 @pytest.fixture(scope="module")
 def s3(tmp_path_factory: pytest.TempPathFactory) -> Iterator[S3Server]:
-    if not os.access(go_tool("weed"), os.X_OK):
-        pytest.skip("SeaweedFS is not installed; scripts/go_tools.sh weed installs it")
     with s3_server(tmp_path_factory.mktemp("s3")) as server:
         yield server
 
@@ -52,6 +49,7 @@ def put(store: Store, name: str, *pieces: bytes) -> None:
         file.finish()
 
 
+@pytest.mark.slow(15)
 def test_files_appear_only_when_they_are_whole(s3: S3Server) -> None:
     store = s3.store("whole")
     assert store.files() == []
@@ -189,6 +187,7 @@ async def broken(*_: object, **__: object) -> int:
     raise Unavailable("the node is away")
 
 
+@pytest.mark.slow(5)
 async def test_a_cluster_goes_on_without_its_store_and_archives_the_changes_later(
     s3: S3Server, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

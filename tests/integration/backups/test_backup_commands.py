@@ -9,9 +9,7 @@ import json
 from pathlib import Path
 from typing import Any
 
-import pytest
 from built_command_line import command_line
-from flotta.command_line import orders as cli_orders
 from flotta.models import Put
 from flotta_storage.core.keys import data_key
 from flotta_storage.core.rows import encode_row
@@ -19,11 +17,6 @@ from typer.testing import CliRunner
 from whole_cluster import KEY, WholeCluster, running, until
 
 KEYS = [f"key/{n}" for n in range(300)]
-
-
-@pytest.fixture(autouse=True)
-def quickly(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(cli_orders, "POLL_S", 0.05)
 
 
 async def flotta(cluster: WholeCluster, *arguments: str, code: int = 0) -> Any:
@@ -38,8 +31,8 @@ async def flotta(cluster: WholeCluster, *arguments: str, code: int = 0) -> Any:
 
 async def test_backups_are_made_checked_and_restored_from_the_command_line(tmp_path: Path) -> None:
     backups = tmp_path / "backups"
-    async with running(tmp_path / "old", nodes=3, backup_dir=backups) as old:
-        await old.create(2, 3)
+    async with running(tmp_path / "old", nodes=2, backup_dir=backups) as old:
+        await old.create(2, 2)
         assert all(isinstance(result, int) for result in await old.client.batch([Put(key, key) for key in KEYS]))
         backup = await flotta(old, "backup", "first", "--wait")
         assert backup["status"] == "DONE" and "300 keys of 2 shards" in backup["outcome"]
@@ -81,8 +74,8 @@ async def compacted(cluster: WholeCluster) -> None:
     """KvDB's order is an operation as well, its number in a header."""
     answer = await cluster.web.post("/admin/ops/compact", json={})
     over = await cluster.ended({"id": int(answer.headers["X-Operation-Id"])})
-    assert (over["operation"], over["status"], over["outcome"]) == ("compaction", "DONE", "6 replicas are compacted")
-    assert over["steps_done"] == over["steps_total"] == 6
+    assert (over["operation"], over["status"], over["outcome"]) == ("compaction", "DONE", "4 replicas are compacted")
+    assert over["steps_done"] == over["steps_total"] == 4
 
 
 async def differ(cluster: WholeCluster) -> None:

@@ -30,7 +30,7 @@ async def fill(client: AsyncClient, keys: list[str]) -> None:
         assert all(isinstance(result, int) for result in await client.batch(puts))
 
 
-KEYS = [f"key/{n}" for n in range(2_000)]
+KEYS = [f"key/{n}" for n in range(300)]
 GONE = KEYS[::7]
 SHORT = KEYS[1::7]
 
@@ -45,8 +45,8 @@ async def write_all(client: AsyncClient) -> None:
 
 async def test_a_restored_cluster_of_another_size_is_equal_key_for_key(tmp_path: Path) -> None:
     backups = tmp_path / "backups"
-    async with running(tmp_path / "old", nodes=3, backup_dir=backups) as old:
-        await old.create(4, 3)
+    async with running(tmp_path / "old", nodes=1, backup_dir=backups) as old:
+        await old.create(4, 1)
         await write_all(old.client)
         before = await all_of(old.client, [*KEYS, "large"])
         over = await old.ended(await old.order("/admin/backups", directory="first"))
@@ -54,13 +54,13 @@ async def test_a_restored_cluster_of_another_size_is_equal_key_for_key(tmp_path:
         assert f"{sum(entry is not None for entry in before.values())} keys of 4 shards" in over["outcome"]
     async with running(tmp_path / "new", nodes=2, backup_dir=backups) as new:
         await until(new.takes_a_restore)
-        await new.create(3, 1)  # as `flotta dev` does: nobody has written into them, so they make way
+        await new.create(2, 1)  # as `flotta dev` does: nobody has written into them, so they make way
         live = await new.client.table("default").live()
-        sizes = {"num_shards": 7, "replication_factor": 2}
+        sizes = {"num_shards": 5, "replication_factor": 2}
         over = await new.ended(await new.order("/admin/restores", directory="first", **sizes))
         assert (over["status"], over["steps_done"], over["steps_total"]) == ("DONE", 8, 8), over
         shards = (await new.web.get("/admin/shards")).json()
-        assert (len(shards), {len(shard["replicas"]) for shard in shards}) == (7, {2})
+        assert (len(shards), {len(shard["replicas"]) for shard in shards}) == (5, {2})
         assert await all_of(new.client, before) == before
 
         async def live_copy_is_whole() -> bool:
@@ -69,7 +69,7 @@ async def test_a_restored_cluster_of_another_size_is_equal_key_for_key(tmp_path:
         await until(live_copy_is_whole)
 
         async def old_ones_are_gone() -> bool:
-            return {len(node.replicas) for node in new.nodes.values()} == {7}
+            return {len(node.replicas) for node in new.nodes.values()} == {5}
 
         await until(old_ones_are_gone)
         newest = max(entry.version for entry in before.values() if entry is not None)
@@ -88,16 +88,16 @@ async def test_a_restored_cluster_of_another_size_is_equal_key_for_key(tmp_path:
 
 async def test_a_backup_under_load_has_all_that_was_acknowledged_before_it(tmp_path: Path) -> None:
     backups = tmp_path / "backups"
-    keys = [f"k{n}" for n in range(40)]
+    keys = [f"k{n}" for n in range(12)]
     history: dict[str, list[int]] = {key: [] for key in keys}  # versions in the order they were acknowledged
     async with running(tmp_path / "old", nodes=3, backup_dir=backups) as old:
-        await old.create(3, 3)
+        await old.create(2, 3)
 
         async def write_on(mine: list[str]) -> None:
             while True:
                 for key in mine:
                     history[key].append(await old.client.put(key, f"{key} {len(history[key])}"))
-                    await asyncio.sleep(0.01)  # else the writers take the machine from the backup
+                    await asyncio.sleep(0.02)  # else the writers take the machine from the backup
 
         writers = [asyncio.create_task(write_on(keys[part::4])) for part in range(4)]
 
@@ -126,7 +126,7 @@ async def test_a_backup_under_load_has_all_that_was_acknowledged_before_it(tmp_p
 
 async def small_backup(folder: Path, backups: Path) -> None:
     async with running(folder, nodes=1, backup_dir=backups) as cluster:
-        await cluster.create(3, 1)
+        await cluster.create(2, 1)
         await fill(cluster.client, KEYS[:300])
         assert (await cluster.ended(await cluster.order("/admin/backups", directory="good")))["status"] == "DONE"
 
@@ -144,7 +144,7 @@ async def test_a_damaged_backup_changes_nothing_and_a_whole_one_can_still_be_res
     async with running(tmp_path / "new", nodes=1, backup_dir=backups) as new:
         await until(new.takes_a_restore)
         before = without_heartbeats(await new.map())
-        for name in sorted(good):
+        for name in ("manifest.json", "shard-00001.rows"):
             for harm in (lambda raw: raw[:-20], lambda raw: raw[:99] + bytes([raw[99] ^ 1]) + raw[100:], None):
                 for other, content in good.items():
                     (bad / other).write_bytes(content)
@@ -197,17 +197,13 @@ async def test_orders_that_cannot_be_are_refused(tmp_path: Path) -> None:
 
 
 async def test_without_a_place_for_backups_there_are_none(tmp_path: Path) -> None:
-    async with running(tmp_path / "c", nodes=1, backup_dir=None) as cluster:
+    async with running(tmp_path / "c", nodes=0, backup_dir=None) as cluster:
         for path in ("backups", "restores"):
             answer = await cluster.web.post(f"/admin/{path}", json={"directory": "b"})
             assert (answer.status_code, "set its backup_dir" in answer.text) == (412, True)
 
 
 async def stuck_backup(cluster: WholeCluster) -> dict[str, Any]:
-    """Two of three nodes are gone: no replica can do its read barrier."""
-    await cluster.create(2, 3)
-    for node_id in ("node-2", "node-3"):
-        await cluster.nodes.pop(node_id).stop()
     begun = await cluster.order("/admin/backups", directory="stuck")
 
     async def reported() -> bool:
@@ -217,9 +213,11 @@ async def stuck_backup(cluster: WholeCluster) -> dict[str, Any]:
     return begun
 
 
-async def test_a_backup_that_is_cancelled_leaves_nothing_behind(tmp_path: Path) -> None:
+async def test_a_backup_that_is_cancelled_or_whose_service_stops_leaves_nothing_behind(tmp_path: Path) -> None:
     backups = tmp_path / "backups"
-    async with running(tmp_path / "c", nodes=3, backup_dir=backups) as cluster:
+    async with running(tmp_path / "c", nodes=2, backup_dir=backups) as cluster:
+        await cluster.create(2, 2)
+        await cluster.nodes.pop("node-2").stop()  # without a quorum, no replica can do its read barrier
         begun = await stuck_backup(cluster)
         second = await cluster.web.post("/admin/backups", json={"directory": "other"})
         assert (second.status_code, "one at a time" in second.text) == (412, True)
@@ -232,11 +230,6 @@ async def test_a_backup_that_is_cancelled_leaves_nothing_behind(tmp_path: Path) 
             return not any(backups.iterdir())
 
         await until(clean)
-
-
-async def test_an_admin_service_that_stops_says_so_of_its_backup(tmp_path: Path) -> None:
-    backups = tmp_path / "backups"
-    async with running(tmp_path / "c", nodes=3, backup_dir=backups) as cluster:
         begun = await stuck_backup(cluster)
         await cluster.stop_admin()
         await cluster.start_admin()

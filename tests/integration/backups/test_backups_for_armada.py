@@ -37,7 +37,10 @@ def values(rows: dict[bytes, tuple[bytes, int]]) -> dict[bytes, bytes]:
 async def test_a_backup_goes_to_armada_and_comes_back(tmp_path: Path) -> None:
     backups = tmp_path / "backups"
     async with running(tmp_path / "c", nodes=1, backup_dir=backups) as cluster:
-        await cluster.create(2, 1)
+        await cluster.create(1, 1)
+        over = await cluster.ended(await cluster.order("/admin/backups", directory="b", format="armada"))
+        assert over["status"] == "FAILED"
+        assert "the only table is default, which Armada's clients cannot see" in over["outcome"]
         for name, shards in (("orders", 3), ("regatta-test", 1), ("empty", 1), ("a\\b", 1), ("\u00e9" * 200, 1)):
             await create(cluster, name, shards)
         await fill(cluster, "orders", KEYS)
@@ -97,16 +100,6 @@ async def test_the_grant_of_the_manual_opens_a_restored_table(tmp_path: Path) ->
                 return False
 
         await until(is_open)
-
-
-async def test_a_cluster_without_tables_has_nothing_for_armada(tmp_path: Path) -> None:
-    async with running(tmp_path / "c", nodes=1, backup_dir=tmp_path / "backups") as cluster:
-        await cluster.create(1, 1)
-        over = await cluster.ended(await cluster.order("/admin/backups", directory="b", format="armada"))
-        assert (over["status"], "the only table is default, which Armada's clients cannot see" in over["outcome"]) == (
-            "FAILED",
-            True,
-        )
 
 
 async def test_what_is_damaged_is_refused_before_anything_changes(tmp_path: Path) -> None:

@@ -97,7 +97,7 @@ async def test_all_tables_or_some_come_back_also_beside_what_there_is(tmp_path: 
         assert not (await flotta(old, "check", str(backups / "all")))["problems"]
         await beside(old, before["my orders"])
     newest = max(version for rows in before.values() for _, version in rows.values())
-    async with running(tmp_path / "new", nodes=2, backup_dir=backups) as new:
+    async with running(tmp_path / "new", nodes=1, backup_dir=backups) as new:
         await until(new.takes_a_restore)
         outcome = await done(new, "/admin/restores", directory="all", num_shards=4)
         assert "250 keys of 6 shards into 8, my orders, empty among them" in outcome

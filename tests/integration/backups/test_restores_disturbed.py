@@ -3,82 +3,93 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
+import itertools
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 from unittest import mock
 
 import pytest
+import uvloop
 from flotta import Entry, PreconditionFailedError, Put
 from flotta.models import Get
-from flotta_admin.copying import operation, restore
+from flotta_admin.copying import operation
 from flotta_admin.copying.operation import RunningOperation
+from flotta_admin.copying.shard_client import ShardClient
 from flotta_admin.service import AdminService
+from flotta_coordinator.api import operator_service
 from whole_cluster import WholeCluster, running, until
 
-KEYS = [f"key/{n}" for n in range(600)]
+KEYS = [f"key/{n}" for n in range(60)]
 
 
-@pytest.fixture(autouse=True)
-def small_steps(monkeypatch: pytest.MonkeyPatch) -> None:
-    """So that there is a middle. What comes after it need not take as long: `hurry`."""
-    monkeypatch.setattr(restore, "BATCH_ROWS", 2)
-    monkeypatch.setattr(operation, "REPORT_EVERY_S", 0.05)
+class Saved(NamedTuple):
+    backups: Path
+    entries: list[Any]
 
 
-def hurry() -> None:
-    restore.BATCH_ROWS = 1_024  # type: ignore[misc]  # until the end of the test
+@pytest.fixture(scope="module")
+def backup(tmp_path_factory: pytest.TempPathFactory) -> Saved:
+    async def make(folder: Path) -> Saved:
+        async with running(folder / "old", nodes=1, backup_dir=folder / "backups") as old:
+            await old.create(3, 1)
+            await old.client.batch([Put(key, f"value of {key}") for key in KEYS])
+            entries = await old.client.batch([Get(key) for key in KEYS])
+            assert all(isinstance(entry, Entry) for entry in entries)
+            over = await old.ended(await old.order("/admin/backups", directory="b"))
+            assert over["status"] == "DONE", over
+        return Saved(folder / "backups", entries)
+
+    return uvloop.run(make(tmp_path_factory.mktemp("saved")))
 
 
 @asynccontextmanager
 async def restoring(
-    folder: Path, *, dead_after_ms: int = 0
-) -> AsyncIterator[tuple[WholeCluster, dict[str, Any], list[Any]]]:
-    """A cluster of three nodes into which rows are being loaded, the operation, and what the rows were."""
-    backups = folder / "backups"
-    async with running(folder / "old", nodes=1, backup_dir=backups) as old:
-        await old.create(6, 1)
-        await old.client.batch([Put(key, f"value of {key}") for key in KEYS])
-        saved = await old.client.batch([Get(key) for key in KEYS])
-        assert all(isinstance(entry, Entry) for entry in saved)
-        over = await old.ended(await old.order("/admin/backups", directory="b"))
-        assert over["status"] == "DONE", over
-    async with running(folder / "new", nodes=3, backup_dir=backups, dead_after_ms=dead_after_ms) as new:
-        await until(new.takes_a_restore)
-        begun = await new.order("/admin/restores", directory="b", num_shards=3, replication_factor=3)
+    folder: Path, backup: Saved, *, nodes: int = 1, dead_after_ms: int = 0
+) -> AsyncIterator[tuple[WholeCluster, dict[str, Any], Callable[[], None]]]:
+    """A cluster whose restore pauses after the first batch of rows, the operation, and a function that resumes it."""
+    load, numbers = ShardClient.load, itertools.count()
+    has_begun, resumed = asyncio.Event(), asyncio.Event()
 
-        async def loading() -> bool:
-            over = (await new.web.get(f"/admin/ops/{begun['id']}")).json()
-            assert over["status"] == "RUNNING", over
-            shards = (await new.web.get("/admin/shards")).json()
-            if len(shards) < 3 or not all(shard["leader"] for shard in shards):
-                return False
-            return any(isinstance(entry, Entry) for entry in await new.client.batch([Get(key) for key in KEYS]))
+    async def load_first(*arguments: Any, **options: Any) -> int:
+        if next(numbers):
+            await resumed.wait()
+        rows = await load(*arguments, **options)
+        has_begun.set()
+        return rows
 
-        await until(loading)
-        yield new, begun, saved
+    with mock.patch.object(ShardClient, "load", load_first), mock.patch.object(operation, "REPORT_EVERY_S", 0.1):
+        async with running(folder, nodes=nodes, backup_dir=backup.backups, dead_after_ms=dead_after_ms) as new:
+            await until(new.takes_a_restore)
+            begun = await new.order("/admin/restores", directory="b", num_shards=2, replication_factor=nodes)
+            await asyncio.wait_for(has_begun.wait(), 60)
+            entries = await new.client.batch([Get(key) for key in KEYS])
+            assert 0 < sum(isinstance(entry, Entry) for entry in entries) < len(KEYS)
+            yield new, begun, resumed.set
 
 
-async def test_a_leader_that_goes_away_in_the_middle_costs_nothing(tmp_path: Path) -> None:
-    async with restoring(tmp_path) as (cluster, begun, saved):
+async def test_a_leader_that_goes_away_in_the_middle_costs_nothing(tmp_path: Path, backup: Saved) -> None:
+    async with restoring(tmp_path, backup, nodes=3) as (cluster, begun, resume):
         leader = (await cluster.web.get("/admin/shards/shard-0")).json()["leader"]
         assert (await cluster.web.get(f"/admin/ops/{begun['id']}")).json()["status"] == "RUNNING"
         await cluster.nodes.pop(leader).stop()
-        hurry()
+        resume()
         over = await cluster.ended(begun)
-        assert (over["status"], over["steps_done"]) == ("DONE", 12), over
-        assert await cluster.client.batch([Get(key) for key in KEYS]) == saved
+        assert (over["status"], over["steps_done"]) == ("DONE", 6), over
+        assert await cluster.client.batch([Get(key) for key in KEYS]) == backup.entries
 
 
-async def test_a_restore_that_is_cancelled_in_the_middle_stops_until_it_is_ordered_again(tmp_path: Path) -> None:
+async def test_a_restore_that_is_cancelled_in_the_middle_stops_until_it_is_ordered_again(
+    tmp_path: Path, backup: Saved
+) -> None:
     # Coordinators note nothing before a silent node would be suspected.
-    async with restoring(tmp_path, dead_after_ms=10_000) as (cluster, begun, saved):
+    async with restoring(tmp_path, backup, dead_after_ms=4_000) as (cluster, begun, resume):
         assert (await cluster.web.post(f"/admin/ops/{begun['id']}/cancel")).status_code == 200
         assert (await cluster.web.post(f"/admin/ops/{begun['id']}/cancel")).status_code == 412
         assert (await cluster.ended(begun))["status"] == "CANCELLED"
         entries = await cluster.client.batch([Get(key) for key in KEYS])
-        assert all(entry is None or entry in saved for entry in entries)
+        assert all(entry is None or entry in backup.entries for entry in entries)
         with pytest.raises(PreconditionFailedError, match="is being restored"):
             await cluster.client.put("mine", "x")
         checked = (await cluster.web.get("/admin/check")).json()
@@ -90,12 +101,12 @@ async def test_a_restore_that_is_cancelled_in_the_middle_stops_until_it_is_order
 
         await until(told)
         wrong = await cluster.web.post("/admin/restores", json={"directory": "b", "num_shards": 4})
-        assert (wrong.status_code, "unfinished restore of default has 3" in wrong.text) == (400, True)
-        hurry()
+        assert (wrong.status_code, "unfinished restore of default has 2" in wrong.text) == (400, True)
+        resume()
         over = await cluster.ended(await cluster.order("/admin/restores", directory="b"))
         assert over["status"] == "DONE", over
-        assert await cluster.client.batch([Get(key) for key in KEYS]) == saved
-        assert await cluster.client.put("mine", "x") > max(entry.version for entry in saved)
+        assert await cluster.client.batch([Get(key) for key in KEYS]) == backup.entries
+        assert await cluster.client.put("mine", "x") > max(entry.version for entry in backup.entries)
 
 
 async def killed(admin: AdminService) -> None:
@@ -107,22 +118,24 @@ async def killed(admin: AdminService) -> None:
         await asyncio.wait(tasks)
 
 
-async def test_a_restore_whose_service_is_killed_goes_on_with_the_next_order(tmp_path: Path) -> None:
-    async with restoring(tmp_path) as (cluster, begun, saved):
+async def test_a_restore_whose_service_is_killed_goes_on_with_the_next_order(tmp_path: Path, backup: Saved) -> None:
+    async with restoring(tmp_path, backup) as (cluster, begun, resume):
         await killed(cluster.admin)
         await cluster.stop_admin()
         await cluster.start_admin()
         assert (await cluster.web.get(f"/admin/ops/{begun['id']}")).json()["status"] == "RUNNING"
-        hurry()
-        over = await cluster.ended(await cluster.order("/admin/restores", directory="b"))
+        resume()
+        with mock.patch.object(operator_service, "SILENT_MS", 200):
+            again = await cluster.order("/admin/restores", directory="b")
+        over = await cluster.ended(again)
         assert over["status"] == "DONE", over
         first = (await cluster.web.get(f"/admin/ops/{begun['id']}")).json()
         assert (first["status"], "has not reported" in first["outcome"]) == ("FAILED", True)
-        assert await cluster.client.batch([Get(key) for key in KEYS]) == saved
+        assert await cluster.client.batch([Get(key) for key in KEYS]) == backup.entries
 
 
-async def test_a_restore_that_nobody_wants_leaves_shards_for_another_one(tmp_path: Path) -> None:
-    async with restoring(tmp_path) as (cluster, begun, saved):
+async def test_a_restore_that_nobody_wants_leaves_shards_for_another_one(tmp_path: Path, backup: Saved) -> None:
+    async with restoring(tmp_path, backup) as (cluster, begun, resume):
         none = await cluster.web.post("/admin/restores", json={"directory": "c", "abandon": True})
         assert (none.status_code, "there is one from b" in none.text) == (404, True)
         given_up = await cluster.web.post("/admin/restores", json={"directory": "b", "abandon": True})
@@ -134,8 +147,8 @@ async def test_a_restore_that_nobody_wants_leaves_shards_for_another_one(tmp_pat
             return all(entry is None for entry in entries)
 
         await until(empty)
-        hurry()
-        over = await cluster.ended(await cluster.order("/admin/restores", directory="b", num_shards=5))
+        resume()
+        over = await cluster.ended(await cluster.order("/admin/restores", directory="b", num_shards=3))
         assert over["status"] == "DONE", over
-        assert len((await cluster.web.get("/admin/shards")).json()) == 5
-        assert await cluster.client.batch([Get(key) for key in KEYS]) == saved
+        assert len((await cluster.web.get("/admin/shards")).json()) == 3
+        assert await cluster.client.batch([Get(key) for key in KEYS]) == backup.entries

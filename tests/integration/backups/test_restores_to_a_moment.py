@@ -139,15 +139,16 @@ async def test_a_new_cluster_gets_everything_that_the_archive_has(tmp_path: Path
         assert {name: await rows(new, name) for name in before} == before
 
 
+@pytest.mark.slow(6)
 async def test_a_split_leaves_a_gap_with_moments_around_it(tmp_path: Path) -> None:
     backups = tmp_path / "b"
     async with running(tmp_path / "old", nodes=1, backup_dir=backups, of_admin=ARCHIVING) as old:
         await old.create(1, 1)
-        await create(old, "orders", 2)
+        await create(old, "orders", 1)
         await archived(old)
         await fill(old, "orders", KEYS[:100])
         await archived(old)
-        await old.order("/admin/tables/orders/shards", num_shards=4)
+        await old.order("/admin/tables/orders/shards", num_shards=2)
         found = await archived(old, lambda found: bool(found["gaps"]) and bool(found["gaps"][0]["until_ms"]))
         (gap,) = found["gaps"]
         await fill(old, "orders", KEYS)
@@ -159,6 +160,6 @@ async def test_a_split_leaves_a_gap_with_moments_around_it(tmp_path: Path) -> No
             order = ("restore", "archive", "--until", named(until_ms), "--table", "orders")
             return str((await flotta(new, *order, "--as", f"at-{until_ms}", "--wait"))["outcome"])
 
-        assert "100 keys of 2 shards into 2 of" in await restored(gap["from_ms"])
-        assert "100 keys of 4 shards into 4 of" in await restored(gap["until_ms"])
-        assert "200 keys of 4 shards into 4 of" in await restored(last_ms)
+        assert "100 keys of 1 shards into 1 of" in await restored(gap["from_ms"])
+        assert "100 keys of 2 shards into 2 of" in await restored(gap["until_ms"])
+        assert "200 keys of 2 shards into 2 of" in await restored(last_ms)

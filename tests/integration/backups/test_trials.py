@@ -4,16 +4,13 @@ from __future__ import annotations
 
 import os
 import signal
-import subprocess
-import time
 from pathlib import Path
 from typing import Any
 
 import pytest
 from built_command_line import command_line
-from dev_process import FLOTTA
 from flotta import Client, PermissionDeniedError
-from flotta.command_line.scratch_cluster import RESERVE_BYTES, ScratchCluster, scratch_cluster
+from flotta.command_line.scratch_cluster import RESERVE_BYTES, ScratchCluster
 from flotta.local_cluster import look
 from flotta.models import Put
 from flotta_admin.copying import files
@@ -49,8 +46,21 @@ def made(folder: Path) -> Path:
 
 
 @pytest.mark.timeout(300)
-async def test_a_backup_is_restored_and_equal_and_then_kept(tmp_path: Path, temporary: Path) -> None:
-    backups = tmp_path / "b"
+@pytest.mark.slow(8)
+async def test_a_backup_is_restored_where_nobody_else_can_read_it_and_then_kept(
+    tmp_path: Path, temporary: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    backups, start, checked = tmp_path / "b", ScratchCluster.start, []
+
+    def start_and_check(scratch: ScratchCluster) -> None:
+        start(scratch)
+        (data,) = temporary.glob("*/data")
+        assert data.parent.stat().st_mode & 0o077 == 0
+        with Client(look(data).addresses["gateway"], timeout_ms=30_000) as client, pytest.raises(PermissionDeniedError):
+            client.get("key")
+        checked.append(data)
+
+    monkeypatch.setattr(ScratchCluster, "start", start_and_check)
     async with running(tmp_path / "c", nodes=1, backup_dir=backups) as cluster:
         await cluster.create(2, 1)
         await cluster.client.create_table("with-tags", shards=2, replicas=1, tags=True)
@@ -64,7 +74,7 @@ async def test_a_backup_is_restored_and_equal_and_then_kept(tmp_path: Path, temp
         done = await flotta(cluster, "backup", "monday", "--wait")
         assert done["status"] == "DONE", done
         found = await flotta(cluster, "check", str(backups / "monday"), "--restore")
-        assert found["problems"] == []
+        assert found["problems"] == [] and checked
         counts = {one["table"]: (one["rows"], one["all_rows"]) for one in found["tables"]}
         assert counts == {"default": (51, 51), "with-tags": (30, 30), "closed": (0, 0)}
         (monday,) = BackupFolder(backups, SYSTEM_CLOCK).look().backups
@@ -167,32 +177,25 @@ def test_a_full_disk_of_the_trial_says_nothing_about_the_backup(
     assert (last_trial(directory) is None) == (code == 4)
 
 
-def test_nobody_else_on_the_machine_can_read_the_rows(temporary: Path) -> None:
-    with scratch_cluster(60_000) as cluster:
-        cluster.start()
-        (data,) = temporary.glob("*/data")
-        assert data.parent.stat().st_mode & 0o077 == 0
-        with (
-            Client(look(data).addresses["gateway"], timeout_ms=30_000) as client,
-            pytest.raises(PermissionDeniedError),
-        ):
-            client.get("key")
-    assert os.listdir(temporary) == []
-
-
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP])
-def test_a_trial_that_is_stopped_leaves_nothing(tmp_path: Path, temporary: Path, number: signal.Signals) -> None:
-    heard = ["env", f"--default-signal={number.name}"]  # also if these tests run under nohup
-    running = subprocess.Popen([*heard, *FLOTTA, "check", str(made(tmp_path)), "--restore"], stdout=subprocess.DEVNULL)
+def test_a_trial_that_is_stopped_leaves_nothing(
+    tmp_path: Path, temporary: Path, monkeypatch: pytest.MonkeyPatch, number: signal.Signals
+) -> None:
+    """The signal comes while the trial waits for its cluster."""
+    processes = []
+
+    def signal_instead(scratch: ScratchCluster, _what: str) -> None:
+        assert os.listdir(temporary) and callable(signal.getsignal(number))
+        processes.append(scratch._process)
+        signal.raise_signal(number)
+
+    monkeypatch.setattr(ScratchCluster, "_pause", signal_instead)
+    before = signal.signal(number, signal.SIG_DFL)  # also if these tests run under nohup
     try:
-        until_s = time.monotonic() + 60
-        while not (locks := list(temporary.glob("*/data/*/lock"))):
-            assert running.poll() is None and time.monotonic() < until_s
-            time.sleep(0.01)
-        assert locks
-        running.send_signal(number)
-        assert running.wait(60) == 128 + number
+        ended = CliRunner().invoke(command_line(), ["check", str(made(tmp_path)), "--restore"])
     finally:
-        running.kill()
-        running.wait()
+        signal.signal(number, before)
+    assert ended.exit_code == 128 + number, ended.output
+    (process,) = processes
+    assert process is not None and process.poll() is not None
     assert os.listdir(temporary) == []

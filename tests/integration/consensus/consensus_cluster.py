@@ -29,10 +29,10 @@ TOKEN = "test-token"
 SMALL_LOG = LogPolicy(bytes_max=64 << 10, entries_max=400, reserve_entries=20, spill_bytes_max=128 << 10)
 # Leaders are to stay where nothing is done to them, however slow the disk.
 OPTIONS = HostOptions(
-    tick_ms=20,
-    election_ticks=20,
+    tick_ms=40,
+    election_ticks=10,
     segment_bytes=1 << 20,
-    snapshot_timeout_ticks=200,
+    snapshot_timeout_ticks=100,
     limits=DriverLimits(log=SMALL_LOG),
 )
 STEP_MS = 60_000  # a bound for anything to happen at all, not an expectation
@@ -192,7 +192,7 @@ class Cluster:
             for process in among or self.processes.values():
                 if not process.has_ended() and (role := process.host.role(GROUP)) and role.is_leader:
                     return process
-            await asyncio.sleep(0.01)
+            await asyncio.sleep(0.02)
 
     async def stop(self) -> None:
         for process in self.processes.values():
@@ -232,7 +232,7 @@ async def until(condition: Callable[[], bool], what: str) -> None:
     try:
         async with asyncio.timeout(STEP_MS / 1000):
             while not condition():  # noqa: ASYNC110 - conditions of many kinds, none of which could set an event
-                await asyncio.sleep(0.01)
+                await asyncio.sleep(0.02)
     except TimeoutError:
         raise AssertionError(f"never happened: {what}") from None
 

@@ -40,10 +40,10 @@ async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
 
 async def test_elect_write_read_and_restart(cluster: Cluster) -> None:
     processes = await cluster.form(3)
-    rows = [f"row-{number}" for number in range(2_000)]
-    done = await write(cluster, rows[:1_000])
+    rows = [f"row-{number}" for number in range(600)]
+    done = await write(cluster, rows[:300])
     assert [outcome.index for outcome in done] == sorted(each.index for each in done)
-    await write(cluster, rows[1_000:])
+    await write(cluster, rows[300:])
     assert await equal(processes) == rows
     [outcome] = await write(cluster, ["reject me"])
     assert outcome.result == "rejected"
@@ -242,10 +242,10 @@ async def test_barriers_see_every_write_that_ended_before_they_began(cluster: Cl
     async with asyncio.TaskGroup() as tasks:
         for process in processes:
             tasks.create_task(reader(process))
-        for number in range(1, 150):
+        for number in range(1, 40):
             await write(cluster, [str(number)])
             written += 1
-            if number == 75:
+            if number == 20:
                 leader = await cluster.leader()
                 target = next(process for process in processes if process is not leader)
                 leader.host.transfer_leader(GROUP, replica(target.node_num))

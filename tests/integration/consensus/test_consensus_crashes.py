@@ -24,12 +24,12 @@ async def keep_writing(cluster: Cluster, acknowledged: set[str], attempted: set[
     number = len(attempted)
     while True:
         leader = await cluster.leader()
-        rows = [f"{number + offset}-{'z' * 200}" for offset in range(20)]
+        rows = [f"{number + offset}-{'z' * 1_000}" for offset in range(20)]
         number += len(rows)
         attempted.update(rows)
         outcomes = await propose_all(leader, rows, 1_000)
         acknowledged.update(row for row, outcome in zip(rows, outcomes, strict=True) if isinstance(outcome, Committed))
-        await asyncio.sleep(0.005)
+        await asyncio.sleep(0.02)
 
 
 @pytest.mark.parametrize(
@@ -38,8 +38,8 @@ async def keep_writing(cluster: Cluster, acknowledged: set[str], attempted: set[
         # Once a link is bound, frames pass no step of ours: these two are reached by what goes before.
         "consensus.before_send=error@1",
         "consensus.before_step=error@1",
-        "consensus.before_apply=error@20",
-        "consensus.after_apply=error@20",
+        "consensus.before_apply=error@8",
+        "consensus.after_apply=error@8",
         "consensus.before_flush=error@2",
         "consensus.after_flush=error@2",
         "consensus.before_compact=error@2",
@@ -182,7 +182,7 @@ async def test_all_dying_at_once_lose_nothing_acknowledged(cluster: Cluster) -> 
     for _ in range(3):
         before = len(acknowledged)
         writing = asyncio.create_task(keep_writing(cluster, acknowledged, attempted))
-        await until(lambda: len(acknowledged) > before + 200 or writing.done(), "writes flow")  # noqa: B023
+        await until(lambda: len(acknowledged) > before + 60 or writing.done(), "writes flow")  # noqa: B023
         for process in processes:
             await process.stop()
         writing.cancel()

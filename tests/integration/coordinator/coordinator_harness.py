@@ -28,6 +28,7 @@ LAST_HAND_OVER_MS = 50
 
 async def eventually(condition: Callable[[], Awaitable[Any] | Any], reason: str) -> Any:
     """The first true answer. Fails by name when there is none for a long time."""
+    pause_s = 0.01
     async with asyncio.timeout(WAIT_S):
         while True:
             result = condition()
@@ -35,7 +36,8 @@ async def eventually(condition: Callable[[], Awaitable[Any] | Any], reason: str)
                 result = await result
             if result:
                 return result
-            await asyncio.sleep(0.02)
+            await asyncio.sleep(pause_s)
+            pause_s = min(1.5 * pause_s, 0.1)
     raise AssertionError(reason)
 
 

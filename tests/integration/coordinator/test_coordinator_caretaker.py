@@ -22,7 +22,7 @@ HASTE = {
     "liveness_check_ms": 100,
     "suspect_after_ms": 1_000,
     "dead_after_ms": 1_500,
-    "plan_every_ms": 50,
+    "plan_every_ms": 100,
     "replace_after_ms": 100,
     "settle_ms": 100,
     "move_stall_ms": 700,
@@ -41,13 +41,13 @@ class Nodes:
 
     async def run(self) -> None:
         while True:
+            shard = await self.shard()
             for node_id in sorted(self.beating):
                 store = f"store-{node_id.removeprefix('node-')}"
-                await self.client.heartbeat(node_id, store, await self._reports(node_id))
-            await asyncio.sleep(0.05)
+                await self.client.heartbeat(node_id, store, self._reports(node_id, shard))
+            await asyncio.sleep(0.15)
 
-    async def _reports(self, node_id: str) -> list[cluster_pb2.ShardReport]:
-        shard = await self.shard()
+    def _reports(self, node_id: str, shard: pb.ShardRecord | None) -> list[cluster_pb2.ShardReport]:
         if shard is None or shard.leader != node_id:
             return []
         members = {member.node_id: member.replica_id for member in shard.detail.members}

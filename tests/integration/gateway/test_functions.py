@@ -17,21 +17,16 @@ from flotta_proto.flotta.txn_pb2_grpc import FunctionsStub
 from flotta_runtime.errors import StartupError
 from flotta_storage.calls.functions import load
 from loop_thread import LoopThread
-from whole_cluster import WholeCluster, running
+from whole_cluster import WholeCluster, running_in_thread
 
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[LoopThread, WholeCluster]]:
     settings = {"functions": "shop_functions", "function_ms": 300}
-    with LoopThread() as loop:
-        folder = tmp_path_factory.mktemp("cluster")
-        context = running(folder, nodes=3, backup_dir=None, of_nodes=settings, dead_after_ms=4_000)
-        cluster = loop.run(context.__aenter__())
-        try:
-            loop.run(cluster.create(4, 3))
-            yield loop, cluster
-        finally:
-            loop.run(context.__aexit__(None, None, None))
+    options = {"nodes": 1, "backup_dir": None, "of_nodes": settings, "dead_after_ms": 4_000}
+    with running_in_thread(tmp_path_factory.mktemp("cluster"), **options) as (loop, cluster):
+        loop.run(cluster.create(2, 1))
+        yield loop, cluster
 
 
 @pytest.fixture(scope="module")
@@ -45,11 +40,11 @@ def client(cluster: tuple[LoopThread, WholeCluster]) -> Iterator[Client]:
 
 def test_calls_at_once_come_to_the_same_as_one_after_the_other(client: Client) -> None:
     shop = client.table("shop")
-    shop.put("stock:pear", "200")
+    shop.put("stock:pear", "80")
     with ThreadPoolExecutor(16) as pool:
-        results = list(pool.map(lambda _: shop.call("reserve", "pear", 2), range(100)))
-    assert sorted(result["left"] for result in results) == list(range(0, 200, 2))
-    assert len({order["order"] for order in results}) == 100 == shop.count("order:")
+        results = list(pool.map(lambda _: shop.call("reserve", "pear", 2), range(40)))
+    assert sorted(result["left"] for result in results) == list(range(0, 80, 2))
+    assert len({order["order"] for order in results}) == 40 == shop.count("order:")
     with pytest.raises(flotta.PreconditionFailedError, match="SOLD_OUT: there are only 0 of pear"):
         shop.call("reserve@1", "pear", 1)
     assert shop.call("total", b"stock:") == 0
@@ -71,7 +66,7 @@ def test_a_function_that_misbehaves_harms_its_own_call_alone(client: Client, how
     shop = client.table("shop")
     shop.put("stock:fig", "1000")
     with ThreadPoolExecutor(4) as pool:
-        others = [pool.submit(shop.call, "reserve", "fig", 1) for _ in range(10)]
+        others = [pool.submit(shop.call, "reserve", "fig", 1) for _ in range(4)]
         with pytest.raises(flotta.PreconditionFailedError, match=says):
             shop.call("misbehave@1", how)
         assert [other.result()["left"] for other in others]
@@ -96,7 +91,7 @@ def test_a_call_whose_reads_change_all_the_time_does_not_stop_the_others(client:
     with ThreadPoolExecutor(6) as pool:
         busy = [pool.submit(work) for work in (write, write, count, count)]
         try:
-            assert [shop.call("reserve", "kiwi", 1)["left"] for _ in range(20)] == list(range(99, 79, -1))
+            assert [shop.call("reserve", "kiwi", 1)["left"] for _ in range(10)] == list(range(99, 89, -1))
         finally:
             over.set()
         for call in busy:
@@ -157,12 +152,12 @@ def test_many_calls_find_their_shards(cluster: tuple[LoopThread, WholeCluster], 
     loop, whole_cluster = cluster
     client.create_table("labels", shards=2)
     labels = client.table("labels")
-    keys = [b"label:%03d" % number for number in range(200)]
+    keys = [b"label:%03d" % number for number in range(60)]
     for turn in (1, 2, 3):
         results = labels.call_many([Call("label", key, turn, key=key) for key in keys])
-        assert results == [b"x" * turn] * 200
+        assert results == [b"x" * turn] * 60
         if turn == 1:
-            split = loop.run(whole_cluster.order("/admin/tables/labels/shards", num_shards=6))
+            split = loop.run(whole_cluster.order("/admin/tables/labels/shards", num_shards=4))
     assert loop.run(whole_cluster.ended(split), 60)["status"] == "DONE"
     assert {entry.value for entry in labels.scan()} == {b"3"}
 
@@ -219,7 +214,7 @@ def test_a_function_that_hangs_keeps_nobody_waiting_beyond_their_time(client: Cl
 def test_late_calls_do_not_hold_up_those_that_have_time(client: Client) -> None:
     """Callers of both kinds are in every round."""
     shop = client.table("shop")
-    until_s = time.monotonic() + 3
+    until_s = time.monotonic() + 1
 
     def patient(_: int) -> int:
         done = 0

@@ -6,12 +6,13 @@ import asyncio
 import re
 import shlex
 
-import forks
 import pytest
+from built_command_line import command_line
 from flotta import AsyncClient, PermissionDeniedError
 from flotta_coordinator.member import CoordinatorMember
 from flotta_gateway.mirrors.sources_service import SourcesService
 from two_sites import Sites, address_of
+from typer.testing import CliRunner
 from whole_cluster import KEY, running, until
 
 
@@ -69,7 +70,6 @@ def write(table):
     return table.put("ann", "1")
 
 
-@pytest.mark.slow(10)
 async def test_a_mirror_follows_the_permissions_of_its_source(sites):
     await close_in_rome(sites, "read")
     await begin(sites, "salaries", "prices")
@@ -81,7 +81,7 @@ async def test_a_mirror_follows_the_permissions_of_its_source(sites):
     assert not sites.paris.gateway.core.mirrors.open_problem()
 
 
-@pytest.mark.slow(20)
+@pytest.mark.slow(5)
 async def test_status_names_the_command_that_closes_an_older_mirror(sites, monkeypatch, tmp_path):
     with monkeypatch.context() as patch:
         patch.setattr(CoordinatorMember, "level", lambda self: 13)
@@ -106,15 +106,14 @@ async def test_status_names_the_command_that_closes_an_older_mirror(sites, monke
     (command,) = re.findall("`(.*)`", problem["text"])
     admin = f"http://127.0.0.1:{sites.paris.admin.port}"
     environ = {"FLOTTA_ADMIN": admin, "FLOTTA_ADMIN_API_KEY": KEY, "XDG_CONFIG_HOME": str(tmp_path)}
-    ended = await asyncio.to_thread(forks.run, forks.COMMANDS, forks.FLOTTA, shlex.split(command)[1:], environ)
-    assert ended.code == 0, ended.errors
+    ended = await asyncio.to_thread(CliRunner(env=environ).invoke, command_line(), shlex.split(command)[1:])
+    assert ended.exit_code == 0, ended.output
     await until(lambda: is_refused(sites.paris, read))
     assert not sites.paris.gateway.core.mirrors.open_problem()
     await sites.shown("prices")
     assert await is_refused(sites.paris, read, "prices")
 
 
-@pytest.mark.slow(10)
 async def test_a_source_that_does_not_report_permissions_counts_as_closed(sites, monkeypatch):
     describe = SourcesService._description
 

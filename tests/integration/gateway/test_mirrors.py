@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import AsyncExitStack
 from pathlib import Path
 
 import grpc.aio
@@ -49,14 +48,16 @@ def address_of(cluster: WholeCluster) -> str:
 
 
 @pytest.fixture
-async def sites(tmp_path: Path) -> AsyncIterator[Sites]:
-    """Rome, and Paris, which mirrors Rome as soon as `begin` is called."""
-    async with AsyncExitStack() as stack:
-        rome, paris = [
-            await stack.enter_async_context(running(tmp_path / name, nodes=1, backup_dir=None))
-            for name in ("rome", "paris")
-        ]
+async def rome(tmp_path: Path) -> AsyncIterator[WholeCluster]:
+    async with running(tmp_path / "rome", nodes=1, backup_dir=None) as rome:
         await rome.create(2, 1)
+        yield rome
+
+
+@pytest.fixture
+async def sites(rome: WholeCluster, tmp_path: Path) -> AsyncIterator[Sites]:
+    """Rome, and Paris, which mirrors Rome as soon as `begin` is called."""
+    async with running(tmp_path / "paris", nodes=1, backup_dir=None) as paris:
         yield rome, paris
 
 
@@ -106,13 +107,13 @@ async def put_in_namespace(cluster: WholeCluster, key: str, value: bytes) -> Non
         await app.PutKey(namespace_pb.PutKeyRequest(namespace="app", key=key, value=value))
 
 
+@pytest.mark.slow(6)
 async def test_tables_are_copied_and_followed(sites: Sites) -> None:
     rome, paris = sites
     await rome.client.create_table("orders", shards=3, replicas=1)
     orders = rome.client.table("orders")
-    for number in range(20):
-        await orders.put(f"order {number}", bytes(number))
-        await rome.client.put(f"key {number}", b"v")
+    await orders.put_many({f"order {number}": bytes(number) for number in range(20)})
+    await rome.client.put_many({f"key {number}": b"v" for number in range(20)})
     await orders.put("short", b"v", ttl_ms=3_600_000)
     await orders.put("as large as can be", bytes(VALUE_BYTES_MAX))
     await put_in_namespace(rome, "k", b"v")
@@ -177,6 +178,7 @@ async def check_writes(rome: WholeCluster, paris: WholeCluster, mirrors: Mirrors
         await mirrors.reach("default", 0, 1 << 40, SYSTEM_CLOCK.monotonic_ms() + 300)
 
 
+@pytest.mark.slow(5)
 async def test_splits_and_drops_at_the_source(sites: Sites, monkeypatch: pytest.MonkeyPatch) -> None:
     rome, paris = sites
     for table in ("orders", "left", "replaced"):
@@ -459,8 +461,7 @@ async def test_a_credential_of_least_rights_over_tls(sites: Sites, tmp_path: Pat
         await secured.stop()
 
 
-async def test_a_cluster_does_not_mirror_itself(sites: Sites) -> None:
-    rome, _ = sites
+async def test_a_cluster_does_not_mirror_itself(rome: WholeCluster) -> None:
     listen = free_address()
     rome.of_gateway = {"mirror_source": (listen,)}
     gateway = await start_gateway(

@@ -43,7 +43,7 @@ async def sites(tmp_path: Path) -> AsyncIterator[Sites]:
         running(tmp_path / "paris", nodes=1, backup_dir=None) as paris,
     ):
         for site in (rome, paris):
-            await site.create(2, 1)
+            await site.create(1, 1)
         yield rome, paris
 
 
@@ -174,7 +174,7 @@ async def test_a_token_that_is_taken_away_takes_no_rows_along(
     rome, paris = sites
     monkeypatch.setattr(shard_mirror, "TELL_AFTER_MS", 0)
     monkeypatch.setattr(mirror_orders, "DROP_AFTER_MS", 0)
-    monkeypatch.setattr(idle_waits, "WAIT_MS", 2_000)  # a request that waits for changes is answered until then
+    monkeypatch.setattr(idle_waits, "WAIT_MS", 700)  # a request that waits for changes is answered until then
     await rome.client.create_table("orders", replicas=1)
     await rome.client.table("orders").put("k", b"v")
     token = tmp_path / "token"
@@ -231,8 +231,8 @@ async def test_a_link_that_was_cut_for_too_long_costs_a_new_copy(sites: Sites) -
     await paris.stop_gateway()
     rome.nodes["node-1"].replicas.histories.bytes_max = 20_000
     await orders.delete("k1")
-    for number in range(10, 40):
-        await orders.put(f"k{number}", bytes(2_000))
+    for number in range(10, 20):
+        await orders.put(f"k{number}", bytes(6_000))
     await paris.start_gateway()
     await until(same(rome, paris, "orders"))
     assert copy_of_orders(paris) == 2
@@ -255,6 +255,7 @@ async def test_a_source_whose_shards_merge_is_followed_on(sites: Sites) -> None:
     assert await value_of(paris, "after") == b"v"
 
 
+@pytest.mark.slow(5)
 async def test_a_mirror_on_a_full_disk_goes_on_once_there_is_room(
     sites: Sites, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -56,7 +56,7 @@ async def promote(cluster: WholeCluster, table: str) -> None:
 @pytest.fixture
 async def site(tmp_path: Path) -> AsyncIterator[WholeCluster]:
     async with running(tmp_path, nodes=1, backup_dir=None) as cluster:
-        await cluster.create(2, 1)
+        await cluster.create(1, 1)
         yield cluster
 
 

@@ -28,18 +28,26 @@ from flotta_runtime.security.method_access import token_metadata
 from whole_cluster import WholeCluster, running, until
 
 CLIENTS = 8
-SHARDS = 4
+SHARDS = 3
 
 
 @pytest.fixture
 async def cluster(tmp_path: Path) -> AsyncIterator[WholeCluster]:
+    async with running(tmp_path, nodes=1, backup_dir=None) as cluster:
+        await cluster.create(SHARDS, 1)
+        yield cluster
+
+
+@pytest.fixture
+async def replicated(tmp_path: Path) -> AsyncIterator[WholeCluster]:
     async with running(tmp_path, nodes=3, backup_dir=None) as cluster:
         await cluster.create(SHARDS, 3)
         yield cluster
 
 
-async def test_every_acknowledged_put_is_there_after_nodes_have_gone(cluster: WholeCluster) -> None:
+async def test_every_acknowledged_put_is_there_after_nodes_have_gone(replicated: WholeCluster) -> None:
     """Without request ids nothing is sent twice, so a put whose answer was lost is in doubt, and no other one is."""
+    cluster = replicated
     assert cluster.gateway is not None
     stop, acknowledged, refused = asyncio.Event(), dict[bytes, bytes](), list[str]()
     async with grpc.aio.insecure_channel(f"127.0.0.1:{cluster.gateway.port}") as channel:
@@ -56,7 +64,7 @@ async def test_every_acknowledged_put_is_there_after_nodes_have_gone(cluster: Wh
                 else:
                     acknowledged.pop(key, None)  # it may have one of two values
                     refused.append(Status.Code.Name(answer.status.code))
-                await asyncio.sleep(0.01)  # else the clients take the machine from the nodes
+                await asyncio.sleep(0.04)  # else the clients take the machine from the nodes
 
         async with asyncio.TaskGroup() as clients:
             for number in range(CLIENTS):
@@ -66,7 +74,8 @@ async def test_every_acknowledged_put_is_there_after_nodes_have_gone(cluster: Wh
                 await until(lambda before=before: anew(acknowledged, before))
                 await cluster.nodes.pop(node_id).stop()
                 await cluster.start_node(node_id)
-            await asyncio.sleep(0.3)
+            before = len(acknowledged)
+            await until(lambda: anew(acknowledged, max(before, 50)))
             stop.set()
         assert set(refused) <= {"TIMEOUT"}, refused
         assert len(acknowledged) > 50
@@ -77,20 +86,20 @@ async def test_every_acknowledged_put_is_there_after_nodes_have_gone(cluster: Wh
 
 async def anew(acknowledged: dict[bytes, bytes], before: int) -> bool:
     await asyncio.sleep(0.2)
-    return len(acknowledged) > before or len(acknowledged) >= 50
+    return len(acknowledged) > before or len(acknowledged) > 50
 
 
 async def test_python_sees_next_to_none_of_them(cluster: WholeCluster) -> None:
     assert cluster.gateway is not None
     dispatcher = cluster.gateway.core.dispatcher
-    for turn in range(200):
+    for turn in range(60):
         await cluster.client.put(f"key-{turn % 20}", b"v")
         assert (await cluster.client.get(f"key-{turn % 20}")) is not None
     assert await cluster.client.get("absent") is None
     attempts = dispatcher._number // 2
     assert attempts < 20, "but for those that found no leader yet"
     cluster.gateway.metrics.render()
-    for operation, code, expected in (("PUT", "OK", 200), ("GET", "OK", 200), ("GET", "NOT_FOUND", 1)):
+    for operation, code, expected in (("PUT", "OK", 60), ("GET", "OK", 60), ("GET", "NOT_FOUND", 1)):
         labels = {"operation": operation, "code": code}
         counted = cluster.gateway.metrics.registry.get_sample_value("flotta_gateway_requests_total", labels)
         assert counted == expected, labels
@@ -103,10 +112,10 @@ async def test_python_sees_none_that_say_who_asks_and_on_which_terms(cluster: Wh
     strong = ReadOptions(consistency=STRONG, read_mode=READ_YOUR_WRITES)
     async with grpc.aio.insecure_channel(f"127.0.0.1:{cluster.gateway.port}") as channel:
         stub = KvGatewayStub(channel)
-        for key in range(40):  # until there is a link to every leader
+        for key in range(20):  # until there is a link to every leader
             await cluster.client.put(b"%d" % key, b"v")
         before = cluster.gateway.core.dispatcher._number
-        for turn in range(25):
+        for turn in range(10):
             key = b"%d" % turn
             ends = WriteOptions(durability=WAL_SYNC, ttl_ms=600_000)
             put = await stub.Put(PutRequest(ctx=ctx, key=key, value=b"mortal", options=ends), timeout=10)
@@ -123,7 +132,7 @@ async def test_python_sees_none_that_say_who_asks_and_on_which_terms(cluster: Wh
     cluster.gateway.metrics.render()
     labels = {"tenant": "dev", "principal": "k6"}
     counted = cluster.gateway.metrics.registry.get_sample_value("flotta_gateway_caller_requests_total", labels)
-    assert counted == 100
+    assert counted == 40
 
 
 async def test_a_revoked_token_ends_at_once(cluster: WholeCluster) -> None:

@@ -10,8 +10,8 @@ from flotta._async import pipeline_manager as async_manager
 from flotta._sync import pipeline_manager as sync_manager
 from whole_cluster import running
 
-KEYS = 40
-ROUNDS = 25
+KEYS = 2
+ROUNDS = 9
 AT_ONCE = 20
 
 

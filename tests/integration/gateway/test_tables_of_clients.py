@@ -14,26 +14,26 @@ from flotta import Client, Consistency, Delete, Get, Put, TableInfo
 from flotta_gateway.app import start as start_gateway
 from flotta_gateway.settings import GatewaySettings
 from loop_thread import LoopThread
-from whole_cluster import ANY, SHARED, WholeCluster, running
+from whole_cluster import ANY, SHARED, WholeCluster, running_in_thread
 
 KEYS = [b"k%02d" % number for number in range(40)]
 
 
 @pytest.fixture(scope="module")
-def loop() -> Iterator[LoopThread]:
-    with LoopThread() as loop_thread:
-        yield loop_thread
+def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[LoopThread, WholeCluster]]:
+    with running_in_thread(tmp_path_factory.mktemp("cluster"), nodes=2, backup_dir=None) as (loop, cluster):
+        loop.run(cluster.create(2, 2))
+        yield loop, cluster
 
 
-@pytest.fixture(scope="module")
-def cluster(loop: LoopThread, tmp_path_factory: pytest.TempPathFactory) -> Iterator[WholeCluster]:
-    context = running(tmp_path_factory.mktemp("cluster"), nodes=3, backup_dir=None)
-    whole_cluster = loop.run(context.__aenter__())
-    try:
-        loop.run(whole_cluster.create(2, 3))
-        yield whole_cluster
-    finally:
-        loop.run(context.__aexit__(None, None, None))
+@pytest.fixture
+def loop(served: tuple[LoopThread, WholeCluster]) -> LoopThread:
+    return served[0]
+
+
+@pytest.fixture
+def cluster(served: tuple[LoopThread, WholeCluster]) -> WholeCluster:
+    return served[1]
 
 
 @pytest.fixture
@@ -72,7 +72,7 @@ def test_a_session_of_a_table(request: pytest.FixtureRequest, client: Client, wa
     table = request.getfixturevalue(way).table(f"sessions-{way}")
     client.create_table(f"sessions-{way}", shards=2)
     session = table.session()
-    for number in range(20):
+    for number in range(6):
         session.put("k", f"{number}")
         entry = session.get("k")
         assert entry is not None
@@ -124,7 +124,7 @@ def test_another_gateway_sees_a_new_table_at_once(client: Client, cluster: Whole
         stack.callback(lambda: loop.run(other.stop()))
         elsewhere = stack.enter_context(Client(f"127.0.0.1:{other.port}", timeout_ms=20_000))
         assert elsewhere.ping()
-        for number in range(5):
+        for number in range(2):
             table = client.create_table(f"new-{number}")
             assert elsewhere.table(table.name).put("k", "v") > 0
             assert table in elsewhere.tables()
@@ -151,8 +151,8 @@ def test_no_write_begins_after_a_table_is_read_only(request: pytest.FixtureReque
 
     with ThreadPoolExecutor(1) as pool:
         writing = pool.submit(write)
-        while len(written) < 20 and not writing.done():
-            time.sleep(0.001)
+        while len(written) < 8 and not writing.done():
+            time.sleep(0.01)
         ruled = client.set_table_options(name, read_only=True)
         frozen = time.monotonic()
         with pytest.raises(flotta.PreconditionFailedError, match=f"table {name} is read-only"):

@@ -22,8 +22,8 @@ async def restored(cluster: WholeCluster) -> dict[str, Any]:
 async def test_tables_come_and_go_while_disks_are_nearly_full(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     free = [50 * GIB]
     monkeypatch.setattr(disk_watch, "disk_room_of", lambda folder, reserve: DiskRoom(free[0], 100 * GIB, reserve))
-    async with running(tmp_path, nodes=3, backup_dir=tmp_path / "backups") as cluster:
-        await cluster.create(1, 3)
+    async with running(tmp_path, nodes=1, backup_dir=tmp_path / "backups") as cluster:
+        await cluster.create(1, 1)
         client = cluster.client
         await client.create_table("orders")
         await client.table("orders").put("k", "v")

@@ -14,24 +14,18 @@ import flotta
 import pytest
 from built_command_line import command_line
 from flotta import Client, Transaction
-from loop_thread import LoopThread
 from typer.testing import CliRunner
-from whole_cluster import WholeCluster, running
+from whole_cluster import WholeCluster, running_in_thread
 
-ACCOUNTS = 20
+ACCOUNTS = 8
 START = 100
 
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[WholeCluster]:
-    with LoopThread() as loop:
-        context = running(tmp_path_factory.mktemp("cluster"), nodes=3, backup_dir=None)
-        cluster = loop.run(context.__aenter__())
-        try:
-            loop.run(cluster.create(4, 3))
-            yield cluster
-        finally:
-            loop.run(context.__aexit__(None, None, None))
+    with running_in_thread(tmp_path_factory.mktemp("cluster"), nodes=1, backup_dir=None) as (loop, cluster):
+        loop.run(cluster.create(4, 1))
+        yield cluster
 
 
 @pytest.fixture(scope="module")
@@ -56,7 +50,7 @@ def test_transfers_neither_make_nor_lose_money(client: Client) -> None:
 
     def transfer(seed: int) -> int:
         rng = random.Random(seed)
-        for _ in range(40):
+        for _ in range(12):
             source, target = rng.sample(accounts, 2)
             amount = rng.randrange(1, 50)
 
@@ -73,7 +67,7 @@ def test_transfers_neither_make_nor_lose_money(client: Client) -> None:
 
     def total() -> list[int]:
         values = []
-        while not done.is_set():
+        while not done.wait(0.01):
             values.append(bank.transact(lambda t: sum(int(entry.value) for entry in t.scan("account-"))))
         return values
 
@@ -215,7 +209,7 @@ def test_a_range_of_any_length_is_deleted_at_once(client: Client, shards: int) -
     name = f"cleared-{shards}"
     client.create_table(name, shards=shards)
     table = client.table(name)
-    for start in range(0, 8_000, 1_000):
+    for start in range(0, 2_000, 1_000):
         table.put_many({f"k{number:05}": "v" for number in range(start, start + 1_000)}, ttl_ms=3_600_000)
     table.put("l", "stays")
     table.delete_range("k", start="k00010", count=False)

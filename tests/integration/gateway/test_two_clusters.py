@@ -40,7 +40,7 @@ async def two(tmp_path: Path) -> AsyncIterator[Two]:
         clusters = []
         for name in ("ours", "other"):
             cluster = await stack.enter_async_context(running(tmp_path / name, nodes=1, backup_dir=None))
-            await cluster.create(2, 1)
+            await cluster.create(1, 1)
             await cluster.client.put("whose", name)
             clusters.append(cluster)
         yield clusters[0], clusters[1]

@@ -31,6 +31,7 @@ TOKEN = "integration"
 METADATA = (("x-kvdb-internal-token", TOKEN),)
 Code = gateway_pb2.Status.Code
 OK = gateway_pb2.Status.OK
+NOT_DONE = (Code.NOT_LEADER, Code.SHARD_MOVED, Code.UNAVAILABLE)
 
 
 class ScriptedCoordinator(coordinator_pb2_grpc.CoordinatorServicer, cluster_pb2_grpc.ClusterServicer):
@@ -229,10 +230,9 @@ class Cluster:
             "coordinators": (f"127.0.0.1:{self.coordinator_port}",),
             "data_dir": self.path / node_id,
             "internal_token": TOKEN,
-            "tick_ms": 20,
-            "election_ticks": 20,  # a slow disk must not cost a leader its place
-            "heartbeat_ms": 100,
-            "duties_ms": 50,
+            "election_ticks": 8,
+            "heartbeat_ms": 250,
+            "duties_ms": 100,
             "map_poll_ms": 200,
             "stop_timeout_ms": 2_000,
         }
@@ -424,6 +424,11 @@ class Cluster:
             replies.update((reply.call, reply) for reply in frame.replies)
         return [replies[call] for call in range(len(requests))]
 
+    def _shard_of(self, key: bytes) -> str:
+        count = self.coordinator.state.partitioning.num_shards
+        first = f"shard-{shard_index(key, count)}"
+        return f"shard-{shard_index(key, shard_modulus(count, self.shard_count(first)))}"
+
     async def settle(self, *requests: storage_pb2.Operation) -> list[storage_pb2.Reply]:
         """Send each request to its shard's leader, again and again while the answer is certainly 'not done'."""
         node_id = ""
@@ -431,14 +436,12 @@ class Cluster:
         for request in requests:
             async with asyncio.timeout(60):
                 while True:
-                    count = self.coordinator.state.partitioning.num_shards
-                    home = f"shard-{shard_index(request.key, count)}"
-                    home = f"shard-{shard_index(request.key, shard_modulus(count, self.shard_count(home)))}"
+                    home = self._shard_of(request.key)
                     if request.shard_id != home:
                         request.shard_id, node_id = home, self.leader(home)
                     node_id = node_id if node_id in self.nodes else next(iter(self.nodes))
                     (reply,) = await self.execute(node_id, request)
-                    if reply.code not in (Code.NOT_LEADER, Code.SHARD_MOVED, Code.UNAVAILABLE):
+                    if reply.code not in NOT_DONE:
                         break
                     hint = (reply.leader_hint or reply.new_node_hint).rpartition(":")[2]
                     node_id = next((name for name, port in self._ports.items() if str(port) == hint), node_id)
@@ -447,8 +450,27 @@ class Cluster:
         return answers
 
     async def settle_all(self, *requests: storage_pb2.Operation) -> list[storage_pb2.Reply]:
-        """The same side by side, for requests whose order is of no consequence."""
-        return [reply for (reply,) in await asyncio.gather(*map(self.settle, requests))]
+        """The same in one frame for each shard, for requests whose order is of no consequence."""
+        by_shard: dict[str, list[int]] = {}
+        for index, request in enumerate(requests):
+            by_shard.setdefault(self._shard_of(request.key), []).append(index)
+        replies: dict[int, storage_pb2.Reply] = {}
+
+        async def send(shard_id: str, indexes: list[int]) -> None:
+            # The first one finds the leader.
+            (replies[indexes[0]],) = await self.settle(requests[indexes[0]])
+            rest = indexes[1:]
+            if rest and shard_id in self.coordinator.state.shards and self.leader(shard_id) in self.nodes:
+                for index in rest:
+                    requests[index].shard_id = shard_id
+                answers = await self.execute(self.leader(shard_id), *(requests[index] for index in rest))
+                replies.update(pair for pair in zip(rest, answers, strict=True) if pair[1].code not in NOT_DONE)
+            left = [index for index in rest if index not in replies]
+            settled = await asyncio.gather(*(self.settle(requests[index]) for index in left))
+            replies.update((index, reply) for index, (reply,) in zip(left, settled, strict=True))
+
+        await asyncio.gather(*(send(*pair) for pair in by_shard.items()))
+        return [replies[index] for index in range(len(requests))]
 
     async def digests(self, shard_id: str, node_ids: Iterable[str]) -> list[storage_pb2.ReplicaDigest]:
         """Of the replicas that these nodes have of a shard."""

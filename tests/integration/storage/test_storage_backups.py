@@ -27,6 +27,13 @@ async def opened(cluster: Cluster) -> AsyncIterator[Cluster]:
     yield cluster
 
 
+@pytest.fixture
+async def single(cluster: Cluster) -> Cluster:
+    await cluster.open(1)
+    await cluster.create_shards(1, ["node-1"])
+    return cluster
+
+
 async def dump(cluster: Cluster, node_id: str, shard_id: str = "shard-0") -> tuple[pb.DumpHead, list[SavedRow]]:
     stub = BackupsStub(cluster.channel(node_id))
     parts = [part async for part in stub.Dump(pb.DumpRequest(shard_id=shard_id), metadata=METADATA, timeout=30)]
@@ -68,10 +75,10 @@ async def test_every_replica_dumps_what_was_acknowledged_before(opened: Cluster)
         assert max(row.update_ms for row in rows) <= head.group_time_ms
 
 
-async def test_a_value_larger_than_a_piece_comes_out_whole(opened: Cluster) -> None:
+async def test_a_value_larger_than_a_piece_comes_out_whole(single: Cluster) -> None:
     large = bytes(range(256)) * 20_000
-    await opened.settle(put(b"large", large), put(b"small", b"x"))
-    _, rows = await dump(opened, "node-2")
+    await single.settle(put(b"large", large), put(b"small", b"x"))
+    _, rows = await dump(single, "node-1")
     assert {row.key: row.value for row in rows} == {b"large": large, b"small": b"x"}
 
 
@@ -91,10 +98,10 @@ async def test_rows_are_loaded_by_the_leader_alone_and_may_be_sent_again(opened:
         assert (await dump(opened, node_id))[1] == rows
 
 
-async def test_what_cannot_be_loaded_changes_nothing(opened: Cluster) -> None:
-    await opened.settle(put(b"taken", b"mine"))
-    leader = opened.leader("shard-0")
-    before = (await dump(opened, leader))[1]
+async def test_what_cannot_be_loaded_changes_nothing(single: Cluster) -> None:
+    await single.settle(put(b"taken", b"mine"))
+    leader = single.leader("shard-0")
+    before = (await dump(single, leader))[1]
     bad: list[tuple[list[SavedRow], int, str, type[ServiceError], str]] = [
         ([SavedRow(b"taken", b"other", 1, 1, 1, 0)], 1, "shard-0", AlreadyExists, "b?'taken' has another row"),
         ([SavedRow(b"new", b"v", 1 << 40, 1, 1, 0)], 1, "shard-0", PreconditionFailed, "above the revision"),
@@ -105,8 +112,8 @@ async def test_what_cannot_be_loaded_changes_nothing(opened: Cluster) -> None:
     ]
     for rows, group_time_ms, shard_id, kind, complaint in bad:
         with pytest.raises(kind, match=complaint):
-            await load(opened, leader, rows, group_time_ms, shard_id)
-        assert (await dump(opened, leader))[1] == before, complaint
+            await load(single, leader, rows, group_time_ms, shard_id)
+        assert (await dump(single, leader))[1] == before, complaint
 
 
 async def test_a_dump_of_an_unknown_shard_is_not_found(cluster: Cluster, tmp_path: Path) -> None:
@@ -124,12 +131,12 @@ async def written(cluster: Cluster, shard_id: str, *, to_the_end: bool = False) 
     return (await stub.Written(request, metadata=METADATA, timeout=30)).written
 
 
-async def test_a_shard_knows_whether_anybody_ever_wrote_into_it(opened: Cluster) -> None:
-    await opened.settle(get(b"k"))
-    assert [await written(opened, "shard-0", to_the_end=end) for end in (False, True, False)] == [False] * 3
-    await opened.settle(put(b"k", b"v"))
-    await opened.settle(delete(b"k"))
-    assert [await written(opened, "shard-0", to_the_end=end) for end in (False, True)] == [True] * 2, "it has no row"
+async def test_a_shard_knows_whether_anybody_ever_wrote_into_it(single: Cluster) -> None:
+    await single.settle(get(b"k"))
+    assert [await written(single, "shard-0", to_the_end=end) for end in (False, True, False)] == [False] * 3
+    await single.settle(put(b"k", b"v"))
+    await single.settle(delete(b"k"))
+    assert [await written(single, "shard-0", to_the_end=end) for end in (False, True)] == [True] * 2, "it has no row"
 
 
 async def open_view(cluster: Cluster, shard_id: str) -> None:
@@ -137,28 +144,28 @@ async def open_view(cluster: Cluster, shard_id: str) -> None:
     assert [reply.code for reply in await cluster.execute(cluster.leader(shard_id), request)] == [OK]
 
 
-async def test_snapshots_splits_and_merges_are_no_writes(opened: Cluster) -> None:
-    await open_view(opened, "shard-0")
-    await opened.split(4)
-    await opened.split_done(4)
-    assert [await written(opened, f"shard-{index}", to_the_end=True) for index in range(4)] == [False] * 4
-    await opened.merge(2)
-    await opened.merge_done(2)
-    assert [await written(opened, f"shard-{index}", to_the_end=True) for index in range(2)] == [False] * 2
+async def test_snapshots_splits_and_merges_are_no_writes(single: Cluster) -> None:
+    await open_view(single, "shard-0")
+    await single.split(4)
+    await single.split_done(4)
+    assert [await written(single, f"shard-{index}", to_the_end=True) for index in range(4)] == [False] * 4
+    await single.merge(2)
+    await single.merge_done(2)
+    assert [await written(single, f"shard-{index}", to_the_end=True) for index in range(2)] == [False] * 2
     key = next(key for key in (b"a", b"b", b"c", b"d") if shard_index(key, 2) == 1)
-    await opened.settle(put(key, b"v"))
-    await opened.settle(delete(key))
-    assert [await written(opened, f"shard-{index}") for index in range(2)] == [False, True]
-    await open_view(opened, "shard-1")
-    await opened.merge(1, order=2)
-    await opened.merge_done(1)
-    assert await written(opened, "shard-0"), "it has what was written to the other one"
+    await single.settle(put(key, b"v"))
+    await single.settle(delete(key))
+    assert [await written(single, f"shard-{index}") for index in range(2)] == [False, True]
+    await open_view(single, "shard-1")
+    await single.merge(1, order=2)
+    await single.merge_done(1)
+    assert await written(single, "shard-0"), "it has what was written to the other one"
 
 
-async def test_a_restore_that_others_have_ended_brings_nothing_back(opened: Cluster) -> None:
+async def test_a_restore_that_others_have_ended_brings_nothing_back(single: Cluster) -> None:
     """Whoever loaded may have been paused: by now the table takes writes, and a client has deleted the row."""
     rows = encode_row(SavedRow(b"a", b"1", 1, 10, 20, 0))
-    stub = BackupsStub(opened.channel(opened.leader("shard-0")))
+    stub = BackupsStub(single.channel(single.leader("shard-0")))
     with pytest.raises(grpc.aio.AioRpcError) as refused:
         request = pb.LoadRequest(shard_id="shard-0", rows=rows, group_time_ms=20)
         await stub.LoadUnfinished(request, metadata=METADATA, timeout=30)
@@ -166,13 +173,13 @@ async def test_a_restore_that_others_have_ended_brings_nothing_back(opened: Clus
     assert "takes writes again" in str(refused.value.details())
 
 
-async def test_a_restore_loads_nothing_into_shards_that_were_made_for_another(opened: Cluster) -> None:
+async def test_a_restore_loads_nothing_into_shards_that_were_made_for_another(single: Cluster) -> None:
     """`default` keeps its name when a restore is abandoned, and another backup is restored into it. Whoever loaded the
     first one may have been paused."""
-    await opened.coordinator.change(lambda state: state.partitioning.options.MergeFrom(RESTORING))
-    leader, before = opened.leader("shard-0"), opened.coordinator.state.shards["shard-0"].detail.group_id
-    await opened.until(lambda: opened.nodes[leader].model.rules)
-    stub, rows = BackupsStub(opened.channel(leader)), encode_row(SavedRow(b"a", b"1", 1, 10, 20, 0))
+    await single.coordinator.change(lambda state: state.partitioning.options.MergeFrom(RESTORING))
+    leader, before = single.leader("shard-0"), single.coordinator.state.shards["shard-0"].detail.group_id
+    await single.until(lambda: single.nodes[leader].model.rules)
+    stub, rows = BackupsStub(single.channel(leader)), encode_row(SavedRow(b"a", b"1", 1, 10, 20, 0))
     request = pb.LoadRequest(shard_id="shard-0", rows=rows, group_time_ms=20, group_id=before + 1)
     with pytest.raises(grpc.aio.AioRpcError, match="another shard by now"):
         await stub.LoadUnfinished(request, metadata=METADATA, timeout=30)

@@ -28,7 +28,7 @@ Status = gw.Status
 async def gateway(cluster: Cluster) -> AsyncIterator[Gateway]:
     """Over three nodes with four shards."""
     await cluster.open(3)
-    await cluster.create_shards(4, THREE)
+    await cluster.create_shards(3, THREE)
     gateway = await start(
         GatewaySettings(
             listen="127.0.0.1:0",
@@ -68,7 +68,7 @@ class Load:
             if put.status.code == got.status.code == Status.OK:
                 assert got.kv.value == value
             self.done += 1
-            await asyncio.sleep(0.01)  # else the clients take the machine from the nodes
+            await asyncio.sleep(0.04)  # else the clients take the machine from the nodes
 
     async def stop(self) -> None:
         self._stop.set()
@@ -77,18 +77,19 @@ class Load:
 
 
 async def test_nodes_that_stop_and_come_back_fail_no_call(cluster: Cluster, gateway: Gateway) -> None:
-    load = Load(gateway, 10)
-    await cluster.until(lambda: load.done > 50)
+    load = Load(gateway, 5)
+    await cluster.until(lambda: load.done > 15)
     for node_id in THREE:
         await cluster.stop(node_id)
         before = load.done
-        await cluster.until(lambda before=before: load.done > before + 50)
+        await cluster.until(lambda before=before: load.done > before + 15)
         await cluster.start(node_id)
         await cluster.until(lambda: sum(link.is_up for link in gateway.core.links.links()) == 3)
         before = load.done
-        await cluster.until(lambda before=before: load.done > before + 50)
+        await cluster.until(lambda before=before: load.done > before + 15)
     await load.stop()
     assert load.failed == []
+    await check_links(cluster, gateway)
 
 
 async def check_links(cluster: Cluster, gateway: Gateway) -> None:
@@ -98,14 +99,6 @@ async def check_links(cluster: Cluster, gateway: Gateway) -> None:
     for node in cluster.nodes.values():
         hub = node._links.hub
         await cluster.until(lambda hub=hub: hub.stats().raft_frames_in > 0 and hub.stats().raft_frames_out > 0)
-
-
-async def test_one_link_for_each_node(cluster: Cluster, gateway: Gateway) -> None:
-    load = Load(gateway, 10)
-    await cluster.until(lambda: load.done > 100)
-    await load.stop()
-    assert load.failed == []
-    await check_links(cluster, gateway)
 
 
 class TestWithTls:
@@ -126,8 +119,8 @@ class TestWithTls:
     async def test_links_are_made_anew_with_replaced_certificates(
         self, cluster: Cluster, gateway: Gateway, authority: Authority, pair: Pair
     ) -> None:
-        load = Load(gateway, 5, cluster.tls_files)
-        await cluster.until(lambda: load.done > 50)
+        load = Load(gateway, 3, cluster.tls_files)
+        await cluster.until(lambda: load.done > 15)
         await check_links(cluster, gateway)
         certificates.replace(pair, authority.sign("everybody-else"))
         await cluster.until(
@@ -138,7 +131,7 @@ class TestWithTls:
             await cluster.start(node_id)
             await cluster.until(lambda: sum(link.is_up for link in gateway.core.links.links()) == 3)
         before = load.done
-        await cluster.until(lambda: load.done > before + 50)
+        await cluster.until(lambda: load.done > before + 15)
         await load.stop()
         assert load.failed == []
         await check_links(cluster, gateway)

@@ -35,7 +35,7 @@ async def test_a_wrong_clock_is_overruled(cluster: Cluster, ahead_ms: int) -> No
     for node_id in NODES:
         await cluster.start(node_id, clock=clocks[node_id])
     await cluster.create_shards(3, NODES)
-    keys = [b"%d" % number for number in range(30)]
+    keys = [b"%d" % number for number in range(12)]
     await cluster.settle_all(*(put(key, b"v", ttl_ms=HOUR_MS // 2) for key in keys))
     clocks["node-1"].ahead_ms = ahead_ms
     wrong, right = cluster.nodes["node-1"], cluster.nodes["node-2"]
@@ -47,7 +47,7 @@ async def test_a_wrong_clock_is_overruled(cluster: Cluster, ahead_ms: int) -> No
     assert "node-1: the clock differs by more than 500 ms" in notices["node-1"]["clock-out-of-bounds"]
     assert not notices["node-2"]
     assert [reply.code for reply in await cluster.settle_all(*(get(key) for key in keys))] == [Code.OK] * len(keys)
-    await cluster.settle(*(put(key, b"w", ttl_ms=HOUR_MS // 2) for key in keys))
+    await cluster.settle_all(*(put(key, b"w", ttl_ms=HOUR_MS // 2) for key in keys))
     assert [reply.value for reply in await cluster.settle_all(*(get(key) for key in keys))] == [b"w"] * len(keys)
     written_ms = min(group_times(cluster))
     await cluster.settle(*(put(key, b"x") for key in keys))

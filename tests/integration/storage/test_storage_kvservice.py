@@ -71,7 +71,7 @@ async def test_reads_of_a_follower_are_never_stale(cluster: Cluster) -> None:
     await cluster.open(3)
     await cluster.create_shards(1, THREE)
     followers = [cluster.kv(node) for node in THREE if node != cluster.leader("shard-0")]
-    for number in range(30):
+    for number in range(12):
         await leader_set(cluster, b"k", b"%d" % number)
         read = await followers[number % 2].Get(kv.KeyRequest(key=b"k"), metadata=METADATA)
         assert read.value == b"%d" % number

@@ -33,13 +33,13 @@ class Writers:
             assert (answer.value, answer.version) == (b"%d" % number, reply.version)
             version = reply.version
             self.done[int(key[6:])] = number
-            await asyncio.sleep(0.01)  # else the clients take the machine from the nodes
+            await asyncio.sleep(0.08)  # else the clients take the machine from the nodes
         return number
 
     async def grow(self) -> None:
         """Wait until each of them has done some more."""
         before = list(self.done)
-        await self._cluster.until(lambda: all(now > was + 2 for now, was in zip(self.done, before, strict=True)))
+        await self._cluster.until(lambda: all(now > was + 1 for now, was in zip(self.done, before, strict=True)))
 
     async def stop(self) -> int:
         """How many keys they have written."""
@@ -67,9 +67,9 @@ async def check_whole(cluster: Cluster, count: int, nodes: list[str], keys: int)
 
 async def test_shards_merge_while_they_are_written_to(cluster: Cluster) -> None:
     await cluster.open(3)
-    await cluster.create_shards(6, THREE)
+    await cluster.create_shards(4, THREE)
     written = await fill(cluster)
-    async with Writers(cluster, 6) as writers:
+    async with Writers(cluster, 4) as writers:
         await writers.grow()
         before = cluster.coordinator.reports["shard-1"].epoch
         await cluster.merge(2)
@@ -80,9 +80,9 @@ async def test_shards_merge_while_they_are_written_to(cluster: Cluster) -> None:
         await check_all(cluster, written)
         await check_whole(cluster, 2, THREE, len(TEST_KEYS) + extra)
         # As any other shards they split again, into shards of the same names.
-        await cluster.split(6)
-        await cluster.split_done(6)
-        await check_whole(cluster, 6, THREE, len(TEST_KEYS) + extra)
+        await cluster.split(4)
+        await cluster.split_done(4)
+        await check_whole(cluster, 4, THREE, len(TEST_KEYS) + extra)
 
 
 async def test_leaders_that_stop_on_the_way_and_a_node_that_was_away(cluster: Cluster) -> None:

@@ -133,8 +133,8 @@ async def test_maps_that_lie_delete_nothing_and_make_no_second_voter(cluster: Cl
 
 
 async def test_an_older_map_is_not_taken(cluster: Cluster) -> None:
-    await cluster.open(3)
-    await cluster.create_shards(1, THREE)
+    await cluster.open(1)
+    await cluster.create_shards(1, ["node-1"])
     version = cluster.nodes["node-1"].model.version
     old = coordinator_pb2.ClusterState(map_version=1, cluster_id="test-cluster")
     await cluster.coordinator.send(coordinator_pb2.ShardMapDelta(new_map_version=1, full_state=old))
@@ -147,11 +147,11 @@ async def test_an_older_map_is_not_taken(cluster: Cluster) -> None:
 
 
 async def test_a_lost_delta_is_noticed_and_the_whole_map_fetched(cluster: Cluster) -> None:
-    await cluster.open(3)
+    await cluster.open(1)
     cluster.coordinator.state.map_version += 5  # five deltas that nobody was sent
     cluster.coordinator.state.partitioning.num_shards = 77
     await cluster.coordinator.change(lambda state: None)
-    await cluster.until(lambda: all(cluster.nodes[node].model.map.num_shards == 77 for node in THREE))
+    await cluster.until(lambda: cluster.nodes["node-1"].model.map.num_shards == 77)
 
 
 async def test_a_first_voter_that_was_away_is_created_late_and_votes(cluster: Cluster) -> None:

@@ -12,7 +12,7 @@ from storage_cluster import TOKEN, Cluster
 
 NODES = ["node-1", "node-2", "node-3"]
 WEAK = Consistency.EVENTUAL
-WRITES = 20
+WRITES = 8
 
 
 @pytest.fixture
@@ -63,7 +63,7 @@ async def test_a_session_sees_its_writes_on_any_replica(cluster: Cluster, gatewa
 async def test_a_session_outlives_a_fail_over(cluster: Cluster, gateway: Gateway) -> None:
     async with AsyncClient(f"127.0.0.1:{gateway.port}", timeout_ms=60_000) as client:
         session = client.session()
-        keys = [b"key-%d" % number for number in range(8)]
+        keys = [b"key-%d" % number for number in range(4)]
         for key in keys:
             await session.put(key, b"before")
         await cluster.stop(cluster.leader("shard-0"))

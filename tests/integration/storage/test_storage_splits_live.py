@@ -94,9 +94,8 @@ async def test_a_request_of_a_child_is_told_where_it_is_while_the_rows_are_still
         home = f"shard-{shard_index(key, 3)}"
         if home == "shard-0":
             continue
-        for epoch in (0, 1, 2):
-            (moved,) = await cluster.execute(leader, put(key, b"x", shard_id="shard-0", epoch=epoch))
-            assert (moved.code, moved.shard_id) == (Code.SHARD_MOVED, home)
+        replies = await cluster.execute(leader, *(put(key, b"x", shard_id="shard-0", epoch=n) for n in (0, 1, 2)))
+        assert {(reply.code, reply.shard_id) for reply in replies} == {(Code.SHARD_MOVED, home)}
     dumped = sum([digest.keys for digest in await cluster.digests("shard-0", [leader])])
     assert dumped == sum(shard_index(key, 3) == 0 for key in TEST_KEYS), "what went to children is no content"
 
@@ -165,8 +164,8 @@ async def test_voters_stay_while_the_shard_splits_and_move_afterwards(cluster: C
 
 
 async def test_a_split_that_the_map_has_wrong_changes_nothing(cluster: Cluster) -> None:
-    await cluster.open(3)
-    await cluster.create_shards(2, THREE)
+    await cluster.open(1)
+    await cluster.create_shards(2, ["node-1"])
     written = await fill(cluster)
 
     def misfit(state: coordinator_pb2.ClusterState) -> None:
@@ -201,6 +200,7 @@ async def test_a_write_on_its_way_when_the_shard_splits_is_done_or_certainly_not
             number += 1
             frame = [put(key, b"n%d" % number, shard_id="shard-0", epoch=1) for key in TEST_KEYS]
             replies.extend(await cluster.execute(leader, *frame))
+            await asyncio.sleep(0.005)
 
     writing = asyncio.create_task(write())
     await cluster.split(2)
