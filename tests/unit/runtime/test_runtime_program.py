@@ -110,6 +110,7 @@ GIT = {"url": "https://example.org/flotta", "vcs_info": {"vcs": "git", "commit_i
             'pip install "flotta-native @ git+https://example.org/flotta@abc#subdirectory=native" "flotta[embedded] @ ',
         ),
         ({"url": "file:///home/me/flotta", "dir_info": {"editable": True}}, "make -C /home/me/flotta build"),
+        ({"url": "file:///my%20flotta", "dir_info": {"editable": True}}, "make -C '/my flotta' build"),
         (None, 'pip install --force-reinstall --no-index --find-links DIR "flotta[embedded]"'),
     ],
 )

@@ -50,7 +50,9 @@ def wrong_native() -> str:
 
 def how_to_install(extra: str) -> str:
     """A command that installs this extra, from the source of the present installation if that is known."""
+    import shlex
     from importlib.metadata import PackageNotFoundError, distribution
+    from urllib.parse import unquote
 
     try:
         origin = json.loads(distribution("flotta").read_text("direct_url.json") or "{}")
@@ -61,7 +63,7 @@ def how_to_install(extra: str) -> str:
         place = f"{origin['vcs_info']['vcs']}+{url}@{origin['vcs_info']['commit_id']}"
         return f'install them with: pip install "{NATIVE} @ {place}#subdirectory=native" "flotta[{extra}] @ {place}"'
     if "dir_info" in origin:
-        return f"install them with: make -C {url.removeprefix('file://')} build"
+        return f"install them with: make -C {shlex.quote(unquote(url.removeprefix('file://')))} build"
     return (
         f'install them with: pip install --force-reinstall --no-index --find-links DIR "flotta[{extra}]", where DIR '
         "has the packages that `make wheels` made"
