@@ -1,7 +1,7 @@
 """Tests the docker-compose cluster on a real container engine, end to end, through the ports that it publishes on
 loopback.
 
-Uses a running engine if there is one. Otherwise it starts its own under `build/engine`, and stops it by pid. If no
+Uses a running engine if there is one. Otherwise it starts its own in a temporary folder, and stops it by pid. If no
 registry has the base image, it is made from Debian packages of the machine's own mirror.
 
 The test shows that:
@@ -14,13 +14,16 @@ The test shows that:
 from __future__ import annotations
 
 import contextlib
+import functools
 import json
 import os
 import re
+import shlex
 import shutil
 import signal
 import subprocess
 import sys
+import tempfile
 import time
 import urllib.request
 from collections.abc import Iterator
@@ -34,9 +37,17 @@ if TYPE_CHECKING:  # `--check` runs before it is installed
     from flotta import Client
 
 ROOT = Path(__file__).resolve().parent.parent
-ENGINE = ROOT / "build" / "engine"
+ENGINE_PARENT = "/var/tmp"
+"""Not in the checkout: the paths of the engine's Unix sockets must be short. Not /tmp, which may be in memory."""
 BASE_IMAGE = os.environ.get("BASE_IMAGE", "python:3.11.14-slim-bookworm")
 OWN_BASE = "flotta-base:bookworm"
+BASE_PACKAGES = "base-files,coreutils,dash,libstdc++6,passwd,python3-venv"
+BASE_SETUP = """
+echo root:x:0:0:root:/root:/bin/sh > /etc/passwd
+echo root:x:0: > /etc/group
+python3 -m compileall -q /usr/lib/python3.11
+"""
+"""What the image needs of the packages' own setup. Running all of that would take most of a minute."""
 IMAGE = "flotta:compose-test"
 DOCKER = "/usr/bin/docker" if Path("/usr/bin/docker").exists() else "docker"
 KEYS = 500
@@ -67,27 +78,26 @@ def engine() -> Iterator[None]:
         print("engine: the one that runs here")
         yield
         return
-    shutil.rmtree(ENGINE, ignore_errors=True)
-    ENGINE.mkdir(parents=True)
-    host = f"unix://{ENGINE}/docker.sock"
-    folders = [f"--data-root={ENGINE}/data", f"--exec-root={ENGINE}/exec", f"--pidfile={ENGINE}/pid"]
-    with (ENGINE / "log").open("wb") as log:
+    folder = Path(tempfile.mkdtemp(prefix="flotta-engine-", dir=ENGINE_PARENT)).resolve()
+    host = f"unix://{folder}/docker.sock"
+    folders = [f"--data-root={folder}/data", f"--exec-root={folder}/exec", f"--pidfile={folder}/pid"]
+    with (folder / "log").open("wb") as log:
         daemon = subprocess.Popen(["dockerd", *folders, "-H", host], stdout=log, stderr=log)
     os.environ["DOCKER_HOST"] = host
     try:
         deadline = time.monotonic() + 60
         while not answers(DOCKER, "info"):
             if daemon.poll() is not None or time.monotonic() > deadline:
-                raise SystemExit("error: dockerd did not start:\n" + (ENGINE / "log").read_text()[-3000:])
+                raise SystemExit("error: dockerd did not start:\n" + (folder / "log").read_text()[-3000:])
             time.sleep(0.5)
         print("engine: started one of our own")
         yield
     finally:
         daemon.send_signal(signal.SIGTERM)
         daemon.wait(60)
-        for mount in mounts_below(ENGINE):
+        for mount in mounts_below(folder):
             answers("umount", "--lazy", mount)
-        shutil.rmtree(ENGINE, ignore_errors=True)
+        shutil.rmtree(folder, ignore_errors=True)
 
 
 def mounts_below(folder: Path) -> list[str]:
@@ -107,11 +117,11 @@ def base_image() -> str:
     if mirror is None:
         raise SystemExit("error: no registry answers, and this machine names no Debian mirror")
     began = time.monotonic()
-    archive = ROOT / "build" / "base.tar"
-    archive.parent.mkdir(exist_ok=True)
-    run("mmdebstrap", "--variant=minbase", "--include=python3,python3-venv", "bookworm", str(archive), mirror[1])
-    run(DOCKER, "import", str(archive), OWN_BASE)
-    archive.unlink()
+    with tempfile.TemporaryDirectory() as folder:
+        archive = f"{folder}/base.tar"
+        setup = f'--extract-hook=chroot "$1" /bin/sh -ec {shlex.quote(BASE_SETUP)}'
+        run("mmdebstrap", "--variant=extract", f"--include={BASE_PACKAGES}", setup, "bookworm", archive, mirror[1])
+        run(DOCKER, "import", archive, OWN_BASE)
     print(f"base image: made of Debian packages in {time.monotonic() - began:.0f} s")
     return OWN_BASE
 
@@ -136,35 +146,35 @@ class Compose:
     def __call__(self, *arguments: str) -> str:
         return run(*self.command, *arguments)
 
-    def name(self, service: str) -> str:
-        """The name of a container. The engine answers much faster than compose."""
-        wanted = (f"label=com.docker.compose.project={self.project}", f"label=com.docker.compose.service={service}")
-        return run(DOCKER, "ps", "--all", "--quiet", "--filter", wanted[0], "--filter", wanted[1]).strip()
-
-    def container(self, service: str) -> dict[str, Any]:
-        found: dict[str, Any] = json.loads(run(DOCKER, "inspect", self.name(service)))[0]
-        return found
+    def containers(self) -> dict[str, dict[str, Any]]:
+        """By service. The engine answers much faster than compose."""
+        ids = run(DOCKER, "ps", "--all", "--quiet", "--filter", f"label=com.docker.compose.project={self.project}")
+        described = json.loads(run(DOCKER, "inspect", *ids.split()))
+        return {container["Config"]["Labels"]["com.docker.compose.service"]: container for container in described}
 
     def run_in(self, service: str, *command: str) -> str:
-        return run(DOCKER, "exec", self.name(service), *command).strip()
+        return run(DOCKER, "exec", self.containers()[service]["Id"], *command).strip()
 
     def wait_healthy(self, seconds: float = 240) -> None:
+        """Returns when every service is healthy and the bootstrap has succeeded."""
         deadline = time.monotonic() + seconds
-        for service in SERVICES:
-            while (health := self.container(service)["State"].get("Health", {}).get("Status")) != "healthy":
-                if time.monotonic() > deadline:
-                    raise SystemExit(f"error: {service} is {health}\n{self('logs', '--tail=40', service)}")
-                time.sleep(1)
-        while (state := self.container("bootstrap")["State"])["Status"] != "exited" or state["ExitCode"] != 0:
+        while True:
+            states = {service: container["State"] for service, container in self.containers().items()}
+            waiting = [service for service in SERVICES if states[service].get("Health", {}).get("Status") != "healthy"]
+            if (states["bootstrap"]["Status"], states["bootstrap"]["ExitCode"]) != ("exited", 0):
+                waiting.append("bootstrap")
+            if not waiting:
+                return
             if time.monotonic() > deadline:
-                raise SystemExit(f"error: bootstrap: {state}\n{self('logs', '--tail=40', 'bootstrap')}")
-            time.sleep(1)
+                raise SystemExit(f"error: {waiting[0]}: {states[waiting[0]]}\n{self('logs', '--tail=40', *waiting)}")
+            time.sleep(2)
 
+    @functools.cached_property
     def admin_key(self) -> str:
         return self.run_in("admin", "cat", "/run/flotta/admin-api-key")
 
     def admin_get(self, path: str) -> Any:
-        key = self.admin_key()
+        key = self.admin_key
         request = urllib.request.Request(f"http://127.0.0.1:{self.admin}{path}", headers={"X-Admin-Api-Key": key})
         direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))  # a proxy must not be used for loopback
         with direct.open(request, timeout=10) as answer:
@@ -178,7 +188,7 @@ class Compose:
     def operator(self, *arguments: str) -> str:
         """Runs a command that uses the admin service."""
         variables = {**os.environ, "FLOTTA_ADMIN": f"http://127.0.0.1:{self.admin}"}
-        variables["FLOTTA_ADMIN_API_KEY"] = self.admin_key()
+        variables["FLOTTA_ADMIN_API_KEY"] = self.admin_key
         return run(sys.executable, "-m", "flotta", *arguments, seconds=60, env=variables)
 
 
@@ -224,9 +234,10 @@ def check_console(compose: Compose) -> None:
 
 
 def check_hardening(compose: Compose) -> None:
+    containers = compose.containers()
     for service in SERVICES:
-        found = compose.container(service)
-        user = compose.run_in(service, "id", "-u")
+        found = containers[service]
+        user = run(DOCKER, "exec", found["Id"], "id", "-u").strip()
         if user == "0" or not found["HostConfig"]["ReadonlyRootfs"]:
             raise SystemExit(
                 f"error: {service} runs as uid {user}, read-only root {found['HostConfig']['ReadonlyRootfs']}"
@@ -245,8 +256,7 @@ def scenario(compose: Compose) -> None:
     check_hardening(compose)
     check_console(compose)
     with compose.client() as client:
-        for n in range(KEYS):
-            client.put(f"key {n}", value_of(n))
+        client.put_many({f"key {n}": value_of(n) for n in range(KEYS)})
     check_data(compose, "after the puts")
     check_backup(compose)
 
@@ -255,8 +265,8 @@ def scenario(compose: Compose) -> None:
     check_data(compose, "after a restart of everything")
     before = check_map(compose, before, "after a restart of everything")
 
-    compose("kill", *STATEFUL)
-    compose("down", "-t", "10")
+    compose("kill", *SERVICES)
+    compose("down")
     compose("up", "-d", "--no-build")
     compose.wait_healthy()
     check_data(compose, "after kill -9, down and up")
@@ -290,7 +300,7 @@ def main() -> int:
         try:
             scenario(compose)
         finally:
-            compose("down", "-v", "-t", "5", "--remove-orphans")
+            compose("down", "-v", "-t", "0", "--remove-orphans")
             run(DOCKER, "image", "rm", "-f", IMAGE)
     print("compose test passed")
     return 0
