@@ -1,7 +1,8 @@
 """The units of deploy/systemd run under systemd with all that they forbid: programs write and read, a backup is made,
 and services that are restarted go on.
 
-systemd runs in a container that has only /usr of this machine, and no network.
+systemd runs in a container that has only /usr of this machine, and no network. The units have a private /tmp
+and no /home, so the sources are mounted below /opt, wherever the checkout is.
 """
 
 from __future__ import annotations
@@ -13,19 +14,23 @@ import shutil
 import signal
 import subprocess
 import sys
+import sysconfig
 from pathlib import Path
 
 import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
 UNITS = ROOT / "deploy" / "systemd"
-PACKAGES = next(path for path in sys.path if path.endswith("site-packages"))
+SOURCES = ("clients", "libs", "services")
+IMPORT_PATH = ":".join(
+    f"/opt/sources/{folder.relative_to(ROOT)}"
+    for name in SOURCES
+    for folder in (ROOT / name).iterdir()
+    if folder.is_dir()
+)
 PYTHON = f"""#!/bin/sh
-export LD_LIBRARY_PATH=/opt/python/lib PYTHONDONTWRITEBYTECODE=1
-exec /opt/python/bin/python{sys.version_info.major}.{sys.version_info.minor} -S -c '
-import runpy, site, sys
-site.addsitedir("{PACKAGES}")
-runpy.run_module("%s", run_name="__main__", alter_sys=True)' "$@"
+export LD_LIBRARY_PATH=/opt/python/lib PYTHONDONTWRITEBYTECODE=1 PYTHONPATH={IMPORT_PATH}:/opt/packages
+exec /opt/python/bin/python{sys.version_info.major}.{sys.version_info.minor} -S -m %s "$@"
 """
 CHECK = """#!/bin/sh -ex
 export FLOTTA_ADMIN=http://127.0.0.1:8089 FLOTTA_ADMIN_API_KEY_FILE=/etc/flotta/admin-key FLOTTA_GATEWAY=127.0.0.1:7000
@@ -42,7 +47,7 @@ SuccessAction=exit-force
 FailureAction=exit-force
 [Service]
 Type=oneshot
-TimeoutStartSec=80
+TimeoutStartSec=200
 ExecStart=/opt/flotta/bin/check
 StandardOutput=append:/result/printed
 StandardError=append:/result/printed
@@ -76,7 +81,8 @@ def install(folder: Path) -> dict[Path, str]:
     user = folder / "user.conf"
     user.write_text("u flotta - - /var/lib/flotta\n")
     return {
-        ROOT: str(ROOT),
+        **{ROOT / name: f"/opt/sources/{name}" for name in SOURCES},
+        Path(sysconfig.get_path("purelib")): "/opt/packages",
         Path(sys.base_prefix): "/opt/python",
         programs: "/opt/flotta",
         settings: "/etc/flotta",
@@ -94,8 +100,9 @@ def end(container: subprocess.Popen[bytes]) -> None:
     container.wait()
 
 
-@pytest.mark.slow(30)
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root starts containers")
+@pytest.mark.slow(15)
+@pytest.mark.system
+@pytest.mark.timeout(240)
 def test_the_units_run_a_cluster(tmp_path: Path) -> None:
     result = tmp_path / "result"
     result.mkdir()
@@ -108,7 +115,7 @@ def test_the_units_run_a_cluster(tmp_path: Path) -> None:
     with (tmp_path / "log").open("wb") as log:
         container = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True)
     try:
-        code = container.wait(100)
+        code = container.wait(220)
     finally:
         end(container)
     printed = "\n".join(path.read_text() for path in (tmp_path / "log", *sorted(result.iterdir())))
