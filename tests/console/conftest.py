@@ -1,33 +1,46 @@
-"""One cluster for all tests of a worker, and one browser for those of a module. Each test signs in anew, and has tables
-with names of its own."""
+"""One cluster and one browser for the tests of this folder. Each test has its own browser session and table names.
+
+Neither lives for the whole session: an idle cluster uses CPU, and Playwright keeps an event loop running, which tests
+with asyncio cannot share.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from pathlib import Path
 
+import httpx
 import pytest
 from console_browser import Console, chromium
 from dev_process import Dev, dev
 from playwright.sync_api import Browser
 
 
-@pytest.fixture(scope="module")  # Playwright keeps an event loop running, so tests with asyncio must not run beside it
+@pytest.fixture(scope="package")
 def browser() -> Iterator[Browser]:
-    with chromium() as found:
-        yield found
+    with chromium() as launched:
+        yield launched
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Dev]:
-    with dev(Path(tmp_path_factory.mktemp("console")) / "data") as run:
+    with dev(tmp_path_factory.mktemp("console") / "data", "--shards", "2") as run:
         assert run.announced()
         yield run
 
 
 @pytest.fixture
 def console(browser: Browser, cluster: Dev) -> Iterator[Console]:
-    """Nobody has signed in yet."""
-    found = Console(browser, cluster)
-    yield found
-    found.check()
+    """Not signed in yet."""
+    session = Console(browser, cluster)
+    yield session
+    session.check()
+
+
+@pytest.fixture(scope="package")
+def signed_in(cluster: Dev) -> Iterator[httpx.Client]:
+    """A session of the admin key, for tests that need no browser."""
+    key = (cluster.data / "admin-api-key").read_text().strip()
+    address = f"{cluster.endpoints()['admin']}/console/"
+    with httpx.Client(base_url=address, headers={"sec-fetch-site": "same-origin"}, timeout=60) as web:
+        assert web.post("sign-in", data={"secret": key}).status_code == 303
+        yield web

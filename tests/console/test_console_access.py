@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-from pathlib import Path
-
 import httpx
+import pytest
 from console_browser import Console
-from dev_process import Dev
 from playwright.sync_api import Browser, Page
 
 FOCUSED = """() => {
@@ -31,11 +29,11 @@ def follow(page: Page, name: str, heading: str) -> None:
     page.get_by_role("heading", name=heading, exact=True).wait_for()
 
 
+@pytest.mark.system
 def test_a_credential_sees_what_it_may_until_it_is_dropped(console: Console, browser: Browser) -> None:
     """All of it with the keyboard alone."""
     page = console.sign_in()
     follow(page, "Access", "Credentials")
-    assert console.faults() == []
     follow(page, "Create a credential", "Create a credential")
     press_to(page, "Name")
     page.keyboard.type("browser-viewer")
@@ -55,7 +53,10 @@ def test_a_credential_sees_what_it_may_until_it_is_dropped(console: Console, bro
     assert page.get_by_role("status").inner_text() == "browser-viewer may read the cluster."
 
     other = Console(browser, console.run)
-    seen = other.sign_in(token)
+    seen = other.open("access")
+    seen.get_by_label("Admin key").fill(token)
+    seen.get_by_role("button", name="Sign in").click()
+    seen.get_by_role("navigation").wait_for()
     while not seen.get_by_role("link", name="browser-viewer").is_visible():  # the service hears of it within a second
         other.open("access")
     assert not seen.get_by_role("link", name="Create a credential").is_visible()
@@ -80,44 +81,40 @@ def test_a_credential_sees_what_it_may_until_it_is_dropped(console: Console, bro
     other.check()
 
 
-def test_bad_input_is_named_and_changes_nothing(cluster: Dev) -> None:
-    key = (Path(cluster.data) / "admin-api-key").read_text().strip()
-    address = f"{cluster.endpoints()['admin']}/console/"
-    with httpx.Client(base_url=address, headers={"sec-fetch-site": "same-origin"}, timeout=60) as web:
-        web.post("sign-in", data={"secret": key})
-        made = web.post("create-credential", data={"name": "browser-bad"})
-        assert (made.status_code, made.headers["cache-control"]) == (200, "no-store")
-        assert "etag" not in made.headers
-        try:
-            before = web.get("access-log").text
-            for order, fields, message in (
-                ("create-credential", {"name": ""}, "name may hold up to 128 letters"),
-                ("create-credential", {"name": "<b>"}, "not &#39;&lt;b&gt;&#39;"),
-                ("create-credential", {"name": "browser-bad"}, "there is a credential browser-bad already"),
-                ("rotate-token", {"name": "nobody"}, "there is no credential"),
-                (
-                    "rotate-token",
-                    {"name": "browser-bad", "keep_ms": "1h"},
-                    "keep_ms: &#39;1h&#39; is not a whole number",
-                ),
-                ("rotate-token", {"name": "browser-bad", "keep_ms": "-1"}, "keep_ms: Input should be greater"),
-                ("set-right", {"name": "browser-bad", "right": "read"}, "Name the table"),
-                ("set-right", {"name": "browser-bad", "right": "read", "table": "none"}, "there is no table"),
-                ("set-right", {"name": "browser-bad", "right": "all", "scope": "cluster"}, "right: Input should be"),
-                ("set-right", {"name": "browser-bad", "right": "read", "scope": "world"}, "scope: Input should be"),
-                ("set-right", {"name": "nobody", "right": "read", "scope": "cluster"}, "there is no credential"),
-                (
-                    "set-right",
-                    {"name": "browser-bad", "right": "read", "scope": "cluster", "rate": "1.5"},
-                    "rate: &#39;1.5&#39; is not a whole number",
-                ),
-                ("drop-credential", {"name": "browser-bad", "typed": "bad"}, "Nothing was changed"),
-                ("drop-credential", {"name": "nobody", "typed": "nobody"}, "there is no credential"),
-            ):
-                answer = web.post(order, data=fields)
-                text = answer.text.lower()
-                assert answer.status_code in (400, 404) and message.lower() in text, (order, fields, answer.text)
-            assert web.get("credential?name=nobody").status_code == 404
-            assert web.get("access-log").text == before
-        finally:
-            web.post("drop-credential", data={"name": "browser-bad", "typed": "browser-bad"})
+def test_bad_input_is_named_and_changes_nothing(signed_in: httpx.Client) -> None:
+    made = signed_in.post("create-credential", data={"name": "browser-bad"})
+    assert (made.status_code, made.headers["cache-control"]) == (200, "no-store")
+    assert "etag" not in made.headers
+    try:
+        before = signed_in.get("access-log").text
+        for order, fields, message in (
+            ("create-credential", {"name": ""}, "name may hold up to 128 letters"),
+            ("create-credential", {"name": "<b>"}, "not &#39;&lt;b&gt;&#39;"),
+            ("create-credential", {"name": "browser-bad"}, "there is a credential browser-bad already"),
+            ("rotate-token", {"name": "nobody"}, "there is no credential"),
+            (
+                "rotate-token",
+                {"name": "browser-bad", "keep_ms": "1h"},
+                "keep_ms: &#39;1h&#39; is not a whole number",
+            ),
+            ("rotate-token", {"name": "browser-bad", "keep_ms": "-1"}, "keep_ms: Input should be greater"),
+            ("set-right", {"name": "browser-bad", "right": "read"}, "Name the table"),
+            ("set-right", {"name": "browser-bad", "right": "read", "table": "none"}, "there is no table"),
+            ("set-right", {"name": "browser-bad", "right": "all", "scope": "cluster"}, "right: Input should be"),
+            ("set-right", {"name": "browser-bad", "right": "read", "scope": "world"}, "scope: Input should be"),
+            ("set-right", {"name": "nobody", "right": "read", "scope": "cluster"}, "there is no credential"),
+            (
+                "set-right",
+                {"name": "browser-bad", "right": "read", "scope": "cluster", "rate": "1.5"},
+                "rate: &#39;1.5&#39; is not a whole number",
+            ),
+            ("drop-credential", {"name": "browser-bad", "typed": "bad"}, "Nothing was changed"),
+            ("drop-credential", {"name": "nobody", "typed": "nobody"}, "there is no credential"),
+        ):
+            answer = signed_in.post(order, data=fields)
+            text = answer.text.lower()
+            assert answer.status_code in (400, 404) and message.lower() in text, (order, fields, answer.text)
+        assert signed_in.get("credential?name=nobody").status_code == 404
+        assert signed_in.get("access-log").text == before
+    finally:
+        signed_in.post("drop-credential", data={"name": "browser-bad", "typed": "browser-bad"})

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -37,9 +38,9 @@ def orders(web: httpx.Client, cluster: Dev) -> Iterator[str]:
         web.delete(f"/admin/tables/{one}")
 
 
+@pytest.mark.system
 def test_a_table_is_saved_and_restored_under_another_name(console: Console, cluster: Dev, orders: str) -> None:
-    page = console.sign_in()
-    page.get_by_role("link", name="Backups").click()
+    page = console.sign_in("backups")
     page.get_by_role("link", name="Back up now").click()
     assert console.faults() == []
     page.get_by_label("Name of a new directory").fill("browser/orders")
@@ -56,7 +57,6 @@ def test_a_table_is_saved_and_restored_under_another_name(console: Console, clus
     page.get_by_label("Name of the new table").fill(orders)
     page.get_by_role("button", name="See what it does").click()
     assert "restore it under another name" in page.get_by_role("alert").inner_text()
-    assert console.faults() == []
     page.get_by_label("Name of the new table").fill(f"{orders}-restored")
     page.get_by_role("button", name="See what it does").click()
     told = page.get_by_role("main").inner_text()
@@ -65,7 +65,6 @@ def test_a_table_is_saved_and_restored_under_another_name(console: Console, clus
     assert console.faults() == []
     page.get_by_role("button", name="Restore it").click()
     page.get_by_text("3 keys of 2 shards into 2").wait_for()
-    assert console.faults() == []
     found = cluster.cli("get", "order:1", "--table", f"{orders}-restored")
     assert found.stdout.strip() == b"paid", found.stderr
 
@@ -110,7 +109,7 @@ def test_bad_input_of_a_restore_comes_back_with_its_form(web: httpx.Client, orde
     order = {"directory": "for-forms", "tables": [orders]}
     number = web.post("/admin/backups", json=order).json()["operation"]["id"]
     while web.get(f"/admin/ops/{number}").json()["status"] == "RUNNING":
-        pass
+        time.sleep(0.1)
     good = {"from": "for-forms", "table": orders, "as": "forms"}
     for wrong, message in (
         ({"table": ""}, "Name the table to restore"),

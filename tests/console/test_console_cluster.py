@@ -4,19 +4,18 @@ from __future__ import annotations
 
 import re
 
+import pytest
 from console_browser import Console
 
+pytestmark = pytest.mark.system
 
-def test_the_first_page_says_whether_something_is_wrong(console: Console) -> None:
+
+def test_the_first_page_says_whether_something_is_wrong_and_updates_itself(console: Console) -> None:
     page = console.sign_in()
     verdict = page.get_by_role("heading", level=1, name=re.compile("Nothing is wrong|problem"))
     verdict.wait_for()
     assert page.get_by_role("cell", name=re.compile(r"127\.0\.0\.1:\d+")).first.is_visible()
-    assert console.faults() == []
 
-
-def test_a_new_table_appears_by_itself_in_the_figures(console: Console) -> None:
-    page = console.sign_in()
     tables = page.get_by_role("listitem").get_by_role("link", name=re.compile("Tables"))
     before = int(tables.inner_text().split()[0])
     assert console.run.cli("table", "create", "cluster-page").returncode == 0

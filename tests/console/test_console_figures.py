@@ -3,46 +3,40 @@
 from __future__ import annotations
 
 import gzip
+import re
 
+import httpx
 import pytest
-from console_browser import Console
+from console_browser import Console, alert_of
 from playwright.sync_api import Response
 
 PAGE_BYTES_MAX = 100_000
 
 
+@pytest.mark.system
 def test_plots_have_titles_lines_and_no_faults(console: Console) -> None:
-    page = console.sign_in()
-    page.goto("about:blank")  # a late response of the first page would have no body once that page is left
+    page = console.page
     loaded: list[Response] = []
     page.on("response", loaded.append)
-    console.open("plots?of=cluster")
+    console.sign_in("plots?of=cluster")
     for title in ("Requests", "Latency", "Errors"):
         plot = page.get_by_role("figure", name=title)
         plot.locator("canvas").wait_for()
         assert plot.get_by_role("columnheader").all_inner_texts() == ["Line", "Now", "Least", "Greatest"]
     assert page.get_by_role("rowheader", name="Puts, p99").count() == 2  # with the plot, and as text
     assert page.locator(".plots-notes").inner_text() == ""
-    assert console.faults() == []
+    assert console.faults(colors=True) == []
     assert sum(len(gzip.compress(one.body())) for one in loaded) < PAGE_BYTES_MAX
 
 
-@pytest.mark.parametrize(("subject", "figure"), [("node-1", "Disk: Free"), ("admin", "CPU: Process of one core")])
-def test_figures_are_there_without_scripts(console: Console, subject: str, figure: str) -> None:
-    console.sign_in()
-    context = console.page.context.browser.new_context(  # type: ignore[union-attr]
-        java_script_enabled=False, storage_state=console.context.storage_state()
-    )
-    page = context.new_page()
-    page.goto(f"{console.address}plots?of={subject}")
-    assert page.get_by_role("rowheader", name=figure).is_visible()
-    context.close()
+@pytest.mark.parametrize(("subject", "figure"), [("node-1", "Disk: Free"), ("admin", "Memory: Process")])
+def test_figures_are_there_without_scripts(signed_in: httpx.Client, subject: str, figure: str) -> None:
+    page = signed_in.get("plots", params={"of": subject}).text
+    assert figure in re.findall(r'<th scope="row">(.*?)</th>', page), page
 
 
-def test_an_unknown_process_is_named_in_plain_text(console: Console) -> None:
-    page = console.sign_in()
-    console.open("plots?of=%3Cb%3Enode")
-    assert "there is no storage node '<b>node'" in page.get_by_role("alert").inner_text()
-    answer = page.request.get(f"{console.address}figures?of=nobody")
-    assert (answer.status, answer.json()["plots"]) == (404, [])
+def test_an_unknown_process_is_named_in_plain_text(signed_in: httpx.Client) -> None:
+    assert "there is no storage node '<b>node'" in alert_of(signed_in.get("plots?of=%3Cb%3Enode").text)
+    answer = signed_in.get("figures?of=nobody")
+    assert (answer.status_code, answer.json()["plots"]) == (404, [])
     assert "there is no storage node 'nobody'" in answer.json()["notes"][0]

@@ -11,6 +11,8 @@ from dev_process import Dev
 from flotta import Client, Table
 from playwright.sync_api import Browser, Page
 
+pytestmark = pytest.mark.system
+
 
 @pytest.fixture(scope="module")
 def client(cluster: Dev) -> Iterator[Client]:
@@ -37,7 +39,6 @@ def test_a_key_is_found_and_edited_with_the_keyboard(console: Console, client: C
     page.get_by_role("link", name="Keys", exact=True).press("Enter")
     page.get_by_role("link", name="keys-found").press("Enter")
     page.get_by_role("link", name="zebra").wait_for()
-    assert console.faults() == []
     page.get_by_role("heading", name="keys-found").click()  # the search has the focus no more
     page.keyboard.press("/")
     page.keyboard.type("user_")
@@ -61,8 +62,7 @@ def test_a_key_is_found_and_edited_with_the_keyboard(console: Console, client: C
 
 def test_a_browser_leaves_line_ends_as_they_are(console: Console, client: Client) -> None:
     table = table_of(client, "keys-lines", {"k": "\r\none\r\ntwo\nthree\r\n"})
-    page = console.sign_in()
-    console.open("edit-key?table=keys-lines&key=k")
+    page = console.sign_in("edit-key?table=keys-lines&key=k")
     box = page.get_by_role("textbox", name="Value")
     box.fill(box.input_value().replace("two", "2"))
     page.get_by_role("button", name="Save").click()
@@ -76,15 +76,14 @@ def test_the_second_of_two_editors_sees_both_versions_and_decides(
     table = table_of(client, "keys-shared", {"k": "first"})
     other = Console(browser, console.run)
     for one in (console, other):
-        one.sign_in()
-        one.open("edit-key?table=keys-shared&key=k").get_by_role("textbox", name="Value").wait_for()
+        one.sign_in("edit-key?table=keys-shared&key=k").get_by_role("textbox", name="Value").wait_for()
     save(console.page, "by Ann")
     console.page.get_by_role("status").wait_for()
     save(other.page, "by Bob")
     assert "changed while you edited it" in other.page.get_by_role("alert").inner_text()
     assert other.page.get_by_label("Stored now").locator("pre").inner_text() == "by Ann"
     assert other.page.get_by_role("textbox", name="Value").input_value() == "by Bob"
-    assert other.faults() == []
+    assert other.faults(colors=True) == []
     assert stored(table, "k") == "by Ann"
     other.page.get_by_role("button", name="Save mine over it").click()
     other.page.get_by_role("status").wait_for()

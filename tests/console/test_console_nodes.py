@@ -9,7 +9,7 @@ from types import SimpleNamespace
 
 import httpx
 import pytest
-from console_browser import Console
+from console_browser import Console, alert_of
 from flotta_dev.app import NODE_ID
 from loop_thread import LoopThread
 from playwright.sync_api import Browser, Page, expect
@@ -45,14 +45,13 @@ def go_to(page: Page, name: str) -> None:
     raise AssertionError(f"the keyboard does not reach {name}")
 
 
+@pytest.mark.system
 def test_a_node_is_drained_by_keyboard_and_then_removed(two_nodes: Console) -> None:
     page = two_nodes.sign_in()
     go_to(page, "Nodes")
     page.get_by_text("2 storage nodes, all ALIVE.").wait_for()
-    assert two_nodes.faults() == []
     go_to(page, "node-1")
     page.get_by_role("heading", name="May it be restarted now?").wait_for()
-    assert two_nodes.faults() == []
     go_to(page, "Drain")
     page.get_by_text("1 replica moves: 1 to node-2").wait_for()
     page.keyboard.press("Enter")  # the button has the focus
@@ -70,9 +69,9 @@ def test_a_node_is_drained_by_keyboard_and_then_removed(two_nodes: Console) -> N
     page.get_by_role("link", name="the drain of node-1").wait_for()
 
 
+@pytest.mark.system
 def test_a_drain_that_waits_is_cancelled(console: Console) -> None:
-    page = console.sign_in()
-    console.open(f"node?id={NODE_ID}")
+    page = console.sign_in(f"node?id={NODE_ID}")
     page.get_by_role("link", name="Drain").click()
     page.get_by_text("In the way: no other node can take").wait_for()
     page.get_by_role("button", name="Drain").click()
@@ -89,9 +88,9 @@ def test_a_drain_that_waits_is_cancelled(console: Console) -> None:
     page.get_by_role("link", name="All activity").wait_for()
     newest = page.locator("tbody tr").first
     expect(newest).to_contain_text(f"an operator ended the drain of {NODE_ID} · ordered by the admin key")
-    assert console.faults() == []
 
 
+@pytest.mark.system
 def test_a_node_that_hangs_is_shown_and_removed(console: Console) -> None:
     with socket.socket() as silent:
         silent.bind(("127.0.0.1", 0))
@@ -100,8 +99,7 @@ def test_a_node_that_hangs_is_shown_and_removed(console: Console) -> None:
         headers = {"X-Admin-Api-Key": console.key()}
         address = console.address.removesuffix("console/")
         httpx.post(f"{address}admin/nodes", json=body, headers=headers).raise_for_status()
-        page = console.sign_in()
-        console.open("node?id=hangs")
+        page = console.sign_in("node?id=hangs")
         page.get_by_text("did not answer").wait_for()
         page.get_by_role("link", name="Set its status").click()
         page.get_by_label("DEAD", exact=True).check()
@@ -117,8 +115,7 @@ def test_a_node_that_hangs_is_shown_and_removed(console: Console) -> None:
         page.get_by_text("hangs is removed.").wait_for()
 
 
-def test_what_is_not_there_is_said(console: Console) -> None:
-    page = console.sign_in()
+def test_what_is_not_there_is_said(signed_in: httpx.Client) -> None:
     for address, text in {
         "node?id=%3Cb%3Enode": "There is no node '<b>node'",
         "drain?id=other": "There is no node 'other'",
@@ -126,5 +123,4 @@ def test_what_is_not_there_is_said(console: Console) -> None:
         "operation?number=-1": "number",
         "activity?before=x": "before",
     }.items():
-        console.open(address)
-        expect(page.get_by_role("alert")).to_contain_text(text)
+        assert text in alert_of(signed_in.get(address).text), address

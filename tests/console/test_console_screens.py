@@ -10,6 +10,7 @@ from console_browser import Console
 from dev_process import Dev
 from playwright.sync_api import Browser
 
+pytestmark = pytest.mark.system
 PAGES = {
     "Cluster": ".",
     "Nodes": "nodes",
@@ -21,6 +22,7 @@ PAGES = {
     "Backups": "backups",
     "Access": "access",
 }
+COLORFUL = ("Cluster", "node-1", "Backups")
 PHONE = {"width": 390, "height": 800}
 
 
@@ -31,7 +33,8 @@ def phone(browser: Browser, cluster: Dev) -> Iterator[Console]:
     found.check()
 
 
-def test_pages_fit_on_a_phone_in_light_and_dark(phone: Console, cluster: Dev) -> None:
+@pytest.mark.slow(15)
+def test_pages_fit_on_a_phone_and_are_accessible(phone: Console, cluster: Dev) -> None:
     done: subprocess.CompletedProcess[bytes] = cluster.cli("put", "screens/" + "long-" * 30, "value " * 40)
     assert done.returncode == 0, done.stderr
     phone.sign_in()
@@ -41,4 +44,4 @@ def test_pages_fit_on_a_phone_in_light_and_dark(phone: Console, cluster: Dev) ->
         assert title in page.title()
         wide = page.evaluate("document.documentElement.scrollWidth")
         assert wide <= PHONE["width"], f"{address} is {wide} px wide"
-        assert phone.faults() == [], address
+        assert phone.faults(colors=title in COLORFUL) == [], address

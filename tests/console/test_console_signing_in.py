@@ -5,10 +5,12 @@ from __future__ import annotations
 import re
 
 import httpx
+import pytest
 from console_browser import ANOTHER_MACHINE, Console
 from path_proxy import path_proxy
 
 
+@pytest.mark.system
 def test_a_wrong_key_is_refused_and_the_right_one_lets_in(console: Console) -> None:
     page = console.page
     page.goto(console.address)
@@ -24,23 +26,20 @@ def test_a_wrong_key_is_refused_and_the_right_one_lets_in(console: Console) -> N
     assert page.get_by_label("Admin key").is_visible()
 
 
-def test_the_admin_api_does_not_take_the_cookie(console: Console) -> None:
-    console.sign_in()
-    cookies = {one["name"]: one["value"] for one in console.context.cookies()}
+def test_the_admin_api_does_not_take_the_cookie(signed_in: httpx.Client) -> None:
+    cookies = dict(signed_in.cookies)
     assert len(cookies) == 1
-    address = console.address.removesuffix("/console/")
-    assert httpx.get(f"{address}/console/", cookies=cookies).status_code == 200
-    assert httpx.get(f"{address}/admin/nodes", cookies=cookies).status_code == 401
+    assert httpx.get(signed_in.base_url, cookies=cookies).status_code == 200
+    assert httpx.get(signed_in.base_url.join("/admin/nodes"), cookies=cookies).status_code == 401
 
 
-def test_a_form_of_another_site_does_nothing(console: Console) -> None:
-    console.sign_in()
-    cookies = {one["name"]: one["value"] for one in console.context.cookies()}
+def test_a_form_of_another_site_does_nothing(signed_in: httpx.Client) -> None:
     for headers in ({"origin": "https://evil.example"}, {"sec-fetch-site": "cross-site"}, {}):
-        answer = httpx.post(f"{console.address}sign-out", cookies=cookies, headers=headers)
+        answer = httpx.post(signed_in.base_url.join("sign-out"), cookies=dict(signed_in.cookies), headers=headers)
         assert (answer.status_code, "set-cookie" in answer.headers) == (403, False)
 
 
+@pytest.mark.system
 def test_an_address_with_a_code_signs_in(console: Console) -> None:
     printed = console.run.cli("console").stdout.decode().strip()
     assert printed.startswith(f"{console.address}sign-in?code=")
@@ -49,6 +48,7 @@ def test_an_address_with_a_code_signs_in(console: Console) -> None:
     assert console.page.url == console.address
 
 
+@pytest.mark.system
 def test_behind_a_proxy_with_a_path_and_plain_http_to_another_machine(console: Console) -> None:
     """Browsers then send no `Sec-Fetch-Site`, and take no `Secure` cookie."""
     with path_proxy(console.address.removesuffix("/console/"), "/ops/flotta") as port:
@@ -71,6 +71,7 @@ def test_behind_a_proxy_with_a_path_and_plain_http_to_another_machine(console: C
         assert page.url == f"{address}/console/sign-in"
 
 
+@pytest.mark.system
 def test_a_link_from_another_site_opens_the_page(console: Console) -> None:
     console.sign_in()
     with path_proxy(console.address.removesuffix("/console/"), "/chat") as port:
@@ -79,12 +80,14 @@ def test_a_link_from_another_site_opens_the_page(console: Console) -> None:
         console.page.get_by_role("button", name="Sign out").wait_for()
 
 
+@pytest.mark.system
 def test_an_open_page_leads_to_the_form_once_its_session_has_ended(console: Console) -> None:
     page = console.sign_in()
     console.context.clear_cookies()
     page.get_by_label("Admin key").wait_for()
 
 
+@pytest.mark.system
 def test_a_page_without_answers_keeps_what_it_shows_and_says_since_when(console: Console) -> None:
     page = console.sign_in()
     title, notice = page.locator("#live h1"), page.get_by_text("No answer since")

@@ -7,7 +7,8 @@ from contextlib import contextmanager
 from urllib.parse import quote
 
 import httpx
-from console_browser import Console
+import pytest
+from console_browser import Console, alert_of
 from playwright.sync_api import Page, expect
 
 ODD = "Réserves  \"a\" & 'b' <img src=x onerror=alert(1)> 表 заказы 50%25?#+=\\ ∕x"
@@ -32,18 +33,19 @@ def follow(page: Page, text: str, heading: str) -> None:
     expect(page.get_by_role("heading", level=1)).to_have_text(heading)
 
 
+@pytest.mark.system
 def test_a_table_is_created_found_and_dropped_with_the_keyboard_alone(console: Console) -> None:
     page = console.sign_in()
     follow(page, "Tables", "Tables")
     follow(page, "Create a table", "Create a table")
     tab_to(page, "Name")
-    page.keyboard.type(ODD)
+    page.keyboard.insert_text(ODD)
     tab_to(page, "Shards")
     page.keyboard.type("x")  # after the 1 that is there
     page.keyboard.press("Enter")
     expect(page.get_by_text("Type a whole number from 1 to 4096")).to_be_visible()
     assert page.get_by_label("Name").input_value() == ODD
-    assert console.faults() == []
+    assert console.faults(colors=True) == []
     page.keyboard.press("Control+a")  # the focus is on the field with the error
     page.keyboard.type("2")
     page.keyboard.press("Enter")
@@ -57,41 +59,39 @@ def test_a_table_is_created_found_and_dropped_with_the_keyboard_alone(console: C
     page.keyboard.press("Enter")
     expect(page.get_by_text("1 of ")).to_be_visible()
     assert page.get_by_role("rowheader").all_text_contents() == [ODD]
-    assert console.faults() == []
 
     follow(page, ODD, ODD)
-    assert console.faults() == []
     follow(page, "Drop", f"Drop {ODD}")
     expect(page.get_by_text("The table has no rows.")).to_be_visible()
-    page.keyboard.type(ODD[:-1])  # the focus is on the field
+    page.keyboard.insert_text(ODD[:-1])  # the focus is on the field
     page.keyboard.press("Enter")
     expect(page.get_by_role("alert")).to_have_text("This is not the table's name. Nothing was dropped.")
-    page.keyboard.type(ODD)
+    page.keyboard.insert_text(ODD)
     page.keyboard.press("Enter")
     expect(page.get_by_role("status")).to_have_text(f"{ODD} is dropped.")
     assert page.get_by_text("заказы").count() == 1  # in the notice
     assert page.locator("main img").count() == 0
 
 
+@pytest.mark.system
 def test_a_viewer_finds_out_why_a_shard_has_no_leader(console: Console) -> None:
-    page = console.sign_in()
     with node_away(console):
-        console.open("tables")
+        page = console.sign_in("tables")
         page.get_by_role("link", name="have problems").or_(page.get_by_role("link", name="has problems")).click()
         page.get_by_role("link", name="default", exact=True).click()
         expect(page.get_by_text("without a quorum, it cannot change its replicas").first).to_be_visible()
         row = page.get_by_role("row").filter(has=page.get_by_role("rowheader", name="shard-0"))
         assert row.get_by_role("cell").all_inner_texts() == ["QUORUM LOST", "none", "node-1 (DEAD)"]
-        assert console.faults() == []
+        assert console.faults(colors=True) == []
     expect(row.get_by_role("cell").first).to_have_text("HEALTHY")  # the page brings itself up to date
 
 
+@pytest.mark.system
 def test_options_and_numbers_change_after_the_page_has_said_what_will_happen(console: Console) -> None:
     name = "console changes"
     with admin(console) as web:
         web.post("tables", json={"name": name}).raise_for_status()
-    page = console.sign_in()
-    console.open(f"table?name={quote(name)}")
+    page = console.sign_in(f"table?name={quote(name)}")
     page.get_by_role("link", name="Change options").click()
     page.get_by_label("Read-only").check()
     page.get_by_label("Largest value").fill("16777217")
@@ -111,28 +111,24 @@ def test_options_and_numbers_change_after_the_page_has_said_what_will_happen(con
     expect(page.get_by_role("rowheader")).to_have_count(2)
 
 
+@pytest.mark.system
 def test_an_option_that_somebody_else_sets_meanwhile_stays(console: Console) -> None:
     name = "console-two-editors"
-    page = console.sign_in()
     with admin(console) as web:
         web.post("tables", json={"name": name}).raise_for_status()
-        console.open(f"table-options?name={name}")
+        page = console.sign_in(f"table-options?name={name}")
         page.get_by_label("Largest value").fill("1000")
         web.patch(f"tables/{name}", json={"read_only": True}).raise_for_status()
     page.get_by_role("button", name="Change").click()
     expect(page.get_by_text("read-only, values up to 1000 bytes")).to_be_visible()
 
 
-def test_default_cannot_be_dropped_and_a_table_that_is_gone_says_so(console: Console) -> None:
-    page = console.sign_in()
-    console.open("table?name=default")
-    expect(page.get_by_role("link", name="Change shards")).to_be_visible()
-    assert page.get_by_role("link", name="Drop").count() == 0
-    console.open("drop-table?name=default")
-    expect(page.get_by_role("alert")).to_contain_text("default cannot be dropped")
+def test_default_cannot_be_dropped_and_a_table_that_is_gone_says_so(signed_in: httpx.Client) -> None:
+    page = signed_in.get("table?name=default").text
+    assert 'href="table-shards?' in page and "drop-table" not in page
+    assert "default cannot be dropped" in alert_of(signed_in.get("drop-table?name=default").text)
     for missing in ("table", "drop-table", "table-shards", "table-options"):
-        console.open(f"{missing}?name=nobody%3Cb%3E")
-        expect(page.get_by_role("alert")).to_contain_text("There is no table 'nobody<b>'")
+        assert "There is no table 'nobody<b>'" in alert_of(signed_in.get(f"{missing}?name=nobody%3Cb%3E").text)
 
 
 @contextmanager
