@@ -6,13 +6,15 @@ import doctest
 import json
 import os
 import re
-import signal
+import runpy
 import subprocess
-import sys
 import time
 import urllib.request
+from collections.abc import Iterator, Mapping
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
+import forks
 import pytest
 from dev_process import dev
 
@@ -44,10 +46,13 @@ def copied(name: str, folder: Path) -> Path:
         ("cron.py", r"[1-9]\d* ticks, 0 of them twice, done by [12] nodes"),
     ],
 )
-def test_an_example_does_what_it_says(tmp_path: Path, name: str, printed: str) -> None:
-    command = [sys.executable, copied(name, tmp_path)]
-    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=60, check=False)
-    assert re.fullmatch(printed + r"\n", done.stdout), done.stdout + done.stderr
+def test_an_example_does_what_it_says(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], name: str, printed: str
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    runpy.run_path(str(copied(name, tmp_path)), run_name="__main__")
+    output = capsys.readouterr().out
+    assert re.fullmatch(printed + r"\n", output), output
 
 
 def test_the_notebook_runs_from_top_to_bottom(
@@ -67,49 +72,41 @@ def test_the_notebook_runs_from_top_to_bottom(
     assert capsys.readouterr().out.endswith("home 6\n" + "{b'about': b'3', b'home': b'6'}\n" * 2)
 
 
+@contextmanager
+def workers(application: Path, count: int, environ: Mapping[str, str], folder: Path) -> Iterator[list[str]]:
+    """The address of one setting at each worker. Each has its own port, so that a test can ask all of them."""
+    uvicorn = forks.command(forks.SERVICES, "uvicorn.main:main")
+    uvicorn += ["--app-dir", str(application.parent), f"{application.stem}:app"]
+    ports = [free_port() for _ in range(count)]
+    with (folder / "log").open("w") as log, ExitStack() as stack:
+        for port in ports:
+            worker = subprocess.Popen([*uvicorn, f"--port={port}"], cwd=folder, env=environ, stdout=log, stderr=log)
+            stack.callback(forks.kill, worker)
+        yield [f"http://127.0.0.1:{port}/settings/colour" for port in ports]
+
+
 def test_three_workers_of_a_web_application_share_settings(tmp_path: Path) -> None:
-    copied("settings_app.py", tmp_path)
-    port = free_port()
-    command = [sys.executable, "-m", "uvicorn", "--workers", "3", "--port", str(port), "settings_app:app"]
-    environ = {**os.environ, "PYTHONPATH": str(tmp_path)}
-    with (tmp_path / "log").open("w") as log:
-        server = subprocess.Popen(command, cwd=tmp_path, env=environ, stdout=log, stderr=log, start_new_session=True)
-    try:
-        address = f"http://127.0.0.1:{port}/settings/colour"
-        assert asked(address, b"blue", tmp_path)["revision"] > 0
-        assert [asked(address, None, tmp_path)["value"] for _ in range(20)] == ["blue"] * 20
-    finally:
-        os.killpg(server.pid, signal.SIGTERM)
-        server.wait(30)
+    with workers(copied("settings_app.py", tmp_path), 3, os.environ, tmp_path) as addresses:
+        assert asked(addresses[0], b"blue", tmp_path)["revision"] > 0
+        assert [asked(address, None, tmp_path)["value"] for address in addresses] == ["blue"] * 3
     assert sorted(path.name for path in (tmp_path / "data").iterdir()) == ["settings-a", "settings-b", "settings-c"]
 
 
 def test_all_workers_follow_the_settings_of_a_cluster(tmp_path: Path) -> None:
-    copied("live_settings.py", tmp_path)
-    port = free_port()
-    command = [sys.executable, "-m", "uvicorn", "--workers", "3", "--port", str(port), "live_settings:app"]
-    with dev(tmp_path / "data") as cluster, (tmp_path / "log").open("w") as log:
+    with dev(tmp_path / "data", "--shards", "1") as cluster:
         cluster.announced()
-        environ = {**cluster.environ, "PYTHONPATH": str(tmp_path)}
-        server = subprocess.Popen(command, cwd=tmp_path, env=environ, stdout=log, stderr=log, start_new_session=True)
-        try:
-            address = f"http://127.0.0.1:{port}/settings/colour"
-            for colour in ("blue", "green"):
-                assert asked(address, colour.encode(), tmp_path)["version"]
-                workers = set()
-                while len(workers) < 3:
-                    found = asked(address, None, tmp_path)
-                    if found["value"] == colour:
-                        workers.add(found["worker"])
-        finally:
-            os.killpg(server.pid, signal.SIGTERM)
-            server.wait(30)
+        with workers(EXAMPLES / "live_settings.py", 2, cluster.environ, tmp_path) as addresses:
+            for writer, colour in zip(addresses, ("blue", "green"), strict=True):
+                assert asked(writer, colour.encode(), tmp_path)["version"]
+                for address in addresses:
+                    while asked(address, None, tmp_path)["value"] != colour:
+                        time.sleep(0.05)
 
 
 def asked(address: str, put: bytes | None, folder: Path) -> dict[str, object]:
     """The answer, once there is one."""
     request = urllib.request.Request(address, put, method="PUT" if put else "GET")
-    for _ in range(300):
+    for _ in range(900):
         try:
             with urllib.request.urlopen(request, timeout=10) as answer:
                 return dict(json.load(answer))

@@ -5,15 +5,14 @@ Each container is a process on loopback, whose volumes are folders.
 
 from __future__ import annotations
 
-import os
 import re
 import shutil
 import subprocess
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import forks
 import pytest
 from certificates import Authority
 from flotta import Client
@@ -76,11 +75,10 @@ class Pods:
         (container,) = pod_of(found)["spec"]["containers"]
         words = [self.here(word, pod) for word in (*container["command"], *container.get("args", ()))]
         environ = {key: self.here(value, pod) for key, value in variables_of(found).items()}
-        path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
         with (self.folder / f"{pod}.log").open("ab") as log:
             self.processes[pod] = subprocess.Popen(
                 words,
-                env={**environ, "PATH": path, "POD_NAME": pod, "ZONE": ""},
+                env={**environ, "PATH": forks.path(forks.SERVICES), "POD_NAME": pod, "ZONE": ""},
                 stdout=log,
                 stderr=log,
                 cwd=self.folder,
@@ -92,10 +90,9 @@ class Pods:
         environ = {
             key: self.here(value, "flotta-admin-0") for key, value in variables_of(self.objects["flotta-admin"]).items()
         }
-        command = [Path(sys.executable).with_name("flotta"), *words]
-        done = subprocess.run(command, env=environ, capture_output=True, text=True, timeout=90, check=False)
-        assert done.returncode == 0, done.stdout + done.stderr
-        return done.stdout
+        done = forks.run(forks.COMMANDS, forks.FLOTTA, words, environ)
+        assert done.code == 0, done.output + done.errors
+        return done.output
 
     def name_of(self, number: int) -> str:
         return (self.volume(f"flotta-storage-{number}") / "node-id").read_text().strip()
@@ -108,12 +105,11 @@ def pods(tmp_path: Path) -> Iterator[Pods]:
         yield found
     finally:
         for process in found.processes.values():
-            process.kill()
-        for process in found.processes.values():
-            process.wait()
+            forks.kill(process)
 
 
-@pytest.mark.slow(60)
+@pytest.mark.slow(20)
+@pytest.mark.system
 def test_a_cluster_of_the_chart_replaces_a_node_that_lost_its_volume(pods: Pods) -> None:
     for name in ("coordinator", "gateway", "admin"):
         pods.start(f"flotta-{name}")
@@ -125,8 +121,7 @@ def test_a_cluster_of_the_chart_replaces_a_node_that_lost_its_volume(pods: Pods)
         client.put("a", "b")
         lost = pods.name_of(2)
         assert re.fullmatch(r"flotta-storage-2-[0-9a-f]{6}", lost)
-        pods.processes["flotta-storage-2"].kill()
-        pods.processes["flotta-storage-2"].wait()
+        forks.kill(pods.processes["flotta-storage-2"])
         shutil.rmtree(pods.volume("flotta-storage-2"))
         pods.start("flotta-storage", 2)
         pods.operator("drain", lost, "--remove", "--yes", "--wait")

@@ -5,7 +5,6 @@ Helm talks to an API server of Kubernetes, which stores objects and starts no po
 
 from __future__ import annotations
 
-import os
 import ssl
 import subprocess
 import urllib.request
@@ -21,7 +20,6 @@ from tenacity import retry, retry_if_exception_type, stop_after_delay, wait_fixe
 from scripts.free_ports import free_base_port
 from scripts.go_tools import go_tool
 
-SERVER = go_tool("kube-apiserver")
 CONFIG = """apiVersion: v1
 kind: Config
 clusters: [{{name: here, cluster: {{server: "https://127.0.0.1:{port}", insecure-skip-tls-verify: true}}}}]
@@ -62,7 +60,7 @@ def api_server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None
     with (tmp_path / "log").open("wb") as log:
         processes = [
             subprocess.Popen(command, stdout=log, stderr=log)
-            for command in (["etcd", *etcd.split()], [SERVER, *server.split()])
+            for command in (["etcd", *etcd.split()], [go_tool("kube-apiserver"), *server.split()])
         ]
     try:
         wait_until_ready(port)
@@ -73,9 +71,9 @@ def api_server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None
             process.wait()
 
 
-@pytest.mark.slow(20)
-@pytest.mark.skipif(not os.access(SERVER, os.X_OK), reason="scripts/go_tools.sh kube-apiserver installs the server")
+@pytest.mark.slow(10)
 @pytest.mark.usefixtures("api_server")
+@pytest.mark.system
 def test_upgrades_keep_the_secrets_and_the_coordinators(tmp_path: Path) -> None:
     def run(verb: str, *words: str, **values: Any) -> None:
         helm(verb, "flotta", CHART, "--namespace", "flotta", *words, values=values, folder=tmp_path)

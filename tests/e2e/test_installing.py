@@ -2,9 +2,9 @@
 URL, and from a folder of packages.
 
 With COMPILE=1 (`make installing`, which takes minutes) all of it is done as the commands say. Otherwise the native half
-is the one that `make build` has compiled, the embedded database comes with the server parts, and the folder of
-packages is left to the compose test, whose image is installed from one. INTO names the Python that it is installed for;
-by default it is the one that runs this.
+is the one that `make build` has compiled, the embedded database comes with the server parts, only the
+installation from packages starts a server, and the folder of packages is left to the compose test, whose image is
+installed from one. INTO names the Python that it is installed for; by default it is the one that runs this.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from pathlib import Path
 import httpx
 import pytest
 
+pytestmark = pytest.mark.system
 ROOT = Path(__file__).resolve().parents[2]
 PAGE = (ROOT / "docs" / "quickstart.md").read_text()
 (EMBEDDED,) = re.findall("^pip install .*", (ROOT / "docs" / "embedded.md").read_text(), re.MULTILINE)
@@ -107,7 +108,7 @@ def installed_from_packages(cloned: Place, folder: Path, repository: Path) -> st
     return copied.run("flotta", "--version")
 
 
-@pytest.mark.slow(60)
+@pytest.mark.slow(40)
 @pytest.mark.timeout(1800)
 def test_the_documented_commands_install_what_they_say(tmp_path: Path) -> None:
     repository = tmp_path / "repository"
@@ -131,9 +132,9 @@ def test_the_documented_commands_install_what_they_say(tmp_path: Path) -> None:
     cloned.pip(*SERVER[1:])
     after = cloned.run("flotta", "--version")
     assert after != before, "pip left the old one in place"
-    cloned.serves()
     assert cloned.run("python", str(ROOT / "examples" / "one_node.py")) == "b'hello'\n"
     if WHOLE:
+        cloned.serves()
         assert installed_from_packages(cloned, tmp_path, repository) == after
 
 
@@ -148,7 +149,7 @@ def check_console(address: str) -> None:
             assert link.startswith("static/") and web.get(page.url.join(link)).status_code == 200, link
 
 
-@pytest.mark.slow(60)
+@pytest.mark.slow(20)
 @pytest.mark.timeout(600)
 def test_a_clone_with_packages_serves_without_a_compiler(tmp_path: Path) -> None:
     """`make dev` installs what `make wheels` has made of the same sources."""

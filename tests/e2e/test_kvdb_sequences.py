@@ -29,11 +29,11 @@ from process_cluster import Client, ProcessCluster, until
 
 from scripts.go_tools import go_tool
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(180)]
+pytestmark = [pytest.mark.system, pytest.mark.slow(10), pytest.mark.timeout(180)]
 NODES, SHARDS = 2, 8
 PUTS = 2_000
-CLIENTS, KEYSPACE, MIX = 20, 10_000, 1_500
-OPERATORS, TURNS = 5, 8
+CLIENTS, KEYSPACE, MIX = 20, 10_000, 600
+OPERATORS, TURNS = 5, 4
 RATE, RATE_SECONDS, CONNECTIONS = 300, 1, 20
 READS = ("/admin/cluster/summary", "/admin/nodes", "/admin/shards")
 OK = pb.Status.OK

@@ -2,15 +2,14 @@
 
 A block's `$ ` lines are run in a shell against a real cluster whose ports stand in for the documented ones; the lines
 below a command, up to the next one, must be its output. `…` stands for anything up to the end of its line; on a line
-of its own, for any lines or none. The README's are run in this checkout, others in an empty folder. Outside the README
-what only calls `flotta` is forked, which comes to the same sooner.
+of its own, for any lines or none. The README's are run in this checkout, others in an empty folder. A plain `flotta` is
+forked (forks.py).
 
 The README's first command and the lines of Python after it have a test of their own.
 """
 
 from __future__ import annotations
 
-import asyncio
 import os
 import re
 import signal
@@ -23,12 +22,12 @@ import pytest
 from documented import check_output, in_a_shell
 from process_cluster import ROOT, ProcessCluster, running
 
+from scripts.go_tools import go_tool
+
 FIRST = [ROOT / "README.md", ROOT / "docs" / "quickstart.md"]
 """They show a new cluster."""
 PAGES = [*FIRST, *sorted({*(ROOT / "docs").rglob("*.md")} - {*FIRST})]
 BLOCK = re.compile(r"^```console\n(.*?)^```", re.MULTILINE | re.DOTALL)
-PLAIN = re.compile(r"flotta [\w .:/-]+")
-"""Nothing in it that a shell would take for more than words."""
 
 
 def documented_commands(page: Path) -> list[tuple[str, list[str]]]:
@@ -47,11 +46,9 @@ def documented_commands(page: Path) -> list[tuple[str, list[str]]]:
 
 
 def environment(cluster: ProcessCluster) -> dict[str, str]:
-    go_path = subprocess.run(["go", "env", "GOPATH"], capture_output=True, text=True, check=True).stdout.strip()
-    folders = [str(Path(sys.executable).parent), f"{go_path}/bin", os.environ["PATH"]]
     return {
         **cluster.environment,
-        "PATH": ":".join(folders),
+        "PATH": f"{forks.path()}:{Path(go_tool('grpcurl')).parent}",
         "FLOTTA_GATEWAY": cluster.gateway_address(),
         "FLOTTA_ADMIN": f"http://127.0.0.1:{cluster.admin_port}",
         "FLOTTA_ADMIN_API_KEY_FILE": f"{cluster.environment['DATA_DIR']}/admin-api-key",
@@ -71,6 +68,7 @@ def translated(command: str, cluster: ProcessCluster) -> str:
 
 @pytest.mark.slow(30)
 @pytest.mark.timeout(240)
+@pytest.mark.system
 async def test_every_documented_command_works(tmp_path: Path) -> None:
     commands = [(page, *entry) for page in PAGES for entry in documented_commands(page)]
     assert len(commands) >= 5, "the pages show hardly any command"
@@ -78,18 +76,14 @@ async def test_every_documented_command_works(tmp_path: Path) -> None:
         environ = environment(cluster)
         for page, command, expected in commands:
             here = translated(command, cluster)
-            if page.name != "README.md" and PLAIN.fullmatch(here):
-                words = here.split()[1:]
-                ended = await asyncio.to_thread(forks.run, forks.COMMANDS, forks.FLOTTA, words, environ, tmp_path)
-            else:
-                ended = await in_a_shell(here, environ, ROOT if page.name == "README.md" else tmp_path)
+            ended = await in_a_shell(here, environ, ROOT if page.name == "README.md" else tmp_path)
             where = f"{page.relative_to(ROOT)}: $ {command}"
             assert ended.code == 0, f"{where}\n{ended.output}{ended.errors}"
             check_output(command, expected, ended.output)
             print(where)
 
 
-@pytest.mark.slow(15)
+@pytest.mark.slow(4)
 def test_the_first_command_of_the_readme_serves_its_lines_of_python(tmp_path: Path) -> None:
     page = (ROOT / "README.md").read_text()
     (command,), (program,) = (

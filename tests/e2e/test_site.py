@@ -14,8 +14,9 @@ SITE = ROOT / "build" / "site"
 LOADED = re.compile(r"""<(?:script|img|iframe|source)\b[^>]*\bsrc=["']?https?:|<link\b[^>]*\bhref=["']?https?:""")
 
 
-@pytest.mark.slow(60)
+@pytest.mark.slow(10)
 @pytest.mark.timeout(300)
+@pytest.mark.system
 def test_the_site_is_built_and_needs_no_other_server() -> None:
     done = subprocess.run(["make", "-s", "site"], cwd=ROOT, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr  # a link that leads nowhere is an error

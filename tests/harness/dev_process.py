@@ -6,12 +6,11 @@ import json
 import os
 import signal
 import subprocess
-import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-FLOTTA = [sys.executable, "-m", "flotta.cli"]
+import forks
 
 
 class Dev:
@@ -21,8 +20,9 @@ class Dev:
         self.data = data
         self.environ = {k: v for k, v in os.environ.items() if not k.startswith(("FLOTTA_", "KVDB_"))}
         self.environ |= {"FLOTTA_DATA": str(data), "XDG_CONFIG_HOME": str(data), **variables}
+        flotta = forks.command(forks.SERVICES, forks.FLOTTA)
         self.process = subprocess.Popen(
-            [*FLOTTA, "dev", "--gateway-port", "0", "--admin-port", "0", "--regatta-port", "0", *flags],
+            [*flotta, "dev", "--gateway-port", "0", "--admin-port", "0", "--regatta-port", "0", *flags],
             env=self.environ,
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
@@ -43,9 +43,12 @@ class Dev:
         return content
 
     def cli(self, *arguments: str, stdin: bytes = b"") -> subprocess.CompletedProcess[bytes]:
-        return subprocess.run([*FLOTTA, *arguments], env=self.environ, input=stdin, capture_output=True, timeout=90)
+        command = [*forks.command(forks.COMMANDS, forks.FLOTTA), *arguments]
+        return subprocess.run(command, env=self.environ, input=stdin, capture_output=True, timeout=90)
 
     def end(self, number: signal.Signals) -> int:
+        if number is signal.SIGKILL:
+            return forks.kill(self.process)
         self.process.send_signal(number)
         return self.process.wait(timeout=90)
 
@@ -56,5 +59,5 @@ def dev(data: Path, *flags: str, **variables: str) -> Iterator[Dev]:
     try:
         yield run
     finally:
-        run.process.kill()
+        forks.kill(run.process)
         run.process.communicate()

@@ -1,41 +1,68 @@
-"""Short programs, forked from a process that has imported what they import: that takes a second of CPU, and most of
-them take a small part of one.
+"""Flotta's programs, forked from a server that has imported their modules. The imports take one to two seconds of CPU,
+which is far more than most commands need.
 
     code, output, errors = forks.run(forks.COMMANDS, forks.FLOTTA, ["get", "key"], environment)
+    subprocess.run("flotta get key | wc", shell=True, env={"PATH": forks.path()})
 
-What else a program has of its own (words, environment, folder, standard streams, how it ends) it gets as if a shell had
-started it. That the programs themselves start is seen where they are installed, in shells, and by tests of that.
+A program gets its arguments, environment, directory and standard streams as if a shell had started it. The tests of
+installation, the README and containers start the real executables.
 
-    python forks.py MODULE…    imports these; then reads a line of JSON for each program, and answers with a line
+There is one server for each set of modules. The first test that needs it starts it, all workers of the run share it,
+and it exits after the run.
+
+    python forks.py OWNER_PID MODULE…    the server; its standard input is the listening socket
 """
 
 from __future__ import annotations
 
 import atexit
+import contextlib
+import errno
 import functools
 import gc
 import importlib
-import json
+import marshal
 import os
+import select
+import shlex
+import shutil
 import signal
+import socket
+import struct
 import subprocess
 import sys
 import tempfile
 import threading
+import zlib
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import IO, Any, NamedTuple
+from typing import NamedTuple, NoReturn
 
+import fork_client
 import nursery
 from flotta.command_line.app import VERBS
 from flotta_runtime.process.program import RESOLVER, RESOLVER_VARIABLE
 
 ENDS_WITHIN_S = 120
-SERVICES = ("flotta_runtime.process.run", *nursery.PARTS)
+OWNER_CHECK_S = 0.5
+REQUEST_BYTES = 1 << 20
 FLOTTA = "flotta.cli:main"
+EXECUTABLES = {
+    "flotta": FLOTTA,
+    **{f"flotta-{name}": f"flotta_{name}.__main__:main" for name in ("coordinator", "storage", "gateway", "admin")},
+}
 COMMANDS = (
-    *("flotta.command_line.fast_parser", "flotta._async.client", "flotta._sync.client"),
+    *("encodings.idna", "importlib.metadata", "pydantic.main", "pydantic.type_adapter", "pydantic.types", "zoneinfo"),
+    *("flotta.cli", "flotta.command_line.fast_parser", "flotta._async.client", "flotta._sync.client"),
     *sorted({f"flotta.command_line.{place.partition('.')[0]}" for place in VERBS.values()}),
+)
+SERVICES = (
+    "shared_validators",
+    "flotta_runtime.process.run",
+    *nursery.PARTS,
+    *nursery.IMPORTED_LATE,
+    "flotta_dev.app",
+    *COMMANDS,
 )
 
 
@@ -45,54 +72,7 @@ class Ended(NamedTuple):
     errors: str
 
 
-# --- whom they are forked from -----------------------------------------------------------------------------------
-
-
-def serve(modules: Sequence[str]) -> Callable[[], object]:
-    """Fork for every line of standard input. Returns in the children, with what such a child is to run."""
-    for module in modules:
-        importlib.import_module(module)
-    gc.collect()
-    gc.freeze()  # children need not look at what was imported: when they end, that takes longer than their work
-    for line in sys.stdin:
-        streams = [stream(), stream()]
-        pid = os.fork()
-        if pid == 0:
-            return born(json.loads(line), streams)
-        _, status = os.waitpid(pid, 0)
-        print(json.dumps([os.waitstatus_to_exitcode(status), *map(written, streams)]), flush=True)
-    sys.exit()
-
-
-def born(start: dict[str, Any], streams: Sequence[int]) -> Callable[[], object]:
-    """Become the program that `start` describes."""
-    signal.alarm(ENDS_WITHIN_S)  # who does not end by itself ends by this, and its exit code says so
-    for number, stream in enumerate((os.open(os.devnull, os.O_RDONLY), *streams)):
-        os.dup2(stream, number)
-    os.closerange(3, max(map(int, os.listdir("/proc/self/fd"))) + 1)
-    os.chdir(start["folder"])
-    os.environ.clear()
-    os.environ.update(start["environment"])
-    module, _, function = start["program"].partition(":")
-    sys.argv = [module.partition(".")[0], *start["words"]]
-    run: Callable[[], object] = getattr(importlib.import_module(module), function)
-    return run
-
-
-def stream() -> int:
-    """For standard output, or errors. Some builds of Python have no `os.memfd_create`."""
-    with tempfile.TemporaryFile() as file:
-        return os.dup(file.fileno())
-
-
-def written(into: int) -> str:
-    """The text that an ended program wrote into this file."""
-    with open(into, "rb") as file:
-        file.seek(0)
-        return file.read().decode()
-
-
-# --- who asks it -------------------------------------------------------------------------------------------------
+# --- for tests ---------------------------------------------------------------------------------------------------
 
 
 def run(
@@ -103,30 +83,140 @@ def run(
     folder: Path | str = ".",
 ) -> Ended:
     """Run `module:function` to its end. `imported`: SERVICES or COMMANDS."""
-    start = {
-        "program": program,
-        "words": list(words),
-        "environment": dict(environment),
-        "folder": str(Path(folder).absolute()),
-    }
-    lock, questions, answers = _parent(imported)
-    with lock:
-        print(json.dumps(start), file=questions, flush=True)
-        return Ended(*json.loads(answers.readline()))
+    with open(os.devnull) as nothing, tempfile.TemporaryFile() as output, tempfile.TemporaryFile() as errors:
+        streams = [stream.fileno() for stream in (nothing, output, errors)]
+        place = str(Path(folder).absolute())
+        with fork_client.start(_server(imported), program, list(words), dict(environment), place, streams) as child:
+            child.settimeout(ENDS_WITHIN_S)
+            code = fork_client.exit_code(child)
+        output.seek(0)
+        errors.seek(0)
+        return Ended(code, output.read().decode(), errors.read().decode())
+
+
+def command(imported: tuple[str, ...], program: str) -> list[str]:
+    """A command for `subprocess` that runs `module:function`; append its arguments."""
+    return [sys.executable, "-IS", fork_client.__file__, _server(imported), program]
+
+
+def kill(process: subprocess.Popen[bytes]) -> int:
+    """`kill -9` for a forked program; returns once it has exited. `process.kill()` would not wait for that."""
+    process.send_signal(fork_client.KILL)
+    return process.wait()
+
+
+def path(imported: tuple[str, ...] = COMMANDS) -> str:
+    """A value for PATH with which Flotta's executables are forked, and `python3` is this Python."""
+    return os.pathsep.join([_executables(imported), str(Path(sys.executable).parent), os.environ["PATH"]])
 
 
 @functools.cache
-def _parent(imported: tuple[str, ...]) -> tuple[threading.Lock, IO[str], IO[str]]:
-    """It ends with this process."""
-    environment = {**os.environ, RESOLVER_VARIABLE: RESOLVER}
-    command = [sys.executable, __file__, *imported]
-    process = subprocess.Popen(
-        command, env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, encoding="utf-8"
-    )
-    atexit.register(process.communicate)
-    assert process.stdin is not None and process.stdout is not None
-    return threading.Lock(), process.stdin, process.stdout
+def _executables(imported: tuple[str, ...]) -> str:
+    folder = tempfile.mkdtemp(prefix="flotta-forks-")
+    atexit.register(shutil.rmtree, folder)
+    for name, program in EXECUTABLES.items():
+        Path(folder, name).write_text(f'#!/bin/sh\nexec {shlex.join(command(imported, program))} "$@"\n')
+        Path(folder, name).chmod(0o755)
+    return folder
+
+
+@functools.cache
+def _server(imported: tuple[str, ...]) -> str:
+    """The name of its abstract socket. The worker that binds it starts the server; requests wait in the backlog."""
+    owner = os.getppid() if "PYTEST_XDIST_WORKER" in os.environ else os.getpid()
+    name = f"flotta-forks-{owner}-{zlib.crc32(' '.join(imported).encode())}"
+    with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as listener:
+        try:
+            listener.bind(f"\0{name}")
+        except OSError as error:
+            if error.errno != errno.EADDRINUSE:
+                raise
+            return name
+        listener.listen()
+        os.posix_spawn(
+            sys.executable,
+            [sys.executable, __file__, str(owner), *imported],
+            {**os.environ, RESOLVER_VARIABLE: RESOLVER},
+            file_actions=[(os.POSIX_SPAWN_DUP2, listener.fileno(), 0)],
+        )
+    return name
+
+
+# --- the server --------------------------------------------------------------------------------------------------
+
+
+def serve(owner: int, modules: Sequence[str]) -> Callable[[], object]:
+    """Fork for every connection, while the owner runs. Returns in the programs' processes, with their main function."""
+    os.setsid()  # Ctrl-C is for the tests
+    for module in modules:
+        importlib.import_module(module)
+    if "shared_validators" in modules:
+        nursery.build_admin_routes()
+    gc.collect()
+    gc.freeze()  # otherwise a child's last collection takes longer than its work
+    signal.signal(signal.SIGCHLD, signal.SIG_IGN)
+    listener = socket.socket(fileno=os.dup(0))
+    with open(os.devnull, "r+b") as nothing:
+        for stream in (0, 1, 2):  # a reader of the tests' output must not wait for this process
+            os.dup2(nothing.fileno(), stream)
+    while Path(f"/proc/{owner}").exists():
+        if select.select([listener], [], [], OWNER_CHECK_S)[0]:
+            connection, _ = listener.accept()
+            with connection:
+                if _user_of(connection) == os.geteuid() and os.fork() == 0:
+                    listener.close()
+                    return _start(connection)
+    os._exit(0)
+
+
+def _user_of(connection: socket.socket) -> int:
+    """An abstract socket has no file permissions."""
+    _pid, user, _group = struct.unpack("iII", connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))
+    return int(user)
+
+
+def _start(connection: socket.socket) -> Callable[[], object]:
+    """Fork again: the parent supervises, and the child becomes the requested program."""
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+    request, streams, _, _ = socket.recv_fds(connection, REQUEST_BYTES, 3)
+    program, words, environment, folder = marshal.loads(request)
+    if pid := os.fork():
+        for stream in streams:
+            os.close(stream)
+        _supervise(pid, connection)
+    connection.close()
+    for number, stream in enumerate(streams):
+        os.dup2(stream, number)
+        os.close(stream)
+    sys.stdin = os.fdopen(0, closefd=False)
+    sys.stdout = os.fdopen(1, "w", buffering=1, closefd=False)
+    sys.stderr = os.fdopen(2, "w", buffering=1, errors="backslashreplace", closefd=False)
+    signal.signal(signal.SIGINT, signal.default_int_handler)
+    os.chdir(folder)
+    os.environ.clear()
+    os.environ.update(environment)
+    sys.path[:0] = filter(None, environment.get("PYTHONPATH", "").split(os.pathsep))
+    module, _, function = program.partition(":")
+    sys.argv = [module.partition(".")[0], *words]
+    main: Callable[[], object] = getattr(importlib.import_module(module), function)
+    return main
+
+
+def _supervise(pid: int, connection: socket.socket) -> NoReturn:
+    """Forward signals, kill the program if its client goes, and report the exit code."""
+
+    def forward() -> None:
+        with contextlib.suppress(ProcessLookupError):  # it has just exited
+            while number := connection.recv(1):
+                os.kill(pid, number[0])
+            os.kill(pid, signal.SIGKILL)
+
+    threading.Thread(target=forward, daemon=True).start()
+    _, status = os.waitpid(pid, 0)
+    with contextlib.suppress(ConnectionError):
+        connection.send(b"%d" % os.waitstatus_to_exitcode(status))
+    os._exit(0)
 
 
 if __name__ == "__main__":
-    serve(sys.argv[1:])()
+    sys.exit(serve(int(sys.argv[1]), sys.argv[2:])())  # type: ignore[arg-type]

@@ -15,6 +15,7 @@ NAMESPACE = "data"
 IMAGE = {"repository": "registry.example/flotta"}
 
 Object = dict[str, Any]
+_rendered: dict[str, dict[tuple[str, str], Object]] = {}
 
 
 class Refused(Exception):
@@ -33,10 +34,13 @@ def helm(*words: str | Path, values: Object, folder: Path) -> str:
 
 
 def rendered(folder: Path, values: Object | None = None, *, release: str = "flotta") -> dict[tuple[str, str], Object]:
-    """The objects by kind and name."""
-    text = helm("template", release, CHART, "--namespace", NAMESPACE, values=values or {}, folder=folder)
-    objects = [found for found in yaml.safe_load_all(text) if found is not None]
-    return {(found["kind"], found["metadata"]["name"]): found for found in objects}
+    """The objects by kind and name. Tests with equal values share them, and must not change them."""
+    key = repr((release, values or {}))
+    if key not in _rendered:
+        text = helm("template", release, CHART, "--namespace", NAMESPACE, values=values or {}, folder=folder)
+        objects = [found for found in yaml.load_all(text, yaml.CSafeLoader) if found is not None]
+        _rendered[key] = {(found["kind"], found["metadata"]["name"]): found for found in objects}
+    return _rendered[key]
 
 
 def pod_of(found: Object) -> Object:

@@ -61,7 +61,7 @@ def serve(address: str) -> Callable[[], object]:
         with server_parts("nursery"):
             for module in ("shared_validators", "flotta_runtime.process.run", *PARTS, *IMPORTED_LATE):
                 importlib.import_module(module)
-        _build_admin_routes()
+        build_admin_routes()
         _script()
         gc.collect()
         gc.freeze()  # what was imported lives on: children need not look at it
@@ -81,7 +81,7 @@ def serve(address: str) -> Callable[[], object]:
                         return born(connection)
 
 
-def _build_admin_routes() -> None:
+def build_admin_routes() -> None:
     """Fills the caches of FastAPI and `shared_validators`, which is half of the start of an admin service."""
     from unittest.mock import MagicMock
 

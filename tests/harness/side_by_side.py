@@ -23,7 +23,11 @@ ALONE = (
     "tests/simulation/test_cluster_campaign.py",
     "tests/simulation/test_sim_campaign.py",
 )
-TOGETHER = ("tests/e2e/test_kvdb_sequences.py", "tests/integration/dev/test_dev_mode.py")
+TOGETHER = (
+    "tests/e2e/test_kvdb_sequences.py",
+    "tests/integration/dev/test_dev_mode.py",
+    "tests/integration/dev/test_primatomic_locks.py",
+)
 CONFORMANCE = "tests/conformance/"
 COMPUTE = ("tests/unit/", "tests/simulation/", "tests/releases/", "tests/transcripts/", "tests/in_process/")
 WAIT = ("tests/integration/",)

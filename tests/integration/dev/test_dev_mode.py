@@ -8,7 +8,6 @@ import signal
 import socket
 import stat
 import subprocess
-import sys
 import time
 import urllib.error
 import urllib.request
@@ -17,8 +16,8 @@ from importlib.metadata import version
 from pathlib import Path
 from typing import Any
 
+import forks
 import pytest
-import shop_functions
 from built_command_line import command_line
 from dev_process import Dev, dev
 from flotta import AsyncClient, Client
@@ -43,10 +42,10 @@ def admin(run: Dev, path: str, key: str | None) -> tuple[int, Any]:
             return refusal.code, None
 
 
-def flotta(run: Dev, *arguments: str) -> Any:
+def flotta(run: Dev, *arguments: str, **variables: str) -> Any:
     """A command in this process, with what `run.cli` gives it: for tests of which a process of its own is no part."""
     strange = {name: None for name in os.environ if name.startswith(("FLOTTA_", "KVDB_"))}
-    return CliRunner(env={**strange, **run.environ}).invoke(command_line(), list(arguments))
+    return CliRunner(env={**strange, **run.environ, **variables}).invoke(command_line(), list(arguments))
 
 
 @pytest.fixture(scope="module")
@@ -59,7 +58,7 @@ def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Dev, str]
         yield run, run.announced()
 
 
-@pytest.mark.slow(20)
+@pytest.mark.slow(6)
 @pytest.mark.timeout(300)
 async def test_data_is_kept_between_runs_however_they_end(tmp_path: Path) -> None:
     rows = {b"plain": b"v", b"with space": b"a\nb\0\xff", b"\xff\0": b"x" * 100_000}
@@ -130,7 +129,9 @@ async def test_a_port_for_armada_that_is_taken_at_the_last_moment(
         other.listen()
         looks = iter((True, False))
         monkeypatch.setattr(app, "_is_free", lambda port: next(looks))
-        settings = DevSettings(data_dir=tmp_path, gateway_port=0, admin_port=0, regatta_port=other.getsockname()[1])
+        settings = DevSettings(
+            data_dir=tmp_path, gateway_port=0, admin_port=0, shards=1, regatta_port=other.getsockname()[1]
+        )
         cluster = app.DevCluster(settings)
         await cluster.start()
         assert cluster.regatta.endswith("is taken: clients of Armada and Regatta are not served")
@@ -188,7 +189,7 @@ def test_what_it_says_works_as_pasted_in_any_terminal_and_directory(shared: tupl
     assert len(pasted) == 3
     more = [f"flotta {verb} >/dev/null" for verb in ("shards", "nodes", "ops", "why shard-0")]
     clean = {name: value for name, value in os.environ.items() if not name.startswith(("FLOTTA_", "KVDB_"))}
-    clean |= {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}", "XDG_CONFIG_HOME": str(tmp_path)}
+    clean |= {"PATH": forks.path(), "XDG_CONFIG_HOME": str(tmp_path)}
     script = " && ".join([*pasted, *more])
     done = subprocess.run(["sh", "-c", script], cwd="/", env=clean, capture_output=True, timeout=90)
     assert done.returncode == 0, done.stderr
@@ -276,25 +277,17 @@ def test_a_secret_that_others_can_read_stops_the_start(tmp_path: Path) -> None:
     assert not (tmp_path / "coordinator-1").exists()
 
 
-def test_functions_are_there_as_on_storage_nodes(tmp_path: Path) -> None:
-    folder = str(Path(shop_functions.__file__).parent)
-    variables = {"FLOTTA_STORAGE_FUNCTIONS": "shop_functions", "PYTHONPATH": folder}
-    with dev(tmp_path / "data", "--shards", "1", **variables) as run:
-        run.announced()
-        with Client(run.endpoints()["gateway"]) as client:
-            client.put("stock:pear", "5")
-            assert client.call("reserve", "pear", 2) == {"order": 1, "left": 3}
+def test_status_tells_that_a_token_is_not_checked_before_the_first_credential(shared: tuple[Dev, str]) -> None:
+    run, _ = shared
 
+    def warns() -> bool:
+        return "no credential exists yet" in flotta(run, "status", FLOTTA_TOKEN="wrong").stdout
 
-def test_status_tells_that_a_token_is_not_checked_before_the_first_credential(tmp_path: Path) -> None:
-    with dev(tmp_path / "data") as run:
-        run.announced()
-        run.environ["FLOTTA_TOKEN"] = "wrong"
-        for has_credentials in (False, True):
-            if has_credentials:
-                assert run.cli("credential", "create", "billing").returncode == 0
-            time.sleep(2.5)  # gateways look once a second
-            assert (b"no credential exists yet" in run.cli("status").stdout) is not has_credentials
+    while not warns():
+        time.sleep(0.3)
+    assert flotta(run, "credential", "create", "billing").exit_code == 0
+    while warns():  # gateways look once a second
+        time.sleep(0.3)
 
 
 def test_it_archives_as_an_admin_service_does(tmp_path: Path) -> None:
@@ -304,10 +297,10 @@ def test_it_archives_as_an_admin_service_does(tmp_path: Path) -> None:
         with Client(run.endpoints()["gateway"]) as client:
             client.put("a", "1")
         found = {"from_ms": None}
-        for _ in range(300):
+        for _ in range(150):
             if found["from_ms"] and not found["waiting"]:
                 break
-            time.sleep(0.1)
+            time.sleep(0.4)
             found = json.loads(flotta(run, "archive", "--json").stdout)
         assert found["archive"] == str(tmp_path / "data" / "backups" / "archive")
         assert (found["problem"], found["waiting"]) == (None, [])

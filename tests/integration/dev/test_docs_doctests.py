@@ -18,6 +18,7 @@ MODULE = re.compile(r"into a module, here `(\w+)\.py`:\n\n```python\n(.*?)^```",
 """Functions that a page gives to the storage nodes."""
 
 
+@pytest.mark.slow(4)
 def test_the_examples_print_what_the_page_says(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     ((name, code),) = MODULE.findall((ROOT / "docs" / "sdk.md").read_text())
@@ -39,3 +40,9 @@ def test_the_examples_print_what_the_page_says(tmp_path: Path, monkeypatch: pyte
                 if thread.name == "flotta":
                     thread.join(10)
                     assert not thread.is_alive(), f"the examples of {name} leave a client, watch or live copy open"
+        with flotta.Client(where["gateway"], timeout_ms=30_000) as client:
+            shop = client.table("shop")
+            stock = shop.get("pear")
+            with pytest.raises(flotta.PreconditionFailedError, match="there are only"):
+                shop.call("reserve", "pear", 100)
+            assert shop.get("pear") == stock

@@ -8,11 +8,11 @@ from __future__ import annotations
 import os
 import re
 import shlex
-import sys
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any, NamedTuple
 
+import forks
 import pytest
 from certificates import Authority
 from documented import check_output, in_a_shell
@@ -80,7 +80,7 @@ class Site:
     async def run(self, command: str) -> str:
         clean = {name: value for name, value in os.environ.items() if not name.startswith(("FLOTTA_", "KVDB_"))}
         environ = clean | {
-            "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
+            "PATH": forks.path(),
             "FLOTTA_GATEWAY": self.address,
             "FLOTTA_COORDINATORS": self.cluster.coordinator,
             "FLOTTA_ADMIN": f"http://127.0.0.1:{self.cluster.admin.port}",
@@ -125,7 +125,7 @@ async def operator_token(site: Site) -> str:
     return token.strip()
 
 
-@pytest.mark.slow(100)
+@pytest.mark.slow(20)
 @pytest.mark.timeout(240)
 async def test_the_page_works_as_it_is_written(sites: dict[str, Site], tmp_path: Path) -> None:
     page = PAGE.read_text("utf-8")

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
-import subprocess
-import sys
+import os
 from pathlib import Path
 
-SCRIPT = Path(__file__).resolve().parents[3] / "scripts" / "gen_metrics_docs.py"
+import forks
+
+ROOT = Path(__file__).resolve().parents[3]
 
 
 def test_the_list_of_metrics_is_up_to_date() -> None:
     """In a process of its own: the services that the script starts change the logs of theirs."""
-    done = subprocess.run([sys.executable, SCRIPT, "--check"], capture_output=True, text=True, timeout=110, check=False)
-    assert done.returncode == 0, done.stderr
+    done = forks.run(
+        forks.SERVICES, "scripts.gen_metrics_docs:main", ["--check"], {**os.environ, "PYTHONPATH": str(ROOT)}
+    )
+    assert done.code == 0, done.errors

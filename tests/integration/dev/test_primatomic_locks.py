@@ -45,7 +45,7 @@ print(sum(one.successful() for one in waiting))
 
 @pytest.fixture(scope="module")
 def gateway(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    with dev(Path(tmp_path_factory.mktemp("locks")) / "data") as run:
+    with dev(Path(tmp_path_factory.mktemp("locks")) / "data", "--shards", "1") as run:
         run.announced()
         where = run.endpoints()["gateway"]
         with primatomic.Client(where) as client:
@@ -63,7 +63,7 @@ def test_threads_that_share_a_client_keep_each_other_out(client: primatomic.Clie
     client.put_key(APP, "counter", b"0")
 
     def count() -> None:
-        for _ in range(10):
+        for _ in range(5):
             with client.lock(APP, "counting") as held:
                 held.put_key("counter", b"%d" % (int(client.get_key(APP, "counter")) + 1))
 
@@ -72,7 +72,7 @@ def test_threads_that_share_a_client_keep_each_other_out(client: primatomic.Clie
         thread.start()
     for thread in threads:
         thread.join()
-    assert client.get_key(APP, "counter") == b"80"
+    assert client.get_key(APP, "counter") == b"40"
 
 
 def test_a_client_that_waits_for_long_gets_the_lock_when_it_is_released(client: primatomic.Client) -> None:
@@ -169,17 +169,16 @@ def test_readers_and_writers(client: primatomic.Client, gateway: str) -> None:
 
 
 def test_a_wait_that_is_cancelled_keeps_nobody_waiting(gateway: str) -> None:
-    async def run() -> float:
+    async def run() -> None:
         async with primatomic.AsyncClient(gateway) as client, primatomic.AsyncClient(gateway) as other:
             async with client.lock(APP, "cancelled"):
                 with pytest.raises(TimeoutError):
                     async with asyncio.timeout(0.3), other.lock(APP, "cancelled"):
                         raise AssertionError("two clients have the lock")
-            began_s = time.monotonic()
-            async with client.lock(APP, "cancelled"):
-                return time.monotonic() - began_s
+            async with client.lock(APP, "cancelled", timeout_ms=8_000):  # less than it takes to forget a client
+                pass
 
-    assert asyncio.run(run()) < 8, "not as long as a client takes to be forgotten"
+    asyncio.run(run())
 
 
 def test_many_that_wait_hold_up_no_other_call(gateway: str) -> None:

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
-import subprocess
-import sys
+import os
 from pathlib import Path
 
-SCRIPT = Path(__file__).resolve().parents[3] / "scripts" / "gen_public_surface.py"
+import forks
+
+ROOT = Path(__file__).resolve().parents[3]
 
 
 def test_the_code_has_every_interface_on_the_list() -> None:
     """In a process of its own: the script starts services to list their metrics, and they configure logging."""
-    done = subprocess.run([sys.executable, SCRIPT, "--check"], capture_output=True, text=True, timeout=110, check=False)
-    assert done.returncode == 0, done.stderr
+    done = forks.run(
+        forks.SERVICES, "scripts.gen_public_surface:main", ["--check"], {**os.environ, "PYTHONPATH": str(ROOT)}
+    )
+    assert done.code == 0, done.errors

@@ -14,8 +14,6 @@ from dev_process import dev
 from flotta import Client
 from web_answers import body, web_answers
 
-OLD, NEW = (rsa.generate_private_key(65537, 2048) for _ in range(2))
-
 
 def key_set(key: rsa.RSAPrivateKey, kid: str) -> str:
     return json.dumps({"keys": [{**jwt.algorithms.RSAAlgorithm.to_jwk(key.public_key(), as_dict=True), "kid": kid}]})
@@ -26,9 +24,10 @@ def token(key: rsa.RSAPrivateKey, kid: str) -> str:
 
 
 def test_no_program_notices_that_keys_come_late_or_are_renewed(tmp_path: Path) -> None:
+    old, new = (rsa.generate_private_key(65537, 2048) for _ in range(2))
     with (
         web_answers(body("", "503 Not Yet")) as server,
-        dev(tmp_path / "data", FLOTTA_DEV_TOKEN_KEYS_URL=server.url) as run,
+        dev(tmp_path / "data", "--shards", "1", FLOTTA_DEV_TOKEN_KEYS_URL=server.url) as run,
     ):
         run.announced()
         where = run.endpoints()
@@ -40,7 +39,7 @@ def test_no_program_notices_that_keys_come_late_or_are_renewed(tmp_path: Path) -
             credential = run.cli("credential", *words)
             assert credential.returncode == 0, credential.stderr
 
-        shown = [token(OLD, "old")]
+        shown = [token(old, "old")]
 
         def looks_at_nodes() -> httpx.Response:
             headers = {"Authorization": f"Bearer {shown[0]}"}
@@ -49,12 +48,12 @@ def test_no_program_notices_that_keys_come_late_or_are_renewed(tmp_path: Path) -
         answer = looks_at_nodes()
         assert (answer.status_code, answer.headers["retry-after"]) == (503, "1"), "nobody can say that it is bad"
         with Client(where["gateway"], token=lambda: shown[0], timeout_ms=30_000) as client:
-            late = threading.Timer(0.5, setattr, (server, "answer", body(key_set(OLD, "old"))))
+            late = threading.Timer(0.5, setattr, (server, "answer", body(key_set(old, "old"))))
             late.start()
             client.put("early", b"1")
             late.join()
-            server.answer = body(key_set(NEW, "new"))
-            shown[0] = token(NEW, "new")
+            server.answer = body(key_set(new, "new"))
+            shown[0] = token(new, "new")
             for number in range(100):
                 client.put(f"renewed {number}", b"1")
         assert looks_at_nodes().status_code == 200

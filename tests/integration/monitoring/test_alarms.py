@@ -204,6 +204,7 @@ def evaluate(folder: Path, every: str, tests: Sequence[Mapping[str, Any]]) -> No
     promtool("test", "rules", file)
 
 
+@pytest.mark.system
 def test_every_alarm_says_how_urgent_it_is_and_what_to_do() -> None:
     promtool("check", "rules", RULES)
     for name, rule in ALARMS.items():
@@ -232,6 +233,7 @@ def test_the_named_commands_and_pages_exist() -> None:
     assert all((ROOT / page).is_file() for page in re.findall(r"docs/[a-z-]+\.md", text))
 
 
+@pytest.mark.system
 def test_every_alarm_fires(tmp_path: Path) -> None:
     assert {one.alarm for one in FIRES} == set(ALARMS)
     tests = []
@@ -311,6 +313,7 @@ def upgrade() -> dict[str, Callable[[int], float | None]]:
     return series
 
 
+@pytest.mark.system
 def test_a_rolling_upgrade_fires_no_alarm(tmp_path: Path) -> None:
     series = [
         {"series": name, "values": " ".join("stale" if (one := value(n)) is None else f"{one:g}" for n in range(HOUR))}
@@ -337,6 +340,7 @@ def test_a_rolling_upgrade_fires_no_alarm(tmp_path: Path) -> None:
     evaluate(tmp_path, "15s", [{"interval": "15s", "input_series": series, "promql_expr_test": tests}])
 
 
+@pytest.mark.system
 def test_a_broken_rule_is_found(tmp_path: Path) -> None:
     broken = tmp_path / "broken.yml"
     broken.write_text(RULES.read_text("utf-8").replace("max by (kind) (", "max by (kind) ((", 1))

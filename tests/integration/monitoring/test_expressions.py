@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any, Final
 
 import httpx
+import pytest
 import yaml
 from whole_cluster import WholeCluster, running, until
 
@@ -114,6 +115,7 @@ def selectors(expression: str) -> Iterator[tuple[str, str, set[str]]]:
         yield name, name + labels, set(LABEL.findall(re.sub(r'"[^"]*"', "", labels)))
 
 
+@pytest.mark.system
 async def test_metrics_and_labels_exist_in_a_running_cluster(tmp_path: Path) -> None:
     listed = listed_labels()
     async with running(tmp_path, nodes=1, backup_dir=None) as cluster:
@@ -131,7 +133,8 @@ async def test_metrics_and_labels_exist_in_a_running_cluster(tmp_path: Path) -> 
             nodes = await prometheus.value('max(flotta_coordinator_nodes{status="ALIVE"})')
             assert [found["value"][1] for found in (*shards, *nodes)] == ["2", "1"]
             served = set(await prometheus.get("/api/v1/metadata"))
-            for expression in [*of_alarms(), *of_dashboard()]:
+            dashboard = of_dashboard()
+            for expression in [*of_alarms(), *dashboard]:
                 known, all_there = {"le"}, True
                 for name, selector, labels in selectors(expression):
                     series = await prometheus.series(name)
@@ -143,7 +146,7 @@ async def test_metrics_and_labels_exist_in_a_running_cluster(tmp_path: Path) -> 
                     all_there = all_there and bool(await prometheus.series(selector))
                 grouped = {label.strip() for labels in GROUPED.findall(expression) for label in labels.split(",")}
                 assert grouped <= known or "ALERTS" in expression, expression
-                if expression in of_dashboard() and all_there and "ALERTS{" not in expression:
+                if expression in dashboard and all_there and "ALERTS{" not in expression:
                     assert await prometheus.value(expression), expression
             groups = (await prometheus.get("/api/v1/rules"))["groups"]
             assert [rule["lastError"] for group in groups for rule in group["rules"] if "lastError" in rule] == []

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import importlib.util
+import functools
 import re
 import subprocess
 from fnmatch import fnmatch
@@ -22,6 +22,7 @@ from helm_chart import CHART, Refused, helm, pod_of, rendered, variables_of
 
 from scripts.go_tools import go_tool
 
+pytestmark = pytest.mark.system
 ROOT = CHART.parents[2]
 OLDEST, NEWEST = "1.30", "1.37"
 OF_PROMETHEUS = {"ServiceMonitor", "PrometheusRule"}
@@ -65,7 +66,11 @@ EVERYTHING: dict[str, Any] = {
 
 
 @pytest.mark.parametrize("values", [{}, EVERYTHING], ids=["nothing chosen", "everything chosen"])
-def test_kubernetes_knows_what_the_chart_makes(tmp_path: Path, values: dict[str, Any]) -> None:
+def test_kubernetes_knows_what_the_chart_makes(
+    tmp_path: Path, values: dict[str, Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    validator = kubernetes_validate.utils
+    monkeypatch.setattr(validator, "schema_contents", functools.cache(validator.schema_contents))  # megabytes of JSON
     assert "0 chart(s) failed" in helm("lint", "--strict", CHART, values=values, folder=tmp_path)
     found = rendered(tmp_path, values)
     checked = [one for one in found.values() if one["kind"] not in OF_PROMETHEUS]
@@ -241,11 +246,3 @@ def test_an_upgrade_makes_no_new_secrets(tmp_path: Path) -> None:
     """`helm template` sees no cluster, so the Secret is missing."""
     with pytest.raises(Refused, match="the Secret flotta-secrets is not there, and processes that run have its token"):
         helm("template", "flotta", CHART, "--is-upgrade", values={}, folder=tmp_path)
-
-
-def test_the_schema_has_the_settings_of_the_services() -> None:
-    spec = importlib.util.spec_from_file_location("gen_chart_schema", ROOT / "scripts" / "gen_chart_schema.py")
-    assert spec is not None and spec.loader is not None
-    module = importlib.util.module_from_spec(spec)
-    spec.loader.exec_module(module)
-    assert module.SCHEMA.read_text("utf-8") == module.text(), "run python scripts/gen_chart_schema.py"

@@ -7,10 +7,12 @@ from __future__ import annotations
 
 import os
 import re
+import shlex
 import subprocess
 import sys
 from pathlib import Path
 
+import forks
 import pytest
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -27,7 +29,7 @@ def commands() -> str:
     return "".join(line for line in "".join(blocks).splitlines(keepends=True) if not line.startswith("systemctl "))
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="the page is for root")
+@pytest.mark.system
 def test_the_page_installs_services_that_systemd_and_they_themselves_accept(tmp_path: Path) -> None:
     script = f"""
         set -e
@@ -35,7 +37,7 @@ def test_the_page_installs_services_that_systemd_and_they_themselves_accept(tmp_
         mkdir {tmp_path}/upper {tmp_path}/work
         mount -t overlay -o lowerdir=/etc,upperdir={tmp_path}/upper,workdir={tmp_path}/work none /etc
         mount -t tmpfs none /opt
-        ln -s {Path(sys.executable).parent.parent} /opt/flotta
+        ln -s {shlex.quote(sys.prefix)} /opt/flotta
         {{ {commands()} }} >/dev/null
         cd /etc/systemd/system
         systemd-analyze verify ./flotta-*.service
@@ -66,8 +68,7 @@ def test_each_service_may_write_where_its_settings_say() -> None:
 def test_a_wrong_setting_ends_a_service_with_the_code_after_which_systemd_starts_it_no_more(tmp_path: Path) -> None:
     file = tmp_path / "gateway.toml"
     file.write_text((UNITS / "gateway.toml").read_text().replace("coordinators", "cordinators"))
-    command = [Path(sys.executable).with_name("flotta-gateway"), "--config", file]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
-    assert "unknown key 'cordinators'; did you mean 'coordinators'?" in done.stderr
+    done = forks.run(forks.SERVICES, forks.EXECUTABLES["flotta-gateway"], ["--config", str(file)], os.environ)
+    assert "unknown key 'cordinators'; did you mean 'coordinators'?" in done.errors
     common = (UNITS / "flotta-.service.d" / "common.conf").read_text()
-    assert f"\nRestartPreventExitStatus={done.returncode}\n" in common
+    assert f"\nRestartPreventExitStatus={done.code}\n" in common

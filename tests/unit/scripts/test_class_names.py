@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import ast
+import re
 from collections import defaultdict
 from pathlib import Path
 
@@ -28,9 +28,8 @@ def test_no_two_classes_have_the_same_name() -> None:
     for folder in FOLDERS:
         for path in sorted((ROOT / folder).rglob("*.py")):
             if not set(GENERATED) & set(path.parts):
-                for node in ast.parse(path.read_text("utf-8")).body:
-                    if isinstance(node, ast.ClassDef):
-                        files[node.name].append(str(path.relative_to(ROOT)))
+                for name in re.findall(r"^class (\w+)[(\[:]", path.read_text("utf-8"), re.MULTILINE):
+                    files[name].append(str(path.relative_to(ROOT)))
     assert len(files) > 1000
     shared = {name: paths for name, paths in files.items() if len(paths) > 1}
     allowed = {name for names in SHARED_NAMES for name in names.split()}

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import sys
 from pathlib import Path
 
 import pytest
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[3]))
 from scripts import dev
-from version import version
+
+VERSION, NATIVE_VERSION = "1.2.3+s0000000a", "1.2.3+s0000000b"
 
 
 @pytest.fixture
@@ -18,9 +17,11 @@ def done(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list[str]:
     results: list[str] = []
     packages = tmp_path / "dist" / "wheels"
     packages.mkdir(parents=True)
-    (packages / f"flotta-{version()}-py3-none-any.whl").touch()
-    (packages / f"flotta_native-{dev.native_version()}-cp311-abi3-linux_x86_64.whl").touch()
+    (packages / f"flotta-{VERSION}-py3-none-any.whl").touch()
+    (packages / f"flotta_native-{NATIVE_VERSION}-cp311-abi3-linux_x86_64.whl").touch()
     (packages / "pip-26.0-py3-none-any.whl").touch()
+    monkeypatch.setattr(dev, "version", lambda: VERSION)
+    monkeypatch.setattr(dev, "native_version", lambda: NATIVE_VERSION)
     monkeypatch.setattr(dev, "ROOT", tmp_path)
     monkeypatch.setattr(dev, "PACKAGES", packages)
     monkeypatch.setattr(dev, "PACKAGES_STAMP", tmp_path / ".packages")
@@ -41,7 +42,7 @@ def test_packages_of_these_sources_are_installed_once(done: list[str]) -> None:
 
 def test_packages_of_other_sources_are_left_alone(done: list[str], tmp_path: Path) -> None:
     (package,) = (tmp_path / "dist" / "wheels").glob("flotta-*.whl")
-    package.rename(package.with_name("flotta-0.2.0+s00000000-py3-none-any.whl"))
+    package.rename(package.with_name("flotta-1.2.3+s00000000-py3-none-any.whl"))
     dev.get_ready()
     assert done == ["tools", "build"]
 

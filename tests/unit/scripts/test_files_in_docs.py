@@ -6,7 +6,18 @@ import re
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[3]
-SOURCES = ("bench", "clients", "libs", "native", "proto", "scripts", "services", "tests")
+SOURCES = (
+    "bench",
+    "clients",
+    "libs",
+    "native/fuzz",
+    "native/src",
+    "native/tests",
+    "proto",
+    "scripts",
+    "services",
+    "tests",
+)
 
 
 def test_every_source_file_that_the_manual_names_is_there() -> None:
