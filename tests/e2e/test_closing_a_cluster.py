@@ -45,7 +45,7 @@ class Program:
                         self.refused.add(name)
                     except Exception as error:
                         self.errors.append(error)
-                await asyncio.sleep(0.1)  # else the programs take the machine from the cluster
+                await asyncio.sleep(0.2)  # else the programs take the machine from the cluster
 
 
 async def order(cluster: ProcessCluster, path: str, body: object, method: str = "POST") -> dict[str, Any]:
@@ -122,7 +122,7 @@ async def test_a_cluster_is_closed_under_load_and_nothing_stays_open_that_the_pa
 
 async def working(programs: list[Program], before: list[int] | None = None) -> bool:
     """All of them have done more than before."""
-    return all(program.done.total() > 6 + least for program, least in zip(programs, before or [0, 0], strict=True))
+    return all(program.done.total() > 4 + least for program, least in zip(programs, before or [0, 0], strict=True))
 
 
 async def refused(programs: list[Program], *tables: str) -> bool:

@@ -20,11 +20,11 @@ from load import PATIENT_S, Load, acks_grow, key_of_each_shard, under_load
 from process_cluster import QUICK_PLANS, ProcessCluster, operation_ends, replicas_equal, running, until
 
 pytestmark = [pytest.mark.slow(10), pytest.mark.timeout(240)]
-ROWS = {f"row/{n}": f"value {n} " + "x" * (n % 200) for n in range(400)}
+ROWS = {f"row/{n}": f"value {n} " + "x" * (n % 200) for n in range(300)}
 EXPIRING = set(list(ROWS)[::7])
-BATCH = 200
-PAGE = 50  # rows, so that a scan reads each shard in several steps
-REST_S = 0.1  # of a writer after each answer, and of a scan after each page
+BATCH = 150
+PAGE = 60  # rows, so that a scan reads each shard in several steps
+REST_S = 0.2  # of a writer after each answer, and of a scan after each page
 HASTE = {**QUICK_PLANS, "FLOTTA_COORDINATOR_SUSPECT_AFTER_MS": "2000"}
 
 

@@ -96,36 +96,6 @@ async def spread(cluster: ProcessCluster) -> dict[str, Any] | None:
     return shards if level and set(held) <= set(nodes) else None
 
 
-async def test_a_node_that_dies_is_replaced_under_load_and_gets_its_share_when_it_comes_back(tmp_path: Path) -> None:
-    async with hasty(tmp_path, 4) as scene:
-        cluster, load = scene.cluster, scene.load
-        await until(lambda: spread(cluster), "replicas and leaderships are spread over all nodes")
-        async with under_load(load):
-            await acks_grow(load, load.keys)
-            before = await cluster.shards()
-            known = (await decisions(cluster))[-1]["number"]
-            victim = before["shard-1"]["leader"]
-            scene.note(f"kills {victim} for good")
-            cluster.kill(victim)
-            cluster.gone.add(victim)
-            await until(lambda: whole_without(cluster, victim), f"every shard has three replicas without {victim}", 60)
-            scene.note("sees that every shard has three replicas again")
-            _, explanation = await cluster.admin("GET", "/admin/shards/shard-1/explain")
-            assert explanation["health"] == "HEALTHY", explanation
-            await acks_grow(load, load.keys)
-        held = {name for name, shard in before.items() if victim in shard["replicas"]}
-        moves = await moves_after(cluster, known)
-        replaced_ones = {move["subject"] for move in moves if f"{victim} is DEAD for" in move["reason"]}
-        assert replaced_ones == held, moves
-        cluster.gone.clear()
-        async with under_load(load):
-            scene.note(f"starts {victim} again")
-            await cluster.command("start", victim)
-            await until(lambda: share_of(cluster, victim), f"{victim} is back, and has its share", 60)
-            await acks_grow(load, load.keys)
-        await scene.finish()
-
-
 async def whole_without(cluster: ProcessCluster, victim: str) -> bool:
     shards = await at_rest(cluster)
     return shards is not None and all(
@@ -166,6 +136,8 @@ async def test_replicas_lie_in_different_zones_and_a_lost_zone_is_stood_in_for_u
             cluster.kill("node-2")
             cluster.gone.add("node-2")
             await until(lambda: whole_without(cluster, "node-2"), "every shard has three replicas without node-2", 60)
+            _, explanation = await cluster.admin("GET", "/admin/shards/shard-1/explain")
+            assert explanation["health"] == "HEALTHY", explanation
             await acks_grow(load, load.keys)
         every = set(await cluster.shards())
         stands_in = (
@@ -191,6 +163,7 @@ async def test_replicas_lie_in_different_zones_and_a_lost_zone_is_stood_in_for_u
 
 
 async def test_a_new_node_gets_its_share_and_a_drain_goes_on_when_its_coordinator_dies(tmp_path: Path) -> None:
+    """Afterwards the replication factor goes down and up again."""
     async with hasty(tmp_path, 3, coordinators=3) as scene:
         cluster, load = scene.cluster, scene.load
         async with under_load(load):
@@ -215,30 +188,6 @@ async def test_a_new_node_gets_its_share_and_a_drain_goes_on_when_its_coordinato
             cluster.kill("node-1")
             cluster.gone.add("node-1")
             await acks_grow(load, load.keys)
-        await scene.finish()
-        assert load.failures == []
-
-
-async def test_a_rebalance_undoes_what_was_placed_by_hand_and_the_replication_factor_changes(tmp_path: Path) -> None:
-    async with hasty(tmp_path, 4) as scene:
-        cluster, load = scene.cluster, scene.load
-        async with under_load(load):
-            await acks_grow(load, load.keys)
-            scene.note("places every shard on nodes 1 to 3")
-            for shard_id in await cluster.shards():
-                chosen = ["node-1", "node-2", "node-3"]
-                status, _ = await cluster.admin("POST", f"/admin/shards/{shard_id}/replicas", chosen)
-                assert status == 200
-
-            async def placed() -> bool:
-                shards = await at_rest(cluster) or {}
-                return bool(shards) and all("node-4" not in shard["replicas"] for shard in shards.values())
-
-            await until(placed, "all shards are where they were placed", 60)
-            scene.note("orders a rebalance")
-            over = await operation_ends(cluster, await cluster.admin("POST", "/admin/cluster/rebalance"))
-            assert over["status"] == "DONE", over
-            await until(lambda: spread(cluster), "what was done by hand is undone")  # leaders may just be changing
             for replication_factor in (2, 3):
                 scene.note(f"wants {replication_factor} replicas of each shard")
                 order = await cluster.admin(

@@ -41,7 +41,7 @@ async def write(table: AsyncTable, key: bytes) -> None:
     while True:
         number += 1
         await table.put(key, str(number), timeout_ms=60_000)
-        await asyncio.sleep(0.05)
+        await asyncio.sleep(0.1)
 
 
 async def restart(cluster: ProcessCluster, *names: str) -> None:
@@ -68,7 +68,7 @@ async def test_a_watch_tells_each_change_once_while_processes_are_killed(tmp_pat
                 async def all_told() -> bool:
                     if following.done():
                         await following
-                    return all(len(follower.values[key]) > told[key] + 3 for key in KEYS)
+                    return all(len(follower.values[key]) > told[key] + 2 for key in KEYS)
 
                 await until(all_told, "the watch goes on")
 

@@ -40,7 +40,7 @@ class Writers:
                 self.acknowledged[number] += 1
             except flotta.FlottaError as error:
                 self.refused.append(repr(error))
-            await asyncio.sleep(0.2)
+            await asyncio.sleep(0.3)
 
     @asynccontextmanager
     async def at_work(self) -> AsyncIterator[None]:

@@ -19,10 +19,10 @@ from random import Random
 from typing import Any
 
 from bank_functions import registry
-from bank_ledger import NAMES, PAUSE_S, START
+from bank_ledger import NAMES, PAUSE_S, SECONDS, START
 from flotta_embedded import AsyncDatabase, CommandError, CommandTxn, DatabaseError, OutcomeUnknown
 
-CUSTOMERS = 16
+CUSTOMERS = 16 if SECONDS else 4
 NODES = "abc"
 
 

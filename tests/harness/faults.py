@@ -111,12 +111,13 @@ class WallClock:
             "PYTHONPATH": str(self._customize),
             "TEST_PRELOAD": str(library),
             "FAKETIME_TIMESTAMP_FILE": str(self._file),
-            "FAKETIME_NO_CACHE": "1",
+            "FAKETIME_CACHE_DURATION": "0",  # the file is read once a second, not for every look at the clock
+            "NO_FAKE_STAT": "1",
             "FAKETIME_DONT_FAKE_MONOTONIC": "1",
         }
 
     def set(self, offset: str) -> None:
-        """`+1d`, `-2h`: how far it is from the true time, from now on."""
+        """`+1d`, `-2h`: how far it is from the true time, from the next second on."""
         new = self._file.with_suffix(".new")
         new.write_text(offset + "\n")
         new.replace(self._file)

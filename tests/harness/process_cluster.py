@@ -290,7 +290,7 @@ def _has_threads(pid: int) -> bool:
 async def _run_script(words: Sequence[str], environment: Mapping[str, str], group: int | None) -> tuple[bool, str]:
     """Like `nursery.run_script`, in a new interpreter."""
     process = await asyncio.create_subprocess_exec(
-        *(*in_group(group), sys.executable, nursery.SCRIPT, *words),
+        *(*in_group(group), sys.executable, str(nursery.SCRIPT), *words),
         env=environment,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,

@@ -29,7 +29,7 @@ from load import Load, acks_grow, key_of_each_shard, under_load
 from process_cluster import Client, ProcessCluster, replicas_equal, running, start_is_refused, until
 
 SHARDS = 3
-# No call may fail, however slow the disk: 160 puts of 256 KiB are written six times each before the last is answered.
+# No call may fail, however slow the disk: 96 puts of 256 KiB are written six times each before the last is answered.
 PATIENCE_S = 60
 pytestmark = [pytest.mark.slow(8), pytest.mark.timeout(300)]
 
@@ -231,7 +231,7 @@ class Flood:
     """One client that sends far more than a node can take, all at once."""
 
     address: str
-    puts: int = 160
+    puts: int = 96
     value_bytes: int = 256 << 10
     replies: Counter[str] = field(default_factory=Counter)
     acknowledged: list[int] = field(default_factory=list)

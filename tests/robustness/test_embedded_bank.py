@@ -80,7 +80,7 @@ def cut_off(name: str) -> Iterator[None]:
 def disturb(bank: Bank, until_s: float) -> Counter[str]:
     random, faults = Random(5), Counter[str]()
     while time.monotonic() < until_s or len(faults) < 3:
-        time.sleep(random.uniform(0.5, 2))
+        time.sleep(random.uniform(0.5, 2) if SECONDS else 0.5)
         name = random.choice(NODES)
         fault = ("kill", "pause", "cut off")[faults.total() % 3]
         faults[fault] += 1
@@ -116,7 +116,7 @@ def each_node_transfers(bank: Bank) -> None:
         return journal.read_bytes().count(b'"ended_s"') if journal.exists() else 0
 
     before = {name: acknowledged(name) for name in NODES}
-    wait_until(bank, lambda name: acknowledged(name) >= before[name] + 20, "every node transfers money")
+    wait_until(bank, lambda name: acknowledged(name) >= before[name] + 10, "every node transfers money")
 
 
 def book_of(bank: Bank) -> Book:

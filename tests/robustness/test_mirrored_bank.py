@@ -27,14 +27,14 @@ from bank_customers import by_call, by_transact, customer, each_transfers, fault
 from bank_ledger import NAMES, SECONDS, START, TRANSFER, TRANSFERS, Book, Transfer, check
 from flotta import AsyncClient, AsyncTable, Entry
 from flotta.errors import FlottaError
-from process_cluster import ProcessCluster, running, until
+from process_cluster import QUICK_PLANS, ProcessCluster, running, until
 from site_roads import Road, roads
 
 SEED = int(os.environ.get("BANK_SEED", "7"))
 SITES = ("rome", "paris")
 GATEWAYS = 2  # of each site
 BY_TRANSACT, BY_CALL = (2, 3) if SECONDS else (1, 1)  # customers of each site
-COORDINATORS = 3 if SECONDS else 1
+REPLICAS = 3 if SECONDS else 1  # coordinators and nodes of each site; test_bank.py has fail-over within a site
 FAULTS = ("kill", "pause", "cut off", "kill a site", *(("kill", "cut off") if SECONDS else ()))
 FAULT_MAX_S = 1 if SECONDS else 0.4  # a process stays dead for up to this long; pauses and cuts last longer
 STAYS_S = (5, 20)  # so long the bank stays at a site, at least and at most
@@ -82,12 +82,16 @@ async def two_sites(folder: Path) -> AsyncIterator[tuple[Site, Site]]:
         sites = []
         for name in SITES:
             settings = {
+                **QUICK_PLANS,
+                "FLOTTA_COORDINATOR_TABLE_REPLICAS": str(REPLICAS),
                 "FLOTTA_STORAGE_FUNCTIONS": "bank_functions",  # beside nursery.py, from which the nodes come
                 "FLOTTA_GATEWAY_MIRROR_SOURCE": ",".join(road.address for road in ways[name]),
                 "FLOTTA_GATEWAY_MIRROR_TABLES": "bank",
             }
             cluster = await stack.enter_async_context(
-                running(folder / name, coordinators=COORDINATORS, shards=1, gateways=GATEWAYS, settings=settings)
+                running(
+                    folder / name, coordinators=REPLICAS, nodes=REPLICAS, shards=1, gateways=GATEWAYS, settings=settings
+                )
             )
             addresses = [cluster.gateway_address(number + 1) for number in range(GATEWAYS)]
             client = await stack.enter_async_context(AsyncClient(*addresses, timeout_ms=10_000))

@@ -1,7 +1,7 @@
 """Hostile clients on a gateway of a real cluster: a quiet client is answered, memory stays bounded, the log says so.
 
 Small sizes, a few seconds each: `make overload` runs every attack in full. What a quiet client's calls took is printed
-and not judged.
+and not judged. tests/unit/native has each kind of flood against the server alone.
 """
 
 from __future__ import annotations
@@ -19,9 +19,7 @@ LOG_LINES_MAX = 16
 MOST_S = 90  # each attack ends when the log tells of it; a busy machine needs longer for as much
 FLOODS = {
     "flood": "calls wait: a client sends more than is served",
-    "gzip-bomb": "calls are refused: their messages are too large, compressed or not",
     "pings": "a client floods its connection with frames that carry nothing",
-    "rapid-reset": "a client opens calls and resets them, over and over",
 }
 """What is cut or slowed down at once, and the line in the log."""
 GIVEN_UP = {"a client leaves its requests unfinished", "a client does not read its reply"}
@@ -38,9 +36,9 @@ def held(outcome: Outcome, fresh: Held) -> list[str]:
 
 
 async def test_floods_are_cut_and_who_stands_still_is_given_up_and_both_are_told_of(tmp_path: Path) -> None:
-    """Floods one after the other. Then 10,000 calls without a message, half frames, half messages, replies that nobody
-    reads: all at the same time, until the server has had enough."""
-    standing = [BY_NAME[name] for name in ("half-frame", "half-message", "gives-no-window", "reads-nothing")]
+    """Floods one after the other. Then 10,000 calls without a message, half frames, replies that nobody reads:
+    all at the same time, until the server has had enough."""
+    standing = [BY_NAME[name] for name in ("half-frame", "gives-no-window", "reads-nothing")]
     outcomes: list[Outcome] = []
     async with running(tmp_path, coordinators=1, nodes=1, shards=1, gateways=1, transport="native") as cluster:
         besieged = Siege(cluster, "gateway", cluster.gateway_address(), pause_s=0.2)

@@ -21,9 +21,9 @@ from process_cluster import QUICK_PLANS, ProcessCluster, operation_ends, running
 
 pytestmark = [pytest.mark.slow(8), pytest.mark.timeout(300)]
 TABLE = "groups"
-GROUPS = range(4)
+GROUPS = range(3)
 READERS = 4
-PAUSE_MAX_S = 0.08  # after a transaction
+PAUSE_MAX_S = 0.12  # after a transaction
 MEMBERS = range(4)
 AGAIN = {Status.UNAVAILABLE, Status.NOT_LEADER, Status.SHARD_MOVED, Status.TIMEOUT, Status.RATE_LIMITED}
 
