@@ -62,7 +62,10 @@ async def disturb(cluster: ProcessCluster, book: Book) -> None:
             status, _ = await cluster.admin("POST", f"/admin/shards/{shard['id']}/move", body)
             fault = fault if status < 300 else "refused"
         book.faults[fault] = book.faults.get(fault, 0) + 1
-        await (asyncio.sleep(random.uniform(0.5, 2)) if SECONDS else each_transfers(book, "t", "c"))
+        if SECONDS or "split or merge" in book.faults:  # calls without a key need a table with one shard
+            await asyncio.sleep(random.uniform(0.5, 2))
+        else:
+            await each_transfers(book, "t", "c")
 
 
 async def has_all(watcher: BankWatcher, rows: dict[bytes, bytes], following: asyncio.Task[None]) -> bool:
