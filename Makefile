@@ -10,8 +10,9 @@ PYTHON := $(VENV)/bin/python
 CLUSTER := $(PYTHON) scripts/local_cluster.py
 # Where it is set, every process compiles all sources anew: half of what its start costs.
 unexport PYTHONDONTWRITEBYTECODE
-# Tests wait a good deal: three workers more than there are cores.
-SIDE_BY_SIDE = --numprocesses $(or $(WORKERS),$$(python3 -c 'import os; print(3 + len(os.sched_getaffinity(0)))')) --no-loadscope-reorder
+# Tests wait a good deal, so there are more workers than cores. Each worker costs the CPU time to import all tests.
+EXTRA_WORKERS := 3
+SIDE_BY_SIDE = --numprocesses $(or $(WORKERS),$$(($$(nproc) + $(EXTRA_WORKERS)))) --no-loadscope-reorder
 SLOWEST := --durations 15 --durations-min 5
 COLLECT := $(PYTHON) -m pytest --collect-only --quiet --quiet
 
@@ -34,6 +35,7 @@ up: setup build run-cluster bootstrap-cluster smoke-test ## build, start and boo
 stop: ## stop the local cluster; data stays
 	@python3 scripts/local_cluster.py stop
 
+test-quick: EXTRA_WORKERS := 1
 test-quick: build ## the tests that start no cluster and are not slow
 	$(PYTHON) -m pytest $(SIDE_BY_SIDE) -m "not slow and not system" tests/unit tests/transcripts tests/in_process tests/releases
 

@@ -35,7 +35,7 @@ want etcd etcd-server
 want redis-server redis-server
 want h2load nghttp2-client
 want promtool prometheus
-want chromium chromium
+want chromium-headless-shell chromium-headless-shell
 want systemd-analyze systemd
 want systemd-nspawn systemd-container
 if [ ${#packages[@]} -gt 0 ]; then

@@ -9,7 +9,7 @@ slow is no failure, and what fresh examples find is not for whoever changes some
 
 import gc
 import os
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from typing import Any
 
 import hypothesis
@@ -21,11 +21,8 @@ pytest_plugins = ["cpu_times", "system_marker"]
 for name, the_same in (("same", True), ("fresh", False)):
     slow = (hypothesis.HealthCheck.too_slow,)
     examples = 50 if the_same else 100
-    # The explain phase traces. CPython 3.11 loops for ever under a tracer once an asynchronous exception was withdrawn,
-    # which the tests of functions' time limits do.
-    phases = set(hypothesis.Phase) - {hypothesis.Phase.explain}
     hypothesis.settings.register_profile(
-        name, phases=phases, max_examples=examples, deadline=None, derandomize=the_same, suppress_health_check=slow
+        name, max_examples=examples, deadline=None, derandomize=the_same, suppress_health_check=slow
     )
 hypothesis.settings.load_profile(os.environ.get("PROPERTIES", "same"))
 
@@ -58,12 +55,17 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     items.sort(key=_seconds, reverse=True)  # side by side, the longest begin first
 
 
-def pytest_collection_finish() -> None:
-    """All modules and tests live to the end. That the collector looked at them again and again took an eighth of the
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Modules and tests live to the end, so the garbage collector need not look at them: that costs an eighth of the
     time."""
-    gc.collect()
-    gc.freeze()
-    gc.set_threshold(50_000, 20, 20)
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.set_threshold(50_000, 20, 20)
+        gc.enable()
 
 
 @pytest.hookimpl(optionalhook=True)

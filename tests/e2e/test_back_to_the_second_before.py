@@ -19,8 +19,7 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import rsa
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from flotta import AsyncClient, Entry, FlottaError, PermissionDeniedError, Put
-from process_cluster import ProcessCluster, running, until
-from test_backup_restore import ended
+from process_cluster import ProcessCluster, operation_ends, running, until
 
 pytestmark = [pytest.mark.slow(25), pytest.mark.timeout(400)]
 CATALOG = {f"article:{n}": f"price {n}" for n in range(500)}
@@ -99,7 +98,9 @@ async def let_in(cluster: ProcessCluster) -> None:
 
 
 async def restored(cluster: ProcessCluster, **order: Any) -> None:
-    over = await ended(cluster, await cluster.admin("POST", "/admin/restores", {"directory": "archive", **order}))
+    over = await operation_ends(
+        cluster, await cluster.admin("POST", "/admin/restores", {"directory": "archive", **order})
+    )
     assert over["status"] == "DONE", over
 
 
@@ -129,7 +130,7 @@ async def test_programs_live_through_a_dropped_table_and_the_loss_of_all_disks(t
         async with asyncio.TaskGroup() as tasks:
             working = [tasks.create_task(one.run()) for one in (*shoppers, *sellers)]
             await all_write(sellers)
-            over = await ended(cluster, await cluster.admin("POST", "/admin/backups", {"directory": "noon"}))
+            over = await operation_ends(cluster, await cluster.admin("POST", "/admin/backups", {"directory": "noon"}))
             assert over["status"] == "DONE", over
 
             before_ms = await archived(cluster, now_ms())

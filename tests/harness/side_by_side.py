@@ -2,7 +2,7 @@
 
 Told by the names of tests, all that the process that deals them out knows. A file goes together, because its tests may
 share what takes long to make; where each test starts a cluster of its own, each goes alone. The conformance tests
-share a cluster.
+share a cluster, and those of the console a browser.
 
 Each worker is given tests of its own kind for as long as there are any: one those that compute, one those that mostly
 wait, and the others those that start processes and keep them busy. All of one kind at once would keep the cores too
@@ -28,20 +28,20 @@ TOGETHER = (
     "tests/integration/dev/test_dev_mode.py",
     "tests/integration/dev/test_primatomic_locks.py",
 )
-CONFORMANCE = "tests/conformance/"
+FOLDERS = ("tests/conformance/", "tests/console/")
 COMPUTE = ("tests/unit/", "tests/simulation/", "tests/releases/", "tests/transcripts/", "tests/in_process/")
 WAIT = ("tests/integration/",)
 WORK = ("tests/e2e/", "tests/robustness/", "tests/conformance/", "tests/faces/")
 KINDS = (COMPUTE, WORK, WAIT, WORK)
 """Of the workers, in turn."""
-OWN_CLUSTER = CONFORMANCE + "test_conformance_empty_cluster.py"
+OWN_CLUSTER = ("tests/conformance/test_conformance_empty_cluster.py", "tests/conformance/test_conformance_go.py")
 
 
 def group_of(test: str) -> str:
     """Of a test, by its id."""
     path = test.partition("::")[0]
-    if path.startswith(CONFORMANCE) and path != OWN_CLUSTER:
-        return CONFORMANCE
+    if path.startswith(FOLDERS) and path not in OWN_CLUSTER:
+        return path.rpartition("/")[0] + "/"
     return test if path.startswith(ALONE) and path not in TOGETHER else path
 
 

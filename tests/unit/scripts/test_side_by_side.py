@@ -12,7 +12,8 @@ from side_by_side import OWN_CLUSTER, group_of, next_group
         ("tests/e2e/test_kvdb_sequences.py::test_a", "tests/e2e/test_kvdb_sequences.py"),
         ("tests/conformance/test_x.py::test_a[native-case3]", "tests/conformance/"),
         ("tests/conformance/test_y.py::test_a[grpcio]", "tests/conformance/"),
-        (f"{OWN_CLUSTER}::test_a", OWN_CLUSTER),
+        ("tests/console/test_x.py::test_a", "tests/console/"),
+        (f"{OWN_CLUSTER[0]}::test_a", OWN_CLUSTER[0]),
     ],
 )
 def test_tests_that_share_something_go_together(test, group):
