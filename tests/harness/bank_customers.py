@@ -39,7 +39,8 @@ async def by_transact(bank: AsyncTable, transfer: Transfer) -> list[int]:
 
 
 async def by_call(bank: AsyncTable, transfer: Transfer) -> list[int]:
-    numbers: list[int] = await bank.call("transfer", transfer.name, transfer.source, transfer.target, transfer.amount)
+    arguments = transfer.name, transfer.source, transfer.target, transfer.amount
+    numbers: list[int] = await bank.call("transfer", *arguments, key=TRANSFERS)  # the table may have several shards
     return numbers
 
 

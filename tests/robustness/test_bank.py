@@ -20,11 +20,21 @@ from bank_ledger import NAMES, SECONDS, START, TRANSFER, TRANSFERS, Book, Transf
 from bank_watcher import BankWatcher
 from flotta import AsyncClient
 from flotta.errors import FlottaError
-from process_cluster import QUICK_PLANS, ProcessCluster, running, until
+from process_cluster import QUICK_PLANS, ProcessCluster, operation_ends, running, until
 
 BY_TRANSACT, BY_CALL = (4, 8) if SECONDS else (2, 3)  # clients
 SETTINGS = {**QUICK_PLANS, "FLOTTA_STORAGE_FUNCTIONS": "bank_functions"}  # beside nursery.py, from which the nodes come
 FAULTS = ("kill", "pause", "hand over", "move", "empty", "split or merge")
+
+
+async def split(cluster: ProcessCluster) -> None:
+    """Split the bank's shard, and wait until that is done."""
+
+    async def accepted() -> tuple[int, Any] | None:
+        answer = await cluster.admin("POST", "/admin/tables/bank/shards", {"num_shards": 2})
+        return answer if answer[0] == 200 else None
+
+    assert (await operation_ends(cluster, await until(accepted, "the split begins")))["status"] == "DONE"
 
 
 async def disturb(cluster: ProcessCluster, book: Book) -> None:
@@ -49,6 +59,8 @@ async def disturb(cluster: ProcessCluster, book: Book) -> None:
             fault = fault if status < 300 else "refused"
             await asyncio.sleep(random.uniform(1, 4) if SECONDS else 0.5)
             await cluster.admin("DELETE", f"/admin/nodes/{victim}/drain")
+        elif fault == "split or merge" and not SECONDS:
+            await split(cluster)
         elif fault == "split or merge":
             body = {"num_shards": 1 if len(table["shards"]) > 1 else 2}
             status, _ = await cluster.admin("POST", "/admin/tables/bank/shards", body)
@@ -62,10 +74,7 @@ async def disturb(cluster: ProcessCluster, book: Book) -> None:
             status, _ = await cluster.admin("POST", f"/admin/shards/{shard['id']}/move", body)
             fault = fault if status < 300 else "refused"
         book.faults[fault] = book.faults.get(fault, 0) + 1
-        if SECONDS or "split or merge" in book.faults:  # calls without a key need a table with one shard
-            await asyncio.sleep(random.uniform(0.5, 2))
-        else:
-            await each_transfers(book, "t", "c")
+        await (asyncio.sleep(random.uniform(0.5, 2)) if SECONDS else each_transfers(book, "t", "c"))
 
 
 async def has_all(watcher: BankWatcher, rows: dict[bytes, bytes], following: asyncio.Task[None]) -> bool:
