@@ -105,3 +105,13 @@ def test_a_new_table_is_waiting_until_the_newest_time_is_after_its_first_full_ba
     assert (waiting(150), waiting(201)) == (["users"], [])
     chains.take_root("t1", Root("full-2", 800, 900), {key: 20})
     assert waiting(850) == []
+
+
+@pytest.mark.parametrize("lose", [Path.unlink, lambda log: log.write_bytes(b"garbage")], ids=["missing", "corrupt"])
+def test_without_lists_of_tables_older_full_backups_do_not_revive_a_dropped_table(archive: MadeArchive, lose) -> None:
+    drop(archive, create(archive, "secrets", "t2", T0 + 1_100))
+    archive.end_round(T0 + 3_000)
+    archive.save(T0 + 3_600_000, T0 + 3_600_200)
+    for log in archive.folder.glob("*.log"):
+        lose(log)
+    assert table_ids(archive, None) == ["t1"]

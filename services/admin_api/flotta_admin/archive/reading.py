@@ -26,6 +26,7 @@ from flotta_admin.core.archive.told_tables import tables_in
 from flotta_admin.core.archive_frames import FrameReader
 from flotta_admin.core.manifest import MANIFEST_BYTES_MAX, Manifest, SavedTable, ShardFile, decode, file_of
 
+UNLISTED_MS: Final = 60_000  # a round lists a new table long before this
 CATALOGS_FROM: Final = 4  # files before a moment that are searched for its tables
 
 
@@ -87,13 +88,15 @@ def tables_at(store: Store, found: Contents, until_ms: int) -> tuple[list[SavedT
     if the archive has nothing from before the moment.
 
     Rounds only sample the list of tables, and a table can be restored as soon as it has a full backup. So the tables
-    of the last catalog are completed by those of the full backups that began after it."""
+    of the last catalog are completed by those of the full backups that began after it. Of these, only the
+    newest count: if catalogs are lost, older full backups may have tables that were dropped since."""
     catalog, current_ms = _last_catalog(store, found, until_ms)
     fulls = [
         full
         for full in sorted(found.fulls.values(), key=lambda full: full.begun_ms)
         if current_ms <= full.begun_ms < until_ms and full.map_version >= catalog.map_version
     ]
+    fulls = [full for full in fulls if full.begun_ms >= fulls[-1].begun_ms - UNLISTED_MS]
     if not catalog.tables and not fulls:
         text = f"the archive in {store.place} has nothing from before {Moment(until_ms)} any more"
         raise PreconditionFailed(f"{text}; choose a later moment")
