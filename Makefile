@@ -12,7 +12,9 @@ CLUSTER := $(PYTHON) scripts/local_cluster.py
 unexport PYTHONDONTWRITEBYTECODE
 # Tests wait a good deal, so there are more workers than cores. Each worker costs the CPU time to import all tests.
 EXTRA_WORKERS := 3
-SIDE_BY_SIDE = --numprocesses $(or $(WORKERS),$$(($$(nproc) + $(EXTRA_WORKERS)))) --no-loadscope-reorder
+DEFAULT_WORKERS = $$(python3 -c 'import os; print(min(16, len(os.sched_getaffinity(0)) + $(EXTRA_WORKERS)))')
+# A worker that crashes ends the run. Replacing it would retry its test, or hang.
+SIDE_BY_SIDE = --numprocesses $(or $(WORKERS),$(DEFAULT_WORKERS)) --no-loadscope-reorder --max-worker-restart 0
 SLOWEST := --durations 15 --durations-min 5
 COLLECT := $(PYTHON) -m pytest --collect-only --quiet --quiet
 
@@ -179,7 +181,7 @@ bank-mirrored: build ## MINUTES=10 SEED=7: transfers at two sites that mirror ea
 bank-embedded: build ## MINUTES=5: transfers in an embedded database whose processes are killed, paused and cut off (needs root)
 	BANK_SECONDS=$$(($(or $(MINUTES),5) * 60)) $(PYTHON) -m pytest -q -s tests/robustness/test_embedded_bank.py
 
-self-care: build ## real clusters under load lose, gain and drain nodes, and have wrong clocks; TRANSPORT=grpcio: over grpcio
+self-care: build ## real clusters under load lose, gain and drain nodes, and have wrong clocks (needs faketime); TRANSPORT=grpcio: over grpcio
 	FLOTTA_TEST_TRANSPORT=$(TRANSPORT) $(PYTHON) -m pytest -q -s tests/e2e/test_self_care.py tests/e2e/test_wrong_clocks.py
 
 overload: build-release ## attacks of every kind on a gateway, beside a quiet client: a table

@@ -25,15 +25,18 @@ Stage = Mapping[str, str]
 """Shell commands that run in parallel, by name. Only the first one's output is shown while they run."""
 
 MAKE = "make --no-print-directory"
+BUILD = f"{MAKE} setup && {MAKE} build"
+PYTHON_TESTS = "Python tests"
 SUITES: Mapping[str, Sequence[Stage]] = {
     "test": (
-        {"build": f"{MAKE} setup build"},
+        {"build": f"scripts/check_tools.sh test && {BUILD}"},
         {"native tests": f"{MAKE} test-native", "lint": f"{MAKE} lint compile-tests"},
-        {"Python tests": f"{MAKE} test-python"},
+        {PYTHON_TESTS: f"{MAKE} test-python"},
     ),
     "test-system": (
-        {"build": f"{MAKE} setup build", "tools": "scripts/setup_test.sh"},
-        {"Python tests": f"{MAKE} test-python-system", "containers": f"{MAKE} compose-test QUICK=1"},
+        {"check": "scripts/check_tools.sh test-system"},
+        {"build": BUILD, "tools": "scripts/setup_test.sh"},
+        {PYTHON_TESTS: f"{MAKE} test-python-system", "containers": f"{MAKE} compose-test QUICK=1"},
     ),
 }
 CARGO_TOTALS = re.compile(r"^test result: \w+\. (.*); finished in ", re.MULTILINE)
@@ -68,7 +71,8 @@ def verdict(suite: str, steps: Sequence[Step], seconds: float) -> tuple[bool, st
     """Whether the run passed, and its line of totals."""
     counts = sum((count_tests(step.output) for step in steps), Counter[str]())
     failed_steps = [f"{step.name} exited with {step.exit_code}" for step in steps if step.exit_code != 0]
-    passed = not failed_steps and counts["passed"] > 0 and not counts["failed"] and not counts["skipped"]
+    pytest_ran = any(count_tests(step.output)["passed"] for step in steps if step.name == PYTHON_TESTS)
+    passed = not failed_steps and pytest_ran and not counts["failed"] and not counts["skipped"]
     totals = ", ".join(f"{counts[outcome]} {outcome}" for outcome in OUTCOMES)
     minutes, rest = divmod(round(seconds), 60)
     line = f"make {suite} {'passed' if passed else 'FAILED'} in {minutes} min {rest} s: {totals}"
@@ -117,6 +121,7 @@ def main() -> int:
     if suite not in SUITES:
         print(f"usage: run_tests.py {'|'.join(SUITES)}", file=sys.stderr)
         return 2
+    os.environ.pop("PYTEST_ADDOPTS", None)  # it could leave out tests, or change the line of totals
     os.environ["PIP_COMPILE"] = "0"  # most installed files are never imported; the others are compiled when they are
     return 0 if run_suite(suite, SUITES[suite]) else 1
 

@@ -3,10 +3,6 @@
 # an S3 store, systemd with its containers, Prometheus, a browser, and what the benchmark measures with and compares with:
 # h2load, etcd, Redis.
 set -euo pipefail
-if [ "$(id -u)" != 0 ]; then
-    echo '`make test-system` needs root, for containers, mounts and firewall rules; `make test` does not' >&2
-    exit 1
-fi
 compile() { # runs in parallel, because it takes longest and needs none of the packages
     "$(dirname "$0")/go_tools.sh" grpcurl helm
     "$(dirname "$0")/go_tools.sh" kube-apiserver weed || {
@@ -31,6 +27,7 @@ want mkfs.ext4 e2fsprogs
 want xfs_io xfsprogs
 want faketime faketime
 want openssl openssl
+want curl curl
 want etcd etcd-server
 want redis-server redis-server
 want h2load nghttp2-client

@@ -26,9 +26,9 @@ def test_the_totals_add_up_cargo_and_pytest():
         (steps(python="== 2 passed, 1 skipped, 1 xfailed in 1.00s ==\n"), "16 passed, 0 failed, 2 skipped"),
         (steps(python=PYTEST + "\x1b[31m== 1 failed in 1.00s\x1b[0m ==\n"), "14 passed, 1 failed, 0 skipped"),
         (steps(cargo=CARGO.replace("0 ignored", "1 ignored")), "34 passed, 0 failed, 2 skipped"),
-        (steps(cargo="", python=""), "0 passed, 0 failed, 0 skipped"),
+        (steps(python=""), "14 passed, 0 failed, 0 skipped"),
     ],
-    ids=["pytest crashed", "failures", "skips", "nested run", "ignored by cargo", "no tests"],
+    ids=["pytest crashed", "failures", "skips", "nested run", "ignored by cargo", "no Python tests"],
 )
 def test_anything_else_fails_the_run(run, end):
     assert verdict("test", run, 5) == (False, f"make test FAILED in 0 min 5 s: {end}")
@@ -38,7 +38,7 @@ def test_a_failed_parallel_step_ends_the_run_and_is_not_retried(tmp_path, capsys
     log = tmp_path / "log"
     append = f">> {shlex.quote(str(log))}"
     stages = [
-        {"tests": f"printf {shlex.quote(PYTEST)}", "lint": f"echo lint {append}; echo unused import; exit 4"},
+        {"Python tests": f"printf {shlex.quote(PYTEST)}", "lint": f"echo lint {append}; echo unused import; exit 4"},
         {"later": f"echo later {append}"},
     ]
     assert not run_suite("test", stages)
