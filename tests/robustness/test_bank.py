@@ -1,7 +1,8 @@
 """A bank while its nodes are killed, paused and emptied, and its shard moves, splits and merges: no transfer is lost,
 done twice or seen half done. Watches tell each transfer once, as a whole.
 
-Each fault happens once. `make bank MINUTES=5` repeats them, under a full load and without waiting for recovery.
+Each fault happens once, and transfers must resume after it. `make bank MINUTES=5` does that under a full load, and then
+repeats the faults without waiting for recovery.
 """
 
 from __future__ import annotations
@@ -27,54 +28,70 @@ SETTINGS = {**QUICK_PLANS, "FLOTTA_STORAGE_FUNCTIONS": "bank_functions"}  # besi
 FAULTS = ("kill", "pause", "hand over", "move", "empty", "split or merge")
 
 
-async def split(cluster: ProcessCluster) -> None:
-    """Split the bank's shard, and wait until that is done."""
+async def reshard(cluster: ProcessCluster, shards: int) -> None:
+    """Split or merge the bank's shards, and wait until that is done."""
 
     async def accepted() -> tuple[int, Any] | None:
-        answer = await cluster.admin("POST", "/admin/tables/bank/shards", {"num_shards": 2})
+        answer = await cluster.admin("POST", "/admin/tables/bank/shards", {"num_shards": shards})
         return answer if answer[0] == 200 else None
 
-    assert (await operation_ends(cluster, await until(accepted, "the split begins")))["status"] == "DONE"
+    operation = await operation_ends(cluster, await until(accepted, f"the change to {shards} shards begins"))
+    assert operation["status"] == "DONE", operation
+
+
+async def cause(cluster: ProcessCluster, fault: str, random: Random) -> bool:
+    """Returns False if the cluster refuses the request, as it may while an earlier one is under way."""
+    _, table = await cluster.admin("GET", "/admin/tables/bank")
+    shard = random.choice(table["shards"])
+    others = [f"node-{n}" for n in range(1, cluster.nodes + 1) if f"node-{n}" not in shard["replicas"]]
+    leader = shard["leader"] or shard["replicas"][0]
+    victim = leader if not SECONDS or random.random() < 0.6 else random.choice(shard["replicas"])
+    if fault == "kill":
+        cluster.kill(victim)
+        await asyncio.sleep(random.uniform(0, 1))
+        await cluster.command("start", victim)
+        return True
+    if fault == "pause":
+        os.kill(cluster.pid(victim), signal.SIGSTOP)
+        await asyncio.sleep(random.uniform(0.5, 3) if SECONDS else 1.2)  # longer than an election timeout
+        os.kill(cluster.pid(victim), signal.SIGCONT)
+        return True
+    if fault == "empty":
+        status, _ = await cluster.admin("POST", f"/admin/nodes/{victim}/drain")
+        await asyncio.sleep(random.uniform(1, 4) if SECONDS else 0.5)
+        await cluster.admin("DELETE", f"/admin/nodes/{victim}/drain")
+    elif fault == "split or merge":
+        body = {"num_shards": 1 if len(table["shards"]) > 1 else 2}
+        status, _ = await cluster.admin("POST", "/admin/tables/bank/shards", body)
+    elif fault == "hand over":
+        to = random.choice([name for name in shard["replicas"] if name != leader])
+        status, _ = await cluster.admin("POST", f"/admin/shards/{shard['id']}/leader", to.encode())
+    elif others:
+        move = {"from_node_id": victim, "to_node_id": others[0]}
+        status, _ = await cluster.admin("POST", f"/admin/shards/{shard['id']}/move", move)
+    else:
+        return False
+    return status < 300
 
 
 async def disturb(cluster: ProcessCluster, book: Book) -> None:
     random = Random(7)
     await each_transfers(book, "t", "c")
     for fault in fault_rounds(FAULTS, random):
-        _, table = await cluster.admin("GET", "/admin/tables/bank")
-        shard = random.choice(table["shards"])
-        others = [f"node-{n}" for n in range(1, cluster.nodes + 1) if f"node-{n}" not in shard["replicas"]]
-        leader = shard["leader"] or shard["replicas"][0]
-        victim = leader if not SECONDS or random.random() < 0.6 else random.choice(shard["replicas"])
-        if fault == "kill":
-            cluster.kill(victim)
-            await asyncio.sleep(random.uniform(0, 1))
-            await cluster.command("start", victim)
-        elif fault == "pause":
-            os.kill(cluster.pid(victim), signal.SIGSTOP)
-            await asyncio.sleep(random.uniform(0.5, 3) if SECONDS else 1.2)  # longer than an election timeout
-            os.kill(cluster.pid(victim), signal.SIGCONT)
-        elif fault == "empty":
-            status, _ = await cluster.admin("POST", f"/admin/nodes/{victim}/drain")
-            fault = fault if status < 300 else "refused"
-            await asyncio.sleep(random.uniform(1, 4) if SECONDS else 0.5)
-            await cluster.admin("DELETE", f"/admin/nodes/{victim}/drain")
-        elif fault == "split or merge" and not SECONDS:
-            await split(cluster)
-        elif fault == "split or merge":
-            body = {"num_shards": 1 if len(table["shards"]) > 1 else 2}
-            status, _ = await cluster.admin("POST", "/admin/tables/bank/shards", body)
-            fault = fault if status < 300 else "refused"
-        elif fault == "hand over":
-            to = random.choice([name for name in shard["replicas"] if name != leader])
-            status, _ = await cluster.admin("POST", f"/admin/shards/{shard['id']}/leader", to.encode())
-            fault = fault if status < 300 else "refused"
-        elif others:
-            body = {"from_node_id": victim, "to_node_id": others[0]}
-            status, _ = await cluster.admin("POST", f"/admin/shards/{shard['id']}/move", body)
-            fault = fault if status < 300 else "refused"
-        book.faults[fault] = book.faults.get(fault, 0) + 1
-        await (asyncio.sleep(random.uniform(0.5, 2)) if SECONDS else each_transfers(book, "t", "c"))
+        if fault in book.faults:  # the later rounds of a campaign
+            outcome = fault if await cause(cluster, fault, random) else "refused"
+            book.faults[outcome] = book.faults.get(outcome, 0) + 1
+            await asyncio.sleep(random.uniform(0.5, 2))
+            continue
+        if fault == "split or merge":
+            await reshard(cluster, 2)
+        else:
+            await until(partial(cause, cluster, fault, random), f"the cluster accepts {fault!r}", 120)
+        book.faults[fault] = 1
+        await each_transfers(book, "t", "c")
+    if not SECONDS:  # a campaign merges in its later rounds
+        await reshard(cluster, 1)
+    await each_transfers(book, "t", "c")
 
 
 async def has_all(watcher: BankWatcher, rows: dict[bytes, bytes], following: asyncio.Task[None]) -> bool:
