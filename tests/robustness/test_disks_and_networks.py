@@ -10,7 +10,6 @@ import asyncio
 import hashlib
 import json
 import os
-import re
 import signal
 import time
 from collections import Counter
@@ -29,8 +28,7 @@ from load import Load, acks_grow, key_of_each_shard, under_load
 from process_cluster import Client, ProcessCluster, replicas_equal, running, start_is_refused, until
 
 SHARDS = 3
-# No call may fail, however slow the disk: 96 puts of 256 KiB are written six times each before the last is answered.
-PATIENCE_S = 60
+PATIENCE_S = 60  # no call may time out, however slow the disk
 pytestmark = [pytest.mark.slow(8), pytest.mark.timeout(300)]
 
 
@@ -231,7 +229,8 @@ class Flood:
     """One client that sends far more than a node can take, all at once."""
 
     address: str
-    puts: int = 96
+    puts: int = 48  # of one wave
+    waves_max: int = 10
     value_bytes: int = 256 << 10
     replies: Counter[str] = field(default_factory=Counter)
     acknowledged: list[int] = field(default_factory=list)
@@ -240,6 +239,7 @@ class Flood:
         return hashlib.sha256(b"%d" % number).digest() * (self.value_bytes // 32)
 
     async def run(self) -> None:
+        """Send waves of puts until one is refused."""
         client = Client(self.address)
 
         async def send(number: int) -> None:
@@ -248,30 +248,29 @@ class Flood:
             if reply.status.code == Status.OK:
                 self.acknowledged.append(number)
 
-        await asyncio.gather(*map(send, range(self.puts)))
+        for wave in range(self.waves_max):
+            await asyncio.gather(*map(send, range(wave * self.puts, (wave + 1) * self.puts)))
+            if self.replies["RATE_LIMITED"]:
+                break
         await client.close()
 
     async def verify(self) -> None:
         client = Client(self.address)
-        for number in self.acknowledged:
+        for number in range(self.replies.total()):
             reply = await client.get(b"flood %d" % number, timeout=PATIENCE_S)
-            assert reply.kv.value == self.value(number), f"acknowledged put {number} reads otherwise"
+            if number in self.acknowledged:
+                assert reply.kv.value == self.value(number), f"acknowledged put {number} reads otherwise"
+            else:
+                assert reply.status.code == Status.NOT_FOUND, f"refused put {number} was written"
         await client.close()
 
 
-def memory_megabytes(cluster: ProcessCluster) -> dict[str, tuple[int, int]]:
-    """process -> (resident memory now, the most it ever was)."""
-    values = {}
-    for name in cluster.members():
-        status = Path(f"/proc/{cluster.pid(name)}/status").read_text()
-        kilobytes = {key: int(value.split()[0]) for key, value in re.findall(r"(VmRSS|VmHWM):\s+(.*)", status)}
-        values[name] = (kilobytes["VmRSS"] >> 10, kilobytes["VmHWM"] >> 10)
-    return values
-
-
-async def test_a_flood_leaves_a_quiet_client_alone_and_memory_bounded(tmp_path: Path) -> None:
-    async with running(tmp_path, coordinators=1, shards=SHARDS, gateways=1) as cluster:
-        flood, quiet = Flood(cluster.gateway_address()), Client(cluster.gateway_address())
+async def test_a_flood_is_refused_above_the_limit_and_leaves_a_quiet_client_alone(tmp_path: Path) -> None:
+    """All clients of a gateway share its limit, so the quiet client uses another one. test_overload.py has a quiet
+    client at the flooded gateway, and measures the memory."""
+    settings = {"FLOTTA_GATEWAY_NODE_BYTES_MAX": "1MiB"}
+    async with running(tmp_path, coordinators=1, shards=1, gateways=2, settings=settings) as cluster:
+        flood, quiet = Flood(cluster.gateway_address(1)), Client(cluster.gateway_address(2))
         flooding, calls, slowest = asyncio.create_task(flood.run()), 0, 0.0
         try:
             while not flooding.done():
@@ -284,12 +283,9 @@ async def test_a_flood_leaves_a_quiet_client_alone_and_memory_bounded(tmp_path: 
                 await asyncio.sleep(0.05)
         finally:
             await flooding
-        memory = memory_megabytes(cluster)
         print(f"{flood.replies}; {calls} quiet calls, the slowest {slowest:.2f} s")
-        print("resident MB, now and at most: " + ", ".join(f"{name} {row}" for name, row in memory.items()))
         assert calls and flood.acknowledged, f"no flood: {calls}, {flood.replies}"
-        assert set(flood.replies) <= {"OK", "RATE_LIMITED"}, flood.replies
-        assert all(most < 1_000 for _, most in memory.values()), memory
+        assert set(flood.replies) == {"OK", "RATE_LIMITED"}, flood.replies
         await flood.verify()
         await replicas_equal(cluster)
         await quiet.close()
