@@ -36,12 +36,13 @@ def test_hello_and_greeting_travel_and_frames_keep_their_order() -> None:
     assert stats.bytes_out == server.hub.stats().bytes_in
 
 
-def test_links_travel_over_unix_sockets(tmp_path: Path) -> None:
+def test_links_travel_over_unix_sockets(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)  # the path of a socket has at most 107 bytes
     with socket.socket(socket.AF_UNIX) as listener:
-        listener.bind(str(tmp_path / "links"))
+        listener.bind("links")
         listener.listen()
         client = End()
-        client.hub.connect(f"unix:{tmp_path}/links", "test", b"", timeout_ms=PATIENCE_MS)
+        client.hub.connect("unix:links", "test", b"", timeout_ms=PATIENCE_MS)
         accepted, _ = listener.accept()
         with accepted:
             accepted.settimeout(PATIENCE_S)

@@ -206,8 +206,11 @@ def test_bad_options_and_addresses_are_named() -> None:
         native.RpcServer(METHODS).start(running.address)
 
 
-def test_unix_sockets_are_served_and_a_leftover_one_is_replaced(tmp_path: Path) -> None:
-    listen = f"unix:{tmp_path}/rpc.sock"
+def test_unix_sockets_are_served_and_a_leftover_one_is_replaced(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)  # the path of a socket has at most 107 bytes
+    listen = "unix:rpc.sock"
     for _ in range(2):
         running = Served(listen=listen)
         # By itself grpcio names the path, percent-encoded, which is no authority to HTTP/2.
@@ -220,7 +223,7 @@ def test_unix_sockets_are_served_and_a_leftover_one_is_replaced(tmp_path: Path) 
         assert not (tmp_path / "rpc.sock").exists()
         # What a killed process leaves behind.
         left = socket.socket(socket.AF_UNIX)
-        left.bind(f"{tmp_path}/rpc.sock")
+        left.bind("rpc.sock")
         left.close()
 
 
