@@ -11,7 +11,7 @@ CLUSTER := $(PYTHON) scripts/local_cluster.py
 # Where it is set, every process compiles all sources anew: half of what its start costs.
 unexport PYTHONDONTWRITEBYTECODE
 # Tests wait a good deal, so there are more workers than cores. Each worker costs the CPU time to import all tests.
-EXTRA_WORKERS := 3
+EXTRA_WORKERS := 4
 DEFAULT_WORKERS = $$(python3 -c 'import os; print(min(16, len(os.sched_getaffinity(0)) + $(EXTRA_WORKERS)))')
 # A worker that crashes ends the run. Replacing it would retry its test, or hang.
 SIDE_BY_SIDE = --numprocesses $(or $(WORKERS),$(DEFAULT_WORKERS)) --no-loadscope-reorder --max-worker-restart 0
@@ -123,6 +123,7 @@ test-python: build ## the Python tests of `make test`; WORKERS=1: one at a time
 	$(PYTHON) -m pytest $(SIDE_BY_SIDE) -m "not system" $(SLOWEST)
 
 # Collected once, so that the workers import only the files with such tests.
+test-python-system: EXTRA_WORKERS := 2
 test-python-system: build ## the Python tests of `make test-system`, once that has installed their programs
 	set -o pipefail; files=$$($(COLLECT) -m system | tee build/collected | grep -o '^tests/.*\.py') || { cat build/collected; exit 1; }; \
 		$(PYTHON) -m pytest $(SIDE_BY_SIDE) -m system $(SLOWEST) $$files

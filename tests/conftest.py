@@ -17,6 +17,7 @@ import pytest
 from flotta_runtime.logging import configure
 
 pytest_plugins = ["cpu_times", "system_marker"]
+MEMORY, MEMORY_BYTES_MIN = "/dev/shm", 4 << 30
 
 for name, the_same in (("same", True), ("fresh", False)):
     slow = (hypothesis.HealthCheck.too_slow,)
@@ -40,9 +41,19 @@ def pytest_configure(config: pytest.Config) -> None:
     has_workers = config.getoption("numprocesses", None) and not hasattr(config, "workerinput")
     if has_workers and "not slow" not in config.getoption("markexpr"):  # a quick run starts no cluster
         process_cluster.NURSERIES.share()
+    if "not system" in config.getoption("markexpr"):
+        _keep_files_in_memory()
     chosen = config.getoption("--transport")
     if chosen in ("native", "grpcio"):
         os.environ["FLOTTA_TRANSPORT"] = chosen
+
+
+def _keep_files_in_memory() -> None:
+    """Saves the time of fsync. Power cuts are tested by the simulators, and by system tests on disks of their own."""
+    if "TMPDIR" not in os.environ and os.access(MEMORY, os.W_OK):
+        space = os.statvfs(MEMORY)
+        if space.f_bavail * space.f_frsize >= MEMORY_BYTES_MIN and not space.f_flag & os.ST_NOEXEC:
+            os.environ.setdefault("PYTEST_DEBUG_TEMPROOT", MEMORY)
 
 
 @pytest.hookimpl(tryfirst=True)

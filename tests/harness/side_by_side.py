@@ -4,9 +4,9 @@ Told by the names of tests, all that the process that deals them out knows. A fi
 share what takes long to make; where each test starts a cluster of its own, each goes alone. The conformance tests
 share a cluster, and those of the console a browser.
 
-Each worker is given tests of its own kind for as long as there are any: one those that compute, one those that mostly
-wait, and the others those that start processes and keep them busy. All of one kind at once would keep the cores too
-busy, or leave them idle.
+Each worker is given tests of its own kind for as long as there are any: those that compute, those that mostly wait, or
+those that start processes and keep them busy. All of one kind at once would keep the cores too busy, or leave them
+idle. What is left of the computing tests comes last, because they are short and keep the cores busy to the end.
 """
 
 from __future__ import annotations
@@ -31,8 +31,8 @@ TOGETHER = (
 FOLDERS = ("tests/conformance/", "tests/console/")
 COMPUTE = ("tests/unit/", "tests/simulation/", "tests/releases/", "tests/transcripts/", "tests/in_process/")
 WAIT = ("tests/integration/",)
-WORK = ("tests/e2e/", "tests/robustness/", "tests/conformance/", "tests/faces/")
-KINDS = (COMPUTE, WORK, WAIT, WORK)
+WORK = ("tests/e2e/", "tests/robustness/", "tests/conformance/", "tests/faces/", "tests/permissions/")
+KINDS = (COMPUTE, WORK, WAIT, WAIT, WORK, WAIT)
 """Of the workers, in turn."""
 OWN_CLUSTER = ("tests/conformance/test_conformance_empty_cluster.py", "tests/conformance/test_conformance_go.py")
 
@@ -46,9 +46,9 @@ def group_of(test: str) -> str:
 
 
 def next_group(groups: Iterable[str], worker: int) -> str:
-    """The first of the kind that a worker is given, else the first."""
-    waiting, kind = list(groups), KINDS[worker % len(KINDS)]
-    return next((group for group in waiting if group.startswith(kind)), waiting[0])
+    """The first of the worker's kind, else the first that does not compute, else the first."""
+    kind = KINDS[worker % len(KINDS)]
+    return min(groups, key=lambda group: (not group.startswith(kind), group.startswith(COMPUTE)))
 
 
 class SideBySide(LoadScopeScheduling):  # type: ignore[misc]

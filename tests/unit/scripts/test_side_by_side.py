@@ -23,5 +23,6 @@ def test_tests_that_share_something_go_together(test, group):
 def test_each_worker_has_its_kind_and_all_help_in_the_end():
     computes, works, waits = "tests/unit/test_a.py", "tests/e2e/test_b.py::test_c", "tests/integration/x/test_d.py"
     for order in ([computes, works, waits], [waits, works, computes]):
-        assert [next_group(order, worker) for worker in range(5)] == [computes, works, waits, works, computes]
+        assert [next_group(order, worker) for worker in range(5)] == [computes, works, waits, waits, works]
+    assert next_group([computes, waits], 1) == waits
     assert [next_group([works], worker) for worker in range(4)] == [works] * 4
