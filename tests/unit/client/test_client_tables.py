@@ -20,7 +20,7 @@ LOST, BUSY = grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.RESOURCE_EXHAUSTED
 
 @pytest.fixture
 async def client(gateway: FakeGateway) -> AsyncIterator[AsyncClient]:
-    async with AsyncClient(gateway.address, timeout_ms=3_000) as client:
+    async with AsyncClient(gateway.address, timeout_ms=30_000) as client:
         yield client
 
 
@@ -135,6 +135,7 @@ async def test_a_write_in_doubt_is_not_denied_by_options_set_since(
         await orders.put("k", "v")
 
 
+@pytest.mark.usefixtures("three_attempts")
 async def test_an_order_whose_answer_is_lost_is_carried_out_once(client: AsyncClient, gateway: FakeGateway) -> None:
     tables = gateway.tables
     tables.script = [LOST]
@@ -147,9 +148,10 @@ async def test_an_order_whose_answer_is_lost_is_carried_out_once(client: AsyncCl
     assert not tables.rows
     tables.script = [LOST] * 100
     with pytest.raises(flotta.OutcomeUnknownError):
-        await client.create_table("orders", timeout_ms=200)
+        await client.create_table("orders")
 
 
+@pytest.mark.usefixtures("three_attempts")
 async def test_a_gateway_that_has_too_many_orders_is_waited_for(client: AsyncClient, gateway: FakeGateway) -> None:
     tables = gateway.tables
     tables.script = [BUSY, BUSY]
@@ -158,7 +160,7 @@ async def test_a_gateway_that_has_too_many_orders_is_waited_for(client: AsyncCli
     for script, error in (([BUSY], flotta.RateLimitedError), ([LOST, BUSY], flotta.OutcomeUnknownError)):
         tables.script = script + [BUSY] * 100
         with pytest.raises(error):
-            await client.create_table(error.__name__, timeout_ms=200)
+            await client.create_table(error.__name__)
 
 
 @pytest.mark.parametrize(

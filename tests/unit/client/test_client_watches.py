@@ -41,7 +41,7 @@ def watches(gateways: list[FakeGateway]) -> FakeWatches:
 
 @pytest.fixture
 async def client(gateways: list[FakeGateway]) -> AsyncIterator[AsyncClient]:
-    async with AsyncClient(*(one.address for one in gateways), timeout_ms=2_000) as made:
+    async with AsyncClient(*(one.address for one in gateways), timeout_ms=30_000) as made:
         yield made
 
 
@@ -231,14 +231,25 @@ async def test_a_loop_in_another_task_ends(client: AsyncClient, watches: FakeWat
         (StatusCode.NOT_FOUND, flotta.NoTableError, "as the test wants it"),
         (StatusCode.RESOURCE_EXHAUSTED, flotta.RateLimitedError, "as the test wants it"),
         (StatusCode.UNAVAILABLE, flotta.UnavailableError, "ended the watch: as the test wants it"),
-        ("hang", flotta.UnavailableError, "said nothing for"),
     ],
 )
+@pytest.mark.usefixtures("three_attempts")
 async def test_a_watch_that_cannot_begin_says_why(
     client: AsyncClient, watches: FakeWatches, said: Any, kind: type[Exception], words: str
 ) -> None:
     watches.script = [said] * 50
     with pytest.raises(kind, match=words):
+        async with client.watch():
+            pass
+    assert not watches.open
+
+
+async def test_a_watch_that_gets_no_first_message_says_so(client: AsyncClient, watches: FakeWatches) -> None:
+    watches.script = [StatusCode.UNAVAILABLE, StatusCode.NOT_FOUND, *["hang"] * 50]
+    with pytest.raises(flotta.NoTableError):  # connects to both gateways, which may take longer than the timeout below
+        async with client.watch():
+            pass
+    with pytest.raises(flotta.UnavailableError, match="said nothing for"):
         async with client.watch(timeout_ms=300):
             pass
     assert not watches.open

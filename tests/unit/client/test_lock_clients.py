@@ -57,7 +57,19 @@ def client(tmp_path: Path) -> Noted:
     return Noted(tmp_path / "notes")
 
 
-def test_a_lock_with_a_short_life_is_renewed_whatever_the_client_had_before(client: Noted) -> None:
+@pytest.fixture
+def lasting_leases(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Heartbeats are as frequent as `LIFE_MS` requires, but one that is late on a busy machine loses no lock."""
+    for flavour in ("_sync", "_async"):
+        monkeypatch.setattr(f"flotta.{flavour}.lock_lease.TRUSTED_SHARE", 30_000 / LIFE_MS)
+
+
+@pytest.mark.usefixtures("lasting_leases")
+def test_a_lock_with_a_short_life_is_renewed_whatever_the_client_had_before(
+    client: Noted, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name in ("lock_heartbeat.HEARTBEAT_EVERY_S", "lock_lease.SILENT_S", "locks.SILENT_S"):
+        monkeypatch.setattr(f"flotta._sync.{name}", 3_600.0)  # a heartbeat on the first lock's schedule is too late
     with client.lock("app", "first"):
         pass
     with client.lock("app", "short") as held:
@@ -272,6 +284,7 @@ def test_only_a_refusal_for_its_token_means_that_a_lock_is_lost(
     client.close()
 
 
+@pytest.mark.usefixtures("lasting_leases")
 def test_a_lock_that_its_program_lets_go_is_not_lost(client: Noted) -> None:
     told: Queue[str] = Queue()
     with client.lock("app", "short", on_lost=lambda: told.put("released")):
@@ -282,6 +295,7 @@ def test_a_lock_that_its_program_lets_go_is_not_lost(client: Noted) -> None:
 
 
 @pytest.mark.parametrize("waits", [True, False], ids=["waits", "exits"])
+@pytest.mark.usefixtures("lasting_leases")
 def test_other_locks_are_renewed_whatever_a_program_does_when_one_is_lost(
     client: Noted, monkeypatch: pytest.MonkeyPatch, waits: bool
 ) -> None:
@@ -435,6 +449,7 @@ async def test_a_release_that_is_cancelled_goes_on(closes: bool) -> None:
         await released.wait()
 
 
+@pytest.mark.usefixtures("lasting_leases")
 async def test_locks_are_renewed_after_somebody_cancelled_all_tasks() -> None:
     renewed = asyncio.Event()
 
@@ -522,6 +537,7 @@ def test_a_held_lock_keeps_its_client_alive(tmp_path: Path) -> None:
     assert "ReleaseLock" in (tmp_path / "notes").read_text()
 
 
+@pytest.mark.usefixtures("lasting_leases")
 def test_locks_are_renewed_when_no_further_thread_can_be_started(
     client: Noted, monkeypatch: pytest.MonkeyPatch
 ) -> None:

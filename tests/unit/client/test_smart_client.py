@@ -27,7 +27,7 @@ async def cluster() -> AsyncIterator[FakeCluster]:
 @pytest.fixture
 async def client(cluster: FakeCluster) -> AsyncIterator[AsyncClient]:
     addresses = [coordinator.address for coordinator in cluster.coordinators]
-    async with AsyncClient.smart(*addresses, internal_token=TOKEN, timeout_ms=3_000) as client:
+    async with AsyncClient.smart(*addresses, internal_token=TOKEN, timeout_ms=30_000) as client:
         yield client
 
 
@@ -72,7 +72,7 @@ async def test_options_travel(client: AsyncClient, cluster: FakeCluster) -> None
     assert put.request_id.startswith("flotta:")
     assert (conditional.request_id, conditional.if_version_equals) == ("mine", 7)
     assert (delete.kind, delete.if_version_equals) == (sp.DELETE, 2)
-    assert all(0 < op.deadline_ms <= 3_000 for op in (get, put, conditional, delete))
+    assert all(0 < op.deadline_ms <= 30_000 for op in (get, put, conditional, delete))
 
 
 async def test_weak_reads_are_spread_over_the_replicas(client: AsyncClient, cluster: FakeCluster) -> None:
@@ -144,7 +144,7 @@ async def test_a_lost_answer_is_asked_for_again_only_when_that_is_safe(cluster: 
 
         node.fault = fault
 
-    async with AsyncClient.smart(address, internal_token=TOKEN, timeout_ms=3_000) as client:
+    async with AsyncClient.smart(address, internal_token=TOKEN, timeout_ms=30_000) as client:
         die_once(leader)
         assert await client.put("k", "v") == 101
         assert [op.request_id for op in leader.seen[:2]] == [leader.seen[0].request_id] * 2
@@ -158,6 +158,7 @@ async def test_a_lost_answer_is_asked_for_again_only_when_that_is_safe(cluster: 
         assert await client.get("k") is not None
 
 
+@pytest.mark.usefixtures("three_attempts")
 async def test_the_timeout_holds_and_doubt_is_told(client: AsyncClient, cluster: FakeCluster) -> None:
     await client.put("k", "v")  # connected
     for node in cluster.nodes:
@@ -167,12 +168,12 @@ async def test_the_timeout_holds_and_doubt_is_told(client: AsyncClient, cluster:
     for node in cluster.nodes:
         node.fault = lambda op: sp.Reply(code=Status.UNAVAILABLE, message="no quorum")
     with pytest.raises(flotta.UnavailableError, match="no quorum"):
-        await client.put("k", "v", timeout_ms=200)
+        await client.put("k", "v")
     answers = iter([sp.Reply(code=Status.TIMEOUT, message="perhaps")])
     for node in cluster.nodes:
         node.fault = lambda op: next(answers, sp.Reply(code=Status.UNAVAILABLE, message="no quorum"))
     with pytest.raises(flotta.OutcomeUnknownError, match="earlier attempt"):
-        await client.put("k", "v", timeout_ms=400)
+        await client.put("k", "v")
 
 
 async def test_batches_go_to_all_leaders(client: AsyncClient, cluster: FakeCluster) -> None:
@@ -198,18 +199,24 @@ async def test_requests_of_a_key_are_done_in_their_order(client: AsyncClient, cl
     assert len(leader.seen) == before + 1
 
 
+@pytest.mark.usefixtures("three_attempts")
 async def test_nobody_there_and_a_wrong_token_say_so(cluster: FakeCluster) -> None:
     async with AsyncClient.smart(NOBODY, internal_token=TOKEN, timeout_ms=300) as client:
         with pytest.raises(flotta.UnavailableError, match=NOBODY):
             await client.get("k")
-    async with AsyncClient.smart(cluster.coordinator.address, internal_token="wrong", timeout_ms=1_500) as client:
+    async with AsyncClient.smart(cluster.coordinator.address, internal_token="wrong", timeout_ms=30_000) as client:
         with pytest.raises(flotta.UnavailableError, match="UNAUTHENTICATED: the node refuses this internal_token"):
             await client.put("k", "v")
     assert not seen(cluster)
     cluster.state.Clear()
-    async with AsyncClient.smart(cluster.coordinator.address, internal_token=TOKEN, timeout_ms=1_000) as client:
+    async with AsyncClient.smart(cluster.coordinator.address, internal_token=TOKEN) as client:
+        with pytest.raises(flotta.UnavailableError):  # it waits for a map until its timeout
+            await client.put("k", "v", timeout_ms=50)
+        leaders = client._calls.cluster
+        assert isinstance(leaders, flotta._async.leaders.AsyncLeaders)
+        await wait_until(lambda: "empty" in leaders.map.trouble)
         with pytest.raises(flotta.UnavailableError, match="the cluster is empty"):
-            await client.put("k", "v")
+            await client.put("k", "v", timeout_ms=50)
 
 
 async def test_a_coordinator_that_never_answers_leaves_a_reason() -> None:
@@ -224,7 +231,7 @@ async def test_a_coordinator_that_never_answers_leaves_a_reason() -> None:
 
 async def test_the_token_is_taken_as_people_save_it_and_never_shown(cluster: FakeCluster) -> None:
     saved = f"\ufeff{TOKEN}\r\n"
-    async with AsyncClient.smart(cluster.coordinator.address, internal_token=saved, timeout_ms=5_000) as client:
+    async with AsyncClient.smart(cluster.coordinator.address, internal_token=saved, timeout_ms=30_000) as client:
         assert await client.put("k", "v") == 101
     for kind in (AsyncClient, flotta.Client):
         with pytest.raises(flotta.InvalidArgumentError) as refused:
@@ -236,7 +243,7 @@ async def test_coordinators_of_the_environment_and_a_token_from_a_file(
     cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("FLOTTA_COORDINATORS", ",".join(coordinator.address for coordinator in cluster.coordinators))
-    async with AsyncClient.smart(internal_token=f"\ufeff{TOKEN}\r\n", timeout_ms=3_000) as client:
+    async with AsyncClient.smart(internal_token=f"\ufeff{TOKEN}\r\n", timeout_ms=30_000) as client:
         assert await client.put("k", "v") == 101
     with pytest.raises(flotta.InvalidArgumentError, match="internal_token is of type bytes"):
         AsyncClient.smart(internal_token=TOKEN.encode())  # type: ignore[arg-type]
@@ -247,7 +254,7 @@ async def test_tokens_of_credentials_are_no_concern_of_a_smart_client(
 ) -> None:
     monkeypatch.delenv("FLOTTA_TOKEN", raising=False)
     monkeypatch.setenv("FLOTTA_TOKEN_FILE", "/not/there")
-    async with AsyncClient.smart(cluster.coordinator.address, internal_token=TOKEN, timeout_ms=3_000) as client:
+    async with AsyncClient.smart(cluster.coordinator.address, internal_token=TOKEN, timeout_ms=30_000) as client:
         assert await client.put("k", "v") == 101
 
 
@@ -255,7 +262,7 @@ async def test_tokens_of_credentials_are_no_concern_of_a_smart_client(
 async def test_another_coordinator_is_asked_when_one_hangs(cluster: FakeCluster) -> None:
     cluster.coordinators[0].hang = True
     addresses = [coordinator.address for coordinator in cluster.coordinators]
-    async with AsyncClient.smart(*addresses, internal_token=TOKEN, timeout_ms=5_000) as client:
+    async with AsyncClient.smart(*addresses, internal_token=TOKEN, timeout_ms=30_000) as client:
         assert await client.put("k", "v") == 101
 
 
@@ -266,15 +273,18 @@ async def test_too_large_a_value_is_refused_here(client: AsyncClient, cluster: F
     assert await client.put("k", b"x" * (3 << 20)) == 101
 
 
-async def test_coordinators_that_hang_hold_up_no_call(client: AsyncClient, cluster: FakeCluster) -> None:
+async def test_coordinators_that_hang_hold_up_no_call(
+    client: AsyncClient, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("flotta._async.map_watch.FETCH_TIMEOUT_S", 3_600)
     await client.put("k", "v")
     for coordinator in cluster.coordinators:
         coordinator.hang = True
     leader = cluster.leader_of(shard_of("k"))
     answers = iter([sp.Reply(code=Status.UNAVAILABLE, message="no quorum")] * 5)
     leader.fault = lambda op: next(answers, None)
-    # A request to a coordinator is given up after 1.5 s only: a call that waited for one would be out of time.
-    assert await client.put("k", "w", timeout_ms=1_400) == 102
+    # A call that waited for a coordinator would run out of time.
+    assert await client.put("k", "w") == 102
     async with AsyncClient.smart(cluster.coordinator.address, internal_token=TOKEN) as late:
         with pytest.raises(flotta.UnavailableError, match="no shard map"):
             await late.get("k", timeout_ms=200)

@@ -265,11 +265,13 @@ def test_a_peer_that_answers_pings_stays_and_pings_are_answered() -> None:
 
 
 def test_a_peer_that_takes_nothing_is_given_up() -> None:
-    # Time enough to copy what is sent, and for the test to get its turn: it must not fall silent itself.
+    # The peer must not fall silent before the socket is full, so little happens between the handshake and its PONGs.
+    frame = bytes(16 << 20)
     client = End(native.LinkHub(keepalive_ms=750, keepalive_timeout_ms=750))
     peer = HalfOpen(client)
     with peer.socket:
-        client.hub.send_many([(peer.link, bytes(60 << 20))])
+        peer.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 16)
+        client.hub.send_many([(peer.link, frame)])
         peer.socket.setblocking(False)
         deadline = time.monotonic() + PATIENCE_S
         # It says something all the time and reads nothing.
