@@ -5,7 +5,7 @@ from __future__ import annotations
 import http.client
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from urllib.parse import urlsplit
 
@@ -26,19 +26,18 @@ def path_proxy(service: str, path: str) -> Iterator[int]:
                 return
             body = self.rfile.read(int(self.headers.get("Content-Length") or 0))
             headers = {name: value for name, value in self.headers.items() if name.lower() not in HOP_BY_HOP}
-            connection = http.client.HTTPConnection(there, timeout=60)
-            connection.request(self.command, self.path.removeprefix(path), body, headers)
-            with connection.getresponse() as answer:
-                content = answer.read()
-                self.send_response_only(answer.status)
-                for name, value in answer.getheaders():
-                    if name.lower() not in (*HOP_BY_HOP, "content-length"):
-                        self.send_header(name, value)
-                if answer.status != 304:
-                    self.send_header("Content-Length", str(len(content)))
-                self.end_headers()
-                self.wfile.write(content)
-            connection.close()
+            with closing(http.client.HTTPConnection(there, timeout=60)) as connection:
+                connection.request(self.command, self.path.removeprefix(path), body, headers)
+                with connection.getresponse() as answer:
+                    content = answer.read()
+            self.send_response_only(answer.status)
+            for name, value in answer.getheaders():
+                if name.lower() not in (*HOP_BY_HOP, "content-length"):
+                    self.send_header(name, value)
+            if answer.status != 304:
+                self.send_header("Content-Length", str(len(content)))
+            self.end_headers()
+            self.wfile.write(content)
 
         do_GET = do_POST = _pass_on
 

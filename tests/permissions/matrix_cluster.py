@@ -362,6 +362,7 @@ async def matrix_cluster(folder: Path) -> AsyncIterator[MatrixCluster]:
         # All callers share an address, which would have to wait after the wrong keys of some.
         stack.enter_context(mock.patch.object(admin_callers, "WRONG_KEYS_AT_ONCE", 1_000_000))
         options = {
+            "dead_after_ms": 7_200_000,  # after half of it, the planner would end operations that `clean_up` cancels
             "of_nodes": {"functions": "shop_functions", "tick_ms": 250, "heartbeat_ms": 1_000},
             "of_gateway": {"regatta_listen": ANY, "transport": "native"},
         }

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager
 from pathlib import Path
 from unittest import mock
@@ -11,12 +11,16 @@ from unittest import mock
 import grpc
 import grpc.aio
 import pytest
-from coordinator_harness import CALL_S, Client, Coordinators, eventually, join_nodes, report_leaders
+from coordinator_harness import CALL_S, Coordinators, eventually, join_nodes, report_leaders
+from flotta_coordinator.core.commands.node_commands import NodeObservation
+from flotta_coordinator.core.failure_detector import FailureDetector
+from flotta_coordinator.core.state import Node
 from flotta_coordinator.store import payload
 from flotta_proto.flotta import cluster_pb2
 from flotta_proto.flotta import operator_pb2 as operator
 from flotta_proto.flotta.operator_pb2_grpc import OperatorStub
 from flotta_proto.kvdb import coordinator_pb2 as pb
+from flotta_runtime.clock import SYSTEM_CLOCK
 
 HASTE = {
     "liveness_check_ms": 100,
@@ -25,24 +29,36 @@ HASTE = {
     "plan_every_ms": 100,
     "replace_after_ms": 100,
     "settle_ms": 100,
-    "move_stall_ms": 700,
+    "move_stall_ms": 600_000,
 }
 
 
 class Nodes:
     """Storage nodes as the coordinator sees them; the leader of shard-0 tells what `lag` and `voters` say."""
 
-    def __init__(self, client: Client, count: int) -> None:
-        self.client = client
-        self.beating = {f"node-{number}" for number in range(1, count + 1)}
+    def __init__(self, cluster: Coordinators, count: int) -> None:
+        self.client = cluster.client("c1")
+        self._member = cluster.apps["c1"].member
+        self._node_ids = [f"node-{number}" for number in range(1, count + 1)]
+        self.silent_since_ms: dict[str, int] = {}
         self.lag: int | None = None
         self.voters: list[int] = []
         self.epoch = 1
 
+    def silence(self, *node_ids: str) -> None:
+        self.silent_since_ms.update(dict.fromkeys(node_ids, SYSTEM_CLOCK.monotonic_ms()))
+
+    def revive(self, node_id: str) -> None:
+        del self.silent_since_ms[node_id]
+
+    def stall_move(self) -> None:
+        """Let `move_stall_ms` pass for the present move, and not for the next one."""
+        self._member.leadership.require().memory._courses["shard-0"].since_ms -= HASTE["move_stall_ms"]
+
     async def run(self) -> None:
         while True:
             shard = await self.shard()
-            for node_id in sorted(self.beating):
+            for node_id in (node_id for node_id in self._node_ids if node_id not in self.silent_since_ms):
                 store = f"store-{node_id.removeprefix('node-')}"
                 await self.client.heartbeat(node_id, store, self._reports(node_id, shard))
             await asyncio.sleep(0.15)
@@ -99,17 +115,25 @@ async def living(root: Path, count: int, **settings: int) -> AsyncIterator[Nodes
     """One coordinator, one shard of three replicas on the first of so many nodes, all of them alive."""
     cluster = Coordinators(root, 1, **{**HASTE, **settings})
     await cluster.start()
+    nodes, due_changes = Nodes(cluster, count), FailureDetector.due_changes
+
+    def due_without_delays(detector: FailureDetector, known: Iterable[Node], now_ms: int) -> Iterable[NodeObservation]:
+        """On a busy machine, late heartbeats and late checks must not count: only the test silences a node."""
+        known, detector._checked_ms = list(known), now_ms
+        for node in known:
+            detector.grant(node.node_id, nodes.silent_since_ms.get(node.node_id, now_ms))
+        return due_changes(detector, known, now_ms)
+
     try:
-        client = cluster.client("c1")
-        nodes = Nodes(client, count)
-        await join_nodes(client, count)
-        assert (await client.init(1, 3)).success
-        await report_leaders(client)
-        beats = asyncio.create_task(nodes.run())
-        try:
-            yield nodes
-        finally:
-            beats.cancel()
+        with mock.patch.object(FailureDetector, "due_changes", due_without_delays):
+            await join_nodes(nodes.client, count)
+            assert (await nodes.client.init(1, 3)).success
+            await report_leaders(nodes.client)
+            beats = asyncio.create_task(nodes.run())
+            try:
+                yield nodes
+            finally:
+                beats.cancel()
     finally:
         await cluster.close()
 
@@ -117,7 +141,7 @@ async def living(root: Path, count: int, **settings: int) -> AsyncIterator[Nodes
 async def test_a_move_that_comes_no_closer_goes_elsewhere_and_is_told_of_on_the_way(tmp_path: Path) -> None:
     async with living(tmp_path, 5) as nodes:
         nodes.lag = 500
-        nodes.beating.remove("node-2")
+        nodes.silence("node-2")
         first = await eventually(nodes.targets, "node-2 is replaced")
         (coming,) = {target.node_id for target in first} - {"node-1", "node-3"}
 
@@ -128,6 +152,7 @@ async def test_a_move_that_comes_no_closer_goes_elsewhere_and_is_told_of_on_the_
             f"the new replica on {coming} still lacks 500 log entries"
         ]
         assert (await nodes.explained()).health == "MOVING"
+        nodes.stall_move()
         await eventually(lambda: nodes.decided("has made no progress"), "the move is given up")
 
         async def elsewhere() -> list[pb.ReplicaRef]:
@@ -152,7 +177,7 @@ async def test_a_replacement_goes_to_the_zone_that_has_none(tmp_path: Path) -> N
     async with living(tmp_path, 5) as nodes:
         for node_id, zone in (("node-1", "a"), ("node-2", "b"), ("node-3", "c"), ("node-4", "a"), ("node-5", "b")):
             assert (await nodes.client.register(node_id, f"{node_id}:8001", zone)).success
-        nodes.beating.remove("node-2")
+        nodes.silence("node-2")
         targets = await eventually(nodes.targets, "node-2 is replaced")
         assert {target.node_id for target in targets} == {"node-1", "node-3", "node-5"}
         (reason,) = await nodes.decided("gets a replica on")
@@ -161,20 +186,20 @@ async def test_a_replacement_goes_to_the_zone_that_has_none(tmp_path: Path) -> N
 
 async def test_a_node_that_comes_and_goes_is_given_nothing_new_for_a_while(tmp_path: Path) -> None:
     # A node that is DEAD comes back with other words, and on a busy machine that is soon.
-    async with living(tmp_path, 4, settle_ms=2_000, dead_after_ms=120_000) as nodes:
+    async with living(tmp_path, 4, settle_ms=25_000, dead_after_ms=120_000) as nodes:
         for times in (1, 2):
-            nodes.beating.remove("node-4")
+            nodes.silence("node-4")
             await nodes.decided_times("node-4 is SUSPECT", times)
-            nodes.beating.add("node-4")
+            nodes.revive("node-4")
             await nodes.decided_times("node-4 was SUSPECT and sent a heartbeat", times)
         (reason,) = await eventually(lambda: nodes.decided("node-4 came back"), "the planner says so")
-        waits = "it gets no replicas and no leaderships before it has been ALIVE for 4 s"
+        waits = "it gets no replicas and no leaderships before it has been ALIVE for 50 s"
         assert reason == f"node-4 came back 2 times lately: {waits}"
 
 
 async def test_a_shard_that_lost_its_quorum_is_only_reported(tmp_path: Path) -> None:
     async with living(tmp_path, 5) as nodes:
-        nodes.beating -= {"node-2", "node-3"}
+        nodes.silence("node-2", "node-3")
         (sentence,) = await eventually(lambda: nodes.decided("lost the quorum"), "the loss is noted")
         assert "node-2, node-3 are DEAD" in sentence
         assert (await nodes.explained()).health == "QUORUM_LOST"
@@ -184,7 +209,7 @@ async def test_a_shard_that_lost_its_quorum_is_only_reported(tmp_path: Path) -> 
         (note,) = (candidate for candidate in response.notes if candidate.kind == "quorum-lost")
         assert (note.subject, note.text, note.since_ms > 0) == ("default", sentence, True)
         assert await nodes.targets() == []
-        nodes.beating |= {"node-3"}
+        nodes.revive("node-3")
         await eventually(lambda: nodes.decided("this is over: 1 shard of default"), "it has its quorum again")
         assert await eventually(nodes.targets, "and is mended")
 
@@ -195,7 +220,7 @@ async def test_a_drain_does_not_delay_the_recovery_from_lost_disks(tmp_path: Pat
         shard = await nodes.shard()
         assert shard is not None
         survivor = shard.detail.members[0]
-        nodes.beating -= {"node-2", "node-3"}
+        nodes.silence("node-2", "node-3")
         request = operator.RecoverShardRequest(
             shard_id="shard-0",
             epoch=shard.epoch,

@@ -6,12 +6,13 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any
+from unittest import mock
 
 import grpc
 import grpc.aio
 import pytest
 from coordinator_harness import CALL_S, Client, Coordinators, eventually, join_nodes
-from flotta_coordinator.api import mirrors_service
+from flotta_coordinator.api import mirrors_service, tables_service
 from flotta_coordinator.core.mirrors import LEVEL
 from flotta_proto.flotta import cluster_pb2
 from flotta_proto.flotta import mirror_pb2 as pb
@@ -91,12 +92,12 @@ class Mirrors:
         self._stub = MirrorsStub(client.grpc)
         self._metadata = client.metadata
 
-    async def __call__(self, method: str, request: Any, timeout_s: float = CALL_S) -> Any:
-        return await getattr(self._stub, method)(request, metadata=self._metadata, timeout=timeout_s)
+    async def __call__(self, method: str, request: Any) -> Any:
+        return await getattr(self._stub, method)(request, metadata=self._metadata, timeout=CALL_S)
 
-    async def refused(self, method: str, request: Any, timeout_s: float = CALL_S) -> tuple[str, str]:
+    async def refused(self, method: str, request: Any) -> tuple[str, str]:
         with pytest.raises(grpc.aio.AioRpcError) as caught:
-            await self(method, request, timeout_s)
+            await self(method, request)
         return caught.value.code().name, caught.value.details() or ""
 
 
@@ -139,19 +140,23 @@ async def test_the_life_of_a_mirror(one: Coordinators) -> None:
 async def test_who_asks_hears_once_nodes_take_no_writes_of_clients(one: Coordinators) -> None:
     client = one.client("c1")
     mirrors = Mirrors(client)
+    # The coordinator waits for 100 ms, and keeps the rest of the call's time for its answer.
+    short_wait = mock.patch.object(tables_service, "time_left_ms", return_value=tables_service.ANSWER_MS + 100)
     async with running(client) as node:
         await client.init(1, 1)
         await eventually(lambda: _is_led(client), "the shard is led")
         await node.say()
         node.lags = True
-        code, text = await mirrors.refused("Create", DEFAULT, timeout_s=1)
+        with short_wait:
+            code, text = await mirrors.refused("Create", DEFAULT)
         assert (code, text.partition(",")[0]) == ("UNAVAILABLE", "default is a mirror now")
         assert "node-1 did not confirm it in time" in text
         node.lags = False
         made = await mirrors("Create", DEFAULT)
         assert made.table_id == "default"
         node.lags = True
-        code, text = await mirrors.refused("Copy", pb.CopyMirrorRequest(table_id="default", copy=1), timeout_s=1)
+        with short_wait, mock.patch.object(mirrors_service, "REPORTED_MS", 0):  # no gateway will report
+            code, text = await mirrors.refused("Copy", pb.CopyMirrorRequest(table_id="default", copy=1))
         assert (code, "node-1 did not confirm it in time" in text) == ("UNAVAILABLE", True)
         assert (await whole_map(client)).partitioning.options.mirror.copy == 2
 

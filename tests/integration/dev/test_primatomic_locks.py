@@ -11,6 +11,7 @@ import threading
 import time
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import grpc
 import pytest
@@ -139,7 +140,7 @@ def test_a_closed_client_has_no_locks(client: primatomic.Client, gateway: str) -
 
 
 def test_a_lock_with_a_life_span_is_renewed(client: primatomic.Client, gateway: str) -> None:
-    with client.lock(APP, "renewed", ttl_ms=1_000) as held, primatomic.Client(gateway) as other:
+    with client.lock(APP, "renewed", ttl_ms=2_500) as held, primatomic.Client(gateway) as other:
         assert other.acquire_lock(APP, "renewed", timeout_ms=3_000) == 0
         assert held.is_held
         held.put_key("k", b"v")
@@ -169,13 +170,29 @@ def test_readers_and_writers(client: primatomic.Client, gateway: str) -> None:
 
 
 def test_a_wait_that_is_cancelled_keeps_nobody_waiting(gateway: str) -> None:
+    gave_up = asyncio.Event()
+
+    class Observed(primatomic.AsyncClient):
+        async def _give_up(self, held: Any) -> None:
+            await super()._give_up(held)
+            gave_up.set()
+
+    async def wait(client: primatomic.AsyncClient) -> None:
+        async with client.lock(APP, "cancelled"):
+            raise AssertionError("two clients have the lock")
+
     async def run() -> None:
-        async with primatomic.AsyncClient(gateway) as client, primatomic.AsyncClient(gateway) as other:
-            async with client.lock(APP, "cancelled"):
-                with pytest.raises(TimeoutError):
-                    async with asyncio.timeout(0.3), other.lock(APP, "cancelled"):
-                        raise AssertionError("two clients have the lock")
-            async with client.lock(APP, "cancelled", timeout_ms=8_000):  # less than it takes to forget a client
+        async with primatomic.AsyncClient(gateway) as client, Observed(gateway) as other:
+            async with client.lock(APP, "cancelled"), asyncio.timeout(60):
+                waiting = asyncio.create_task(wait(other))
+                while not (await client.describe_lock(APP, "cancelled")).waiting:  # noqa: ASYNC110 - remote state
+                    await asyncio.sleep(0.02)
+                waiting.cancel()
+                with pytest.raises(asyncio.CancelledError):
+                    await waiting
+                await gave_up.wait()  # in the background
+                assert (await client.describe_lock(APP, "cancelled")).waiting == 0
+            async with client.lock(APP, "cancelled", timeout_ms=60_000):
                 pass
 
     asyncio.run(run())
@@ -185,7 +202,7 @@ def test_many_that_wait_hold_up_no_other_call(gateway: str) -> None:
     """Of one connection."""
 
     async def run() -> None:
-        async with primatomic.AsyncClient(gateway) as client:
+        async with primatomic.AsyncClient(gateway, timeout_ms=60_000) as client:
 
             async def use() -> None:
                 async with client.lock(APP, "popular"):
@@ -193,9 +210,9 @@ def test_many_that_wait_hold_up_no_other_call(gateway: str) -> None:
 
             async with client.lock(APP, "popular"):
                 waits = [asyncio.create_task(use()) for _ in range(300)]
-                await asyncio.sleep(2)
-                async with asyncio.timeout(4):
-                    await asyncio.gather(*(client.put_key(APP, f"key-{number}", b"v") for number in range(200)))
+                await asyncio.sleep(2)  # after a short first request, each waits in one that lasts for minutes
+                await asyncio.gather(*(client.put_key(APP, f"key-{number}", b"v") for number in range(200)))
+                assert not any(wait.done() for wait in waits)
             await asyncio.gather(*waits)
 
     asyncio.run(run())

@@ -296,8 +296,10 @@ async def test_a_watch_ends_soon_after_its_right_was_taken_away(cluster, start_g
         await watch.close()
 
 
-async def test_a_watch_that_ends_tells_no_further_present_rows(cluster, start_gateway):
-    gateway, _ = await start_gateway(cluster)
+async def test_a_watch_that_ends_tells_no_further_present_rows(cluster, start_gateway, monkeypatch):
+    # On a busy machine, a page of large rows must not be given up and requested again.
+    monkeypatch.setattr("flotta_gateway.watches.present_rows.PAGE_MS", 60_000)
+    gateway, _ = await start_gateway(cluster, attempt_ms=60_000)
     rows = [Row(key=b"k%02d" % number, value=bytes(200_000)) for number in range(50)]
     await cluster.history.change("shard-1", *rows)
     watch = Watch(gateway, present=True)

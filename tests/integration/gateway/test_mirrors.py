@@ -26,7 +26,7 @@ from flotta_gateway.settings import GatewaySettings
 from flotta_gateway.watches.shard_requests import WatchedTable
 from flotta_proto.flotta import access_pb2
 from flotta_proto.flotta.access_pb2_grpc import AccessStub
-from flotta_proto.flotta.mirror_pb2 import MirrorRequest, MirrorStatus, PromoteMirrorRequest
+from flotta_proto.flotta.mirror_pb2 import ListMirrorsRequest, MirrorRequest, MirrorStatus, PromoteMirrorRequest
 from flotta_proto.flotta.mirror_pb2_grpc import MirrorsStub
 from flotta_proto.flotta.storage_pb2 import DELETE, PUT, DigestRequest, Operation
 from flotta_proto.flotta.storage_pb2_grpc import ShardsStub
@@ -98,6 +98,17 @@ def same(rome: WholeCluster, paris: WholeCluster, table: str) -> Callable[[], Aw
         return bool(there) and there == here
 
     return is_same
+
+
+def is_reported_whole(cluster: WholeCluster, table: str) -> Callable[[], Awaitable[bool]]:
+    """The coordinator learns that a copy is complete from the gateway's next report."""
+
+    async def is_whole() -> bool:
+        async with grpc.aio.insecure_channel(cluster.coordinator) as channel:
+            listed = await MirrorsStub(channel).List(ListMirrorsRequest(), metadata=token_metadata("token"))
+        return any(status.name == table and status.whole for status in listed.mirrors)
+
+    return is_whole
 
 
 async def put_in_namespace(cluster: WholeCluster, key: str, value: bytes) -> None:
@@ -251,7 +262,7 @@ async def test_a_promoted_mirror_takes_writes_and_is_left_alone(sites: Sites) ->
     await begin(rome, paris)
     for table in ("default", "orders"):
         await until(same(rome, paris, table))
-    assert paris.leader is not None
+    await until(is_reported_whole(paris, "default"))
     async with grpc.aio.insecure_channel(paris.coordinator) as channel:
         for name, unsafe in (("default", False), ("orders", True)):
             request = PromoteMirrorRequest(name=name, unsafe=unsafe)

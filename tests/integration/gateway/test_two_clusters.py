@@ -101,12 +101,20 @@ async def test_a_node_of_the_other_cluster_at_an_address_of_ours_refuses(two: Tw
         return entry is not None and entry.value == b"other"
 
     await until(serves_its_own)
-    words = "node-1 belongs to cluster .*, and the request is for cluster"
-    with pytest.raises(flotta.UnavailableError, match=words):
-        await own.client.get("whose", timeout_ms=2_000)
+
+    async def expect_refusal(client: AsyncClient) -> None:
+        """A read is retried until its timeout. No read may succeed, but one may expire before it has the reason."""
+        for timeout_ms in (1_000, 2_000, 4_000, 8_000, 16_000):
+            with pytest.raises((flotta.UnavailableError, flotta.OutcomeUnknownError)) as caught:
+                await client.get("whose", timeout_ms=timeout_ms)
+            if "belongs to cluster" in str(caught.value):
+                break
+        assert caught.type is flotta.UnavailableError
+        caught.match("node-1 belongs to cluster .*, and the request is for cluster")
+
+    await expect_refusal(own.client)
     async with AsyncClient.smart(own.coordinator, internal_token="token") as client:
-        with pytest.raises(flotta.UnavailableError, match=words):
-            await client.get("whose", timeout_ms=2_000)
+        await expect_refusal(client)
     assert "the request is for cluster" in (await own.web.get("/admin/nodes/node-1/health")).text
 
 

@@ -128,7 +128,13 @@ async def test_metrics_and_labels_exist_in_a_running_cluster(tmp_path: Path) -> 
                 """Whether there are two scrapes after the requests."""
                 return bool(await prometheus.value('rate(flotta_gateway_requests_total{code="OK"}[1m])'))
 
+            async def are_all_scraped() -> bool:
+                """Each target has its own schedule, and a scrape may time out."""
+                scraped = await prometheus.value("up == 1 and sum_over_time(up[1m]) >= 2")
+                return len(scraped) == len(ports_of(cluster))
+
             await until(is_rated)
+            await until(are_all_scraped)
             shards = await prometheus.value("max(flotta_coordinator_shards)")
             nodes = await prometheus.value('max(flotta_coordinator_nodes{status="ALIVE"})')
             assert [found["value"][1] for found in (*shards, *nodes)] == ["2", "1"]
