@@ -69,7 +69,8 @@ def test_a_table_is_saved_and_restored_under_another_name(console: Console, clus
     assert found.stdout.strip() == b"paid", found.stderr
 
 
-def test_the_list_of_backups_is_for_everybody(web: httpx.Client, orders: str) -> None:
+def test_the_list_of_backups_is_for_everybody(web: httpx.Client, cluster: Dev, orders: str) -> None:
+    (Path(cluster.data) / "backups").mkdir(exist_ok=True)
     found = web.get("/admin/backups").json()
     assert (found["problem"], found["directory"].endswith("/backups")) == (None, True)
     assert found["state"] in ("warn", "bad") and found["message"] and found["advice"]
@@ -88,7 +89,8 @@ def test_bad_input_is_named_and_changes_nothing(web: httpx.Client, orders: str) 
     for order, fields, message in (
         ("back-up-now", {"name": " "}, "Give the backup a name"),
         ("back-up-now", {"name": "../out"}, "must be inside"),
-        ("back-up-now", {"name": "n" * 300}, "cannot be used: File name too long"),
+        ("back-up-now", {"name": "n" * 300}, "has a name of 300 bytes; the limit is 255"),
+        ("back-up-now", {"name": "new/" + "é" * 128}, "has a name of 256 bytes; the limit is 255"),
         ("back-up-now", {"name": "s3://bucket/folder"}, "where only an archive can be"),
         ("back-up-now", {"name": "n", "tables": "none"}, "there is no table &#39;none&#39;"),
         ("back-up-now", {"name": "n", "keep": "-1"}, "is not one of 7, 30, 90, 365 days"),

@@ -9,6 +9,7 @@ has failed or was cancelled. If their answer is lost, they may have recorded it 
 from __future__ import annotations
 
 import asyncio
+import os
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -41,6 +42,7 @@ from flotta_admin.core.table_records import chosen_tables, first_names
 from flotta_admin.core.unfinished import check_names, wanted_tables
 
 STOPPED: Final = "the admin service that copied was stopped"
+NAME_BYTES_MAX: Final = 255  # of a file name on Linux
 
 
 class Copy(Protocol):
@@ -127,9 +129,13 @@ class Copier:
         if in_s3(directory):
             raise InvalidArgument(f"directory: {directory!r:.100} is in S3, where only an archive can be")
         path = self.path(directory)
+        # The system reports this only once the parent exists.
+        if (size := max(len(os.fsencode(name)) for name in path.parts)) > NAME_BYTES_MAX:
+            text = f"directory: {directory!r:.100} has a name of {size} bytes; the limit is {NAME_BYTES_MAX}"
+            raise InvalidArgument(text)
         try:
             is_there = await asyncio.to_thread(path.exists)
-        except OSError as error:  # a part of the path is too long, or nobody may look there
+        except OSError as error:  # the path is too long, or nobody may look there
             raise InvalidArgument(f"directory: {directory!r:.100} cannot be used: {error.strerror}") from error
         if is_there:
             raise AlreadyExists(f"directory: {path} exists already; choose a new name")
