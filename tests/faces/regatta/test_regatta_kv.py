@@ -332,8 +332,9 @@ def test_status_and_members(armada: Armada) -> None:
     table_status = status.tables["status"]
     assert table_status.raftIndex >= revision and table_status.raftTerm and table_status.leader and not status.errors
     assert status.version.split(".")[0].isdecimal() and status.config["tables.enabled"] is True
-    (member,) = armada.cluster.MemberList(pb.MemberListRequest()).members
-    assert member.id == status.id and member.clientURLs[0].startswith("http://")
+    members = armada.cluster.MemberList(pb.MemberListRequest()).members  # other tests have added gateways
+    (member,) = [member for member in members if member.id == status.id]
+    assert member.clientURLs[0].startswith("http://")
     metrics = armada.metrics.GetMetrics(pb.MetricsRequest())
     assert "flotta_service_info" in metrics.metrics_data and 0 <= time.time() - metrics.timestamp < 60
     refused(armada.metrics.GetMetrics, pb.MetricsRequest(format="json"), UNKNOWN, "format is not yet supported")

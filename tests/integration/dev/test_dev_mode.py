@@ -88,6 +88,7 @@ class Silent:
 
     def __init__(self, port: int) -> None:
         self._held = socket.socket()
+        self._held.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # as the coordinator's listener does
         self._held.bind(("127.0.0.1", port))
 
     async def wait(self) -> None: ...
