@@ -64,6 +64,10 @@ class Site:
             raise RuntimeError(f"{self.name} does not tell its mirrors: {found}")
         return next((one for one in found if one["name"] == "bank" and one["table_id"]), None)
 
+    async def serves_mirror(self) -> bool:
+        """True some seconds before `follows`, which needs the next report of a gateway."""
+        return await self.mirror() is not None and bool(await self.rows())
+
     async def follows(self) -> bool:
         mirror = await self.mirror()
         return mirror is not None and mirror["whole"] and not mirror["problem"] and bool(await self.rows())
@@ -190,7 +194,7 @@ async def move(sites: tuple[Site, Site], book: Book) -> Site:
         promoted_s = time.monotonic()
         await until(partial(dropped, source), f"the old bank is dropped in {source.name}", 180)
         source, mirror = mirror, source
-        await until(mirror.follows, f"{mirror.name} mirrors the bank", 180)
+        await until(mirror.serves_mirror, f"{mirror.name} mirrors the bank", 180)
         now_s = time.monotonic()
         print(
             f"{time.strftime('%X')}: the bank has moved to {source.name} in {promoted_s - began_s:.1f} s; "
@@ -215,7 +219,7 @@ async def test_two_sites_never_lose_or_repeat_a_transfer(tmp_path: Path) -> None
         rome, paris = sites
         await rome.cluster.admin("POST", "/admin/tables", {"name": "bank", "num_shards": 1, "tags": True})
         await rome.bank.put_many(dict.fromkeys(NAMES, str(START)), timeout_ms=30_000)
-        await until(paris.follows, "paris mirrors the bank")
+        await until(paris.serves_mirror, "paris mirrors the bank")
         book = Book()
         async with asyncio.TaskGroup() as tasks:
             for site in sites:
@@ -226,7 +230,8 @@ async def test_two_sites_never_lose_or_repeat_a_transfer(tmp_path: Path) -> None
                 tasks.create_task(read(site, book))
                 tasks.create_task(audit(site, book))
             await each_transfers(book, *SITES)
-            await asyncio.gather(tasks.create_task(move(sites, book)), tasks.create_task(disturb(sites, book)))
+            moving, disturbing = tasks.create_task(move(sites, book)), tasks.create_task(disturb(sites, book))
+            mirror, _ = await asyncio.gather(moving, disturbing)
             await each_transfers(book, *SITES)
             book.stopping = True
 
@@ -234,6 +239,7 @@ async def test_two_sites_never_lose_or_repeat_a_transfer(tmp_path: Path) -> None
             here, there = await rome.rows(), await paris.rows()
             return here if here == there else None
 
+        await until(mirror.follows, f"{mirror.name} reports a whole mirror without a problem", 180)
         rows = await until(same, "both sites have the same rows", 120)
     done = {int(row.key.rpartition(b":")[2]): row.value.decode() for row in rows if row.key.startswith(TRANSFER)}
     by_site = {site.name: sum(name.startswith(site.name) for name in done.values()) for site in sites}
