@@ -2,6 +2,7 @@
 
 Shown: every acknowledged write is there afterwards, the map version never goes back, and writes resume after each
 kill of a leader (the gaps are printed, not asserted: speed is measured in bench/).
+Concurrent writers on one key leave equal replicas, and keys and values of any bytes survive the restarts.
 """
 
 from __future__ import annotations
@@ -12,11 +13,24 @@ from pathlib import Path
 
 import pytest
 from flotta_cluster.hashing import shard_index
+from flotta_proto.kvdb.gateway_pb2 import Status
 from load import Load, acks_grow, key_of_each_shard, under_load
 from process_cluster import Client, ProcessCluster, replicas_equal, running, until
 
 SHARDS = 3
 ROUNDS = 10  # of sixteen writers
+ODD_ROWS = {
+    b"plain": b"value",
+    b"empty": b"",
+    b"zero": b"\x00",
+    b"lines": b"a\nSET other x\r\nb",
+    b"key with spaces": b"  spaced  ",
+    b"\xff": b"\xfe\xfd not utf-8",
+    b"\xfe": b"another",
+    b"\x00": b"zero key",
+    b"new\nline": b"(nil)",
+    b"k" * 1024: b"v" * (1 << 20),
+}
 pytestmark = [pytest.mark.slow(12), pytest.mark.timeout(400)]
 
 
@@ -60,8 +74,46 @@ async def kill_follower_twice(cluster: ProcessCluster, load: Load, not_this: str
     print(f"killed {victim} while it caught up")
 
 
+async def sixteen_writers_on_one_key_leave_equal_replicas(cluster: ProcessCluster) -> None:
+    clients = [Client(cluster.gateway_address(1 + n % 2)) for n in range(16)]
+
+    async def write(n: int) -> int:
+        done = 0
+        for round_number in range(ROUNDS):
+            reply = await clients[n].put(b"contended", b"writer %d round %d" % (n, round_number), timeout=60)
+            done += reply.status.code == Status.OK
+        return done
+
+    async with asyncio.TaskGroup() as group:
+        tasks = [group.create_task(write(n)) for n in range(16)]
+    acknowledged = sum(task.result() for task in tasks)
+    assert acknowledged == 16 * ROUNDS, acknowledged
+    digests = await replicas_equal(cluster)
+    print({shard: sorted(by_node.values())[0][:2] for shard, by_node in digests.items()})
+    for client in clients:
+        await client.close()
+
+
+async def put_odd_rows(cluster: ProcessCluster) -> None:
+    client = Client(cluster.gateway_address())
+    for key, value in ODD_ROWS.items():
+        assert (await client.put(key, value)).status.code == Status.OK, key
+    assert (await client.get(b"never written")).status.code == Status.NOT_FOUND
+    await client.close()
+
+
+async def odd_rows_are_intact(cluster: ProcessCluster) -> None:
+    client = Client(cluster.gateway_address())
+    for key, value in ODD_ROWS.items():
+        reply = await client.get(key, timeout=60)
+        assert (reply.status.code, reply.kv.value) == (Status.OK, value), key
+    await client.close()
+
+
 async def test_acknowledged_writes_survive_a_hard_day(tmp_path: Path) -> None:
     async with running(tmp_path, shards=SHARDS) as cluster:
+        await sixteen_writers_on_one_key_leave_equal_replicas(cluster)
+        await put_odd_rows(cluster)
         load = Load(
             [cluster.gateway_address(1), cluster.gateway_address(2)],
             key_of_each_shard("a", SHARDS) + key_of_each_shard("b", SHARDS),
@@ -83,59 +135,6 @@ async def test_acknowledged_writes_survive_a_hard_day(tmp_path: Path) -> None:
         assert versions == sorted(versions), f"the map version went back: {versions}"
         checked = await load.verify(cluster.gateway_address(1))
         await load.verify(cluster.gateway_address(2))
+        await odd_rows_are_intact(cluster)
         await replicas_equal(cluster)
         print(f"{load.total()} acknowledged writes, {checked} keys checked, map versions {versions}")
-
-
-async def sixteen_writers_on_one_key_leave_equal_replicas(cluster: ProcessCluster) -> None:
-    clients = [Client(cluster.gateway_address(1 + n % 2)) for n in range(16)]
-
-    async def write(n: int) -> int:
-        done = 0
-        for round_number in range(ROUNDS):
-            reply = await clients[n].put(b"contended", b"writer %d round %d" % (n, round_number), timeout=60)
-            done += reply.status.code == 1
-        return done
-
-    async with asyncio.TaskGroup() as group:
-        tasks = [group.create_task(write(n)) for n in range(16)]
-    acknowledged = sum(task.result() for task in tasks)
-    assert acknowledged == 16 * ROUNDS, acknowledged
-    digests = await replicas_equal(cluster)
-    print({shard: sorted(by_node.values())[0][:2] for shard, by_node in digests.items()})
-    for client in clients:
-        await client.close()
-
-
-async def test_writers_on_one_key_agree_and_any_bytes_survive_a_restart(tmp_path: Path) -> None:
-    rows = {
-        b"plain": b"value",
-        b"empty": b"",
-        b"zero": b"\x00",
-        b"lines": b"a\nSET other x\r\nb",
-        b"key with spaces": b"  spaced  ",
-        b"\xff": b"\xfe\xfd not utf-8",
-        b"\xfe": b"another",
-        b"\x00": b"zero key",
-        b"new\nline": b"(nil)",
-        b"k" * 1024: b"v" * (1 << 20),
-    }
-    async with running(tmp_path, coordinators=1, shards=SHARDS) as cluster:
-        await sixteen_writers_on_one_key_leave_equal_replicas(cluster)
-        client = Client(cluster.gateway_address())
-        for key, value in rows.items():
-            assert (await client.put(key, value)).status.code == 1, key
-        assert (await client.get(b"never written")).status.code == 3
-        cluster.kill(*(name for name in cluster.members() if name.startswith("node")))
-        await cluster.command("start")
-
-        async def all_there() -> bool:
-            for key, value in rows.items():
-                reply = await client.get(key, timeout=5)
-                if reply.status.code in (9, 10, 12):
-                    return False
-                assert (reply.status.code, reply.kv.value) == (1, value), key
-            return True
-
-        await until(all_there, "every row is intact")
-        await client.close()
