@@ -46,6 +46,7 @@ async def damaged_node(cluster: Cluster, table: str, begin: float, end: float, *
     await cluster.open(nodes)
     await cluster.create_shards(1, THREE, table=table)
     await fill(cluster, ROWS)
+    await equal_digests(cluster, "shard-0", THREE)  # a follower that lags has no rows to damage
     await cluster.stop("node-3")
     damage(cluster.path / "node-3", begin, end)
     await cluster.start("node-3")
@@ -108,6 +109,7 @@ async def test_a_shard_whose_two_replicas_are_damaged_takes_writes(cluster: Clus
     await cluster.open(2)
     await cluster.create_shards(1, both)
     await fill(cluster, ROWS)
+    await equal_digests(cluster, "shard-0", both)
     for node_id in both:
         await cluster.stop(node_id)
         damage(cluster.path / node_id, 0.2, 0.3)
