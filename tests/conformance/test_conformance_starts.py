@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import io
 import json
 import os
 import shutil
@@ -15,19 +16,28 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
+from contextlib import redirect_stderr, redirect_stdout
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import forks
 import pytest
 from conformance_support import Doors, changes_nothing
+from flotta_admin.settings import AdminSettings
 from flotta_coordinator.app import start as start_coordinator
 from flotta_coordinator.settings import CoordinatorSettings
+from flotta_gateway.settings import GatewaySettings
+from flotta_runtime.config.settings_load import parse_args
+from flotta_storage.settings import StorageSettings
 from loop_thread import LoopThread
 
 from scripts.free_ports import free_address, free_base_port
 
 SERVICES = ("coordinator", "storage", "gateway", "admin")
+SETTINGS = {
+    f"flotta_{cls.service}": cls for cls in (CoordinatorSettings, StorageSettings, GatewaySettings, AdminSettings)
+}
 ANY_PORT = "127.0.0.1:0"
 WRONG_SETTINGS, CANNOT_START = 2, 1
 # Longer than a start that is not refused may last: its log is told then.
@@ -57,6 +67,19 @@ def started(words: list[str], env: dict[str, str]) -> forks.Ended:
 def forked(words: list[str], env: dict[str, str]) -> forks.Ended:
     """The same, in a small part of the time."""
     return forks.run(forks.SERVICES, f"{words[0]}.__main__:main", words[1:], env)
+
+
+def parsed(words: list[str], env: dict[str, str]) -> forks.Ended:
+    """Only the first step of a start, which reads the settings, in this process."""
+    with (
+        mock.patch.dict(os.environ, env, clear=True),
+        redirect_stdout(io.StringIO()) as output,
+        redirect_stderr(io.StringIO()) as errors,
+        pytest.raises(SystemExit) as ended,
+    ):
+        parse_args(SETTINGS[words[0]], words[1:])
+    assert isinstance(ended.value.code, int)
+    return forks.Ended(ended.value.code, output.getvalue(), errors.getvalue())
 
 
 def refuses(
@@ -126,7 +149,7 @@ def test_a_config_file_with_an_unknown_key(files: dict[str, Path], service: str)
 )
 def test_wrong_settings(files: dict[str, Path], service: str, flag: str, value: str, words: tuple[str, ...]) -> None:
     argument = files[value] if flag == "--config" else value
-    refuses(service, flag, argument, code=WRONG_SETTINGS, words=words, env=environment())
+    refuses(service, flag, argument, code=WRONG_SETTINGS, words=words, env=environment(), start=parsed)
 
 
 @pytest.mark.parametrize("service", SERVICES)
@@ -134,14 +157,15 @@ def test_no_token(service: str) -> None:
     words = ("internal_token", "KVDB_INTERNAL_GRPC_TOKEN")
     env = environment()
     del env["KVDB_INTERNAL_GRPC_TOKEN"]
-    refuses(service, code=WRONG_SETTINGS, words=words, env=env)
+    refuses(service, code=WRONG_SETTINGS, words=words, env=env, start=parsed)
 
 
 def test_a_blank_token_or_key() -> None:
     for name, field in (("KVDB_INTERNAL_GRPC_TOKEN", "internal_token"), ("KVDB_ADMIN_SECURITY_API_KEY", "api_key")):
-        refuses("admin", code=WRONG_SETTINGS, words=(field, "empty", name), env=environment(**{name: " "}))
+        blank = environment(**{name: " "})
+        refuses("admin", code=WRONG_SETTINGS, words=(field, "empty", name), env=blank, start=parsed)
     wrong = environment(FLOTTA_STORAGE_TICK_MS="soon")
-    refuses("storage", code=WRONG_SETTINGS, words=("tick_ms", "FLOTTA_STORAGE_TICK_MS"), env=wrong)
+    refuses("storage", code=WRONG_SETTINGS, words=("tick_ms", "FLOTTA_STORAGE_TICK_MS"), env=wrong, start=parsed)
 
 
 # --- ports and directories ---------------------------------------------------------------------------------------

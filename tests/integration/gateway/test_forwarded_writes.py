@@ -126,7 +126,7 @@ async def test_clients_that_write_during_a_promotion_only_wait(tmp_path: Path) -
                         unknown += 1
                     if was_over:
                         break
-                    await asyncio.sleep(0.02)  # else the writers take the machine from the promotion
+                    await asyncio.sleep(0.1)  # else the writers take the machine from the promotion
             return unknown
 
         writers = [asyncio.create_task(write(number)) for number in range(3)]

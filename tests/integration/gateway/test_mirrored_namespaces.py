@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
-from pathlib import Path
 from typing import Any, NamedTuple
 
 import grpc.aio
 import pytest
+import pytest_asyncio
 from flotta_gateway.faces.primatomic.keys import CREATE_AT_SOURCE
 from flotta_gateway.faces.primatomic.locks import OF_SOURCE
 from flotta_proto.primatomic import kv_pb2, locks_pb2, memory_pb2
@@ -19,6 +19,7 @@ from two_sites import address_of, two_sites
 from whole_cluster import WholeCluster
 
 APP = "app"
+pytestmark = pytest.mark.asyncio(loop_scope="module")
 
 
 class Site(NamedTuple):
@@ -34,10 +35,11 @@ async def site_of(cluster: WholeCluster, stack: AsyncExitStack) -> Site:
     return Site(*(stub(channel) for stub in stubs))
 
 
-@pytest.fixture
-async def sites(tmp_path: Path) -> AsyncIterator[tuple[Site, Site]]:
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def sites(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[tuple[Site, Site]]:
+    """Shared: each test has keys of its own."""
     async with AsyncExitStack() as stack:
-        clusters = await stack.enter_async_context(two_sites(tmp_path))
+        clusters = await stack.enter_async_context(two_sites(tmp_path_factory.mktemp("sites")))
         rome, paris = [await site_of(cluster, stack) for cluster in clusters]
         await rome.keys.CreateNamespace(kv_pb2.CreateNamespaceRequest(namespace=APP))
         await clusters.shown(f"ns/{APP}")

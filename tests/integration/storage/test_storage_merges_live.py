@@ -33,7 +33,7 @@ class Writers:
             assert (answer.value, answer.version) == (b"%d" % number, reply.version)
             version = reply.version
             self.done[int(key[6:])] = number
-            await asyncio.sleep(0.08)  # else the clients take the machine from the nodes
+            await asyncio.sleep(0.2)  # else the clients take the machine from the nodes
         return number
 
     async def grow(self) -> None:
