@@ -20,7 +20,7 @@ from flotta import (
 )
 from flotta_gateway.mirrors.local_shard import LocalShard
 from flotta_gateway.mirrors.mirrors import Mirrors
-from flotta_proto.flotta.mirror_pb2 import PromoteMirrorRequest
+from flotta_proto.flotta.mirror_pb2 import ListMirrorsRequest, PromoteMirrorRequest
 from flotta_proto.flotta.mirror_pb2_grpc import MirrorsStub
 from flotta_runtime.security.method_access import token_metadata
 from two_sites import Sites, address_of, two_sites
@@ -104,7 +104,14 @@ async def test_a_deletion_in_steps_includes_the_keys_that_the_mirror_lacks(tmp_p
 
 async def promote(sites: Sites, table: str) -> None:
     async with grpc.aio.insecure_channel(sites.paris.coordinator) as channel:
-        await MirrorsStub(channel).Promote(PromoteMirrorRequest(name=table), metadata=token_metadata("token"))
+        mirrors, metadata = MirrorsStub(channel), token_metadata("token")
+
+        async def is_reported_whole() -> bool:
+            listed = await mirrors.List(ListMirrorsRequest(), metadata=metadata)
+            return any(status.name == table and status.whole for status in listed.mirrors)
+
+        await until(is_reported_whole)
+        await mirrors.Promote(PromoteMirrorRequest(name=table), metadata=metadata)
 
 
 async def test_clients_that_write_during_a_promotion_only_wait(tmp_path: Path) -> None:
