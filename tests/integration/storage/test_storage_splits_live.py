@@ -163,7 +163,10 @@ async def test_voters_stay_while_the_shard_splits_and_move_afterwards(cluster: C
         await equal_digests(cluster, shard_id, targets)
 
 
-async def test_a_split_that_the_map_has_wrong_changes_nothing(cluster: Cluster) -> None:
+async def test_a_split_that_the_map_has_wrong_changes_nothing(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("flotta_storage.split.split_leader.TURN_MS", 500)  # the other shard waits for the misfit
     await cluster.open(1)
     await cluster.create_shards(2, ["node-1"])
     written = await fill(cluster)
