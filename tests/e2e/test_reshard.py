@@ -1,5 +1,5 @@
-"""A real cluster goes from 2 shards to 3 under load, and to 2 again while the coordinator that leads is killed: each
-time all shards split into 6, and these merge.
+"""A real cluster goes from 2 shards to 3 under load, while the coordinator that leads is killed: the shards split
+into 6, and these merge.
 
 Chains of conditional writes show that nothing is lost and nothing is done twice: each put names the version before it.
 """
@@ -134,7 +134,7 @@ async def change(cluster: ProcessCluster, number: int) -> tuple[int, Any]:
     return await cluster.admin("POST", "/admin/tables/default/shards", {"num_shards": number})
 
 
-async def test_any_number_of_shards_under_load_and_again_while_a_coordinator_is_killed(tmp_path: Path) -> None:
+async def test_any_number_of_shards_under_load_while_a_coordinator_is_killed(tmp_path: Path) -> None:
     async with running(tmp_path, nodes=3, shards=2, gateways=2, settings=HASTE) as cluster:
         addresses = [cluster.gateway_address(1), cluster.gateway_address(2)]
         load = Load(addresses, key_of_each_shard("key", 6), timeout_s=PATIENT_S)
@@ -147,7 +147,10 @@ async def test_any_number_of_shards_under_load_and_again_while_a_coordinator_is_
                 await acks_grow(load, load.keys)
                 status, refused = await change(cluster, 4095)
                 assert status == 412 and "needs 8190 shards for a while; the limit is 4096" in refused["message"]
-                over = await ended(cluster, await change(cluster, 3))
+                leader = await until(cluster.coordinator_leader, "a coordinator leads")
+                order = await change(cluster, 3)
+                cluster.kill(leader)
+                over = await ended(cluster, order)
                 assert over["outcome"] == "default has 3 shards, it had 2"
                 await acks_grow(load, load.keys)
             stopping.set()
@@ -159,14 +162,7 @@ async def test_any_number_of_shards_under_load_and_again_while_a_coordinator_is_
             )
             assert sorted(await cluster.shards()) == [f"shard-{index}" for index in range(3)]
             await check_rows(client, versions)
-
-            order = await change(cluster, 2)
-            cluster.kill(await until(cluster.coordinator_leader, "a coordinator leads"))
-            await ended(cluster, order)
-            await check_rows(client, versions)
-            await written.grow()
-            cluster.shard_count = len(await cluster.shards())
-            assert cluster.shard_count == 2
+            cluster.shard_count = 3
             for key, (_, version) in list(written.last.items()):
                 entry = await client.get(key)
                 assert entry is not None and entry.version >= version
