@@ -281,6 +281,8 @@ class StallingProxy:
         with contextlib.suppress(ConnectionError):
             while data := await reader.read(65536):
                 await self._flowing.wait()
+                if writer.is_closing():  # uvloop raises RuntimeError for a write then
+                    break
                 writer.write(data)
                 await writer.drain()
         writer.close()

@@ -123,7 +123,7 @@ async def test_a_store_that_is_slow_or_lost_is_told_in_a_sentence(
     monkeypatch.setattr(s3_store, "TIMEOUT", timedelta(seconds=1))
     monkeypatch.setattr(s3_store, "TRIES", 0)
     proxy = await StallingProxy(s3.address).start()
-    store = s3.store("lost", address=proxy.address)
+    store = s3.store("stalled", address=proxy.address)
 
     def broken_off() -> None:
         with store.new("full-1/a.rows") as file:
@@ -141,7 +141,7 @@ async def test_a_store_that_is_slow_or_lost_is_told_in_a_sentence(
     await proxy.stop()
     with pytest.raises(StoreFailed, match="cannot be reached, or the link broke"):
         await asyncio.to_thread(store.files)
-    assert await asyncio.to_thread(s3.store("lost").files) == []
+    assert await asyncio.to_thread(s3.store("stalled").files) == []
 
 
 async def test_a_range_deleted_by_mistake_comes_back_from_s3_also_in_a_new_cluster(
