@@ -30,8 +30,11 @@ PYTHON_TESTS = "Python tests"
 SUITES: Mapping[str, Sequence[Stage]] = {
     "test": (
         {"build": f"scripts/check_tools.sh test && {BUILD}"},
-        {"native tests": f"{MAKE} test-native", "lint": f"{MAKE} lint compile-tests"},
-        {PYTHON_TESTS: f"{MAKE} test-python"},
+        {  # with a low priority, the others use the time in which the Python tests wait
+            PYTHON_TESTS: f"{MAKE} compile-tests && {MAKE} test-python",
+            "native tests": f"nice -n 8 {MAKE} test-native",
+            "lint": f"nice -n 8 {MAKE} lint",
+        },
     ),
     "test-system": (
         {"check": "scripts/check_tools.sh test-system"},
@@ -93,7 +96,7 @@ def run_step(name: str, command: str, *, show: bool) -> Step:
 
 
 def run_stage(stage: Stage) -> list[Step]:
-    print(f"\n==> {' and '.join(stage)}", flush=True)
+    print(f"\n==> {', '.join(stage)}", flush=True)
     with ThreadPoolExecutor(len(stage)) as pool:
         running = [pool.submit(run_step, *step, show=number == 0) for number, step in enumerate(stage.items())]
     steps = [future.result() for future in running]
