@@ -23,7 +23,9 @@ def browser() -> Iterator[Browser]:
 
 @pytest.fixture(scope="package")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Dev]:
-    with dev(tmp_path_factory.mktemp("console") / "data", "--shards", "2") as run:
+    data = tmp_path_factory.mktemp("console") / "data"
+    (data / "backups").mkdir(parents=True)  # whether or not a test has made a backup
+    with dev(data, "--shards", "2") as run:
         assert run.announced()
         yield run
 

@@ -69,8 +69,7 @@ def test_a_table_is_saved_and_restored_under_another_name(console: Console, clus
     assert found.stdout.strip() == b"paid", found.stderr
 
 
-def test_the_list_of_backups_is_for_everybody(web: httpx.Client, cluster: Dev, orders: str) -> None:
-    (Path(cluster.data) / "backups").mkdir(exist_ok=True)
+def test_the_list_of_backups_is_for_everybody(web: httpx.Client, orders: str) -> None:
     found = web.get("/admin/backups").json()
     assert (found["problem"], found["directory"].endswith("/backups")) == (None, True)
     assert found["state"] in ("warn", "bad") and found["message"] and found["advice"]

@@ -144,7 +144,8 @@ async def all_led(web: httpx.AsyncClient) -> list[dict[str, Any]]:
 
 
 @pytest.fixture
-async def stack() -> AsyncIterator[AsyncExitStack]:
+async def stack(tmp_path: Path) -> AsyncIterator[AsyncExitStack]:
+    """Closed before `tmp_path` is deleted."""
     async with AsyncExitStack() as stack:
         yield stack
 
