@@ -12,7 +12,7 @@ import sys
 import urllib.error
 import urllib.request
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any, get_args
 
@@ -176,7 +176,9 @@ class ProcessCluster:
 
     async def end(self) -> None:
         """Kill all processes that still run, and delete their pid files."""
-        self.kill(*(name for name in self.members() if self.alive(name)))
+        for name in filter(self.alive, self.members()):
+            with suppress(ProcessLookupError):  # it has just exited
+                self.kill(name)
         await self.command("stop")
 
     def members(self) -> list[str]:

@@ -7,6 +7,7 @@ mounted again. That needs root.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import signal
 import subprocess
@@ -56,7 +57,8 @@ async def test_acknowledged_writes_survive_a_power_cut_of_all_nodes(loop_disk: P
             sh("xfs_io", "-x", "-c", "shutdown", str(loop_disk))
             load.stopping = True
         for pid in pids:
-            os.kill(pid, signal.SIGKILL)
+            with contextlib.suppress(ProcessLookupError):  # a process exits by itself when its fsync fails
+                os.kill(pid, signal.SIGKILL)
         await until(lambda: _unmounted(loop_disk), "the disk can be taken off")
         image = tmp_path / "disk.img"
         sh("mount", "-o", "loop", str(image), str(loop_disk))
