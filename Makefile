@@ -11,7 +11,7 @@ CLUSTER := $(PYTHON) scripts/local_cluster.py
 # Where it is set, every process compiles all sources anew: half of what its start costs.
 unexport PYTHONDONTWRITEBYTECODE
 # Tests wait a good deal, so there are more workers than cores. Each worker costs the CPU time to import all tests.
-EXTRA_WORKERS := 4
+EXTRA_WORKERS := 3
 DEFAULT_WORKERS = $$(python3 -c 'import os; print(min(16, len(os.sched_getaffinity(0)) + $(EXTRA_WORKERS)))')
 # A worker that crashes ends the run. Replacing it would retry its test, or hang.
 SIDE_BY_SIDE = --numprocesses $(or $(WORKERS),$(DEFAULT_WORKERS)) --no-loadscope-reorder --max-worker-restart 0
