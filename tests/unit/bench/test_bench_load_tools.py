@@ -90,7 +90,7 @@ def test_a_crossed_threshold_of_k6_fails_the_run(
     assert main([run]) == 0
     arguments, where = (tmp_path / "asked").read_text().splitlines()
     script = load_tools.K6 / f"{run.removeprefix('k6-')}.js"
-    assert arguments.split()[0] == "run" and arguments.split()[-1] == str(script) and script.is_file()
+    assert arguments.startswith("run ") and arguments.endswith(f" {script}") and script.is_file()
     assert where == {"GATEWAY": "there:1234", "ADMIN": "http://there:1234"}[place]
     monkeypatch.setenv("CODE", "99")
     assert main([run]) == 1
