@@ -111,8 +111,20 @@ async def test_exactly_one_leads_and_everybody_names_it(three: Coordinators) -> 
     assert await eventually(agreed, "the members disagree about who leads")
 
 
+async def known_leader(three: Coordinators) -> str:
+    """The leader, once its followers have heard from it."""
+    leader, request = await three.leader(), pb.GetCoordinatorLeaderRequest()
+
+    async def is_known() -> bool:
+        calls = [three.client(name).coordinator.GetCoordinatorLeader(request, timeout=CALL_S) for name in three.apps]
+        return {reply.leader_id for reply in await asyncio.gather(*calls)} == {leader}
+
+    await eventually(is_known, "a follower does not know the leader")
+    return leader
+
+
 async def test_a_forwarded_call_goes_one_hop_and_names_the_leader(three: Coordinators) -> None:
-    leader = await three.leader()
+    leader = await known_leader(three)
     follower = three.client((await three.followers())[0])
     metadata = (*follower.metadata, (FORWARDED, "1"))
     request = pb.RegisterNodeRequest(node_id="node-1", address="h:1")
@@ -128,7 +140,7 @@ async def test_a_forwarded_call_goes_one_hop_and_names_the_leader(three: Coordin
 
 
 async def test_a_follower_refuses_a_watch_with_the_hint(three: Coordinators) -> None:
-    address = dict(three.peers)[await three.leader()]
+    address = dict(three.peers)[await known_leader(three)]
     for name in await three.followers():
         with pytest.raises(grpc.aio.AioRpcError) as caught:
             await anext(three.client(name).watch())
