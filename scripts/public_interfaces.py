@@ -148,7 +148,7 @@ def settings() -> Entries:
 
 def http_routes() -> Entries:
     """The admin API with its parameters and JSON fields. The console's own requests are no interface."""
-    from flotta_admin.app import make_app
+    from flotta_admin.api.app import make_app
     from flotta_runtime import http
 
     yield "http status", sorted(set(re.findall(r'"(/\w+)"', inspect.getsource(http))))

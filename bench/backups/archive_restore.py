@@ -16,10 +16,10 @@ from collections.abc import Iterator, Sequence
 from functools import partial
 from pathlib import Path
 
-from flotta_admin.copying import files
-from flotta_admin.core.archive.names import ChangesName, FullName
-from flotta_admin.core.archive_frames import FIRST_LINE, frame_of
-from flotta_admin.core.manifest import Manifest, SavedTable, ShardFile, encode, file_of
+from flotta_backup.format import files
+from flotta_backup.format.frames import FIRST_LINE, frame_of
+from flotta_backup.format.manifest import Manifest, SavedTable, ShardFile, encode, file_of
+from flotta_backup.format.names import ChangesName, FullName
 from flotta_native import key_hashes
 from flotta_proto.flotta.archive_pb2 import Block, Catalog, Round, ShardBlock
 from flotta_proto.flotta.storage_pb2 import ShardChanges

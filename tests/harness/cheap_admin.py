@@ -16,9 +16,9 @@ import httpx
 import shared_validators  # noqa: F401 - for the applications that must be built
 from fastapi import FastAPI
 from flotta_admin import service
-from flotta_admin.app import make_app
-from flotta_admin.console.codes import SignInCodes
-from flotta_admin.routes import Context
+from flotta_admin.api.app import make_app
+from flotta_admin.api.routes import Context
+from flotta_admin.operations.sign_in_codes import SignInCodes
 from flotta_admin.settings import AdminSettings
 
 # httpcore tries this optional import several times for each request, and each failure searches all of `sys.path`.

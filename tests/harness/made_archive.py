@@ -5,10 +5,10 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
-from flotta_admin.copying import files
-from flotta_admin.core.archive.names import ChangesName, FullName
-from flotta_admin.core.archive_frames import FIRST_LINE, frame_of
-from flotta_admin.core.manifest import Manifest, SavedTable, ShardFile, encode, file_of
+from flotta_backup.format import files
+from flotta_backup.format.frames import FIRST_LINE, frame_of
+from flotta_backup.format.manifest import Manifest, SavedTable, ShardFile, encode, file_of
+from flotta_backup.format.names import ChangesName, FullName
 from flotta_cluster.hashing import shard_index, shard_name
 from flotta_proto.flotta.archive_pb2 import Behind, Block, Catalog, Round, ShardBlock
 from flotta_proto.flotta.storage_pb2 import ShardChanges

@@ -85,7 +85,7 @@ def build_admin_routes() -> None:
     """Fills the caches of FastAPI and `shared_validators`, which is half of the start of an admin service."""
     from unittest.mock import MagicMock
 
-    from flotta_admin.app import make_app
+    from flotta_admin.api.app import make_app
 
     make_app(MagicMock(), MagicMock())
 

@@ -12,9 +12,9 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from flotta_admin.archive.s3_settings import S3Settings
-from flotta_admin.archive.s3_store import S3Store
-from flotta_admin.core.archive.places import parse_s3
+from flotta_backup.stores.places import parse_s3
+from flotta_backup.stores.s3_settings import S3Settings
+from flotta_backup.stores.s3_store import S3Store
 from pydantic import SecretStr
 
 from scripts.free_ports import free_base_port

@@ -5,6 +5,9 @@ from __future__ import annotations
 import asyncio
 from functools import partial
 
+from flotta_backup.stores.places import in_s3, parse_s3
+from flotta_backup.stores.s3 import open_s3
+from flotta_backup.stores.store import FolderStore, Store
 from flotta_cluster.errors import PreconditionFailed, ServiceError
 from flotta_runtime.clock import SYSTEM_CLOCK
 from flotta_runtime.errors import StartupError
@@ -27,30 +30,27 @@ from flotta_runtime.security.signed_tokens import SignedTokens
 from flotta_runtime.security.tls_watch import follow_files
 
 from flotta_admin import console
-from flotta_admin.app import make_app
-from flotta_admin.archive.archiver import Archiver
-from flotta_admin.archive.s3 import open_s3
-from flotta_admin.archive.store import FolderStore, Store
-from flotta_admin.backup_times import BackupTimes
+from flotta_admin.api.app import make_app
+from flotta_admin.api.guard import Guard
+from flotta_admin.api.routes import Context
+from flotta_admin.backups.archiver.archiver import Archiver
+from flotta_admin.backups.backup_folder import BackupFolder
+from flotta_admin.backups.copier import Copier
+from flotta_admin.backups.metrics import BackupTimes
 from flotta_admin.callers import Callers
-from flotta_admin.compactions import Compactions
-from flotta_admin.console.codes import SignInCodes
+from flotta_admin.cluster.coordinator import CoordinatorClient
+from flotta_admin.cluster.key_client import KeyClient
+from flotta_admin.cluster.known_map import MapKeeper
+from flotta_admin.cluster.presence import AdminPresence
+from flotta_admin.cluster.probe import NodeOrders, NodeProbe
+from flotta_admin.cluster.status import StatusReader
 from flotta_admin.console.on_demand import ConsoleOnDemand
-from flotta_admin.console.seals import Seals
-from flotta_admin.coordinator import CoordinatorClient
-from flotta_admin.coordinator_recovery import CoordinatorOrders
-from flotta_admin.copying.backup_folder import BackupFolder
-from flotta_admin.copying.copier import Copier
-from flotta_admin.core.archive.places import in_s3, parse_s3
-from flotta_admin.guard import Guard
-from flotta_admin.key_client import KeyClient
-from flotta_admin.known_map import MapKeeper
-from flotta_admin.presence import AdminPresence
-from flotta_admin.probe import NodeOrders, NodeProbe
+from flotta_admin.operations.compactions import Compactions
+from flotta_admin.operations.coordinator_recovery import CoordinatorOrders
+from flotta_admin.operations.seals import Seals
+from flotta_admin.operations.sign_in_codes import SignInCodes
 from flotta_admin.root_path import below
-from flotta_admin.routes import Context
 from flotta_admin.settings import AdminSettings
-from flotta_admin.status import StatusReader
 
 PROBE_EVERY_S = 1.0
 

@@ -6,6 +6,9 @@ import ipaddress
 from pathlib import PurePosixPath
 from typing import Annotated, ClassVar, Self
 
+from flotta_backup.format.manifest import PARTIAL
+from flotta_backup.stores.places import in_s3, parse_s3
+from flotta_backup.stores.s3_settings import S3Settings
 from flotta_runtime.config.secret_settings import read_secret
 from flotta_runtime.config.setting_types import (
     AddressList,
@@ -22,9 +25,6 @@ from flotta_runtime.config.texts import header_value
 from flotta_runtime.security.signed_tokens import SignedTokenSettings
 from pydantic import AfterValidator, Field, SecretStr, model_validator
 
-from flotta_admin.archive.s3_settings import S3Settings
-from flotta_admin.core.archive.places import in_s3, parse_s3
-from flotta_admin.core.manifest import PARTIAL
 from flotta_admin.root_path import check_root_path
 
 Network = ipaddress.IPv4Network | ipaddress.IPv6Network

@@ -12,7 +12,7 @@ import certificates
 import httpx
 import pytest
 from admin_support import KEY, TOKEN, Cluster, admin, client
-from flotta_admin.console.seals import Seals
+from flotta_admin.operations.seals import Seals
 from flotta_admin.service import AdminService
 from manual_clock import ManualClock
 from pydantic import SecretStr

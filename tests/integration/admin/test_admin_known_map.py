@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 from admin_support import Cluster, admin, until
-from flotta_admin.known_map import NOT_YET, MapKeeper
+from flotta_admin.cluster.known_map import NOT_YET, MapKeeper
 from flotta_admin.service import AdminService
 from flotta_proto.kvdb import coordinator_pb2 as pb
 

@@ -13,7 +13,7 @@ from unittest import mock
 import httpx
 import pytest
 from admin_support import TOKEN, admin, client, until
-from flotta_admin.known_map import MapKeeper
+from flotta_admin.cluster.known_map import MapKeeper
 from flotta_coordinator.app import CoordinatorApp, launch
 from flotta_coordinator.group import GROUP
 from flotta_coordinator.settings import CoordinatorSettings

@@ -1,7 +1,7 @@
 import pytest
 from flotta.command_line import orders
-from flotta_admin import compactions
-from flotta_admin.copying import restore, restored_tables
+from flotta_admin.backups import restore, restored_tables
+from flotta_admin.operations import compactions
 from service_loop import pytest_asyncio_loop_factories  # noqa: F401 - a hook
 
 

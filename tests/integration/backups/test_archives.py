@@ -14,13 +14,12 @@ from unittest import mock
 import pytest
 from archive_contents import ArchiveContents, Event, Rows
 from flotta import AsyncTransaction
-from flotta_admin import presence
-from flotta_admin.archive import archiver, fulls, rounds
-from flotta_admin.archive.store import FolderStore, NewFile
-from flotta_admin.core.archive import follower
-from flotta_admin.core.archive.chains import Chains
-from flotta_admin.core.archive.names import StateName
-from flotta_admin.core.archive.state import encode
+from flotta_admin.backups.archiver import archiver, follower, fulls, rounds
+from flotta_admin.backups.archiver.chains import Chains
+from flotta_admin.backups.archiver.state import encode
+from flotta_admin.cluster import presence
+from flotta_backup.format.names import StateName
+from flotta_backup.stores.store import FolderStore, NewFile
 from flotta_storage.replicas.leader_duties import LeaderDuties
 from test_backup_commands import flotta
 from whole_cluster import WholeCluster, running, until

@@ -13,10 +13,11 @@ from typing import Any
 
 import pytest
 from fake_cluster import StallingProxy
-from flotta_admin import presence
-from flotta_admin.archive import archiver, fulls, rounds, s3_store
-from flotta_admin.archive.store import Store, StoredFile, StoreFailed
-from flotta_admin.copying.shard_client import ShardClient
+from flotta_admin.backups.archiver import archiver, fulls, rounds
+from flotta_admin.backups.shard_client import ShardClient
+from flotta_admin.cluster import presence
+from flotta_backup.stores import s3_store
+from flotta_backup.stores.store import Store, StoredFile, StoreFailed
 from flotta_cluster.errors import Unavailable
 from s3_server import KEY, READER, SECRET, S3Server, s3_server
 from test_archives import archived

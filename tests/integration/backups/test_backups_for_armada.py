@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 from flotta import PermissionDeniedError
-from flotta_admin.copying import armada
+from flotta_backup.format import armada
 from flotta_proto.flotta.kv_tables_pb2 import PutRequest
 from flotta_proto.kvdb import gateway_pb2 as kv
 from flotta_runtime.armada_rows import Packer

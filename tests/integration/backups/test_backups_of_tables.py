@@ -11,7 +11,7 @@ from typing import Any
 
 import grpc.aio
 import pytest
-from flotta_admin.copying import backup
+from flotta_admin.backups import backup
 from flotta_proto.flotta import kv_pb2, operator_pb2
 from flotta_proto.flotta import kv_tables_pb2 as pb
 from flotta_proto.flotta.kv_tables_pb2_grpc import KvStub

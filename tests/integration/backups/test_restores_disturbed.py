@@ -14,9 +14,9 @@ import pytest
 import uvloop
 from flotta import Entry, PreconditionFailedError, Put
 from flotta.models import Get
-from flotta_admin.copying import operation
-from flotta_admin.copying.operation import RunningOperation
-from flotta_admin.copying.shard_client import ShardClient
+from flotta_admin.backups.shard_client import ShardClient
+from flotta_admin.operations import operation
+from flotta_admin.operations.operation import RunningOperation
 from flotta_admin.service import AdminService
 from flotta_coordinator.api import operator_service
 from whole_cluster import WholeCluster, running, until

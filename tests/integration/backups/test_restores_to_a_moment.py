@@ -9,9 +9,9 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
-from flotta_admin.archive import fulls, rounds
-from flotta_admin.copying import files
-from flotta_admin.copying.shard_client import ShardClient
+from flotta_admin.backups.archiver import fulls, rounds
+from flotta_admin.backups.shard_client import ShardClient
+from flotta_backup.format import files
 from flotta_cluster.errors import Unavailable
 from test_archives import ARCHIVING, archived
 from test_backup_commands import flotta

@@ -13,10 +13,10 @@ from flotta import Client, PermissionDeniedError
 from flotta.command_line.scratch_cluster import RESERVE_BYTES, ScratchCluster
 from flotta.local_cluster import look
 from flotta.models import Put
-from flotta_admin.copying import files
-from flotta_admin.copying.backup_folder import BackupFolder
-from flotta_admin.copying.comparison import differences
-from flotta_admin.copying.trials import last_trial
+from flotta_admin.backups.backup_folder import BackupFolder
+from flotta_backup.comparison import differences
+from flotta_backup.format import files
+from flotta_backup.trials import last_trial
 from flotta_runtime.clock import SYSTEM_CLOCK
 from flotta_runtime.process import disk_watch
 from flotta_runtime.process.disk_room import DiskRoom

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import pytest
-from flotta_admin.core import access_words
-from flotta_admin.core.models.credentials import Credential, Grant, GrantRequest
+from flotta_admin.console import access_words
+from flotta_admin.models.credentials import Credential, Grant, GrantRequest
 
 
 def grant(scope: str, right: str, table: str = "", rate: int = 0) -> Grant:

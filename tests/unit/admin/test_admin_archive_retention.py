@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from flotta_admin.core.archive.names import ChangesName, FullName, StateName
-from flotta_admin.core.archive.retention import Full, too_old
+from flotta_admin.backups.archiver.retention import Full, too_old
+from flotta_backup.format.names import ChangesName, FullName, StateName
 
 HOUR = 3_600_000
 DAY = 24 * HOUR

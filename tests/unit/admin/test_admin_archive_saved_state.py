@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from flotta_admin.archive import saved_state
-from flotta_admin.archive.store import FolderStore
-from flotta_admin.core.archive.chains import Chains, ShardKey
-from flotta_admin.core.archive.names import StateName
-from flotta_admin.core.archive.state import encode
+from flotta_admin.backups.archiver import saved_state
+from flotta_admin.backups.archiver.chains import Chains, ShardKey
+from flotta_admin.backups.archiver.state import encode
+from flotta_backup.format.names import StateName
+from flotta_backup.stores.store import FolderStore
 from made_archive import MadeArchive, MadeTable
 
 NOW = 1_798_104_600_000

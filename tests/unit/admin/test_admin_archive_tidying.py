@@ -5,13 +5,13 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any, cast
 
-from flotta_admin.archive.change_log import ChangeLog
-from flotta_admin.archive.fulls import FullBackups
-from flotta_admin.archive.store import FolderStore
-from flotta_admin.archive.tidying import Tidying
-from flotta_admin.core.archive.chains import Chains, Gap
-from flotta_admin.core.archive.report import ArchiveReport
-from flotta_admin.core.archive.retention import Full
+from flotta_admin.backups.archiver.chains import Chains, Gap
+from flotta_admin.backups.archiver.change_log import ChangeLog
+from flotta_admin.backups.archiver.fulls import FullBackups
+from flotta_admin.backups.archiver.report import ArchiveReport
+from flotta_admin.backups.archiver.retention import Full
+from flotta_admin.backups.archiver.tidying import Tidying
+from flotta_backup.stores.store import FolderStore
 from made_archive import MadeArchive, MadeTable
 from manual_clock import ManualClock
 

@@ -6,12 +6,14 @@ import os
 from pathlib import Path
 
 import pytest
-from flotta_admin.copying import backup_folder, files, trials
-from flotta_admin.copying.backup_folder import BackupFolder
-from flotta_admin.copying.trials import Trial
-from flotta_admin.core.manifest import MANIFEST_FILE
-from flotta_admin.core.restorable import ArchiveReach, judge
-from flotta_admin.core.saved_backups import LastTrial, SavedBackup, page_of
+from flotta_admin.backups import backup_folder
+from flotta_admin.backups.backup_folder import BackupFolder
+from flotta_admin.backups.restorable import ArchiveReach, judge
+from flotta_admin.backups.saved_backups import LastTrial, SavedBackup, page_of
+from flotta_backup import trials
+from flotta_backup.format import files
+from flotta_backup.format.manifest import MANIFEST_FILE
+from flotta_backup.trials import Trial
 from flotta_cluster.errors import InvalidArgument, Unavailable
 from flotta_runtime.clock import SYSTEM_CLOCK
 from made_archive import MadeArchive, MadeTable

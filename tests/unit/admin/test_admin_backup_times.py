@@ -5,11 +5,11 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from flotta_admin.backup_times import BackupTimes
-from flotta_admin.copying.backup_folder import BackupFolder
-from flotta_admin.core import armada_manifest
-from flotta_admin.core.armada_manifest import SavedFile
-from flotta_admin.core.manifest import MANIFEST_FILE
+from flotta_admin.backups.backup_folder import BackupFolder
+from flotta_admin.backups.metrics import BackupTimes
+from flotta_backup.format import armada_manifest
+from flotta_backup.format.armada_manifest import SavedFile
+from flotta_backup.format.manifest import MANIFEST_FILE
 from flotta_runtime.metrics import Metrics
 from made_archive import MadeArchive, MadeTable
 from manual_clock import ManualClock

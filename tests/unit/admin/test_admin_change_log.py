@@ -5,10 +5,10 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from flotta_admin.archive.change_log import ChangeLog
-from flotta_admin.archive.store import FolderStore, NewFile
-from flotta_admin.core.archive.names import ChangesName, parse
-from flotta_admin.core.archive_frames import FrameReader
+from flotta_admin.backups.archiver.change_log import ChangeLog
+from flotta_backup.format.frames import FrameReader
+from flotta_backup.format.names import ChangesName, parse
+from flotta_backup.stores.store import FolderStore, NewFile
 from flotta_proto.flotta.archive_pb2 import Block, Catalog, ShardBlock
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any, cast
 
 import pytest
-from flotta_admin.cluster_check import check
+from flotta_admin.cluster.cluster_check import check
 from flotta_proto.flotta.storage_pb2 import ReplicaDigest
 from flotta_proto.kvdb import coordinator_pb2 as pb
 
@@ -30,7 +30,7 @@ class Orders:
 
 
 async def test_the_digest_of_another_node_at_the_address_does_not_count(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("flotta_admin.cluster_check.PAUSE_S", 0)
+    monkeypatch.setattr("flotta_admin.cluster.cluster_check.PAUSE_S", 0)
     report = await check(cast(Any, Coordinators()), cast(Any, Orders()))
     (shard,) = report.shards
     assert (shard.state, [replica.wrong for replica in shard.replicas]) == (

@@ -9,8 +9,8 @@ from typing import Any
 
 import grpc
 import grpc.aio
-from flotta_admin.connections import ChannelPool
-from flotta_admin.probe import CHANNELS_MAX, NodeOrders
+from flotta_admin.cluster.connections import ChannelPool
+from flotta_admin.cluster.probe import CHANNELS_MAX, NodeOrders
 from flotta_proto.flotta import storage_pb2
 
 SILENT = "node-0:1"

@@ -6,15 +6,15 @@ from typing import Any, cast
 
 import httpx
 from fastapi import FastAPI
+from flotta_admin.api.routes import Context
 from flotta_admin.callers import Callers
 from flotta_admin.console import sign_in
 from flotta_admin.console.answers import AnswerCache
-from flotta_admin.console.codes import SignInCodes
 from flotta_admin.console.pages import Pages
 from flotta_admin.console.parts import Acts, Parts, SignInNeeded
-from flotta_admin.console.seals import Seals
 from flotta_admin.console.sessions import Sessions
-from flotta_admin.routes import Context
+from flotta_admin.operations.seals import Seals
+from flotta_admin.operations.sign_in_codes import SignInCodes
 from flotta_runtime.clock import SYSTEM_CLOCK
 from flotta_runtime.security.ordered_by import ORDERED_BY
 from starlette.responses import Response

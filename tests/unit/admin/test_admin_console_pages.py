@@ -8,15 +8,15 @@ from unittest import mock
 
 import httpx
 import pytest
-from flotta_admin.backup_overview import look_at_backups
+from flotta_admin.backups.backup_folder import BackupList
+from flotta_admin.backups.overview import look_at_backups
 from flotta_admin.callers import NOT_KNOWN_YET, Caller, Callers, RefusedCaller
+from flotta_admin.cluster.counted_map import CountedMap
+from flotta_admin.cluster.known_map import KnownMap
 from flotta_admin.console.answers import AnswerCache
 from flotta_admin.console.app import make_console
-from flotta_admin.console.codes import SignInCodes
-from flotta_admin.console.seals import Seals
-from flotta_admin.copying.backup_folder import BackupList
-from flotta_admin.core.counted_map import CountedMap
-from flotta_admin.known_map import KnownMap
+from flotta_admin.operations.seals import Seals
+from flotta_admin.operations.sign_in_codes import SignInCodes
 from flotta_cluster.errors import Timeout
 from flotta_cluster.rights import Right
 from flotta_proto.flotta.cluster_pb2 import ExplainShardResponse

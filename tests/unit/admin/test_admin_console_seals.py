@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import cast
 
 import pytest
-from flotta_admin.console.codes import SignInCodes
-from flotta_admin.console.seals import Seals
-from flotta_admin.coordinator import CoordinatorClient
+from flotta_admin.cluster.coordinator import CoordinatorClient
+from flotta_admin.operations.seals import Seals
+from flotta_admin.operations.sign_in_codes import SignInCodes
 from flotta_cluster.errors import Timeout, Unavailable
 from flotta_runtime.security.unused_codes import CODES_MAX, UnusedCodes
 from manual_clock import ManualClock

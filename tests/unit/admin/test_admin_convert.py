@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import pytest
-from flotta_admin.core import convert
-from flotta_admin.core.models.nodes import RegisterNodeRequest
-from flotta_admin.core.models.shards import KeyRange
+from flotta_admin.cluster import convert
+from flotta_admin.models.nodes import RegisterNodeRequest
+from flotta_admin.models.shards import KeyRange
 from flotta_proto.kvdb import coordinator_pb2 as pb
 from hypothesis import given
 from hypothesis import strategies as st

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from flotta_admin.core.coordinator_recovery import READABLE, SILENT, choose_coordinator, known_leader
+from flotta_admin.operations.surviving_coordinator import READABLE, SILENT, choose_coordinator, known_leader
 from flotta_cluster.errors import PreconditionFailed
 from flotta_proto.flotta.roster_pb2 import CoordinatorIdentity, RosterSurvey
 

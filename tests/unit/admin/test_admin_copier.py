@@ -9,10 +9,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from flotta_admin.copying import files, operation
-from flotta_admin.copying.backup import Backup
-from flotta_admin.copying.copier import Copier
-from flotta_admin.core.manifest import Manifest, SavedTable, ShardFile
+from flotta_admin.backups.backup import Backup
+from flotta_admin.backups.copier import Copier
+from flotta_admin.operations import operation
+from flotta_backup.format import files
+from flotta_backup.format.manifest import Manifest, SavedTable, ShardFile
 from flotta_cluster.errors import Timeout, Unavailable
 from flotta_proto.flotta import operator_pb2 as pb
 from flotta_runtime.rpc.server import dialer

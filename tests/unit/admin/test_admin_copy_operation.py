@@ -8,8 +8,8 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from flotta_admin.copying import operation as operation_module
-from flotta_admin.copying.operation import OperationEnded, RunningOperation, to_its_end
+from flotta_admin.operations import operation as operation_module
+from flotta_admin.operations.operation import OperationEnded, RunningOperation, to_its_end
 from flotta_cluster.errors import Timeout, Unavailable
 from flotta_proto.flotta import operator_pb2 as pb
 

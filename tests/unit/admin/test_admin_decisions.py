@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from flotta_admin.decisions import find_decisions, steps_of
+from flotta_admin.cluster.decisions import find_decisions, steps_of
 from flotta_proto.flotta.cluster_pb2 import Decision, ListDecisionsRequest, ListDecisionsResponse
 from flotta_proto.flotta.operator_pb2 import Job
 

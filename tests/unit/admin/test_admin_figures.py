@@ -7,10 +7,10 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any
 
 import pytest
-from flotta_admin import figures
-from flotta_admin.core.plots import OF_CLUSTER, OF_COORDINATOR, OF_GATEWAY, OF_NODE
-from flotta_admin.figures import CLUSTER, FigureReader
-from flotta_admin.probe import NodeOrders
+from flotta_admin.cluster.probe import NodeOrders
+from flotta_admin.console import figures
+from flotta_admin.console.figures import CLUSTER, FigureReader
+from flotta_admin.console.plots import OF_CLUSTER, OF_COORDINATOR, OF_GATEWAY, OF_NODE
 from flotta_cluster.errors import NotFound, Unavailable
 from flotta_proto.flotta.figures_pb2 import ReadFiguresRequest, ReadFiguresResponse
 from flotta_proto.flotta.gateways_pb2 import Gateway, GatewayList

@@ -8,9 +8,9 @@ from pathlib import Path
 from typing import Any, cast
 
 import pytest
+from flotta_admin.api.guard import Guard, is_allowed, needs_key
 from flotta_admin.callers import WRONG_KEYS_AT_ONCE, WRONG_KEYS_PER_SECOND, Callers
-from flotta_admin.core.models.errors import ErrorBody, GuardBody
-from flotta_admin.guard import Guard, is_allowed, needs_key
+from flotta_admin.models.errors import ErrorBody, GuardBody
 from flotta_admin.settings import AdminSettings
 from flotta_runtime.config.settings_load import SettingsError, load_settings
 from flotta_runtime.metrics import Metrics

@@ -9,8 +9,8 @@ from typing import Any
 import grpc
 import pytest
 from fake_gateway import FakeGateway
-from flotta_admin import key_client
-from flotta_admin.key_client import KeyClient
+from flotta_admin.cluster import key_client
+from flotta_admin.cluster.key_client import KeyClient
 from flotta_cluster.errors import PermissionDenied, Timeout, Unauthenticated, Unavailable, VersionMismatch
 from flotta_proto.flotta.gateways_pb2 import Gateway, GatewayList
 from flotta_proto.flotta.tables_pb2 import CreateTableRequest

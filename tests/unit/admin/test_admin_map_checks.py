@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 import pytest
-from flotta_admin.core.map_checks import inconsistencies, troubles
+from flotta_admin.cluster.map_checks import inconsistencies, troubles
 from flotta_cluster.findings import REPLICAS_MISSING, judge
 from flotta_proto.kvdb import coordinator_pb2 as pb
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from flotta_admin.core.map_delta import changed
+from flotta_admin.cluster.map_delta import changed
 from flotta_proto.kvdb import coordinator_pb2 as pb
 
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from flotta_admin.core.counted_map import CountedMap
-from flotta_admin.core.nodes_overview import drains, held_shards, summaries
+from flotta_admin.cluster.counted_map import CountedMap
+from flotta_admin.console.nodes_overview import drains, held_shards, summaries
 from flotta_cluster.findings import ClusterFinding
 from flotta_cluster.map_survey import survey
 from flotta_proto.flotta.operator_pb2 import Job

@@ -7,11 +7,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from flotta_admin.copying import files, old_backups, trials
-from flotta_admin.copying.backup import Backup
-from flotta_admin.copying.trials import Trial, remember
-from flotta_admin.core.manifest import Manifest, encode
-from flotta_admin.core.old_backups import OldBackup, outdated
+from flotta_admin.backups import old_backups
+from flotta_admin.backups.backup import Backup
+from flotta_admin.backups.retention import OldBackup, outdated
+from flotta_backup import trials
+from flotta_backup.format import files
+from flotta_backup.format.manifest import Manifest, encode
+from flotta_backup.trials import Trial, remember
 from flotta_cluster.errors import InvalidArgument, Unavailable
 from flotta_proto.flotta import operator_pb2 as pb
 from made_archive import MadeArchive, MadeTable

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from math import nan
 
-from flotta_admin.core.plots import ERRORS, PERIOD_MS, SHOWN_MIN, SLOTS, Measured, Merged, rounded
+from flotta_admin.console.plots import ERRORS, PERIOD_MS, SHOWN_MIN, SLOTS, Measured, Merged, rounded
 
 NOW_MS = 1_700_000_000_000 // PERIOD_MS * PERIOD_MS + 4_000
 

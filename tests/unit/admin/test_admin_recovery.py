@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any, cast
 
 import pytest
-from flotta_admin.core.recovery import ReplicaChoice, SurvivingReplica, choose_replica
-from flotta_admin.shard_recovery import recover
+from flotta_admin.operations.shard_recovery import recover
+from flotta_admin.operations.surviving_replica import ReplicaChoice, SurvivingReplica, choose_replica
 from flotta_proto.flotta.operator_pb2 import OrderResponse, RecoverShardRequest
 from flotta_proto.flotta.storage_pb2 import SurveyResponse
 from flotta_proto.kvdb import coordinator_pb2 as pb

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from flotta_admin.core.restart_rules import Verdict, neighbours, of_coordinator, of_gateway, of_node
+from flotta_admin.operations.restart_rules import Verdict, neighbours, of_coordinator, of_gateway, of_node
 from flotta_proto.flotta.operator_pb2 import Job
 from flotta_proto.flotta.roster_pb2 import RosterSurvey
 from flotta_proto.kvdb import coordinator_pb2 as pb

@@ -6,14 +6,14 @@ import json
 from typing import Any
 
 import pytest
-from flotta_admin.core import armada_manifest
-from flotta_admin.core.armada_manifest import SavedFile
-from flotta_admin.core.manifest import Manifest, SavedTable, ShardFile, decode, encode
-from flotta_admin.core.restore_plan import RestoreOrder, Target, targets
-from flotta_admin.core.restored_rights import who_may
-from flotta_admin.core.restored_versions import revision_base
-from flotta_admin.core.saved_rights import rights_of, saved_grants
-from flotta_admin.core.unfinished import check_names, wanted_tables
+from flotta_admin.backups.restored_rights import who_may
+from flotta_admin.backups.restored_versions import revision_base
+from flotta_admin.backups.unfinished import check_names, wanted_tables
+from flotta_backup.format import armada_manifest
+from flotta_backup.format.armada_manifest import SavedFile
+from flotta_backup.format.manifest import Manifest, SavedTable, ShardFile, decode, encode
+from flotta_backup.format.saved_rights import rights_of, saved_grants
+from flotta_backup.restore_plan import RestoreOrder, Target, targets
 from flotta_cluster.errors import AlreadyExists, InvalidArgument, PreconditionFailed, ServiceError
 from flotta_cluster.hashing import shard_name
 from flotta_proto.flotta import access_pb2 as access

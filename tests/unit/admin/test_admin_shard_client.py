@@ -9,8 +9,8 @@ from typing import Any
 from unittest import mock
 
 import pytest
-from flotta_admin.copying import shard_client as nodes_module
-from flotta_admin.copying.shard_client import ShardClient
+from flotta_admin.backups import shard_client as nodes_module
+from flotta_admin.backups.shard_client import ShardClient
 from flotta_cluster.errors import AlreadyExists, NotLeader, Unavailable
 from flotta_proto.flotta import storage_pb2 as pb
 from flotta_proto.flotta.storage_pb2_grpc import BackupsServicer, add_BackupsServicer_to_server

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import pytest
-from flotta_admin.core.counted_map import CountedMap
-from flotta_admin.core.subjects import Place, place_of
+from flotta_admin.cluster.counted_map import CountedMap
+from flotta_admin.console.subjects import Place, place_of
 from flotta_proto.kvdb import coordinator_pb2 as pb
 
 

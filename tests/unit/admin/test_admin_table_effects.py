@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import pytest
-from flotta_admin.core.refusals import field_and_reason
-from flotta_admin.core.table_effects import of_drop, of_replicas, of_shard_count
-from flotta_admin.core.table_pages import page_of
-from flotta_admin.core.typed_numbers import whole_number
+from flotta_admin.cluster.table_pages import page_of
+from flotta_admin.console.refusals import field_and_reason
+from flotta_admin.console.table_effects import of_drop, of_replicas, of_shard_count
+from flotta_admin.console.typed_numbers import whole_number
 from flotta_proto.kvdb import coordinator_pb2 as pb
 
 SHARDS = [pb.ShardRecord(shard_id=f"t1-{index}", replicas=["a", "b", "c"]) for index in range(4)]

@@ -18,8 +18,8 @@ from flotta.errors import FlottaError
 from flotta.plain_text import printable
 
 if TYPE_CHECKING:
-    from flotta_admin.copying.sample import Sample
-    from flotta_admin.copying.trials import Trial
+    from flotta_backup.sample import Sample
+    from flotta_backup.trials import Trial
 
 SAMPLE = "sample"
 RESTORED = "restored"
@@ -29,8 +29,8 @@ def try_restore(directory: Path, timeout_ms: int, *, prints_json: bool) -> tuple
     """The faults that were found, and a sentence for the case that there are none. The result is remembered beside the
     backup. The command ends without a result if the restore cannot be tried."""
     try:
-        from flotta_admin.copying.sample import Sample, make_sample
-        from flotta_admin.copying.trials import Trial, identity
+        from flotta_backup.sample import Sample, make_sample
+        from flotta_backup.trials import Trial, identity
     except ImportError as reason:
         fail(f"a backup cannot be restored here: {reason}", Exit.USAGE, how_to_install("server"))
     directory = directory.resolve()
@@ -59,7 +59,7 @@ def try_restore(directory: Path, timeout_ms: int, *, prints_json: bool) -> tuple
 
 def _restore(cluster: ScratchCluster) -> list[str]:
     """The faults that were found."""
-    from flotta_admin.copying.comparison import compare
+    from flotta_backup.comparison import compare
 
     for order, directory in (("restores", SAMPLE), ("backups", RESTORED)):
         operation = cluster.carry_out(order, directory=directory)
@@ -70,7 +70,7 @@ def _restore(cluster: ScratchCluster) -> list[str]:
 
 def _remember(directory: Path, trial: Trial) -> None:
     """If the file cannot be written, the result is only shown."""
-    from flotta_admin.copying.trials import path_of, remember
+    from flotta_backup.trials import path_of, remember
 
     try:
         remember(directory, trial)

@@ -17,13 +17,13 @@ from starlette.middleware.gzip import GZipMiddleware
 from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
 
+from flotta_admin.api.responses import explain
+from flotta_admin.api.routes import Context
 from flotta_admin.callers import Callers, RefusedCaller
 from flotta_admin.console import sign_in
 from flotta_admin.console.answers import AnswerCache
-from flotta_admin.console.codes import SignInCodes
 from flotta_admin.console.pages import STATIC, Pages, static
 from flotta_admin.console.parts import Parts, SignInNeeded
-from flotta_admin.console.seals import Seals
 from flotta_admin.console.sessions import Sessions
 from flotta_admin.console.views import (
     access,
@@ -42,8 +42,8 @@ from flotta_admin.console.views import (
     restores,
     tables,
 )
-from flotta_admin.http_errors import explain
-from flotta_admin.routes import Context
+from flotta_admin.operations.seals import Seals
+from flotta_admin.operations.sign_in_codes import SignInCodes
 
 HEADERS: Final = {
     "content-security-policy": "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; "

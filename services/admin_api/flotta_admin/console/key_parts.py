@@ -11,10 +11,10 @@ from flotta_proto.kvdb.gateway_pb2 import KeyValue
 from markupsafe import Markup
 from starlette.requests import Request
 
+from flotta_admin.console import key_bytes
+from flotta_admin.console.json_layout import NotJson, indented
 from flotta_admin.console.sessions import Viewer
 from flotta_admin.console.words import size
-from flotta_admin.core import key_bytes
-from flotta_admin.core.json_layout import NotJson, indented
 
 TEXT: Final = "text"
 JSON: Final = "json"

@@ -7,11 +7,11 @@ from importlib import import_module
 
 from flotta_runtime.http import AsgiApp, Receive, Scope, Send
 
+from flotta_admin.api.routes import Context
 from flotta_admin.callers import Callers
 from flotta_admin.console.answers import AnswerCache
-from flotta_admin.console.codes import SignInCodes
-from flotta_admin.console.seals import Seals
-from flotta_admin.routes import Context
+from flotta_admin.operations.seals import Seals
+from flotta_admin.operations.sign_in_codes import SignInCodes
 
 
 class ConsoleOnDemand:

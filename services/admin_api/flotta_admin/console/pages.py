@@ -15,9 +15,9 @@ from jinja2 import Environment, PackageLoader, StrictUndefined
 from starlette.requests import Request
 from starlette.responses import HTMLResponse, RedirectResponse, Response
 
-from flotta_admin.console.seals import Seals
 from flotta_admin.console.sessions import Viewer, set_cookie
 from flotta_admin.console.words import FILTERS
+from flotta_admin.operations.seals import Seals
 
 STATIC: Final = resources.files("flotta_admin.console") / "static"
 TOLD_S: Final = 60

@@ -12,7 +12,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from flotta_admin.callers import THE_ADMIN_KEY, Caller, Callers, RefusedCaller
-from flotta_admin.console.seals import Seals
+from flotta_admin.operations.seals import Seals
 
 SIGNED_IN_S: Final = 12 * 3600
 TOKEN_CHARS_MAX: Final = 2_800

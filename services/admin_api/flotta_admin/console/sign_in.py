@@ -11,9 +11,9 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from flotta_admin.callers import THE_ADMIN_KEY, RefusedCaller
-from flotta_admin.console.codes import SignInCodes
 from flotta_admin.console.parts import Parts, form_of, reason_of
 from flotta_admin.console.sessions import TOKEN_CHARS_MAX, Viewer
+from flotta_admin.operations.sign_in_codes import SignInCodes
 
 CODE_ENDED: Final = "This code was used before, or is not valid any more. `flotta console` prints a new address."
 CODE_UNCHECKED: Final = "No coordinator answers, so this code cannot be checked. `flotta console` prints a new address."

@@ -13,13 +13,13 @@ from flotta_proto.flotta.cluster_pb2 import Decision
 from starlette.requests import Request
 from starlette.responses import Response
 
+from flotta_admin.cluster.counted_map import CountedMap
+from flotta_admin.cluster.decisions import find_decisions, steps_of
+from flotta_admin.console.cancelling import Cancelling, cancelling
+from flotta_admin.console.first_page import sentence
 from flotta_admin.console.parts import Acts, Parts, Sees, form_of
 from flotta_admin.console.sessions import Viewer
-from flotta_admin.core.cancelling import Cancelling, cancelling
-from flotta_admin.core.counted_map import CountedMap
-from flotta_admin.core.first_page import sentence
-from flotta_admin.core.subjects import Place, place_of
-from flotta_admin.decisions import find_decisions, steps_of
+from flotta_admin.console.subjects import Place, place_of
 
 ROWS_MAX: Final = 100
 FEW: Final = 20  # rows of a part of the first page

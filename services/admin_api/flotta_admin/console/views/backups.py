@@ -8,19 +8,19 @@ from pathlib import Path
 from typing import Any, Final
 
 from fastapi import APIRouter
+from flotta_backup.stores.places import in_s3
 from flotta_cluster.errors import InvalidArgument, ServiceError
 from flotta_cluster.wording import count, name_some
 from flotta_proto.flotta import operator_pb2 as pb
 from starlette.requests import Request
 from starlette.responses import Response
 
-from flotta_admin.backup_overview import check_disk, look_at_backups
+from flotta_admin.backups.overview import check_disk, look_at_backups
+from flotta_admin.backups.saved_backups import page_of
+from flotta_admin.cluster import convert
 from flotta_admin.console.parts import Acts, Parts, Sees, form_of
 from flotta_admin.console.sessions import Viewer
-from flotta_admin.core import convert
-from flotta_admin.core.archive.places import in_s3
-from flotta_admin.core.models.archive import Archive
-from flotta_admin.core.saved_backups import page_of
+from flotta_admin.models.archive import Archive
 
 SHOWN_MAX: Final = 100
 GAPS_MAX: Final = 20

@@ -11,10 +11,10 @@ from flotta_cluster.findings import ClusterFinding
 from starlette.requests import Request
 from starlette.responses import Response
 
+from flotta_admin.cluster.counted_map import CountedMap
+from flotta_admin.console.first_page import figures_of, sentence, still_works
 from flotta_admin.console.parts import Parts, Sees
-from flotta_admin.core.counted_map import CountedMap
-from flotta_admin.core.first_page import figures_of, sentence, still_works
-from flotta_admin.core.subjects import Place, place_of
+from flotta_admin.console.subjects import Place, place_of
 
 ROWS_MAX: Final = 20
 FIRST_S: Final = 0.25  # the first look at a large cluster can take longer; then the page says so

@@ -12,12 +12,12 @@ from pydantic import BaseModel, ValidationError
 from starlette.requests import Request
 from starlette.responses import Response
 
+from flotta_admin.console import access_words
 from flotta_admin.console.parts import Acts, Parts, form_of
 from flotta_admin.console.sessions import Viewer
 from flotta_admin.console.views.access import find
-from flotta_admin.core import access_words
-from flotta_admin.core.models import credentials as models
-from flotta_admin.credential_orders import CredentialOrders
+from flotta_admin.models import credentials as models
+from flotta_admin.operations.credential_orders import CredentialOrders
 
 M = TypeVar("M", bound=BaseModel)
 

@@ -9,9 +9,9 @@ from flotta_cluster.errors import ServiceError
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
+from flotta_admin.console.figures import CLUSTER, FigureReader
 from flotta_admin.console.parts import Parts, Sees
-from flotta_admin.core.plots import Merged, PlotKind
-from flotta_admin.figures import CLUSTER, FigureReader
+from flotta_admin.console.plots import Merged, PlotKind
 
 
 def router(parts: Parts) -> APIRouter:

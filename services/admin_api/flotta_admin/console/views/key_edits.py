@@ -20,6 +20,7 @@ from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import Response
 
+from flotta_admin.console import key_bytes, life_span
 from flotta_admin.console.key_parts import (
     HEX,
     HEX_BYTES,
@@ -36,7 +37,6 @@ from flotta_admin.console.key_parts import (
 )
 from flotta_admin.console.parts import Parts, SignedIn, SignInNeeded, form_of
 from flotta_admin.console.sessions import Viewer
-from flotta_admin.core import key_bytes, life_span
 
 FILE: Final = "file"
 TYPED_BYTES_MAX: Final = 1 << 20

@@ -14,6 +14,7 @@ from starlette.requests import Request
 from starlette.responses import Response, StreamingResponse
 
 from flotta_admin.callers import RefusedCaller
+from flotta_admin.console import key_bytes
 from flotta_admin.console.key_parts import (
     HEX,
     TEXT,
@@ -27,7 +28,6 @@ from flotta_admin.console.key_parts import (
     view_of,
 )
 from flotta_admin.console.parts import Parts, SignedIn, form_of, reason_of
-from flotta_admin.core import key_bytes
 
 ROWS: Final = 100
 TABLES_SHOWN: Final = 100

@@ -10,12 +10,12 @@ from flotta_cluster.mirror_reports import MirrorReport, behind, reports_of_list
 from starlette.requests import Request
 from starlette.responses import Response
 
-from flotta_admin import mirror_orders
 from flotta_admin.console.parts import Acts, Parts, form_of
+from flotta_admin.console.refusals import field_and_reason
 from flotta_admin.console.sessions import Viewer
 from flotta_admin.console.views.change_table import same_text
 from flotta_admin.console.views.tables import find_table, link_to
-from flotta_admin.core.refusals import field_and_reason
+from flotta_admin.operations import mirror_orders
 
 PLANNED: Final = (
     "The source takes no more writes to this table, and its last changes are copied: nothing is lost.",

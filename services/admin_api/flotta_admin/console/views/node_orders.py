@@ -11,14 +11,14 @@ from flotta_proto.flotta import operator_pb2 as pb
 from starlette.requests import Request
 from starlette.responses import Response
 
+from flotta_admin.console.cancelling import returns
+from flotta_admin.console.drain_forecast import forecast_drain
+from flotta_admin.console.first_page import sentence
+from flotta_admin.console.node_effects import removed_at_once, status_effects
 from flotta_admin.console.parts import Acts, Parts, form_of
 from flotta_admin.console.sessions import Viewer
 from flotta_admin.console.views.nodes import Seen, look, page_of
-from flotta_admin.core.cancelling import returns
-from flotta_admin.core.drain_forecast import forecast_drain
-from flotta_admin.core.first_page import sentence
-from flotta_admin.core.node_orders import removed_at_once, status_effects
-from flotta_admin.node_status import set_node_status
+from flotta_admin.operations.node_status import set_node_status
 
 
 def router(parts: Parts) -> APIRouter:

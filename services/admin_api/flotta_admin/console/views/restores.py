@@ -8,22 +8,22 @@ from typing import Any, Final
 from urllib.parse import quote
 
 from fastapi import APIRouter
+from flotta_backup.format.files import read_manifest
+from flotta_backup.pitr.moments import Moment, parse_moment
+from flotta_backup.restore_plan import RestoreOrder
+from flotta_backup.stores.places import in_s3
 from flotta_cluster.errors import InvalidArgument, NotFound, PreconditionFailed, ServiceError
 from flotta_cluster.wording import count, name_some
 from flotta_proto.kvdb.coordinator_pb2 import DEAD
 from starlette.requests import Request
 from starlette.responses import Response
 
-from flotta_admin.backup_overview import check_disk
+from flotta_admin.backups.copier import PlannedRestore
+from flotta_admin.backups.overview import check_disk
+from flotta_admin.backups.restorable import trial_command
+from flotta_admin.backups.saved_backups import SavedBackup
 from flotta_admin.console.parts import Acts, Parts, Sees, form_of
 from flotta_admin.console.sessions import Viewer
-from flotta_admin.copying.copier import PlannedRestore
-from flotta_admin.copying.files import read_manifest
-from flotta_admin.core.archive.moments import Moment, parse_moment
-from flotta_admin.core.archive.places import in_s3
-from flotta_admin.core.restorable import trial_command
-from flotta_admin.core.restore_plan import RestoreOrder
-from flotta_admin.core.saved_backups import SavedBackup
 
 SHOWN_MAX: Final = 100
 FIELDS: Final = ("from", "table", "as", "until", "shards", "replicas")

@@ -17,11 +17,11 @@ from flotta_proto.kvdb import coordinator_pb2 as pb
 from starlette.requests import Request
 from starlette.responses import Response
 
+from flotta_admin.cluster import convert
+from flotta_admin.cluster.known_map import KnownMap
+from flotta_admin.cluster.table_pages import matching, page_of
 from flotta_admin.console.parts import Parts, Sees
-from flotta_admin.core import convert
-from flotta_admin.core.models.operations import Operation
-from flotta_admin.core.table_pages import matching, page_of
-from flotta_admin.known_map import KnownMap
+from flotta_admin.models.operations import Operation
 
 ROWS: Final = 100
 SEARCH_CHARS_MAX: Final = 255

@@ -1,0 +1,1 @@
+"""The files of backups and archives: manifests, rows, frames of changes, and their names."""

@@ -1,0 +1,212 @@
+"""The directory of a backup in Flotta's own format: one file of rows for each shard, and the manifest.
+
+A file begins with a line that names its format, followed by rows (`flotta_runtime.saved_rows`). A backup grows in a
+directory beside its place, which is renamed once everything is on disk. So a directory with the backup's name is
+complete, unless its removal was interrupted. Everything here blocks, and holds only a small piece of a file in memory.
+
+The backup is as readable as the parent folder, whatever the umask of the process. But it has the group of that folder
+only if the folder has the setgid bit, and otherwise that of the process.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import shutil
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+from typing import BinaryIO, Final
+
+from flotta_cluster.errors import NotFound, PreconditionFailed
+from flotta_cluster.hashing import hashed_parts, table_of
+from flotta_native import key_hashes
+from flotta_runtime.saved_rows import RowReader, SavedRow
+
+from flotta_backup.format import armada_manifest
+from flotta_backup.format.manifest import (
+    MANIFEST_BYTES_MAX,
+    MANIFEST_FILE,
+    PARTIAL,
+    Manifest,
+    ShardFile,
+    decode,
+    file_of,
+)
+
+FIRST_LINE: Final = b"flotta shard rows 1\n"
+READ_BYTES: Final = 256 << 10
+MADE_FILE: Final = "made-for-a-restore"
+"""Tells a backup that a restore has made for itself from those of operators, and what the backup lacks."""
+
+
+class BackupDamaged(PreconditionFailed):
+    """The files of the backup are not as they were written, or have rows that Flotta cannot store."""
+
+
+class RowFile:
+    def __init__(self, path: Path) -> None:
+        self._file = make_file(path)
+        self._hash = hashlib.sha256()
+        self.file_bytes = 0
+        self.write(FIRST_LINE)
+
+    def write(self, piece: bytes) -> None:
+        self._file.write(piece)
+        self._hash.update(piece)
+        self.file_bytes += len(piece)
+
+    def begin_again(self) -> None:
+        """Remove all rows."""
+        self._file.seek(0)
+        self._file.truncate()
+        self._hash = hashlib.sha256()
+        self.file_bytes = 0
+        self.write(FIRST_LINE)
+
+    def finish(self) -> str:
+        """Put the file on disk; returns its SHA-256."""
+        self._file.flush()
+        os.fsync(self._file.fileno())
+        self._file.close()
+        return self._hash.hexdigest()
+
+    def close(self) -> None:
+        self._file.close()
+
+
+def partial(directory: Path) -> Path:
+    """The directory in which a backup grows."""
+    return directory.with_name(directory.name + PARTIAL)
+
+
+def begin(directory: Path, *, made: bool = False) -> Path:
+    """Make an empty directory for the growing backup, without the remains of an earlier attempt. `made`: a restore
+    makes the backup for itself, and deletes it afterwards."""
+    growing = partial(directory)
+    shutil.rmtree(growing, ignore_errors=True)
+    make_directory(growing)
+    if made:
+        make_file(growing / MADE_FILE).close()
+    return growing
+
+
+def complete(directory: Path, document: bytes) -> None:
+    """Write the manifest, which is the last file, and rename the directory. The backup is durable on return."""
+    growing = partial(directory)
+    with make_file(growing / MANIFEST_FILE) as file:
+        file.write(document)
+        file.flush()
+        os.fsync(file.fileno())
+    sync_directory(growing)
+    growing.rename(directory)
+    try:
+        sync_directory(directory.parent)
+    except OSError:
+        shutil.rmtree(directory, ignore_errors=True)  # it may not be durable
+        raise
+
+
+def remove(directory: Path, *, completed: bool) -> None:
+    """Delete an unwanted backup: the growing directory, and the complete one if `completed`."""
+    shutil.rmtree(partial(directory), ignore_errors=True)
+    if completed:
+        shutil.rmtree(directory, ignore_errors=True)
+
+
+def remove_rows(growing: Path, shard_ids: Iterable[str]) -> None:
+    """Delete the files of shards that do not belong to the backup any more."""
+    for shard_id in shard_ids:
+        (growing / file_of(shard_id)).unlink(missing_ok=True)
+
+
+def read_manifest(directory: Path) -> Manifest:
+    """The manifest of a backup in this format or Armada's. NotFound if there is no complete backup, BackupDamaged if
+    its manifest cannot be read."""
+    try:
+        document = read_document(directory)
+    except OSError as error:
+        text = f"directory: there is no complete backup in {directory}: {MANIFEST_FILE}: {error.strerror}"
+        raise NotFound(text) from error
+    try:
+        return understand(document)
+    except ValueError as error:
+        raise BackupDamaged(f"directory: the backup in {directory} is damaged: {error}") from error
+
+
+def read_document(directory: Path) -> bytes:
+    """The manifest as it is stored, or the beginning of one that is too large."""
+    with (directory / MANIFEST_FILE).open("rb") as file:
+        return file.read(MANIFEST_BYTES_MAX + 1)
+
+
+def understand(document: bytes) -> Manifest:
+    """The manifest in a document of this format or Armada's. ValueError if it is damaged."""
+    if len(document) > MANIFEST_BYTES_MAX:
+        raise ValueError(f"{MANIFEST_FILE} has more than {MANIFEST_BYTES_MAX} bytes")
+    saved = armada_manifest.decode(document)
+    return decode(document) if saved is None else armada_manifest.outline(saved)
+
+
+def fingerprint(directory: Path) -> str:
+    """Identifies a backup, wherever it is stored: its manifest contains the hashes of all files."""
+    return hashlib.sha256((directory / MANIFEST_FILE).read_bytes()).hexdigest()
+
+
+def read_rows(directory: Path, shard: ShardFile, piece_bytes: int = READ_BYTES) -> Iterator[list[SavedRow]]:
+    """The rows of a shard, some at a time. Trust them only after the end, since BackupDamaged may come as late as
+    that."""
+    path = directory / shard.file
+    try:
+        with path.open("rb") as file:
+            found = os.fstat(file.fileno()).st_size
+            if found != shard.file_bytes:
+                raise ValueError(f"it has {found} bytes, not {shard.file_bytes}")
+            hashed = hashlib.sha256(first := file.read(len(FIRST_LINE)))
+            if first != FIRST_LINE:
+                raise ValueError("it does not begin like a file of rows")
+            reader, count = RowReader(), 0
+            while piece := file.read(piece_bytes):
+                hashed.update(piece)
+                rows = reader.feed(piece)
+                _check(shard, rows)
+                count += len(rows)
+                yield rows
+            reader.finish()
+            if hashed.hexdigest() != shard.sha256:
+                raise ValueError("it does not match its checksum")
+            if count != shard.rows:
+                raise ValueError(f"it has {count} rows, not {shard.rows}")
+    except (ValueError, OSError) as error:
+        reason = error.strerror if isinstance(error, OSError) else error
+        raise BackupDamaged(f"the backup in {directory} is damaged: {shard.file}: {reason}") from error
+
+
+def _check(shard: ShardFile, rows: list[SavedRow]) -> None:
+    hashes = key_hashes(hashed_parts(table_of(shard.shard_id), [row.key for row in rows]))
+    if any(hashed % shard.shard_count != shard.shard_index for hashed in hashes):
+        raise ValueError("it contains a key of another shard")
+    if any(row.version > shard.revision or row.update_ms > shard.group_time_ms for row in rows):
+        raise ValueError("it contains a row that is newer than its shard")
+
+
+def make_directory(path: Path) -> None:
+    """Make a directory, and its parents if they are missing. It gets its parent's mode without the right to write for
+    everybody, which /tmp has."""
+    if not path.parent.is_dir():
+        make_directory(path.parent)
+    path.mkdir(mode=0o700)
+    path.chmod(path.parent.stat().st_mode & 0o2775)
+
+
+def make_file(path: Path) -> BinaryIO:
+    file = path.open("xb")
+    os.fchmod(file.fileno(), path.parent.stat().st_mode & 0o664)
+    return file
+
+
+def sync_directory(directory: Path) -> None:
+    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)

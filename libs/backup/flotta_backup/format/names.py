@@ -1,0 +1,82 @@
+"""Names of an archive's files. Those of a kind sort by time.
+
+    full-20261224T093000Z-1a2b/manifest.json, …                  a full backup, and when it began
+    changes-20261224T093000123Z-20261224T093002130Z-1a2b.log     changes from one moment to another
+    state-20261224T093002130Z-1a2b.json                          how far an archiver was
+
+No change in a `.log` file has a group time outside of the two moments in its name. Changes of the same time may be in
+several files. The end of each name is drawn by every start of an archiver.
+"""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+from typing import Final
+
+from flotta_backup.format.manifest import MANIFEST_FILE
+
+_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+_MOMENT: Final = r"(\d{8}T\d{6}(?:\d{3})?Z)"
+_FULL: Final = re.compile(rf"full-{_MOMENT}-([0-9a-f]+)")
+_CHANGES: Final = re.compile(rf"changes-{_MOMENT}-{_MOMENT}-([0-9a-f]+)\.log")
+_STATE: Final = re.compile(rf"state-{_MOMENT}-([0-9a-f]+)\.json")
+
+
+@dataclass(frozen=True, slots=True)
+class ChangesName:
+    from_ms: int
+    upto_ms: int
+    run: str
+
+    def __str__(self) -> str:
+        return f"changes-{_text(self.from_ms)}-{_text(self.upto_ms)}-{self.run}.log"
+
+
+@dataclass(frozen=True, slots=True)
+class FullName:
+    """The folder of a full backup."""
+
+    begun_ms: int  # whole seconds
+    run: str
+
+    def __str__(self) -> str:
+        return f"full-{_text(self.begun_ms)[:-4]}Z-{self.run}"
+
+    @property
+    def manifest(self) -> str:
+        return f"{self}/{MANIFEST_FILE}"
+
+
+@dataclass(frozen=True, slots=True)
+class StateName:
+    time_ms: int
+    run: str
+
+    def __str__(self) -> str:
+        return f"state-{_text(self.time_ms)}-{self.run}.json"
+
+
+def parse(name: str) -> ChangesName | FullName | StateName | None:
+    """What the name of a file or folder says; None for any other name."""
+    try:
+        if found := _CHANGES.fullmatch(name):
+            return ChangesName(_ms(found[1]), _ms(found[2]), found[3])
+        if found := _FULL.fullmatch(name):
+            return FullName(_ms(found[1]), found[2])
+        if found := _STATE.fullmatch(name):
+            return StateName(_ms(found[1]), found[2])
+    except ValueError:
+        return None  # no such day or hour
+    return None
+
+
+def _text(time_ms: int) -> str:
+    moment = _EPOCH + timedelta(milliseconds=time_ms)
+    return f"{moment:%Y%m%dT%H%M%S}{moment.microsecond // 1000:03}Z"
+
+
+def _ms(text: str) -> int:
+    moment = datetime.strptime(text[:15], "%Y%m%dT%H%M%S").replace(tzinfo=UTC)
+    return int((moment - _EPOCH) / timedelta(seconds=1)) * 1000 + int(text[15:-1] or 0)

@@ -1,0 +1,95 @@
+"""Decides which tables of a backup are restored, under which names and with how many shards. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Final
+
+from flotta_cluster.errors import InvalidArgument, NotFound, PreconditionFailed
+from flotta_cluster.hashing import DEFAULT_TABLE, has_tags
+from flotta_cluster.namespaces import any_table_name_fault, is_of_namespace
+from flotta_cluster.table_records import first_names
+
+from flotta_backup.format.manifest import Manifest, SavedTable
+from flotta_backup.format.saved_rights import saved_grants
+
+OPTIONS: Final[Mapping[str, type]] = {"read_only": bool, "value_bytes_max": int, "rights": dict}
+
+
+@dataclass(frozen=True, slots=True)
+class RestoreOrder:
+    """An operator's order. `tables` None: all tables of the backup; without `names`, only those that an interrupted
+    restore has left unfinished, if there are any (`unfinished.py`). A number 0: as in the backup, or as an unfinished
+    table has it."""
+
+    tables: Sequence[str] | None = None
+    names: Mapping[str, str] = field(default_factory=dict)  # new names, by the names in the backup
+    num_shards: int = 0  # shards of the table that is restored as `default`, or of the only table
+    replication_factor: int = 0  # replicas of each shard, in all tables
+
+
+@dataclass(frozen=True, slots=True)
+class Target:
+    """A table of the backup, and the table that is made from it."""
+
+    saved: SavedTable
+    name: str
+    num_shards: int
+    replication_factor: int
+    goes_on: bool = False  # an interrupted restore has already made it
+
+    @property
+    def has_tags(self) -> bool:
+        return has_tags(self.saved.table_id)
+
+
+def targets(manifest: Manifest, ordered: RestoreOrder) -> list[Target]:
+    """The tables to make in an empty cluster. A ServiceError for an order that is impossible even there."""
+    there = {table.name: table for table in manifest.tables}
+    chosen = list(there) if ordered.tables is None else list(dict.fromkeys(ordered.tables))
+    for name in chosen:
+        if name not in there:
+            raise NotFound(f"tables: the backup has no table {name!r:.100}; it has {first_names(list(there))}")
+        for option, value in there[name].options.items():
+            if type(value) is not OPTIONS.get(option):
+                text = f"tables: {name} has the option {option}, which this release does not know"
+                raise PreconditionFailed(f"{text}; upgrade it, or restore the other tables")
+        _check_rights(there[name])
+    for name in ordered.names:
+        if name not in chosen:
+            raise InvalidArgument(f"names: {name!r:.100} is not among the tables to restore")
+    named = [ordered.names.get(name, name) for name in chosen]
+    for name in named:
+        if fault := any_table_name_fault(name):
+            raise InvalidArgument(f"names: a name {fault}")
+    for old, new in zip(chosen, named, strict=True):
+        if new == DEFAULT_TABLE and has_tags(there[old].table_id):
+            raise InvalidArgument(f"names: {old} has tags, so it cannot be restored as default, which has none")
+    if len(set(named)) != len(named):
+        raise InvalidArgument("names: two tables would get the same name")
+    sized = (
+        chosen[0]
+        if len(chosen) == 1
+        else next((old for old in chosen if ordered.names.get(old, old) == DEFAULT_TABLE), "")
+    )
+    if ordered.num_shards and not sized:
+        raise InvalidArgument("num_shards: it applies to default or to a single table; restore the tables one by one")
+    if ordered.num_shards > 1 and is_of_namespace(ordered.names.get(sized, sized)):
+        raise InvalidArgument(f"num_shards: {ordered.num_shards} is too many, since a namespace has exactly 1 shard")
+    return [
+        Target(
+            saved=there[old],
+            name=new,
+            num_shards=(ordered.num_shards if old == sized else 0) or there[old].num_shards,
+            replication_factor=ordered.replication_factor or there[old].replication_factor,
+        )
+        for old, new in zip(chosen, named, strict=True)
+    ]
+
+
+def _check_rights(table: SavedTable) -> None:
+    try:
+        list(saved_grants(table.options.get("rights", {})))
+    except (ValueError, TypeError) as error:
+        raise PreconditionFailed(f"tables: the backup is damaged: {table.name}: {error}") from error

@@ -1,0 +1,24 @@
+"""Opens archives in S3. The library for it comes with an extra of the package."""
+
+from __future__ import annotations
+
+from flotta_cluster.errors import PreconditionFailed
+from flotta_runtime.process.program import how_to_install
+
+from flotta_backup.stores.places import S3Place
+from flotta_backup.stores.s3_settings import S3Settings
+from flotta_backup.stores.store import Store, StoreFailed
+
+
+def open_s3(place: S3Place, settings: S3Settings) -> Store:
+    """Asks the store nothing yet. PreconditionFailed if the library or a setting is missing."""
+    try:
+        from flotta_backup.stores.s3_store import S3Store
+    except ImportError as error:
+        text = f"an archive in S3 needs the package obstore: {error}"
+        raise PreconditionFailed(f"{text}; {how_to_install('server,s3')}") from error
+    try:
+        return S3Store(place, settings.s3_access())
+    except (StoreFailed, ValueError) as error:
+        reason = error.strerror if isinstance(error, StoreFailed) else error
+        raise PreconditionFailed(f"{place} cannot be used: {reason}") from error

@@ -1,0 +1,173 @@
+"""Where an archive is stored: named files that appear whole and durable, or not at all.
+
+A name may have one folder, such as `full-1/manifest.json`. Every method blocks, and raises an OSError if the store
+fails: FileNotFoundError for a missing file, FileExistsError for a name that is taken.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from threading import Lock
+from types import TracebackType
+from typing import Final, Protocol, Self
+
+from flotta_backup.format.files import make_directory, make_file, sync_directory
+from flotta_backup.format.manifest import PARTIAL
+
+READ_BYTES: Final = 256 << 10
+
+
+@dataclass(frozen=True, slots=True, order=True)
+class StoredFile:
+    name: str
+    size: int
+
+
+class StoreFailed(OSError):
+    """A store elsewhere cannot be used now, or refuses. `strerror` is a sentence that names it."""
+
+
+class NewFile(Protocol):
+    """A file that is being written. Leaving its context without `finish` discards it."""
+
+    def write(self, piece: bytes) -> None: ...
+
+    def finish(self) -> None:
+        """Let the file appear. It is durable on return."""
+
+    def __enter__(self) -> Self: ...
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None
+    ) -> None: ...
+
+
+class Store(Protocol):
+    @property
+    def place(self) -> str:
+        """The store in messages for people."""
+
+    def files(self) -> list[StoredFile]:
+        """All complete files, ordered by name. A store without any files may not exist yet."""
+
+    def read(self, name: str, offset: int = 0) -> Iterator[bytes]:
+        """The content in pieces. It fails at the first piece if the file is missing."""
+
+    def new(self, name: str) -> NewFile: ...
+
+    def remove(self, names: Iterable[str]) -> None:
+        """Delete files in this order. Missing ones are skipped."""
+
+    def remove_unfinished(self, before_ms: int) -> None:
+        """Delete unfinished files to which nothing was written since `before_ms`."""
+
+
+class FolderStore:
+    """A folder of this machine, which is made with its first file."""
+
+    def __init__(self, folder: Path) -> None:
+        self._folder = folder
+        self._folders = Lock()  # no folder is deleted while somebody makes a file in it
+
+    @property
+    def place(self) -> str:
+        return str(self._folder)
+
+    def files(self) -> list[StoredFile]:
+        known = set[str]()
+        while True:
+            gone = set[str]()
+            listed = [StoredFile(name, found.st_size) for name, found in self._listed(gone)]
+            if gone <= known:  # a link without a target is missing each time
+                return sorted(file for file in listed if not file.name.endswith(PARTIAL))
+            known = gone  # a joined file may have appeared after the folder was read
+
+    def read(self, name: str, offset: int = 0) -> Iterator[bytes]:
+        with (self._folder / name).open("rb") as file:
+            file.seek(offset)
+            while piece := file.read(READ_BYTES):
+                yield piece
+
+    def new(self, name: str) -> NewFile:
+        with self._folders:
+            return _FolderFile(self._folder / name)
+
+    def remove(self, names: Iterable[str]) -> None:
+        for name in names:
+            path = self._folder / name
+            path.unlink(missing_ok=True)
+            if path.parent != self._folder:
+                with self._folders, suppress(OSError):  # it has other files, or is gone
+                    path.parent.rmdir()
+
+    def remove_unfinished(self, before_ms: int) -> None:
+        self.remove(
+            [
+                name
+                for name, found in self._listed(set())
+                if name.endswith(PARTIAL) and found.st_mtime * 1000 < before_ms
+            ]
+        )
+
+    def _listed(self, gone: set[str]) -> Iterator[tuple[str, os.stat_result]]:
+        """`gone` gets the names of complete files that disappear meanwhile."""
+        for path in _inside(self._folder):
+            for file in _inside(path) if path.is_dir() else (path,):
+                name = str(file.relative_to(self._folder))
+                try:
+                    found = file.stat()
+                except FileNotFoundError:
+                    if not name.endswith(PARTIAL):
+                        gone.add(name)
+                else:
+                    yield name, found
+
+
+def _inside(folder: Path) -> list[Path]:
+    try:
+        return list(folder.iterdir())
+    except FileNotFoundError:
+        return []
+
+
+class _FolderFile:
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._growing = path.with_name(path.name + PARTIAL)
+        if path.exists():
+            raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), str(path))
+        missing = [one for one in (path.parent, *path.parent.parents) if not one.is_dir()]
+        if missing:
+            with suppress(FileExistsError):  # another process has made it
+                make_directory(path.parent)
+        for one in missing:
+            sync_directory(one.parent)
+        self._file = make_file(self._growing)  # fails while somebody else writes this file
+
+    def write(self, piece: bytes) -> None:
+        self._file.write(piece)
+
+    def finish(self) -> None:
+        self._file.flush()
+        os.fsync(self._file.fileno())
+        self._file.close()
+        self._growing.rename(self._path)
+        try:
+            sync_directory(self._path.parent)
+        except OSError:
+            self._path.unlink(missing_ok=True)  # it may not be durable
+            raise
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:
+        try:
+            self._file.close()
+        finally:
+            self._growing.unlink(missing_ok=True)

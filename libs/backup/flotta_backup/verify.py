@@ -1,0 +1,67 @@
+"""Checks a backup without a cluster: reads every file to its end, or to its first damage, and finds files that do not
+belong there. Blocks."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from flotta_backup.format import armada, files
+from flotta_backup.format.manifest import MANIFEST_FILE, Manifest
+
+
+@dataclass(frozen=True, slots=True)
+class FileFound:
+    """One file of a backup; `wrong` is empty if it is undamaged."""
+
+    name: str
+    rows: int  # that could be read
+    rows_told: int | None  # None: the manifest does not say
+    file_bytes: int
+    wrong: str = ""
+
+
+class StoredBackup:
+    """A backup with a manifest. NotFound if there is none, BackupDamaged if it cannot be read."""
+
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
+        self._manifest: Manifest = files.read_manifest(directory)
+        self._armada = armada.files_of(directory)
+
+    def look_through(self) -> Iterator[FileFound]:
+        """Check one file after the other. After a damaged one, the others are checked as well."""
+        for saved in self._armada or ():
+            path = self._directory / saved.file_name
+            size = path.stat().st_size if path.is_file() else 0
+            yield _read(armada.read_rows(self._directory, saved), saved.file_name, None, size)
+        for shard in self._manifest.shards if self._armada is None else ():
+            yield _read(files.read_rows(self._directory, shard), shard.file, shard.rows, shard.file_bytes)
+
+    def strangers(self) -> list[str]:
+        """Files in the directory that do not belong to the backup."""
+        if self._armada is None:
+            named = {shard.file for shard in self._manifest.shards}
+        else:
+            named = {saved.file_name for saved in self._armada}
+        named |= {MANIFEST_FILE, files.MADE_FILE}
+        return sorted(path.name for path in self._directory.iterdir() if path.name not in named)
+
+    @property
+    def what(self) -> str:
+        """The size of the backup, in words."""
+        if self._armada is not None:
+            return f"{len(self._armada)} table{'s' if len(self._armada) > 1 else ''}, in the format of Armada"
+        found = self._manifest
+        return f"{found.what} of cluster {found.cluster_id}, as of map version {found.map_version}"
+
+
+def _read(pieces: Iterator[Sequence[object]], name: str, rows_told: int | None, file_bytes: int) -> FileFound:
+    rows = 0
+    try:
+        for some in pieces:
+            rows += len(some)
+    except files.BackupDamaged as damaged:
+        return FileFound(name, rows, rows_told, file_bytes, damaged.message.rpartition(f"{name}: ")[2])
+    return FileFound(name, rows, rows_told, file_bytes)

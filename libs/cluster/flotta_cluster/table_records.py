@@ -1,0 +1,91 @@
+"""Reads tables from a cluster's map. `default` has no record there; its facts are in the fields that KvDB's clients
+read."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from typing import Any
+
+from flotta_backup.format.saved_rights import rights_of
+from flotta_proto.flotta.access_pb2 import AccessState
+from flotta_proto.kvdb import coordinator_pb2 as pb
+
+from flotta_cluster.errors import NotFound, PreconditionFailed
+from flotta_cluster.hashing import DEFAULT_TABLE, table_of
+from flotta_cluster.namespaces import is_restore_table
+from flotta_cluster.table_options import is_read_only
+
+NAMES_SHOWN = 5
+RULED = ("read_only", "value_bytes_max")
+
+
+def tables_of(state: pb.ClusterState) -> list[pb.TableRecord]:
+    """All tables but those that are being dropped: first `default`, once it has shards, then the others by age."""
+    found = [one for one in state.tables if not one.dropping]
+    found.sort(key=lambda one: int(one.table_id[1:]))
+    if not state.partitioning.num_shards:
+        return found
+    default = pb.TableRecord(
+        table_id=DEFAULT_TABLE,
+        name=DEFAULT_TABLE,
+        num_shards=state.partitioning.num_shards,
+        replication_factor=state.partitioning.replication_factor,
+        options=state.partitioning.options,
+    )
+    return [default, *found]
+
+
+def tables_by_name(state: pb.ClusterState) -> list[pb.TableRecord]:
+    return sorted(tables_of(state), key=lambda table: table.name)
+
+
+def chosen_tables(state: pb.ClusterState, names: Collection[str] | None) -> list[pb.TableRecord]:
+    """The tables with these names; None: all but unfinished ones. NotFound for a missing table, PreconditionFailed for
+    one that is only partly restored."""
+    found = {table.name: table for table in tables_of(state)}
+    for name in names or ():
+        if name not in found:
+            raise NotFound(f"tables: there is no table {name!r:.100}")
+        if found[name].options.restoring:
+            raise PreconditionFailed(
+                f"tables: {name} is only partly restored: order the same restore again to finish it first"
+            )
+    if names is None:
+        return [one for one in found.values() if not is_restore_table(one.name) and not one.options.restoring]
+    return [one for one in found.values() if one.name in names]
+
+
+def table_or_mirror(state: pb.ClusterState, name: str) -> pb.TableRecord:
+    """The table with this name, or the mirror that gets it after its first copy."""
+    for table in tables_of(state):
+        if name and name in (table.name, table.options.mirror.name):
+            return table
+    raise NotFound(f"name: there is no table {name!r:.100}")
+
+
+def options_of(table: pb.TableRecord, access: AccessState) -> dict[str, Any]:
+    """The options of a table for its backup: those in `RULED`, and its rights unless everybody may do everything
+    without limits. A mirror is saved as an ordinary table."""
+    ruled = {field.name: value for field, value in table.options.ListFields() if field.name in RULED}
+    if not is_read_only(table.options):
+        ruled.pop("read_only", None)
+    rights = rights_of(access, table.table_id)
+    return {**ruled, **({"rights": rights} if rights else {})}
+
+
+def shards_of(state: pb.ClusterState, table_id: str) -> list[pb.ShardRecord]:
+    """The shards of a table, by index."""
+    found = (shard for shard_id, shard in state.shards.items() if table_of(shard_id) == table_id)
+    return sorted(found, key=lambda shard: shard.detail.shard_index)
+
+
+def is_dropping(state: pb.ClusterState, shard_id: str) -> bool:
+    """Whether the table of this shard is being dropped."""
+    table_id = table_of(shard_id)
+    return any(one.dropping and one.table_id == table_id for one in state.tables)
+
+
+def first_names(names: Sequence[str]) -> str:
+    """The first names and the number of the others, for a sentence."""
+    more = len(names) - NAMES_SHOWN
+    return ", ".join(names[:NAMES_SHOWN]) + (f" and {more} more" if more > 0 else "")

@@ -1,0 +1,88 @@
+"""The HTTP routes: a module for each subject, whose `router` makes them over a `Context`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Annotated, Any
+
+from fastapi import Path
+from flotta_runtime.clock import Clock
+from flotta_runtime.figures.recorder import FigureRecorder
+from flotta_runtime.metrics import Metrics
+from pydantic import BaseModel
+
+from flotta_admin.backups.archiver.archiver import Archiver
+from flotta_admin.backups.backup_folder import BackupFolder
+from flotta_admin.backups.copier import Copier
+from flotta_admin.cluster.coordinator import CoordinatorClient
+from flotta_admin.cluster.key_client import KeyClient
+from flotta_admin.cluster.known_map import MapKeeper
+from flotta_admin.cluster.probe import NodeOrders, NodeProbe
+from flotta_admin.cluster.status import StatusReader
+from flotta_admin.models.errors import ErrorBody, GuardBody
+from flotta_admin.operations.compactions import Compactions
+from flotta_admin.operations.coordinator_recovery import CoordinatorOrders
+
+
+@dataclass(frozen=True, slots=True)
+class Context:
+    """The parts of the admin service that routes use."""
+
+    coordinators: CoordinatorClient
+    probe: NodeProbe
+    orders: NodeOrders
+    copier: Copier
+    keys: KeyClient
+    compactions: Compactions
+    coordinator_orders: CoordinatorOrders
+    metrics: Metrics
+    clock: Clock
+    readiness: Callable[[], tuple[bool, str]]
+    known_map: MapKeeper
+    status: StatusReader
+    archiver: Archiver | None = None  # None: this service archives nothing
+    backups: BackupFolder | None = None  # None: this service has no `backup_dir`
+    figures: FigureRecorder | None = None  # of this service
+
+
+NodeIdPath = Annotated[str, Path(description="The node's id.")]
+ShardIdPath = Annotated[
+    str, Path(description="The shard's id: shard-<index> for the table default, otherwise as the table lists it.")
+]
+TablePath = Annotated[str, Path(min_length=1, max_length=255, description="The table's name, percent-encoded.")]
+
+OPERATION_HEADER = "X-Operation-Id"
+
+Responses = dict[int | str, dict[str, Any]]
+
+
+def error_response(description: str, body: type[BaseModel] = ErrorBody) -> dict[str, Any]:
+    """An error status for the OpenAPI description, which `app.py` gives the schema of `body`.
+
+    FastAPI's own `"model": body` makes a validator for each status of each route, which doubles the CPU time of a
+    start.
+    """
+    schema = {"$ref": f"#/components/schemas/{body.__name__}"}
+    return {"description": description, "content": {"application/json": {"schema": schema}}}
+
+
+_TOO_MANY = error_response("The caller's address sent too many wrong keys, or (as text) too many requests.")
+_TOO_MANY["content"]["text/plain"] = {}
+GUARDED: Responses = {
+    401: error_response("The admin key, or the token, is missing or wrong.", GuardBody),
+    403: error_response("The caller's address is not on the allowlist, or its credential lacks the right.", GuardBody),
+    429: _TOO_MANY,
+    503: error_response("This service has not received the credentials yet."),
+}
+COORDINATOR: Responses = {
+    502: error_response("The coordinators refuse this service's internal token."),
+    503: error_response("No coordinator leads, or a node did not answer. Repeat the request: a part may be done."),
+    504: error_response("No answer in time; the change may have happened."),
+}
+BAD_REQUEST: Responses = {400: error_response("The request is wrong; the message names the field.")}
+UNKNOWN: Responses = {404: error_response("There is no such node, shard or table.")}
+CONFLICT: Responses = {
+    409: error_response("The request contradicts what exists; nothing was changed."),
+    412: error_response("The cluster is not in the state that this needs; nothing was changed."),
+}

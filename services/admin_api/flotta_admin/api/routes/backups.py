@@ -1,0 +1,74 @@
+"""/admin/backups and /admin/restores: copies the rows of tables to a directory of this machine and back, and lists the
+backups there."""
+
+from __future__ import annotations
+
+from typing import Annotated, Final
+
+from fastapi import APIRouter, Query
+from flotta_backup.pitr.moments import parse_moment
+from flotta_backup.restore_plan import RestoreOrder
+from flotta_cluster.errors import InvalidArgument
+
+from flotta_admin.api.routes import BAD_REQUEST, CONFLICT, COORDINATOR, UNKNOWN, Context
+from flotta_admin.backups.overview import look_at_backups
+from flotta_admin.backups.saved_backups import page_of
+from flotta_admin.cluster import convert
+from flotta_admin.models.backups import PATH_CHARS_MAX, BackupRequest, FoundBackups, RestoreRequest
+from flotta_admin.models.operations import Order
+
+LIMIT_MAX: Final = 1_000
+Search = Annotated[
+    str,
+    Query(
+        max_length=PATH_CHARS_MAX, description="Only directories with this text, and backups of the table of this name."
+    ),
+]
+After = Annotated[str, Query(max_length=PATH_CHARS_MAX, description="The `next` of the page before.")]
+Limit = Annotated[int, Query(ge=1, le=LIMIT_MAX, description="Most backups in the answer.")]
+
+
+def router(context: Context) -> APIRouter:
+    routes = APIRouter(prefix="/admin", tags=["backups"], responses=COORDINATOR)
+
+    @routes.get("/backups", responses=BAD_REQUEST)
+    async def list_backups(q: Search = "", after: After = "", limit: Limit = LIMIT_MAX) -> FoundBackups:
+        """What could be restored today, and the backups in `backup_dir`, also in its folders. Only their manifests are
+        read."""
+        found = await look_at_backups(context)
+        shown, following = page_of(found.backups, q, after, limit)
+        return FoundBackups(
+            directory=None if found.root is None else str(found.root),
+            state=found.judged.state,
+            message=found.judged.message,
+            advice=found.judged.advice or None,
+            problem=found.problem or None,
+            backups=[convert.backup(one) for one in shown],
+            next=following or None,
+        )
+
+    @routes.post("/backups", responses={**BAD_REQUEST, **UNKNOWN, **CONFLICT})
+    async def backup(body: BackupRequest) -> Order:
+        """Begin a backup of all tables, or of some. Each shard is saved as of one moment. `GET /admin/ops/{id}` tells
+        the progress."""
+        return convert.order(
+            await context.copier.begin_backup(
+                body.directory, body.tables, armada=body.format == "armada", keep_ms=body.keep_ms
+            )
+        )
+
+    @routes.post("/restores", responses={**BAD_REQUEST, **UNKNOWN, **CONFLICT})
+    async def restore(body: RestoreRequest) -> Order:
+        """Begin to restore all tables of a backup, or some. First the files are checked; the tables are created only if
+        none is damaged. They accept no writes until they have every row. Tables can be restored into a cluster in use,
+        under names that are free. The table `default` can be restored only while nobody has written to it. The same
+        order continues a restore that was interrupted. An archive is restored as it was at a moment."""
+        if body.abandon:
+            if body.model_fields_set - {"directory", "abandon"}:
+                raise InvalidArgument("abandon: it gives up the whole restore; send only directory with it")
+            return convert.order(await context.copier.abandon(body.directory))
+        ordered = RestoreOrder(body.tables, body.names or {}, body.num_shards or 0, body.replication_factor or 0)
+        until = None if body.until is None else parse_moment(body.until)
+        return convert.order(await context.copier.begin_restore(body.directory, ordered, until))
+
+    return routes

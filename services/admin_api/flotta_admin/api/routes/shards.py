@@ -1,0 +1,78 @@
+"""/admin/shards: reads shards, and chooses their nodes and leaders."""
+
+from __future__ import annotations
+
+from typing import Annotated, Any
+
+from fastapi import APIRouter, Body, Query, Request, Response
+from flotta_cluster.errors import NotFound
+from flotta_proto.kvdb import coordinator_pb2
+from pydantic import Field, StrictStr
+
+from flotta_admin.api.routes import BAD_REQUEST, CONFLICT, COORDINATOR, OPERATION_HEADER, UNKNOWN, Context, ShardIdPath
+from flotta_admin.api.routes.text_body import read_text, text_body
+from flotta_admin.cluster import convert
+from flotta_admin.models.base import ID_CHARS_MAX
+from flotta_admin.models.shards import Explanation, Shard
+
+LEADER_BODY: dict[str, Any] = text_body("Id of the node that should lead, as raw text", "node-2")
+NodeIds = Annotated[
+    list[Annotated[StrictStr, Field(min_length=1, max_length=ID_CHARS_MAX)]],
+    Body(min_length=1, max_length=64, description="Ids of the nodes that should hold a replica."),
+]
+
+
+def router(context: Context) -> APIRouter:
+    routes = APIRouter(prefix="/admin/shards", tags=["shards"], responses=COORDINATOR)
+
+    async def found_in(shard_id: str) -> coordinator_pb2.ClusterState:
+        state = await context.coordinators.state(all_tables=True)
+        if shard_id not in state.shards:
+            raise NotFound(f"Shard not found: {shard_id}", shard_id=shard_id)
+        return state
+
+    async def find(shard_id: str) -> Shard:
+        return convert.known_shard(await found_in(shard_id), shard_id)
+
+    async def begun(shard_id: str, reply: Any, answer: Response) -> Shard:
+        if reply.job:
+            answer.headers[OPERATION_HEADER] = str(reply.job)
+        # KvDB answers with the new nodes, before they have the data.
+        return convert.shard((await found_in(shard_id)).shards[shard_id])
+
+    @routes.get("")
+    async def list_shards(
+        all_tables: Annotated[bool, Query(description="Also the shards of all other tables.")] = False,
+    ) -> list[Shard]:
+        """All shards of the table default, by index; empty before shard-init."""
+        return convert.shards(await context.coordinators.state(all_tables=all_tables))
+
+    @routes.get("/{shard_id}", responses=UNKNOWN)
+    async def read_shard(shard_id: ShardIdPath) -> Shard:
+        """One shard, of any table."""
+        return await find(shard_id)
+
+    @routes.get("/{shard_id}/explain", responses=UNKNOWN)
+    async def explain(shard_id: ShardIdPath) -> Explanation:
+        """Why the shard is in its state, and what the coordinators will do with it next."""
+        return Explanation.model_validate(await context.coordinators.explain(shard_id))
+
+    @routes.post("/{shard_id}/replicas", responses={**BAD_REQUEST, **UNKNOWN, **CONFLICT})
+    async def set_replicas(shard_id: ShardIdPath, replicas: NodeIds, answer: Response) -> Shard:
+        """Move the shard to these nodes. It is MOVING until they have its data, and serves requests all the time.
+        Balancing leaves it there until an operator orders a rebalance. The header X-Operation-Id has the number of the
+        operation, if there is one."""
+        request = coordinator_pb2.SetShardReplicasRequest(shard_id=shard_id, replicas=replicas)
+        return await begun(shard_id, await context.coordinators.write("SetShardReplicas", request), answer)
+
+    @routes.post("/{shard_id}/leader", responses={**BAD_REQUEST, **UNKNOWN, **CONFLICT}, openapi_extra=LEADER_BODY)
+    async def set_leader(shard_id: ShardIdPath, request: Request, answer: Response) -> Shard:
+        """Let another replica lead the shard. The body is the bare id of its node. Balancing leaves the leadership
+        there until an operator orders a rebalance. The header X-Operation-Id has the number of the operation, if there
+        is one."""
+        leader = await read_text(request, "leader")
+        epoch = (await find(shard_id)).epoch
+        message = coordinator_pb2.SetShardLeaderRequest(shard_id=shard_id, epoch=epoch, leader_node_id=leader)
+        return await begun(shard_id, await context.coordinators.write("SetShardLeader", message), answer)
+
+    return routes

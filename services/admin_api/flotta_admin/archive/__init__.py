@@ -1,1 +1,0 @@
-"""The archive: full backups and all changes between them, for a restore to any moment."""

@@ -1,0 +1,100 @@
+"""Restores tables from an archive: makes an ordinary backup of their state at a moment, or the newest, and restores it.
+
+The backup stands beside the archive. It is deleted after the restore, or if that has changed nothing, unless an
+interrupted restore needs it to go on.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+from collections.abc import Callable, Iterator
+from typing import Final
+
+from flotta_backup.format import files
+from flotta_backup.format.manifest import PARTIAL
+from flotta_backup.pitr.as_of import BackupAsOf
+from flotta_backup.pitr.choice import ChosenBackup, archive_of
+from flotta_backup.pitr.moments import Moment
+from flotta_backup.pitr.plan import NotYet
+from flotta_backup.pitr.restore_order import archive_name
+from flotta_backup.stores.store import StoreFailed
+from flotta_cluster.errors import PreconditionFailed
+
+from flotta_admin.backups.restore import Restore, reason
+from flotta_admin.backups.shard_client import ShardClient
+from flotta_admin.operations.operation import RunningOperation, in_steps, to_its_end
+
+TRIES: Final = 30
+PAUSE_S: Final = 1.0  # until the next round of the archiver
+
+MakeRestore = Callable[[str, bool], Restore]
+"""(what to add to the outcome, whether this order has made the backup); it is complete by then. Blocks."""
+
+
+class RestoreAsOf:
+    """`goes_on`: some of the tables are there already. `is_shared`: another interrupted restore needs the backup."""
+
+    def __init__(self, chosen: ChosenBackup, restore: MakeRestore, *, goes_on: bool, is_shared: bool) -> None:
+        self._chosen = chosen
+        self._make_restore = restore
+        self._restore: Restore | None = None
+        self._goes_on = goes_on
+        self._is_shared = is_shared
+
+    async def run(self, client: ShardClient, operation: RunningOperation) -> str:
+        is_fresh = self._chosen.wanted is not None
+        lacking = await self._make_backup(operation)
+        named = self._chosen.wanted.named if self._chosen.wanted else Moment(self._chosen.manifest.ended_ms)
+        about = f", with all changes before {named}{lacking}"
+        self._restore = await asyncio.to_thread(self._make_restore, about, is_fresh)
+        return await self._restore.run(client, operation)
+
+    def commit(self) -> None:
+        files.remove(self._chosen.path, completed=not self._is_shared)
+
+    def undo(self) -> None:
+        """The backup stays if an interrupted restore needs it."""
+        is_needed = self._is_shared or self._goes_on or (self._restore is not None and self._restore.has_begun)
+        files.remove(self._chosen.path, completed=not is_needed)
+
+    async def _make_backup(self, operation: RunningOperation) -> str:
+        """Returns the end of a sentence about changes that are missing."""
+        path, store, wanted = self._chosen.path, self._chosen.store, self._chosen.wanted
+        if store is None or wanted is None:
+            return await asyncio.to_thread((path / files.MADE_FILE).read_text, "utf-8") if self._chosen.is_made else ""
+        try:
+            await to_its_end(asyncio.to_thread(self._remove_remains))
+            growing = await to_its_end(asyncio.to_thread(files.begin, path, made=True))
+            for left in reversed(range(TRIES)):
+                making = BackupAsOf(store, growing, wanted)
+                try:
+                    await in_steps(_told(making, operation))
+                    break
+                except NotYet:
+                    if not left:
+                        raise
+                    await asyncio.sleep(PAUSE_S)
+            await to_its_end(asyncio.to_thread((growing / files.MADE_FILE).write_text, making.lacking, "utf-8"))
+            await to_its_end(asyncio.to_thread(files.complete, path, making.document))
+        except files.BackupDamaged as error:
+            raise files.BackupDamaged(f"{error.message}; nothing was changed") from error
+        except OSError as error:
+            where = store.place if isinstance(error, StoreFailed) else path.parent
+            raise PreconditionFailed(f"{where}: {reason(error)}; nothing was changed") from error
+        return making.lacking
+
+    def _remove_remains(self) -> None:
+        """Delete what killed admin services have left: only one restore runs at a time."""
+        name = archive_name(self._chosen.path.name)
+        for path in self._chosen.path.parent.glob(f"*{PARTIAL}"):
+            archive = archive_of(path)
+            if archive is not None and archive.name == name:
+                shutil.rmtree(path, ignore_errors=True)
+
+
+def _told(making: BackupAsOf, operation: RunningOperation) -> Iterator[None]:
+    """The steps of a backup, which is the first half of the operation."""
+    for _ in making.steps():
+        operation.steps, operation.done = 2 * making.shards, making.written
+        yield

@@ -1,0 +1,259 @@
+"""Asks each shard that has a chain for its changes, and decides when, and which node.
+
+- A shard that answers is asked again `EVERY_MS` later at the earliest, or at once if the answer was full. A node
+  answers as soon as something has changed, or after half of `WAIT_MS` to `WAIT_MS`, so that idle shards do not answer
+  all at once.
+- Each node with waiting requests is probed every `EVERY_MS`, as the leader of one of their shards. While it answers, a
+  silent shard there has had no changes: a node that leads a shard no more would say so within `SLACK_MS`.
+- While `has_room` is false, no shard is asked, and answers are dropped.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from typing import Final
+
+from flotta_proto.flotta.archive_pb2 import Behind, ShardBlock
+from flotta_proto.flotta.storage_pb2 import CHANGES, ChangesWanted, Operation, Reply, ShardChanges
+from flotta_proto.kvdb.gateway_pb2 import Status
+
+from flotta_admin.backups.archiver.chains import Chains, ShardKey
+
+EVERY_MS: Final = 1_000
+WAIT_MS: Final = 60_000
+SPREAD_MS: Final = 1_009
+SLACK_MS: Final = 2_000
+"""A leader that was replaced learns of it within this time, and an acknowledged change is applied."""
+BEHIND_MS: Final = 10_000
+ANSWER_BYTES_MAX: Final = 1 << 20
+PAUSE_MS: Final = 250
+PAUSE_MS_MAX: Final = 5_000
+
+Send = Callable[[str, list[Operation]], None]
+"""(address of a node, requests)"""
+
+
+class _Shard:
+    __slots__ = ("address", "call", "due_ms", "failures", "hint", "key", "sent_ms", "why")
+
+    def __init__(self, key: ShardKey) -> None:
+        self.key = key
+        self.call = 0  # of the running request; 0: there is none
+        self.address = ""
+        self.hint = ""  # the node that leads, according to another one
+        self.sent_ms = 0  # wall time
+        self.due_ms = 0  # monotonic time of the next request
+        self.failures = 0
+        self.why = ""
+
+
+class _Node:
+    __slots__ = ("alive_ms", "call", "probed_ms", "sent_ms", "shard")
+
+    def __init__(self) -> None:
+        self.call = 0  # of the running probe
+        self.shard: _Shard | None = None  # that the probe is about
+        self.sent_ms = 0
+        self.probed_ms = 0  # monotonic time of the newest probe
+        self.alive_ms = 0  # when the newest answered probe was sent
+
+
+class Follower:
+    """`take` gets each block of changes. All times are those of the caller: `now_ms` is monotonic, `wall_ms` is not."""
+
+    def __init__(
+        self, chains: Chains, send: Send, take: Callable[[ShardBlock], None], has_room: Callable[[], bool]
+    ) -> None:
+        self._chains = chains
+        self._send = send
+        self._take = take
+        self._has_room = has_room
+        self._shards: dict[ShardKey, _Shard] = {}
+        self._nodes: dict[str, _Node] = {}
+        self._calls: dict[int, _Shard | _Node] = {}
+        self._last_call = 0
+        self._followed = -1  # `Chains.followed` when the shards were compared last
+        self._idle: dict[ShardKey, _Shard] = {}  # without a running request
+        self.leaders: Mapping[str, str] = {}  # address by shard id; empty if unknown
+
+    def lead(self, leaders: Mapping[str, str]) -> None:
+        """The map has changed. Requests that wait at other nodes than the leaders in this map are given up."""
+        self.leaders = leaders
+        for shard in self._shards.values():
+            shard.hint = ""
+            if shard.call and leaders.get(shard.key.shard_id, shard.address) != shard.address:
+                self._rest(shard, 0)
+
+    def tick(self, now_ms: int, wall_ms: int) -> None:
+        """Send the requests that are due."""
+        if self._followed != self._chains.followed:
+            self._followed = self._chains.followed
+            chains = self._chains.shards
+            for key in chains.keys() - self._shards.keys():
+                self._shards[key] = self._idle[key] = _Shard(key)
+            for key in self._shards.keys() - chains.keys():
+                self._drop(self._shards.pop(key))
+        if not self._has_room():
+            return
+        sending: dict[str, list[Operation]] = {}
+        for shard in [one for one in self._idle.values() if one.due_ms <= now_ms]:
+            address = shard.hint or self.leaders.get(shard.key.shard_id, "")
+            if address:
+                sending.setdefault(address, []).append(self._request(shard, address, now_ms, wall_ms))
+            else:
+                shard.why = f"{shard.key.shard_id} has no leader"
+        for address, node in self._nodes.items():
+            pause_ms = BEHIND_MS if node.call else EVERY_MS  # a slow node has time to answer
+            if now_ms - node.probed_ms >= pause_ms and (probe := self._probe(address, node, now_ms, wall_ms)):
+                sending.setdefault(address, []).append(probe)
+        for address, requests in sending.items():
+            self._send(address, requests)
+
+    def replied(self, address: str, replies: Iterable[Reply], now_ms: int, wall_ms: int) -> None:
+        again: list[Operation] = []
+        for reply in replies:
+            asked = self._calls.pop(reply.call, None)
+            if isinstance(asked, _Node):
+                self._probed(asked, reply, now_ms)
+            elif asked is not None and asked.call == reply.call:
+                if reply.code != Status.OK:
+                    self._failed(asked, reply.message, now_ms, reply.leader_hint or reply.new_node_hint)
+                elif not self._has_room():
+                    self._rest(asked, now_ms + PAUSE_MS)
+                elif self._answered(asked, reply.value):
+                    again.append(self._request(asked, address, now_ms, wall_ms))
+        if again:
+            self._send(address, again)
+
+    def broken(self, address: str, why: str, now_ms: int) -> None:
+        """The stream to a node has ended, and all requests on it."""
+        self._nodes.pop(address, None)
+        for shard in [one for one in self._shards.values() if one.call and one.address == address]:
+            self._failed(shard, why, now_ms, "")
+
+    def covered(self, wall_ms: int) -> tuple[int, list[Behind]]:
+        """The moment before which the archive will have every change once all taken blocks are stored, and the shards
+        for which that is not so. Shards of new tables, which have no chain yet, are in neither."""
+        behind = [
+            Behind(
+                table_id=key.table_id,
+                shard_index=key.shard_index,
+                shard_count=key.shard_count,
+                since_ms=since_ms,
+                why=why,
+            )
+            for key, since_ms, why in self._chains.lost()
+        ]
+        least = wall_ms
+        for key, chain in self._chains.shards.items():
+            shard = self._shards.get(key)
+            if shard is not None and shard.call:
+                node = self._nodes.get(shard.address)
+                if node is not None and node.alive_ms >= shard.sent_ms:
+                    chain.covered_ms = max(chain.covered_ms, node.alive_ms - SLACK_MS)
+            if chain.covered_ms >= wall_ms - BEHIND_MS:
+                least = min(least, chain.covered_ms)
+                continue
+            why = (shard.why if shard is not None else "") or "its changes come faster than they can be archived"
+            behind.append(
+                Behind(
+                    table_id=key.table_id,
+                    shard_index=key.shard_index,
+                    shard_count=key.shard_count,
+                    since_ms=chain.covered_ms,
+                    why=why,
+                )
+            )
+        return least, behind
+
+    # --- requests
+
+    def _request(self, shard: _Shard, address: str, now_ms: int, wall_ms: int) -> Operation:
+        key, chain = shard.key, self._chains.shards[shard.key]
+        self._idle.pop(key, None)
+        self._nodes.setdefault(address, _Node())
+        shard.call, shard.address, shard.sent_ms, shard.due_ms = self._next(shard), address, wall_ms, now_ms + EVERY_MS
+        wait_ms = WAIT_MS - shard.call * SPREAD_MS % (WAIT_MS // 2)
+        wanted = ChangesWanted(
+            after=chain.upto, shard_index=key.shard_index, shard_count=key.shard_count, bytes_max=ANSWER_BYTES_MAX
+        )
+        return Operation(call=shard.call, kind=CHANGES, shard_id=key.shard_id, deadline_ms=wait_ms, changes=wanted)
+
+    def _probe(self, address: str, node: _Node, now_ms: int, wall_ms: int) -> Operation | None:
+        """Ask a node for the newest revision of a shard that waits there: only a leader with a quorum knows it."""
+        if node.shard is None or not node.shard.call or node.shard.address != address:
+            node.shard = next((one for one in self._shards.values() if one.call and one.address == address), None)
+            if node.shard is None:
+                return None
+        self._calls.pop(node.call, None)
+        node.call, node.sent_ms, node.probed_ms = self._next(node), wall_ms, now_ms
+        shard_id = node.shard.key.shard_id
+        return Operation(
+            call=node.call, kind=CHANGES, shard_id=shard_id, deadline_ms=BEHIND_MS, changes=ChangesWanted()
+        )
+
+    def _next(self, asked: _Shard | _Node) -> int:
+        self._last_call += 1
+        self._calls[self._last_call] = asked
+        return self._last_call
+
+    # --- answers
+
+    def _probed(self, node: _Node, reply: Reply, now_ms: int) -> None:
+        shard, node.call = node.shard, 0
+        if reply.code == Status.OK:
+            node.alive_ms = max(node.alive_ms, node.sent_ms)
+            return
+        node.shard = None
+        if shard is not None and shard.call and reply.code in (Status.NOT_LEADER, Status.SHARD_MOVED):
+            self._failed(shard, reply.message, now_ms, reply.leader_hint or reply.new_node_hint)
+
+    def _answered(self, shard: _Shard, value: bytes) -> bool:
+        """Take the changes. Returns whether there may be more by now."""
+        key, found = shard.key, ShardChanges.FromString(value)
+        chain = self._chains.shards.get(key)
+        if chain is None or found.compacted:
+            self._rest(shard, 0)  # a new full backup may begin a new chain before the next tick
+            if chain is not None:
+                self._chains.lose(key, found.compacted)
+            return False
+        shard.failures, shard.why, shard.hint = 0, "", ""
+        is_full = len(value) > ANSWER_BYTES_MAX // 2
+        if found.changes:
+            last_ms = found.changes[-1].time_ms
+            self._take(
+                ShardBlock(
+                    table_id=key.table_id,
+                    shard_index=key.shard_index,
+                    shard_count=key.shard_count,
+                    after=chain.saved,
+                    upto=found.upto,
+                    first_ms=found.changes[0].time_ms,
+                    last_ms=last_ms,
+                    changes=value,
+                )
+            )
+            chain.saved = found.upto
+            if is_full:
+                chain.covered_ms = max(chain.covered_ms, min(last_ms, shard.sent_ms) - SLACK_MS)
+        chain.upto = max(chain.upto, found.upto)
+        if not is_full:
+            chain.covered_ms = max(chain.covered_ms, shard.sent_ms - SLACK_MS)
+            self._rest(shard, shard.due_ms)
+        return is_full
+
+    def _failed(self, shard: _Shard, why: str, now_ms: int, hint: str) -> None:
+        shard.why, shard.hint = why, hint if hint != shard.address else ""
+        self._rest(shard, now_ms + min(PAUSE_MS_MAX, PAUSE_MS * 2 ** min(shard.failures, 10)))
+        shard.failures += 1
+
+    def _rest(self, shard: _Shard, due_ms: int) -> None:
+        self._drop(shard)
+        shard.due_ms = due_ms
+        if shard.key in self._shards:
+            self._idle[shard.key] = shard
+
+    def _drop(self, shard: _Shard) -> None:
+        self._calls.pop(shard.call, None)
+        self._idle.pop(shard.key, None)
+        shard.call = 0

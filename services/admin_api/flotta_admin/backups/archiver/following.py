@@ -1,0 +1,97 @@
+"""Follows the shard map, and the changes of each shard of the archived tables from its full backup on."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from flotta_cluster.shard_map import ShardMap
+from flotta_proto.flotta.archive_pb2 import Behind, ShardBlock
+from flotta_proto.flotta.storage_pb2 import Reply
+from flotta_proto.kvdb.coordinator_pb2 import DEAD, TableRecord
+from flotta_runtime.clock import Clock
+from flotta_runtime.rpc.coordinator_link import CoordinatorLink
+from flotta_runtime.rpc.map_watch import MapWatch
+from flotta_runtime.rpc.server import Dial
+
+from flotta_admin.backups.archiver.catalog import archived_tables, shards_of_tables
+from flotta_admin.backups.archiver.chains import Chains
+from flotta_admin.backups.archiver.follower import Follower
+from flotta_admin.backups.archiver.node_streams import NodeStreams
+
+TICK_S: Final = 0.2
+MAP_IDLE_MS: Final = 60_000
+
+
+class Following:
+    """`take` gets each block of changes; none is asked for while `has_room` returns false."""
+
+    def __init__(
+        self,
+        chains: Chains,
+        addresses: Sequence[str],
+        dial: Dial,
+        clock: Clock,
+        take: Callable[[ShardBlock], None],
+        has_room: Callable[[], bool],
+    ) -> None:
+        self._chains = chains
+        self._clock = clock
+        self._link = CoordinatorLink(addresses, dial)
+        self._maps = MapWatch(self._link, self._map_changed, clock, idle_ms=MAP_IDLE_MS)
+        self._streams = NodeStreams(dial, self._replied, self._broken)
+        self._follower = Follower(chains, self._streams.send, take, has_room)
+        self._seen: ShardMap | None = None
+        self.tables: list[TableRecord] = []
+        self.ready = asyncio.Event()  # the tables are known
+
+    @property
+    def map_version(self) -> int:
+        return self._maps.current.version
+
+    async def run(self) -> None:
+        try:
+            async with asyncio.TaskGroup() as tasks:
+                tasks.create_task(self._maps.watch(), name="archive map")
+                while True:
+                    if self.ready.is_set():
+                        self._look_at_map()
+                        self._follower.tick(self._clock.monotonic_ms(), self._clock.wall_ms())
+                    await asyncio.sleep(TICK_S)
+        finally:
+            await self._streams.close()
+            await self._link.close()
+
+    def covered(self) -> tuple[int, list[Behind]]:
+        """See `Follower.covered`."""
+        return self._follower.covered(self._clock.wall_ms())
+
+    def _map_changed(self, _current: ShardMap, _delta: object) -> None:
+        if not self.ready.is_set():
+            self._look_at_map()
+            self.ready.set()
+
+    def _look_at_map(self) -> None:
+        """A map with thousands of shards may change often, so this runs at most once in each tick."""
+        current = self._maps.current
+        if current is self._seen:
+            return
+        if self._seen is None or _table_facts(self._seen) != _table_facts(current):
+            self.tables = archived_tables(current)
+        self._seen = current
+        self._chains.tables_are(shards_of_tables(current, self.tables), self._clock.wall_ms())
+        addresses = {node_id: node.address for node_id, node in current.nodes.items() if node.status != DEAD}
+        self._follower.lead({shard_id: addresses.get(one.leader, "") for shard_id, one in current.shards.items()})
+        self._streams.keep(set(addresses.values()))
+
+    def _replied(self, address: str, replies: Sequence[Reply]) -> None:
+        self._follower.replied(address, replies, self._clock.monotonic_ms(), self._clock.wall_ms())
+
+    def _broken(self, address: str, why: str) -> None:
+        self._follower.broken(address, why, self._clock.monotonic_ms())
+
+
+def _table_facts(current: ShardMap) -> tuple[object, ...]:
+    """Differ if a table has changed. Versions of the map share the records of the tables until one changes."""
+    return id(current.tables), current.num_shards, current.replication_factor, current.options

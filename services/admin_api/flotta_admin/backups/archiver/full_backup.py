@@ -1,0 +1,162 @@
+"""A full backup for an archive: an ordinary backup of some tables, which goes to a `Store`.
+
+It is no operation of the coordinators, so operators can back up and restore meanwhile. A table that cannot be read,
+for example because its shards split, is left out, and the others are saved. If the store fails, none is.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+from collections.abc import Callable, Collection
+from typing import Final
+
+from flotta_backup.format.files import FIRST_LINE
+from flotta_backup.format.manifest import Manifest, SavedTable, ShardFile, encode, file_of
+from flotta_backup.format.names import FullName
+from flotta_backup.stores.errors import reason
+from flotta_backup.stores.store import NewFile, Store
+from flotta_cluster.errors import ServiceError, Unavailable
+from flotta_cluster.table_records import chosen_tables, options_of, shards_of, tables_of
+from flotta_proto.flotta.storage_pb2 import DumpHead
+from flotta_proto.kvdb.coordinator_pb2 import ShardRecord, TableRecord
+from flotta_runtime.clock import Clock
+
+from flotta_admin.backups.backup import owners_of, saved_shard
+from flotta_admin.backups.shard_client import ShardClient
+from flotta_admin.cluster.coordinator import CoordinatorClient
+from flotta_admin.operations.operation import to_its_end
+
+SHARDS_AT_ONCE: Final = 2
+
+OnHead = Callable[[DumpHead], None]
+"""Told as of which revision a shard is read, before its rows are."""
+
+
+class FullBackup:
+    """`left_out` says why a table was not saved, by table id."""
+
+    def __init__(
+        self, coordinators: CoordinatorClient, client: ShardClient, store: Store, clock: Clock, on_head: OnHead
+    ) -> None:
+        self._coordinators = coordinators
+        self._client = client
+        self._store = store
+        self._clock = clock
+        self._on_head = on_head
+        self._slots = asyncio.Semaphore(SHARDS_AT_ONCE)
+        self.left_out: dict[str, str] = {}
+
+    async def save(self, name: FullName, table_ids: Collection[str]) -> Manifest | None:
+        """Save these tables. Returns the manifest of the complete backup; None if no table could be saved. After an
+        error there may be files without a manifest."""
+        begun_ms = self._clock.wall_ms()
+        state = await self._coordinators.state(all_tables=True)
+        tables = [table for table in chosen_tables(state, None) if table.table_id in table_ids]
+        saved: dict[str, list[ShardFile]] = {}
+
+        async def save(table_id: str) -> None:
+            try:
+                saved[table_id] = await self._save_table(name, shards_of(state, table_id))
+            except* ServiceError as errors:
+                self.left_out[table_id] = reason(errors)
+
+        async with asyncio.TaskGroup() as tasks:
+            for table in tables:
+                tasks.create_task(save(table.table_id))
+        now, access = await self._coordinators.state(all_tables=True), await self._coordinators.credentials()
+        there = {table.table_id for table in tables_of(now)}
+        made = []
+        for table in tables:
+            table_id = table.table_id
+            if table_id in saved and table_id not in there:
+                self.left_out[table_id] = f"{table.name} was dropped"
+            elif table_id in saved and owners_of(now, table_id) != owners_of(state, table_id):
+                self.left_out[table_id] = f"shards of {table.name} split or merged meanwhile"
+            if table_id in self.left_out:
+                files = [f"{name}/{file_of(shard.shard_id)}" for shard in shards_of(state, table_id)]
+                await asyncio.to_thread(self._store.remove, files)
+            else:
+                made.append(_saved_table(table, options_of(table, access), saved[table_id]))
+        if not made:
+            return None
+        manifest = Manifest(
+            cluster_id=state.cluster_id,
+            map_version=state.map_version,
+            begun_ms=begun_ms,
+            ended_ms=self._clock.wall_ms(),
+            tables=made,
+            has_rights=True,
+        )
+        await to_its_end(asyncio.to_thread(self._complete, name, manifest))
+        return manifest
+
+    async def _save_table(self, name: FullName, shards: Collection[ShardRecord]) -> list[ShardFile]:
+        async with asyncio.TaskGroup() as tasks:
+            saving = [tasks.create_task(self._save(name, shard)) for shard in shards]
+        return [task.result() for task in saving]
+
+    async def _save(self, name: FullName, shard: ShardRecord) -> ShardFile:
+        async with self._slots:
+            file = _RowFile(self._store, f"{name}/{file_of(shard.shard_id)}")
+            try:
+                head, end = await self._client.dump(
+                    shard.shard_id,
+                    lambda: asyncio.to_thread(file.begin),
+                    lambda piece: asyncio.to_thread(file.write, piece),
+                    self._on_head,
+                )
+                sha256 = await to_its_end(asyncio.to_thread(file.finish))
+            finally:
+                file.close()
+        return saved_shard(shard, head, end, file.file_bytes, sha256)
+
+    def _complete(self, name: FullName, manifest: Manifest) -> None:
+        with self._store.new(name.manifest) as file:
+            file.write(encode(manifest))
+            file.finish()
+
+
+class _RowFile:
+    """The file of one shard. Its methods block."""
+
+    def __init__(self, store: Store, name: str) -> None:
+        self._store = store
+        self._name = name
+        self._file: NewFile | None = None
+        self._hash = hashlib.sha256()
+        self.file_bytes = 0
+
+    def begin(self) -> None:
+        """Begin the file, or begin it again."""
+        self.close()
+        self._file, self._hash, self.file_bytes = self._store.new(self._name), hashlib.sha256(), 0
+        self.write(FIRST_LINE)
+
+    def write(self, piece: bytes) -> None:
+        if self._file is None:
+            raise Unavailable("the backup has ended")
+        self._file.write(piece)
+        self._hash.update(piece)
+        self.file_bytes += len(piece)
+
+    def finish(self) -> str:
+        if self._file is not None:
+            self._file.finish()
+        return self._hash.hexdigest()
+
+    def close(self) -> None:
+        if self._file is not None:
+            self._file.__exit__(None, None, None)
+            self._file = None
+
+
+def _saved_table(table: TableRecord, options: dict[str, object], shards: list[ShardFile]) -> SavedTable:
+    return SavedTable(
+        name=table.name,
+        table_id=table.table_id,
+        num_shards=table.num_shards,
+        replication_factor=table.replication_factor,
+        options=options,
+        shards=shards,
+    )

@@ -1,0 +1,161 @@
+"""Makes the full backups of an archive when they are due, and knows those that are complete."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+from flotta_backup.format.manifest import Manifest, decode
+from flotta_backup.format.names import FullName, parse
+from flotta_backup.stores.errors import reason
+from flotta_backup.stores.store import Store
+from flotta_cluster.errors import ServiceError
+from flotta_proto.flotta.storage_pb2 import DumpHead
+from flotta_runtime.clock import Clock
+from flotta_runtime.logging import get_logger
+from flotta_runtime.rpc.server import Dial
+
+from flotta_admin.backups.archiver.chains import Chains, Root, ShardKey
+from flotta_admin.backups.archiver.full_backup import FullBackup
+from flotta_admin.backups.archiver.report import ArchiveReport
+from flotta_admin.backups.archiver.retention import Full
+from flotta_admin.backups.shard_client import ShardClient
+from flotta_admin.cluster.coordinator import CoordinatorClient
+from flotta_admin.operations.operation import to_its_end
+
+AT_ONCE: Final = 2  # so that a new table does not wait for the daily backup of all
+LOOK_S: Final = 1.1  # the names of two backups differ by a second at least
+PAUSE_MS: Final = 2_000
+PAUSE_MS_MAX: Final = 600_000
+PROBLEM_TIMES: Final = 4
+
+
+class _Failure(NamedTuple):
+    times: int  # in a row
+    next_ms: int  # monotonic time of the next try
+    why: str
+
+
+class FullBackups:
+    def __init__(
+        self,
+        store: Store,
+        coordinators: CoordinatorClient,
+        dial: Dial,
+        clock: Clock,
+        chains: Chains,
+        run: str,
+        every_ms: int,
+        report: ArchiveReport,
+        want_state: Callable[[], None],
+    ) -> None:
+        self._store = store
+        self._coordinators = coordinators
+        self._dial = dial
+        self._clock = clock
+        self._chains = chains
+        self._run = run
+        self._every_ms = every_ms
+        self._report = report
+        self._want_state = want_state
+        self._running: dict[str, FullName] = {}  # by table id
+        self._failures: dict[str, _Failure] = {}  # by table id
+        self._known: dict[str, Full] = {}  # by the name of the folder
+        self._log = get_logger("admin.archive")
+        self.given_up: set[str] = set()  # folders of failed backups that could not be deleted
+
+    async def run(self) -> None:
+        async with asyncio.TaskGroup() as tasks:
+            while True:
+                if len(set(self._running.values())) < AT_ONCE and (due := self._due()):
+                    name = FullName(self._clock.wall_ms() // 1000 * 1000, self._run)
+                    self._running.update(dict.fromkeys(due, name))
+                    tasks.create_task(self._save(name, due), name=str(name))
+                await asyncio.sleep(LOOK_S)
+
+    def complete(self) -> list[Full]:
+        """All full backups in the archive that have an undamaged manifest. Blocks."""
+        there = {}
+        for file in self._store.files():
+            name = parse(file.name.partition("/")[0])
+            if isinstance(name, FullName) and file.name == name.manifest:
+                known = self._known.get(str(name))
+                try:
+                    there[str(name)] = known or _full(name, decode(b"".join(self._store.read(file.name))))
+                except ValueError as error:
+                    self._log.error("a full backup of the archive is damaged", file=file.name, reason=str(error))
+                except FileNotFoundError:
+                    continue
+        self._known = there
+        return list(there.values())
+
+    def _due(self) -> set[str]:
+        now_ms = self._clock.monotonic_ms()
+        due = self._chains.due(self._clock.wall_ms(), self._every_ms, self._running)
+        return {one for one in due if one not in self._failures or self._failures[one].next_ms <= now_ms}
+
+    async def _save(self, name: FullName, table_ids: set[str]) -> None:
+        client = ShardClient(self._coordinators, self._dial)
+        backup = FullBackup(self._coordinators, client, self._store, self._clock, self._begin_chain)
+        manifest: Manifest | None = None
+        why = "its changes since then are not complete"
+        try:
+            manifest = await backup.save(name, table_ids)
+        except* (ServiceError, OSError) as errors:
+            why = reason(errors)
+        finally:
+            for table_id in table_ids:
+                del self._running[table_id]
+            await client.close()
+            if manifest is None:
+                await to_its_end(asyncio.to_thread(self._remove, name))
+        rooted = self._take(name, manifest) if manifest is not None else set()
+        for table_id in table_ids:
+            if table_id in rooted or table_id not in self._chains.wanted:
+                self._failures.pop(table_id, None)
+            else:
+                self._failed(table_id, backup.left_out.get(table_id, why))
+        late = ((table_id, one.why) for table_id, one in self._failures.items() if one.times >= PROBLEM_TIMES)
+        names = self._chains.names
+        self._report.full_problem = next((f"{names.get(table_id, table_id)}: {text}" for table_id, text in late), "")
+
+    def _begin_chain(self, head: DumpHead) -> None:
+        key = ShardKey(head.table, head.shard_index, head.shard_count)
+        self._chains.begin(key, head.revision, self._clock.wall_ms())
+
+    def _take(self, name: FullName, manifest: Manifest) -> set[str]:
+        """Returns the tables whose changes since this backup are complete."""
+        self._known[str(name)] = _full(name, manifest)
+        root = Root(str(name), manifest.begun_ms, manifest.ended_ms)
+        rooted = set()
+        for table in manifest.tables:
+            read_as_of = {
+                ShardKey(table.table_id, shard.shard_index, shard.shard_count): shard.revision for shard in table.shards
+            }
+            if self._chains.take_root(table.table_id, root, read_as_of):
+                rooted.add(table.table_id)
+        if rooted:
+            self._want_state()
+        self._report.from_ms = self._report.from_ms or manifest.ended_ms
+        self._log.info("a full backup is complete", name=str(name), what=manifest.what)
+        return rooted
+
+    def _failed(self, table_id: str, why: str) -> None:
+        times = self._failures[table_id].times + 1 if table_id in self._failures else 1
+        next_ms = self._clock.monotonic_ms() + min(PAUSE_MS_MAX, PAUSE_MS * 2 ** min(times, 10))
+        self._failures[table_id] = _Failure(times, next_ms, why)
+        self._log.info("a table lacks a full backup", table=table_id, reason=why)
+
+    def _remove(self, name: FullName) -> None:
+        """Delete what a failed backup has left."""
+        try:
+            self._store.remove([file.name for file in self._store.files() if file.name.startswith(f"{name}/")])
+        except OSError as error:
+            self.given_up.add(str(name))
+            self._log.warning("an incomplete full backup stays", name=str(name), reason=str(error))
+
+
+def _full(name: FullName, manifest: Manifest) -> Full:
+    tables = frozenset(table.table_id for table in manifest.tables)
+    return Full(name, manifest.begun_ms, manifest.ended_ms, tables, manifest.cluster_id)

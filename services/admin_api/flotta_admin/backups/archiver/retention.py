@@ -1,0 +1,97 @@
+"""Which files of an archive are too old.
+
+Everything stays that a restore to a moment after `horizon_ms` needs: for each table that was there since then the
+newest full backup before that moment, all later ones, and all changes since the oldest of them began. A full backup
+that is still being made stays, too, with all changes since it began.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import dataclass
+from typing import Final
+
+from flotta_backup.format.names import ChangesName, FullName, StateName, parse
+
+SLACK_MS: Final = 600_000
+"""Clocks of machines differ by less, and an archiver lists a dropped table for less."""
+ABANDONED_MS: Final = 86_400_000
+"""A full backup without a manifest is abandoned once its archiver has stored nothing for this time."""
+
+
+@dataclass(frozen=True, slots=True)
+class Full:
+    """A complete full backup."""
+
+    name: FullName
+    begun_ms: int
+    ended_ms: int
+    tables: Collection[str]  # ids
+    cluster_id: str = ""
+
+
+def too_old(
+    files: Collection[str],
+    fulls: Collection[Full],
+    dropped: Mapping[str, int],
+    now_ms: int,
+    keep_ms: int,
+    given_up: Collection[str] = (),
+) -> list[str]:
+    """Names of the files to delete, in this order. `dropped`: when tables were dropped, by id; all others exist.
+    `given_up`: folders of full backups that have failed."""
+    horizon_ms = now_ms - keep_ms - SLACK_MS
+    kept = _needed(fulls, dropped, horizon_ms)
+    there = set(files)
+    growing = {str(name): name.begun_ms for name in _growing(there, now_ms) if str(name) not in given_up}
+    begun_ms = [one.begun_ms for one in fulls if str(one.name) in kept]
+    oldest_ms = min([*begun_ms, *growing.values()], default=horizon_ms) - SLACK_MS
+    complete = {str(one.name) for one in fulls}
+    newest_ms = max((one.time_ms for one in map(parse, files) if isinstance(one, StateName)), default=0)
+    found, manifests = list[str](), list[str]()
+    for file in files:
+        folder, _, inside = file.partition("/")
+        name = parse(folder)
+        match name:
+            case FullName() if inside and folder not in growing:
+                is_whole = name.manifest in there
+                unread_ms = horizon_ms if is_whole else now_ms - ABANDONED_MS  # its manifest may be damaged
+                if folder not in kept if folder in complete else name.begun_ms < unread_ms:
+                    (manifests if file == name.manifest else found).append(file)
+            case ChangesName() if not inside and name.upto_ms < min(oldest_ms, horizon_ms):
+                found.append(file)
+            case StateName() if not inside and name.time_ms < min(newest_ms, now_ms - ABANDONED_MS):
+                found.append(file)
+    return manifests + found  # without its manifest, a backup is no longer complete
+
+
+def _growing(files: Collection[str], now_ms: int) -> list[FullName]:
+    """Full backups without a manifest whose archivers may still run."""
+    names = {name for file in files if (name := parse(file.partition("/")[0])) is not None}
+    runs = {name.run for name in names if _stored_ms(name) >= now_ms - ABANDONED_MS}
+    return [name for name in names if isinstance(name, FullName) and name.run in runs and name.manifest not in files]
+
+
+def _stored_ms(name: ChangesName | FullName | StateName) -> int:
+    """When the archiver was there that has stored this."""
+    match name:
+        case ChangesName():
+            return name.upto_ms
+        case FullName():
+            return name.begun_ms
+        case StateName():
+            return name.time_ms
+
+
+def _needed(fulls: Iterable[Full], dropped: Mapping[str, int], horizon_ms: int) -> set[str]:
+    kept: set[str] = set()
+    newest: dict[str, Full] = {}  # before the horizon, by table id
+    for one in fulls:
+        if one.ended_ms > horizon_ms:
+            kept.add(str(one.name))
+            continue
+        for table_id in one.tables:
+            if dropped.get(table_id, horizon_ms) >= horizon_ms:
+                before = newest.get(table_id)
+                newest[table_id] = one if before is None or one.ended_ms > before.ended_ms else before
+    return kept | {str(one.name) for one in newest.values()}

@@ -1,0 +1,257 @@
+"""A backup saves each shard as of one index of its log, into a directory that appears only once it is complete.
+
+Each shard is consistent in itself; shards are saved at different moments. The map is read before and after: the shards
+of a table and the keys that they own must be the same, or the backup fails. A table that is created or dropped
+meanwhile is not in the backup. One that is dropped and created again makes it fail.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection, Sequence
+from pathlib import Path
+from typing import Final
+
+from flotta_backup.format import files
+from flotta_backup.format.armada import Packing
+from flotta_backup.format.manifest import Manifest, SavedTable, ShardFile, encode, file_of
+from flotta_cluster.errors import PreconditionFailed, ServiceError, Unavailable
+from flotta_cluster.hashing import DEFAULT_TABLE
+from flotta_cluster.table_records import chosen_tables, first_names, options_of, shards_of, tables_of
+from flotta_proto.flotta.storage_pb2 import DumpEnd, DumpHead
+from flotta_proto.kvdb import coordinator_pb2
+from flotta_runtime.clock import Clock
+
+from flotta_admin.backups import old_backups
+from flotta_admin.backups.restore import reason
+from flotta_admin.backups.retention import OldBackup, outdated
+from flotta_admin.backups.shard_client import ShardClient, ShardGone
+from flotta_admin.cluster.coordinator import CoordinatorClient
+from flotta_admin.operations.operation import RunningOperation, in_steps, to_its_end
+
+SHARDS_AT_ONCE: Final = 4
+
+
+class Backup:
+    """A backup, which `copier.py` carries out. `armada`: in Armada's format. `names`: the tables to save; None: all
+    that are not partly restored, but with `armada` neither `default` nor namespaces, which Armada's clients cannot
+    see. `keep_ms`: how old other backups may get; None: they stay."""
+
+    def __init__(
+        self,
+        coordinators: CoordinatorClient,
+        clock: Clock,
+        directory: Path,
+        names: Collection[str] | None = None,
+        *,
+        armada: bool = False,
+        keep_ms: int | None = None,
+    ) -> None:
+        self._coordinators = coordinators
+        self._clock = clock
+        self._directory = directory
+        self._names = names
+        self._armada = armada
+        self._lacks_default = armada and names is None
+        self._document = b""
+        self._completed = False
+        self.keep_ms = keep_ms
+        self._made: Manifest | None = None
+        self._has_replaced = False  # others were removed, so this one stays
+
+    async def run(self, client: ShardClient, operation: RunningOperation) -> str:
+        """Save the rows, and return the outcome as a sentence. `commit` then puts the backup in its place."""
+        made, without = await self._save_tables(client, operation)
+        self._made, self._document = made, encode(made)
+        if self._lacks_default:
+            without += f"; without {DEFAULT_TABLE}, which Armada's clients cannot see: name it in tables to save it"
+        if self._armada:
+            packing = Packing(files.partial(self._directory), made)
+            await in_steps(packing.steps())
+            self._document = packing.document()
+            expiring = (
+                f"; {packing.expiring} of them had a TTL, which Armada's format lacks" if packing.expiring else ""
+            )
+            return f"{made.what}, for Armada{expiring}{without}"
+        return f"{made.what}, {made.file_bytes} bytes, at map version {made.map_version}{without}"
+
+    async def _save_tables(self, client: ShardClient, operation: RunningOperation) -> tuple[Manifest, str]:
+        """Save all rows of the tables to the growing backup. Returns its manifest, and the end of a sentence about
+        tables that it lacks, and about those that may lack rows."""
+        begun_ms = self._clock.wall_ms()
+        state = await self._coordinators.state(all_tables=True)
+        tables = chosen_tables(state, self._names)
+        unfinished = [one.name for one in tables_of(state) if one.options.restoring] if self._names is None else []
+        if unfinished and not tables:
+            text = f"{first_names(unfinished)} is only partly restored, so there is nothing to save"
+            raise PreconditionFailed(f"{text}: finish the restore first")
+        if self._lacks_default:
+            tables = [table for table in tables if table.name != DEFAULT_TABLE and "/" not in table.name]
+        if not tables:
+            raise PreconditionFailed(
+                f"tables: the only table is {DEFAULT_TABLE}, which Armada's clients cannot see: name it to save it"
+            )
+        wanted = {table.table_id: shards_of(state, table.table_id) for table in tables}
+        operation.steps = sum(map(len, wanted.values()))
+        growing = await to_its_end(asyncio.to_thread(files.begin, self._directory))
+        slots = asyncio.Semaphore(SHARDS_AT_ONCE)
+        async with asyncio.TaskGroup() as tasks:
+            saving = {
+                table_id: [tasks.create_task(_save(client, slots, operation, growing, shard)) for shard in shards]
+                for table_id, shards in wanted.items()
+            }
+        now, access = await self._coordinators.state(all_tables=True), await self._coordinators.credentials()
+        there = {table.table_id for table in tables_of(now)}
+        names_now = {table.name for table in tables_of(now)}
+        made, dropped = [], []
+        for table in tables:
+            table_id = table.table_id
+            saved = [file for task in saving[table_id] if (file := task.result()) is not None]
+            if table_id not in there and table.name in names_now:
+                raise Unavailable(
+                    f"{table.name} was dropped and created again during the backup; begin the backup again"
+                )
+            if table_id not in there:
+                dropped.append(table.name)
+                gone = [shard.shard_id for shard in wanted[table_id]]
+                await to_its_end(asyncio.to_thread(files.remove_rows, growing, gone))
+                continue
+            if len(saved) != len(wanted[table_id]) or owners_of(now, table_id) != owners_of(state, table_id):
+                raise Unavailable("shards split or merged during the backup; begin it again")
+            made.append(
+                SavedTable(
+                    name=table.name,
+                    table_id=table_id,
+                    num_shards=table.num_shards,
+                    replication_factor=table.replication_factor,
+                    options=options_of(table, access),
+                    shards=saved,
+                )
+            )
+        if not made:
+            raise PreconditionFailed(
+                f"{first_names(dropped)} was dropped during the backup, so there is nothing to save"
+            )
+        manifest = Manifest(
+            cluster_id=state.cluster_id,
+            map_version=state.map_version,
+            begun_ms=begun_ms,
+            ended_ms=self._clock.wall_ms(),
+            tables=made,
+            has_rights=True,
+        )
+        without = f"; without {first_names(dropped)}, dropped meanwhile" if dropped else ""
+        without += f"; without {first_names(unfinished)}, only partly restored" if unfinished else ""
+        copied = await self._being_copied(tables)
+        without += f"; {first_names(copied)} may lack rows that the source has: a copy was under way" if copied else ""
+        return manifest, without
+
+    async def _being_copied(self, tables: Collection[coordinator_pb2.TableRecord]) -> list[str]:
+        """The mirrors among these tables that do not have all rows of their sources yet."""
+        mirrors = {table.table_id for table in tables if table.options.HasField("mirror")}
+        found = (await self._coordinators.mirrors()).mirrors if mirrors else ()
+        return [one.name for one in found if one.table_id in mirrors and not one.whole]
+
+    def commit(self) -> None:
+        """Blocks. A directory with files is never replaced."""
+        files.complete(self._directory, self._document)
+        self._completed = True
+
+    async def remove_outdated(self, operation: RunningOperation) -> str:
+        """Remove the backups that this one replaces, which must be complete. Returns the end of the outcome."""
+        if self._made is None or self.keep_ms is None:
+            return ""
+        removed: list[str] = []
+        wrong = ""
+        try:
+            await operation.check()
+            old = await find_outdated(
+                self._coordinators,
+                self._directory,
+                self._made.cluster_id,
+                [table.name for table in self._made.tables],
+                self._made.ended_ms - self.keep_ms,
+                has_all=self._names is None,
+            )
+            for one in old:
+                self._has_replaced = True
+                await to_its_end(asyncio.to_thread(old_backups.remove, self._directory.with_name(one.name)))
+                removed.append(one.name)
+        except (ServiceError, OSError) as error:
+            wrong = f"; old backups could not be removed: {reason(error)}"
+        return (f"; removed as too old: {first_names(removed)}" if removed else "") + wrong
+
+    def undo(self) -> None:
+        """Blocks. Deletes the backup, even if `commit` has completed it, unless it has replaced others."""
+        files.remove(self._directory, completed=self._completed and not self._has_replaced)
+
+
+async def find_outdated(
+    coordinators: CoordinatorClient,
+    directory: Path,
+    cluster_id: str,
+    saved: Sequence[str],
+    before_ms: int,
+    *,
+    has_all: bool,
+) -> list[OldBackup]:
+    """The backups beside this directory that a new one there replaces; `core/old_backups.py` explains the others."""
+    unfinished = await coordinators.unfinished()
+    needed = {table.backup for table in unfinished.tables} if unfinished is not None else set()
+    found = await asyncio.to_thread(old_backups.beside, directory)
+    return outdated(found, cluster_id, saved, needed, before_ms, has_all=has_all)
+
+
+def owners_of(state: coordinator_pb2.ClusterState, table_id: str) -> dict[str, tuple[int, int, int]]:
+    """The keys that each shard of a table owns, and its Raft group."""
+    return {
+        shard.shard_id: (shard.detail.group_id, shard.detail.shard_index, shard.detail.shard_count)
+        for shard in shards_of(state, table_id)
+    }
+
+
+async def _save(
+    client: ShardClient,
+    slots: asyncio.Semaphore,
+    operation: RunningOperation,
+    growing: Path,
+    shard: coordinator_pb2.ShardRecord,
+) -> ShardFile | None:
+    """Save one shard; None if it does not exist any more."""
+    async with slots:
+        file = await asyncio.to_thread(files.RowFile, growing / file_of(shard.shard_id))
+        try:
+            head, end = await client.dump(
+                shard.shard_id,
+                lambda: asyncio.to_thread(file.begin_again),
+                lambda piece: asyncio.to_thread(file.write, piece),
+            )
+            sha256 = await asyncio.to_thread(file.finish)
+        except ShardGone:
+            operation.done += 1
+            return None
+        finally:
+            file.close()
+    operation.done += 1
+    return saved_shard(shard, head, end, file.file_bytes, sha256)
+
+
+def saved_shard(
+    shard: coordinator_pb2.ShardRecord, head: DumpHead, end: DumpEnd, file_bytes: int, sha256: str
+) -> ShardFile:
+    """The file of a shard for the manifest. Unavailable if the shard did not have the keys that the map says."""
+    detail = shard.detail
+    if (head.table, head.shard_index, head.shard_count) != (detail.table, detail.shard_index, detail.shard_count):
+        raise Unavailable(f"{shard.shard_id} was splitting or merging; begin the backup again")
+    return ShardFile(
+        shard_id=head.shard_id,
+        shard_index=head.shard_index,
+        shard_count=head.shard_count,
+        epoch=head.epoch,
+        applied_index=head.applied_index,
+        revision=head.revision,
+        group_time_ms=head.group_time_ms,
+        rows=end.rows,
+        file_bytes=file_bytes,
+        sha256=sha256,
+    )

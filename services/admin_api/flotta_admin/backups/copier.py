@@ -1,0 +1,295 @@
+"""Accepts orders for backups and restores, and carries them out as operations of the coordinators.
+
+The coordinators allow one at a time in the whole cluster. The end of each is reported to them: done, or failed with a
+reason. If no report comes for long, they end the operation themselves. A backup that is not done is removed, but a
+killed process leaves its files. Once a backup is reported as done, it is removed only if the coordinators say that it
+has failed or was cancelled. If their answer is lost, they may have recorded it as done.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final, Protocol
+
+from flotta_backup.format import files
+from flotta_backup.format.manifest import PARTIAL
+from flotta_backup.pitr.choice import ChosenBackup, choose_backup, made_backups
+from flotta_backup.pitr.moments import Moment
+from flotta_backup.restore_plan import RestoreOrder, Target, targets
+from flotta_backup.stores.places import in_s3, parse_s3
+from flotta_backup.stores.s3 import open_s3
+from flotta_backup.stores.s3_settings import S3Settings
+from flotta_cluster.errors import AlreadyExists, InvalidArgument, NotFound, PreconditionFailed, ServiceError
+from flotta_cluster.hashing import DEFAULT_TABLE
+from flotta_cluster.table_records import chosen_tables, first_names
+from flotta_proto.flotta import operator_pb2 as pb
+from flotta_proto.kvdb.coordinator_pb2 import ClusterState
+from flotta_runtime.clock import Clock
+from flotta_runtime.logging import get_logger
+from flotta_runtime.rpc.server import Dial
+
+from flotta_admin.backups import earlier_coordinators
+from flotta_admin.backups.archive_restore import RestoreAsOf
+from flotta_admin.backups.backup import Backup, find_outdated
+from flotta_admin.backups.restore import Restore, reason
+from flotta_admin.backups.restored_tables import RestoreSource, check_unwritten
+from flotta_admin.backups.shard_client import ShardClient
+from flotta_admin.backups.unfinished import check_names, wanted_tables
+from flotta_admin.cluster.coordinator import CoordinatorClient
+from flotta_admin.operations.operation import OperationEnded, RunningOperation, cancel, to_its_end
+
+STOPPED: Final = "the admin service that copied was stopped"
+NAME_BYTES_MAX: Final = 255  # of a file name on Linux
+
+
+class Copy(Protocol):
+    """A backup or a restore. `commit` and `undo` block, and run in a thread."""
+
+    async def run(self, client: ShardClient, operation: RunningOperation) -> str:
+        """Do all of the work, and return the outcome as a sentence. It can be cancelled anywhere."""
+
+    def commit(self) -> None:
+        """Make a backup complete. Does nothing for a restore."""
+
+    def undo(self) -> None:
+        """Remove a backup. Does nothing for a restore: its rows stay, and usually the same order can continue it."""
+
+
+@dataclass(frozen=True, slots=True)
+class PlannedBackup:
+    """`replaced`: the directories beside it that would be removed as too old."""
+
+    path: Path
+    tables: list[str]
+    replaced: list[str]
+
+
+@dataclass(frozen=True, slots=True)
+class PlannedRestore:
+    chosen: ChosenBackup
+    wanted: Sequence[Target]
+    request: pb.BeginCopyRequest
+    copy: Copy
+
+
+class Copier:
+    """`root`: the directory for backups; None: this service makes and restores none. `s3`: how it reaches archives in
+    S3. Call `close()` at the end."""
+
+    def __init__(
+        self,
+        coordinators: CoordinatorClient,
+        dial: Dial,
+        clock: Clock,
+        root: Path | None,
+        s3: S3Settings | None = None,
+    ) -> None:
+        self._coordinators = coordinators
+        self._dial = dial
+        self._clock = clock
+        self._root = root
+        self._s3 = s3 or S3Settings()
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._log = get_logger("admin.copies")
+
+    async def begin_backup(
+        self,
+        directory: str,
+        tables: Collection[str] | None = None,
+        *,
+        armada: bool = False,
+        keep_ms: int | None = None,
+    ) -> pb.OrderResponse:
+        """The operation that has begun. `tables`: only these. `armada`: in Armada's format. `keep_ms`: older backups
+        are removed afterwards."""
+        if armada and keep_ms is not None:
+            raise InvalidArgument("keep_ms: a backup in the format armada lacks TTLs and versions, so it replaces none")
+        path = await self._new_path(directory)
+        if tables is not None:
+            chosen_tables(await self._coordinators.state(all_tables=True), tables)
+        copy = Backup(self._coordinators, self._clock, path, tables, armada=armada, keep_ms=keep_ms)
+        return await self._begin(pb.BeginCopyRequest(directory=str(path)), copy)
+
+    async def plan_backup(self, directory: str, tables: Collection[str] | None, keep_ms: int | None) -> PlannedBackup:
+        """What `begin_backup` would do now. Raises the errors that it would raise."""
+        path = await self._new_path(directory)
+        state = await self._coordinators.state(all_tables=True)
+        names = [table.name for table in chosen_tables(state, tables)]
+        if keep_ms is None or not await asyncio.to_thread(path.parent.is_dir):
+            return PlannedBackup(path, names, [])
+        old = await find_outdated(
+            self._coordinators, path, state.cluster_id, names, self._clock.wall_ms() - keep_ms, has_all=tables is None
+        )
+        return PlannedBackup(path, names, [one.name for one in old])
+
+    async def _new_path(self, directory: str) -> Path:
+        if in_s3(directory):
+            raise InvalidArgument(f"directory: {directory!r:.100} is in S3, where only an archive can be")
+        path = self.path(directory)
+        # The system reports this only once the parent exists.
+        if (size := max(len(os.fsencode(name)) for name in path.parts)) > NAME_BYTES_MAX:
+            text = f"directory: {directory!r:.100} has a name of {size} bytes; the limit is {NAME_BYTES_MAX}"
+            raise InvalidArgument(text)
+        try:
+            is_there = await asyncio.to_thread(path.exists)
+        except OSError as error:  # the path is too long, or nobody may look there
+            raise InvalidArgument(f"directory: {directory!r:.100} cannot be used: {error.strerror}") from error
+        if is_there:
+            raise AlreadyExists(f"directory: {path} exists already; choose a new name")
+        return path
+
+    async def begin_restore(
+        self, directory: str, ordered: RestoreOrder, until: Moment | None = None
+    ) -> pb.OrderResponse:
+        """The operation that has begun. It may continue an interrupted restore (`unfinished.py`). `until`: the moment
+        to which an archive is restored; None: its newest state."""
+        planned = await self.plan_restore(directory, ordered, until)
+        return await self._begin(planned.request, planned.copy)
+
+    async def plan_restore(self, directory: str, ordered: RestoreOrder, until: Moment | None = None) -> PlannedRestore:
+        """What `begin_restore` would do now. Raises the errors that it would raise. Changes nothing."""
+        path = self.path(directory)
+        store = open_s3(parse_s3(directory), self._s3) if in_s3(directory) else None
+        unfinished = await self._coordinators.unfinished()
+        state = await self._coordinators.state(all_tables=True)
+        begun: dict[str, list[str]] = {}
+        for one in unfinished.tables if unfinished is not None else ():
+            begun.setdefault(Path(one.directory).name, []).append(one.name)
+        now_ms = self._clock.wall_ms()
+        chosen = await asyncio.to_thread(choose_backup, path, ordered, until, state, begun, now_ms, store)
+        path, manifest = chosen.path, chosen.manifest
+        if unfinished is None:
+            wanted = targets(manifest, ordered)
+            earlier_coordinators.check_possible(wanted, state)
+            request = pb.BeginCopyRequest(
+                restore=True, directory=str(path), beside=all(one.name != DEFAULT_TABLE for one in wanted)
+            )
+            return PlannedRestore(chosen, wanted, request, self._restore(chosen, wanted, remembered=False))
+        backup = "" if chosen.wanted is not None else await asyncio.to_thread(files.fingerprint, path)
+        wanted = wanted_tables(manifest, ordered, backup, unfinished.tables, state)
+        if any(one.name == DEFAULT_TABLE and not one.goes_on for one in wanted):
+            await self._check_unwritten(state)
+        check_names(wanted, state)
+        request = pb.BeginCopyRequest(restore=True, directory=str(path), beside=True)
+        is_shared = bool(set(begun.get(path.name, ())) - {one.name for one in wanted})
+        copy = self._restore(chosen, wanted, remembered=True, is_shared=is_shared)
+        return PlannedRestore(chosen, wanted, request, copy)
+
+    def _restore(
+        self, chosen: ChosenBackup, wanted: Sequence[Target], *, remembered: bool, is_shared: bool = False
+    ) -> Copy:
+        """`remembered`: the coordinators can remember where an unfinished restore comes from. `is_shared`: another
+        unfinished one comes from there, too."""
+        path = chosen.path
+
+        def restore(about: str = "", is_fresh: bool = False) -> Restore:
+            source = RestoreSource(files.fingerprint(path), self._named(path)) if remembered else None
+            return Restore(self._coordinators, self._clock, path, wanted, source, about, is_fresh=is_fresh)
+
+        if not chosen.is_made:
+            return restore()
+        return RestoreAsOf(chosen, restore, goes_on=any(one.goes_on for one in wanted), is_shared=is_shared)
+
+    async def abandon(self, directory: str) -> pb.OrderResponse:
+        """Drop the tables that a running or interrupted restore has made. `default` is emptied instead."""
+        path, found = self.path(directory), await self._coordinators.unfinished()
+        named, unfinished = self._named(path), found.tables if found is not None else []
+        made = await asyncio.to_thread(
+            made_backups, path, {path.with_name(Path(one.directory).name) for one in unfinished}
+        )
+        ours = {named, *map(self._named, made)}
+        tables = [one.table_id for one in unfinished if one.directory in ours]
+        if not tables:
+            others = first_names(sorted({one.directory for one in unfinished}))
+            text = f"directory: there is no unfinished restore from {directory if in_s3(directory) else named!r:.100}"
+            raise NotFound(f"{text}; there is one from {others}" if others else text)
+        request = pb.AbandonRestoreRequest(table_ids=tables)
+        reply: pb.OrderResponse = await self._coordinators.order("AbandonRestore", request)
+        for one in made:
+            await asyncio.to_thread(files.remove, one, completed=True)
+        return reply
+
+    async def _check_unwritten(self, state: ClusterState) -> None:
+        client = ShardClient(self._coordinators, self._dial)
+        try:
+            await check_unwritten(client, state)
+        finally:
+            await client.close()
+
+    def _named(self, path: Path) -> str:
+        """The directory relative to the root, as operators name it."""
+        return str(path.relative_to(self._root.resolve())) if self._root is not None else str(path)
+
+    def path(self, directory: str) -> Path:
+        """The path of a directory that a caller names; always inside the root. For an archive in S3, its stand-in."""
+        if self._root is None:
+            raise PreconditionFailed("directory: this admin service has no directory for backups; set its backup_dir")
+        root = self._root.resolve()
+        if in_s3(directory):
+            try:
+                return root / parse_s3(directory).stand_in
+            except ValueError as error:
+                raise InvalidArgument(f"directory: {error}") from error
+        try:
+            path = (root / directory).resolve()
+        except (ValueError, OSError) as error:
+            raise InvalidArgument(f"directory: {directory!r:.100} is not a path") from error
+        if root not in path.parents or path.name.endswith(PARTIAL):
+            text = f"directory: {directory!r:.100} must be inside {root} and must not end in {PARTIAL}"
+            raise InvalidArgument(text)
+        return path
+
+    async def close(self) -> None:
+        """End incomplete copies as failed, if the coordinators can be reached soon."""
+        await cancel(list(self._tasks))
+
+    async def _begin(self, request: pb.BeginCopyRequest, copy: Copy) -> pb.OrderResponse:
+        reply: pb.OrderResponse = await self._coordinators.order("BeginCopy", request)
+        work = self._carry_out(reply.job.number, copy, earlier=set(self._tasks))
+        task = asyncio.create_task(work, name=f"operation {reply.job.number}")
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        return reply
+
+    async def _carry_out(self, number: int, copy: Copy, earlier: set[asyncio.Task[None]]) -> None:
+        operation, client = (
+            RunningOperation(self._coordinators, number),
+            ShardClient(self._coordinators, self._dial),
+        )
+        whole = False
+
+        async def run() -> str:
+            if earlier:  # a cancelled copy may still have to remove a directory of the same name
+                await asyncio.wait(earlier)
+            return await copy.run(client, operation)
+
+        try:
+            outcome = await operation.while_wanted(run())
+            await to_its_end(asyncio.to_thread(copy.commit))
+            if isinstance(copy, Backup) and copy.keep_ms is not None:
+                outcome += await operation.while_wanted(copy.remove_outdated(operation))
+            whole = True
+            await to_its_end(operation.end(outcome, failed=False))
+        except OperationEnded as ended:
+            self._log.info("a copy was cancelled", operation=number, reason=str(ended))
+            await asyncio.to_thread(copy.undo)
+        except asyncio.CancelledError:
+            if not whole:
+                await self._failed(operation, copy, STOPPED)
+            raise
+        except Exception as error:
+            if not isinstance(error, ServiceError | OSError | ExceptionGroup):
+                self._log.error("unexpected error in a copy", operation=number, exc_info=error)
+            if not whole:
+                await self._failed(operation, copy, reason(error))
+        finally:
+            await client.close()
+
+    async def _failed(self, operation: RunningOperation, copy: Copy, why: str) -> None:
+        self._log.info("a copy failed", operation=operation.number, reason=why)
+        await asyncio.to_thread(copy.undo)
+        await operation.fail(why)

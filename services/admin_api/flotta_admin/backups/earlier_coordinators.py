@@ -1,0 +1,74 @@
+"""Restores while some coordinator runs a release without resumable restores. Then tables accept writes from the first
+row on, and an interrupted restore has to begin again."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from flotta_backup.restore_plan import Target
+from flotta_cluster.errors import AlreadyExists, PreconditionFailed
+from flotta_cluster.hashing import DEFAULT_TABLE
+from flotta_cluster.table_records import first_names, tables_of
+from flotta_proto.flotta import operator_pb2 as pb
+from flotta_proto.flotta import tables_pb2
+from flotta_proto.kvdb.coordinator_pb2 import ClusterState
+
+from flotta_admin.backups.restored_tables import insist
+from flotta_admin.cluster.coordinator import CoordinatorClient
+
+
+def check_possible(wanted: Sequence[Target], state: ClusterState) -> None:
+    """AlreadyExists if a table is in the way; if `default` is restored too, the coordinators find that later.
+    PreconditionFailed if a restored table would be open to more clients than the saved one."""
+    closed = [one.saved.name for one in wanted if "rights" in one.saved.options]
+    if closed:
+        text = (
+            f"tables: the rights of {first_names(closed)} cannot be restored, because some coordinators run an "
+            "earlier release"
+        )
+        raise PreconditionFailed(f"{text}: upgrade them first")
+    there = {table.name for table in tables_of(state)}
+    taken = [one.name for one in wanted if one.name in there]
+    if taken and all(one.name != DEFAULT_TABLE for one in wanted):
+        raise AlreadyExists(f"tables: there is a table {taken[0]!r:.100} already; restore it under another name")
+
+
+async def make_tables(
+    coordinators: CoordinatorClient, number: int, wanted: Sequence[Target], revision_base: int
+) -> None:
+    """Create the tables. A repetition changes nothing."""
+    await insist(coordinators, *_creation(number, revision_base, wanted))
+
+
+async def finish(coordinators: CoordinatorClient, wanted: Sequence[Target]) -> None:
+    """Give the tables their saved options."""
+    for one in wanted:
+        if one.saved.options:
+            request = tables_pb2.SetTableOptionsRequest(name=one.name, **one.saved.options)
+            await coordinators.set_table_options(request)
+
+
+def remains(wanted: Sequence[Target]) -> str:
+    """What an interrupted restore leaves, and what to do about it."""
+    if any(one.name == DEFAULT_TABLE for one in wanted):  # it cannot be dropped
+        return "only a part of the rows is restored: restore again into a new cluster"
+    return f"only a part of the rows is restored: drop {first_names([one.name for one in wanted])}, then restore again"
+
+
+def _creation(number: int, revision_base: int, wanted: Sequence[Target]) -> tuple[str, Any]:
+    if [one.name for one in wanted] == [DEFAULT_TABLE]:  # every release of the coordinators can do that
+        return "CreateForRestore", pb.CreateForRestoreRequest(
+            number=number,
+            num_shards=wanted[0].num_shards,
+            replication_factor=wanted[0].replication_factor,
+            revision_base=revision_base,
+        )
+    tables = [
+        pb.CreateTablesForRestoreRequest.Table(
+            name=one.name, num_shards=one.num_shards, replication_factor=one.replication_factor, tags=one.has_tags
+        )
+        for one in wanted
+    ]
+    method = "CreateTablesWithTagsForRestore" if any(one.has_tags for one in wanted) else "CreateTablesForRestore"
+    return method, pb.CreateTablesForRestoreRequest(number=number, tables=tables, revision_base=revision_base)

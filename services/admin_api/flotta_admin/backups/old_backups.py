@@ -1,0 +1,54 @@
+"""Removes old backups once a new one is complete, if its order says so. `core/old_backups.py` decides which. Everything
+here blocks.
+
+Only complete backups in Flotta's own format that lie beside the new one are ever removed. An archive, a link, and a
+backup that a restore has made from an archive are none of them.
+"""
+
+from __future__ import annotations
+
+import shutil
+from contextlib import suppress
+from pathlib import Path
+
+from flotta_backup import trials
+from flotta_backup.format import files
+from flotta_backup.format.manifest import PARTIAL
+from flotta_backup.format.names import parse
+from flotta_backup.pitr.choice import archive_of
+from flotta_cluster.errors import ServiceError
+
+from flotta_admin.backups.retention import OldBackup
+
+
+def beside(directory: Path) -> list[OldBackup]:
+    """The complete backups in the same folder as this one."""
+    found = []
+    for path in directory.parent.iterdir():
+        if path == directory or path.name.endswith(PARTIAL) or path.is_symlink() or not path.is_dir():
+            continue
+        if parse(path.name) is not None:  # a full backup of an archive
+            continue
+        with suppress(OSError, ServiceError):  # it is no backup, is damaged, or was removed meanwhile
+            manifest = files.read_manifest(path)
+            if manifest.cluster_id and archive_of(path) is None:
+                found.append(
+                    OldBackup(
+                        name=path.name,
+                        backup=files.fingerprint(path),
+                        cluster_id=manifest.cluster_id,
+                        ended_ms=manifest.ended_ms,
+                        tables=frozenset(table.name for table in manifest.tables),
+                        is_good=trials.is_good(path),
+                    )
+                )
+    return found
+
+
+def remove(directory: Path) -> None:
+    """An interrupted removal leaves a folder that counts as incomplete."""
+    growing = files.partial(directory)
+    shutil.rmtree(growing, ignore_errors=True)
+    directory.rename(growing)
+    trials.path_of(directory).unlink(missing_ok=True)
+    shutil.rmtree(growing)

@@ -1,0 +1,134 @@
+"""Judges whether the tables of a cluster could be restored today, and says what to do if not. Pure."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass
+from typing import Final, Literal
+
+from flotta_cluster.wording import count, duration, name_some
+
+from flotta_admin.backups.saved_backups import SavedBackup
+from flotta_admin.console.first_page import sentence
+
+OLD_MS: Final = 2 * 86_400_000
+"""The alarm FlottaBackupOld rings after the same time."""
+TRIED_MS: Final = 7 * 86_400_000
+"""A trial that is older says little about the backups of today."""
+
+
+@dataclass(frozen=True, slots=True)
+class ArchiveReach:
+    """The archive that this service writes: up to when it has which tables. `coming`: those whose full backup is under
+    way. `problem`: what is wrong with the archive, as a sentence; empty: nothing."""
+
+    place: str
+    until_ms: int
+    tables: frozenset[str]
+    coming: frozenset[str] = frozenset()
+    problem: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Restorable:
+    """`as_of_ms`: the newest moment to which all tables that have a backup could be restored; 0: there is no backup.
+    `tried_ms`: when a restore was last tried successfully; 0: never."""
+
+    state: Literal["good", "warn", "bad"]
+    message: str
+    advice: str  # what to do, in sentences; empty: nothing
+    as_of_ms: int
+    tried_ms: int = 0
+
+
+NO_PLACE: Final = Restorable(
+    "bad",
+    "Nothing could be restored: this admin service has no directory for backups",
+    "Set `FLOTTA_ADMIN_BACKUP_DIR` for it, and start it again.",
+    0,
+)
+
+
+def judge(
+    now_ms: int,
+    cluster_id: str,
+    tables: Collection[str] | None,
+    backups: Sequence[SavedBackup],
+    archive: ArchiveReach | None,
+    root: str,
+) -> Restorable:
+    """`tables`: the names of those that there are; None: nobody knows them. `backups`: the newest first. `root`: the
+    folder with all backups."""
+    good = [one for one in backups if one.is_good and one.cluster_id == cluster_id]
+    if tables is None:
+        tables = archive.tables if archive is not None else ()
+    elif not tables:
+        return Restorable("good", "The cluster has no tables yet, so there is nothing to restore", "", 0)
+    left, sources = set(tables), dict[str, int]()
+    if archive is not None and archive.until_ms and left & archive.tables:
+        left -= archive.tables
+        sources["the archive"] = archive.until_ms
+    for one in good:
+        if not left:
+            break
+        if found := left.intersection(one.tables):
+            left -= found
+            sources[one.directory] = one.full_ms
+    is_coming = archive is not None and left <= archive.coming
+    if not sources and is_coming:
+        return Restorable(
+            "warn", "Nothing could be restored yet", "The first full backup for the archive is under way.", 0
+        )
+    if not sources:
+        advice = _failed(backups, cluster_id) or "Back up now, and then at least once a day."
+        return Restorable("bad", "Nothing could be restored: there is no good backup of this cluster", advice, 0)
+    as_of_ms = min(sources.values())
+    tried_ms = max((one.trial.tried_ms for one in good if one.trial is not None), default=0)
+    age = duration(now_ms - as_of_ms)
+    if left and is_coming:
+        text = f"All tables but {name_some(sorted(left))} could be restored as they were {age} ago"
+        return Restorable("warn", text, "Their full backup for the archive is under way.", as_of_ms, tried_ms)
+    if left:
+        text = f"Not everything could be restored: no good backup has {name_some(sorted(left))}"
+        advice = f"Back up now. The other tables could be restored as they were {age} ago."
+        return Restorable("bad", text, advice, as_of_ms, tried_ms)
+    if archive is not None and archive.problem:
+        text = f"What changed in the last {age} could be lost"
+        return Restorable("bad", text, f"{sentence(archive.problem)} Back up now.", as_of_ms, tried_ms)
+    source = next(iter(sources)) if len(sources) == 1 else count(len(sources), "backup")
+    text = f"All tables could be restored as they were {age} ago, from {source}"
+    if now_ms - as_of_ms > OLD_MS:
+        advice = "Later changes would be lost. Back up now, and then at least once a day."
+    else:
+        advice = _failed(backups, cluster_id) or _untried(now_ms, tried_ms, good, archive, root)
+    return Restorable("warn" if advice else "good", text, advice, as_of_ms, tried_ms)
+
+
+def _failed(backups: Sequence[SavedBackup], cluster_id: str) -> str:
+    """What is wrong with the newest backup that is not good."""
+    newest = next((one for one in backups if one.is_complete and one.cluster_id in ("", cluster_id)), None)
+    if newest is None or newest.is_good:
+        return ""
+    if newest.damage:
+        return (
+            f"{newest.directory} is damaged: {newest.damage}. Back up again, and find out what is wrong with its disk."
+        )
+    assert newest.trial is not None
+    return f"{newest.directory} could not be restored when it was tried: {newest.trial.problem}. Back up again."
+
+
+def _untried(now_ms: int, tried_ms: int, good: Sequence[SavedBackup], archive: ArchiveReach | None, root: str) -> str:
+    """The command that tries a restore, unless one was tried lately."""
+    if now_ms - tried_ms <= TRIED_MS:
+        return ""
+    place = f"{root}/{good[0].directory}" if good else archive.place if archive is not None else root
+    since = f"for {duration(now_ms - tried_ms)}" if tried_ms else "yet"
+    return (
+        f"No restore was tried {since}. On the machine of the admin service, `{trial_command(place)}` does it in "
+        "seconds, in a small cluster of its own."
+    )
+
+
+def trial_command(place: str) -> str:
+    return f"flotta check {shlex.quote(place)} --restore"

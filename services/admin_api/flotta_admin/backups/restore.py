@@ -1,0 +1,286 @@
+"""A restore: copies every row of a backup, or of some of its tables, into newly made tables with any number of shards.
+
+1. Read and check the files of these tables. Nothing is changed before that.
+2. Create the tables, all or none. Their revisions begin above all revisions of the backup. If `default` exists, it gets
+   new shards, provided that nobody has ever written to it.
+3. Load each row into the shard that owns its key.
+
+Clients cannot write to the tables before every row is there. An interrupted restore continues when it is ordered again,
+since loading the same rows twice changes nothing. Both hold only if all coordinators run releases with resumable
+restores (`earlier_coordinators.py`).
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import Final
+
+from flotta_backup.format import armada, files
+from flotta_backup.format.manifest import Manifest, ShardFile
+from flotta_backup.restore_plan import Target
+from flotta_cluster.errors import PreconditionFailed, ServiceError, Timeout, Unavailable
+from flotta_cluster.hashing import DEFAULT_TABLE, hashed_parts, table_of
+from flotta_cluster.table_records import first_names, shards_of, tables_of
+from flotta_native import key_hashes
+from flotta_proto.kvdb.coordinator_pb2 import ShardDetail, ShardRecord
+from flotta_runtime.clock import Clock
+from flotta_runtime.notice_kinds import DISK_NEARLY_FULL
+from flotta_runtime.saved_rows import SavedRow, encode_row
+
+from flotta_admin.backups import earlier_coordinators, restored_tables
+from flotta_admin.backups.restored_rights import who_may
+from flotta_admin.backups.restored_tables import RestoreSource
+from flotta_admin.backups.restored_versions import revision_base
+from flotta_admin.backups.shard_client import ShardClient
+from flotta_admin.cluster.coordinator import CoordinatorClient
+from flotta_admin.operations.operation import RunningOperation, in_steps, to_its_end
+
+FILES_AT_ONCE: Final = 2
+BATCH_BYTES: Final = 512 << 10
+BATCH_ROWS: Final = 1024
+OUTCOME_CHARS_MAX: Final = 1024
+HELD_BYTES_MAX: Final = 32 << 20  # rows of one file that wait until their batches are full
+AHEAD_MS_MAX: Final = 60_000
+LEADERS_S: Final = 120.0  # longest time in which no further shard gets a leader
+LOOK_EVERY_S: Final = 0.2
+
+
+class RestoreBroken(ServiceError):
+    """The restore failed after its tables were created, or may have been. They may lack rows."""
+
+
+class Batches:
+    """Collects rows for each shard until there are enough to send. Pure."""
+
+    def __init__(self, table_id: str, shard_count: int) -> None:
+        self._table_id = table_id
+        self._count = shard_count
+        self._held: dict[int, list[SavedRow]] = {}
+        self._bytes: dict[int, int] = {}
+
+    def add(self, rows: list[SavedRow]) -> list[tuple[int, bytes]]:
+        """The batches to send now, as (shard index, encoded rows)."""
+        due: list[tuple[int, bytes]] = []
+        hashes = key_hashes(hashed_parts(self._table_id, [row.key for row in rows]))
+        for row, hashed in zip(rows, hashes, strict=True):
+            index = hashed % self._count
+            if self._bytes.get(index, 0) + row.size > BATCH_BYTES and index in self._held:
+                due.append(self._take(index))
+            self._held.setdefault(index, []).append(row)
+            self._bytes[index] = self._bytes.get(index, 0) + row.size
+            if len(self._held[index]) >= BATCH_ROWS:
+                due.append(self._take(index))
+        while sum(self._bytes.values()) > HELD_BYTES_MAX:
+            due.append(self._take(max(self._bytes, key=lambda index: self._bytes[index])))
+        return due
+
+    def rest(self) -> list[tuple[int, bytes]]:
+        return [self._take(index) for index in sorted(self._held)]
+
+    def _take(self, index: int) -> tuple[int, bytes]:
+        del self._bytes[index]
+        return index, b"".join(map(encode_row, self._held.pop(index)))
+
+
+class Restore:
+    """A restore of `wanted`, which `copier.py` carries out. `source` is None if the coordinators cannot remember it
+    (`earlier_coordinators.py`). `about` is added to the outcome. `is_fresh`: this order has just made the
+    backup, so its files are only checked while they are loaded. `has_begun`: tables may have been created."""
+
+    def __init__(
+        self,
+        coordinators: CoordinatorClient,
+        clock: Clock,
+        directory: Path,
+        wanted: Sequence[Target],
+        source: RestoreSource | None,
+        about: str = "",
+        *,
+        is_fresh: bool = False,
+    ) -> None:
+        self._coordinators = coordinators
+        self._clock = clock
+        self._directory = directory
+        self._wanted = wanted
+        self._source = source
+        self._about = about
+        self._is_fresh = is_fresh
+        self.has_begun = False
+
+    async def run(self, client: ShardClient, operation: RunningOperation) -> str:
+        if await asyncio.to_thread(armada.files_of, self._directory) is None:
+            return await self._restore(client, operation, self._directory)
+        growing = await to_its_end(asyncio.to_thread(files.begin, self._directory))
+        try:
+            names = {one.saved.name for one in self._wanted}
+            try:
+                await in_steps(armada.unpack(self._directory, growing, names, self._clock.wall_ms()))
+            except files.BackupDamaged as error:
+                raise files.BackupDamaged(f"{error.message}; nothing was changed") from error
+            return await self._restore(client, operation, growing)
+        finally:
+            await to_its_end(asyncio.to_thread(files.remove, self._directory, completed=False))
+
+    async def _restore(self, client: ShardClient, operation: RunningOperation, directory: Path) -> str:
+        manifest = await asyncio.to_thread(files.read_manifest, directory)
+        saved = {table.name: table for table in manifest.tables}
+        wanted = [replace(one, saved=saved[one.saved.name]) for one in self._wanted]
+        count = sum(len(one.saved.shards) for one in wanted)
+        operation.steps, operation.done = 2 * count, 0
+        if self._is_fresh:
+            operation.done = count
+        else:
+            await _verify(directory, wanted, operation)
+        await _check_room(self._coordinators)
+        above = revision_base(manifest.revision, manifest.ended_ms, self._clock.wall_ms())
+        self.has_begun = True
+        try:
+            if self._source is None:
+                await earlier_coordinators.make_tables(self._coordinators, operation.number, wanted, above)
+            else:
+                await restored_tables.make_tables(
+                    self._coordinators, client, operation.number, self._source, manifest, wanted, above
+                )
+        except (Timeout, Unavailable) as error:  # the tables may exist by now
+            raise RestoreBroken(f"{reason(error)}; {_remains(self._source, wanted)}") from error
+        try:
+            shards = await _led_shards(self._coordinators, wanted)
+            await operation.check()  # otherwise the tables could belong to a later restore
+            await self._load(client, operation, directory, wanted, shards)
+            said = outcome(manifest, wanted, self._clock.wall_ms()) + self._about
+            if self._source is None:
+                await earlier_coordinators.finish(self._coordinators, wanted)
+            else:
+                state, access = await self._coordinators.state(all_tables=True), await self._coordinators.credentials()
+                said += who_may(manifest, wanted, state, access)
+                await restored_tables.finish(self._coordinators, operation.number, said[:OUTCOME_CHARS_MAX])
+        except (ServiceError, OSError, ExceptionGroup) as error:
+            raise RestoreBroken(f"{reason(error)}; {_remains(self._source, wanted)}") from error
+        return said
+
+    async def _load(
+        self,
+        client: ShardClient,
+        operation: RunningOperation,
+        directory: Path,
+        wanted: Sequence[Target],
+        shards: dict[str, list[ShardRecord]],
+    ) -> None:
+        slots = asyncio.Semaphore(FILES_AT_ONCE)
+
+        async def load(shard: ShardFile, into: list[ShardRecord], group_time_ms: int) -> None:
+            async def send(index: int, encoded: bytes) -> None:
+                target = into[index]
+                group_id = target.detail.group_id if self._source is not None else 0
+                await client.load(target.shard_id, encoded, group_time_ms, group_id=group_id)
+
+            async with slots:
+                batches = Batches(table_of(into[0].shard_id), len(into))
+                async for rows in _rows(directory, shard):
+                    for index, encoded in batches.add(rows):
+                        await send(index, encoded)
+                for index, encoded in batches.rest():
+                    await send(index, encoded)
+                operation.done += 1
+
+        async with asyncio.TaskGroup() as tasks:
+            for one in wanted:
+                for shard in one.saved.shards:
+                    tasks.create_task(load(shard, shards[one.name], one.saved.group_time_ms))
+
+    def commit(self) -> None:
+        """Nothing is left to do: every row is loaded."""
+
+    def undo(self) -> None:
+        """The loaded rows stay. The outcome says so."""
+
+
+def _remains(source: RestoreSource | None, wanted: Sequence[Target]) -> str:
+    """What an interrupted restore leaves, and what to do about it."""
+    if source is None:
+        return earlier_coordinators.remains(wanted)
+    names = first_names([one.name for one in wanted])
+    return f"{names} may lack rows and accept no writes: order the same restore again to continue it"
+
+
+def outcome(manifest: Manifest, wanted: Sequence[Target], now_ms: int) -> str:
+    """The sentence for a successful restore. Rows whose times are ahead of this machine's clock lose nothing: group
+    time runs on from there."""
+    ahead_ms = max(one.saved.group_time_ms for one in wanted) - now_ms
+    ahead = f"; its times are {ahead_ms // 1000} s ahead of this machine's clock" if ahead_ms > AHEAD_MS_MAX else ""
+    rows, shards = sum(one.saved.rows for one in wanted), sum(len(one.saved.shards) for one in wanted)
+    others = [one.name for one in wanted if one.name != DEFAULT_TABLE]
+    tables = (
+        f", {first_names(others)} among them"
+        if 0 < len(others) < len(wanted)
+        else f" of {first_names(others)}"
+        if others
+        else ""
+    )
+    origin = f"as of map version {manifest.map_version} of cluster {manifest.cluster_id}"
+    if not manifest.cluster_id:
+        origin = "as Armada saved them"
+    return f"{rows} keys of {shards} shards into {sum(one.num_shards for one in wanted)}{tables}, {origin}{ahead}"
+
+
+def reason(error: BaseException) -> str:
+    """The first reason in an exception, as a sentence."""
+    while isinstance(error, BaseExceptionGroup):
+        error = error.exceptions[0]
+    if isinstance(error, ServiceError):
+        return error.message
+    if isinstance(error, OSError) and error.strerror:
+        return f"{error.strerror}: {error.filename}" if error.filename else error.strerror
+    return f"{type(error).__name__}: {error}"
+
+
+async def _verify(directory: Path, wanted: Sequence[Target], operation: RunningOperation) -> None:
+    for shard in (shard for one in wanted for shard in one.saved.shards):
+        try:
+            async for _ in _rows(directory, shard):
+                pass
+        except files.BackupDamaged as error:
+            raise files.BackupDamaged(f"{error.message}; nothing was changed") from error
+        operation.done += 1
+
+
+async def _check_room(coordinators: CoordinatorClient) -> None:
+    """PreconditionFailed if the disk of a node is nearly full: it would refuse rows in the middle of the restore."""
+    nodes = (await coordinators.state_with_notices()).nodes
+    for _, node in sorted(nodes.items()):
+        for notice in node.detail.notices:
+            if notice.kind == DISK_NEARLY_FULL:
+                raise PreconditionFailed(f"{node.node_id}: {notice.text}; nothing was changed")
+
+
+async def _rows(directory: Path, shard: ShardFile) -> AsyncIterator[list[SavedRow]]:
+    reading = files.read_rows(directory, shard)
+    while (rows := await asyncio.to_thread(next, reading, None)) is not None:
+        yield rows
+
+
+async def _led_shards(coordinators: CoordinatorClient, wanted: Sequence[Target]) -> dict[str, list[ShardRecord]]:
+    """The shards of each table by index, once each has a leader."""
+    now = asyncio.get_running_loop().time
+    num_shards = sum(one.num_shards for one in wanted)
+    least, end = num_shards + 1, 0.0
+    while True:
+        state = await coordinators.state(all_tables=True)
+        ids = {table.name: table.table_id for table in tables_of(state)}
+        if gone := [one.name for one in wanted if one.name not in ids]:
+            raise PreconditionFailed(f"{first_names(gone)} was dropped during the restore")
+        shards = {one.name: shards_of(state, ids[one.name]) for one in wanted}
+        led = sum(shard.detail.phase == ShardDetail.ACTIVE for found in shards.values() for shard in found)
+        if led == num_shards:
+            return shards
+        if num_shards - led < least:
+            least, end = num_shards - led, now() + LEADERS_S
+        elif now() > end:
+            raise Unavailable(
+                f"{num_shards - led} shards have had no leader for {LEADERS_S:.0f} s; `flotta why SHARD` says what "
+                "one waits for"
+            )
+        await asyncio.sleep(LOOK_EVERY_S)

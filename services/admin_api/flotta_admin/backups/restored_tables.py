@@ -1,0 +1,110 @@
+"""The tables of a restore, which accept no writes until every row is there.
+
+Each order is repeated until there is an answer; a repetition changes nothing. `default` may already have shards, as in
+a new cluster of `flotta dev`. They are replaced if nobody ever wrote to them: first they take no more writes, then each
+shard is asked.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any, Final
+
+from flotta_backup.format.manifest import Manifest
+from flotta_backup.format.saved_rights import saved_grants
+from flotta_backup.restore_plan import Target
+from flotta_cluster.errors import PreconditionFailed, ServiceError, Timeout, Unavailable
+from flotta_cluster.hashing import DEFAULT_TABLE
+from flotta_cluster.table_records import shards_of
+from flotta_proto.flotta import operator_pb2 as pb
+from flotta_proto.kvdb.coordinator_pb2 import ClusterState
+
+from flotta_admin.backups.shard_client import ShardClient
+from flotta_admin.cluster.coordinator import CoordinatorClient
+
+TRIES: Final = 12
+PAUSE_S: Final = 0.5
+LOOK_S: Final = 3.0  # time for a shard to say whether it was written to
+
+
+@dataclass(frozen=True, slots=True)
+class RestoreSource:
+    """The backup that the coordinators remember for an unfinished restore."""
+
+    backup: str  # the backup's fingerprint
+    directory: str  # as the operator named it
+
+
+async def check_unwritten(client: ShardClient, state: ClusterState, *, to_the_end: bool = False) -> None:
+    """PreconditionFailed if `default` was written to, or if a shard cannot say. `to_the_end`: also count log entries
+    that may not be committed."""
+    shards = [shard.shard_id for shard in shards_of(state, DEFAULT_TABLE)]
+    asked = (client.written(shard_id, to_the_end=to_the_end, patience_s=LOOK_S) for shard_id in shards)
+    answers = await asyncio.gather(*asked, return_exceptions=True)
+    text = "directory: the table default has shards already"
+    for shard_id, answer in zip(shards, answers, strict=True):
+        if isinstance(answer, ServiceError):
+            raise PreconditionFailed(
+                f"{text}, and {shard_id} does not answer whether it was ever written to: {answer.message}"
+            )
+        if isinstance(answer, BaseException):
+            raise answer
+        if answer:
+            text += f", and {shard_id} was written to: restore into a new cluster, or under another name"
+            raise PreconditionFailed(text)
+
+
+async def make_tables(
+    coordinators: CoordinatorClient,
+    client: ShardClient,
+    number: int,
+    source: RestoreSource,
+    manifest: Manifest,
+    wanted: Sequence[Target],
+    revision_base: int,
+) -> None:
+    state = await coordinators.state(all_tables=True)
+    if state.partitioning.num_shards and any(one.name == DEFAULT_TABLE and not one.goes_on for one in wanted):
+        await insist(coordinators, "HoldDefault", pb.HoldDefaultRequest(number=number))
+        await check_unwritten(client, await coordinators.state(all_tables=True), to_the_end=True)
+    here = manifest.cluster_id if manifest.cluster_id == state.cluster_id else ""
+    tables = [_table(one, manifest, one.saved.table_id if here else "") for one in wanted]
+    request = pb.RestoreTablesRequest(
+        number=number, backup=source.backup, directory=source.directory, tables=tables, revision_base=revision_base
+    )
+    await insist(coordinators, "RestoreTables", request)
+
+
+async def finish(coordinators: CoordinatorClient, number: int, outcome: str) -> None:
+    """Let the tables accept writes, unless they are read-only."""
+    await insist(coordinators, "FinishRestore", pb.FinishRestoreRequest(number=number, outcome=outcome))
+
+
+def _table(one: Target, manifest: Manifest, source_id: str) -> pb.RestoreTablesRequest.Table:
+    options = one.saved.options
+    return pb.RestoreTablesRequest.Table(
+        name=one.name,
+        num_shards=one.num_shards,
+        replication_factor=one.replication_factor,
+        tags=one.has_tags,
+        saved_name=one.saved.name,
+        source_id=source_id,
+        read_only=options.get("read_only", False),
+        value_bytes_max=options.get("value_bytes_max", 0),
+        has_rights=manifest.has_rights or "rights" in options,
+        grants=saved_grants(options.get("rights", {})),
+    )
+
+
+async def insist(coordinators: CoordinatorClient, method: str, request: Any) -> None:
+    """Repeat the order until there is an answer. After `TRIES` attempts, raises the last Timeout or Unavailable."""
+    for left in reversed(range(TRIES)):
+        try:
+            await coordinators.order(method, request)
+            return
+        except (Timeout, Unavailable):
+            if not left:
+                raise
+            await asyncio.sleep(PAUSE_S)

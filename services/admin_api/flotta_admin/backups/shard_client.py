@@ -1,0 +1,195 @@
+"""Copies rows out of shards and into them, over the nodes that hold the shards.
+
+Calls go to the shard's leader, and are repeated after errors that may pass. A repeated dump also tries the other
+replicas. Loading the same rows twice is a success, but the second load brings back rows that clients have deleted in
+between. A copy fails with the last reason once nothing has arrived for `PATIENCE_S`, and at once after any other error.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Any, Final, TypeVar
+
+import grpc.aio
+from flotta_cluster.errors import (
+    NotFound,
+    NotLeader,
+    PreconditionFailed,
+    RateLimited,
+    ShardMoved,
+    Timeout,
+    Unavailable,
+)
+from flotta_cluster.grpc_errors import from_rpc_error
+from flotta_cluster.table_records import is_dropping
+from flotta_proto.flotta import storage_pb2 as pb
+from flotta_proto.flotta.storage_pb2_grpc import BackupsStub
+from flotta_proto.kvdb import coordinator_pb2
+from flotta_runtime.rpc.server import Channels, Dial
+
+from flotta_admin.cluster.coordinator import CoordinatorClient
+
+T = TypeVar("T")
+PATIENCE_S: Final = 60.0
+PIECE_TIMEOUT_S: Final = 20.0
+LOAD_TIMEOUT_S: Final = 15.0
+PAUSE_S: Final = 0.05
+PAUSE_S_MAX: Final = 1.0
+
+_AGAIN = (NotLeader, ShardMoved, NotFound, Unavailable, Timeout, RateLimited)
+
+
+class ShardGone(PreconditionFailed):
+    """The shard does not exist any more: its table was dropped, or it was merged into another shard."""
+
+
+class _IdleTimer:
+    """Measures how long nothing has arrived."""
+
+    def __init__(self, seconds: float | None = None) -> None:
+        self.seconds = PATIENCE_S if seconds is None else seconds
+        self._now = asyncio.get_running_loop().time
+        self._last = self._now()
+
+    def renew(self) -> None:
+        self._last = self._now()
+
+    @property
+    def over(self) -> bool:
+        return self._now() - self._last >= self.seconds
+
+
+class ShardClient:
+    """The connections of one copy. Call `close()` at the end."""
+
+    def __init__(self, coordinators: CoordinatorClient, dial: Dial) -> None:
+        self._coordinators = coordinators
+        self._channels = Channels(dial)
+        self._map: coordinator_pb2.ClusterState | None = None
+        self._earlier: set[str] = set()  # addresses of nodes whose earlier release lacks `LoadUnfinished`
+
+    async def close(self) -> None:
+        await self._channels.close()
+
+    async def dump(
+        self,
+        shard_id: str,
+        begin: Callable[[], Awaitable[None]],
+        piece: Callable[[bytes], Awaitable[None]],
+        head: Callable[[pb.DumpHead], None] = lambda _: None,
+    ) -> tuple[pb.DumpHead, pb.DumpEnd]:
+        """Read all rows of a shard, from any replica. `begin` and `head` are called before the first piece, and again
+        whenever the dump starts from the beginning. Its revision never goes back then."""
+
+        patience = _IdleTimer()
+
+        async def taken(rows: bytes) -> None:
+            await piece(rows)
+            patience.renew()
+
+        async def once(address: str) -> tuple[pb.DumpHead, pb.DumpEnd]:
+            await begin()
+            link = self._channels[address]
+            call = BackupsStub(link.grpc).Dump(pb.DumpRequest(shard_id=shard_id), metadata=link.metadata)
+            try:
+                return await _read(call, taken, head)
+            finally:
+                call.cancel()
+
+        return await self._repeatedly(shard_id, once, patience, replicas=True)
+
+    async def load(self, shard_id: str, rows: bytes, group_time_ms: int, *, group_id: int = 0) -> int:
+        """Write rows into a shard; returns how many it did not have before the last attempt. With `group_id`, only the
+        shard of this Raft group accepts them, and only while its table accepts no writes of clients. A node of an
+        earlier release, which lacks `LoadUnfinished`, checks neither."""
+        request = pb.LoadRequest(shard_id=shard_id, rows=rows, group_time_ms=group_time_ms, group_id=group_id)
+
+        async def once(address: str) -> int:
+            link = self._channels[address]
+            stub = BackupsStub(link.grpc)
+            if group_id and address not in self._earlier:
+                try:
+                    return (await stub.LoadUnfinished(request, metadata=link.metadata, timeout=LOAD_TIMEOUT_S)).rows
+                except grpc.aio.AioRpcError as failure:
+                    if failure.code() is not grpc.StatusCode.UNIMPLEMENTED:
+                        raise
+                    self._earlier.add(address)
+            return (await stub.Load(request, metadata=link.metadata, timeout=LOAD_TIMEOUT_S)).rows
+
+        return await self._repeatedly(shard_id, once, _IdleTimer(), replicas=False)
+
+    async def written(self, shard_id: str, *, to_the_end: bool, patience_s: float) -> bool:
+        """Whether anybody has ever written to the shard. `to_the_end`: also count log entries that may not be
+        committed."""
+        request = pb.WrittenRequest(shard_id=shard_id, to_the_end=to_the_end)
+
+        async def once(address: str) -> bool:
+            link = self._channels[address]
+            call = BackupsStub(link.grpc).Written(request, metadata=link.metadata, timeout=patience_s)
+            return (await call).written
+
+        return await self._repeatedly(shard_id, once, _IdleTimer(patience_s), replicas=False)
+
+    async def _repeatedly(
+        self, shard_id: str, once: Callable[[str], Awaitable[T]], patience: _IdleTimer, *, replicas: bool
+    ) -> T:
+        """Call until there is an answer. `replicas`: any replica can answer, the leader is tried first."""
+        attempts, hint = 0, ""
+        while True:
+            try:
+                address = hint or await self._address(shard_id, attempts if replicas else 0)
+                return await _translated(once(address))
+            except _AGAIN as error:
+                if patience.over:
+                    text = f"{shard_id}: no answer for {patience.seconds:.0f} s: {error.message}"
+                    raise Unavailable(text, shard_id=shard_id) from error
+                hint = (error.leader_hint or "") if isinstance(error, NotLeader) else ""
+                self._map = None
+                await asyncio.sleep(min(PAUSE_S_MAX, PAUSE_S * 2 ** min(attempts, 10)))
+                attempts += 1
+
+    async def _address(self, shard_id: str, attempt: int) -> str:
+        if self._map is None or shard_id not in self._map.shards:
+            self._map = await self._coordinators.state(all_tables=True)
+        shard = self._map.shards.get(shard_id)
+        if shard is None or is_dropping(self._map, shard_id):
+            raise ShardGone(f"{shard_id} does not exist any more", shard_id=shard_id)
+        others = [node_id for node_id in shard.replicas if node_id != shard.leader]
+        names = [name for name in (shard.leader, *others) if name in self._map.nodes]
+        if not names:
+            raise Unavailable(f"{shard_id} has no leader yet", shard_id=shard_id)
+        return self._map.nodes[names[attempt % len(names)]].address
+
+
+async def _translated(work: Awaitable[T]) -> T:
+    try:
+        return await work
+    except grpc.aio.AioRpcError as failure:
+        raise from_rpc_error(failure) from failure
+
+
+async def _read(
+    call: Any, piece: Callable[[bytes], Awaitable[None]], on_head: Callable[[pb.DumpHead], None]
+) -> tuple[pb.DumpHead, pb.DumpEnd]:
+    head, end, taken = pb.DumpHead(), None, 0
+    while True:
+        try:
+            async with asyncio.timeout(PIECE_TIMEOUT_S):  # `wait_for` of Python 3.11 can swallow a cancellation
+                part = await call.read()
+        except TimeoutError as error:
+            raise Timeout(f"the node sent nothing for {PIECE_TIMEOUT_S:.0f} s") from error
+        if part is grpc.aio.EOF:
+            break
+        kind = part.WhichOneof("part")
+        if kind == "rows":
+            await piece(part.rows)
+            taken += len(part.rows)
+        elif kind == "head":
+            head = part.head
+            on_head(head)
+        else:
+            end = part.end
+    if end is None or end.row_bytes != taken:
+        raise Unavailable("the node stopped sending rows too early")
+    return head, end

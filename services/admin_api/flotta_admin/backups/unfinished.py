@@ -1,0 +1,72 @@
+"""Decides which tables an order restores if an earlier restore was interrupted. Pure.
+
+An order for the name of a partly restored table continues it if backup and saved table are the same, and the order
+names no other number of shards or replicas. Otherwise the order is refused. An order with neither tables nor new names
+is for the unfinished tables of its backup, or, if there are none, for all tables of the backup.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Sequence
+from dataclasses import replace
+
+from flotta_backup.format.manifest import Manifest
+from flotta_backup.restore_plan import RestoreOrder, Target, targets
+from flotta_cluster.errors import AlreadyExists, InvalidArgument, PreconditionFailed
+from flotta_cluster.hashing import DEFAULT_TABLE
+from flotta_cluster.table_records import tables_of
+from flotta_proto.flotta.operator_pb2 import ListUnfinishedResponse
+from flotta_proto.kvdb.coordinator_pb2 import ClusterState, TableRecord
+
+Unfinished = Sequence[ListUnfinishedResponse.Table]
+
+
+def wanted_tables(
+    manifest: Manifest, ordered: RestoreOrder, backup: str, unfinished: Unfinished, state: ClusterState
+) -> list[Target]:
+    """The tables to make or to continue. A ServiceError for an order that cannot be carried out."""
+    there = {table.name: table for table in tables_of(state)}
+    ours = [one for one in unfinished if one.backup == backup and one.name in there]
+    saved = {table.name: table for table in manifest.tables}
+    if ordered.tables is None and not ordered.names and ours:
+        left = [Target(saved[one.saved_name], one.name, 0, 0) for one in ours]
+        return [_gone_on_with(one, ordered, there[one.name], alone=len(left) == 1) for one in left]
+    known, wanted = {one.name: one for one in unfinished}, targets(manifest, ordered)
+    found = []
+    for one in wanted:
+        begun = known.get(one.name)
+        if begun is not None and (begun.backup, begun.saved_name) == (backup, one.saved.name) and one.name in there:
+            found.append(_gone_on_with(one, ordered, there[one.name], alone=len(wanted) == 1))
+            continue
+        if begun is not None:
+            text = f"tables: {one.name} is only partly restored from {begun.directory}"
+            order = f"flotta restore {shlex.quote(begun.directory)}"
+            raise PreconditionFailed(f"{text}: `{order}` continues that restore, `{order} --abandon` drops the table")
+        found.append(one)
+    return found
+
+
+def check_names(wanted: Sequence[Target], state: ClusterState) -> None:
+    """AlreadyExists if another table has one of these names. `default` is left out: its shards are asked whether
+    anybody has written to them."""
+    there = {table.name for table in tables_of(state)} - {DEFAULT_TABLE}
+    for one in wanted:
+        if one.name in there and not one.goes_on:
+            raise AlreadyExists(f"tables: there is a table {one.name!r:.100} already; restore it under another name")
+
+
+def _gone_on_with(one: Target, ordered: RestoreOrder, record: TableRecord, *, alone: bool) -> Target:
+    """The target with the numbers that the unfinished table already has."""
+    asked = ordered.num_shards if alone or one.name == DEFAULT_TABLE else 0
+    for field, number, has in (
+        ("num_shards", asked, record.num_shards),
+        ("replication_factor", ordered.replication_factor, record.replication_factor),
+    ):
+        if number not in (0, has):
+            text = (
+                f"{field}: the unfinished restore of {one.name} has {has}; leave the number out, or abandon that "
+                "restore first"
+            )
+            raise InvalidArgument(text)
+    return replace(one, num_shards=record.num_shards, replication_factor=record.replication_factor, goes_on=True)

@@ -1,0 +1,130 @@
+"""Checks that the replicas of each shard hold the same rows, by comparing digests. Shards that wait for their parent's
+split, and those of tables that are being dropped, are left out.
+
+A digest describes a replica at one index of the log, and only digests at the same index can be compared. So replicas at
+different indexes are asked again after a pause. A shard whose replicas all answer, but do not meet within `TRIES`
+questions, is BUSY, which is no fault. The answer also has the problems of the shard map (`map_checks.py`).
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+from flotta_cluster.errors import PreconditionFailed
+from flotta_cluster.hashing import table_of
+from flotta_cluster.table_records import tables_of
+from flotta_proto.flotta import storage_pb2
+from flotta_proto.kvdb import coordinator_pb2
+
+from flotta_admin.cluster import map_checks
+from flotta_admin.cluster.convert import natural_key
+from flotta_admin.cluster.coordinator import CoordinatorClient
+from flotta_admin.cluster.probe import NodeOrders
+from flotta_admin.models.checks import Check, CheckedReplica, CheckedShard
+
+TRIES: Final = 12
+PAUSE_S: Final = 0.25
+SHARDS_AT_ONCE: Final = 2
+
+
+async def check(coordinators: CoordinatorClient, orders: NodeOrders) -> Check:
+    state = await coordinators.state(all_tables=True)
+    if not state.shards:
+        raise PreconditionFailed("the cluster has no shards yet: create them first with POST /admin/config/shard-init")
+    names = {table.table_id: table.name for table in tables_of(state)}  # without those that are being dropped
+    wanted = [
+        shard_id
+        for shard_id, one in state.shards.items()
+        if one.detail.phase != coordinator_pb2.ShardDetail.AWAITED and table_of(shard_id) in names
+    ]
+    slots = asyncio.Semaphore(SHARDS_AT_ONCE)
+
+    async def look(shard_id: str) -> CheckedShard | None:
+        async with slots:
+            return await _check_shard(coordinators, orders, shard_id, names[table_of(shard_id)])
+
+    looked = await asyncio.gather(*(look(shard_id) for shard_id in sorted(wanted, key=natural_key)))
+    shards = [one for one in looked if one is not None]
+    wrong = [f"{one.shard_id}: {one.text}" for one in shards if one.state in ("DIFFER", "SILENT")]
+    return Check(
+        map_version=state.map_version,
+        problems=[*map_checks.inconsistencies(state), *wrong, *map_checks.troubles(state)],
+        shards=shards,
+    )
+
+
+async def _check_shard(
+    coordinators: CoordinatorClient, orders: NodeOrders, shard_id: str, table: str
+) -> CheckedShard | None:
+    """None if the shard's table was dropped meanwhile."""
+    text = "the map does not have this shard any more"
+    found = CheckedShard(shard_id=shard_id, table=table, state="SILENT", text=text, replicas=[])
+    for attempt in range(TRIES):
+        if attempt:
+            await asyncio.sleep(PAUSE_S)
+        state = await coordinators.state(all_tables=True)
+        if table_of(shard_id) not in {one.table_id for one in tables_of(state)}:
+            return None
+        if shard_id not in state.shards:
+            return found
+        found = _judged(shard_id, table, await _digests(state, orders, shard_id))
+        if found.state in ("AGREE", "DIFFER"):
+            return found
+    return found
+
+
+async def _digests(
+    state: coordinator_pb2.ClusterState, orders: NodeOrders, shard_id: str
+) -> dict[str, storage_pb2.ReplicaDigest | str]:
+    """The digest of each replica, or why there is none, by node."""
+    placed = [replica.node_id for replica in state.shards[shard_id].detail.members if replica.node_id in state.nodes]
+    answers = await asyncio.gather(*(orders.digest(state.nodes[node_id].address, shard_id) for node_id in placed))
+    return {node_id: _own(state, node_id, answer) for node_id, answer in zip(placed, answers, strict=True)}
+
+
+def _own(
+    state: coordinator_pb2.ClusterState, node_id: str, answer: storage_pb2.ReplicaDigest | str
+) -> storage_pb2.ReplicaDigest | str:
+    """The answer if it comes from this node. The address of a lost node may belong to another by now."""
+    if isinstance(answer, str):
+        return answer
+    number = map_checks.node_number(answer.replica_id)
+    if number == state.nodes[node_id].detail.node_num:
+        return answer
+    names = {node.detail.node_num: name for name, node in state.nodes.items()}
+    return f"{names.get(number, 'another node')} answers at {state.nodes[node_id].address}, not {node_id}"
+
+
+def _judged(shard_id: str, table: str, found: dict[str, storage_pb2.ReplicaDigest | str]) -> CheckedShard:
+    replicas = [_replica(node_id, answer) for node_id, answer in sorted(found.items())]
+    digests = [answer for answer in found.values() if not isinstance(answer, str)]
+    by_index: dict[int, set[tuple[bytes, int, int]]] = {}
+    for one in digests:
+        by_index.setdefault(one.applied_index, set()).add((one.sha256, one.keys, one.epoch))
+    silent = [one for one in replicas if one.wrong]
+    state, text = "AGREE", "all replicas hold the same rows"
+    if any(len(contents) > 1 for contents in by_index.values()):
+        index = next(index for index, contents in by_index.items() if len(contents) > 1)
+        state, text = "DIFFER", f"replicas that have applied the log up to {index} hold different rows"
+    elif silent or not digests:
+        told = ", ".join(f"{one.node_id}: {one.wrong}" for one in silent) or "it has no replica"
+        state, text = "SILENT", f"not every replica answers ({told})"
+    elif len(by_index) > 1:
+        state, text = (
+            "BUSY",
+            "writes kept its replicas at different entries of the log; check again when fewer writes arrive",
+        )
+    return CheckedShard(shard_id=shard_id, table=table, state=state, text=text, replicas=replicas)
+
+
+def _replica(node_id: str, answer: storage_pb2.ReplicaDigest | str) -> CheckedReplica:
+    if isinstance(answer, str):
+        return CheckedReplica(node_id=node_id, applied_index=0, keys=0, sha256="", wrong=answer)
+    return CheckedReplica(
+        node_id=node_id,
+        applied_index=answer.applied_index,
+        keys=answer.keys,
+        sha256=answer.sha256.hex(),
+        wrong="",
+    )

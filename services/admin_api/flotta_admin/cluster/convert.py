@@ -1,0 +1,246 @@
+"""Makes the admin API's JSON of the map and of operations. Pure; the same state always gives the same order."""
+
+from __future__ import annotations
+
+import base64
+import re
+from collections.abc import Iterable, Sequence
+
+from flotta_cluster import findings as cluster_findings
+from flotta_cluster.findings import NO_SHARDS
+from flotta_cluster.hashing import DEFAULT_TABLE, has_tags, table_of
+from flotta_cluster.map_survey import quorum_of
+from flotta_cluster.table_options import is_read_only
+from flotta_cluster.table_records import shards_of, tables_by_name, tables_of
+from flotta_proto.flotta import operator_pb2, tables_pb2
+from flotta_proto.kvdb import coordinator_pb2
+
+from flotta_admin.backups.archiver.chains import Chains
+from flotta_admin.backups.archiver.report import ArchiveReport
+from flotta_admin.backups.saved_backups import SavedBackup
+from flotta_admin.models.archive import Archive, ArchiveGap
+from flotta_admin.models.backups import FoundBackup, TriedRestore
+from flotta_admin.models.cluster import (
+    ClusterConfig,
+    ClusterSummary,
+    Partitioning,
+    PartitioningStrings,
+    ShardMapSnapshot,
+)
+from flotta_admin.models.nodes import Node
+from flotta_admin.models.operations import Operation, Order
+from flotta_admin.models.shards import KeyRange, Shard
+from flotta_admin.models.tables import Table, TableShard, TableWithShards
+
+TABLES_SHOWN = 20
+_DIGITS = re.compile(r"([0-9]{1,18})")
+
+
+def natural_key(text: str) -> tuple[tuple[tuple[int, int, str], ...], str]:
+    """A sort key that puts shard-2 before shard-10. Different texts never have the same key."""
+    parts = (part for part in _DIGITS.split(text) if part)
+    return tuple((0, int(part), "") if _DIGITS.fullmatch(part) else (1, 0, part) for part in parts), text
+
+
+def node(record: coordinator_pb2.NodeRecord) -> Node:
+    return Node.model_validate(
+        {
+            "node_id": record.node_id,
+            "address": record.address,
+            "zone": record.zone,
+            "rack": record.rack,
+            "status": _name(coordinator_pb2.NodeStatus, record.status),
+            "last_heartbeat_ms": record.last_heartbeat_ms,
+            "capacity_hints": dict(record.capacity_hints),
+            "notices": list(record.detail.notices),
+        }
+    )
+
+
+def shard(record: coordinator_pb2.ShardRecord, *, is_lost: bool = False) -> Shard:
+    """`is_lost`: the shard has no quorum, so it has no leader, whatever the map says."""
+    return Shard.model_validate(
+        {
+            "shard_id": record.shard_id,
+            "epoch": record.epoch,
+            "replicas": list(record.replicas),
+            "leader": "" if is_lost else record.leader,
+            "config_state": _config_state(record, is_lost),
+            "key_range": _key_range(record.key_range) if record.HasField("key_range") else None,
+        }
+    )
+
+
+def nodes(state: coordinator_pb2.ClusterState) -> list[Node]:
+    return [node(state.nodes[node_id]) for node_id in _ordered(state.nodes)]
+
+
+def shards(state: coordinator_pb2.ClusterState) -> list[Shard]:
+    return [known_shard(state, shard_id) for shard_id in _ordered(state.shards)]
+
+
+def known_shard(state: coordinator_pb2.ClusterState, shard_id: str) -> Shard:
+    """A shard of the map. It has a quorum if most of its nodes are not DEAD."""
+    record = state.shards[shard_id]
+    return shard(record, is_lost=quorum_of(state, record).is_lost)
+
+
+def tables(state: coordinator_pb2.ClusterState) -> list[Table]:
+    """All tables by name, without those that are being dropped; `default` once it has shards."""
+    return [table_facts(one) for one in tables_by_name(state)]
+
+
+def table_facts(found: coordinator_pb2.TableRecord | tables_pb2.Table) -> Table:
+    return Table(
+        name=found.name,
+        table_id=found.table_id,
+        num_shards=found.num_shards,
+        replication_factor=found.replication_factor,
+        read_only=is_read_only(found.options),
+        value_bytes_max=found.options.value_bytes_max,
+        tags=has_tags(found.table_id),
+        mirror=found.options.HasField("mirror"),
+    )
+
+
+def table(state: coordinator_pb2.ClusterState, name: str) -> TableWithShards | None:
+    record = next((one for one in tables_of(state) if one.name == name), None)
+    if record is None:
+        return None
+    found = table_facts(record)
+    shards = [
+        TableShard(id=one.shard_id, leader=one.leader, replicas=one.replicas, epoch=one.epoch, state=one.config_state)
+        for one in (known_shard(state, record.shard_id) for record in shards_of(state, found.table_id))
+    ]
+    return TableWithShards(**found.model_dump(), shards=shards)
+
+
+def snapshot(state: coordinator_pb2.ClusterState) -> ShardMapSnapshot:
+    return ShardMapSnapshot(
+        map_version=state.map_version,
+        nodes={found.node_id: found for found in nodes(state)},
+        shards={found.shard_id: found for found in shards(state)},
+        partitioning=_partitioning(state),
+    )
+
+
+def config(state: coordinator_pb2.ClusterState) -> ClusterConfig:
+    return ClusterConfig(map_version=state.map_version, **_partitioning(state).model_dump())
+
+
+def _partitioning(state: coordinator_pb2.ClusterState) -> Partitioning:
+    return Partitioning.model_validate(state.partitioning)
+
+
+def summary(
+    state: coordinator_pb2.ClusterState, found: Sequence[cluster_findings.ClusterFinding] = ()
+) -> ClusterSummary:
+    """The cluster's summary. Its shards are those of `default`, as KvDB's clients expect; the findings are about all
+    tables. The finding `NO_SHARDS` is left out, since `total_shards` says the same."""
+    shown = [one for one in found if one.kind != NO_SHARDS]
+    all_nodes = nodes(state)
+    all_shards = [
+        known_shard(state, shard_id) for shard_id in _ordered(state.shards) if table_of(shard_id) == DEFAULT_TABLE
+    ]
+    statuses = [found.status for found in all_nodes]
+    states = [found.config_state for found in all_shards]
+    return ClusterSummary(
+        map_version=state.map_version,
+        total_nodes=len(all_nodes),
+        alive_nodes=statuses.count("ALIVE"),
+        suspect_nodes=statuses.count("SUSPECT"),
+        dead_nodes=statuses.count("DEAD"),
+        total_shards=len(all_shards),
+        stable_shards=states.count("STABLE"),
+        moving_shards=states.count("MOVING"),
+        replication_factor=state.partitioning.replication_factor,
+        partitioning_config=PartitioningStrings(
+            num_shards=str(state.partitioning.num_shards),
+            replication_factor=str(state.partitioning.replication_factor),
+        ),
+        nodes=all_nodes,
+        shards=all_shards,
+        problems=[one.text for one in shown if one.is_problem],
+        notes=[one.text for one in shown if not one.is_problem],
+    )
+
+
+def operation(found: operator_pb2.Job) -> Operation:
+    return Operation(
+        id=found.number,
+        operation=found.kind,
+        subject=found.subject,
+        text=found.text,
+        status=found.status,
+        begun_ms=found.begun_ms,
+        ended_ms=found.ended_ms or None,
+        steps_total=max(found.steps, found.left),
+        steps_done=max(found.steps, found.left) - found.left,
+        outcome=found.outcome or None,
+        waits_for=found.waits_for or None,
+        by=found.by,
+    )
+
+
+def order(reply: operator_pb2.OrderResponse) -> Order:
+    return Order(
+        message=reply.message,
+        map_version=reply.map_version,
+        operation=operation(reply.job) if reply.HasField("job") else None,
+    )
+
+
+def archive(report: ArchiveReport, chains: Chains, now_ms: int, size: int) -> Archive:
+    return Archive(
+        archive=report.place,
+        from_ms=report.from_ms or None,
+        until_ms=report.until_ms or None,
+        lag_ms=report.lag_ms(now_ms),
+        gaps=[
+            ArchiveGap(table=gap.table, from_ms=gap.from_ms, until_ms=gap.upto_ms or None, why=gap.why)
+            for gap in chains.gaps
+        ],
+        waiting=chains.waiting(report.until_ms),
+        bytes=size,
+        problem=report.problem(now_ms) or None,
+    )
+
+
+def backup(found: SavedBackup) -> FoundBackup:
+    tried = found.trial
+    return FoundBackup(
+        directory=found.directory,
+        archive=found.is_archive,
+        complete=found.is_complete,
+        damaged=found.damage or None,
+        begun_ms=found.begun_ms or None,
+        ended_ms=found.ended_ms or None,
+        num_tables=len(found.tables),
+        tables=list(found.tables[:TABLES_SHOWN]),
+        keys=found.rows,
+        bytes=found.file_bytes,
+        cluster_id=found.cluster_id or None,
+        tried=None if tried is None else TriedRestore(tried_ms=tried.tried_ms, problem=tried.problem or None),
+    )
+
+
+def _ordered(ids: Iterable[str]) -> list[str]:
+    return sorted(ids, key=natural_key)
+
+
+def _key_range(found: coordinator_pb2.KeyRange) -> KeyRange:
+    return KeyRange(
+        start_key=base64.b64encode(found.start_key).decode(), end_key=base64.b64encode(found.end_key).decode()
+    )
+
+
+def _config_state(record: coordinator_pb2.ShardRecord, is_lost: bool) -> str:
+    """A shard without a quorum is not STABLE, though its replicas are where they should be. It may be MOVING."""
+    name = _name(coordinator_pb2.ShardConfigState, record.config_state)
+    return "CONFIG_STATE_UNSPECIFIED" if is_lost and name == "STABLE" else name
+
+
+def _name(enum: object, number: int) -> str:
+    """The name of an enum's number. Numbers from a newer coordinator count as unspecified."""
+    names: dict[int, str] = {value: key for key, value in enum.items()}  # type: ignore[attr-defined]
+    return names.get(number, names[0])

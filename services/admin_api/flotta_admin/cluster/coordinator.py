@@ -1,0 +1,467 @@
+"""Most requests of the admin service to the coordinators. Any coordinator can be asked; `CoordinatorChoice` says which
+one is next, and tenacity repeats.
+
+A request is repeated only if it was certainly not done (for example, the coordinator that was asked does not lead), or
+if doing it twice changes nothing more. Any other write with an unknown outcome is reported as such. The shard map that
+this client returns is never older than one that it has seen or written before, as long as the cluster is the same.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Any, TypeVar
+
+import grpc.aio
+from flotta_cluster.errors import (
+    AlreadyExists,
+    InvalidArgument,
+    NotFound,
+    NotLeader,
+    PermissionDenied,
+    PreconditionFailed,
+    ServiceError,
+    Timeout,
+    Unauthenticated,
+    Unavailable,
+)
+from flotta_cluster.findings import ClusterFinding, finding_of_notice, judge
+from flotta_cluster.grpc_errors import from_rpc_error
+from flotta_cluster.mirror_reports import reports_of_list, with_mirrors
+from flotta_cluster.shard_map import RECORDS_METADATA
+from flotta_proto.flotta import (
+    access_pb2,
+    access_pb2_grpc,
+    cluster_pb2,
+    cluster_pb2_grpc,
+    gateways_pb2,
+    gateways_pb2_grpc,
+    mirror_pb2,
+    mirror_pb2_grpc,
+    operator_pb2,
+    operator_pb2_grpc,
+    tables_pb2,
+    tables_pb2_grpc,
+)
+from flotta_proto.kvdb import coordinator_pb2, coordinator_pb2_grpc
+from flotta_runtime.rpc.coordinator_choice import CoordinatorChoice
+from flotta_runtime.rpc.server import Channel, Dial
+from flotta_runtime.security.ordered_by import ORDERED_BY
+from tenacity import AsyncRetrying, RetryCallState, retry_if_exception
+
+from flotta_admin.cluster.connections import ChannelPool
+
+R = TypeVar("R")
+S = TypeVar("S")
+Call = Callable[[Channel, float], Awaitable[R]]
+"""(connection, timeout in seconds) → reply"""
+
+CHANNELS_MAX = 16
+BACKOFF_MS = 25
+NOBODY_LEADS = (
+    "no coordinator leads, or none answers in time, so the cluster cannot be shown. Reads and writes of data go on. "
+    "Check that most coordinators run. The last answer was"
+)
+BACKOFF_MS_MAX = 400
+_REJECTIONS: dict[str, type[ServiceError]] = {
+    "INVALID_ARGUMENT": InvalidArgument,
+    "NOT_FOUND": NotFound,
+    "ALREADY_EXISTS": AlreadyExists,
+    "FAILED_PRECONDITION": PreconditionFailed,
+}
+
+
+class RefusedByCoordinator(ServiceError):
+    """The coordinators refuse the token of this service. Its operator must correct that, not the client."""
+
+    http_status = 502
+    name = "BAD_GATEWAY"
+
+
+class CoordinatorClient:
+    """The coordinators of one cluster. `admits` says whether the map of the cluster with this id may be believed."""
+
+    def __init__(
+        self,
+        addresses: tuple[str, ...],
+        dial: Dial,
+        admits: Callable[[str], Awaitable[bool]],
+        *,
+        call_timeout_ms: int,
+        request_timeout_ms: int,
+    ) -> None:
+        self._choice = CoordinatorChoice(addresses)
+        self.addresses = addresses
+        self._admits = admits
+        self._call_timeout_s = call_timeout_ms / 1000
+        self._request_timeout_s = request_timeout_ms / 1000
+        self._connections = ChannelPool(dial, CHANNELS_MAX)
+        self._seen_version = 0
+        self._seen_cluster = ""
+
+    async def close(self) -> None:
+        await self._connections.close()
+
+    @property
+    def seen_version(self) -> int:
+        """The newest version of the map that this client has seen, or made by a change."""
+        return self._seen_version
+
+    async def state(self, *, all_tables: bool = False) -> coordinator_pb2.ClusterState:
+        """The shard map, never older than one that this client has seen. It has only the table `default`, unless
+        `all_tables` is set."""
+
+        found = await self._newer(coordinator_pb2.GetShardMapRequest(all_tables=all_tables, tags=all_tables))
+        return found or coordinator_pb2.ClusterState()  # the request has no version, so there is always an answer
+
+    async def newer_state(self, version: int, *, takes_long: bool = False) -> coordinator_pb2.ClusterState | None:
+        """The map with all tables; None if it still has this version. `takes_long`: one coordinator gets all the time,
+        because the map is large, or the machine busy."""
+        request = coordinator_pb2.GetShardMapRequest(if_version_gt=version, all_tables=True, tags=True)
+        return await self._newer(request, takes_long=takes_long)
+
+    async def map_changes(self, version: int) -> coordinator_pb2.ShardMapDelta | None:
+        """The records that changed since this version of the map, or the whole map; None if it still has this version.
+        A coordinator makes this faster than the whole map. PreconditionFailed if it cannot."""
+        if await self._newer(coordinator_pb2.GetShardMapRequest(if_version_gt=version)) is None:
+            return None
+
+        async def fetch(connection: Channel, timeout_s: float) -> coordinator_pb2.ShardMapDelta:
+            stub = coordinator_pb2_grpc.CoordinatorStub(connection.grpc)
+            request = coordinator_pb2.WatchShardMapRequest(from_version=version, all_tables=True, tags=True)
+            metadata = (*RECORDS_METADATA, *connection.metadata)
+            call = stub.WatchShardMap(request, timeout=timeout_s, metadata=metadata)
+            try:
+                async for delta in call:
+                    if delta.new_map_version > version:
+                        self._seen_version = max(self._seen_version, delta.new_map_version)
+                        return delta
+            finally:
+                call.cancel()
+            raise Unavailable("the coordinator ended the watch of the map")
+
+        return await self._call(fetch, repeatable=True)
+
+    async def _newer(
+        self, request: coordinator_pb2.GetShardMapRequest, *, takes_long: bool = False
+    ) -> coordinator_pb2.ClusterState | None:
+        async def fetch(connection: Channel, timeout_s: float) -> coordinator_pb2.ClusterState | None:
+            stub = coordinator_pb2_grpc.CoordinatorStub(connection.grpc)
+            answer = await stub.GetShardMap(request, timeout=timeout_s)
+            if answer.not_modified and request.if_version_gt:
+                self._check_version(request.if_version_gt, connection.address)
+                return None
+            state = answer.state
+            if answer.not_modified:  # version 0: by KvDB's rule there is no state yet, but nodes may exist
+                listed = await stub.ListNodes(coordinator_pb2.ListNodesRequest(), timeout=timeout_s)
+                state = coordinator_pb2.ClusterState(nodes={found.node_id: found for found in listed.nodes})
+            if not await self._admits(state.cluster_id):
+                raise Unavailable(f"coordinator {connection.address} belongs to another cluster, {state.cluster_id}")
+            self._check_not_older(state, connection.address)
+            return state
+
+        return await self._call(fetch, repeatable=True, takes_long=takes_long)
+
+    async def state_with_notices(self, *, all_tables: bool = False) -> coordinator_pb2.ClusterState:
+        """The shard map, with the last heartbeats of storage nodes and the problems that they report. Only the leading
+        coordinator knows these."""
+        state = await self.state(all_tables=all_tables)
+        request = coordinator_pb2.ListNodesRequest()
+        listed = await self._send(coordinator_pb2_grpc.CoordinatorStub, lambda stub: stub.ListNodes, request)
+        for found in listed.nodes:
+            if found.node_id in state.nodes:
+                known = state.nodes[found.node_id]
+                known.detail.CopyFrom(found.detail)
+                # The coordinators give a node that was only registered the time of that. KvDB's ones send no detail.
+                is_new = found.HasField("detail") and not found.detail.node_num
+                known.last_heartbeat_ms = 0 if is_new else found.last_heartbeat_ms
+        return state
+
+    async def findings(self) -> tuple[coordinator_pb2.ClusterState, tuple[ClusterFinding, ...]]:
+        """The map with all tables, and the problems and remarks that the coordinators know. `flotta status` also asks
+        the processes themselves, and may show more."""
+        state = await self.state_with_notices(all_tables=True)
+        request = cluster_pb2.ListNotesRequest()
+        try:
+            told = await self._send(cluster_pb2_grpc.ClusterStub, lambda stub: stub.ListNotes, request)
+        except PreconditionFailed:  # a coordinator of an earlier release has no notes
+            told = cluster_pb2.ListNotesResponse()
+        found = judge(state, [finding_of_notice(note.kind, note.subject, note.text) for note in told.notes])
+        return state, with_mirrors(found, reports_of_list(await self.mirrors(), state))
+
+    async def probe(self) -> None:
+        """Raise unless a coordinator answers that leads or can reach the leader."""
+        request = coordinator_pb2.GetShardMapRequest(if_version_gt=2**63 - 1)
+        await self._send(coordinator_pb2_grpc.CoordinatorStub, lambda stub: stub.GetShardMap, request)
+
+    async def announce(self, admin: gateways_pb2.AdminService, *, leaving: bool = False) -> None:
+        """Tell the coordinators that this admin service runs, or that it stops."""
+        request = gateways_pb2.AnnounceAdminRequest(admin=admin, leaving=leaving)
+        await self._send(gateways_pb2_grpc.GatewaysStub, lambda stub: stub.AnnounceAdmin, request)
+
+    async def add_console_code(self, code_id: str) -> None:
+        """Have the leading coordinator keep the id of a new code. If this raises, do not use the id: it is not retried,
+        since two leaders could then both have it."""
+        await self._write(gateways_pb2_grpc.GatewaysStub, "AddConsoleCode", gateways_pb2.ConsoleCode(code_id=code_id))
+
+    async def redeem_console_code(self, code_id: str) -> bool:
+        """Whether the leading coordinator had this id, which it forgets."""
+        request = gateways_pb2.ConsoleCode(code_id=code_id)
+        reply = await self._send(gateways_pb2_grpc.GatewaysStub, lambda stub: stub.RedeemConsoleCode, request)
+        return bool(reply.redeemed)
+
+    async def decisions(self, request: cluster_pb2.ListDecisionsRequest) -> cluster_pb2.ListDecisionsResponse:
+        """Decisions of the coordinators, with their reasons."""
+        return await self._send(cluster_pb2_grpc.ClusterStub, lambda stub: stub.ListDecisions, request)
+
+    async def explain(self, shard_id: str) -> cluster_pb2.ExplainShardResponse:
+        """Why a shard is as it is, and what happens to it next."""
+        request = cluster_pb2.ExplainShardRequest(shard_id=shard_id)
+        return await self._send(cluster_pb2_grpc.ClusterStub, lambda stub: stub.ExplainShard, request)
+
+    async def operations(self, request: operator_pb2.ListJobsRequest) -> operator_pb2.ListJobsResponse:
+        """Operations and their progress."""
+        return await self._send(operator_pb2_grpc.OperatorStub, lambda stub: stub.ListJobs, request)
+
+    async def unfinished(self) -> operator_pb2.ListUnfinishedResponse | None:
+        """Tables that are only partly restored. None if some coordinators run a release without resumable restores."""
+        request = operator_pb2.ListUnfinishedRequest()
+        try:
+            found = await self._send(operator_pb2_grpc.OperatorStub, lambda stub: stub.ListUnfinished, request)
+        except PreconditionFailed:  # a coordinator of an earlier release
+            return None
+        return found if found.available else None
+
+    async def gateways(self) -> gateways_pb2.GatewayList:
+        """The gateways and admin services that have announced themselves lately, and those that have fallen silent."""
+        request = gateways_pb2.ListGatewaysRequest()
+        return await self._send(gateways_pb2_grpc.GatewaysStub, lambda stub: stub.List, request)
+
+    async def nodes(self) -> Sequence[coordinator_pb2.NodeRecord]:
+        """The storage nodes, without the shards."""
+        request = coordinator_pb2.ListNodesRequest()
+        listed: coordinator_pb2.ListNodesResponse = await self._send(
+            coordinator_pb2_grpc.CoordinatorStub, lambda stub: stub.ListNodes, request
+        )
+        return listed.nodes
+
+    async def create_table(
+        self, request: tables_pb2.CreateTableRequest, *, tags: bool = False
+    ) -> tables_pb2.CreateTableResponse:
+        """Return the table when its shards have leaders. The caller sets `request.token` to a new random text. By this
+        text the coordinators recognise a repeated request, which succeeds and creates nothing. Without it, a repeat
+        raises AlreadyExists if the first request has created the table."""
+        return await self._send(
+            tables_pb2_grpc.TablesStub,
+            lambda stub: stub.CreateWithTags if tags else stub.Create,
+            request,
+            takes_long=True,
+        )
+
+    async def drop_table(self, table_id: str) -> tables_pb2.DropTableResponse:
+        """Return when the table accepts no more writes. Raises NotFound if the table does not exist. Once the request
+        was repeated, a missing table counts as dropped, because an earlier attempt may have done that."""
+        tries = 0
+
+        def drop(stub: Any) -> Any:
+            nonlocal tries
+            tries += 1
+            return stub.Drop
+
+        request = tables_pb2.DropTableRequest(table_id=table_id)
+        try:
+            return await self._send(tables_pb2_grpc.TablesStub, drop, request, takes_long=True)
+        except NotFound:
+            if tries == 1:
+                raise
+            return tables_pb2.DropTableResponse(table_id=table_id, map_version=(await self.state()).map_version)
+
+    async def set_table_options(self, request: tables_pb2.SetTableOptionsRequest) -> tables_pb2.SetTableOptionsResponse:
+        """Return when the nodes of the table enforce the options. A DEAD one is waited for only if it leads there."""
+        return await self._send(tables_pb2_grpc.TablesStub, lambda stub: stub.SetOptions, request, takes_long=True)
+
+    async def mirrors(self) -> mirror_pb2.ListMirrorsResponse:
+        """Tables that follow tables of another cluster."""
+        request = mirror_pb2.ListMirrorsRequest()
+        try:
+            return await self._send(mirror_pb2_grpc.MirrorsStub, lambda stub: stub.List, request)
+        except PreconditionFailed:  # a coordinator of an earlier release, which has no mirrors
+            return mirror_pb2.ListMirrorsResponse()
+
+    async def change_mirror(self, method: str, request: Any) -> mirror_pb2.MirrorResponse:
+        """Order a change of a mirror, which does nothing more if it is repeated. `method` is the name of a method of
+        the service `Mirrors`."""
+        reply: mirror_pb2.MirrorResponse = await self._send(
+            mirror_pb2_grpc.MirrorsStub, lambda stub: getattr(stub, method), request, takes_long=True
+        )
+        return reply
+
+    async def credentials(self) -> access_pb2.AccessState:
+        """The credentials and their rights. Changes of the last half second may be missing."""
+
+        async def fetch(connection: Channel, timeout_s: float) -> access_pb2.AccessState:
+            stub = access_pb2_grpc.AccessStub(connection.grpc)
+            call = stub.Watch(access_pb2.WatchRequest(), timeout=timeout_s, metadata=connection.metadata)
+            try:
+                async for news in call:
+                    return news.state
+            finally:
+                call.cancel()
+            raise Unavailable("the coordinator ended the stream of credentials")
+
+        return await self._call(fetch, repeatable=True)
+
+    async def credential_log(self) -> cluster_pb2.ListDecisionsResponse:
+        """The last thousand changes of credentials with their authors, oldest first."""
+        return await self._send(access_pb2_grpc.AccessStub, lambda stub: stub.Log, access_pb2.LogRequest())
+
+    async def change_credential(self, method: str, request: Any) -> access_pb2.ChangeReply:
+        """Send a change of credentials. `method` is the name of a method of the service `Access`. A change that is sent
+        twice is done once, or refused the second time."""
+        reply: access_pb2.ChangeReply = await self._write(access_pb2_grpc.AccessStub, method, request)
+        return reply
+
+    async def order(self, method: str, request: Any) -> Any:
+        """Send an operator's order. `method` is the name of a method of the service `Operator`. A refusal raises its
+        error."""
+        return _accepted(await self._write(operator_pb2_grpc.OperatorStub, method, request))
+
+    async def report(self, method: str, request: Any) -> Any:
+        """Send a report about an operation to the service `Operator`. The reply says whether the operation still
+        runs. A report has no author, though an operator ordered the operation."""
+        ordered_by = ORDERED_BY.set("")
+        try:
+            return await self._write(operator_pb2_grpc.OperatorStub, method, request)
+        finally:
+            ORDERED_BY.reset(ordered_by)
+
+    async def write(self, method: str, request: Any) -> Any:
+        """Change the cluster. `method` is the name of a method of the service `Coordinator`. A refusal raises its
+        error."""
+        return _accepted(await self._write(coordinator_pb2_grpc.CoordinatorStub, method, request))
+
+    async def _write(self, stub: Callable[[grpc.aio.Channel], Any], method: str, request: Any) -> Any:
+        return await self._send(stub, lambda found: getattr(found, method), request, repeatable=False)
+
+    def _check_not_older(self, state: coordinator_pb2.ClusterState, address: str) -> None:
+        if state.cluster_id != self._seen_cluster:
+            if self._seen_cluster:
+                self._seen_version = 0  # another cluster has taken the place of the old one
+            self._seen_cluster = state.cluster_id
+        self._check_version(state.map_version, address)
+        self._seen_version = state.map_version
+
+    def _check_version(self, version: int, address: str) -> None:
+        if version < self._seen_version:
+            raise Unavailable(
+                f"coordinator {address} is behind: it has map version {version}, not {self._seen_version}"
+            )
+
+    async def _send(
+        self,
+        stub: Callable[[grpc.aio.Channel], S],
+        method: Callable[[S], Callable[..., Awaitable[R]]],
+        request: object,
+        *,
+        repeatable: bool = True,
+        takes_long: bool = False,
+    ) -> R:
+        """Send a request. `method` picks a method of the stub; `_call` explains the others."""
+
+        async def send(connection: Channel, timeout_s: float) -> R:
+            return await method(stub(connection.grpc))(request, timeout=timeout_s, metadata=connection.metadata)
+
+        reply = await self._call(send, repeatable=repeatable, takes_long=takes_long)
+        self._seen_version = max(self._seen_version, getattr(reply, "map_version", 0))
+        return reply
+
+    async def _call(self, call: Call[R], *, repeatable: bool, takes_long: bool = False) -> R:
+        """`repeatable` says that the request may be repeated whatever became of it, and `takes_long` that one attempt
+        may use all the time. A change that an earlier attempt may have made ends with that attempt's Timeout, not with
+        the Unavailable of a later one."""
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + self._request_timeout_s
+        retrying = AsyncRetrying(
+            retry=retry_if_exception(lambda error: _may_retry(error, repeatable)),
+            stop=lambda state: loop.time() + state.upcoming_sleep >= deadline,
+            wait=self._pause,
+            reraise=True,
+        )
+        cut_short = repeatable and not takes_long
+        reason: ServiceError | None = None
+        unknown: Timeout | None = None
+
+        async def once() -> R:
+            nonlocal reason, unknown
+            last = deadline - loop.time() < self._call_timeout_s
+            try:
+                return await self._once(call, deadline, cut_short)
+            except (NotLeader, Unavailable) as error:
+                reason = error
+                raise
+            except Timeout as error:
+                unknown = error
+                if cut_short and last and reason is not None:
+                    raise reason from None  # the reason for the earlier failures helps more than this timeout
+                raise
+
+        try:
+            result: R = await retrying(once)
+        except (NotLeader, Unavailable, Timeout) as error:
+            if not cut_short:
+                raise unknown or error from error.__cause__
+            # It does not matter whether such a request was done.
+            raise Unavailable(f"{NOBODY_LEADS}: {error.message}", leader_hint=error.leader_hint) from error
+        return result
+
+    async def _once(self, call: Call[R], deadline: float, cut_short: bool) -> R:
+        address = self._choice.preferred
+        timeout_s = max(0.001, deadline - asyncio.get_running_loop().time())
+        if cut_short:  # a write that times out has an unknown outcome, so it gets all the time
+            timeout_s = min(timeout_s, self._call_timeout_s)
+        try:
+            async with self._connections.to(address) as connection:
+                await connection.reach(timeout_s)
+                return await call(connection, timeout_s)
+        except grpc.aio.AioRpcError as failure:
+            if failure.code() is grpc.StatusCode.UNIMPLEMENTED:
+                text = (
+                    f"what listens at {address} is not a coordinator, or one of an earlier release: correct "
+                    "`coordinators`, or upgrade it"
+                )
+                raise PreconditionFailed(text) from failure
+            error = from_rpc_error(failure)
+            self._turn_from(address, error)
+            if isinstance(error, Unavailable | Timeout):
+                raise type(error)(f"coordinator {address}: {error.message}") from failure
+            if isinstance(error, Unauthenticated | PermissionDenied):
+                raise RefusedByCoordinator(f"coordinator {address} refuses this service's internal token") from failure
+            raise error from failure
+        except Unavailable as error:
+            self._turn_from(address, error)
+            raise
+
+    def _turn_from(self, address: str, error: ServiceError) -> None:
+        if isinstance(error, NotLeader):
+            self._choice.turn_from(address, error.leader_hint or "")
+        elif isinstance(error, Unavailable | Timeout):
+            self._choice.turn_from(address)
+
+    def _pause(self, state: RetryCallState) -> float:
+        """No pause until each coordinator was asked once, then longer and longer ones."""
+        rounds = state.attempt_number - len(self.addresses)
+        return 0.0 if rounds < 0 else float(min(BACKOFF_MS_MAX, BACKOFF_MS * 2 ** min(rounds, 10))) / 1000
+
+
+def _accepted(reply: Any) -> Any:
+    """The reply. Raises the error of a refusal. One without a code is a conflict: KvDB's coordinators give none."""
+    if reply.success:
+        return reply
+    code = reply.rejection.code if reply.HasField("rejection") else "ALREADY_EXISTS"
+    raise _REJECTIONS.get(code, PreconditionFailed)(
+        reply.message or "the coordinators refused the change without a reason"
+    )
+
+
+def _may_retry(error: BaseException, repeatable: bool) -> bool:
+    return isinstance(error, Unavailable | NotLeader) or (repeatable and isinstance(error, Timeout))

@@ -1,0 +1,70 @@
+"""Searches the decisions of the coordinators, newest first. Any coordinator answers with a thousand at most, so older
+ones are read piece by piece."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from typing import Final
+
+from flotta_proto.flotta import cluster_pb2 as pb
+from flotta_proto.flotta.operator_pb2 import Job
+
+from flotta_admin.cluster.coordinator import CoordinatorClient
+
+PIECE: Final = 1_000  # the coordinators return no more at once
+KEPT: Final = 10_000  # and remember no more
+
+
+async def find_decisions(
+    coordinators: CoordinatorClient, *, subject: str = "", text: str = "", before: int = 0, limit: int = 100
+) -> list[pb.Decision]:
+    """At most `limit` decisions, newest first. `subject`: the node, shard or table that they are about. `text`: words
+    that they must have, in any order and case. `before`: only decisions with a smaller number; 0: all."""
+    words = text.casefold().split()
+    is_simple = not words and not before and limit < PIECE
+    newest = (await _piece(coordinators, subject, 0, limit if is_simple else PIECE)).decisions
+    found = _matching(newest, words, before)
+    if is_simple or len(newest) < PIECE:
+        return found[:limit]
+    low = newest[0].number
+    for _ in range(KEPT // PIECE):
+        after = max(1, low - 1 - PIECE)  # 0 asks for the newest, so the founding of a busy cluster is never found
+        if len(found) >= limit or low <= after + 1:
+            break
+        if not before or after < before:
+            piece = (await _piece(coordinators, subject, after)).decisions
+            found += _matching((one for one in piece if one.number < low), words, before)
+        low = after + 1
+    return found[:limit]
+
+
+async def steps_of(coordinators: CoordinatorClient, operation: Job, limit: int) -> list[pb.Decision]:
+    """The decisions that name the subject of an operation, from its beginning to its end, newest first. Only the newest
+    decisions of the cluster are looked at."""
+    named = re.compile(rf"(?<![\w.-]){re.escape(operation.subject)}(?!\w)")
+    found = [
+        one
+        for one in (await _piece(coordinators, "", 0)).decisions
+        if operation.begun_ms <= one.time_ms <= (operation.ended_ms or one.time_ms)
+        and named.search(f"{one.subject} {one.reason}")
+    ]
+    return found[::-1][:limit]
+
+
+async def _piece(
+    coordinators: CoordinatorClient, subject: str, after: int, limit: int = PIECE
+) -> pb.ListDecisionsResponse:
+    request = pb.ListDecisionsRequest(after_number=after, limit=limit, subject=subject)
+    return await coordinators.decisions(request)
+
+
+def _matching(decisions: Iterable[pb.Decision], words: list[str], before: int) -> list[pb.Decision]:
+    """The decisions with all of these words, newest first."""
+    found = [one for one in decisions if (not before or one.number < before) and _has(one, words)]
+    return found[::-1]
+
+
+def _has(decision: pb.Decision, words: list[str]) -> bool:
+    text = f"{decision.kind} {decision.subject} {decision.reason} {decision.by}".casefold()
+    return all(word in text for word in words)

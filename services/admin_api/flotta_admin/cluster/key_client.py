@@ -1,0 +1,221 @@
+"""Reads and writes keys through gateways, with the token of whoever asks. So the gateways decide who may do what.
+
+Invariants:
+- Without a token the gateway gets a request of `anonymous`. The internal token never goes to a gateway.
+- A gateway that does not answer is followed by the next one. A write has a request id, so it is done once.
+- A write with an error other than Timeout was certainly not done.
+- At most `VALUES_MAX` whole values are on their way, because each may have 16 MiB.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager
+from typing import Any, Final
+from uuid import uuid4
+
+import grpc.aio
+from flotta_cluster import errors
+from flotta_cluster.errors import ServiceError, Timeout, Unavailable, VersionMismatch
+from flotta_cluster.grpc_errors import from_rpc_error
+from flotta_cluster.table_names import table_name_fault
+from flotta_proto.flotta import kv_pb2, kv_tables_pb2, tables_pb2, txn_pb2
+from flotta_proto.flotta.kv_tables_pb2_grpc import KvStub
+from flotta_proto.flotta.tables_pb2_grpc import TablesStub
+from flotta_proto.flotta.txn_pb2_grpc import TransactionsStub
+from flotta_proto.kvdb import gateway_pb2 as pb
+from flotta_runtime.rpc.server import Dial
+from flotta_runtime.security.credentials import HEADER
+
+from flotta_admin.cluster.connections import ChannelPool
+from flotta_admin.cluster.coordinator import CoordinatorClient
+
+CHANNELS_MAX: Final = 16
+VALUES_MAX: Final = 4
+REQUEST_S: Final = 20.0  # for all attempts
+ATTEMPT_S: Final = 8.0
+BYTES_PER_S: Final = 1 << 20  # large requests get so much more time
+KNOWN_S: Final = 5.0  # how long a list of gateways is used
+LIST_S: Final = 1.0  # longest wait for a new list, if there is an old one
+
+_ERRORS: Final[dict[int, type[ServiceError]]] = {
+    pb.Status.INVALID_ARGUMENT: errors.InvalidArgument,
+    pb.Status.ALREADY_EXISTS: VersionMismatch,  # whoever creates a key expects that there is none
+    pb.Status.NOT_FOUND: VersionMismatch,  # a write was meant for a version that is gone
+    pb.Status.VERSION_MISMATCH: VersionMismatch,
+    pb.Status.PRECONDITION_FAILED: errors.PreconditionFailed,
+    pb.Status.PAYLOAD_TOO_LARGE: errors.PayloadTooLarge,
+    pb.Status.TIMEOUT: Timeout,
+    pb.Status.INTERNAL: Timeout,
+    pb.Status.NO_TABLE: errors.NotFound,
+    pb.Status.PERMISSION_DENIED: errors.PermissionDenied,
+}
+_UNKNOWN: Final = (
+    "No gateway said in time whether this was done. Look at the key before you repeat it. The reason was: "
+)
+
+
+class KeyClient:
+    """`dial` makes a connection without the internal token."""
+
+    def __init__(self, coordinators: CoordinatorClient, dial: Dial) -> None:
+        self._coordinators = coordinators
+        self._channels = ChannelPool(dial, CHANNELS_MAX)
+        self._values = asyncio.Semaphore(VALUES_MAX)
+        self._known: list[tuple[str, bool]] = []  # addresses of gateways, and whether each passes on writes to mirrors
+        self._known_until_s = 0.0
+        self._silent = ""  # the gateway that did not answer last; it is asked last
+
+    async def close(self) -> None:
+        await self._channels.close()
+
+    async def tables(self, token: str) -> list[str]:
+        """The names of the tables that the holder of the token may read, without those of namespaces."""
+        request = tables_pb2.ListTablesRequest()
+        found: tables_pb2.ListTablesResponse = await self._send(token, TablesStub, "List", request)
+        return [one.name for one in found.tables if not table_name_fault(one.name)]
+
+    async def page(
+        self, token: str, table: str, prefix: bytes, rows: int, page_token: bytes
+    ) -> tuple[list[pb.KeyValue], bytes]:
+        """Up to `rows` rows without their values, and the token of the next page; empty: there is none."""
+        found: list[pb.KeyValue] = []
+        loop = asyncio.get_running_loop()
+        until_s = loop.time() + LIST_S
+        while True:
+            scan = kv_pb2.ScanRequest(prefix=prefix, keys_only=True, limit=rows - len(found), page_token=page_token)
+            request = kv_tables_pb2.ScanRequest(table=table, scan=scan)
+            answer: kv_pb2.ScanResponse = await self._send(token, KvStub, "Scan", request)
+            _raise_unless_ok(answer.status)
+            found += answer.entries
+            page_token = answer.next_page_token
+            if not page_token or len(found) >= rows or loop.time() >= until_s:
+                return found, page_token
+
+    async def get(self, token: str, table: str, key: bytes) -> pb.KeyValue | None:
+        request = kv_tables_pb2.GetRequest(table=table, get=pb.GetRequest(key=key))
+        async with self._room():
+            answer: pb.GetResponse = await self._send(token, KvStub, "Get", request)
+        if answer.status.code == pb.Status.NOT_FOUND:
+            return None
+        _raise_unless_ok(answer.status)
+        return answer.kv
+
+    async def put(self, token: str, table: str, key: bytes, value: bytes, ttl_ms: int, version: int) -> None:
+        """Replace this version; 0: there is no such key yet. Raises VersionMismatch if there is another one."""
+        options = pb.WriteOptions(
+            ttl_ms=ttl_ms, if_version_equals=version, if_not_exists=not version, require_idempotency=True
+        )
+        put = pb.PutRequest(ctx=_once(), key=key, value=value, options=options)
+        async with self._room():
+            await self._write(token, KvStub, "Put", kv_tables_pb2.PutRequest(table=table, put=put))
+
+    async def touch(self, token: str, table: str, key: bytes, ttl_ms: int, version: int) -> None:
+        """Change only the life span of this version. Raises VersionMismatch if there is another one."""
+        same = txn_pb2.Compare(key=key, target=txn_pb2.Compare.VERSION, version=version)
+        touch = txn_pb2.Step(touch=txn_pb2.TouchStep(key=key, ttl_ms=ttl_ms))
+        txn = txn_pb2.Txn(compares=[same], success=[touch])
+        request = txn_pb2.CommitRequest(table=table, ctx=_once(), txn=txn)
+        if not (await self._write(token, TransactionsStub, "Commit", request)).succeeded:
+            raise VersionMismatch("the key has another version")
+
+    async def delete(self, token: str, table: str, key: bytes, version: int) -> None:
+        """Raises VersionMismatch if there is another version, or none."""
+        options = pb.WriteOptions(if_version_equals=version, require_idempotency=True)
+        delete = pb.DeleteRequest(ctx=_once(), key=key, options=options)
+        await self._write(token, KvStub, "Delete", kv_tables_pb2.DeleteRequest(table=table, delete=delete))
+
+    async def _write(self, token: str, stub: Callable[[Any], Any], method: str, request: Any) -> Any:
+        answer = await self._send(token, stub, method, request, is_write=True)
+        _raise_unless_ok(answer.status, is_write=True)
+        return answer
+
+    async def _send(
+        self, token: str, stub: Callable[[Any], Any], method: str, request: Any, *, is_write: bool = False
+    ) -> Any:
+        """The answer of the first gateway that gives one."""
+        loop = asyncio.get_running_loop()
+        more_s = request.ByteSize() / BYTES_PER_S
+        deadline_s = loop.time() + REQUEST_S + more_s
+        shown = ((HEADER, f"Bearer {token}"),) if token else ()
+        reason, in_doubt = "", False
+        for address in await self._gateways(is_write=is_write):
+            left_s = min(ATTEMPT_S + more_s, deadline_s - loop.time())
+            if left_s <= 0:
+                break
+            try:
+                async with self._channels.to(address) as channel:
+                    await channel.reach(left_s)
+                    call = getattr(stub(channel.grpc), method)
+                    answer = await call(request, timeout=left_s, metadata=(*channel.metadata, *shown))
+            except grpc.aio.AioRpcError as failure:
+                error = from_rpc_error(failure)
+                if not isinstance(error, Unavailable | Timeout):
+                    raise _in_doubt(error.message) if in_doubt else error from failure
+                in_doubt = in_doubt or (is_write and isinstance(error, Timeout))
+                reason = f"{address}: {error.message}"
+            except Unavailable as error:
+                reason = error.message
+            else:
+                if in_doubt and answer.status.code not in _DECIDED:
+                    raise _in_doubt(answer.status.message)
+                return answer
+            self._silent = address
+        if in_doubt:
+            raise _in_doubt(reason)
+        raise Unavailable(f"No gateway answers, so keys cannot be shown. The last one asked was {reason}")
+
+    async def _gateways(self, *, is_write: bool) -> Sequence[str]:
+        """The addresses of gateways, the best first."""
+        loop = asyncio.get_running_loop()
+        if loop.time() >= self._known_until_s or not self._known:
+            try:
+                async with asyncio.timeout(LIST_S if self._known else None):
+                    answer = await self._coordinators.gateways()
+                self._known = [(one.address, bool(one.mirror_source)) for one in answer.gateways]
+            except (ServiceError, TimeoutError):
+                if not self._known:
+                    raise
+            self._known_until_s = loop.time() + KNOWN_S
+        if not self._known:
+            raise Unavailable("No gateway runs, so keys cannot be shown. Start one, and look again.")
+
+        def order(one: tuple[str, bool]) -> tuple[bool, bool]:
+            address, passes_on = one
+            return address == self._silent, is_write and not passes_on
+
+        return [address for address, _ in sorted(self._known, key=order)]
+
+    @asynccontextmanager
+    async def _room(self) -> AsyncIterator[None]:
+        """Wait until there is room for a value."""
+        try:
+            async with asyncio.timeout(REQUEST_S):
+                await self._values.acquire()
+        except TimeoutError:
+            text = "Earlier requests for keys still wait for their answers. Try again in a few seconds."
+            raise Unavailable(text) from None
+        try:
+            yield
+        finally:
+            self._values.release()
+
+
+_DECIDED: Final = frozenset({pb.Status.OK, pb.Status.VERSION_MISMATCH, pb.Status.ALREADY_EXISTS, pb.Status.NOT_FOUND})
+"""What a gateway answers to a repeated write only if that is true of all its attempts."""
+
+
+def _once() -> pb.RequestContext:
+    return pb.RequestContext(request_id=uuid4().hex)
+
+
+def _in_doubt(reason: str) -> Timeout:
+    return Timeout(_UNKNOWN + reason)
+
+
+def _raise_unless_ok(status: pb.Status, *, is_write: bool = False) -> None:
+    if status.code == pb.Status.OK:
+        return
+    kind = _ERRORS.get(status.code, Unavailable)
+    raise _in_doubt(status.message) if is_write and kind is Timeout else kind(status.message)

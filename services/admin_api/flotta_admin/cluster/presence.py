@@ -1,0 +1,60 @@
+"""Tells the coordinators every few seconds that this admin service runs, its release and its notices, for `flotta
+status`."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from socket import gethostname
+from typing import Final
+from uuid import uuid4
+
+from flotta_cluster.errors import ServiceError
+from flotta_proto.flotta.gateways_pb2 import AdminService
+from flotta_runtime.config.addresses import join_address, split_address
+from flotta_runtime.logging import get_logger
+from flotta_runtime.release import release
+
+from flotta_admin.cluster.coordinator import CoordinatorClient
+
+PERIOD_S: Final = 5.0
+LEAVE_S: Final = 0.3
+
+
+def named(listen: str) -> str:
+    """The address in messages for people: the machine's name if the service listens on all interfaces."""
+    host, port = split_address(listen)
+    return join_address(gethostname() if host in ("0.0.0.0", "::") else host, port)
+
+
+class AdminPresence:
+    """Announces one admin service. `notices`: what is wrong with it now, by kind."""
+
+    def __init__(self, coordinators: CoordinatorClient, listen: str, notices: Callable[[], Mapping[str, str]]) -> None:
+        self._coordinators = coordinators
+        self._mine = AdminService(admin_id=uuid4().hex, address=named(listen), release=release())
+        self._notices = notices
+        self._log = get_logger("admin.presence")
+
+    async def run(self) -> None:
+        """Run until cancelled. No request depends on it, so a refused announcement is only logged and repeated."""
+        refused = ""
+        while True:
+            del self._mine.notices[:]
+            for kind, text in self._notices().items():
+                self._mine.notices.add(kind=kind, text=f"admin service {self._mine.address}: {text}")
+            try:
+                await self._coordinators.announce(self._mine)
+                refused = ""
+            except ServiceError as error:
+                if error.message != refused:
+                    self._log.info("the coordinators refused this admin service's announcement", reason=error.message)
+                refused = error.message
+            await asyncio.sleep(PERIOD_S)
+
+    async def leave(self) -> None:
+        """Tell the coordinators that this service stops. No request depends on it."""
+        with suppress(ServiceError, TimeoutError):
+            async with asyncio.timeout(LEAVE_S):
+                await self._coordinators.announce(self._mine, leaving=True)

@@ -1,0 +1,144 @@
+"""Asks the processes of a cluster how they are, for `GET /admin/status` and the console's first page.
+
+Each question has a deadline, and nobody is asked while nobody looks. Without a leading coordinator, the storage nodes
+of the last known map say whether data is served.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Final
+
+from flotta_cluster import process_questions as questions
+from flotta_cluster.errors import ServiceError
+from flotta_cluster.overview import Overview
+from flotta_cluster.process_findings import told_by
+from flotta_cluster.processes import CoordinatorAnswer, GatewayAnswer
+from flotta_proto.flotta.cluster_pb2 import Decision, ListDecisionsRequest
+from flotta_proto.flotta.mirror_pb2 import ListMirrorsResponse
+from flotta_proto.flotta.operator_pb2 import Job, ListJobsRequest
+from flotta_proto.kvdb import coordinator_pb2 as pb
+from flotta_runtime.clock import Clock
+from flotta_runtime.own_cluster import OwnCluster
+from flotta_runtime.rpc.server import Dial
+from flotta_runtime.security.certificate_problems import certificate_problem
+from flotta_runtime.security.silent_certificates import of_silent_processes
+from flotta_runtime.security.tls import Tls
+
+from flotta_admin.cluster.cluster_status import ProcessAnswers, overview_of
+from flotta_admin.cluster.connections import ChannelPool
+from flotta_admin.cluster.coordinator import CoordinatorClient
+from flotta_admin.cluster.known_map import KnownMap, MapKeeper
+from flotta_admin.cluster.newest_answer import NewestAnswer
+from flotta_admin.cluster.probe import NodeProbe
+
+ANSWER_S: Final = 2.0
+WAIT_S: Final = 3.0  # for the first answers
+DECISIONS: Final = 6
+GATEWAYS_MAX: Final = 32
+NODES_MAX: Final = 64
+CHANNELS_MAX: Final = 64
+LEADS: Final = pb.GetShardMapRequest(if_version_gt=2**63 - 1)
+"""Answered without the map by each coordinator that leads or reaches the leader."""
+
+
+@dataclass(frozen=True, slots=True)
+class ClusterStatus:
+    known: KnownMap
+    overview: Overview
+    answers: ProcessAnswers
+
+
+class StatusReader:
+    def __init__(
+        self,
+        addresses: tuple[str, ...],
+        dial: Dial,
+        own: OwnCluster,
+        tls: Tls | None,
+        coordinators: CoordinatorClient,
+        probe: NodeProbe,
+        keeper: MapKeeper,
+        clock: Clock,
+    ) -> None:
+        """`dial`: without the internal token, since anybody may have reported a gateway."""
+        self._addresses = tuple(dict.fromkeys(addresses))
+        self._channels = ChannelPool(dial, CHANNELS_MAX)
+        self._own = own
+        self._tls = tls
+        self._coordinators = coordinators
+        self._probe = probe
+        self._keeper = keeper
+        self._gateways: tuple[str, ...] = ()  # that the coordinators told last
+        self._newest = NewestAnswer(self._ask, clock)
+        self._decisions = NewestAnswer(partial(coordinators.decisions, ListDecisionsRequest(limit=DECISIONS)), clock)
+        self._operations = NewestAnswer(partial(coordinators.operations, ListJobsRequest()), clock)
+
+    async def look(self) -> ClusterStatus | None:
+        """None: the answers take long, or the map that a coordinator has does. Ask again in a moment."""
+        known, answers = await asyncio.gather(self._keeper.look(), self._newest.look(WAIT_S))
+        if answers is None or (answers.has_leader and not known.told_ms):
+            return None
+        return ClusterStatus(known, overview_of(known.view, answers), answers)
+
+    async def decisions(self) -> Sequence[Decision] | None:
+        """The newest decisions, newest first; None: no coordinator has told any yet."""
+        found = await self._decisions.look(ANSWER_S)
+        return None if found is None else found.decisions[::-1]
+
+    async def running(self) -> Sequence[Job] | None:
+        """The running operations; None: no coordinator has told them yet."""
+        found = await self._operations.look(ANSWER_S)
+        return None if found is None else [one for one in found.jobs if one.status == "RUNNING"]
+
+    async def close(self) -> None:
+        await asyncio.gather(self._newest.close(), self._decisions.close(), self._operations.close())
+        await self._channels.close()
+
+    async def _ask(self) -> ProcessAnswers:
+        told = told_by(await asyncio.gather(*map(self._coordinator, self._addresses)), self._own.cluster_id)
+        has_leader = any(answer.map is not None for answer in told.answers)
+        if has_leader:
+            self._gateways = tuple(sorted(told.gateways))
+        view = (await self._keeper.look()).view
+        gateways, nodes, mirrors = await asyncio.gather(
+            asyncio.gather(*map(self._gateway, self._gateways[:GATEWAYS_MAX])),
+            self._nodes({} if has_leader else {name: node.address for name, node in view.state.nodes.items()}),
+            self._mirrors() if has_leader and view.mirrors else _nothing(),
+        )
+        silent = sorted(told.silent - {answer.peer.address for answer in gateways})
+        certificates = await of_silent_processes(view.state if has_leader else None, silent, self._tls)
+        return ProcessAnswers(told, gateways, self._gateways[GATEWAYS_MAX:], nodes, certificates, mirrors)
+
+    async def _coordinator(self, address: str) -> CoordinatorAnswer:
+        async with self._channels.to(address) as channel:
+            reason = partial(self._reason, address)
+            return await questions.ask_coordinator(channel.grpc, address, ANSWER_S, reason, LEADS)
+
+    async def _gateway(self, address: str) -> GatewayAnswer:
+        async with self._channels.to(address) as channel:
+            return await questions.ask_gateway(channel.grpc, address, ANSWER_S, partial(self._reason, address))
+
+    async def _nodes(self, addresses: dict[str, str]) -> dict[str, bool]:
+        some = dict(list(addresses.items())[:NODES_MAX])
+        found = await asyncio.gather(*(self._probe.ping(address, node_id) for node_id, address in some.items()))
+        return {node_id: answers for node_id, (answers, _) in zip(some, found, strict=True)}
+
+    async def _mirrors(self) -> ListMirrorsResponse | None:
+        try:
+            return await self._coordinators.mirrors()
+        except ServiceError:
+            return None
+
+    async def _reason(self, address: str, details: str) -> str:
+        """The certificate that makes a process unreachable; empty if none is known to."""
+        if not details or self._tls is None:
+            return ""
+        return await asyncio.to_thread(certificate_problem, self._tls, address, details)
+
+
+async def _nothing() -> None:
+    return None

@@ -1,0 +1,75 @@
+"""What happens if an operation is cancelled, or why it can no longer be cancelled. Pure.
+
+The coordinators decide again when they get the order.
+"""
+
+from __future__ import annotations
+
+import shlex
+from typing import Final, NamedTuple
+
+from flotta_cluster.table_records import shards_of
+from flotta_cluster.wording import count
+from flotta_proto.flotta import operator_pb2
+from flotta_proto.kvdb import coordinator_pb2 as pb
+
+TOO_LATE: Final = "A split always runs to its end, and so does a merge once its first source is sealed."
+_EFFECTS: Final = {
+    "replication-factor": "The table gets its old replication factor again. Replicas that were added or removed since "
+    "are removed or added again.",
+    "rebalance": "Moves that are under way stop, and these shards are left alone for a while. What has moved stays "
+    "where it is.",
+    "move": "The replica stays where it is, unless the shard has already committed the move. The shard is then left "
+    "alone for a while.",
+    "placement": "Replicas that have not moved yet stay where they are. The shard is then left alone for a while.",
+    "leadership": "The leader stays, unless the shard has already elected the other one.",
+    "backup": "The backup ends, and its files are deleted.",
+    "compaction": "Nodes finish the replicas that they have begun, and leave out the others.",
+}
+
+
+class Cancelling(NamedTuple):
+    """`effects`: what will happen, a sentence each. `refusal`: why it cannot be cancelled; empty if it can."""
+
+    effects: tuple[str, ...] = ()
+    refusal: str = ""
+
+
+def cancelling(state: pb.ClusterState, operation: operator_pb2.Job) -> Cancelling:
+    """`state`: the map with all tables."""
+    kind, subject = operation.kind, operation.subject
+    if operation.status != "RUNNING":
+        return Cancelling(refusal=f"It has ended already: it is {operation.status}.")
+    if kind == "recover":
+        return Cancelling(refusal="An unsafe recovery cannot be cancelled: its node may have begun it.")
+    if kind == "shard-count":
+        return _of_shard_count(state, subject)
+    if kind in ("drain", "decommission"):
+        left = f"{count(operation.left, 'replica')} that {'is' if operation.left == 1 else 'are'} still there"
+        kept = f" It keeps the {left}." if operation.left else ""
+        stays = f" {subject} is not removed." if kind == "decommission" else ""
+        return Cancelling((f"The drain of {subject} ends.{kept}{stays}", returns(subject)))
+    if kind == "restore":
+        order = f"flotta restore {shlex.quote(subject)}"
+        return Cancelling(
+            (
+                "The restore stops. Tables that lack rows take no writes until you order it again.",
+                f"{order} goes on with it, and {order} --abandon drops these tables.",
+            )
+        )
+    return Cancelling((_EFFECTS.get(kind, "The coordinators stop it. What is done already stays."),))
+
+
+def returns(node_id: str) -> str:
+    """What happens once a drain has ended."""
+    return f"{node_id} can get replicas and leaderships again when the coordinators level the nodes."
+
+
+def _of_shard_count(state: pb.ClusterState, table_id: str) -> Cancelling:
+    """A merge can be cancelled until its first source is sealed."""
+    shards = shards_of(state, table_id)
+    counts = {shard.detail.shard_count for shard in shards}
+    is_merging = any(shard.detail.into for shard in shards)
+    if not is_merging or len(counts) != 1 or any(shard.detail.sealing for shard in shards):
+        return Cancelling(refusal=TOO_LATE)
+    return Cancelling((f"The merge stops. The table keeps its {count(max(counts), 'shard')}, and no row is lost.",))

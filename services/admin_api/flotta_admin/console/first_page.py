@@ -1,0 +1,80 @@
+"""The figures and sentences of the console's first page. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple
+
+from flotta_cluster.map_survey import QUORUM_LOST_STATE
+from flotta_cluster.overview import Overview
+
+from flotta_admin.cluster.cluster_status import ProcessAnswers
+from flotta_admin.cluster.counted_map import CountedMap
+
+SHARD_STATES = {"STABLE": "stable", "MOVING": "moving", "CREATING": "being made", QUORUM_LOST_STATE: "without a quorum"}
+GOOD, WARN, BAD = "good", "warn", "bad"
+
+
+class Part(NamedTuple):
+    """How many are in one state."""
+
+    text: str
+    kind: str  # good, warn or bad
+
+
+class Figure(NamedTuple):
+    name: str
+    link: str
+    total: int
+    parts: Sequence[Part]
+
+
+def figures_of(overview: Overview, view: CountedMap) -> list[Figure]:
+    shards = view.survey
+    nodes: dict[str, int] = {}
+    replicas: dict[str, int] = {}
+    for node in overview.nodes:
+        nodes[node.status] = nodes.get(node.status, 0) + 1
+        replicas[node.status] = replicas.get(node.status, 0) + node.replicas
+    states = [
+        Part(f"{number:,} {SHARD_STATES.get(state, state)}", _kind_of_shards(state))
+        for state, number in sorted(shards.states.items(), key=lambda one: -one[1])
+    ]
+    if shards.without_leader:
+        states.append(Part(f"{len(shards.without_leader):,} without a leader", BAD))
+    if shards.thin:
+        states.append(Part(f"{len(shards.thin):,} with too few replicas", WARN))
+    return [
+        Figure("Nodes", "nodes", len(overview.nodes), _by_status(nodes, "")),
+        Figure("Tables", "tables", len(view.tables), ()),
+        Figure("Shards", "tables", sum(shards.states.values()), states),
+        Figure("Replicas", "nodes", sum(replicas.values()), _by_status(replicas, "on nodes that are ")),
+    ]
+
+
+def still_works(answers: ProcessAnswers) -> str:
+    """What goes on while no coordinator leads, in sentences."""
+    told = []
+    if answers.nodes:
+        told.append(f"Storage nodes that answer: {sum(answers.nodes.values())} of {len(answers.nodes)}.")
+    if answers.gateways:
+        serving = sum(answer.peer.up for answer in answers.gateways)
+        told.append(f"Gateways that serve, as seen from here: {serving} of {len(answers.gateways)}.")
+    if answers.is_served is False:
+        return " ".join(("Data may not be served either.", *told))
+    return " ".join(("Reads and writes of data go on where storage nodes and gateways run.", *told))
+
+
+def sentence(text: str) -> str:
+    """A finding as a whole sentence. A name keeps its first letter."""
+    first = text.partition(" ")[0]
+    return f"{text[:1].upper()}{text[1:]}." if first.isalpha() else f"{text}."
+
+
+def _by_status(numbers: Mapping[str, int], prefix: str) -> list[Part]:
+    kinds = {"ALIVE": GOOD, "SUSPECT": WARN}
+    return [Part(f"{number:,} {prefix}{status}", kinds.get(status, BAD)) for status, number in sorted(numbers.items())]
+
+
+def _kind_of_shards(state: str) -> str:
+    return {"STABLE": GOOD, QUORUM_LOST_STATE: BAD}.get(state, WARN)

@@ -1,0 +1,125 @@
+"""Storage nodes as operators see them: what each holds, and what is wrong with it. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from typing import Final, Literal
+
+from flotta_cluster.findings import NODE_DRAINED, ClusterFinding
+from flotta_cluster.hashing import table_of
+from flotta_cluster.map_survey import MapSurvey
+from flotta_cluster.table_health import HEALTHY, QUORUM_LOST, WORST_FIRST, ShardJudge
+from flotta_proto.flotta import operator_pb2
+from flotta_proto.kvdb import coordinator_pb2 as pb
+from flotta_runtime.notice_kinds import DISK_FAILING, DISK_NEARLY_FULL, LOG_SYNCS_SLOW, ROWS_UNREADABLE
+
+from flotta_admin.cluster.convert import natural_key
+from flotta_admin.cluster.counted_map import CountedMap
+
+DRAIN_STUCK: Final = "drain-stuck"
+DRAINS: Final = ("drain", "decommission")
+DISK: Final = {
+    DISK_FAILING: "damages files",
+    DISK_NEARLY_FULL: "nearly full",
+    ROWS_UNREADABLE: "unreadable rows",
+    "disk-filling": "filling up",
+}
+CLOCK: Final = {"clock-out-of-bounds": "wrong"}
+SYNCS: Final = {LOG_SYNCS_SLOW: "slow"}
+
+Drain = Literal["", "draining", "stuck", "drained"]
+
+
+@dataclass(frozen=True, slots=True)
+class NodeSummary:
+    """`disk`, `clock`, `syncs`: what the node reports about them; "ok" if it reports no problem, empty if it reports
+    nothing at all. `findings`: what is known about the node."""
+
+    record: pb.NodeRecord
+    status: str
+    replicas: int
+    leads: int
+    drain: Drain
+    disk: str
+    clock: str
+    syncs: str
+    findings: tuple[ClusterFinding, ...]
+
+    @property
+    def severity(self) -> int:
+        """0: nothing is wrong."""
+        if self.status == "ALIVE":
+            return int(any(one.is_problem for one in self.findings))
+        return 3 if self.status == "DEAD" else 2
+
+
+@dataclass(frozen=True, slots=True)
+class HeldShard:
+    """One shard of a node. `state`: of the whole shard, as the page of its table names it."""
+
+    shard_id: str
+    table: str  # empty: it is being dropped
+    state: str
+    leader: str  # empty: none, or not known
+
+    @property
+    def is_well(self) -> bool:
+        return self.state == HEALTHY
+
+
+def drains(findings: Iterable[ClusterFinding], operations: Iterable[operator_pb2.Job]) -> dict[str, Drain]:
+    """How far each node is that is being drained, or is drained."""
+    found: dict[str, Drain] = {
+        one.subject: "draining" for one in operations if one.kind in DRAINS and one.status == "RUNNING"
+    }
+    kinds: dict[str, Drain] = {NODE_DRAINED: "drained", DRAIN_STUCK: "stuck"}
+    return found | {one.subject: kinds[one.kind] for one in findings if one.kind in kinds}
+
+
+def summaries(
+    nodes: Iterable[pb.NodeRecord],
+    shards: MapSurvey,
+    findings: Iterable[ClusterFinding],
+    draining: Mapping[str, Drain],
+) -> list[NodeSummary]:
+    """All nodes by id, those with problems first. `nodes`: the records with the notices of the nodes."""
+    told: dict[str, list[ClusterFinding]] = {}
+    for one in findings:
+        told.setdefault(one.subject, []).append(one)
+    found = [
+        _summary(
+            node,
+            shards.held.get(node.node_id, 0),
+            shards.led.get(node.node_id, 0),
+            draining.get(node.node_id, ""),
+            told.get(node.node_id, ()),
+        )
+        for node in nodes
+    ]
+    return sorted(found, key=lambda one: (-one.severity, natural_key(one.record.node_id)))
+
+
+def held_shards(view: CountedMap, node_id: str) -> list[HeldShard]:
+    """The shards with a replica on this node, or one on its way there. The worst come first."""
+    judge = ShardJudge(view.state)
+    found = []
+    for shard_id in view.held.get(node_id, ()):
+        shard = view.state.shards[shard_id]
+        state, table = judge.state_of(shard), view.tables_by_id.get(table_of(shard_id))
+        leader = "" if state == QUORUM_LOST else shard.leader
+        found.append(HeldShard(shard_id, "" if table is None else table.name, state, leader))
+    return sorted(found, key=lambda one: (WORST_FIRST.index(one.state), natural_key(one.shard_id)))
+
+
+def _summary(
+    node: pb.NodeRecord, replicas: int, leads: int, drain: Drain, findings: Iterable[ClusterFinding]
+) -> NodeSummary:
+    kinds = {notice.kind for notice in node.detail.notices}
+    is_heard = node.status == pb.ALIVE and node.detail.placeable
+
+    def told(problems: dict[str, str]) -> str:
+        return next((word for kind, word in problems.items() if kind in kinds), "ok" if is_heard else "")
+
+    status = pb.NodeStatus.Name(node.status) if node.status in pb.NodeStatus.values() else "NODE_STATUS_UNSPECIFIED"
+    return NodeSummary(node, status, replicas, leads, drain, told(DISK), told(CLOCK), told(SYNCS), tuple(findings))

@@ -1,1 +1,0 @@
-"""Decisions about an archive of all changes."""

@@ -1,0 +1,45 @@
+"""The JSON of shards."""
+
+from __future__ import annotations
+
+from pydantic import Field, StrictStr
+
+from flotta_admin.models.base import ID_CHARS_MAX, Answer, ConfigState, Epoch, Leader, Replicas, Request
+
+
+class KeyRange(Answer):
+    """An even part of the positive 32-bit numbers, as KvDB shows it for a shard. It does not tell which keys the shard
+    has: that is decided by the key's hash modulo the number of shards."""
+
+    start_key: str = Field(description="First number, 4 bytes big-endian, base64.")
+    end_key: str = Field(description="Number after the last, 4 bytes big-endian, base64.")
+
+
+class Shard(Answer):
+    """A shard: a part of a table, replicated on several nodes."""
+
+    shard_id: str = Field(description="The shard's name: shard-<index> in default, <table id>-<index> in other tables.")
+    epoch: Epoch
+    replicas: Replicas
+    leader: Leader
+    config_state: ConfigState
+    key_range: KeyRange | None = Field(description="For information; null if the coordinator names none.")
+
+
+class Explanation(Answer):
+    """Why a shard is in its state, and what happens next."""
+
+    shard_id: str = Field(description="The shard.")
+    health: str = Field(
+        description="The first that applies: QUORUM_LOST, CREATING, MOVING, DEGRADED (a replica is not ALIVE), TOO_FEW "
+        "or TOO_MANY replicas (unless an operator chose the nodes), or HEALTHY."
+    )
+    now: list[str] = Field(description="Its state, in sentences.")
+    next: list[str] = Field(description="What the coordinators will do with it and what they wait for, in sentences.")
+
+
+class MoveRequest(Request):
+    """Moves one replica to another node."""
+
+    from_node_id: StrictStr = Field(max_length=ID_CHARS_MAX, description="The node that holds the replica.")
+    to_node_id: StrictStr = Field(max_length=ID_CHARS_MAX, description="The node that should hold it instead.")

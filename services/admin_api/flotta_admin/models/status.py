@@ -1,0 +1,61 @@
+"""The JSON of `GET /admin/status`: what `flotta status --json` prints, without the shards."""
+
+from __future__ import annotations
+
+from pydantic import Field
+
+from flotta_admin.models.base import Answer, MapVersionNumber
+from flotta_admin.models.cluster import Finding
+from flotta_admin.models.nodes import Notice
+
+
+class Process(Answer):
+    """A coordinator, gateway or admin service."""
+
+    address: str = Field(description="Where it listens, as host:port.")
+    state: str = Field(
+        description="leader, follower or serving; not ready, unreachable or no answer; heard of, if it reports to the "
+        "coordinators and was not reached or asked; otherwise the error that it answered with."
+    )
+    node_id: str = Field(description="Id of a coordinator that leads; empty for all others.")
+    term: int = Field(description="Term of a coordinator; 0 for all others.")
+    release: str = Field(description="The release that it runs; empty or unknown if it did not tell one.")
+    why: str = Field(description="The certificate that makes it unreachable; empty if none is known to.")
+
+
+class StatusNode(Answer):
+    """A storage node."""
+
+    node_id: str = Field(description="The node's id.")
+    address: str = Field(description="Its address, as host:port.")
+    zone: str = Field(description="Its zone; empty if it has none.")
+    status: str = Field(description="ALIVE, SUSPECT or DEAD.")
+    shards_led: int = Field(description="Number of shards that it leads.")
+    replicas: int = Field(description="Number of replicas that it holds.")
+    notices: list[Notice] = Field(description="What the node says is wrong with it.")
+    release: str = Field(description="The release that it runs; unknown if it did not tell one.")
+
+
+class Status(Answer):
+    """Whether anything is wrong with the cluster, and what to do: the same words as `flotta status`."""
+
+    healthy: bool = Field(description="Whether there is no problem.")
+    problems: list[str] = Field(description="What is wrong and what to do, a sentence each.")
+    remarks: list[str] = Field(description="What is worth knowing though nothing is wrong, a sentence each.")
+    findings: list[Finding] = Field(description="Problems and remarks with their kinds and subjects.")
+    cluster_id: str = Field(description="Id of the cluster; empty while no map is known.")
+    map_version: MapVersionNumber
+    map_told_ms: int = Field(
+        description="When a coordinator last confirmed the map, in ms since the epoch; 0: never. Nodes and numbers are "
+        "of that moment, also while no coordinator leads."
+    )
+    map_silence: str = Field(description="Why no coordinator confirms the map now, in a sentence; empty if one does.")
+    num_tables: int = Field(description="Number of tables.")
+    shards: dict[str, int] = Field(
+        description="Numbers of shards by state: STABLE, MOVING, CREATING, QUORUM_LOST or CONFIG_STATE_UNSPECIFIED."
+    )
+    shards_without_leader: int = Field(description="Number of shards that have a quorum and no leader.")
+    coordinators: list[Process] = Field(description="The coordinators in this service's settings.")
+    gateways: list[Process] = Field(description="The gateways that report to the coordinators.")
+    admins: list[Process] = Field(description="The admin services that report to the coordinators.")
+    nodes: list[StatusNode] = Field(description="The storage nodes, by id.")

@@ -1,0 +1,127 @@
+"""Decides whether a process can be restarted now, or should wait. Pure.
+
+A reason is something that passes or can be repaired. What every restart interrupts, such as a table with one replica,
+is a remark.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import dataclass, field
+from typing import Final
+
+from flotta_cluster.hashing import table_of
+from flotta_cluster.table_records import first_names, tables_of
+from flotta_proto.flotta import operator_pb2
+from flotta_proto.flotta.roster_pb2 import RosterSurvey
+from flotta_proto.kvdb import coordinator_pb2 as pb
+
+from flotta_admin.operations.surviving_coordinator import completeness
+
+LAG_MAX: Final = 1_000  # entries that a coordinator may lack
+UPSETTING: Final = frozenset({"shard-count", "restore", "recover"})
+"""Kinds of operations that the restart of a storage node would delay for long."""
+
+Behind = Mapping[str, str]
+"""What the replicas on one node lack, by shard; or, under "", why the node does not say."""
+
+
+@dataclass(slots=True)
+class Verdict:
+    """`reasons`: why it cannot be restarted now. `remarks`: what is interrupted while it is away, whenever that is."""
+
+    reasons: list[str] = field(default_factory=list)
+    remarks: list[str] = field(default_factory=list)
+
+
+def neighbours(state: pb.ClusterState, node_id: str) -> dict[str, list[str]]:
+    """The shards that other nodes share with this node, by node."""
+    found: dict[str, list[str]] = {}
+    for shard_id, shard in sorted(state.shards.items()):
+        members = _nodes(shard.detail.members)
+        if node_id in members:
+            for other in members:
+                if other != node_id:
+                    found.setdefault(other, []).append(shard_id)
+    return found
+
+
+def of_node(
+    state: pb.ClusterState, node_id: str, behind: Mapping[str, Behind], operations: Iterable[operator_pb2.Job]
+) -> Verdict:
+    """The verdict for a storage node. `behind`: what the replicas on its neighbours lack. A neighbour whose replicas
+    lack nothing has an empty entry; one without an entry counts as away."""
+    verdict = Verdict([f"{other}: {lacking['']}" for other, lacking in sorted(behind.items()) if "" in lacking])
+    able = sum(node.status == pb.ALIVE and node.detail.placeable for node in state.nodes.values())
+    wanted = {table.table_id: min(table.replication_factor, able) for table in tables_of(state)}
+    sentences: dict[str, list[str]] = {}
+    alone: list[str] = []
+    for shard_id, shard in sorted(state.shards.items()):
+        detail = shard.detail
+        members = _nodes(detail.members)
+        if node_id not in {*members, *_nodes(detail.targets)} or detail.phase == pb.ShardDetail.AWAITED:
+            continue
+        others = [other for other in members if other != node_id]
+        there = [other for other in others if other in behind and not behind[other].keys() & {"", shard_id}]
+        why = _of_shard(shard, len(members), wanted.get(table_of(shard_id), 0))
+        if not why and len(there) <= len(members) // 2:
+            if len(there) == len(others):
+                alone.append(shard_id)
+                continue
+            lacking = [behind[one].get(shard_id, "") for one in others if one in behind]
+            why = next((one for one in lacking if one), "without this node it would have no quorum")
+        if why:
+            sentences.setdefault(why, []).append(shard_id)
+    verdict.reasons += [f"{first_names(shards)}: {why}" for why, shards in sentences.items()]
+    if alone:
+        verdict.remarks.append(
+            f"{first_names(alone)}: with fewer than three replicas, writes and STRONG reads wait while {node_id} is "
+            "away"
+        )
+    upsetting = (one for one in operations if one.status == "RUNNING" and one.kind in UPSETTING)
+    verdict.reasons += [f"operation {one.number} is running: {one.text}" for one in upsetting]
+    return verdict
+
+
+def _of_shard(shard: pb.ShardRecord, count: int, wanted: int) -> str:
+    """Why a shard should not lose another replica now, even if all its replicas are up to date."""
+    detail = shard.detail
+    if detail.HasField("heir"):
+        return f"being recovered from {detail.heir.node_id}"
+    if detail.targets:
+        return "replicas are being moved"
+    if not shard.leader:
+        return "no leader is known"
+    return f"it has {count} of {wanted} replicas" if count < wanted else ""
+
+
+def of_coordinator(surveys: Mapping[str, RosterSurvey], node_id: str) -> Verdict:
+    """The verdict for a coordinator: without it, a quorum must know its leader and have nearly all entries. With fewer
+    than three coordinators there is no such quorum. That is a remark, but the other one must still be there."""
+    voters = max(surveys.values(), key=completeness).voters
+    newest = max(survey.applied_index for survey in surveys.values())
+    there = {name for name, one in surveys.items() if one.leader_id and one.applied_index + LAG_MAX >= newest}
+    others = [name for name in voters if name != node_id]
+    verdict = Verdict()
+    if len(others) < 2:
+        verdict.remarks.append(
+            f"while {node_id} is away, clients are served, but no shard is repaired and no table is created or changed"
+        )
+        verdict.reasons += [f"{name} does not answer, or has not caught up" for name in others if name not in there]
+    elif sum(name in there for name in others) <= len(voters) // 2:
+        missing = [name for name in others if name not in there]
+        verdict.reasons.append(
+            f"{first_names(missing)}: no answer, or not caught up, so the others would have no quorum"
+        )
+    return verdict
+
+
+def of_gateway(addresses: Collection[str], address: str) -> Verdict:
+    """The verdict for a gateway: it can always be restarted. If it is the only one, there is a remark."""
+    if set(addresses) - {address}:
+        return Verdict()
+    return Verdict(remarks=["it is the only gateway, so no client is served while it is away"])
+
+
+def _nodes(replicas: Iterable[pb.ReplicaRef]) -> list[str]:
+    return [replica.node_id for replica in replicas]

@@ -1,0 +1,85 @@
+"""Whether a process can be restarted now. For a storage node, the nodes that share shards with it are asked, and for a
+coordinator, the other coordinators. A gateway can always be restarted.
+
+The shard map alone is not enough: a node that restarted a second ago is ALIVE there, though its replicas still lack
+entries.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+from flotta_cluster.errors import NotFound
+from flotta_proto.flotta import operator_pb2
+from flotta_proto.kvdb import coordinator_pb2
+
+from flotta_admin.cluster.coordinator import CoordinatorClient
+from flotta_admin.cluster.probe import NodeOrders
+from flotta_admin.models.checks import MayRestart
+from flotta_admin.operations import restart_rules as rules
+from flotta_admin.operations.coordinator_recovery import CoordinatorOrders
+
+LAG_MAX: Final = 1_000  # entries that a replica of an earlier release may lack
+
+
+async def may_restart(
+    coordinators: CoordinatorClient, orders: NodeOrders, coordinator_orders: CoordinatorOrders, name: str
+) -> MayRestart:
+    """`name`: id of a storage node or a coordinator, or address of a gateway. What every restart of the process
+    interrupts is only a remark: the only gateway may be restarted, and so may a node of a table that is to have fewer
+    than three replicas."""
+    state = await coordinators.state(all_tables=True)
+    if name in state.nodes:
+        neighbours = rules.neighbours(state, name)
+        answers = await asyncio.gather(*(_behind(orders, state, *neighbour) for neighbour in neighbours.items()))
+        behind = dict(zip(neighbours, answers, strict=True))
+        running = await coordinators.operations(operator_pb2.ListJobsRequest())
+        return _answer(name, "storage node", rules.of_node(state, name, behind, running.jobs))
+    surveys = await coordinator_orders.surveys()
+    if name in {*surveys, *(voter for survey in surveys.values() for voter in survey.voters)}:
+        return _answer(name, "coordinator", rules.of_coordinator(surveys, name))
+    gateways = [one.address for one in (await coordinators.gateways()).gateways]
+    if name in gateways:
+        return _answer(name, "gateway", rules.of_gateway(gateways, name))
+    known = ", ".join([*sorted(state.nodes), *sorted(surveys), *gateways][:12])
+    raise NotFound(f"there is no process {name[:128]!r}; choose one of {known}")
+
+
+async def _behind(
+    orders: NodeOrders, state: coordinator_pb2.ClusterState, node_id: str, shard_ids: list[str]
+) -> rules.Behind:
+    """What the replicas of these shards on a node lack."""
+    node = state.nodes.get(node_id)
+    if node is None:
+        return {"": "it is not on the map"}
+    if node.status != coordinator_pb2.ALIVE:
+        return {"": f"it is {coordinator_pb2.NodeStatus.Name(node.status)}"}
+    answer = await orders.caught_up(node.address, shard_ids)
+    if isinstance(answer, str):
+        return {"": f"it does not answer: {answer}"}
+    if answer is not None:
+        return {one.shard_id: f"{node_id} is catching up: {one.reason}" for one in answer.behind}
+    found = await asyncio.gather(*(_lags(orders, state, node_id, shard_id) for shard_id in shard_ids))
+    return {shard_id: why for shard_id, why in zip(shard_ids, found, strict=True) if why}
+
+
+async def _lags(orders: NodeOrders, state: coordinator_pb2.ClusterState, node_id: str, shard_id: str) -> str:
+    """What a replica of an earlier release lacks. Such a node cannot say it, so its index is compared with the
+    leader's."""
+    leader = state.nodes.get(state.shards[shard_id].leader)
+    if leader is None:
+        return "no leader is known"
+    first, own = await asyncio.gather(
+        orders.survey(leader.address, shard_id), orders.survey(state.nodes[node_id].address, shard_id)
+    )
+    if first is None or own is None:
+        return f"{node_id} or its leader does not answer"
+    lag = first.last_index - own.applied_index
+    return f"{node_id} is catching up: it lacks {lag:,} entries" if lag > LAG_MAX or not own.applied_index else ""
+
+
+def _answer(name: str, kind: str, verdict: rules.Verdict) -> MayRestart:
+    return MayRestart(
+        name=name, kind=kind, may_restart=not verdict.reasons, reasons=verdict.reasons, remarks=verdict.remarks
+    )

@@ -1,0 +1,80 @@
+"""Lets a shard that lost its quorum for good go on from its best surviving replica.
+
+Every node that is not DEAD is asked for a replica, and so are DEAD members of the shard: a node that answers is not
+lost.
+"""
+
+from __future__ import annotations
+
+import asyncio
+
+from flotta_cluster.errors import NotFound, PreconditionFailed
+from flotta_proto.flotta import operator_pb2, storage_pb2
+from flotta_proto.kvdb import coordinator_pb2
+
+from flotta_admin.cluster import convert, map_checks
+from flotta_admin.cluster.coordinator import CoordinatorClient
+from flotta_admin.cluster.probe import NodeOrders, joined
+from flotta_admin.models.recovery import Recovery, Survivor
+from flotta_admin.operations.surviving_replica import SurvivingReplica, choose_replica
+
+_SEQUENCE_MASK = (1 << 32) - 1  # the part of a replica id that grows
+
+
+async def recover(coordinators: CoordinatorClient, orders: NodeOrders, shard_id: str, *, dry_run: bool) -> Recovery:
+    """Order the recovery, or only say what would happen. PreconditionFailed, in a dry run too, while a quorum is ALIVE,
+    SUSPECT, or DEAD for less than `recover_after_ms`, or if the answers of the nodes speak against it
+    (`choose_replica`)."""
+    state = await coordinators.state(all_tables=True)
+    shard = state.shards.get(shard_id)
+    if shard is None:
+        raise NotFound(f"Shard not found: {shard_id[:64]}", shard_id=shard_id[:64])
+    placed = {replica.node_id for replica in (*shard.detail.members, *shard.detail.targets)}
+    dead = {node_id for node_id, node in state.nodes.items() if node.status == coordinator_pb2.DEAD}
+    asked = sorted(node_id for node_id in joined(state) if node_id in placed or node_id not in dead)
+    answers = await asyncio.gather(*(orders.survey(state.nodes[node_id].address, shard_id) for node_id in asked))
+    survivors = [
+        SurvivingReplica(
+            node_id,
+            answer,
+            behind=(answer.shard_index, answer.shard_count) != (shard.detail.shard_index, shard.detail.shard_count),
+            given_up=answer.replica_id & _SEQUENCE_MASK < shard.detail.replica_floor,
+        )
+        for node_id, answer in zip(asked, answers, strict=True)
+        if answer is not None and _is_of(state.nodes[node_id], answer, shard.detail)
+    ]
+    choice = choose_replica(shard_id, survivors, dead)
+    if isinstance(choice, str):
+        raise PreconditionFailed(f"shard_id: {choice}", shard_id=shard_id)
+    best, survey = choice.best, choice.best.survey
+    request = operator_pb2.RecoverShardRequest(
+        shard_id=shard_id,
+        epoch=shard.epoch,
+        node_id=best.node_id,
+        replica_id=survey.replica_id,
+        last_index=survey.last_index,
+        seen_term=choice.seen_term,
+        seen_epoch=choice.seen_epoch,
+        dry_run=dry_run,
+    )
+    made = convert.order(await coordinators.order("RecoverShard", request))
+    return Recovery(
+        **dict(made),
+        dry_run=dry_run,
+        shard_id=shard_id,
+        node_id=best.node_id,
+        last_index=survey.last_index,
+        survivors=[
+            Survivor(node_id=one.node_id, last_index=one.survey.last_index, applied_index=one.survey.applied_index)
+            for one in survivors
+        ],
+    )
+
+
+def _is_of(
+    node: coordinator_pb2.NodeRecord, answer: storage_pb2.SurveyResponse, detail: coordinator_pb2.ShardDetail
+) -> bool:
+    """Whether the answer is about a replica of the shard on this node. The address of a lost node may belong to another
+    by now."""
+    number = map_checks.node_number(answer.replica_id)
+    return bool(number) and number == node.detail.node_num and answer.group_id == detail.group_id

@@ -1,0 +1,62 @@
+"""Orders that change tables, for the HTTP routes and the console."""
+
+from __future__ import annotations
+
+import uuid
+
+from flotta_cluster.errors import NotFound, PreconditionFailed
+from flotta_cluster.hashing import DEFAULT_TABLE
+from flotta_cluster.table_records import tables_of
+from flotta_proto.flotta import operator_pb2, tables_pb2
+
+from flotta_admin.cluster import convert
+from flotta_admin.cluster.coordinator import CoordinatorClient
+from flotta_admin.models.operations import Order
+from flotta_admin.models.tables import CreateTableRequest, DroppedTable, TableOptionsRequest
+
+
+async def create_table(coordinators: CoordinatorClient, wanted: CreateTableRequest) -> tables_pb2.CreateTableResponse:
+    """Return once each shard has a leader."""
+    request = tables_pb2.CreateTableRequest(
+        name=wanted.name,
+        num_shards=wanted.num_shards,
+        replication_factor=wanted.replication_factor or 0,
+        token=uuid.uuid4().hex,
+    )
+    return await coordinators.create_table(request, tags=wanted.tags)
+
+
+async def set_table_options(
+    coordinators: CoordinatorClient, name: str, wanted: TableOptionsRequest
+) -> tables_pb2.SetTableOptionsResponse:
+    """Return once the table's nodes apply the options."""
+    request = tables_pb2.SetTableOptionsRequest(
+        name=name, read_only=wanted.read_only, value_bytes_max=wanted.value_bytes_max
+    )
+    return await coordinators.set_table_options(request)
+
+
+async def drop_table(coordinators: CoordinatorClient, name: str, table_id: str = "") -> DroppedTable:
+    """Return once the table accepts no more writes. `table_id`: refuse to drop a newer table with the same name."""
+    if name == DEFAULT_TABLE:
+        raise PreconditionFailed("table: default cannot be dropped, since KvDB's clients need it")
+    found = next((one for one in tables_of(await coordinators.state(all_tables=True)) if one.name == name), None)
+    if found is None:
+        raise NotFound(f"Table not found: {name}")
+    if table_id not in ("", found.table_id):
+        raise PreconditionFailed(f"table: {name} was dropped meanwhile, and another table has its name now")
+    dropped = await coordinators.drop_table(found.table_id)
+    return DroppedTable(name=name, table_id=dropped.table_id, map_version=dropped.map_version)
+
+
+async def set_shard_count(coordinators: CoordinatorClient, name: str, num_shards: int) -> Order:
+    request = operator_pb2.SetShardCountRequest(table=name, num_shards=num_shards)
+    return convert.order(await coordinators.order("SetShardCount", request))
+
+
+async def set_replication_factor(coordinators: CoordinatorClient, name: str, replicas: int) -> Order:
+    if name == DEFAULT_TABLE:  # an order that coordinators of all releases know
+        order = operator_pb2.SetReplicationFactorRequest(replication_factor=replicas)
+        return convert.order(await coordinators.order("SetReplicationFactor", order))
+    request = operator_pb2.SetTableReplicationFactorRequest(table=name, replication_factor=replicas)
+    return convert.order(await coordinators.order("SetTableReplicationFactor", request))

@@ -1,0 +1,263 @@
+"""An archive brings back what each table had at a moment, or says what it lacks."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Callable
+from pathlib import Path
+from random import Random
+
+import pytest
+from flotta_backup.format import files
+from flotta_backup.format.frames import FIRST_LINE
+from flotta_backup.format.manifest import Manifest
+from flotta_backup.format.names import ChangesName, parse
+from flotta_backup.pitr import as_of, newest_rows
+from flotta_backup.pitr.as_of import BackupAsOf
+from flotta_backup.pitr.moments import Moment
+from flotta_backup.pitr.planning import Wanted
+from flotta_backup.stores.store import FolderStore
+from flotta_cluster.errors import PreconditionFailed
+from made_archive import MadeArchive, MadeTable, Rows
+
+T0 = 1_798_104_600_000  # 2026-12-24 09:30:00 UTC
+
+
+def restored(archive: MadeArchive, until_ms: int | None, *tables: MadeTable) -> tuple[dict[str, Rows], str]:
+    """The rows of each table in the backup that is made, and what it says of missing changes."""
+    path = archive.folder.with_name("made")
+    moment = None if until_ms is None else Moment(until_ms)
+    ids = [table.table_id for table in tables or archive.tables]
+    making = BackupAsOf(FolderStore(archive.folder), files.begin(path), Wanted(moment, moment or Moment(T0), ids))
+    try:
+        for _ in making.steps():
+            pass
+        files.complete(path, making.document)
+        manifest = files.read_manifest(path)
+        found = {table.name: rows_of(path, manifest, table.name) for table in manifest.tables}
+        assert len(list(path.iterdir())) == 1 + len(manifest.shards), "nothing else is left in the folder"
+        return found, making.lacking
+    finally:
+        files.remove(path, completed=True)
+
+
+def rows_of(path: Path, manifest: Manifest, name: str) -> Rows:
+    shards = next(table.shards for table in manifest.tables if table.name == name)
+    return {row.key: row for shard in shards for rows in files.read_rows(path, shard) for row in rows}
+
+
+def written_at_random(folder: Path, seed: int) -> tuple[MadeArchive, MadeTable]:
+    """A minute with changes every 50 ms and a round every two seconds, and two full backups."""
+    random, table = Random(seed), MadeTable("orders", "t10009", 2)
+    archive = MadeArchive(folder, [table])
+    for now_ms in range(T0, T0 + 60_000, 50):
+        key = b"%03d" % random.randrange(150)
+        if random.random() < 0.02:
+            table.clear(now_ms, key, random.choice([b"", b"%03d" % random.randrange(150)]))
+        else:
+            table.put(now_ms, key, None if random.random() < 0.2 else b"v" * random.randrange(40))
+        if now_ms % 2_000 == 0:
+            archive.end_round(now_ms)
+        if now_ms - T0 in (4_000, 30_000):
+            archive.end_round(now_ms)
+            archive.save(now_ms, now_ms + 1)
+    archive.end_round(T0 + 60_000)
+    return archive, table
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_every_moment_comes_back(tmp_path: Path, seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Also if memory has room for some changes only, and runs are joined."""
+    monkeypatch.setattr(as_of, "HELD_BYTES_MAX", 4_000)
+    monkeypatch.setattr(newest_rows, "RUNS_MAX", 3)
+    monkeypatch.setattr(newest_rows, "CHUNK_ROWS", 5)
+    archive, table = written_at_random(tmp_path / "archive", seed)
+    for until_ms in (T0 + 4_001, T0 + 4_550, T0 + 17_333, T0 + 30_000, T0 + 30_051, T0 + 59_000):
+        assert restored(archive, until_ms) == ({"orders": table.at(until_ms)}, "")
+    assert restored(archive, None) == ({"orders": table.at(T0 + 99_000)}, "")
+
+
+def archived_minute(folder: Path) -> tuple[MadeArchive, MadeTable, list[Path]]:
+    """A full backup, then a put each second and a round every two. Returns the files of changes, too."""
+    table = MadeTable("orders", "t10009")
+    archive = MadeArchive(folder, [table])
+    table.put(T0 - 5_000, b"first", b"value")
+    archive.end_round(T0 - 2_000)
+    archive.save(T0, T0 + 10)
+    paths = []
+    for second in range(1, 20):
+        table.put(T0 + 1_000 * second, b"%d" % second, b"value")
+        if second % 2 == 0:
+            paths.append(archive.end_round(T0 + 1_000 * second + 500))
+    return archive, table, paths
+
+
+def refusal(archive: MadeArchive, until_ms: int | None) -> str:
+    with pytest.raises(PreconditionFailed) as refused:
+        restored(archive, until_ms)
+    return refused.value.message
+
+
+def test_lost_changes_are_a_gap_until_the_next_full_backup(tmp_path: Path) -> None:
+    archive, table, _ = archived_minute(tmp_path / "archive")
+    since_ms = T0 + 18_500
+    archive.end_round(T0 + 22_000, {"t10009": (since_ms, "node-1 was unreachable")})
+    text = "orders cannot be restored to 2026-12-24 09:30:20 UTC: the archive lacks its changes "
+    assert refusal(archive, T0 + 20_000) == f"{text}since 09:30:18 (node-1 was unreachable)"
+    assert restored(archive, None) == (
+        {"orders": table.at(since_ms)},
+        "; orders lacks changes since 09:30:18 (node-1 was unreachable)",
+    )
+    table.put(T0 + 21_000, b"lost", b"value")
+    table.lose()
+    archive.save(T0 + 24_000, T0 + 24_200)
+    table.put(T0 + 25_000, b"later", b"value")
+    archive.end_round(T0 + 26_000)
+    wanted = f"{text}from 09:30:18 to 09:30:25 (node-1 was unreachable); choose a moment before or after"
+    assert refusal(archive, T0 + 20_000) == wanted
+    for until_ms in (since_ms, T0 + 24_200, T0 + 25_500, None):
+        assert restored(archive, until_ms) == ({"orders": table.at(until_ms or T0 + 99_000)}, "")
+
+
+def test_a_full_backup_that_is_deleted_after_the_order_is_missed_in_words(tmp_path: Path) -> None:
+    archive, _, paths = archived_minute(tmp_path / "archive")
+    [full] = archive.folder.glob("full-*")
+    shutil.rmtree(full)
+    archive.save(T0 + 20_000, T0 + 20_010)
+    until = "2026-12-24 09:30:05 UTC"
+    first = "its first full backup is of 09:30:21; choose that moment or a later one"
+    assert refusal(archive, T0 + 5_000) == f"orders cannot be restored to {until}: {first}"
+    for path in (*paths, *archive.folder.glob("*.log")):
+        path.unlink(missing_ok=True)
+    gone = f"has nothing from before {until} any more; choose a later moment"
+    assert refusal(archive, T0 + 5_000) == f"the archive in {archive.folder} {gone}"
+
+
+def test_a_shard_that_was_behind_for_a_while_lacks_nothing(tmp_path: Path) -> None:
+    """Its changes come in a later file; also a moment when it was behind can be restored."""
+    archive, table, _ = archived_minute(tmp_path / "archive")
+    archive.end_round(T0 + 30_000, {"t10009": (T0 + 18_500, "node-1 was unreachable")})
+    table.put(T0 + 31_000, b"later", b"value")
+    archive.end_round(T0 + 40_000)
+    archive.save(T0 + 41_000, T0 + 41_100)
+    for until_ms in (T0 + 19_500, T0 + 35_000):
+        assert restored(archive, until_ms) == ({"orders": table.at(until_ms)}, "")
+
+
+def cut_off(path: Path) -> None:
+    path.write_bytes(path.read_bytes()[:200])
+
+
+def flip(path: Path) -> None:
+    content = bytearray(path.read_bytes())
+    content[200] ^= 1
+    path.write_bytes(content)
+
+
+def make_foreign(path: Path) -> None:
+    path.write_bytes(b"notes of somebody else")
+
+
+@pytest.mark.parametrize(
+    ("harm", "why"),
+    [
+        (cut_off, "it ends too early"),
+        (flip, "a block does not match its checksum"),
+        (make_foreign, "it does not begin like a file of an archive"),
+        (Path.unlink, None),
+    ],
+)
+def test_a_harmed_file_is_a_gap(tmp_path: Path, harm: Callable[[Path], object], why: str | None) -> None:
+    archive, table, paths = archived_minute(tmp_path / "archive")
+    assert restored(archive, T0 + 11_000) == ({"orders": table.at(T0 + 11_000)}, "")
+    harm(paths[3])  # with the changes of the seconds 7 and 8
+    said = refusal(archive, T0 + 11_000)
+    assert "orders cannot be restored to 2026-12-24 09:30:11 UTC: the archive lacks its changes since 09:30:0" in said
+    assert why is None or f"({paths[3].name} is damaged: {why})" in said
+    assert restored(archive, T0 + 5_500) == ({"orders": table.at(T0 + 5_500)}, "")
+    archive.save(T0 + 30_000, T0 + 30_100)
+    table.put(T0 + 31_000, b"later", b"value")
+    archive.end_round(T0 + 32_000)
+    assert restored(archive, T0 + 31_500) == ({"orders": table.at(T0 + 31_500)}, "")
+
+
+def test_two_archivers_and_joined_files_do_no_harm(tmp_path: Path) -> None:
+    """Each change is there twice or three times, and each archiver lacks some."""
+    archive, table, paths = archived_minute(tmp_path / "archive")
+    for first in (0, 2, 5):  # joined, and the parts are not deleted yet
+        parts = paths[first : first + 4]
+        content = b"".join(part.read_bytes().removeprefix(FIRST_LINE) for part in parts)
+        names = [parse(part.name) for part in parts]
+        begin, end = names[0], names[-1]
+        assert isinstance(begin, ChangesName) and isinstance(end, ChangesName)
+        joined = archive.folder / str(ChangesName(begin.from_ms, end.upto_ms, "77aa"))
+        joined.write_bytes(FIRST_LINE + content)
+    paths[1].unlink()
+    paths[6].unlink()
+    for until_ms in (T0 + 3_500, T0 + 4_500, T0 + 9_000, T0 + 14_001, None):
+        assert restored(archive, until_ms) == ({"orders": table.at(until_ms or T0 + 18_500)}, "")
+
+
+def test_only_the_asked_tables_are_needed(tmp_path: Path) -> None:
+    archive, table, _ = archived_minute(tmp_path / "archive")
+    young = MadeTable("young", "t10011", 2)
+    archive.tables.append(young)
+    archive.end_round(T0 + 20_000)
+    archive.end_round(T0 + 21_500)
+    text = "young cannot be restored to 2026-12-24 09:30:21 UTC: the archive has no full backup of it yet"
+    assert refusal(archive, T0 + 21_000) == f"{text}; you can restore orders"
+    archive.save(T0 + 22_000, T0 + 22_500, [young])
+    archive.end_round(T0 + 23_000)
+    assert restored(archive, T0 + 21_000, table) == ({"orders": table.at(T0 + 21_000)}, "")
+    assert restored(archive, T0 + 22_600, young, table) == ({"orders": table.at(T0 + 22_600), "young": {}}, "")
+
+
+def test_a_damaged_full_backup_fails_the_restore(tmp_path: Path) -> None:
+    archive, _, _ = archived_minute(tmp_path / "archive")
+    [rows] = archive.folder.glob("full-*/*.rows")
+    flip_last = bytearray(rows.read_bytes())
+    flip_last[-1] ^= 1
+    rows.write_bytes(flip_last)
+    assert "t10009-00000.rows: it does not match its checksum" in refusal(archive, T0 + 3_000)
+    manifest = rows.with_name("manifest.json")
+    manifest.write_bytes(b"{}")
+    assert "has no complete full backup; full-" in refusal(archive, T0 + 3_000)
+
+
+def test_a_disk_that_is_too_small_is_not_filled_up(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    archive, _, _ = archived_minute(tmp_path / "archive")
+    monkeypatch.setattr(as_of, "disk_usage", lambda _: (1 << 30, 1 << 30, 10))
+    assert f"{tmp_path} has 0 MiB left" in refusal(archive, T0 + 3_000)
+
+
+def test_backups_of_two_clusters_are_told_apart(tmp_path: Path) -> None:
+    archive, table, _ = archived_minute(tmp_path / "archive")
+    MadeArchive(archive.folder, [table], run="77aa", cluster_id="other").save(T0 + 3_000, T0 + 4_000)
+    assert "has backups of two clusters: " in refusal(archive, T0 + 3_000)
+
+
+def test_the_last_changes_of_a_dropped_table_may_be_missing(tmp_path: Path) -> None:
+    archive, table, _ = archived_minute(tmp_path / "archive")
+    archive.tables = [MadeTable("other", "t10011")]
+    archive.end_round(T0 + 20_000)
+    archive.tables.append(table)
+    assert restored(archive, T0 + 18_500, table) == ({"orders": table.at(T0 + 18_500)}, "")
+    said = refusal(archive, T0 + 19_500)
+    text = "the archive has its changes only up to 09:30:18, and it was dropped soon after; choose that moment or an "
+    assert said == f"orders cannot be restored to 2026-12-24 09:30:19.500 UTC: {text}earlier one"
+
+
+def test_one_damaged_file_may_be_a_gap_for_several_shards(tmp_path: Path) -> None:
+    """One of them is in a later full backup already."""
+    table = MadeTable("orders", "t10009", 2)
+    archive = MadeArchive(tmp_path / "archive", [table])
+    archive.save(T0, T0 + 10)
+    for n in range(20):
+        table.put(T0 + 1_000 + n, b"%d" % n, b"value")
+    flip(archive.end_round(T0 + 2_000))
+    archive.end_round(T0 + 4_000)
+    assert "lacks its changes since 09:30:01 (changes-20261224T093001" in refusal(archive, T0 + 3_000)
+    archive.save(T0 + 5_000, T0 + 5_010)
+    archive.end_round(T0 + 6_000)
+    assert restored(archive, T0 + 3_000) == ({"orders": table.at(T0 + 3_000)}, "")
+    assert "lacks its changes from 09:30:0" in refusal(archive, T0 + 1_010)

@@ -1,0 +1,117 @@
+"""A table can be restored from the end of its first full backup, even if no round has listed it by then."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+from flotta_admin.backups.archiver.chains import Chains, Root, ShardKey
+from flotta_admin.backups.archiver.change_log import ChangeLog
+from flotta_admin.backups.archiver.report import ArchiveReport
+from flotta_admin.cluster import convert
+from flotta_backup.pitr.plan import NotYet
+from flotta_backup.stores.store import FolderStore
+from made_archive import MadeArchive, MadeTable
+from test_archive_as_of import T0, restored
+from test_archive_orders import chosen
+
+
+def create(archive: MadeArchive, name: str, table_id: str, now_ms: int) -> MadeTable:
+    """A new table with one row. Its full backup ends 200 ms later."""
+    table = MadeTable(name, table_id)
+    archive.tables.append(table)
+    archive.map_version += 1
+    table.put(now_ms, b"first", b"value")
+    archive.save(now_ms + 100, now_ms + 200, [table])
+    return table
+
+
+def drop(archive: MadeArchive, table: MadeTable) -> None:
+    archive.tables.remove(table)
+    archive.map_version += 1
+
+
+def table_ids(archive: MadeArchive, until_ms: int | None) -> list[str]:
+    return [table.table_id for table in chosen(archive, until_ms).manifest.tables]
+
+
+@pytest.fixture
+def archive(tmp_path: Path) -> MadeArchive:
+    """`users` is listed by the round at T0 + 1 s."""
+    archive = MadeArchive(tmp_path / "archive", [])
+    create(archive, "users", "t1", T0)
+    archive.end_round(T0 + 1_000)
+    return archive
+
+
+@pytest.mark.parametrize("has_empty_list", [True, False])
+def test_a_new_archive_restores_the_times_before_it_first_lists_tables(tmp_path: Path, has_empty_list: bool) -> None:
+    archive = MadeArchive(tmp_path / "archive", [])
+    if has_empty_list:
+        archive.end_round(T0 - 100)
+    users, orders = create(archive, "users", "t1", T0), create(archive, "orders", "t2", T0 + 1_100)
+    orders.put(T0 + 1_400, b"before", b"value")
+    orders.put(T0 + 1_600, b"after", b"value")
+    archive.end_round(T0 + 1_700, lag_ms=2_000)
+    assert table_ids(archive, T0 + 200) == ["t1"]
+    until_ms = T0 + 1_500
+    assert table_ids(archive, until_ms) == ["t1", "t2"]
+    assert restored(archive, until_ms) == ({"users": users.at(until_ms), "orders": orders.at(until_ms)}, "")
+
+
+def test_a_restore_waits_for_the_first_round_of_a_new_table(archive: MadeArchive) -> None:
+    orders = create(archive, "orders", "t2", T0 + 1_100)
+    assert table_ids(archive, None) == ["t1", "t2"]
+    with pytest.raises(NotYet):
+        restored(archive, T0 + 1_500, orders)
+    archive.end_round(T0 + 3_000)
+    assert restored(archive, T0 + 1_500, orders) == ({"orders": orders.at(T0 + 1_500)}, "")
+
+
+def test_a_new_table_replaces_the_dropped_table_of_its_name(archive: MadeArchive) -> None:
+    drop(archive, archive.tables[0])
+    create(archive, "users", "t2", T0 + 1_100)
+    archive.end_round(T0 + 3_000)
+    assert (table_ids(archive, T0 + 1_050), table_ids(archive, T0 + 1_500)) == (["t1"], ["t2"])
+
+
+def test_a_table_that_no_round_listed_stays_dropped_after_files_are_joined(archive: MadeArchive) -> None:
+    """A joined file keeps only the first of equal lists, which is older than the table's full backup."""
+    drop(archive, create(archive, "scratch", "t2", T0 + 1_100))
+    archive.end_round(T0 + 3_000)
+    archive.end_round(T0 + 5_000)
+    assert table_ids(archive, T0 + 4_000) == table_ids(archive, None) == ["t1"]
+    ChangeLog(FolderStore(archive.folder), archive.run).join(T0 + 5_000)
+    assert len(list(archive.folder.glob("*.log"))) == 1
+    assert table_ids(archive, T0 + 4_000) == table_ids(archive, None) == ["t1"]
+
+
+def test_a_full_backup_dated_by_a_wrong_clock_does_not_revive_a_dropped_table(archive: MadeArchive) -> None:
+    drop(archive, create(archive, "scratch", "t2", T0 + 600_000))
+    archive.end_round(T0 + 3_000)
+    assert table_ids(archive, None) == ["t1"]
+
+
+def test_a_new_table_is_waiting_until_the_newest_time_is_after_its_first_full_backup() -> None:
+    chains, key = Chains(), ShardKey("t1", 0, 1)
+
+    def waiting(until_ms: int) -> list[str]:
+        return convert.archive(ArchiveReport("archive", until_ms=until_ms), chains, 1_000, 0).waiting
+
+    chains.tables_are({"t1": ("users", [key])}, 0)
+    chains.begin(key, 10, 100)
+    assert waiting(150) == ["users"]
+    chains.take_root("t1", Root("full-1", 100, 200), {key: 10})
+    assert (waiting(150), waiting(201)) == (["users"], [])
+    chains.take_root("t1", Root("full-2", 800, 900), {key: 20})
+    assert waiting(850) == []
+
+
+@pytest.mark.parametrize("lose", [Path.unlink, lambda log: log.write_bytes(b"garbage")], ids=["missing", "corrupt"])
+def test_without_lists_of_tables_older_full_backups_do_not_revive_a_dropped_table(archive: MadeArchive, lose) -> None:
+    drop(archive, create(archive, "secrets", "t2", T0 + 1_100))
+    archive.end_round(T0 + 3_000)
+    archive.save(T0 + 3_600_000, T0 + 3_600_200)
+    for log in archive.folder.glob("*.log"):
+        lose(log)
+    assert table_ids(archive, None) == ["t1"]

@@ -1,0 +1,159 @@
+"""Orders to restore from an archive: moments, tables, and the backup that is made for them."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+from flotta_backup.format import files
+from flotta_backup.pitr.choice import ChosenBackup, choose_backup, made_backups
+from flotta_backup.pitr.moments import Moment, parse_moment
+from flotta_backup.restore_plan import RestoreOrder
+from flotta_cluster.errors import AlreadyExists, InvalidArgument, NotFound, PreconditionFailed, ServiceError
+from flotta_proto.kvdb.coordinator_pb2 import ClusterState, TableRecord
+from made_archive import MadeArchive, MadeTable
+
+T0 = 1_798_104_600_000  # 2026-12-24 09:30:00 UTC
+NOW = T0 + 3_600_000
+
+
+@pytest.fixture
+def archive(tmp_path: Path) -> MadeArchive:
+    """`orders` was called `sales` for the first 10 s. `old` was dropped after 20 s, and replaced by another table."""
+    orders, old, new = MadeTable("sales", "t10009"), MadeTable("old", "t10010"), MadeTable("old", "t10012")
+    made = MadeArchive(tmp_path / "archive", [orders, old])
+    for table in made.tables:
+        table.put(T0 - 5_000, b"key", b"value")
+        table.waiting = [[]]
+        table.saved = list(table.revisions)
+    made.save(T0, T0 + 100)
+    made.end_round(T0 + 2_000)
+    orders.name = "orders"
+    made.end_round(T0 + 10_000)
+    made.tables = [orders, new]
+    made.end_round(T0 + 20_000)
+    made.end_round(T0 + 30_000)
+    return made
+
+
+HERE = ClusterState(
+    cluster_id="c",
+    tables=[
+        TableRecord(table_id="t10009", name="orders", num_shards=1, replication_factor=1),
+        TableRecord(table_id="t10012", name="old", num_shards=1, replication_factor=1),
+    ],
+)
+
+
+def chosen(
+    archive: MadeArchive,
+    until_ms: int | None,
+    *tables: str,
+    names: dict[str, str] | None = None,
+    unfinished: dict[str, list[str]] | None = None,
+) -> ChosenBackup:
+    ordered = RestoreOrder(tables or None, names or {})
+    until = None if until_ms is None else Moment(until_ms)
+    return choose_backup(archive.folder, ordered, until, HERE, unfinished or {}, NOW)
+
+
+def test_tables_have_the_names_of_that_moment(archive: MadeArchive) -> None:
+    then = chosen(archive, T0 + 5_000)
+    assert [(table.name, table.table_id) for table in then.manifest.tables] == [("sales", "t10009"), ("old", "t10010")]
+    assert then.path.name == "archive-20261224T093005Z"
+    later = chosen(archive, T0 + 25_500, "old")
+    assert (later.wanted is not None and later.wanted.tables) == ["t10012"], "the one that has taken its place"
+    assert later.path.name == "archive-20261224T093025500Z-t10012"
+    assert chosen(archive, None).path.name == "archive-20261224T093030Z"
+
+
+@pytest.mark.parametrize(
+    ("until_ms", "tables", "kind", "words"),
+    [
+        (NOW + 1, (), InvalidArgument, "until: 2026-12-24 10:30:00.001 UTC is in the future"),
+        (T0 - 86_400_000, (), PreconditionFailed, "nothing from before 2026-12-24 09:30:00; choose a later moment"),
+        (T0 + 61_000, (), PreconditionFailed, "until: the archive reaches only to 09:30:30 so far; choose an earlier"),
+        (T0 + 5_000, ("orders",), NotFound, "no table 'orders' at 2026-12-24 09:30:05 UTC: it was called sales then"),
+        (T0 + 5_000, ("x",), NotFound, "no table 'x' at 2026-12-24 09:30:05 UTC; there were sales, old"),
+    ],
+)
+def test_an_impossible_order_is_refused_in_a_sentence(
+    archive: MadeArchive, until_ms: int, tables: tuple[str, ...], kind: type[ServiceError], words: str
+) -> None:
+    before = sorted(archive.folder.parent.rglob("*"))
+    with pytest.raises(kind) as refused:
+        chosen(archive, until_ms, *tables)
+    assert words in refused.value.message
+    assert sorted(archive.folder.parent.rglob("*")) == before
+
+
+def test_an_ordinary_backup_has_no_other_moment(archive: MadeArchive) -> None:
+    [full] = archive.folder.glob("full-*")
+    order = RestoreOrder()
+    assert choose_backup(full, order, None, HERE, {}, NOW).wanted is None
+    with pytest.raises(InvalidArgument, match="is the backup of one moment, and no archive; leave it out"):
+        choose_backup(full, order, Moment(T0), HERE, {}, NOW)
+    with pytest.raises(NotFound, match="there is no complete backup in"):
+        choose_backup(archive.folder.with_name("none"), order, Moment(T0), HERE, {}, NOW)
+
+
+def test_an_interrupted_restore_goes_on_with_its_backup(archive: MadeArchive) -> None:
+    [full] = archive.folder.glob("full-*")
+    made = archive.folder.with_name("archive-20261224T093005Z")
+    full.rename(made)
+    (made / files.MADE_FILE).touch()
+    MadeArchive(archive.folder, archive.tables).save(T0, T0 + 100)
+    unfinished = {made.name: ["orders-before", "old"]}
+    for begun in (
+        chosen(archive, T0 + 5_000),
+        chosen(archive, None, unfinished=unfinished),
+        chosen(archive, None, "sales", names={"sales": "orders-before"}, unfinished=unfinished),
+        choose_backup(made, RestoreOrder(), None, HERE, {}, NOW),
+    ):
+        assert (begun.path, begun.wanted, begun.is_made) == (made, None, True)
+        assert begun.manifest == files.read_manifest(made)
+    assert chosen(archive, None, "old", names={"old": "another"}, unfinished=unfinished).path != made
+    others = [made, made.with_name("monday"), made.with_name("other-20261224T093005Z")]
+    assert made_backups(archive.folder, others) == made_backups(made, others) == [made]
+    assert made_backups(archive.folder.with_name("monday"), others) == []
+
+
+def test_a_backup_of_an_operator_is_never_taken_for_one_that_a_restore_has_made(archive: MadeArchive) -> None:
+    """A restore deletes what it has made."""
+    [full] = archive.folder.glob("full-*")
+    named = archive.folder.with_name("archive-20261224T093005Z")
+    full.rename(named)
+    MadeArchive(archive.folder, archive.tables).save(T0, T0 + 100)
+    assert not choose_backup(named, RestoreOrder(), None, HERE, {}, NOW).is_made
+    assert made_backups(named, [named]) == made_backups(archive.folder, [named]) == []
+    with pytest.raises(AlreadyExists, match="is in the way: the restore makes a backup of that name; rename it"):
+        chosen(archive, T0 + 5_000)
+
+
+@pytest.mark.parametrize(
+    ("text", "shown"),
+    [
+        ("2026-12-24T09:30:00Z", "2026-12-24 09:30:00 UTC"),
+        ("2026-12-24T10:30:00.250+01:00", "2026-12-24 10:30:00.250 UTC+01:00"),
+        ("2026-12-24 09:30Z", "2026-12-24 09:30:00 UTC"),
+    ],
+)
+def test_a_moment_is_shown_in_the_zone_in_which_it_was_given(text: str, shown: str) -> None:
+    moment = parse_moment(text)
+    assert (str(moment), moment.ms - moment.ms % 1000) == (shown, T0)
+
+
+@pytest.mark.parametrize(
+    ("text", "words"),
+    [
+        ("2026-12-24T09:30:00", "lacks its time zone: add Z"),
+        ("yesterday", "is not a time such as"),
+        ("", "is not a time such as"),
+        ("2026-02-30T00:00Z", "is not a time such as"),
+        ("0001-01-01T00:00:00+23:59", "is not between the years 1970 and 9000"),
+        ("9999-12-31T23:59:59-23:59", "is not between the years 1970 and 9000"),
+    ],
+)
+def test_an_unreadable_moment_is_refused(text: str, words: str, archive: MadeArchive) -> None:
+    with pytest.raises(InvalidArgument, match=words):
+        choose_backup(archive.folder, RestoreOrder(), parse_moment(text), HERE, {}, NOW)

@@ -1,0 +1,47 @@
+"""`flotta check ARCHIVE` while an archiver works there."""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+
+import pytest
+from flotta_admin.backups.archiver.change_log import ChangeLog
+from flotta_backup.stores.store import FolderStore
+from flotta_backup.verify_archive import StoredArchive
+from made_archive import MadeArchive, MadeTable
+
+NOW = 1_798_104_600_000
+
+
+@pytest.fixture
+def archive(tmp_path: Path) -> MadeArchive:
+    """Two full backups, and five rounds after each."""
+    table = MadeTable("orders", "t10009")
+    made = MadeArchive(tmp_path / "archive", [table])
+    for second in range(10):
+        if second % 5 == 0:
+            made.save(NOW + 1_000 * second, NOW + 1_000 * second + 1)
+        table.put(NOW + 1_000 * second + 500, b"key", b"value")
+        made.end_round(NOW + 1_000 * second + 900)
+    return made
+
+
+def test_changes_that_are_joined_meanwhile_are_read(archive: MadeArchive) -> None:
+    checked = StoredArchive(FolderStore(archive.folder))
+    files = checked.look_through()
+    found = [next(files) for _ in range(4)]  # two full backups and two rounds
+    ChangeLog(FolderStore(archive.folder), archive.run).join(NOW + 10_000)
+    found += files
+    assert [one.rows for one in found] == [0, 1, 1, 1, 10]
+    assert [one.wrong for one in found if one.wrong] == checked.missing() == checked.strangers() == []
+
+
+def test_what_is_deleted_meanwhile_as_too_old_is_not_missed(archive: MadeArchive) -> None:
+    checked = StoredArchive(FolderStore(archive.folder))
+    shutil.rmtree(min(archive.folder.glob("full-*")))
+    for path in sorted(archive.folder.glob("*.log"))[:4]:
+        path.unlink()
+    found = list(checked.look_through())
+    assert [one.rows for one in found] == [1] * 7
+    assert [one.wrong for one in found if one.wrong] == checked.missing() == checked.strangers() == []
