@@ -7,9 +7,9 @@ from collections import defaultdict
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from flotta_admin.backups.archiver.chains import ShardKey
 from flotta_backup.format.files import read_manifest, read_rows
 from flotta_backup.format.frames import FrameReader
+from flotta_backup.format.names import ShardKey
 from flotta_proto.flotta.archive_pb2 import Behind, Block, ShardBlock
 from flotta_proto.flotta.storage_pb2 import ShardChanges
 from flotta_proto.flotta.watch_pb2 import Change

@@ -17,7 +17,7 @@ import shared_validators  # noqa: F401 - for the applications that must be built
 from fastapi import FastAPI
 from flotta_admin import service
 from flotta_admin.api.app import make_app
-from flotta_admin.api.routes import Context
+from flotta_admin.context import Context
 from flotta_admin.operations.sign_in_codes import SignInCodes
 from flotta_admin.settings import AdminSettings
 

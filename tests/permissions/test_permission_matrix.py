@@ -9,7 +9,7 @@ from collections.abc import Collection
 from pathlib import Path
 
 import pytest
-from flotta_admin import console
+from flotta_admin import console_paths
 from flotta_runtime.http import STATUS_PATHS
 from matrix_calls import DENIED, FAILED, OK, Outcome, Send, ways_to
 from matrix_cluster import CALLERS, MatrixCluster, matrix_cluster
@@ -51,7 +51,8 @@ def discover(cluster: MatrixCluster, counts: Counter[str]) -> set[tuple[str, str
     assert cluster.registered.methods.keys() == called | set(cluster.gateways[1].other_ports), "every port is called"
     api, pages = cluster.registered.apps
     routes = {
-        ("admin service", route) for route in routes_of(api, mounts=(console.PATH,)) | routes_of(pages, console.PATH)
+        ("admin service", route)
+        for route in routes_of(api, mounts=(console_paths.PATH,)) | routes_of(pages, console_paths.PATH)
     }
     routes |= {("probe port", f"GET {path}") for path in STATUS_PATHS}
     counts["HTTP routes"] = len(routes)

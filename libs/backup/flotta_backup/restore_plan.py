@@ -9,7 +9,7 @@ from typing import Final
 from flotta_cluster.errors import InvalidArgument, NotFound, PreconditionFailed
 from flotta_cluster.hashing import DEFAULT_TABLE, has_tags
 from flotta_cluster.namespaces import any_table_name_fault, is_of_namespace
-from flotta_cluster.table_records import first_names
+from flotta_cluster.wording import name_some
 
 from flotta_backup.format.manifest import Manifest, SavedTable
 from flotta_backup.format.saved_rights import saved_grants
@@ -20,7 +20,7 @@ OPTIONS: Final[Mapping[str, type]] = {"read_only": bool, "value_bytes_max": int,
 @dataclass(frozen=True, slots=True)
 class RestoreOrder:
     """An operator's order. `tables` None: all tables of the backup; without `names`, only those that an interrupted
-    restore has left unfinished, if there are any (`unfinished.py`). A number 0: as in the backup, or as an unfinished
+    restore has left unfinished, if there are any. A number 0: as in the backup, or as an unfinished
     table has it."""
 
     tables: Sequence[str] | None = None
@@ -50,7 +50,7 @@ def targets(manifest: Manifest, ordered: RestoreOrder) -> list[Target]:
     chosen = list(there) if ordered.tables is None else list(dict.fromkeys(ordered.tables))
     for name in chosen:
         if name not in there:
-            raise NotFound(f"tables: the backup has no table {name!r:.100}; it has {first_names(list(there))}")
+            raise NotFound(f"tables: the backup has no table {name!r:.100}; it has {name_some(list(there))}")
         for option, value in there[name].options.items():
             if type(value) is not OPTIONS.get(option):
                 text = f"tables: {name} has the option {option}, which this release does not know"

@@ -3,20 +3,13 @@ read."""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
-from typing import Any
+from collections.abc import Collection
 
-from flotta_backup.format.saved_rights import rights_of
-from flotta_proto.flotta.access_pb2 import AccessState
 from flotta_proto.kvdb import coordinator_pb2 as pb
 
 from flotta_cluster.errors import NotFound, PreconditionFailed
 from flotta_cluster.hashing import DEFAULT_TABLE, table_of
 from flotta_cluster.namespaces import is_restore_table
-from flotta_cluster.table_options import is_read_only
-
-NAMES_SHOWN = 5
-RULED = ("read_only", "value_bytes_max")
 
 
 def tables_of(state: pb.ClusterState) -> list[pb.TableRecord]:
@@ -63,16 +56,6 @@ def table_or_mirror(state: pb.ClusterState, name: str) -> pb.TableRecord:
     raise NotFound(f"name: there is no table {name!r:.100}")
 
 
-def options_of(table: pb.TableRecord, access: AccessState) -> dict[str, Any]:
-    """The options of a table for its backup: those in `RULED`, and its rights unless everybody may do everything
-    without limits. A mirror is saved as an ordinary table."""
-    ruled = {field.name: value for field, value in table.options.ListFields() if field.name in RULED}
-    if not is_read_only(table.options):
-        ruled.pop("read_only", None)
-    rights = rights_of(access, table.table_id)
-    return {**ruled, **({"rights": rights} if rights else {})}
-
-
 def shards_of(state: pb.ClusterState, table_id: str) -> list[pb.ShardRecord]:
     """The shards of a table, by index."""
     found = (shard for shard_id, shard in state.shards.items() if table_of(shard_id) == table_id)
@@ -83,9 +66,3 @@ def is_dropping(state: pb.ClusterState, shard_id: str) -> bool:
     """Whether the table of this shard is being dropped."""
     table_id = table_of(shard_id)
     return any(one.dropping and one.table_id == table_id for one in state.tables)
-
-
-def first_names(names: Sequence[str]) -> str:
-    """The first names and the number of the others, for a sentence."""
-    more = len(names) - NAMES_SHOWN
-    return ", ".join(names[:NAMES_SHOWN]) + (f" and {more} more" if more > 0 else "")

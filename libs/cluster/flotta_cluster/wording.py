@@ -26,3 +26,9 @@ def duration(ms: float) -> str:
     if seconds < 7200:
         return f"{seconds // 60} min"
     return f"{seconds // 3600} h" if seconds < 48 * 3600 else count(seconds // 86_400, "day")
+
+
+def sentence(text: str) -> str:
+    """A finding as a whole sentence. A name keeps its first letter."""
+    first = text.partition(" ")[0]
+    return f"{text[:1].upper()}{text[1:]}." if first.isalpha() else f"{text}."

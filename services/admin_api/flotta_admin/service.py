@@ -29,10 +29,9 @@ from flotta_runtime.security.credentials import Credentials
 from flotta_runtime.security.signed_tokens import SignedTokens
 from flotta_runtime.security.tls_watch import follow_files
 
-from flotta_admin import console
+from flotta_admin import console_paths
 from flotta_admin.api.app import make_app
 from flotta_admin.api.guard import Guard
-from flotta_admin.api.routes import Context
 from flotta_admin.backups.archiver.archiver import Archiver
 from flotta_admin.backups.backup_folder import BackupFolder
 from flotta_admin.backups.copier import Copier
@@ -45,6 +44,7 @@ from flotta_admin.cluster.presence import AdminPresence
 from flotta_admin.cluster.probe import NodeOrders, NodeProbe
 from flotta_admin.cluster.status import StatusReader
 from flotta_admin.console.on_demand import ConsoleOnDemand
+from flotta_admin.context import Context
 from flotta_admin.operations.compactions import Compactions
 from flotta_admin.operations.coordinator_recovery import CoordinatorOrders
 from flotta_admin.operations.seals import Seals
@@ -130,7 +130,7 @@ class AdminService:
         self._codes = SignInCodes(seals, self._coordinators, SYSTEM_CLOCK)
         app = make_app(context, self._codes)
         self._console = ConsoleOnDemand(context, callers, seals, self._codes)
-        app.mount(console.PATH, self._console)
+        app.mount(console_paths.PATH, self._console)
         guard = Guard(app, callers, settings.networks(), self.metrics, SYSTEM_CLOCK, rates)
         answered, failed = Rate(), Rate()
         self._figures.watch(
@@ -173,7 +173,7 @@ class AdminService:
 
     def sign_in_path(self) -> str:
         """A page of the console that signs in whoever opens it first, within a minute. Relative to the address."""
-        return console.sign_in_path(self._codes.issue_locally())
+        return console_paths.sign_in_path(self._codes.issue_locally())
 
     async def stop(self) -> None:
         await self._http.stop()

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import pytest
-from flotta_admin.backups.archiver.chains import Chains, Gap, LostShard, Root, ShardKey
+from flotta_admin.backups.archiver.chains import Chains, Gap, LostShard, Root
 from flotta_admin.backups.archiver.follower import Follower
 from flotta_admin.backups.archiver.state import decode, encode, replay
+from flotta_backup.format.names import ShardKey
 from flotta_proto.flotta.archive_pb2 import Behind, Block, Round, ShardBlock
 
 ONE, TWO = ShardKey("t1", 0, 2), ShardKey("t1", 1, 2)

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import pytest
-from flotta_admin.backups.archiver.chains import Chains, ShardKey
+from flotta_admin.backups.archiver.chains import Chains
 from flotta_admin.backups.archiver.follower import ANSWER_BYTES_MAX, BEHIND_MS, EVERY_MS, SLACK_MS, Follower
+from flotta_backup.format.names import ShardKey
 from flotta_proto.flotta.archive_pb2 import ShardBlock
 from flotta_proto.flotta.storage_pb2 import Operation, Reply, ShardChanges
 from flotta_proto.flotta.watch_pb2 import Change, Row

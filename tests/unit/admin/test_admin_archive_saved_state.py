@@ -5,9 +5,9 @@ from __future__ import annotations
 from pathlib import Path
 
 from flotta_admin.backups.archiver import saved_state
-from flotta_admin.backups.archiver.chains import Chains, ShardKey
+from flotta_admin.backups.archiver.chains import Chains
 from flotta_admin.backups.archiver.state import encode
-from flotta_backup.format.names import StateName
+from flotta_backup.format.names import ShardKey, StateName
 from flotta_backup.stores.store import FolderStore
 from made_archive import MadeArchive, MadeTable
 

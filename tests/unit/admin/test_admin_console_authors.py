@@ -6,13 +6,13 @@ from typing import Any, cast
 
 import httpx
 from fastapi import FastAPI
-from flotta_admin.api.routes import Context
 from flotta_admin.callers import Callers
 from flotta_admin.console import sign_in
 from flotta_admin.console.answers import AnswerCache
 from flotta_admin.console.pages import Pages
 from flotta_admin.console.parts import Acts, Parts, SignInNeeded
 from flotta_admin.console.sessions import Sessions
+from flotta_admin.context import Context
 from flotta_admin.operations.seals import Seals
 from flotta_admin.operations.sign_in_codes import SignInCodes
 from flotta_runtime.clock import SYSTEM_CLOCK

@@ -136,7 +136,7 @@ async def test_backups_are_judged_by_the_last_known_map(context: mock.MagicMock)
     context.archiver = None
     context.backups.found = mock.AsyncMock(return_value=BackupList([], 0))
     context.known_map.look = mock.AsyncMock(return_value=KnownMap(CountedMap(MAP), 1, "nobody leads"))
-    found = await look_at_backups(context)
+    found = await look_at_backups(context.backups, context.archiver, context.known_map, context.clock.wall_ms())
     assert found.judged.state == "bad"
     assert found.problem == "It is not known whether there are new tables without a backup: nobody leads"
     context.coordinators.state.assert_not_called()

@@ -5,10 +5,11 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from flotta_admin.backups.archiver.chains import Chains, Root, ShardKey
+from flotta_admin.backups import backup_json
+from flotta_admin.backups.archiver.chains import Chains, Root
 from flotta_admin.backups.archiver.change_log import ChangeLog
 from flotta_admin.backups.archiver.report import ArchiveReport
-from flotta_admin.cluster import convert
+from flotta_backup.format.names import ShardKey
 from flotta_backup.pitr.plan import NotYet
 from flotta_backup.stores.store import FolderStore
 from made_archive import MadeArchive, MadeTable
@@ -96,7 +97,7 @@ def test_a_new_table_is_waiting_until_the_newest_time_is_after_its_first_full_ba
     chains, key = Chains(), ShardKey("t1", 0, 1)
 
     def waiting(until_ms: int) -> list[str]:
-        return convert.archive(ArchiveReport("archive", until_ms=until_ms), chains, 1_000, 0).waiting
+        return backup_json.archive(ArchiveReport("archive", until_ms=until_ms), chains, 1_000, 0).waiting
 
     chains.tables_are({"t1": ("users", [key])}, 0)
     chains.begin(key, 10, 100)

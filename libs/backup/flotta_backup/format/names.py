@@ -13,7 +13,9 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
-from typing import Final
+from typing import Final, NamedTuple
+
+from flotta_cluster.hashing import shard_name
 
 from flotta_backup.format.manifest import MANIFEST_FILE
 
@@ -80,3 +82,15 @@ def _text(time_ms: int) -> str:
 def _ms(text: str) -> int:
     moment = datetime.strptime(text[:15], "%Y%m%dT%H%M%S").replace(tzinfo=UTC)
     return int((moment - _EPOCH) / timedelta(seconds=1)) * 1000 + int(text[15:-1] or 0)
+
+
+class ShardKey(NamedTuple):
+    """A shard with other keys is another shard here."""
+
+    table_id: str
+    shard_index: int
+    shard_count: int
+
+    @property
+    def shard_id(self) -> str:
+        return shard_name(self.table_id, self.shard_index)

@@ -11,9 +11,12 @@ from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
 from flotta_cluster.rights import ANONYMOUS, Right
+from flotta_cluster.table_options import is_read_only
 from flotta_proto.flotta import access_pb2 as access
 from flotta_proto.flotta import operator_pb2 as pb
+from flotta_proto.kvdb.coordinator_pb2 import TableRecord
 
+RULED: Final = ("read_only", "value_bytes_max")
 LIMITS: Final = ("rate", "bytes", "keys")
 LIMIT_MAX: Final = 1 << 50
 
@@ -57,3 +60,13 @@ def saved_grants(rights: Rights) -> Iterable[pb.SavedGrant]:
 
 def _limits(grant: access.Grant) -> dict[str, int]:
     return {limit: value for limit in LIMITS if (value := getattr(grant, limit))}
+
+
+def options_of(table: TableRecord, state: access.AccessState) -> dict[str, Any]:
+    """The options of a table for its backup: those in `RULED`, and its rights unless everybody may do everything
+    without limits. A mirror is saved as an ordinary table."""
+    ruled = {field.name: value for field, value in table.options.ListFields() if field.name in RULED}
+    if not is_read_only(table.options):
+        ruled.pop("read_only", None)
+    rights = rights_of(state, table.table_id)
+    return {**ruled, **({"rights": rights} if rights else {})}

@@ -16,13 +16,13 @@ from pathlib import Path
 from shutil import disk_usage
 from typing import Final
 
-from flotta_admin.backups.archiver.chains import ShardKey
 from flotta_cluster.errors import PreconditionFailed, Unavailable
 from flotta_proto.flotta.archive_pb2 import ShardBlock
 from flotta_proto.flotta.storage_pb2 import ShardChanges
 
 from flotta_backup.format import files
 from flotta_backup.format.manifest import Manifest, SavedTable, ShardFile, encode
+from flotta_backup.format.names import ShardKey
 from flotta_backup.pitr import reading
 from flotta_backup.pitr.newest_rows import Chunk, NewestRows
 from flotta_backup.pitr.plan import PlannedShard, PlannedTable

@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from flotta_admin.backups.archiver.chains import ShardKey
 from flotta_proto.flotta.archive_pb2 import ShardBlock
 
 from flotta_backup.format.manifest import Manifest
+from flotta_backup.format.names import ShardKey
 from flotta_backup.pitr.archived_shard import BlockSpan
 
 

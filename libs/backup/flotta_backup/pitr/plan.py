@@ -10,12 +10,12 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from flotta_admin.backups.archiver.chains import ShardKey
 from flotta_cluster.errors import PreconditionFailed
-from flotta_cluster.table_records import first_names
+from flotta_cluster.wording import name_some
 from flotta_proto.flotta.archive_pb2 import Round, ShardBlock
 
 from flotta_backup.format.manifest import Manifest, SavedTable
+from flotta_backup.format.names import ShardKey
 from flotta_backup.pitr.archived_shard import NEVER, ArchivedShard, BlockSpan, ChainStart, ChainState
 from flotta_backup.pitr.moments import Moment
 
@@ -118,7 +118,7 @@ class Planner:
             else:
                 found.append(PlannedTable(table, [PlannedShard(one.start, one.needed) for one in way]))
         if refused:
-            others = f"; you can restore {first_names([one.saved.name for one in found])}" if found else ""
+            others = f"; you can restore {name_some([one.saved.name for one in found])}" if found else ""
             raise (NotYet if is_late else PreconditionFailed)(next(iter(refused.values())) + others)
         return found
 
@@ -134,7 +134,7 @@ class Planner:
             ]:
                 period = f"from {self._named.beside(from_ms)} to {self._named.beside(upto_ms, up=True)}"
                 said += (
-                    f"; the archive has no files {period}: if some were deleted, {first_names(names)} may lack changes"
+                    f"; the archive has no files {period}: if some were deleted, {name_some(names)} may lack changes"
                 )
         for table in self._tables if self._until_ms == NEVER else ():
             lacks = [(found[0], one.why) for one in self._ways[table.table_id][0] if (found := one.lacks) is not None]

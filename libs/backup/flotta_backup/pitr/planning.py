@@ -1,4 +1,4 @@
-"""Reads as much of an archive as a plan needs (`core/archive/plan.py`). Blocks; the work is a generator."""
+"""Reads as much of an archive as a plan needs (`plan.py`). Blocks; the work is a generator."""
 
 from __future__ import annotations
 

@@ -8,7 +8,8 @@ from collections.abc import Collection, Sequence
 from typing import Final
 
 from flotta_cluster.errors import InvalidArgument, NotFound, PreconditionFailed
-from flotta_cluster.table_records import first_names, tables_of
+from flotta_cluster.table_records import tables_of
+from flotta_cluster.wording import name_some
 from flotta_proto.kvdb.coordinator_pb2 import ClusterState
 
 from flotta_backup.format.manifest import SavedTable
@@ -58,4 +59,4 @@ def check_tables(names: Sequence[str], then: Sequence[SavedTable], named: Moment
         table_id = next((table.table_id for table in tables_of(now) if table.name == name), None)
         if earlier := [other for other, its_id in there.items() if its_id == table_id]:
             raise NotFound(f"{text}: it was called {earlier[0]} then")
-        raise NotFound(f"{text}; there were {first_names(list(there))}" if there else text)
+        raise NotFound(f"{text}; there were {name_some(list(there))}" if there else text)

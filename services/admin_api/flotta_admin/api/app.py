@@ -15,12 +15,11 @@ from fastapi.security import APIKeyHeader
 from flotta_runtime.release import release
 from starlette.responses import RedirectResponse, Response
 
-from flotta_admin import console
-from flotta_admin.api import docs_page
-from flotta_admin.api import responses as http_errors
+from flotta_admin import console_paths
+from flotta_admin.api import docs_page, responses
+from flotta_admin.api.responses import PrettyJson
 from flotta_admin.api.routes import (
     GUARDED,
-    Context,
     actuator,
     archive,
     backups,
@@ -33,7 +32,7 @@ from flotta_admin.api.routes import (
     tables,
 )
 from flotta_admin.api.routes import console as console_codes
-from flotta_admin.json_response import PrettyJson
+from flotta_admin.context import Context
 from flotta_admin.models.errors import ErrorBody, GuardBody
 from flotta_admin.operations.sign_in_codes import SignInCodes
 
@@ -63,7 +62,7 @@ def make_app(context: Context, codes: SignInCodes) -> FastAPI:
         redoc_url=None,
         separate_input_output_schemas=False,
     )
-    http_errors.install(app)
+    responses.install(app)
     # `guard.Guard` checks the key. It is declared here only for the description and its "Authorize" button.
     key = Depends(APIKeyHeader(name="X-Admin-Api-Key", auto_error=False, description="The admin API key."))
     for subject in (cluster, nodes, shards, tables, mirrors, credentials, operations, backups, archive):
@@ -76,11 +75,11 @@ def make_app(context: Context, codes: SignInCodes) -> FastAPI:
     async def to_the_console(request: Request) -> Response:
         """A request for `root_path` may lack the slash at its end. The browser then starts from the folder above."""
         last = request.scope["raw_path"].decode("latin-1").rpartition("/")[2]
-        return RedirectResponse(f"{last}{console.PATH}/".lstrip("/"))
+        return RedirectResponse(f"{last}{console_paths.PATH}/".lstrip("/"))
 
-    @app.get(console.PATH, include_in_schema=False)
+    @app.get(console_paths.PATH, include_in_schema=False)
     async def into_the_console() -> Response:
-        return RedirectResponse(f"{console.PATH[1:]}/")
+        return RedirectResponse(f"{console_paths.PATH[1:]}/")
 
     app.openapi = lambda: _describe(app)  # type: ignore[method-assign]
     return app

@@ -31,11 +31,10 @@ from flotta_runtime.security.ordered_by import ORDERED_BY
 from starlette.exceptions import HTTPException
 from starlette.responses import PlainTextResponse, Response
 
-from flotta_admin import console
+from flotta_admin import console_paths
 from flotta_admin.api import docs_page, refusal_page
-from flotta_admin.api.responses import error_answer
+from flotta_admin.api.responses import PrettyJson, error_answer
 from flotta_admin.callers import Caller, Callers, RefusedCaller
-from flotta_admin.json_response import PrettyJson
 from flotta_admin.settings import Network
 
 API_KEY_HEADER = b"x-admin-api-key"
@@ -46,14 +45,14 @@ BODY_BYTES_MAX = 1 << 20
 TOO_MANY = "Rate limit exceeded"  # KvDB's words, as plain text
 OPEN_PATHS = frozenset({"/", "/livez", "/readyz", "/metrics", "/openapi.json", *docs_page.PATHS})
 QUIET_ROUTES = frozenset(
-    {"/livez", "/readyz", "/metrics", *(f"{console.PATH}/{name}" for name in ("static/{name}", "figures"))}
+    {"/livez", "/readyz", "/metrics", *(f"{console_paths.PATH}/{name}" for name in ("static/{name}", "figures"))}
 )
 """Programs request them every few seconds, or browsers with each page."""
 READS = ("GET", "HEAD")
 NOT_ALLOWED = "ip_not_allowed"
 CALLER = "flotta.by"
 """Key of the ASGI scope for the caller's name, which the log of requests has, and that of credential changes."""
-OPEN_TREES = ("/admin/actuator/health", "/admin/actuator/info", console.PATH)  # the console lets people sign in
+OPEN_TREES = ("/admin/actuator/health", "/admin/actuator/info", console_paths.PATH)  # the console lets people sign in
 _MESSAGES = {
     "too_many_wrong_api_keys": "this address has sent too many wrong keys; repeat the request in a second",
     "credentials_not_known_yet": "this service has not received the credentials yet; repeat the request in a second",
@@ -120,7 +119,7 @@ class Guard:
             elif wait_ms := self._wait_ms(scope):
                 await _too_many(-(-wait_ms // 1000), scope, headers)(scope, receive, sending)
             else:
-                limit = console.LARGE_BODIES.get(scope["path"], BODY_BYTES_MAX)
+                limit = console_paths.LARGE_BODIES.get(scope["path"], BODY_BYTES_MAX)
                 await self._app(scope, _bounded(receive, headers.get(b"content-length"), limit), sending)
         except Exception as error:
             # The app has usually answered 500 already. The reason belongs in the log, and not into the HTTP server.
@@ -144,7 +143,7 @@ class Guard:
     def _wait_ms(self, scope: Scope) -> int:
         """0, or the time after which this address may send its next request."""
         path = scope["path"]
-        reads_console = scope["method"] in READS and console.is_below(path)
+        reads_console = scope["method"] in READS and console_paths.is_below(path)
         if self._rates is None or path in OPEN_PATHS or reads_console:
             return 0
         return self._rates.admit(scope["client"][0], self._clock.monotonic_ms())
@@ -158,7 +157,7 @@ class Guard:
         self.answered += 1
         self.failed += status >= 500
         self._seconds.labels(route).observe(seconds)
-        is_quiet = route in QUIET_ROUTES or (updates and method in READS and console.is_below(scope["path"]))
+        is_quiet = route in QUIET_ROUTES or (updates and method in READS and console_paths.is_below(scope["path"]))
         log = self._log.debug if is_quiet else self._log.info
         log(
             "request",

@@ -1,9 +1,11 @@
-"""Error answers of the app: each error gets KvDB's error body. `guard.py` gives most of its refusals other bodies. Each
-bad input gets a 4xx that names the field."""
+"""JSON responses of the app. Each error gets KvDB's error body; `guard.py` gives most of its refusals other bodies.
+Each bad input gets a 4xx that names the field."""
 
 from __future__ import annotations
 
+import json
 from collections.abc import Mapping
+from typing import Any
 
 from fastapi import FastAPI, Request
 from fastapi.exceptions import RequestValidationError
@@ -15,15 +17,21 @@ from flotta_cluster.errors import (
 )
 from flotta_runtime.clock import SYSTEM_CLOCK
 from starlette.exceptions import HTTPException
-from starlette.responses import Response
+from starlette.responses import JSONResponse, Response
 from starlette.routing import Match
 
-from flotta_admin.json_response import PrettyJson
-from flotta_admin.models.errors import ErrorBody
+from flotta_admin.models.errors import ErrorBody, explain
 
 _METHODS = ("DELETE", "GET", "HEAD", "OPTIONS", "PATCH", "POST", "PUT")
 _READS = ("GET", "HEAD")
 _NAMES = {400: "INVALID_ARGUMENT", 404: "NOT_FOUND", 405: "METHOD_NOT_ALLOWED", 413: "PAYLOAD_TOO_LARGE"}
+
+
+class PrettyJson(JSONResponse):
+    """Pretty-printed JSON, as KvDB sends it: people read it with curl."""
+
+    def render(self, content: Any) -> bytes:
+        return (json.dumps(content, ensure_ascii=False, allow_nan=False, indent=2) + "\n").encode("utf-8")
 
 
 class ShardInitTooEarly(PreconditionFailed):
@@ -49,29 +57,6 @@ def error_answer(
         **{name: getattr(hints, name, None) for name in ("shard_id", "leader_hint", "new_node_hint")},
     )
     return PrettyJson(body.model_dump() | more, status, headers)
-
-
-def explain(error: RequestValidationError, whole: str) -> str:
-    """The first fault of a request as a sentence that begins with the field. `whole` is the name of the body itself,
-    for bodies that are a list."""
-    first = error.errors()[0]
-    place, *path = first["loc"]
-    problem = str(first["msg"]).removeprefix("Value error, ")
-    if first["type"] == "json_invalid":
-        return f"body: not valid JSON at character {path[0]}: {first['ctx']['error']}"
-    if first["type"] == "value_error":
-        return problem
-    if place == "body" and (not path or isinstance(path[0], int)):
-        name = f"{whole}[{path[0]}]" if path else whole
-    else:
-        name = ".".join(str(part) for part in path) if path else str(place)
-    if first["type"] == "extra_forbidden":
-        return f"{name}: unknown field; /docs lists the fields"
-    if first["type"] == "missing":
-        return f"{name}: the {'body' if not path else 'field'} is missing"
-    shown = repr(first["input"])
-    shown = shown if len(shown) <= 64 else shown[:64] + "…"
-    return f"{name}: {problem[:1].lower()}{problem[1:]}, not {shown}"
 
 
 def _body_name(request: Request) -> str:
@@ -106,7 +91,7 @@ def install(app: FastAPI) -> None:
         if isinstance(error.body, bytes) and not kind.endswith("json"):
             text = f"body: its Content-Type is {kind[:64]!r}; send JSON with Content-Type: application/json"
             return error_answer("UNSUPPORTED_MEDIA_TYPE", text, 415)
-        return error_answer("INVALID_ARGUMENT", explain(error, _body_name(request)), 400)
+        return error_answer("INVALID_ARGUMENT", explain(error.errors(), _body_name(request)), 400)
 
     @app.exception_handler(HTTPException)
     async def on_http_error(request: Request, error: HTTPException) -> Response:

@@ -15,9 +15,11 @@ from typing import Final
 from flotta_backup.format import files
 from flotta_backup.format.armada import Packing
 from flotta_backup.format.manifest import Manifest, SavedTable, ShardFile, encode, file_of
+from flotta_backup.format.saved_rights import options_of
 from flotta_cluster.errors import PreconditionFailed, ServiceError, Unavailable
 from flotta_cluster.hashing import DEFAULT_TABLE
-from flotta_cluster.table_records import chosen_tables, first_names, options_of, shards_of, tables_of
+from flotta_cluster.table_records import chosen_tables, shards_of, tables_of
+from flotta_cluster.wording import name_some
 from flotta_proto.flotta.storage_pb2 import DumpEnd, DumpHead
 from flotta_proto.kvdb import coordinator_pb2
 from flotta_runtime.clock import Clock
@@ -83,7 +85,7 @@ class Backup:
         tables = chosen_tables(state, self._names)
         unfinished = [one.name for one in tables_of(state) if one.options.restoring] if self._names is None else []
         if unfinished and not tables:
-            text = f"{first_names(unfinished)} is only partly restored, so there is nothing to save"
+            text = f"{name_some(unfinished)} is only partly restored, so there is nothing to save"
             raise PreconditionFailed(f"{text}: finish the restore first")
         if self._lacks_default:
             tables = [table for table in tables if table.name != DEFAULT_TABLE and "/" not in table.name]
@@ -129,9 +131,7 @@ class Backup:
                 )
             )
         if not made:
-            raise PreconditionFailed(
-                f"{first_names(dropped)} was dropped during the backup, so there is nothing to save"
-            )
+            raise PreconditionFailed(f"{name_some(dropped)} was dropped during the backup, so there is nothing to save")
         manifest = Manifest(
             cluster_id=state.cluster_id,
             map_version=state.map_version,
@@ -140,10 +140,10 @@ class Backup:
             tables=made,
             has_rights=True,
         )
-        without = f"; without {first_names(dropped)}, dropped meanwhile" if dropped else ""
-        without += f"; without {first_names(unfinished)}, only partly restored" if unfinished else ""
+        without = f"; without {name_some(dropped)}, dropped meanwhile" if dropped else ""
+        without += f"; without {name_some(unfinished)}, only partly restored" if unfinished else ""
         copied = await self._being_copied(tables)
-        without += f"; {first_names(copied)} may lack rows that the source has: a copy was under way" if copied else ""
+        without += f"; {name_some(copied)} may lack rows that the source has: a copy was under way" if copied else ""
         return manifest, without
 
     async def _being_copied(self, tables: Collection[coordinator_pb2.TableRecord]) -> list[str]:
@@ -179,7 +179,7 @@ class Backup:
                 removed.append(one.name)
         except (ServiceError, OSError) as error:
             wrong = f"; old backups could not be removed: {reason(error)}"
-        return (f"; removed as too old: {first_names(removed)}" if removed else "") + wrong
+        return (f"; removed as too old: {name_some(removed)}" if removed else "") + wrong
 
     def undo(self) -> None:
         """Blocks. Deletes the backup, even if `commit` has completed it, unless it has replaced others."""
@@ -195,7 +195,7 @@ async def find_outdated(
     *,
     has_all: bool,
 ) -> list[OldBackup]:
-    """The backups beside this directory that a new one there replaces; `core/old_backups.py` explains the others."""
+    """The backups beside this directory that a new one there replaces; `retention.py` explains the others."""
     unfinished = await coordinators.unfinished()
     needed = {table.backup for table in unfinished.tables} if unfinished is not None else set()
     found = await asyncio.to_thread(old_backups.beside, directory)

@@ -25,7 +25,8 @@ from flotta_backup.stores.s3 import open_s3
 from flotta_backup.stores.s3_settings import S3Settings
 from flotta_cluster.errors import AlreadyExists, InvalidArgument, NotFound, PreconditionFailed, ServiceError
 from flotta_cluster.hashing import DEFAULT_TABLE
-from flotta_cluster.table_records import chosen_tables, first_names
+from flotta_cluster.table_records import chosen_tables
+from flotta_cluster.wording import name_some
 from flotta_proto.flotta import operator_pb2 as pb
 from flotta_proto.kvdb.coordinator_pb2 import ClusterState
 from flotta_runtime.clock import Clock
@@ -204,7 +205,7 @@ class Copier:
         ours = {named, *map(self._named, made)}
         tables = [one.table_id for one in unfinished if one.directory in ours]
         if not tables:
-            others = first_names(sorted({one.directory for one in unfinished}))
+            others = name_some(sorted({one.directory for one in unfinished}))
             text = f"directory: there is no unfinished restore from {directory if in_s3(directory) else named!r:.100}"
             raise NotFound(f"{text}; there is one from {others}" if others else text)
         request = pb.AbandonRestoreRequest(table_ids=tables)

@@ -9,7 +9,8 @@ from typing import Any
 from flotta_backup.restore_plan import Target
 from flotta_cluster.errors import AlreadyExists, PreconditionFailed
 from flotta_cluster.hashing import DEFAULT_TABLE
-from flotta_cluster.table_records import first_names, tables_of
+from flotta_cluster.table_records import tables_of
+from flotta_cluster.wording import name_some
 from flotta_proto.flotta import operator_pb2 as pb
 from flotta_proto.flotta import tables_pb2
 from flotta_proto.kvdb.coordinator_pb2 import ClusterState
@@ -24,7 +25,7 @@ def check_possible(wanted: Sequence[Target], state: ClusterState) -> None:
     closed = [one.saved.name for one in wanted if "rights" in one.saved.options]
     if closed:
         text = (
-            f"tables: the rights of {first_names(closed)} cannot be restored, because some coordinators run an "
+            f"tables: the rights of {name_some(closed)} cannot be restored, because some coordinators run an "
             "earlier release"
         )
         raise PreconditionFailed(f"{text}: upgrade them first")
@@ -53,7 +54,7 @@ def remains(wanted: Sequence[Target]) -> str:
     """What an interrupted restore leaves, and what to do about it."""
     if any(one.name == DEFAULT_TABLE for one in wanted):  # it cannot be dropped
         return "only a part of the rows is restored: restore again into a new cluster"
-    return f"only a part of the rows is restored: drop {first_names([one.name for one in wanted])}, then restore again"
+    return f"only a part of the rows is restored: drop {name_some([one.name for one in wanted])}, then restore again"
 
 
 def _creation(number: int, revision_base: int, wanted: Sequence[Target]) -> tuple[str, Any]:

@@ -7,11 +7,11 @@ from pathlib import Path
 
 from flotta_cluster.table_records import chosen_tables
 
-from flotta_admin.api.routes import Context
 from flotta_admin.backups.archiver.archiver import Archiver
-from flotta_admin.backups.backup_folder import BackupList
+from flotta_admin.backups.backup_folder import BackupFolder, BackupList
 from flotta_admin.backups.restorable import NO_PLACE, ArchiveReach, Restorable, judge
 from flotta_admin.backups.saved_backups import SavedBackup
+from flotta_admin.cluster.known_map import MapKeeper
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,16 +25,17 @@ class BackupOverview:
     problem: str
 
 
-async def look_at_backups(context: Context) -> BackupOverview:
+async def look_at_backups(
+    folder: BackupFolder | None, archiver: Archiver | None, known_map: MapKeeper, now_ms: int
+) -> BackupOverview:
     """Unavailable if the disk with the backups does not answer, and never did."""
-    now_ms = context.clock.wall_ms()
-    reach = _reach(context.archiver, now_ms)
-    if context.backups is None and reach is None:
+    reach = _reach(archiver, now_ms)
+    if folder is None and reach is None:
         return BackupOverview(None, NO_PLACE, [], "")
-    found = BackupList([], 0) if context.backups is None else await context.backups.found()
-    problem, root = found.problem, None if context.backups is None else context.backups.root
+    found = BackupList([], 0) if folder is None else await folder.found()
+    problem, root = found.problem, None if folder is None else folder.root
     tables: tuple[str, ...] | None
-    known = await context.known_map.look()  # an open page asks every two seconds, and the map can be large
+    known = await known_map.look()  # an open page asks every two seconds, and the map can be large
     if known.silence:
         problem = problem or f"It is not known whether there are new tables without a backup: {known.silence}"
     if known.told_ms:
@@ -44,12 +45,6 @@ async def look_at_backups(context: Context) -> BackupOverview:
         cluster_id, tables = (newest.cluster_id, newest.tables) if newest is not None else ("", None)
     judged = judge(now_ms, cluster_id, tables, found.backups, reach, str(root or ""))
     return BackupOverview(root, judged, found.backups, problem)
-
-
-async def check_disk(context: Context) -> None:
-    """Unavailable if the disk with the backups does not answer. Whoever asks it then would wait for good."""
-    if context.backups is not None:
-        await context.backups.check()
 
 
 def _reach(archiver: Archiver | None, now_ms: int) -> ArchiveReach | None:

@@ -7,10 +7,9 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from typing import Final, Literal
 
-from flotta_cluster.wording import count, duration, name_some
+from flotta_cluster.wording import count, duration, name_some, sentence
 
 from flotta_admin.backups.saved_backups import SavedBackup
-from flotta_admin.console.first_page import sentence
 
 OLD_MS: Final = 2 * 86_400_000
 """The alarm FlottaBackupOld rings after the same time."""

@@ -23,7 +23,8 @@ from flotta_backup.format.manifest import Manifest, ShardFile
 from flotta_backup.restore_plan import Target
 from flotta_cluster.errors import PreconditionFailed, ServiceError, Timeout, Unavailable
 from flotta_cluster.hashing import DEFAULT_TABLE, hashed_parts, table_of
-from flotta_cluster.table_records import first_names, shards_of, tables_of
+from flotta_cluster.table_records import shards_of, tables_of
+from flotta_cluster.wording import name_some
 from flotta_native import key_hashes
 from flotta_proto.kvdb.coordinator_pb2 import ShardDetail, ShardRecord
 from flotta_runtime.clock import Clock
@@ -202,7 +203,7 @@ def _remains(source: RestoreSource | None, wanted: Sequence[Target]) -> str:
     """What an interrupted restore leaves, and what to do about it."""
     if source is None:
         return earlier_coordinators.remains(wanted)
-    names = first_names([one.name for one in wanted])
+    names = name_some([one.name for one in wanted])
     return f"{names} may lack rows and accept no writes: order the same restore again to continue it"
 
 
@@ -214,9 +215,9 @@ def outcome(manifest: Manifest, wanted: Sequence[Target], now_ms: int) -> str:
     rows, shards = sum(one.saved.rows for one in wanted), sum(len(one.saved.shards) for one in wanted)
     others = [one.name for one in wanted if one.name != DEFAULT_TABLE]
     tables = (
-        f", {first_names(others)} among them"
+        f", {name_some(others)} among them"
         if 0 < len(others) < len(wanted)
-        else f" of {first_names(others)}"
+        else f" of {name_some(others)}"
         if others
         else ""
     )
@@ -271,7 +272,7 @@ async def _led_shards(coordinators: CoordinatorClient, wanted: Sequence[Target])
         state = await coordinators.state(all_tables=True)
         ids = {table.name: table.table_id for table in tables_of(state)}
         if gone := [one.name for one in wanted if one.name not in ids]:
-            raise PreconditionFailed(f"{first_names(gone)} was dropped during the restore")
+            raise PreconditionFailed(f"{name_some(gone)} was dropped during the restore")
         shards = {one.name: shards_of(state, ids[one.name]) for one in wanted}
         led = sum(shard.detail.phase == ShardDetail.ACTIVE for found in shards.values() for shard in found)
         if led == num_shards:

@@ -9,7 +9,8 @@ from flotta_backup.format.manifest import Manifest
 from flotta_backup.format.saved_rights import grant_of_anonymous
 from flotta_backup.restore_plan import Target
 from flotta_cluster.rights import ANONYMOUS, Right
-from flotta_cluster.table_records import first_names, tables_of
+from flotta_cluster.table_records import tables_of
+from flotta_cluster.wording import name_some
 from flotta_proto.flotta.access_pb2 import AccessState
 from flotta_proto.kvdb.coordinator_pb2 import ClusterState
 
@@ -24,12 +25,12 @@ def who_may(manifest: Manifest, wanted: Sequence[Target], state: ClusterState, a
     for right, may in ((Right.NONE, "may not use"), (Right.READ, "may only read")):
         if names := [name for name, found in rights.items() if found is right]:
             order = f"flotta credential grant {ANONYMOUS} write --table {shlex.quote(names[0])}"
-            said += f"; clients without a token {may} {first_names(names)}, and `{order}` lets them write to {names[0]}"
+            said += f"; clients without a token {may} {name_some(names)}, and `{order}` lets them write to {names[0]}"
     is_known = manifest.has_rights or manifest.cluster_id == state.cluster_id
     if names := [] if is_known else [name for name, found in rights.items() if found > Right.READ]:
         order = f"flotta credential revoke {ANONYMOUS} --table {shlex.quote(names[0])}"
         said += (
-            f"; everybody may use {first_names(names)}, since the backup does not say who might: `{order}` closes "
+            f"; everybody may use {name_some(names)}, since the backup does not say who might: `{order}` closes "
             f"{names[0]}"
         )
     known = {one.name for one in access.credentials} | {ANONYMOUS}
@@ -41,5 +42,5 @@ def who_may(manifest: Manifest, wanted: Sequence[Target], state: ClusterState, a
     ):
         if names := sorted({name for _, name, used in missing if used is could}):
             tables = sorted({table for table, _, used in missing if used is could})
-            said += f"; {first_names(names)} {may} {first_names(tables)}, {then}"
+            said += f"; {name_some(names)} {may} {name_some(tables)}, {then}"
     return said

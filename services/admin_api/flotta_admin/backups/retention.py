@@ -12,7 +12,7 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class OldBackup:
-    """`backup` is its fingerprint. `is_good`: its last trial succeeded (`copying/trials.py`)."""
+    """`backup` is its fingerprint. `is_good`: its last trial succeeded (`flotta_backup/trials.py`)."""
 
     name: str
     backup: str

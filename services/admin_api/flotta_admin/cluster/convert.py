@@ -15,11 +15,6 @@ from flotta_cluster.table_records import shards_of, tables_by_name, tables_of
 from flotta_proto.flotta import operator_pb2, tables_pb2
 from flotta_proto.kvdb import coordinator_pb2
 
-from flotta_admin.backups.archiver.chains import Chains
-from flotta_admin.backups.archiver.report import ArchiveReport
-from flotta_admin.backups.saved_backups import SavedBackup
-from flotta_admin.models.archive import Archive, ArchiveGap
-from flotta_admin.models.backups import FoundBackup, TriedRestore
 from flotta_admin.models.cluster import (
     ClusterConfig,
     ClusterSummary,
@@ -32,7 +27,6 @@ from flotta_admin.models.operations import Operation, Order
 from flotta_admin.models.shards import KeyRange, Shard
 from flotta_admin.models.tables import Table, TableShard, TableWithShards
 
-TABLES_SHOWN = 20
 _DIGITS = re.compile(r"([0-9]{1,18})")
 
 
@@ -187,40 +181,6 @@ def order(reply: operator_pb2.OrderResponse) -> Order:
         message=reply.message,
         map_version=reply.map_version,
         operation=operation(reply.job) if reply.HasField("job") else None,
-    )
-
-
-def archive(report: ArchiveReport, chains: Chains, now_ms: int, size: int) -> Archive:
-    return Archive(
-        archive=report.place,
-        from_ms=report.from_ms or None,
-        until_ms=report.until_ms or None,
-        lag_ms=report.lag_ms(now_ms),
-        gaps=[
-            ArchiveGap(table=gap.table, from_ms=gap.from_ms, until_ms=gap.upto_ms or None, why=gap.why)
-            for gap in chains.gaps
-        ],
-        waiting=chains.waiting(report.until_ms),
-        bytes=size,
-        problem=report.problem(now_ms) or None,
-    )
-
-
-def backup(found: SavedBackup) -> FoundBackup:
-    tried = found.trial
-    return FoundBackup(
-        directory=found.directory,
-        archive=found.is_archive,
-        complete=found.is_complete,
-        damaged=found.damage or None,
-        begun_ms=found.begun_ms or None,
-        ended_ms=found.ended_ms or None,
-        num_tables=len(found.tables),
-        tables=list(found.tables[:TABLES_SHOWN]),
-        keys=found.rows,
-        bytes=found.file_bytes,
-        cluster_id=found.cluster_id or None,
-        tried=None if tried is None else TriedRestore(tried_ms=tried.tried_ms, problem=tried.problem or None),
     )
 
 

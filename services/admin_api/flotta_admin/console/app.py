@@ -17,8 +17,6 @@ from starlette.middleware.gzip import GZipMiddleware
 from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
 
-from flotta_admin.api.responses import explain
-from flotta_admin.api.routes import Context
 from flotta_admin.callers import Callers, RefusedCaller
 from flotta_admin.console import sign_in
 from flotta_admin.console.answers import AnswerCache
@@ -42,6 +40,8 @@ from flotta_admin.console.views import (
     restores,
     tables,
 )
+from flotta_admin.context import Context
+from flotta_admin.models.errors import explain
 from flotta_admin.operations.seals import Seals
 from flotta_admin.operations.sign_in_codes import SignInCodes
 
@@ -162,7 +162,7 @@ def _install_errors(app: FastAPI, parts: Parts) -> None:
 
     @app.exception_handler(RequestValidationError)
     async def on_bad_request(request: Request, error: RequestValidationError) -> Response:
-        return await error_page(request, explain(error, "form"), 400)
+        return await error_page(request, explain(error.errors(), "form"), 400)
 
     @app.exception_handler(HTTPException)
     async def on_http_error(request: Request, error: HTTPException) -> Response:

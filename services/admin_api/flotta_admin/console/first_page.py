@@ -65,12 +65,6 @@ def still_works(answers: ProcessAnswers) -> str:
     return " ".join(("Reads and writes of data go on where storage nodes and gateways run.", *told))
 
 
-def sentence(text: str) -> str:
-    """A finding as a whole sentence. A name keeps its first letter."""
-    first = text.partition(" ")[0]
-    return f"{text[:1].upper()}{text[1:]}." if first.isalpha() else f"{text}."
-
-
 def _by_status(numbers: Mapping[str, int], prefix: str) -> list[Part]:
     kinds = {"ALIVE": GOOD, "SUSPECT": WARN}
     return [Part(f"{number:,} {prefix}{status}", kinds.get(status, BAD)) for status, number in sorted(numbers.items())]

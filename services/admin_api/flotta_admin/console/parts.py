@@ -10,12 +10,12 @@ from flotta_cluster.errors import PermissionDenied
 from flotta_runtime.security.ordered_by import ORDERED_BY
 from starlette.requests import Request
 
-from flotta_admin.api.routes import Context
 from flotta_admin.callers import RefusedCaller
 from flotta_admin.cluster.known_map import KnownMap
 from flotta_admin.console.answers import AnswerCache
 from flotta_admin.console.pages import Pages
 from flotta_admin.console.sessions import TOKEN_CHARS_MAX, Sessions, Viewer
+from flotta_admin.context import Context
 
 
 class SignInNeeded(Exception):

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Literal
+from collections.abc import Sequence
+from typing import Any, Literal
 
 from pydantic import Field
 
@@ -33,3 +34,26 @@ class GuardBody(Answer):
         "credential_lacks_admin_on_the_cluster",
     ] = Field(description="The check that refused the request.")
     path: str = Field(description="The path of the request.")
+
+
+def explain(faults: Sequence[Any], whole: str) -> str:
+    """The first of pydantic's faults of a request as a sentence that begins with the field. `whole` is the name of the
+    body itself, for bodies that are a list."""
+    first = faults[0]
+    place, *path = first["loc"]
+    problem = str(first["msg"]).removeprefix("Value error, ")
+    if first["type"] == "json_invalid":
+        return f"body: not valid JSON at character {path[0]}: {first['ctx']['error']}"
+    if first["type"] == "value_error":
+        return problem
+    if place == "body" and (not path or isinstance(path[0], int)):
+        name = f"{whole}[{path[0]}]" if path else whole
+    else:
+        name = ".".join(str(part) for part in path) if path else str(place)
+    if first["type"] == "extra_forbidden":
+        return f"{name}: unknown field; /docs lists the fields"
+    if first["type"] == "missing":
+        return f"{name}: the {'body' if not path else 'field'} is missing"
+    shown = repr(first["input"])
+    shown = shown if len(shown) <= 64 else shown[:64] + "…"
+    return f"{name}: {problem[:1].lower()}{problem[1:]}, not {shown}"

@@ -11,7 +11,8 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from flotta_cluster.hashing import table_of
-from flotta_cluster.table_records import first_names, tables_of
+from flotta_cluster.table_records import tables_of
+from flotta_cluster.wording import name_some
 from flotta_proto.flotta import operator_pb2
 from flotta_proto.flotta.roster_pb2 import RosterSurvey
 from flotta_proto.kvdb import coordinator_pb2 as pb
@@ -72,11 +73,10 @@ def of_node(
             why = next((one for one in lacking if one), "without this node it would have no quorum")
         if why:
             sentences.setdefault(why, []).append(shard_id)
-    verdict.reasons += [f"{first_names(shards)}: {why}" for why, shards in sentences.items()]
+    verdict.reasons += [f"{name_some(shards)}: {why}" for why, shards in sentences.items()]
     if alone:
         verdict.remarks.append(
-            f"{first_names(alone)}: with fewer than three replicas, writes and STRONG reads wait while {node_id} is "
-            "away"
+            f"{name_some(alone)}: with fewer than three replicas, writes and STRONG reads wait while {node_id} is away"
         )
     upsetting = (one for one in operations if one.status == "RUNNING" and one.kind in UPSETTING)
     verdict.reasons += [f"operation {one.number} is running: {one.text}" for one in upsetting]
@@ -110,9 +110,7 @@ def of_coordinator(surveys: Mapping[str, RosterSurvey], node_id: str) -> Verdict
         verdict.reasons += [f"{name} does not answer, or has not caught up" for name in others if name not in there]
     elif sum(name in there for name in others) <= len(voters) // 2:
         missing = [name for name in others if name not in there]
-        verdict.reasons.append(
-            f"{first_names(missing)}: no answer, or not caught up, so the others would have no quorum"
-        )
+        verdict.reasons.append(f"{name_some(missing)}: no answer, or not caught up, so the others would have no quorum")
     return verdict
 
 

@@ -10,8 +10,9 @@ from flotta_runtime.metrics import CONTENT_TYPE
 from flotta_runtime.release import release
 from prometheus_client.metrics_core import Metric
 
-from flotta_admin.api.routes import UNKNOWN, Context, Responses
-from flotta_admin.json_response import PrettyJson
+from flotta_admin.api.responses import PrettyJson
+from flotta_admin.api.routes import UNKNOWN, Responses
+from flotta_admin.context import Context
 from flotta_admin.models import actuator as models
 
 _NOT_READY: Responses = {503: {"description": "No coordinator leader answers."}}

@@ -6,8 +6,9 @@ from fastapi import APIRouter
 from flotta_backup.stores.errors import reason
 from flotta_cluster.errors import PreconditionFailed, Unavailable
 
-from flotta_admin.api.routes import CONFLICT, COORDINATOR, Context
-from flotta_admin.cluster import convert
+from flotta_admin.api.routes import CONFLICT, COORDINATOR
+from flotta_admin.backups import backup_json
+from flotta_admin.context import Context
 from flotta_admin.models.archive import Archive
 
 
@@ -27,6 +28,6 @@ def router(context: Context) -> APIRouter:
             raise Unavailable(why) from error
         except OSError as error:
             raise Unavailable(f"the archive in {report.place} cannot be read: {reason(error)}") from error
-        return convert.archive(report, chains, now_ms, size)
+        return backup_json.archive(report, chains, now_ms, size)
 
     return routes

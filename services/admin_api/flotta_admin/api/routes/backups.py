@@ -10,10 +10,12 @@ from flotta_backup.pitr.moments import parse_moment
 from flotta_backup.restore_plan import RestoreOrder
 from flotta_cluster.errors import InvalidArgument
 
-from flotta_admin.api.routes import BAD_REQUEST, CONFLICT, COORDINATOR, UNKNOWN, Context
+from flotta_admin.api.routes import BAD_REQUEST, CONFLICT, COORDINATOR, UNKNOWN
+from flotta_admin.backups import backup_json
 from flotta_admin.backups.overview import look_at_backups
 from flotta_admin.backups.saved_backups import page_of
 from flotta_admin.cluster import convert
+from flotta_admin.context import Context
 from flotta_admin.models.backups import PATH_CHARS_MAX, BackupRequest, FoundBackups, RestoreRequest
 from flotta_admin.models.operations import Order
 
@@ -35,7 +37,7 @@ def router(context: Context) -> APIRouter:
     async def list_backups(q: Search = "", after: After = "", limit: Limit = LIMIT_MAX) -> FoundBackups:
         """What could be restored today, and the backups in `backup_dir`, also in its folders. Only their manifests are
         read."""
-        found = await look_at_backups(context)
+        found = await look_at_backups(context.backups, context.archiver, context.known_map, context.clock.wall_ms())
         shown, following = page_of(found.backups, q, after, limit)
         return FoundBackups(
             directory=None if found.root is None else str(found.root),
@@ -43,7 +45,7 @@ def router(context: Context) -> APIRouter:
             message=found.judged.message,
             advice=found.judged.advice or None,
             problem=found.problem or None,
-            backups=[convert.backup(one) for one in shown],
+            backups=[backup_json.backup(one) for one in shown],
             next=following or None,
         )
 

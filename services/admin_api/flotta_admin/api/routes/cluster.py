@@ -12,9 +12,10 @@ from flotta_proto.flotta import cluster_pb2
 from flotta_proto.kvdb import coordinator_pb2
 
 from flotta_admin.api.responses import ShardInitTooEarly
-from flotta_admin.api.routes import BAD_REQUEST, CONFLICT, COORDINATOR, UNKNOWN, Context
+from flotta_admin.api.routes import BAD_REQUEST, CONFLICT, COORDINATOR, UNKNOWN
 from flotta_admin.api.status_json import status_json
 from flotta_admin.cluster import cluster_check, convert
+from flotta_admin.context import Context
 from flotta_admin.models import cluster as models
 from flotta_admin.models.checks import Check, MayRestart
 from flotta_admin.models.status import Status

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from fastapi import APIRouter, Request
 
-from flotta_admin import console
+from flotta_admin import console_paths
 from flotta_admin.api.guard import CALLER
 from flotta_admin.callers import THE_ADMIN_KEY
 from flotta_admin.models.console import ConsoleCode
@@ -20,6 +20,6 @@ def router(codes: SignInCodes) -> APIRouter:
         has_key = request.scope.get(CALLER) == THE_ADMIN_KEY.name
         token = "" if has_key else request.headers.get("authorization", "").partition(" ")[2].strip()
         code = await codes.issue(token)
-        return ConsoleCode(code=code, path=console.sign_in_path(code))
+        return ConsoleCode(code=code, path=console_paths.sign_in_path(code))
 
     return routes

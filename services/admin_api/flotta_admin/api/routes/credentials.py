@@ -7,7 +7,8 @@ from typing import Annotated
 from fastapi import APIRouter, Path, Request
 
 from flotta_admin.api.guard import CALLER
-from flotta_admin.api.routes import BAD_REQUEST, CONFLICT, COORDINATOR, UNKNOWN, Context, Responses
+from flotta_admin.api.routes import BAD_REQUEST, CONFLICT, COORDINATOR, UNKNOWN, Responses
+from flotta_admin.context import Context
 from flotta_admin.models import credentials as models
 from flotta_admin.models.cluster import Decisions
 from flotta_admin.operations.credential_orders import CredentialOrders

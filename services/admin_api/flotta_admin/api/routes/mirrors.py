@@ -6,7 +6,8 @@ from __future__ import annotations
 from fastapi import APIRouter
 from flotta_cluster.mirror_reports import reports_of_list
 
-from flotta_admin.api.routes import BAD_REQUEST, CONFLICT, COORDINATOR, UNKNOWN, Context
+from flotta_admin.api.routes import BAD_REQUEST, CONFLICT, COORDINATOR, UNKNOWN
+from flotta_admin.context import Context
 from flotta_admin.models import mirrors as models
 from flotta_admin.operations import mirror_orders
 

@@ -8,9 +8,10 @@ from fastapi import APIRouter, Request
 from flotta_cluster.errors import NotFound
 from flotta_proto.kvdb import coordinator_pb2
 
-from flotta_admin.api.routes import BAD_REQUEST, CONFLICT, COORDINATOR, UNKNOWN, Context, NodeIdPath
+from flotta_admin.api.routes import BAD_REQUEST, CONFLICT, COORDINATOR, UNKNOWN, NodeIdPath
 from flotta_admin.api.routes.text_body import read_text, text_body
 from flotta_admin.cluster import convert
+from flotta_admin.context import Context
 from flotta_admin.models.nodes import Node, NodeHealth, RegisterNodeRequest
 from flotta_admin.operations.node_status import set_node_status
 

@@ -20,12 +20,12 @@ from flotta_admin.api.routes import (
     COORDINATOR,
     OPERATION_HEADER,
     UNKNOWN,
-    Context,
     NodeIdPath,
     ShardIdPath,
     TablePath,
 )
 from flotta_admin.cluster import convert
+from flotta_admin.context import Context
 from flotta_admin.models.cluster import ConfigRequest
 from flotta_admin.models.coordinators import (
     CoordinatorRecovery,

@@ -9,9 +9,10 @@ from flotta_cluster.errors import NotFound
 from flotta_proto.kvdb import coordinator_pb2
 from pydantic import Field, StrictStr
 
-from flotta_admin.api.routes import BAD_REQUEST, CONFLICT, COORDINATOR, OPERATION_HEADER, UNKNOWN, Context, ShardIdPath
+from flotta_admin.api.routes import BAD_REQUEST, CONFLICT, COORDINATOR, OPERATION_HEADER, UNKNOWN, ShardIdPath
 from flotta_admin.api.routes.text_body import read_text, text_body
 from flotta_admin.cluster import convert
+from flotta_admin.context import Context
 from flotta_admin.models.base import ID_CHARS_MAX
 from flotta_admin.models.shards import Explanation, Shard
 

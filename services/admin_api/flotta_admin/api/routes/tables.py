@@ -9,18 +9,10 @@ from fastapi import APIRouter, Query
 from flotta_cluster.errors import NotFound
 from flotta_cluster.table_records import tables_by_name
 
-from flotta_admin.api.routes import (
-    BAD_REQUEST,
-    CONFLICT,
-    COORDINATOR,
-    UNKNOWN,
-    Context,
-    Responses,
-    TablePath,
-    error_response,
-)
+from flotta_admin.api.routes import BAD_REQUEST, CONFLICT, COORDINATOR, UNKNOWN, Responses, TablePath, error_response
 from flotta_admin.cluster import convert
 from flotta_admin.cluster.table_pages import matching, page_of
+from flotta_admin.context import Context
 from flotta_admin.models import tables as models
 from flotta_admin.operations import table_orders
 

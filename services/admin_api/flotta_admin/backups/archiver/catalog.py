@@ -5,13 +5,13 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping
 
+from flotta_backup.format.names import ShardKey
+from flotta_backup.format.saved_rights import options_of
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.shard_map import ShardMap
-from flotta_cluster.table_records import chosen_tables, options_of
+from flotta_cluster.table_records import chosen_tables
 from flotta_proto.flotta.access_pb2 import AccessState
 from flotta_proto.kvdb.coordinator_pb2 import ClusterState, PartitioningConfig, ShardDetail, TableRecord
-
-from flotta_admin.backups.archiver.chains import ShardKey
 
 
 def archived_tables(current: ShardMap) -> list[TableRecord]:

@@ -14,19 +14,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from flotta_cluster.hashing import shard_name
-
-
-class ShardKey(NamedTuple):
-    """A shard with other keys is another shard here."""
-
-    table_id: str
-    shard_index: int
-    shard_count: int
-
-    @property
-    def shard_id(self) -> str:
-        return shard_name(self.table_id, self.shard_index)
+from flotta_backup.format.names import ShardKey
 
 
 @dataclass(slots=True)

@@ -13,11 +13,12 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
+from flotta_backup.format.names import ShardKey
 from flotta_proto.flotta.archive_pb2 import Behind, ShardBlock
 from flotta_proto.flotta.storage_pb2 import CHANGES, ChangesWanted, Operation, Reply, ShardChanges
 from flotta_proto.kvdb.gateway_pb2 import Status
 
-from flotta_admin.backups.archiver.chains import Chains, ShardKey
+from flotta_admin.backups.archiver.chains import Chains
 
 EVERY_MS: Final = 1_000
 WAIT_MS: Final = 60_000

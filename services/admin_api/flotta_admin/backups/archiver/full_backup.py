@@ -14,10 +14,11 @@ from typing import Final
 from flotta_backup.format.files import FIRST_LINE
 from flotta_backup.format.manifest import Manifest, SavedTable, ShardFile, encode, file_of
 from flotta_backup.format.names import FullName
+from flotta_backup.format.saved_rights import options_of
 from flotta_backup.stores.errors import reason
 from flotta_backup.stores.store import NewFile, Store
 from flotta_cluster.errors import ServiceError, Unavailable
-from flotta_cluster.table_records import chosen_tables, options_of, shards_of, tables_of
+from flotta_cluster.table_records import chosen_tables, shards_of, tables_of
 from flotta_proto.flotta.storage_pb2 import DumpHead
 from flotta_proto.kvdb.coordinator_pb2 import ShardRecord, TableRecord
 from flotta_runtime.clock import Clock

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from flotta_backup.format.manifest import Manifest, decode
-from flotta_backup.format.names import FullName, parse
+from flotta_backup.format.names import FullName, ShardKey, parse
 from flotta_backup.stores.errors import reason
 from flotta_backup.stores.store import Store
 from flotta_cluster.errors import ServiceError
@@ -16,7 +16,7 @@ from flotta_runtime.clock import Clock
 from flotta_runtime.logging import get_logger
 from flotta_runtime.rpc.server import Dial
 
-from flotta_admin.backups.archiver.chains import Chains, Root, ShardKey
+from flotta_admin.backups.archiver.chains import Chains, Root
 from flotta_admin.backups.archiver.full_backup import FullBackup
 from flotta_admin.backups.archiver.report import ArchiveReport
 from flotta_admin.backups.archiver.retention import Full

@@ -6,9 +6,10 @@ import json
 from dataclasses import asdict
 from typing import Any, Final
 
+from flotta_backup.format.names import ShardKey
 from flotta_proto.flotta.archive_pb2 import Block, Round
 
-from flotta_admin.backups.archiver.chains import Chain, Chains, Gap, LostShard, Root, ShardKey
+from flotta_admin.backups.archiver.chains import Chain, Chains, Gap, LostShard, Root
 
 FORMAT: Final = 1
 

@@ -8,6 +8,7 @@ from typing import Annotated, Final, Literal
 
 from fastapi import APIRouter, Query
 from flotta_cluster.errors import NotFound
+from flotta_cluster.wording import sentence
 from flotta_proto.flotta import operator_pb2 as pb
 from flotta_proto.flotta.cluster_pb2 import Decision
 from starlette.requests import Request
@@ -16,7 +17,6 @@ from starlette.responses import Response
 from flotta_admin.cluster.counted_map import CountedMap
 from flotta_admin.cluster.decisions import find_decisions, steps_of
 from flotta_admin.console.cancelling import Cancelling, cancelling
-from flotta_admin.console.first_page import sentence
 from flotta_admin.console.parts import Acts, Parts, Sees, form_of
 from flotta_admin.console.sessions import Viewer
 from flotta_admin.console.subjects import Place, place_of

@@ -15,11 +15,13 @@ from flotta_proto.flotta import operator_pb2 as pb
 from starlette.requests import Request
 from starlette.responses import Response
 
-from flotta_admin.backups.overview import check_disk, look_at_backups
+from flotta_admin.backups import backup_json
+from flotta_admin.backups.overview import look_at_backups
 from flotta_admin.backups.saved_backups import page_of
 from flotta_admin.cluster import convert
 from flotta_admin.console.parts import Acts, Parts, Sees, form_of
 from flotta_admin.console.sessions import Viewer
+from flotta_admin.context import check_disk
 from flotta_admin.models.archive import Archive
 
 SHOWN_MAX: Final = 100
@@ -38,7 +40,7 @@ def router(parts: Parts) -> APIRouter:
     @routes.get("/backups")
     async def backups(request: Request, viewer: Sees, q: str = "", after: str = "") -> Response:
         found, copies, unfinished = await asyncio.gather(
-            look_at_backups(context),
+            look_at_backups(context.backups, context.archiver, context.known_map, context.clock.wall_ms()),
             context.coordinators.operations(pb.ListJobsRequest()),
             context.coordinators.unfinished(),
             return_exceptions=True,
@@ -134,7 +136,7 @@ def _archive(parts: Parts) -> Archive | None:
     archiver = parts.context.archiver
     if archiver is None:
         return None
-    return convert.archive(archiver.report, archiver.chains, parts.context.clock.wall_ms(), 0)
+    return backup_json.archive(archiver.report, archiver.chains, parts.context.clock.wall_ms(), 0)
 
 
 def _name_of(archive: Archive | None, root: Path | None) -> str:

@@ -8,11 +8,12 @@ from typing import Final, NamedTuple
 
 from fastapi import APIRouter
 from flotta_cluster.findings import ClusterFinding
+from flotta_cluster.wording import sentence
 from starlette.requests import Request
 from starlette.responses import Response
 
 from flotta_admin.cluster.counted_map import CountedMap
-from flotta_admin.console.first_page import figures_of, sentence, still_works
+from flotta_admin.console.first_page import figures_of, still_works
 from flotta_admin.console.parts import Parts, Sees
 from flotta_admin.console.subjects import Place, place_of
 

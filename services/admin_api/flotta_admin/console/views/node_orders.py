@@ -7,13 +7,13 @@ from typing import Any
 
 from fastapi import APIRouter
 from flotta_cluster.errors import InvalidArgument
+from flotta_cluster.wording import sentence
 from flotta_proto.flotta import operator_pb2 as pb
 from starlette.requests import Request
 from starlette.responses import Response
 
 from flotta_admin.console.cancelling import returns
 from flotta_admin.console.drain_forecast import forecast_drain
-from flotta_admin.console.first_page import sentence
 from flotta_admin.console.node_effects import removed_at_once, status_effects
 from flotta_admin.console.parts import Acts, Parts, form_of
 from flotta_admin.console.sessions import Viewer

@@ -18,7 +18,6 @@ from flotta_proto.kvdb.coordinator_pb2 import ClusterState, NodeRecord
 from starlette.requests import Request
 from starlette.responses import Response
 
-from flotta_admin.api.routes import Context
 from flotta_admin.cluster.cluster_status import with_notices
 from flotta_admin.cluster.decisions import find_decisions
 from flotta_admin.cluster.known_map import KnownMap
@@ -26,6 +25,7 @@ from flotta_admin.console.answers import AnswerCache
 from flotta_admin.console.nodes_overview import DRAINS, Drain, HeldShard, NodeSummary, drains, held_shards, summaries
 from flotta_admin.console.parts import Parts, Sees
 from flotta_admin.console.views.activity import with_places
+from flotta_admin.context import Context
 from flotta_admin.operations import restarts
 
 ROWS_MAX: Final = 100

@@ -1,0 +1,46 @@
+"""The parts of the admin service that the API and the console use."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from flotta_runtime.clock import Clock
+from flotta_runtime.figures.recorder import FigureRecorder
+from flotta_runtime.metrics import Metrics
+
+from flotta_admin.backups.archiver.archiver import Archiver
+from flotta_admin.backups.backup_folder import BackupFolder
+from flotta_admin.backups.copier import Copier
+from flotta_admin.cluster.coordinator import CoordinatorClient
+from flotta_admin.cluster.key_client import KeyClient
+from flotta_admin.cluster.known_map import MapKeeper
+from flotta_admin.cluster.probe import NodeOrders, NodeProbe
+from flotta_admin.cluster.status import StatusReader
+from flotta_admin.operations.compactions import Compactions
+from flotta_admin.operations.coordinator_recovery import CoordinatorOrders
+
+
+@dataclass(frozen=True, slots=True)
+class Context:
+    coordinators: CoordinatorClient
+    probe: NodeProbe
+    orders: NodeOrders
+    copier: Copier
+    keys: KeyClient
+    compactions: Compactions
+    coordinator_orders: CoordinatorOrders
+    metrics: Metrics
+    clock: Clock
+    readiness: Callable[[], tuple[bool, str]]
+    known_map: MapKeeper
+    status: StatusReader
+    archiver: Archiver | None = None  # None: this service archives nothing
+    backups: BackupFolder | None = None  # None: this service has no `backup_dir`
+    figures: FigureRecorder | None = None  # of this service
+
+
+async def check_disk(context: Context) -> None:
+    """Unavailable if the disk with the backups does not answer. Whoever asks it then would wait for good."""
+    if context.backups is not None:
+        await context.backups.check()
