@@ -27,8 +27,8 @@ CLUSTER_PATCHES = HERE / "planted_cluster"
 LOCK_PATCHES = HERE / "planted_locks"
 PARTS = ("libs", "services", "clients/python", "native", "tests/harness", "tests/simulation")
 PACKAGES = (
-    "libs/proto", "libs/cluster", "libs/consensus", "libs/replica", "libs/embedded", "libs/runtime",
-    "services/storage", "services/coordinator", "services/gateway", "clients/python",
+    "libs/proto", "libs/cluster", "libs/consensus", "libs/replica", "libs/embedded", "libs/runtime", "libs/backup",
+    "services/storage", "services/coordinator", "services/gateway", "services/admin_api", "clients/python",
 )  # fmt: skip
 SEEDS_MAX = 150
 QUICK_BUILD = {

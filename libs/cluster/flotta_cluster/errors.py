@@ -1,4 +1,4 @@
-"""The errors that requests can end with, and how each looks in gRPC, HTTP and KvDB's protocol.
+"""The errors that requests can end with, and how each looks in gRPC, HTTP and KvDB's protocol. Pure.
 
 Services raise a `ServiceError`. `grpc_errors.py` translates it for gRPC and the admin service for HTTP, both from the
 class attributes here. This module imports only the standard library, so every `core/` may use it.

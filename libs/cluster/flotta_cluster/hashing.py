@@ -1,5 +1,5 @@
 """Maps keys to shards: the hash of a key, modulo the number of shards of its table, is the index of its shard. While
-shards split or merge, some have greater moduli (`shard_modulus`).
+shards split or merge, some have greater moduli (`shard_modulus`). Pure.
 
 The hash is KvDB's: 31·h + b from h = 1, with signed bytes, in 32 bits that wrap; 0 for an empty key.
 `flotta_native.key_hashes` computes the same for many keys at once.

@@ -1,4 +1,5 @@
-"""Size limits of requests. Gateways, storage nodes and clients apply the same ones; `request_checks.py` checks them."""
+"""Size limits of requests. Gateways, storage nodes and clients apply the same ones; `request_checks.py` checks them.
+Pure."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The shard map of routers and nodes: immutable, with each newer version made from a full state or a delta.
+"""The shard map of routers and nodes: immutable, with each newer version made from a full state or a delta. Pure.
 
 Invariants:
 - The version only grows. An older or equal state leaves the map as it is (the same object).

@@ -1,5 +1,5 @@
 """Reads tables from a cluster's map. `default` has no record there; its facts are in the fields that KvDB's clients
-read."""
+read. Pure."""
 
 from __future__ import annotations
 

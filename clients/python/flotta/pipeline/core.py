@@ -1,4 +1,4 @@
-"""The protocol of a pipeline (`flotta/pipeline.proto`) for one client.
+"""The protocol of a pipeline (`flotta/pipeline.proto`) for one client. Pure.
 
 Requests and bytes from the gateway go in. Bytes for the gateway and finished requests come out.
 

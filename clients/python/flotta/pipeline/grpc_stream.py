@@ -1,4 +1,4 @@
-"""One HTTP/2 connection with one gRPC call on it, which streams messages in both directions.
+"""One HTTP/2 connection with one gRPC call on it, which streams messages in both directions. Pure.
 
 Bytes from the server go in, bytes for the server come out. `ended` tells how the call has ended.
 """

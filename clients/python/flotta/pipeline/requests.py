@@ -1,4 +1,4 @@
-"""Requests of a pipeline, and the queue of those that cannot be sent yet.
+"""Requests of a pipeline, and the queue of those that cannot be sent yet. Pure.
 
 Invariant: each lane gets its turn, so a request does not wait until another lane is empty. Each table except `default`
 has one lane for its single keys, batches and scans. All other requests have the lane of their method, so transactions

@@ -1,5 +1,5 @@
 """The manifest of a backup in the format of Armada and Regatta: the names of its tables, and the MD5 of each one's
-file.
+file. Pure.
 
 Example: `{"started":"…","finished":"…","tables":[{"name":"t","file_name":"t.bak","md5":"5cc5…"}]}`
 

@@ -1,4 +1,4 @@
-"""The tables of a cluster as an archive describes them (`flotta.archive.v1.Catalog`)."""
+"""The tables of a cluster as an archive describes them (`flotta.archive.v1.Catalog`). Pure."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The frames in an archive's files of changes (`proto/flotta/archive.proto`)."""
+"""The frames in an archive's files of changes (`proto/flotta/archive.proto`). Pure."""
 
 from __future__ import annotations
 

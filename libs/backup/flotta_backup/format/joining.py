@@ -1,4 +1,5 @@
-"""Joins files of changes: their blocks follow each other. Catalogs with the tables of the one before are left out."""
+"""Joins files of changes: their blocks follow each other. Catalogs with the tables of the one before are left out.
+Pure."""
 
 from __future__ import annotations
 

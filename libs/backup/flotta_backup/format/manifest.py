@@ -1,4 +1,5 @@
 """The manifest of a backup in Flotta's own format: one JSON document beside the data files, with its own checksum.
+Pure.
 
 It is written last. A directory with a manifest is a complete backup, unless its removal was interrupted. The manifest
 names each file with its length and hash, and each shard of each table exactly once. Any other document is a ValueError.

@@ -1,4 +1,4 @@
-"""Names of an archive's files. Those of a kind sort by time.
+"""Names of an archive's files. Those of a kind sort by time. Pure.
 
     full-20261224T093000Z-1a2b/manifest.json, …                  a full backup, and when it began
     changes-20261224T093000123Z-20261224T093002130Z-1a2b.log     changes from one moment to another

@@ -1,4 +1,5 @@
 """The rights for a table as a backup saves them: names of credentials and rights, but never a token or its digest.
+Pure.
 
 Example: `{"anonymous": {"right": "none"}, "app": {"right": "write", "rate": 100}}`. Only grants for this very table are
 saved, not those for all tables. `anonymous` is the exception: its right is always saved, also if it comes from a grant

@@ -1,4 +1,4 @@
-"""Follows one shard through an archive: from a full backup over the blocks that continue it, up to a moment.
+"""Follows one shard through an archive: from a full backup over the blocks that continue it, up to a moment. Pure.
 
 Blocks may come twice and in any order. A shard is only followed by a block that begins at or below the revision
 reached, so whatever it has reached is without a gap.

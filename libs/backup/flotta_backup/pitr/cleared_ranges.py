@@ -1,4 +1,4 @@
-"""Ranges of keys that were deleted at once. A range deletes what is older than itself."""
+"""Ranges of keys that were deleted at once. A range deletes what is older than itself. Pure."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Finds changes that an archive has lost since the last full backup of their shard.
+"""Finds changes that an archive has lost since the last full backup of their shard. Pure.
 
 Earlier gaps are left out: they may be of changes that the archive never had, after which a shard goes on with a full
 backup.

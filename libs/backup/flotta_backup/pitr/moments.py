@@ -1,4 +1,4 @@
-"""Moments as people write and read them."""
+"""Moments as people write and read them. Pure."""
 
 from __future__ import annotations
 

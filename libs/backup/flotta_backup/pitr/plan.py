@@ -1,4 +1,4 @@
-"""Decides from which full backup and up to which revision each shard is restored to a moment.
+"""Decides from which full backup and up to which revision each shard is restored to a moment. Pure.
 
 A moment has every change before it. Each shard begins with its newest rows in a full backup that has no later change,
 and goes on without a known gap. Tables have the names, options and rights that were last told before the moment.

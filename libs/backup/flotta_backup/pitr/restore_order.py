@@ -1,4 +1,4 @@
-"""Checks an order to restore from an archive, and names the folder of the backup that is made for it."""
+"""Checks an order to restore from an archive, and names the folder of the backup that is made for it. Pure."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Names of archives in S3, such as `s3://bucket/folder`."""
+"""Names of archives in S3, such as `s3://bucket/folder`. Pure."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which coordinator a process asks next.
+"""Which coordinator a process asks next. Pure.
 
 The coordinator that answered last is asked first, until the process turns from it, as after a failure. Then it is the
 turn of the leader that was named, or else of the next coordinator in the configured list. Coordinators of another

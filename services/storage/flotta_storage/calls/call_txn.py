@@ -1,4 +1,4 @@
-"""The reads and writes of operators' functions, over a state that does not change.
+"""The reads and writes of operators' functions, over a state that does not change. Pure.
 
 A `Round` has several calls that run one after the other. Each sees what the calls before it wrote, and all are logged
 as one entry (`calls_command.py`). The round remembers what was read, by which the entry tells whether it has changed,

@@ -1,4 +1,4 @@
-"""The command `kv.calls@1`: the writes of functions that ran one after the other over one state (`call_txn.py`).
+"""The command `kv.calls@1`: the writes of functions that ran one after the other over one state (`call_txn.py`). Pure.
 
 All writes happen at one revision, if all rows and ranges that the functions have read are unchanged. Otherwise nothing
 happens, and the leader runs the functions again. They may have read rows of the round before them when that was not

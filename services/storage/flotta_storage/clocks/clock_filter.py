@@ -1,4 +1,4 @@
-"""Filters leaps out of a node's clock. The caller reads the clocks.
+"""Filters leaps out of a node's clock. The caller reads the clocks. Pure.
 
 Group time cannot be taken back, and expired rows are gone for good. So when a clock leaps ahead while the node runs,
 the leap counts only once it has lasted: most wrong leaps are corrected within seconds. A step back counts at once,

@@ -1,4 +1,4 @@
-"""How much damage a node may have before its disk counts as failing.
+"""How much damage a node may have before its disk counts as failing. Pure.
 
 A damaged block now and then is normal, and usually costs one replica a new copy. But a disk that damages the same shard
 again and again would be copied to without end.

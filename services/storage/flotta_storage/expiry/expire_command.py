@@ -1,4 +1,4 @@
-"""The command `kv.expire`: it moves group time on, and deletes expired rows.
+"""The command `kv.expire`: it moves group time on, and deletes expired rows. Pure.
 
 While a split is open, the command only moves group time, because the children are made from the rows as they were at
 the split (`open_splits.py`).

@@ -1,4 +1,4 @@
-"""How the fencing token of a lock rises.
+"""How the fencing token of a lock rises. Pure.
 
 Each grant of a lock has a token that is greater than all earlier ones. A client sends its token along with what it does
 under the lock. A resource that refuses lower tokens than it has seen is safe from clients that have lost the lock.

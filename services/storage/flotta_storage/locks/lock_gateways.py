@@ -1,4 +1,4 @@
-"""The gateways that speak for claims on locks. Only a gateway knows whether its clients are still connected.
+"""The gateways that speak for claims on locks. Only a gateway knows whether its clients are still connected. Pure.
 
 Several gateways may speak for one claim, since a client that loses its gateway turns to another. A claim ends at the
 latest when no gateway speaks for it any more: each has given it up, was silent for `SILENT_MS`, or left it out of a

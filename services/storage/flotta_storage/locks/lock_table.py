@@ -1,4 +1,4 @@
-"""The locks of a namespace, in the memory of its shard's leader.
+"""The locks of a namespace, in the memory of its shard's leader. Pure.
 
 Claims get a lock in the order in which they came. Only a claim that a new leader hears of too late (`RESTS_MS`) may
 lose its turn. Later claims wait behind a waiting one, even if they could share the lock now. A read-write lock may have

@@ -1,4 +1,4 @@
-"""The expiry times of keys when shards merge: each key keeps about the time that it still has to live.
+"""The expiry times of keys when shards merge: each key keeps about the time that it still has to live. Pure.
 
 Expiry times are in the group time of a shard, which may be ahead of the cluster's time
 (`flotta_replica/group_time.py`). So the source and the target of a merge may differ about the present time. If the

@@ -1,4 +1,4 @@
-"""The source of a merge: the commands `kv.follow@1`, `kv.seal@1` and `kv.unfollow@1`, and pages of its rows.
+"""The source of a merge: the commands `kv.follow@1`, `kv.seal@1` and `kv.unfollow@1`, and pages of its rows. Pure.
 
 `kv.follow` begins a history: from then on, each write notes the rows that it may have changed. So the target needs no
 frozen state of the source. It copies all rows piece by piece, and then the present state of each row that the history

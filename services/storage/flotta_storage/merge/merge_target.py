@@ -1,5 +1,5 @@
 """The target of a merge: what it has copied from its sources, and the commands `kv.absorb@1`, `kv.copy@1`, `kv.merge@1`
-and `kv.let_go@1`.
+and `kv.let_go@1`. Pure.
 
 Example: a table has 4 shards, and is to have 2. Shard 1 has the keys whose hash modulo 4 is 1, and shard 3 those whose
 hash modulo 4 is 3. Shard 1 is the target. It takes the keys of shard 3, and has all keys whose hash modulo 2 is 1.

@@ -1,4 +1,4 @@
-"""The command `kv.mirror@1`: one step of a shard that follows a shard of another cluster.
+"""The command `kv.mirror@1`: one step of a shard that follows a shard of another cluster. Pure.
 
 The entry has the bytes of a `flotta.mirror.v1.Step`. Its `after` becomes the shard's progress in the same batch as its
 rows, so each step lands whole, and once. An entry with an empty step comes first. It makes the shard a mirror's, if no

@@ -1,4 +1,4 @@
-"""How far a shard of a mirror has copied its source: the row `MIRROR_KEY`, and the same as a message.
+"""How far a shard of a mirror has copied its source: the row `MIRROR_KEY`, and the same as a message. Pure.
 
 The row also has the number of shards that the table had. After a split or a merge the shard has other keys, of which
 the old progress says nothing. So it then counts as a shard of this copy into which nothing was copied yet, unless the

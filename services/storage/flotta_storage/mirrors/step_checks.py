@@ -1,4 +1,4 @@
-"""What a step of a mirror must be like, whatever the shard is at."""
+"""What a step of a mirror must be like, whatever the shard is at. Pure."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The guarantee that a read asks for, and what this replica has to do for it.
+"""The guarantee that a read asks for, and what this replica has to do for it. Pure.
 
 STRONG: a read barrier. SESSION: the state must have the session's revision, if need be after a barrier. BOUNDED: the
 newest completed barrier must have begun within the bound; otherwise there is a new one. EVENTUAL: the state as it is.

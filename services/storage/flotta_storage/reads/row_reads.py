@@ -1,4 +1,4 @@
-"""Reads many keys at once, and checks in the same state that the shard still owns them.
+"""Reads many keys at once, and checks in the same state that the shard still owns them. Pure.
 
 Invariant: the shard's record and the rows come from one multi-get over one state. So no row is returned under an epoch
 or an ownership that had ended when it was read.

@@ -1,4 +1,4 @@
-"""A cursor over one shard's piece of a scan, which reads a frozen view in small steps.
+"""A cursor over one shard's piece of a scan, which reads a frozen view in small steps. Pure.
 
 Invariants:
 - All rows come from one state, in which the shard owns them. Rows that have expired by group time are left out.

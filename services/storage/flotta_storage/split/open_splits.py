@@ -1,4 +1,5 @@
 """The open split: a replicated row that says what remains to be done after a split of a shard or a cancelled merge.
+Pure.
 
 Example: a table has 2 shards, and is to have 4. Shard 0 keeps the keys whose hash modulo 4 is 0, and its child, shard
 2, gets those whose hash modulo 4 is 2. The entry that splits the shard changes only who owns which key. The child's

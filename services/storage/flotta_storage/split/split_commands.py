@@ -1,5 +1,5 @@
 """The commands `kv.split@1`, which splits a shard, and `kv.prune@1`, which deletes the rows that went to its children,
-or that a cancelled merge has left.
+or that a cancelled merge has left. Pure.
 
 One `kv.split` entry decides the whole split, in constant time. From its revision on, the shard owns fewer keys, under
 the next epoch, and an open split (`open_splits.py`) says who gets the others. A `kv.prune` entry does bounded work. Its

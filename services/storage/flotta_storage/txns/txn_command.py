@@ -1,5 +1,5 @@
 """The command `kv.txn@1`: compares, and then one of two lists of steps. All changes happen at one revision, or none
-does.
+does. Pure.
 
 The entry has the bytes of a `flotta.txn.v1.Txn`. Each step sees the changes of those before it. A transaction that
 cannot be done (a value is no number, or there are too many rows, or the answer is too large) changes nothing, and its

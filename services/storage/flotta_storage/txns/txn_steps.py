@@ -1,4 +1,4 @@
-"""The compares and steps of `kv.txn@1` (`txn_command.py`), and the rows that they see.
+"""The compares and steps of `kv.txn@1` (`txn_command.py`), and the rows that they see. Pure.
 
 Everything here, limits included, defines what a logged command does, so it never changes.
 """

@@ -1,4 +1,4 @@
-"""The tables in an archive, as a manifest describes them, but without their shards."""
+"""The tables in an archive, as a manifest describes them, but without their shards. Pure."""
 
 from __future__ import annotations
 

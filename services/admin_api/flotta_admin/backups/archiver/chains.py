@@ -1,4 +1,4 @@
-"""What an archive has of each table: the newest full backup, and an unbroken chain of changes of each shard.
+"""What an archive has of each table: the newest full backup, and an unbroken chain of changes of each shard. Pure.
 
 Invariants:
 - A chain has all changes of its shard from `since` up to `upto`, until the oldest are deleted. `saved` is the end of

@@ -1,4 +1,4 @@
-"""What an archiver tells people: how far it is, and what is wrong."""
+"""What an archiver tells people: how far it is, and what is wrong. Pure."""
 
 from __future__ import annotations
 

@@ -1,4 +1,5 @@
-"""How far an archiver was, so that the next one goes on: a JSON document, and the blocks that were stored later."""
+"""How far an archiver was, so that the next one goes on: a JSON document, and the blocks that were stored later.
+Pure."""
 
 from __future__ import annotations
 
