@@ -37,8 +37,9 @@ class S3Server:
         endpoint = f"http://{address or self.address}"
         return {"s3_endpoint": endpoint, "s3_access_key_id": key, "s3_secret_access_key": SecretStr(secret)}
 
-    def store(self, folder: str, bucket: str = BUCKET, **given: str) -> S3Store:
-        return S3Store(parse_s3(f"s3://{bucket}/{folder}"), S3Settings(**self.settings(**given)).s3_access())
+    def store(self, folder: str, bucket: str = BUCKET, timeout_ms: int = 60_000, **given: str) -> S3Store:
+        settings = S3Settings(**self.settings(**given), s3_timeout_ms=timeout_ms)
+        return S3Store(parse_s3(f"s3://{bucket}/{folder}"), settings)
 
 
 @contextmanager

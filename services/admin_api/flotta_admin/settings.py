@@ -142,7 +142,7 @@ class AdminSettings(TokenSettings, SignedTokenSettings, S3Settings):
         if self.archive is None:
             return self
         if in_s3(self.archive):
-            self.s3_access()
+            self.check_s3()
         elif self.backup_dir is None:
             raise ValueError(f"archive: {self.archive} is a folder below backup_dir, which is unset")
         return self

@@ -7,7 +7,6 @@ import socket
 import threading
 import time
 from collections.abc import Awaitable, Callable, Iterator
-from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
@@ -69,9 +68,11 @@ def test_files_appear_only_when_they_are_whole(s3: S3Server) -> None:
     assert store.files() == []
 
 
-def test_a_large_file_goes_there_in_parts(s3: S3Server, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("checksums", [False, True])
+def test_a_large_file_goes_there_in_parts(s3: S3Server, monkeypatch: pytest.MonkeyPatch, checksums: bool) -> None:
     monkeypatch.setattr(s3_store, "PART_BYTES", 5 << 20)
-    store, pieces = s3.store("large"), [bytes([n]) * (1 << 20) for n in range(12)]
+    store, pieces = s3.store(f"large-{checksums}"), [bytes([n]) * (1 << 20) for n in range(12)]
+    store._s3 = store._client(checksums=checksums)
     with store.new("full-1/a.rows") as file:
         for piece in pieces:
             file.write(piece)
@@ -121,10 +122,9 @@ async def test_a_store_that_is_slow_or_lost_is_told_in_a_sentence(
     s3: S3Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(s3_store, "PART_BYTES", 5 << 20)
-    monkeypatch.setattr(s3_store, "TIMEOUT", timedelta(seconds=1))
-    monkeypatch.setattr(s3_store, "TRIES", 0)
+    monkeypatch.setattr(s3_store, "RETRIES", 0)
     proxy = await StallingProxy(s3.address).start()
-    store = s3.store("stalled", address=proxy.address)
+    store = s3.store("stalled", timeout_ms=1_000, address=proxy.address)
 
     def broken_off() -> None:
         with store.new("full-1/a.rows") as file:
@@ -192,11 +192,14 @@ async def broken(*_: object, **__: object) -> int:
 async def test_a_cluster_goes_on_without_its_store_and_archives_the_changes_later(
     s3: S3Server, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(s3_store, "TIMEOUT", timedelta(seconds=2))
     monkeypatch.setattr(archiver, "SIZE_S", 0.5)
-    monkeypatch.setattr(s3_store, "TRIES", 0)
+    monkeypatch.setattr(s3_store, "RETRIES", 0)
     proxy = await StallingProxy(s3.address).start()
-    of_admin: dict[str, Any] = {"archive": "s3://backups/lost", **s3.settings(address=proxy.address)}
+    of_admin: dict[str, Any] = {
+        "archive": "s3://backups/lost",
+        "s3_timeout_ms": 2_000,
+        **s3.settings(address=proxy.address),
+    }
     backups = tmp_path / "b"
     async with running(tmp_path / "c", nodes=1, backup_dir=backups, of_admin=of_admin) as cluster:
         await cluster.create(1, 1)

@@ -11,7 +11,7 @@ from flotta_backup.format import files
 from flotta_backup.pitr.choice import archive_of
 from flotta_backup.stores.places import S3Place, parse_s3
 from flotta_backup.stores.s3 import open_s3
-from flotta_backup.stores.s3_settings import S3Access, S3Settings
+from flotta_backup.stores.s3_settings import S3Settings
 from flotta_cluster.errors import PreconditionFailed
 from flotta_runtime.config.settings_load import load_settings
 from pydantic import SecretStr
@@ -55,12 +55,12 @@ def test_the_usual_variables_count(tmp_path: Path) -> None:
         "AWS_SESSION_TOKEN": "token",
         "AWS_CA_BUNDLE": str(authorities),
     }
-    expected = S3Access("https://s3.example.com", "us-east-1", "key", "secret", "token", "PEM")
-    assert load_settings(S3Settings, [], usual).s3_access() == expected
+    settings = load_settings(S3Settings, [], usual)
+    assert (settings.s3_endpoint, settings.s3_ca()) == ("https://s3.example.com", "PEM")
+    assert settings.s3_key() == ("key", "secret", "token")
     usual |= {"AWS_SECRET_ACCESS_KEY": "", "FLOTTA_ADMIN_S3_SECRET_ACCESS_KEY_FILE": str(file), "AWS_REGION": "eu"}
-    found = load_settings(S3Settings, [], usual).s3_access()
-    assert (found.secret, found.region) == ("from a file", "eu")
-    assert "from a file" not in repr(found)
+    settings = load_settings(S3Settings, [], usual | {"AWS_SESSION_TOKEN": " "})
+    assert (settings.s3_key(), settings.s3_region) == (("key", "from a file", None), "eu")
 
 
 @pytest.mark.parametrize(

@@ -18,7 +18,8 @@ def open_s3(place: S3Place, settings: S3Settings) -> Store:
         text = f"an archive in S3 needs the package obstore: {error}"
         raise PreconditionFailed(f"{text}; {how_to_install('server,s3')}") from error
     try:
-        return S3Store(place, settings.s3_access())
+        settings.check_s3()
+        return S3Store(place, settings)
     except (StoreFailed, ValueError) as error:
         reason = error.strerror if isinstance(error, StoreFailed) else error
         raise PreconditionFailed(f"{place} cannot be used: {reason}") from error

@@ -2,30 +2,14 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
-from typing import ClassVar, Final
+from typing import ClassVar
 from urllib.parse import urlsplit
 
 from flotta_runtime.config.secret_settings import read_secret
 from flotta_runtime.config.setting_types import OptionalName, OptionalPath, env
 from flotta_runtime.config.settings import Settings
-from flotta_runtime.config.texts import read_text
+from flotta_runtime.config.texts import read_text, trimmed
 from pydantic import Field, SecretStr
-
-ANY_REGION: Final = "us-east-1"
-"""What stores other than Amazon's expect, if they have no regions."""
-
-
-@dataclass(frozen=True, slots=True)
-class S3Access:
-    """`endpoint` None: Amazon's. `authorities`: PEM."""
-
-    endpoint: str | None
-    region: str
-    key_id: str
-    secret: str = field(repr=False)
-    token: str | None = field(repr=False)
-    authorities: str | None = field(repr=False)
 
 
 class S3Settings(Settings):
@@ -48,14 +32,23 @@ class S3Settings(Settings):
         description="Id of the access key for S3. The service never asks the machine's metadata address for a key.",
         json_schema_extra=env("AWS_ACCESS_KEY_ID"),
     )
+    s3_access_key_id_file: OptionalPath = Field(
+        default=None, description="File with this id; read for each request if `s3_access_key_id` is unset."
+    )
     s3_secret_access_key: SecretStr | None = Field(
         default=None, description="The secret of this access key.", json_schema_extra=env("AWS_SECRET_ACCESS_KEY")
     )
     s3_secret_access_key_file: OptionalPath = Field(
-        default=None, description="File with this secret; read if `s3_secret_access_key` is unset or blank."
+        default=None, description="File with this secret; read for each request if `s3_secret_access_key` is unset."
     )
     s3_session_token: SecretStr | None = Field(
         default=None, description="Session token of a temporary access key.", json_schema_extra=env("AWS_SESSION_TOKEN")
+    )
+    s3_session_token_file: OptionalPath = Field(
+        default=None, description="File with this token; read for each request if `s3_session_token` is unset."
+    )
+    s3_timeout_ms: int = Field(
+        default=60_000, ge=1_000, le=600_000, description="Timeout of a request to S3, which uploads up to 16 MiB."
     )
     s3_ca_file: OptionalPath = Field(
         default=None,
@@ -63,7 +56,7 @@ class S3Settings(Settings):
         json_schema_extra=env("AWS_CA_BUNDLE"),
     )
 
-    def s3_access(self) -> S3Access:
+    def check_s3(self) -> None:
         """ValueError, with the setting's name, if something is missing or wrong."""
         endpoint = self.s3_endpoint
         if endpoint is not None:
@@ -74,16 +67,27 @@ class S3Settings(Settings):
             raise ValueError(
                 "s3_region is missing; set AWS_REGION, or AWS_ENDPOINT_URL for another store than Amazon's"
             )
-        if self.s3_access_key_id is None:
-            raise ValueError("s3_access_key_id is missing; set AWS_ACCESS_KEY_ID")
-        secret = read_secret(
-            self.s3_secret_access_key, "s3_secret_access_key", "AWS_SECRET_ACCESS_KEY",
-            self.s3_secret_access_key_file, "s3_secret_access_key_file", "FLOTTA_ADMIN_S3_SECRET_ACCESS_KEY_FILE",
-        )  # fmt: skip
-        token = self.s3_session_token.get_secret_value().strip() if self.s3_session_token is not None else ""
+        self.s3_key()
+        self.s3_ca()
+
+    def s3_key(self) -> tuple[str, str, str | None]:
+        """The key's id, secret and session token, as their files hold them now. ValueError if one is missing."""
+        key_id = self._secret("access_key_id", SecretStr(self.s3_access_key_id) if self.s3_access_key_id else None)
+        secret = self._secret("secret_access_key", self.s3_secret_access_key)
+        token = self.s3_session_token
+        has_token = self.s3_session_token_file is not None or (token is not None and trimmed(token.get_secret_value()))
+        return key_id, secret, self._secret("session_token", token) if has_token else None
+
+    def s3_ca(self) -> str | None:
+        """PEM. ValueError if the file cannot be read."""
         try:
-            authorities = read_text(self.s3_ca_file) if self.s3_ca_file is not None and endpoint is not None else None
+            return read_text(self.s3_ca_file) if self.s3_ca_file is not None and self.s3_endpoint is not None else None
         except (OSError, UnicodeDecodeError) as error:
             raise ValueError(f"s3_ca_file {self.s3_ca_file} cannot be read: {error}") from error
-        region = self.s3_region or ANY_REGION
-        return S3Access(endpoint, region, self.s3_access_key_id, secret, token or None, authorities)
+
+    def _secret(self, name: str, given: SecretStr | None) -> str:
+        file_name = f"s3_{name}_file"
+        return read_secret(
+            given, f"s3_{name}", f"AWS_{name.upper()}",
+            getattr(self, file_name), file_name, f"FLOTTA_ADMIN_{file_name.upper()}", "its value",
+        )  # fmt: skip

@@ -9,11 +9,11 @@ from __future__ import annotations
 import errno
 import os
 import re
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
+from functools import partial
 from html import unescape
-from itertools import groupby
 from threading import Thread
 from types import TracebackType
 from typing import TYPE_CHECKING, Final, Self
@@ -22,9 +22,8 @@ import obstore
 from obstore import store as stores
 from obstore.exceptions import BaseError
 
-from flotta_backup.format.manifest import MANIFEST_FILE
 from flotta_backup.stores.places import S3Place
-from flotta_backup.stores.s3_settings import S3Access
+from flotta_backup.stores.s3_settings import S3Settings
 from flotta_backup.stores.store import NewFile, StoredFile, StoreFailed
 
 if TYPE_CHECKING:
@@ -34,49 +33,73 @@ if TYPE_CHECKING:
 PART_BYTES: Final = 16 << 20
 """A file has at most 10,000 parts."""
 RANGE_BYTES: Final = 4 << 20
-TIMEOUT: Final = timedelta(seconds=60)  # for a request with a part
-TRIES_FOR: Final = timedelta(seconds=10)
-TRIES: Final = 3
+RETRIES: Final = 10
+BACKOFF: Final = timedelta(seconds=1)  # at least, so the retries outlast an outage of 10 s
+ANY_REGION: Final = "us-east-1"
+"""What stores other than Amazon's expect, if they have no regions."""
 DISCARD: Final = "discard an upload"
 """The name of threads that do."""
 _ERROR: Final = re.compile(r"<Code>([^<]*)</Code>(?:.*?<Message>([^<]*)</Message>)?", re.DOTALL)
 _NOTHING_THERE: Final = "status code: 416"  # the file ends before the range
 _STATUS: Final = re.compile(r"status code: (\d+[^:\n]*)")
+_NO_KEY: Final = re.compile(r"ValueError: (s3_.*)")  # from `S3Settings.s3_key`
 
 
 class S3Store:
-    def __init__(self, place: S3Place, access: S3Access) -> None:
+    def __init__(self, place: S3Place, settings: S3Settings) -> None:
         self._place = place
-        self._whom = access.endpoint or f"Amazon S3 in {access.region}"
-        credential: S3Credential = {
-            "access_key_id": access.key_id,
-            "secret_access_key": access.secret,
-            "token": access.token,
-            "expires_at": None,
-        }
-        options: ClientConfig = {"timeout": TIMEOUT, "allow_http": (access.endpoint or "").startswith("http://")}
-        if access.authorities is not None:
-            options["root_certificate"] = access.authorities
-        config: S3Config = {"region": access.region}
-        if access.endpoint is not None:
-            config["endpoint"] = access.endpoint
+        self._settings = settings
+        self._whom = settings.s3_endpoint or f"Amazon S3 in {settings.s3_region}"
+        self._listed: Collection[str] = ()
         with self._told():
-            self._s3 = stores.S3Store(
-                place.bucket,
-                prefix=place.folder,
-                config=config,
-                client_options=options,
-                retry_config={"max_retries": TRIES, "retry_timeout": TRIES_FOR},
-                credential_provider=lambda: credential,  # in place of all that the library would look for
-            )
+            self._s3 = self._client(checksums=settings.s3_endpoint is None)
+
+    def _client(self, *, checksums: bool) -> stores.S3Store:
+        """`checksums`: Object Lock requires them, and some stores other than Amazon's refuse them."""
+        region = self._settings.s3_region or ANY_REGION
+        endpoint = self._settings.s3_endpoint or f"https://s3.{region}.amazonaws.com"
+        timeout = timedelta(milliseconds=self._settings.s3_timeout_ms)
+        options: ClientConfig = {"timeout": timeout, "allow_http": endpoint.startswith("http://")}
+        if (authorities := self._settings.s3_ca()) is not None:
+            options["root_certificate"] = authorities
+        config: S3Config = {  # the library takes any option that is not given here from an AWS_ variable
+            "region": region,
+            "aws_endpoint_url_s3": endpoint,  # has precedence over `endpoint`
+            "virtual_hosted_style_request": False,
+            "s3_express": False,
+            "skip_signature": False,
+            "disable_bulk_delete": True,  # not every store has DeleteObjects
+        }
+        if checksums:
+            config["checksum_algorithm"] = "SHA256"
+        return stores.S3Store(
+            self._place.bucket,
+            prefix=self._place.folder,
+            config=config,
+            client_options=options,
+            retry_config={
+                "max_retries": RETRIES,
+                "backoff": {"init_backoff": BACKOFF, "max_backoff": 1.5 * BACKOFF},
+                "retry_timeout": timeout + RETRIES * BACKOFF,  # counts from the first attempt, which may time out
+            },
+            credential_provider=partial(_credential, self._settings),  # in place of all that the library would look for
+        )
 
     @property
     def place(self) -> str:
         return str(self._place)
 
     def files(self) -> list[StoredFile]:
+        """The union of two listings, so it may name files that were deleted during the call.
+
+        A listing has pages and is no snapshot: a join between two pages can hide both the joined file and its parts.
+        That joined file is complete before the second listing begins; if a join disturbs that one, the first has the
+        parts.
+        """
         with self._told():
-            return sorted(StoredFile(one["path"], one["size"]) for some in self._s3.list() for one in some)
+            sizes = {file["path"]: file["size"] for _ in range(2) for page in self._s3.list() for file in page}
+        self._listed = sizes.keys()
+        return sorted(StoredFile(name, size) for name, size in sizes.items())
 
     def read(self, name: str, offset: int = 0) -> Iterator[bytes]:
         size = offset + 1
@@ -93,16 +116,17 @@ class S3Store:
             offset += len(piece)
 
     def new(self, name: str) -> NewFile:
-        with self._told(name), suppress(FileNotFoundError):
-            self._s3.head(name)
-            raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), f"{self._place}/{name}")
+        """Only a name in the last listing is looked up: names are unique, unless a join derives one from a listing."""
+        if name in self._listed:
+            with self._told(name), suppress(FileNotFoundError):
+                self._s3.head(name)
+                raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), f"{self._place}/{name}")
         return _S3File(self._told, obstore.open_writer(self._s3, name, buffer_size=PART_BYTES, max_concurrency=1))
 
     def remove(self, names: Iterable[str]) -> None:
-        """Manifests and other files go with different requests, so that their order holds."""
-        for _, some in groupby(names, lambda name: name.endswith(MANIFEST_FILE)):
-            with self._told(), suppress(FileNotFoundError):
-                self._s3.delete(list(some))
+        for name in names:
+            with suppress(FileNotFoundError), self._told(name):
+                self._s3.delete(name)
 
     def remove_unfinished(self, before_ms: int) -> None:
         """A rule of the bucket does this."""
@@ -118,9 +142,13 @@ class S3Store:
             text = str(error)
             if isinstance(error, FileNotFoundError) and "NoSuchBucket" not in text:
                 raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), f"{self._place}/{name}") from None
+            if "Object Lock" in text and "checksum" in text:
+                self._s3 = self._client(checksums=True)  # for the caller's next attempt
             raise StoreFailed(errno.EIO, self._reason(text)) from None
 
     def _reason(self, text: str) -> str:
+        if found := _NO_KEY.search(text):
+            return found[1]
         if found := _ERROR.search(text):
             code, message = found[1], unescape(found[2] or "").strip().rstrip(".")
             if code == "NoSuchBucket":
@@ -132,7 +160,7 @@ class S3Store:
             return f"{self._whom} has the bucket {self._place.bucket} in another region: set s3_region"
         if "TimedOut" in text or "Timeout" in text or "timed out" in text:
             return f"{self._whom} does not answer in time"
-        return f"{self._whom} cannot be reached, or the link broke"
+        return f"{self._whom} cannot be reached, or the link broke or is too slow for s3_timeout_ms"
 
 
 class _S3File:
@@ -164,6 +192,12 @@ class _S3File:
         if self._file is None:
             raise ValueError("the file is closed")
         return self._file
+
+
+def _credential(settings: S3Settings) -> S3Credential:
+    """It expires at once, so that the library asks again for each request, also within an upload."""
+    key_id, secret, token = settings.s3_key()
+    return {"access_key_id": key_id, "secret_access_key": secret, "token": token, "expires_at": datetime.now(UTC)}
 
 
 def _discard(file: WritableFile) -> None:
