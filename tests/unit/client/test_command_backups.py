@@ -98,6 +98,7 @@ def test_what_is_refused_is_said_in_the_services_words(run: Run, admin: FakeAdmi
     for verb in ("backup", "restore"):
         ended = run(verb, "b")
         assert ended.exit_code == exit_code and "directory: the reason" in ended.stderr
+        assert "flotta dev" not in ended.stderr, "a service that answers need not be started"
 
 
 @pytest.fixture

@@ -263,7 +263,7 @@ def test_the_key_is_taken_as_people_save_it_and_never_shown(flotta_cli: Run, adm
         (404, 1, "`flotta nodes`"),
         (409, 3, "the reason"),
         (412, 3, "the reason"),
-        (503, 4, "name a running admin service"),
+        (503, 4, "the admin service runs; see `flotta status`"),
         (504, 5, "look with `flotta ops`"),
         (500, 6, "the reason"),
     ],

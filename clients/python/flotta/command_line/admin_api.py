@@ -53,6 +53,8 @@ class AdminApi:
         self._server_name = tls.server_name
         self.begun: int | None = None
         """The id of the operation that the last request began, if the answer had it only in a header."""
+        self.answered = False
+        """Whether the service itself answered the last request."""
 
     def get(self, *path: str, **query: str | int) -> Any:
         """The answer to GET. The parts of the path are given one by one."""
@@ -81,6 +83,7 @@ class AdminApi:
         if body:
             headers["Content-Type"] = kind
         connection = self._connection()
+        self.answered = False
         where = self._url.geturl()
         try:
             connection.connect()
@@ -117,6 +120,7 @@ class AdminApi:
             raise errors.InternalError(
                 f"what listens at {where} is not the admin service: no JSON (HTTP {status})"
             ) from error
+        self.answered = True
         if status != 200:
             _raise(status, found, self._key or self._token, reads=method == "GET")
         return found

@@ -73,7 +73,12 @@ class Service:
     def ask(self, method: str, *path: str, **how: Any) -> Any:
         """The answer. An error ends the command."""
         with explained(self.unreachable, self.unknown, self.not_now, self.about):
-            return getattr(self.api, method)("admin", *path, **how)
+            try:
+                return getattr(self.api, method)("admin", *path, **how)
+            except UnavailableError as error:
+                if self.api.answered:
+                    fail(str(error), Exit.UNAVAILABLE, "the admin service runs; see `flotta status`, then try again")
+                raise
 
     def findings(self, about: str) -> list[Any]:
         """Problems and remarks about a node or a shard. Earlier releases have none."""
