@@ -103,17 +103,18 @@ def test_lost_changes_are_a_gap_until_the_next_full_backup(tmp_path: Path) -> No
     since_ms = T0 + 18_500
     archive.end_round(T0 + 22_000, {"t10009": (since_ms, "node-1 was unreachable")})
     text = "orders cannot be restored to 2026-12-24 09:30:20 UTC: the archive lacks its changes "
-    assert refusal(archive, T0 + 20_000) == f"{text}since 09:30:18 (node-1 was unreachable)"
+    assert refusal(archive, T0 + 20_000) == f"{text}since 2026-12-24 09:30:18 UTC (node-1 was unreachable)"
     assert restored(archive, None) == (
         {"orders": table.at(since_ms)},
-        "; orders lacks changes since 09:30:18 (node-1 was unreachable)",
+        "; orders lacks changes since 2026-12-24 09:30:18 UTC (node-1 was unreachable)",
     )
     table.put(T0 + 21_000, b"lost", b"value")
     table.lose()
     archive.save(T0 + 24_000, T0 + 24_200)
     table.put(T0 + 25_000, b"later", b"value")
     archive.end_round(T0 + 26_000)
-    wanted = f"{text}from 09:30:18 to 09:30:25 (node-1 was unreachable); choose a moment before or after"
+    period = "from 2026-12-24 09:30:18 UTC to 2026-12-24 09:30:25 UTC"
+    wanted = f"{text}{period} (node-1 was unreachable); choose a moment before or after"
     assert refusal(archive, T0 + 20_000) == wanted
     for until_ms in (since_ms, T0 + 24_200, T0 + 25_500, None):
         assert restored(archive, until_ms) == ({"orders": table.at(until_ms or T0 + 99_000)}, "")
@@ -125,7 +126,7 @@ def test_a_full_backup_that_is_deleted_after_the_order_is_missed_in_words(tmp_pa
     shutil.rmtree(full)
     archive.save(T0 + 20_000, T0 + 20_010)
     until = "2026-12-24 09:30:05 UTC"
-    first = "its first full backup is of 09:30:21; choose that moment or a later one"
+    first = "its first full backup is of 2026-12-24 09:30:21 UTC; choose that moment or a later one"
     assert refusal(archive, T0 + 5_000) == f"orders cannot be restored to {until}: {first}"
     for path in (*paths, *archive.folder.glob("*.log")):
         path.unlink(missing_ok=True)
@@ -172,7 +173,10 @@ def test_a_harmed_file_is_a_gap(tmp_path: Path, harm: Callable[[Path], object], 
     assert restored(archive, T0 + 11_000) == ({"orders": table.at(T0 + 11_000)}, "")
     harm(paths[3])  # with the changes of the seconds 7 and 8
     said = refusal(archive, T0 + 11_000)
-    assert "orders cannot be restored to 2026-12-24 09:30:11 UTC: the archive lacks its changes since 09:30:0" in said
+    assert (
+        "orders cannot be restored to 2026-12-24 09:30:11 UTC: the archive lacks its changes since 2026-12-24 09:30:0"
+        in said
+    )
     assert why is None or f"({paths[3].name} is damaged: {why})" in said
     assert restored(archive, T0 + 5_500) == ({"orders": table.at(T0 + 5_500)}, "")
     archive.save(T0 + 30_000, T0 + 30_100)
@@ -243,7 +247,8 @@ def test_the_last_changes_of_a_dropped_table_may_be_missing(tmp_path: Path) -> N
     archive.tables.append(table)
     assert restored(archive, T0 + 18_500, table) == ({"orders": table.at(T0 + 18_500)}, "")
     said = refusal(archive, T0 + 19_500)
-    text = "the archive has its changes only up to 09:30:18, and it was dropped soon after; choose that moment or an "
+    text = "the archive has its changes only up to 2026-12-24 09:30:18 UTC, and it was dropped soon after; "
+    text += "choose that moment or an "
     assert said == f"orders cannot be restored to 2026-12-24 09:30:19.500 UTC: {text}earlier one"
 
 
@@ -256,8 +261,8 @@ def test_one_damaged_file_may_be_a_gap_for_several_shards(tmp_path: Path) -> Non
         table.put(T0 + 1_000 + n, b"%d" % n, b"value")
     flip(archive.end_round(T0 + 2_000))
     archive.end_round(T0 + 4_000)
-    assert "lacks its changes since 09:30:01 (changes-20261224T093001" in refusal(archive, T0 + 3_000)
+    assert "lacks its changes since 2026-12-24 09:30:01 UTC (changes-20261224T093001" in refusal(archive, T0 + 3_000)
     archive.save(T0 + 5_000, T0 + 5_010)
     archive.end_round(T0 + 6_000)
     assert restored(archive, T0 + 3_000) == ({"orders": table.at(T0 + 3_000)}, "")
-    assert "lacks its changes from 09:30:0" in refusal(archive, T0 + 1_010)
+    assert "lacks its changes from 2026-12-24 09:30:0" in refusal(archive, T0 + 1_010)

@@ -71,8 +71,13 @@ def test_tables_have_the_names_of_that_moment(archive: MadeArchive) -> None:
     ("until_ms", "tables", "kind", "words"),
     [
         (NOW + 1, (), InvalidArgument, "until: 2026-12-24 10:30:00.001 UTC is in the future"),
-        (T0 - 86_400_000, (), PreconditionFailed, "nothing from before 2026-12-24 09:30:00; choose a later moment"),
-        (T0 + 61_000, (), PreconditionFailed, "until: the archive reaches only to 09:30:30 so far; choose an earlier"),
+        (T0 - 86_400_000, (), PreconditionFailed, "nothing from before 2026-12-24 09:30:00 UTC; choose a later moment"),
+        (
+            T0 + 61_000,
+            (),
+            PreconditionFailed,
+            "until: the archive reaches only to 2026-12-24 09:30:30 UTC so far; choose an earlier",
+        ),
         (T0 + 5_000, ("orders",), NotFound, "no table 'orders' at 2026-12-24 09:30:05 UTC: it was called sales then"),
         (T0 + 5_000, ("x",), NotFound, "no table 'x' at 2026-12-24 09:30:05 UTC; there were sales, old"),
     ],
@@ -135,18 +140,25 @@ def test_a_backup_of_an_operator_is_never_taken_for_one_that_a_restore_has_made(
     [
         ("2026-12-24T09:30:00Z", "2026-12-24 09:30:00 UTC"),
         ("2026-12-24T10:30:00.250+01:00", "2026-12-24 10:30:00.250 UTC+01:00"),
+        ("2026-12-24T06:00-03:30", "2026-12-24 06:00:00 UTC-03:30"),
+        ("2026-12-24 09:30 UTC", "2026-12-24 09:30:00 UTC"),
         ("2026-12-24 09:30Z", "2026-12-24 09:30:00 UTC"),
     ],
 )
 def test_a_moment_is_shown_in_the_zone_in_which_it_was_given(text: str, shown: str) -> None:
     moment = parse_moment(text)
     assert (str(moment), moment.ms - moment.ms % 1000) == (shown, T0)
+    assert parse_moment(shown) == moment
+    assert parse_moment(moment.stamp).ms == parse_moment(str(moment.ms)).ms == moment.ms
+    assert parse_moment(moment.beside(T0 + 5_001, up=True)) == Moment(T0 + 6_000, moment.zone)
 
 
 @pytest.mark.parametrize(
     ("text", "words"),
     [
         ("2026-12-24T09:30:00", "lacks its time zone: add Z"),
+        ("2026-12-24 09:30+01:00 UTC", "is not a time such as"),
+        ("2026-12-24 09:30 CST", "is not a time such as"),
         ("yesterday", "is not a time such as"),
         ("", "is not a time such as"),
         ("2026-02-30T00:00Z", "is not a time such as"),

@@ -117,6 +117,9 @@ def berlin(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
         ("2026-12-24 09:30", "2026-12-24T09:30:00+01:00"),
         ("2026-07-24 09:30:05.25", "2026-07-24T09:30:05.250+02:00"),
         ("2026-12-24T08:30:00Z", "2026-12-24T08:30:00Z"),
+        ("2026-12-24 08:30:00 UTC", "2026-12-24T08:30:00Z"),
+        ("2026-10-25 02:30:00.250 UTC+01:00", "2026-10-25T02:30:00.250+01:00"),
+        ("1798104600250", "2026-12-24T09:30:00.250Z"),
         ("2026-10-25 02:30+02:00", "2026-10-25T02:30:00+02:00"),
     ],
 )
@@ -244,9 +247,9 @@ def test_an_archive_is_described(run: Run, admin: FakeAdmin, monkeypatch: pytest
         0,
         [
             "/b/archive, 1.4 GiB",
-            "tables can be restored to any moment from 2026-12-24 09:30:00 to 2026-12-24 10:30:00, 3 s ago",
-            "except orders from 2026-12-24 09:31:00 to 2026-12-24 09:31:10: it split",
-            "except users from 2026-12-24 10:30:00 on: it is forgotten",
+            "tables can be restored to any moment from 2026-12-24 09:30:00 UTC to 2026-12-24 10:30:00 UTC, 3 s ago",
+            "except orders from 2026-12-24 09:31:00 UTC to 2026-12-24 09:31:10 UTC: it split",
+            "except users from 2026-12-24 10:30:00 UTC on: it is forgotten",
             "not complete yet: the full backup of users",
         ],
     )

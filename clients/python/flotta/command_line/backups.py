@@ -10,7 +10,7 @@ from typing import Annotated, Any, Literal
 import typer
 from typer import Argument, Option
 
-from flotta.command_line.moments import moment
+from flotta.command_line.moments import local_time, moment
 from flotta.command_line.orders import Service, Wait, admin_command, ordered
 from flotta.command_line.support import Exit, duration_ms, fail
 from flotta.command_line.tables import console
@@ -118,13 +118,15 @@ def _show(found: Any) -> None:
     out = console()
     out.print(f"{found['archive']}, {_size(found['bytes'])}", soft_wrap=True, markup=False)
     if found["from_ms"] and found["from_ms"] <= (found["until_ms"] or 0):
-        until = f"{_moment(found['until_ms'])}, {found['lag_ms'] / 1000:.0f} s ago"
-        out.print(f"tables can be restored to any moment from {_moment(found['from_ms'])} to {until}", soft_wrap=True)
+        until = f"{local_time(found['until_ms'])}, {found['lag_ms'] / 1000:.0f} s ago"
+        out.print(
+            f"tables can be restored to any moment from {local_time(found['from_ms'])} to {until}", soft_wrap=True
+        )
     else:
         out.print("nothing can be restored yet: the first full backup is not complete")
     for gap in found["gaps"]:
-        end = f"to {_moment(gap['until_ms'])}" if gap["until_ms"] else "on"
-        text = f"except {gap['table']} from {_moment(gap['from_ms'])} {end}: {gap['why']}"
+        end = f"to {local_time(gap['until_ms'])}" if gap["until_ms"] else "on"
+        text = f"except {gap['table']} from {local_time(gap['from_ms'])} {end}: {gap['why']}"
         out.print(printable(text), soft_wrap=True, markup=False)
     if found["waiting"]:
         names = ", ".join(found["waiting"][:NAMES_SHOWN])
@@ -133,10 +135,6 @@ def _show(found: Any) -> None:
         out.print(printable(text), soft_wrap=True, markup=False)
     if found["problem"]:
         out.print(printable(found["problem"]), soft_wrap=True, markup=False)
-
-
-def _moment(time_ms: int) -> str:
-    return datetime.fromtimestamp(time_ms / 1000).astimezone().strftime("%Y-%m-%d %H:%M:%S")
 
 
 def _size(size_bytes: int) -> str:

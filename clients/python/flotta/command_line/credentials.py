@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import json
-from datetime import datetime
 from typing import Annotated, Any
 
 import typer
 from typer import Argument, Option
 
+from flotta.command_line.moments import local_time
 from flotta.command_line.orders import Service, admin_command
 from flotta.command_line.support import Exit, duration_ms, fail
 from flotta.command_line.tables import console, table
@@ -140,8 +140,7 @@ def log(service: Service) -> None:
         return
     shown = table("time", "credential", "what")
     for one in found["decisions"]:
-        when = datetime.fromtimestamp(one["time_ms"] / 1000).astimezone()
-        shown.add_row(f"{when:%Y-%m-%d %H:%M:%S}", one["subject"], one["reason"])
+        shown.add_row(local_time(one["time_ms"]), one["subject"], one["reason"])
     console().print(shown)
 
 

@@ -5,6 +5,8 @@ from __future__ import annotations
 import re
 from datetime import datetime, timedelta
 
+from flotta_cluster.times import format_time, parse_time
+
 from flotta.command_line.support import Exit, duration_ms, fail
 
 _AGO = re.compile(r"(\S+)\s+ago")
@@ -19,7 +21,7 @@ def moment(text: str, flag: str, now: datetime) -> str:
         except OverflowError:
             fail(f"{flag} {text!r} is too long ago", Exit.USAGE, "write for example '10m ago'")
     try:
-        told = datetime.fromisoformat(text.strip())
+        told = parse_time(text)
         if told.tzinfo is not None:
             return _iso(told)
         first, second = told.astimezone(), told.replace(fold=1).astimezone()
@@ -31,6 +33,11 @@ def moment(text: str, flag: str, now: datetime) -> str:
         hint = f"add its offset from UTC: {_iso(first)} or {_iso(second)}"
         fail(f"{flag} {text!r} came {how_often} in this time zone", Exit.USAGE, hint)
     return _iso(first)
+
+
+def local_time(time_ms: int) -> str:
+    """In whole seconds and in the zone of this terminal, as `--until` accepts it anywhere."""
+    return format_time(time_ms // 1000 * 1000, None)
 
 
 def _iso(told: datetime) -> str:

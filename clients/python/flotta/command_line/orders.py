@@ -8,7 +8,6 @@ import json
 import re
 import time
 from collections.abc import Callable, Iterator
-from datetime import datetime
 from inspect import signature
 from pathlib import Path
 from typing import Annotated, Any
@@ -19,6 +18,7 @@ from typer import Argument, Option
 
 from flotta.command_line.admin_api import AdminApi
 from flotta.command_line.keys import Json, Timeout, with_parameters
+from flotta.command_line.moments import local_time
 from flotta.command_line.support import NOT_FOUND_HINT, Exit, complete_from_map, duration_ms, explained, fail, find
 from flotta.command_line.tables import PlainConsole, coloured, console, joined, table
 from flotta.errors import FlottaError, NotFoundError, RateLimitedError, UnavailableError
@@ -128,7 +128,7 @@ def why(
         out.print(joined(f"{subject} is ", coloured(found["status"]), f" at {found['address']}"))
     shown = table("when", "map", "kind", "decided because", "by")
     for decision in decisions:
-        when = datetime.fromtimestamp(decision["time_ms"] / 1000).astimezone().strftime("%m-%d %H:%M:%S")
+        when = local_time(decision["time_ms"])
         shown.add_row(when, str(decision["map_version"]), decision["kind"], decision["reason"], decision.get("by", ""))
     if decisions:
         out.print(shown)

@@ -9,14 +9,20 @@ function refresh() {
   if (live && !document.hidden && !live.querySelector("input:focus, select:focus, textarea:focus")) htmx.trigger(live, "refresh");
 }
 
+// With a numeric offset, so that a restore accepts the text: names such as CST are ambiguous.
+function timeText(time, offsetMinutes) {
+  const iso = (ms) => new Date(ms).toISOString();
+  const offsetMs = offsetMinutes * 60000;
+  const offset = offsetMs ? (offsetMs < 0 ? "-" : "+") + iso(Math.abs(offsetMs)).slice(11, 16) : "";
+  return `${iso(time.getTime() + offsetMs).slice(0, 19).replace("T", " ")} UTC${offset}`;
+}
+
 function showTimes() {
   const local = localStorage.getItem("zone") === "local";
   const zone = Intl.DateTimeFormat().resolvedOptions().timeZone;
   for (const element of document.querySelectorAll("time[datetime]")) {
     const time = new Date(element.dateTime);
-    const text = local
-      ? time.toLocaleString("sv-SE", { timeZoneName: "short" })
-      : `${time.toISOString().slice(0, 19).replace("T", " ")} UTC`;
+    const text = timeText(time, local ? -time.getTimezoneOffset() : 0);
     if (element.textContent !== text) element.textContent = text;
   }
   const button = document.getElementById("zone");
