@@ -60,12 +60,17 @@ class Desk:
         self.addresses = (gateway.address,)
         self.patience_ms = 30_000
 
-    def load(self, text: str, answered: int = 1 << 30) -> Loading:
+    def load(self, text: str, answered: int = 1 << 30, *, if_absent: bool = False) -> Loading:
         """`answered`: so many batches have an answer before Ctrl-C."""
         with CutClient(self.gateway.address) as client:
             client.batches_left = answered
             loading = Loading(
-                client, self.addresses, Journal(self.journal), self.patience_ms, now_ms=lambda: self.now_ms
+                client,
+                self.addresses,
+                Journal(self.journal),
+                self.patience_ms,
+                now_ms=lambda: self.now_ms,
+                if_absent=if_absent,
             )
             loading.run(read_rows(io.BufferedReader(io.BytesIO(text.encode()))))
             return loading
@@ -120,6 +125,30 @@ def test_a_day_later_the_cluster_has_forgotten_the_ids_and_still_nothing_is_writ
     desk.load(table(10))
     assert desk.values() == expected(10) | {"k01": "newer", "k05": "newer"}
     assert gateway.version == 8 + 3 + 1 + 2
+
+
+def test_if_absent_replaces_no_value_and_the_first_live_row_of_a_key_wins(desk: Desk) -> None:
+    with Client(desk.gateway.address) as client:
+        client.put("a", "newer")
+    rows = ["a,old,", f"b,expired,{NOW_MS - 1}", f"b,first,{NOW_MS + HOUR_MS}", "b,second,", "b,next batch,", "c,1,"]
+    done = desk.load("\n".join(["key,value,expire_time_ms", *rows, ""]), if_absent=True)
+    assert desk.values() == {"a": "newer", "b": "first", "c": "1"}
+    assert (done.rows, done.expired, done.skipped) == (6, 1, 3)
+
+
+@pytest.mark.parametrize("hours", [0, 24])
+def test_if_absent_holds_after_an_interruption(desk: Desk, hours: int) -> None:
+    with Client(desk.gateway.address) as client:
+        client.put("k05", "newer")
+    with pytest.raises(KeyboardInterrupt):
+        desk.load(table(10), answered=1, if_absent=True)
+    if hours:
+        desk.gateway.outcomes.clear()
+        desk.now_ms += hours * HOUR_MS
+    with pytest.raises(UnusableJournal, match="begun with --if-absent"):
+        desk.load(table(10))
+    done = desk.load(table(10), if_absent=True)
+    assert (desk.values(), done.skipped) == (expected(10) | {"k05": "newer"}, 1)
 
 
 def test_a_long_break_within_one_load_is_no_other(desk: Desk) -> None:

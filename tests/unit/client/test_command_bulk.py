@@ -68,6 +68,16 @@ def test_pipes(shell: Shell, gateway: FakeGateway) -> None:
     assert gateway.rows[b"user:2"].value == b"v2\xff"
 
 
+def test_if_absent_brings_back_only_missing_keys(shell: Shell, gateway: FakeGateway) -> None:
+    exported = shell.run("export").stdout.encode()
+    del gateway.rows[b"user:1"]
+    gateway.rows[b"user:2"].value = b"newer"
+    assert shell.run("load", "-", "--if-absent", "--check", stdin=exported).stdout == "5 rows, nothing wrong\n"
+    assert shell.run("load", "-", "--if-absent", stdin=exported).stdout == "5 rows; 4 skipped because the key exists\n"
+    assert {key: row.value for key, row in gateway.rows.items()} == ROWS | {b"user:2": b"newer"}
+    assert json.loads(shell.run("load", "-", "--if-absent", "--json", stdin=exported).stdout)["skipped"] == 5
+
+
 def test_half_an_export_does_not_look_whole(shell: Shell, gateway: FakeGateway) -> None:
     (shell.folder / "rows.jsonl").write_text("yesterday's")
     gateway.script = [None, gw.Status(code=gw.Status.INVALID_ARGUMENT, message="no")]

@@ -1,5 +1,5 @@
 """Loads rows into a cluster batch by batch. Of several rows of a key in a batch, only the last one that has not expired
-is written.
+is written. A load with `if_absent` never replaces a value, so there the first one wins.
 
 Before a batch is sent, the journal, if there is one, says which batch it is. So after an interruption it is known what
 may have been written: all rows before that batch, and any part of it.
@@ -41,8 +41,8 @@ class Loading:
     """One load.
 
     `rows` counts the rows of the file that are done, `resumed_at` of them by an earlier run. This run left `expired`
-    rows out, which had expired before their batch was first sent. `waits_for` is the reason while the load cannot
-    continue.
+    rows out, which had expired before their batch was first sent. With `if_absent` it also left `skipped` rows
+    out, whose keys existed. `waits_for` is the reason while the load cannot continue.
     """
 
     def __init__(
@@ -53,12 +53,16 @@ class Loading:
         patience_ms: int,
         tell: Callable[[], None] = lambda: None,
         now_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000,
+        *,
+        if_absent: bool = False,
     ) -> None:
         self.rows = 0
         self.resumed_at = 0
         self.expired = 0
+        self.skipped = 0
         self.waits_for = ""
         self._table = table
+        self._if_absent = if_absent
         self._gateways = tuple(gateways)
         self._journal = journal
         self._patience_s = patience_ms / 1000
@@ -87,7 +91,7 @@ class Loading:
                 if reached is None:
                     sent_ms, revisions = self._now_ms(), self._retried(self._revisions)
                     done = (load, self._gateways, passed.rows, passed.digest)
-                    reached = Reached(*done, len(batch), sent_ms, revisions)
+                    reached = Reached(*done, len(batch), sent_ms, revisions, self._if_absent)
                     self._journal.write(reached)
                 self._write(batch, reached)
                 for row in batch:
@@ -97,7 +101,7 @@ class Loading:
         except BadInput:
             if reached is None:
                 done = (load, self._gateways, passed.rows, passed.digest)
-                self._journal.write(Reached(*done, revisions=revisions))
+                self._journal.write(Reached(*done, revisions=revisions, if_absent=self._if_absent))
             raise
         self._journal.remove()
 
@@ -112,6 +116,9 @@ class Loading:
         for row in islice(given, earlier.rows):
             passed.add(row)
         begin_anew = f"remove {self._journal.path} to load from the beginning"
+        if earlier.if_absent != self._if_absent:
+            how = "with" if earlier.if_absent else "without"
+            raise UnusableJournal(f"this load was begun {how} --if-absent; continue {how} it, or {begin_anew}")
         if passed.digest != earlier.digest:
             raise UnusableJournal(f"the first {earlier.rows} rows are not those that were loaded; {begin_anew}")
         revisions = self._retried(self._revisions)
@@ -125,8 +132,10 @@ class Loading:
         return _comparable(earlier, revisions)
 
     def _write(self, batch: Sequence[Row], reached: Reached) -> None:
-        waiting = [(row, put_of(row, reached)) for row in wanted(batch, reached.sent_ms)]
-        self.expired += sum(0 < row.ends_ms(reached.sent_ms) <= reached.sent_ms for row in batch)
+        waiting = [(row, put_of(row, reached)) for row in wanted(batch, reached.sent_ms, if_absent=self._if_absent)]
+        expired = sum(0 < row.ends_ms(reached.sent_ms) <= reached.sent_ms for row in batch)
+        self.expired += expired
+        self.skipped += len(batch) - expired - len(waiting) if self._if_absent else 0
         refused: list[tuple[Row, errors.FlottaError]] = []
         most = len(batch)
         while waiting:
@@ -149,7 +158,9 @@ class Loading:
                     stuck = result
                 elif isinstance(result, errors.InvalidArgumentError):
                     refused.append((row, result))
-                elif isinstance(result, errors.FlottaError) and not isinstance(result, errors.VersionMismatchError):
+                elif isinstance(result, errors.VersionMismatchError):
+                    self.skipped += self._if_absent
+                elif isinstance(result, errors.FlottaError):
                     raise result
             self._progressed() if stuck is None else self._rest(stuck)
         if refused:

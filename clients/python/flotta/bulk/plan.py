@@ -1,7 +1,7 @@
 """Decides which rows are sent in which batches under which request ids, and which rows of an interrupted batch are
 still to be written.
 
-Invariants: a batch has one write for each key, from the last row that has not expired. Until the cluster may have
+Invariants: a batch has one write for each key, from the row that `wanted` chooses. Until the cluster may have
 forgotten the first ids of a batch, a row that is sent again has the same id and the same content.
 """
 
@@ -38,6 +38,8 @@ class Reached:
     """When that batch was sent first, by this machine's clock."""
     revisions: Mapping[str, int] = field(default_factory=dict)
     """The revision of each shard just before."""
+    if_absent: bool = False
+    """Whether the load leaves existing keys as they are."""
 
 
 class Passed:
@@ -83,17 +85,21 @@ def batches(rows: Iterable[Row], first_rows: int = 0) -> Iterator[list[Row]]:
         yield made
 
 
-def wanted(batch: Sequence[Row], now_ms: int) -> list[Row]:
-    """The last row of each key among the rows that have not expired."""
-    last = {row.key: row for row in batch if not 0 < row.ends_ms(now_ms) <= now_ms}
-    return list(last.values())
+def wanted(batch: Sequence[Row], now_ms: int, *, if_absent: bool = False) -> list[Row]:
+    """The last row of each key among the rows that have not expired. With `if_absent` the first, as across batches."""
+    chosen: dict[bytes, Row] = {}
+    for row in batch:
+        if not 0 < row.ends_ms(now_ms) <= now_ms and not (if_absent and row.key in chosen):
+            chosen[row.key] = row
+    return list(chosen.values())
 
 
 def put_of(row: Row, reached: Reached) -> Put:
     """The write for a row, as it is sent first, and again while the cluster remembers its request id."""
     digest = hashlib.blake2b(content(row), digest_size=12).hexdigest()
     request_id = f"load:{reached.load}:{reached.rows}:{digest}"
-    return Put(row.key, row.value, _ttl_ms(row, reached.sent_ms, reached.sent_ms), request_id=request_id)
+    ttl_ms = _ttl_ms(row, reached.sent_ms, reached.sent_ms)
+    return Put(row.key, row.value, ttl_ms, if_version=0 if reached.if_absent else None, request_id=request_id)
 
 
 def late_put_of(row: Row, entry: Entry | None, reached: Reached, now_ms: int) -> Put | None:
@@ -112,7 +118,7 @@ def late_put_of(row: Row, entry: Entry | None, reached: Reached, now_ms: int) ->
         row.key,
         row.value,
         _ttl_ms(row, reached.sent_ms, now_ms),
-        if_version=0 if entry is None else entry.version,
+        if_version=0 if entry is None or reached.if_absent else entry.version,
         request_id=f"{first.request_id}:{now_ms}",
     )
 

@@ -45,6 +45,9 @@ def load(
     ] = None,
     check: Annotated[bool, Option("--check", help="Only check the rows, up to the first bad one.")] = False,
     as_is: Annotated[bool, Option("--as-is", help="Accept keys of CSV such as 1.5E+12 or #N/A.")] = False,
+    if_absent: Annotated[
+        bool, Option("--if-absent", help="Skip rows whose keys exist, so that no value is replaced.")
+    ] = False,
     table: Table = DEFAULT_TABLE,
     gateway: Gateway = None,
     timeout: Timeout = "60s",
@@ -73,7 +76,7 @@ def load(
             waits = f"; waiting, as {loading.waits_for}" if loading.waits_for else ""
             progress.tell(f"{loading.rows} rows{part}{waits}")
 
-        loading = Loading(client.table(table), where.gateway, journal, patience_ms, tell)
+        loading = Loading(client.table(table), where.gateway, journal, patience_ms, tell, if_absent=if_absent)
         with _with_advice(loading, journal, progress, check):
             doubts = Doubts()
             rows = doubts.of(read_rows(file, encoding, as_is=as_is))
@@ -86,11 +89,12 @@ def load(
         doubts.tell()
     facts = {"rows": loading.rows, "before": loading.resumed_at, "expired": loading.expired}
     if json_:
-        print(json.dumps(facts))
+        print(json.dumps(facts | ({"skipped": loading.skipped} if if_absent else {})))
         return
     before = f", {loading.resumed_at} of them before" if loading.resumed_at else ""
     expired = f"; {loading.expired} had expired and were left out" if loading.expired else ""
-    print(f"{_rows(loading.rows)}{before}{expired}")
+    skipped = f"; {loading.skipped} skipped because the key exists" if if_absent else ""
+    print(f"{_rows(loading.rows)}{before}{expired}{skipped}")
 
 
 def export(
