@@ -78,13 +78,14 @@ class AdminService:
         self._keys = KeyClient(self._coordinators, dialer(None, self._tls, own))
         self._orders = NodeOrders(dial, settings.call_timeout_ms)
         self._copier = Copier(self._coordinators, dial, SYSTEM_CLOCK, settings.backup_dir, settings)
+        self._keep_warning = settings.archive_keep_warning()
         self._archiver: Archiver | None = None
         if (store := _archive(settings)) is not None:
             self._archiver = Archiver(
                 store,
                 *(self._coordinators, settings.coordinators, dial, SYSTEM_CLOCK),
                 every_ms=settings.archive_full_every,
-                keep_ms=settings.archive_keep,
+                keep_ms=settings.archive_keep_ms(),
             )
         backups = None if settings.backup_dir is None else BackupFolder(settings.backup_dir, SYSTEM_CLOCK)
         self._backup_times = BackupTimes(backups, self._archiver, SYSTEM_CLOCK, self.metrics)
@@ -195,6 +196,8 @@ class AdminService:
         found = self._certificates.notices()
         if self._archiver is not None and (problem := self._archiver.report.problem(SYSTEM_CLOCK.wall_ms())):
             found[ARCHIVE_FAILING] = problem
+        elif self._keep_warning:
+            found[ARCHIVE_FAILING] = self._keep_warning
         return found
 
     async def _check_list(self) -> None:

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import ipaddress
 from pathlib import PurePosixPath
-from typing import Annotated, ClassVar, Self
+from typing import Annotated, ClassVar, Final, Self
 
 from flotta_backup.format.manifest import PARTIAL
 from flotta_backup.stores.places import in_s3, parse_s3
 from flotta_backup.stores.s3_settings import S3Settings
+from flotta_cluster.wording import duration
 from flotta_runtime.config.secret_settings import read_secret
 from flotta_runtime.config.setting_types import (
     AddressList,
@@ -27,6 +28,9 @@ from pydantic import AfterValidator, Field, SecretStr, model_validator
 
 from flotta_admin.root_path import check_root_path
 
+SHORT_KEEP_MS: Final = 3 * 3_600_000
+"""A shorter retention deletes nothing until it is confirmed: `12m` or `120m` may be meant as months."""
+KEEP_MS_MAX: Final = 36_500 * 86_400_000
 Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 
 
@@ -126,6 +130,9 @@ class AdminSettings(TokenSettings, SignedTokenSettings, S3Settings):
         default=7 * 86_400_000,
         description="How far back the archive reaches. What only a restore to an earlier moment needs is deleted.",
     )
+    archive_confirm_keep: bool = Field(
+        default=False, description="Confirms an `archive_keep` of less than 3 hours, which otherwise deletes nothing."
+    )
     connections_max: int = Field(default=512, ge=8, le=65_536, description="Most HTTP connections at the same time.")
 
     @model_validator(mode="after")
@@ -146,6 +153,19 @@ class AdminSettings(TokenSettings, SignedTokenSettings, S3Settings):
         elif self.backup_dir is None:
             raise ValueError(f"archive: {self.archive} is a folder below backup_dir, which is unset")
         return self
+
+    def archive_keep_warning(self) -> str:
+        """Why `archive_keep` is not applied, in a sentence; empty if it is."""
+        if self.archive is None or self.archive_keep >= SHORT_KEEP_MS or self.archive_confirm_keep:
+            return ""
+        return (
+            f"the archive keeps all history, because an archive_keep of {duration(self.archive_keep)} may have the "
+            "wrong unit (a year is 365d): if it is meant, set archive_confirm_keep"
+        )
+
+    def archive_keep_ms(self) -> int:
+        """The retention that the archiver applies."""
+        return KEEP_MS_MAX if self.archive_keep_warning() else self.archive_keep
 
     def key(self) -> str:
         """The API key, never blank."""

@@ -164,6 +164,7 @@ class DevCluster:
                 archive=settings.archive,
                 archive_full_every=settings.archive_full_every,
                 archive_keep=settings.archive_keep,
+                archive_confirm_keep=settings.archive_confirm_keep,
                 **signed,
                 **shared,
             )

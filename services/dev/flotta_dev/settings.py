@@ -66,6 +66,11 @@ class DevSettings(TlsSettings, SignedTokenSettings):
         description="How far back the archive reaches.",
         json_schema_extra=env("FLOTTA_ADMIN_ARCHIVE_KEEP"),
     )
+    archive_confirm_keep: bool = Field(
+        default=False,
+        description="Confirms an `archive_keep` of less than 3 hours, which otherwise deletes nothing.",
+        json_schema_extra=env("FLOTTA_ADMIN_ARCHIVE_CONFIRM_KEEP"),
+    )
     transport: Transport = Field(
         default="native",
         description="Implementation of the client API: `native`, or `grpcio`, the slower reference.",

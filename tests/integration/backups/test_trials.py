@@ -81,7 +81,9 @@ async def test_a_backup_is_restored_where_nobody_else_can_read_it_and_then_kept(
         assert monday.trial is not None
         assert (monday.trial.ended_ms, monday.is_good) == (files.read_manifest(backups / "monday").ended_ms, True)
         outcomes = [
-            (await flotta(cluster, "backup", name, "--keep", "1ms", "--wait"))["outcome"].partition("; ")[2]
+            (await flotta(cluster, "backup", name, "--keep", "1ms", "--confirm-keep", "--wait"))["outcome"].partition(
+                "; "
+            )[2]
             for name in ("tuesday", "wednesday")
         ]
         assert outcomes == ["", "removed as too old: tuesday"]

@@ -23,6 +23,14 @@ def test_durations_have_units() -> None:
     assert (settings(archive="").archive, settings().archive_keep) == (None, 7 * DAY_MS)
 
 
+@pytest.mark.parametrize("keep", ["12m", 604_800])
+def test_a_retention_that_may_have_the_wrong_unit_keeps_everything_until_it_is_confirmed(keep: str | int) -> None:
+    doubted = settings(archive="a", archive_keep=keep)
+    assert doubted.archive_keep_ms() == 36_500 * DAY_MS and "set archive_confirm_keep" in doubted.archive_keep_warning()
+    for meant in (settings(archive="a", archive_keep=keep, archive_confirm_keep=True), settings(archive="a")):
+        assert (meant.archive_keep_ms(), meant.archive_keep_warning()) == (meant.archive_keep, "")
+
+
 @pytest.mark.parametrize(
     ("given", "words"),
     [

@@ -112,6 +112,22 @@ async def test_only_old_backups_are_removed_and_named(tmp_path: Path) -> None:
 
 
 @pytest.mark.usefixtures("now")
+@pytest.mark.parametrize(
+    ("minutes", "confirmed", "removes"), [(12, False, False), (120, False, False), (12, True, True), (180, False, True)]
+)
+async def test_a_retention_that_may_be_meant_as_months_removes_nothing_until_it_is_confirmed(
+    tmp_path: Path, minutes: int, confirmed: bool, removes: bool
+) -> None:
+    made(tmp_path / "november", NOW_MS - 30 * DAY_MS)
+    coordinators = Remembering()
+    await copier_of(coordinators, tmp_path).begin_backup("december", keep_ms=minutes * 60_000, confirm_keep=confirmed)
+    await until(lambda: not under_way(1))
+    operation = coordinators.begun[1]
+    assert (operation.status, "add --confirm-keep" in operation.outcome) == ("DONE", not removes)
+    assert sorted(os.listdir(tmp_path)) == (["december"] if removes else ["december", "november"])
+
+
+@pytest.mark.usefixtures("now")
 async def test_a_backup_inside_an_archive_removes_nothing_of_it(tmp_path: Path) -> None:
     archive = MadeArchive(tmp_path / "archive", [MadeTable("orders", "t10009")])
     full = archive.save(1_000, 2_000)

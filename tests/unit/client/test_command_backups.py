@@ -65,6 +65,14 @@ def test_old_backups_go_only_if_the_service_knows_the_rule(run: Run, admin: Fake
     assert refused.exit_code == 2 and "keep_ms: Extra inputs are not permitted" in refused.stderr
 
 
+def test_a_short_retention_is_confirmed(run: Run, admin: FakeAdmin) -> None:
+    admin.answers = {"POST /admin/backups": {"message": "it has begun", "map_version": 3, "operation": copying()}}
+    refused = run("backup", "b", "--confirm-keep")
+    assert refused.exit_code == 2 and "--confirm-keep needs --keep" in refused.stderr
+    assert run("backup", "b", "--keep", "12m", "--confirm-keep").exit_code == 0
+    assert json.loads(admin.asked[0][2]) == {"directory": "b", "keep_ms": 720_000, "confirm_keep": True}
+
+
 def test_a_number_without_a_unit_removes_nothing(run: Run, admin: FakeAdmin) -> None:
     """Elsewhere it means seconds."""
     refused = run("backup", "b", "--keep", "7")

@@ -35,6 +35,9 @@ def backup(
         str | None,
         Option("--keep", metavar="TIME", help="Afterwards remove the backups beside it that are older, e.g. 7d."),
     ] = None,
+    confirm_keep: Annotated[
+        bool, Option("--confirm-keep", help="Confirm a --keep of less than 3h, which otherwise removes nothing.")
+    ] = False,
     wait: Wait = False,
 ) -> None:
     """Save all rows of all tables while the cluster serves, apart from partly restored tables and from mirrors that do
@@ -47,6 +50,10 @@ def backup(
         if keep.strip().isdecimal():  # seconds elsewhere, which would remove nearly all backups
             fail(f"--keep {keep!r} has no unit, and backups would be removed", Exit.USAGE, "write for example 7d")
         body["keep_ms"] = duration_ms(keep, "--keep")
+    if confirm_keep:
+        if keep is None:
+            fail("--confirm-keep needs --keep", Exit.USAGE, "write for example --keep 30m --confirm-keep")
+        body["confirm_keep"] = True
     ordered(service, service.ask("post", "backups", body=body), wait)
 
 

@@ -19,7 +19,7 @@ from flotta_backup.format.saved_rights import options_of
 from flotta_cluster.errors import PreconditionFailed, ServiceError, Unavailable
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.table_records import chosen_tables, shards_of, tables_of
-from flotta_cluster.wording import name_some
+from flotta_cluster.wording import duration, name_some
 from flotta_proto.flotta.storage_pb2 import DumpEnd, DumpHead
 from flotta_proto.kvdb import coordinator_pb2
 from flotta_runtime.clock import Clock
@@ -30,6 +30,7 @@ from flotta_admin.backups.retention import OldBackup, outdated
 from flotta_admin.backups.shard_client import ShardClient, ShardGone
 from flotta_admin.cluster.coordinator import CoordinatorClient
 from flotta_admin.operations.operation import RunningOperation, in_steps, to_its_end
+from flotta_admin.settings import SHORT_KEEP_MS
 
 SHARDS_AT_ONCE: Final = 4
 
@@ -37,7 +38,7 @@ SHARDS_AT_ONCE: Final = 4
 class Backup:
     """A backup, which `copier.py` carries out. `armada`: in Armada's format. `names`: the tables to save; None: all
     that are not partly restored, but with `armada` neither `default` nor namespaces, which Armada's clients cannot
-    see. `keep_ms`: how old other backups may get; None: they stay."""
+    see. `keep_ms`: how old other backups may get; None: they stay. `confirm_keep`: a short one is meant."""
 
     def __init__(
         self,
@@ -48,6 +49,7 @@ class Backup:
         *,
         armada: bool = False,
         keep_ms: int | None = None,
+        confirm_keep: bool = False,
     ) -> None:
         self._coordinators = coordinators
         self._clock = clock
@@ -58,6 +60,7 @@ class Backup:
         self._document = b""
         self._completed = False
         self.keep_ms = keep_ms
+        self._confirm_keep = confirm_keep
         self._made: Manifest | None = None
         self._has_replaced = False  # others were removed, so this one stays
 
@@ -161,6 +164,11 @@ class Backup:
         """Remove the backups that this one replaces, which must be complete. Returns the end of the outcome."""
         if self._made is None or self.keep_ms is None:
             return ""
+        if self.keep_ms < SHORT_KEEP_MS and not self._confirm_keep:
+            return (
+                f"; no backup was removed, because a retention of {duration(self.keep_ms)} may have the wrong unit "
+                '(a year is 365d): if it is meant, add --confirm-keep, or "confirm_keep": true, to the next backup'
+            )
         removed: list[str] = []
         wrong = ""
         try:

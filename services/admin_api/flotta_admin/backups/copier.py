@@ -104,6 +104,7 @@ class Copier:
         *,
         armada: bool = False,
         keep_ms: int | None = None,
+        confirm_keep: bool = False,
     ) -> pb.OrderResponse:
         """The operation that has begun. `tables`: only these. `armada`: in Armada's format. `keep_ms`: older backups
         are removed afterwards."""
@@ -112,7 +113,9 @@ class Copier:
         path = await self._new_path(directory)
         if tables is not None:
             chosen_tables(await self._coordinators.state(all_tables=True), tables)
-        copy = Backup(self._coordinators, self._clock, path, tables, armada=armada, keep_ms=keep_ms)
+        copy = Backup(
+            self._coordinators, self._clock, path, tables, armada=armada, keep_ms=keep_ms, confirm_keep=confirm_keep
+        )
         return await self._begin(pb.BeginCopyRequest(directory=str(path)), copy)
 
     async def plan_backup(self, directory: str, tables: Collection[str] | None, keep_ms: int | None) -> PlannedBackup:

@@ -38,6 +38,9 @@ class BackupRequest(Request):
         description="Once this backup is complete, remove those beside it that are older, in ms; null: remove none. "
         "Of each table that this one has, the newest that was restored successfully as a trial stays.",
     )
+    confirm_keep: StrictBool = Field(
+        default=False, description="Confirms a keep_ms of less than 3 hours, which otherwise removes nothing."
+    )
 
 
 class RestoreRequest(Request):

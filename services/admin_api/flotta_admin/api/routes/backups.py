@@ -55,7 +55,11 @@ def router(context: Context) -> APIRouter:
         the progress."""
         return convert.order(
             await context.copier.begin_backup(
-                body.directory, body.tables, armada=body.format == "armada", keep_ms=body.keep_ms
+                body.directory,
+                body.tables,
+                armada=body.format == "armada",
+                keep_ms=body.keep_ms,
+                confirm_keep=body.confirm_keep,
             )
         )
 
