@@ -235,6 +235,7 @@ async def test_an_archive_in_s3_can_be_checked_with_the_usual_variables(
         await cluster.create(1, 1)
         await cluster.client.put("key", "value")
         await archived(cluster)
+        assert "\nflotta_admin_backup_last_success_timestamp_seconds " in (await cluster.web.get("/metrics")).text
         monkeypatch.delenv("AWS_ACCESS_KEY_ID", raising=False)
         assert "s3_region is missing" in await flotta(cluster, "check", place, code=2)
         for name, value in {"ENDPOINT_URL": f"http://{s3.address}", "ACCESS_KEY_ID": KEY}.items():
