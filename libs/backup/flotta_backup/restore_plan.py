@@ -27,6 +27,8 @@ class RestoreOrder:
     names: Mapping[str, str] = field(default_factory=dict)  # new names, by the names in the backup
     num_shards: int = 0  # shards of the table that is restored as `default`, or of the only table
     replication_factor: int = 0  # replicas of each shard, in all tables
+    credentials: bool = False  # restore them too
+    credentials_only: bool = False  # restore them, and no table
 
 
 @dataclass(frozen=True, slots=True)

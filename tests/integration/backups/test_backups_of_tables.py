@@ -84,6 +84,8 @@ async def test_all_tables_or_some_come_back_also_beside_what_there_is(tmp_path: 
         await fill(old, "default", KEYS[:50])
         await fill(old, "my orders", KEYS)
         before = {name: await rows(old, name) for name in ("default", "my orders", "empty")}
+        token = (await flotta(old, "credential", "create", "app"))["token"]
+        await flotta(old, "credential", "grant", "app", "write", "--all-tables")
         assert "250 keys of 6 shards of 3 tables" in await done(old, "/admin/backups", directory="all")
         assert (
             "50 keys of 2 shards, " in (await flotta(old, "backup", "one", "--table", "default", "--wait"))["outcome"]
@@ -96,11 +98,17 @@ async def test_all_tables_or_some_come_back_also_beside_what_there_is(tmp_path: 
         assert {shard["table"] for shard in report["shards"]} == set(before)
         assert not (await flotta(old, "check", str(backups / "all")))["problems"]
         await beside(old, before["my orders"])
+        await flotta(old, "credential", "revoke", "app", "--table", "as it was")
+        await flotta(old, "credential", "revoke", "anonymous", "--all-tables")
+        await done(old, "/admin/backups", directory="closed")
+        assert token not in (backups / "closed" / "manifest.json").read_text()
+        assert "is of this cluster" in await flotta(old, "restore", "closed", "--credentials-only", code=3)
     newest = max(version for rows in before.values() for _, version in rows.values())
     async with running(tmp_path / "new", nodes=1, backup_dir=backups) as new:
         await until(new.takes_a_restore)
         outcome = await done(new, "/admin/restores", directory="all", num_shards=4)
         assert "250 keys of 6 shards into 8, my orders, empty among them" in outcome
+        assert "lacks the credentials app; app had a grant on all tables" in outcome
         assert await sizes(new) == {"default": 4, "my orders": 3, "empty": 1}
         assert {name: await rows(new, name) for name in before} == before
         back = (await new.web.get("/admin/tables/empty")).json()
@@ -108,6 +116,32 @@ async def test_all_tables_or_some_come_back_also_beside_what_there_is(tmp_path: 
         assert (await new.web.patch("/admin/tables/empty", json={"read_only": False})).status_code == 200
         for name in before:
             assert await put(new, name, b"000") > newest
+        await old_token_is_valid_again(new, token)
+
+
+async def old_token_is_valid_again(cluster: WholeCluster, token: str) -> None:
+    async def try_put(table: str, *metadata: tuple[str, str]) -> str:
+        request = pb.PutRequest(table=table, put=kv.PutRequest(key=b"k", value=b"v"))
+        async with tables(cluster) as stub:
+            try:
+                return kv.Status.Code.Name((await stub.Put(request, timeout=20, metadata=metadata)).status.code)
+            except grpc.aio.AioRpcError as error:
+                return str(error.code().name)
+
+    async def is_as_before() -> bool:
+        bearer = ("authorization", f"Bearer {token}")
+        codes = [await try_put("my orders", bearer), await try_put("renamed", bearer), await try_put("my orders")]
+        return codes == ["OK", "PERMISSION_DENIED", "PERMISSION_DENIED"]
+
+    words = ("restore", "closed", "--table", "as it was", "--as", "renamed", "--shards", "1", "--credentials", "--wait")
+    assert "; 2 credentials restored" in (await flotta(cluster, *words))["outcome"]
+    await until(is_as_before)
+    assert "would apply to renamed too" in await flotta(cluster, "restore", "closed", "--credentials-only", code=3)
+    assert (await cluster.web.delete("/admin/tables/renamed")).status_code == 200
+    await flotta(cluster, "credential", "drop", "app")
+    again = await flotta(cluster, "restore", "closed", "--credentials-only", "--wait")
+    assert again["outcome"].startswith("1 credential restored, but not app")
+    assert [credential["name"] for credential in (await cluster.web.get("/admin/credentials")).json()] == ["anonymous"]
 
 
 async def beside(cluster: WholeCluster, orders: Rows) -> None:
@@ -170,6 +204,8 @@ async def test_while_coordinators_are_upgraded_default_alone_is_restored(
         assert (over["status"], "start all of them, with a newer release" in over["outcome"]) == ("FAILED", True), over
         beside = await new.web.post("/admin/restores", json={"directory": "all", "tables": ["orders"]})
         assert (beside.status_code, "start all of them, with a newer release" in beside.text) == (412, True)
+        refused = await new.web.post("/admin/restores", json={"directory": "all", "credentials": True})
+        assert (refused.status_code, "credentials: some coordinators run an earlier" in refused.text) == (412, True)
         assert await sizes(new) == {}
         link = channel(new.coordinator, "token")
         orders = OperatorStub(link.grpc)

@@ -64,7 +64,7 @@ def credentials(*grants: tuple[str, str, int]) -> access.AccessState:
     return access.AccessState(credentials=credentials.values())
 
 
-def test_a_backup_has_rights_but_no_tokens() -> None:
+def test_the_options_of_a_table_have_rights_but_no_tokens() -> None:
     state = credentials(("anonymous", "", 3), ("anonymous", "t1", 0), ("app", "t1", 2), ("search", "t1", 1))
     rights = rights_of(state, "t1")
     assert rights == {

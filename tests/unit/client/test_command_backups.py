@@ -225,7 +225,7 @@ def test_an_archive_is_checked(run: Run, tmp_path: Path) -> None:
 def test_a_restore_that_nobody_wants_is_abandoned_as_a_whole(run: Run, admin: FakeAdmin) -> None:
     done = {"message": "the restore of default is abandoned", "map_version": 3, "operation": None}
     admin.answers = {"POST /admin/restores": done}
-    for arguments in (["--table", "orders"], ["--shards", "3"], ["--replicas", "1"]):
+    for arguments in (["--table", "orders"], ["--shards", "3"], ["--replicas", "1"], ["--credentials"]):
         refused = run("restore", "b", "--abandon", *arguments)
         assert refused.exit_code == 2 and "--abandon is for all of a restore" in refused.stderr
     assert admin.asked == []

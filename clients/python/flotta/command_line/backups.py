@@ -89,14 +89,22 @@ def restore(
     ] = None,
     abandon: Annotated[bool, Option("--abandon", help="Drop what an unfinished restore has restored.")] = False,
     wait: Wait = False,
+    credentials: Annotated[
+        bool, Option("--credentials", help="In a new cluster: also restore the credentials, so old tokens are valid.")
+    ] = False,
+    credentials_only: Annotated[
+        bool, Option("--credentials-only", help="In a new cluster: restore the credentials, and no table.")
+    ] = False,
 ) -> None:
     """Restore a backup into a new cluster, or continue a restore that was interrupted. Tables other than default can
     also be restored into a cluster that is in use, under free names. If the backup is damaged, nothing is changed. An
     archive is restored as it was at any moment."""
     if name is not None and len(tables or ()) != 1:
         fail("--as is for one table", Exit.USAGE, "name it with --table")
+    if credentials_only and (tables or shards or replicas):
+        fail("--credentials-only restores no table", Exit.USAGE, "use --credentials to restore both")
     if abandon:
-        if tables or shards or replicas or until:
+        if tables or shards or replicas or until or credentials or credentials_only:
             fail("--abandon is for all of a restore", Exit.USAGE, "name only the directory of the backup")
         ordered(service, service.ask("post", "restores", body={"directory": directory, "abandon": True}), wait)
         return
@@ -106,6 +114,8 @@ def restore(
     if tables:  # earlier releases of the admin service know no such field
         body["tables"] = tables
         body["names"] = {tables[0]: name} if name is not None else {}
+    if credentials or credentials_only:  # earlier releases refuse these fields
+        body["credentials_only" if credentials_only else "credentials"] = True
     ordered(service, service.ask("post", "restores", body=body), wait)
 
 

@@ -10,6 +10,9 @@ names each file with its length and hash, and each shard of each table exactly o
 
 The options of a table contain its rights, unless everybody may do everything without limits. Releases that do not know
 this option do not restore the table.
+
+Earlier releases refuse every key that they do not know, and `flotta check` every other file. So the credentials are
+the first of two values of the key `has_rights`: those releases read only the last.
 """
 
 from __future__ import annotations
@@ -19,7 +22,8 @@ import json
 from typing import Annotated, Any, Final, Literal, Self
 
 from flotta_cluster.hashing import DEFAULT_TABLE, has_tags, shard_name
-from pydantic import BaseModel, ConfigDict, Field, ValidationError, model_validator
+from pydantic import AfterValidator, BaseModel, ConfigDict, Field, TypeAdapter, ValidationError, model_validator
+from typing_extensions import TypedDict  # pydantic refuses that of `typing` before Python 3.12
 
 FORMATS: Final = (1, 2, 3)
 MANIFEST_FILE: Final = "manifest.json"
@@ -87,6 +91,14 @@ class SavedTable(_Part):
         return self
 
 
+class SavedCredential(TypedDict):
+    tokens: dict[Sha256, Count]  # when each expires, in ms since the epoch; 0: never
+    grants: dict[str, dict[str, Any]]  # by the id of a table, ALL_TABLES or CLUSTER
+
+
+_check_credentials: Final = TypeAdapter[Any](dict[str, SavedCredential] | None).validate_python
+
+
 class Manifest(_Part):
     """The complete backup. Its times are by the clock of the service that made it; 0 or 1: unknown."""
 
@@ -97,6 +109,8 @@ class Manifest(_Part):
     tables: Annotated[list[SavedTable], Field(min_length=1)]
     has_rights: Annotated[bool, Field(exclude=True)] = False
     """False for backups of earlier releases or of Armada, which do not say who may use a table."""
+    credentials: Annotated[Any, AfterValidator(_check_credentials), Field(exclude=True)] = None
+    """A `SavedCredential` by name, from `saved_rights.credentials_of`; None: the backup does not say."""
 
     @property
     def shards(self) -> list[ShardFile]:
@@ -155,22 +169,26 @@ def file_of(shard_id: str) -> str:
 
 
 def encode(manifest: Manifest) -> bytes:
-    return document(_content(manifest), has_rights=manifest.has_rights)
+    return document(_content(manifest), has_rights=manifest.has_rights, credentials=manifest.credentials)
 
 
-def document(content: dict[str, Any], *, has_rights: bool = False) -> bytes:
+def document(content: dict[str, Any], *, has_rights: bool = False, credentials: object = None) -> bytes:
     """The document with its format and its checksum. `has_rights` is outside of the content, where earlier releases
     ignore it."""
     made = {"flotta_backup": content["format"], "sha256": _checksum(content), "content": content}
-    if has_rights:
+    if has_rights or credentials is not None:
         made["has_rights"] = True
-    return json.dumps(made, indent=1).encode() + b"\n"
+    text = json.dumps(made, indent=1)
+    if credentials is not None:
+        first = json.dumps({"sha256": _checksum(credentials), "credentials": credentials})
+        text = text.replace('\n "has_rights": ', f'\n "has_rights": {first},\n "has_rights": ')
+    return text.encode() + b"\n"
 
 
 def decode(document: bytes) -> Manifest:
     """The inverse of `encode`. ValueError says what is wrong."""
     try:
-        found = json.loads(document)
+        found = json.loads(document, object_pairs_hook=lambda pairs: dict(pairs) | dict(reversed(pairs)))
     except (ValueError, RecursionError) as error:
         raise ValueError(f"{MANIFEST_FILE} is not JSON") from error
     if not isinstance(found, dict) or "flotta_backup" not in found:
@@ -178,12 +196,16 @@ def decode(document: bytes) -> Manifest:
     if found["flotta_backup"] not in FORMATS:
         raise ValueError(f"its format is {found['flotta_backup']!r:.20}, but this release reads 1 to {FORMATS[-1]}")
     content, has_rights = found.get("content"), found.get("has_rights", False)
-    if found.keys() - {"flotta_backup", "sha256", "content", "has_rights"} or type(has_rights) is not bool:
+    if found.keys() - {"flotta_backup", "sha256", "content", "has_rights"} or type(has_rights) not in (bool, dict):
         raise ValueError(f"{MANIFEST_FILE} has parts that this release does not know")
-    if found.get("sha256") != _checksum(content):
+    credentials = has_rights.get("credentials") if isinstance(has_rights, dict) else None
+    if found.get("sha256") != _checksum(content) or (
+        isinstance(has_rights, dict) and has_rights.get("sha256") != _checksum(credentials)
+    ):
         raise ValueError(f"{MANIFEST_FILE} does not match its checksum")
     try:
-        return _manifest(found["flotta_backup"], content).model_copy(update={"has_rights": has_rights})
+        rights = {"has_rights": bool(has_rights), "credentials": _check_credentials(credentials)}
+        return _manifest(found["flotta_backup"], content).model_copy(update=rights)
     except ValidationError as error:
         first = error.errors()[0]
         where = ".".join(str(part) for part in first["loc"])

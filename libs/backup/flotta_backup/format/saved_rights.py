@@ -1,7 +1,6 @@
-"""The rights for a table as a backup saves them: names of credentials and rights, but never a token or its digest.
-Pure.
+"""Permissions and credentials as a backup saves them. Of tokens it has only digests. Pure.
 
-Example: `{"anonymous": {"right": "none"}, "app": {"right": "write", "rate": 100}}`. Only grants for this very table are
+A table's: `{"anonymous": {"right": "none"}, "app": {"right": "write", "rate": 100}}`. Only grants for this table are
 saved, not those for all tables. `anonymous` is the exception: its right is always saved, also if it comes from a grant
 for all tables. A table where everybody may do everything, without limits, has no saved rights at all.
 """
@@ -11,13 +10,16 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
-from flotta_cluster.rights import ANONYMOUS, Right
+from flotta_cluster.rights import ALL_TABLES, ANONYMOUS, CLUSTER, Right
 from flotta_cluster.table_options import is_read_only
 from flotta_proto.flotta import access_pb2 as access
 from flotta_proto.flotta import operator_pb2 as pb
 from flotta_proto.kvdb.coordinator_pb2 import TableRecord
 
+from flotta_backup.format.manifest import SavedCredential
+
 RULED: Final = ("read_only", "value_bytes_max")
+SCOPES: Final = {ALL_TABLES: access.ALL_TABLES, CLUSTER: access.CLUSTER}
 LIMITS: Final = ("rate", "bytes", "keys")
 LIMIT_MAX: Final = 1 << 50
 
@@ -32,7 +34,23 @@ def rights_of(state: access.AccessState, table_id: str) -> dict[str, dict[str, A
     grants = ((one.name, grant) for one in state.credentials for grant in one.grants)
     found = {name: grant for name, grant in grants if (grant.scope, grant.table) == (access.TABLE, table_id)}
     found[ANONYMOUS] = anonymous
-    return {name: {"right": Right(one.right).name.lower()} | _limits(one) for name, one in sorted(found.items())}
+    return {name: _saved(grant) for name, grant in sorted(found.items())}
+
+
+def credentials_of(state: access.AccessState, now_ms: int) -> dict[str, SavedCredential]:
+    """The value of `Manifest.credentials`, which is plain JSON. `now_ms`: the wall time at which `state` was read."""
+    return {
+        credential.name: SavedCredential(
+            tokens={token.digest: now_ms + token.left_ms if token.left_ms else 0 for token in credential.tokens},
+            grants=grants_by_scope(credential),
+        )
+        for credential in state.credentials
+    }
+
+
+def grants_by_scope(credential: access.Credential) -> dict[str, dict[str, Any]]:
+    scopes = {number: scope for scope, number in SCOPES.items()}
+    return {scopes.get(grant.scope, grant.table): _saved(grant) for grant in credential.grants}
 
 
 def grant_of_anonymous(state: access.AccessState, table_id: str) -> access.Grant:
@@ -57,6 +75,10 @@ def saved_grants(rights: Rights) -> Iterable[pb.SavedGrant]:
         if right is None or not fits:
             raise ValueError(f"the saved right of {name!r:.100} is damaged")
         yield pb.SavedGrant(credential=name, right=right, **limits)
+
+
+def _saved(grant: access.Grant) -> dict[str, Any]:
+    return {"right": Right(grant.right).name.lower()} | _limits(grant)
 
 
 def _limits(grant: access.Grant) -> dict[str, int]:

@@ -15,7 +15,7 @@ from typing import Final
 from flotta_backup.format import files
 from flotta_backup.format.armada import Packing
 from flotta_backup.format.manifest import Manifest, SavedTable, ShardFile, encode, file_of
-from flotta_backup.format.saved_rights import options_of
+from flotta_backup.format.saved_rights import credentials_of, options_of
 from flotta_cluster.errors import PreconditionFailed, ServiceError, Unavailable
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.table_records import chosen_tables, shards_of, tables_of
@@ -142,6 +142,7 @@ class Backup:
             ended_ms=self._clock.wall_ms(),
             tables=made,
             has_rights=True,
+            credentials=credentials_of(access, self._clock.wall_ms()),
         )
         without = f"; without {name_some(dropped)}, dropped meanwhile" if dropped else ""
         without += f"; without {name_some(unfinished)}, only partly restored" if unfinished else ""

@@ -33,10 +33,10 @@ from flotta_runtime.clock import Clock
 from flotta_runtime.logging import get_logger
 from flotta_runtime.rpc.server import Dial
 
-from flotta_admin.backups import earlier_coordinators
+from flotta_admin.backups import earlier_coordinators, restored_credentials
 from flotta_admin.backups.archive_restore import RestoreAsOf
 from flotta_admin.backups.backup import Backup, find_outdated
-from flotta_admin.backups.restore import Restore, reason
+from flotta_admin.backups.restore import CredentialsRestore, Restore, reason
 from flotta_admin.backups.restored_tables import RestoreSource, check_unwritten
 from flotta_admin.backups.shard_client import ShardClient
 from flotta_admin.backups.unfinished import check_names, wanted_tables
@@ -166,25 +166,36 @@ class Copier:
         now_ms = self._clock.wall_ms()
         chosen = await asyncio.to_thread(choose_backup, path, ordered, until, state, begun, now_ms, store)
         path, manifest = chosen.path, chosen.manifest
+        request = pb.BeginCopyRequest(restore=True, directory=str(path), beside=True)
+        if unfinished is None and (ordered.credentials or ordered.credentials_only):
+            raise PreconditionFailed("credentials: some coordinators run an earlier release; upgrade them first")
+        if ordered.credentials_only:
+            restored_credentials.saved_ids(manifest, (), state)
+            return PlannedRestore(chosen, (), request, CredentialsRestore(self._coordinators, self._clock, manifest))
         if unfinished is None:
             wanted = targets(manifest, ordered)
             earlier_coordinators.check_possible(wanted, state)
-            request = pb.BeginCopyRequest(
-                restore=True, directory=str(path), beside=all(one.name != DEFAULT_TABLE for one in wanted)
-            )
+            request.beside = all(one.name != DEFAULT_TABLE for one in wanted)
             return PlannedRestore(chosen, wanted, request, self._restore(chosen, wanted, remembered=False))
         backup = "" if chosen.wanted is not None else await asyncio.to_thread(files.fingerprint, path)
         wanted = wanted_tables(manifest, ordered, backup, unfinished.tables, state)
+        if ordered.credentials:
+            restored_credentials.saved_ids(manifest, wanted, state)
         if any(one.name == DEFAULT_TABLE and not one.goes_on for one in wanted):
             await self._check_unwritten(state)
         check_names(wanted, state)
-        request = pb.BeginCopyRequest(restore=True, directory=str(path), beside=True)
         is_shared = bool(set(begun.get(path.name, ())) - {one.name for one in wanted})
-        copy = self._restore(chosen, wanted, remembered=True, is_shared=is_shared)
+        copy = self._restore(chosen, wanted, remembered=True, is_shared=is_shared, credentials=ordered.credentials)
         return PlannedRestore(chosen, wanted, request, copy)
 
     def _restore(
-        self, chosen: ChosenBackup, wanted: Sequence[Target], *, remembered: bool, is_shared: bool = False
+        self,
+        chosen: ChosenBackup,
+        wanted: Sequence[Target],
+        *,
+        remembered: bool,
+        is_shared: bool = False,
+        credentials: bool = False,
     ) -> Copy:
         """`remembered`: the coordinators can remember where an unfinished restore comes from. `is_shared`: another
         unfinished one comes from there, too."""
@@ -192,7 +203,9 @@ class Copier:
 
         def restore(about: str = "", is_fresh: bool = False) -> Restore:
             source = RestoreSource(files.fingerprint(path), self._named(path)) if remembered else None
-            return Restore(self._coordinators, self._clock, path, wanted, source, about, is_fresh=is_fresh)
+            return Restore(
+                self._coordinators, self._clock, path, wanted, source, about, is_fresh=is_fresh, credentials=credentials
+            )
 
         if not chosen.is_made:
             return restore()

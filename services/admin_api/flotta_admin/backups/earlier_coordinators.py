@@ -39,7 +39,7 @@ async def make_tables(
     coordinators: CoordinatorClient, number: int, wanted: Sequence[Target], revision_base: int
 ) -> None:
     """Create the tables. A repetition changes nothing."""
-    await insist(coordinators, *_creation(number, revision_base, wanted))
+    await insist(coordinators.order, *_creation(number, revision_base, wanted))
 
 
 async def finish(coordinators: CoordinatorClient, wanted: Sequence[Target]) -> None:

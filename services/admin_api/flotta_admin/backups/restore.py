@@ -3,7 +3,8 @@
 1. Read and check the files of these tables. Nothing is changed before that.
 2. Create the tables, all or none. Their revisions begin above all revisions of the backup. If `default` exists, it gets
    new shards, provided that nobody has ever written to it.
-3. Load each row into the shard that owns its key.
+3. On request, restore the credentials (`restored_credentials.py`).
+4. Load each row into the shard that owns its key.
 
 Clients cannot write to the tables before every row is there. An interrupted restore continues when it is ordered again,
 since loading the same rows twice changes nothing. Both hold only if all coordinators run releases with resumable
@@ -14,7 +15,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
@@ -31,8 +32,8 @@ from flotta_runtime.clock import Clock
 from flotta_runtime.notice_kinds import DISK_NEARLY_FULL
 from flotta_runtime.saved_rows import SavedRow, encode_row
 
-from flotta_admin.backups import earlier_coordinators, restored_tables
-from flotta_admin.backups.restored_rights import who_may
+from flotta_admin.backups import earlier_coordinators, restored_credentials, restored_tables
+from flotta_admin.backups.restored_rights import missing_credentials, who_may
 from flotta_admin.backups.restored_tables import RestoreSource
 from flotta_admin.backups.restored_versions import revision_base
 from flotta_admin.backups.shard_client import ShardClient
@@ -101,6 +102,7 @@ class Restore:
         about: str = "",
         *,
         is_fresh: bool = False,
+        credentials: bool = False,
     ) -> None:
         self._coordinators = coordinators
         self._clock = clock
@@ -109,6 +111,7 @@ class Restore:
         self._source = source
         self._about = about
         self._is_fresh = is_fresh
+        self._credentials = credentials
         self.has_begun = False
 
     async def run(self, client: ShardClient, operation: RunningOperation) -> str:
@@ -137,6 +140,9 @@ class Restore:
             await _verify(directory, wanted, operation)
         await _check_room(self._coordinators)
         above = revision_base(manifest.revision, manifest.ended_ms, self._clock.wall_ms())
+        credentials = CredentialsRestore(self._coordinators, self._clock, manifest, wanted)
+        if self._credentials:
+            await credentials.check()
         self.has_begun = True
         try:
             if self._source is None:
@@ -149,13 +155,15 @@ class Restore:
             raise RestoreBroken(f"{reason(error)}; {_remains(self._source, wanted)}") from error
         try:
             shards = await _led_shards(self._coordinators, wanted)
+            restored = f"; {await credentials.run(client, operation)}" if self._credentials else ""
             await operation.check()  # otherwise the tables could belong to a later restore
             await self._load(client, operation, directory, wanted, shards)
-            said = outcome(manifest, wanted, self._clock.wall_ms()) + self._about
+            said = outcome(manifest, wanted, self._clock.wall_ms()) + restored + self._about
             if self._source is None:
                 await earlier_coordinators.finish(self._coordinators, wanted)
             else:
                 state, access = await self._coordinators.state(all_tables=True), await self._coordinators.credentials()
+                said += "" if self._credentials else missing_credentials(manifest, state, access)
                 said += who_may(manifest, wanted, state, access)
                 await restored_tables.finish(self._coordinators, operation.number, said[:OUTCOME_CHARS_MAX])
         except (ServiceError, OSError, ExceptionGroup) as error:
@@ -197,6 +205,37 @@ class Restore:
 
     def undo(self) -> None:
         """The loaded rows stay. The outcome says so."""
+
+
+@dataclass(frozen=True, slots=True)
+class CredentialsRestore:
+    """Restores the credentials of a backup. `wanted`: the tables that the same operation has created."""
+
+    coordinators: CoordinatorClient
+    clock: Clock
+    manifest: Manifest
+    wanted: Sequence[Target] = ()
+
+    async def check(self) -> None:
+        restored_credentials.saved_ids(self.manifest, self.wanted, await self.coordinators.state(all_tables=True))
+
+    async def run(self, client: ShardClient, operation: RunningOperation) -> str:
+        log = (await self.coordinators.credential_log()).decisions
+        dropped = {entry.subject for entry in log if entry.kind == "credential-dropped"}
+        state, access = await self.coordinators.state(all_tables=True), await self.coordinators.credentials()
+        changes, outcome = restored_credentials.plan(
+            self.manifest, self.wanted, state, access, dropped, self.clock.wall_ms()
+        )
+        for method, request in changes:
+            request.by = f"the restore in operation {operation.number}"
+            await restored_tables.insist(self.coordinators.change_credential, method, request)
+        return outcome
+
+    def commit(self) -> None:
+        """Nothing is left to do."""
+
+    def undo(self) -> None:
+        """The credentials stay; the same request completes them."""
 
 
 def _remains(source: RestoreSource | None, wanted: Sequence[Target]) -> str:

@@ -6,9 +6,9 @@ import shlex
 from collections.abc import Sequence
 
 from flotta_backup.format.manifest import Manifest
-from flotta_backup.format.saved_rights import grant_of_anonymous
+from flotta_backup.format.saved_rights import grant_of_anonymous, grants_by_scope
 from flotta_backup.restore_plan import Target
-from flotta_cluster.rights import ANONYMOUS, Right
+from flotta_cluster.rights import ALL_TABLES, ANONYMOUS, Right
 from flotta_cluster.table_records import tables_of
 from flotta_cluster.wording import name_some
 from flotta_proto.flotta.access_pb2 import AccessState
@@ -44,3 +44,18 @@ def who_may(manifest: Manifest, wanted: Sequence[Target], state: ClusterState, a
             tables = sorted({table for table, _, used in missing if used is could})
             said += f"; {name_some(names)} {may} {name_some(tables)}, {then}"
     return said
+
+
+def missing_credentials(manifest: Manifest, state: ClusterState, access: AccessState) -> str:
+    """The end of the outcome's sentence about what only the credentials of another cluster's backup would restore."""
+    saved = manifest.credentials or {} if manifest.cluster_id != state.cluster_id else {}
+    here = {credential.name: grants_by_scope(credential) for credential in access.credentials}
+    on_all = {name: one["grants"].get(ALL_TABLES, {}).get("right", "none") for name, one in saved.items()}
+    findings = []
+    if on_all.pop(ANONYMOUS, "admin") != "admin" and Right(grant_of_anonymous(access, "").right) is Right.ADMIN:
+        findings.append("clients without a token may create tables again")
+    if names := [name for name in on_all if name not in here]:
+        findings.append(f"this cluster lacks the credentials {name_some(names)}")
+    if names := [name for name, right in on_all.items() if right != "none" and ALL_TABLES not in here.get(name, {})]:
+        findings.append(f"{name_some(names)} had a grant on all tables")
+    return f"; {'; '.join(findings)}: in a new cluster, `--credentials-only` restores them" if findings else ""

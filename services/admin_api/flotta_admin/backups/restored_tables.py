@@ -8,7 +8,7 @@ shard is asked.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -67,19 +67,19 @@ async def make_tables(
 ) -> None:
     state = await coordinators.state(all_tables=True)
     if state.partitioning.num_shards and any(one.name == DEFAULT_TABLE and not one.goes_on for one in wanted):
-        await insist(coordinators, "HoldDefault", pb.HoldDefaultRequest(number=number))
+        await insist(coordinators.order, "HoldDefault", pb.HoldDefaultRequest(number=number))
         await check_unwritten(client, await coordinators.state(all_tables=True), to_the_end=True)
     here = manifest.cluster_id if manifest.cluster_id == state.cluster_id else ""
     tables = [_table(one, manifest, one.saved.table_id if here else "") for one in wanted]
     request = pb.RestoreTablesRequest(
         number=number, backup=source.backup, directory=source.directory, tables=tables, revision_base=revision_base
     )
-    await insist(coordinators, "RestoreTables", request)
+    await insist(coordinators.order, "RestoreTables", request)
 
 
 async def finish(coordinators: CoordinatorClient, number: int, outcome: str) -> None:
     """Let the tables accept writes, unless they are read-only."""
-    await insist(coordinators, "FinishRestore", pb.FinishRestoreRequest(number=number, outcome=outcome))
+    await insist(coordinators.order, "FinishRestore", pb.FinishRestoreRequest(number=number, outcome=outcome))
 
 
 def _table(one: Target, manifest: Manifest, source_id: str) -> pb.RestoreTablesRequest.Table:
@@ -98,11 +98,11 @@ def _table(one: Target, manifest: Manifest, source_id: str) -> pb.RestoreTablesR
     )
 
 
-async def insist(coordinators: CoordinatorClient, method: str, request: Any) -> None:
+async def insist(send: Callable[[str, Any], Awaitable[object]], method: str, request: Any) -> None:
     """Repeat the order until there is an answer. After `TRIES` attempts, raises the last Timeout or Unavailable."""
     for left in reversed(range(TRIES)):
         try:
-            await coordinators.order(method, request)
+            await send(method, request)
             return
         except (Timeout, Unavailable):
             if not left:

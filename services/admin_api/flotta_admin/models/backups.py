@@ -80,6 +80,16 @@ class RestoreRequest(Request):
         le=REPLICAS_MAX,
         description="Replicas of each shard; null: as in the backup, or as the interrupted restore has it.",
     )
+    credentials: StrictBool = Field(
+        default=False,
+        description="Also restore the credentials with their grants, so that their tokens are valid again. Only in a "
+        "new cluster.",
+    )
+    credentials_only: StrictBool = Field(
+        default=False,
+        description="Restore the credentials and no table, such as after a restore without them. Only directory and "
+        "until may be sent with it.",
+    )
     abandon: StrictBool = Field(
         default=False,
         description="Give up an unfinished restore from this directory, and drop its tables; default becomes empty "

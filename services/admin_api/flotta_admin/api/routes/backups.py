@@ -73,7 +73,13 @@ def router(context: Context) -> APIRouter:
             if body.model_fields_set - {"directory", "abandon"}:
                 raise InvalidArgument("abandon: it gives up the whole restore; send only directory with it")
             return convert.order(await context.copier.abandon(body.directory))
-        ordered = RestoreOrder(body.tables, body.names or {}, body.num_shards or 0, body.replication_factor or 0)
+        if body.credentials_only and (body.tables or body.names or body.num_shards or body.replication_factor):
+            raise InvalidArgument("credentials_only: it restores no table; send only directory and until with it")
+        ordered = RestoreOrder(
+            *(body.tables, body.names or {}, body.num_shards or 0, body.replication_factor or 0),
+            credentials=body.credentials,
+            credentials_only=body.credentials_only,
+        )
         until = None if body.until is None else parse_moment(body.until)
         return convert.order(await context.copier.begin_restore(body.directory, ordered, until))
 

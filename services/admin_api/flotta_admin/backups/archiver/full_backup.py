@@ -14,7 +14,7 @@ from typing import Final
 from flotta_backup.format.files import FIRST_LINE
 from flotta_backup.format.manifest import Manifest, SavedTable, ShardFile, encode, file_of
 from flotta_backup.format.names import FullName
-from flotta_backup.format.saved_rights import options_of
+from flotta_backup.format.saved_rights import credentials_of, options_of
 from flotta_backup.stores.errors import reason
 from flotta_backup.stores.store import NewFile, Store
 from flotta_cluster.errors import ServiceError, Unavailable
@@ -88,6 +88,7 @@ class FullBackup:
             ended_ms=self._clock.wall_ms(),
             tables=made,
             has_rights=True,
+            credentials=credentials_of(access, self._clock.wall_ms()),
         )
         await to_its_end(asyncio.to_thread(self._complete, name, manifest))
         return manifest
