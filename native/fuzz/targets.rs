@@ -1,6 +1,6 @@
 //! What is fuzzed: every decoder of bytes that come from outside the process, one function each.
 //!
-//! `cargo fuzz` runs them (`make fuzz`), and so does `tests/fuzz_corpus.rs` in every test run, without a fuzzer.
+//! `cargo fuzz` runs them (`make fuzz`), and so does `tests/suite/fuzz_corpus.rs` in every test run, without a fuzzer.
 //! A target must neither panic nor take more memory than its input explains. Where a checksum stands before a
 //! decoder, the target makes a right one, or nothing would ever come past it.
 #![allow(dead_code)]

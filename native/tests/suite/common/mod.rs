@@ -1,5 +1,4 @@
 //! A cluster of hosts in manual mode, on simulated disks and a simulated network.
-#![allow(dead_code)] // every test file uses its own part
 
 use flotta_native::raft::error::{Fatal, OpenError};
 use flotta_native::raft::failpoints::Failpoints;

@@ -1,9 +1,7 @@
 //! Crashes at every failpoint, with power cuts that lose, tear and reorder unsynced writes. Afterwards each term has at
 //! most one leader, each index one entry, and no acknowledged entry is lost.
 
-mod common;
-
-use common::*;
+use crate::common::*;
 use flotta_native::raft::error::Fatal;
 use flotta_native::raft::failpoints;
 use flotta_native::raft::guard::Change;

@@ -1,8 +1,6 @@
 //! The sixteen traps of driving raft 0.7.0, each as a test named after what would go wrong.
 
-mod common;
-
-use common::*;
+use crate::common::*;
 use flotta_native::raft::clock::Clock;
 use flotta_native::raft::guard::Change;
 use flotta_native::raft::out::{Payload, Reason};

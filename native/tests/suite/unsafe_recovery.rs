@@ -1,9 +1,7 @@
 //! Unsafe recovery: the last replica of a group without a quorum goes on alone under a new id, and the old members can
 //! no longer reach it.
 
-mod common;
-
-use common::*;
+use crate::common::*;
 use flotta_native::raft::failpoints;
 use flotta_native::raft::guard::Change;
 use flotta_native::raft::simdisk::SimDisk;

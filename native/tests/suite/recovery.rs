@@ -1,8 +1,6 @@
 //! Reading a log that was cut off, damaged, or left by a crash.
 
-mod common;
-
-use common::*;
+use crate::common::*;
 use flotta_native::raft::error::{Fatal, OpenError};
 use flotta_native::raft::simdisk::SimDisk;
 

@@ -1,8 +1,6 @@
 //! Segments of the log are begun, rewritten and deleted. The log stays bounded, and a crash at any step loses nothing.
 
-mod common;
-
-use common::*;
+use crate::common::*;
 use flotta_native::raft::failpoints;
 use std::collections::BTreeSet;
 

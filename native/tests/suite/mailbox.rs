@@ -1,8 +1,6 @@
 //! When the mailbox wakes the application, and what the links take without it. The tests drive the hosts and the clock.
 
-mod common;
-
-use common::*;
+use crate::common::*;
 use flotta_native::kv::entry::plain_put;
 use flotta_native::plain::gets::PlainGets;
 use flotta_native::raft::answers::{Answer, ClientCall, Plan};

@@ -8,7 +8,7 @@ use std::fs;
 use std::panic;
 use std::path::PathBuf;
 
-#[path = "../fuzz/targets.rs"]
+#[path = "../../fuzz/targets.rs"]
 mod targets;
 
 const ROUNDS: u64 = 20_000;

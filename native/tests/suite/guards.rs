@@ -1,8 +1,6 @@
 //! Outcomes of proposals, membership changes, and invalid messages of other hosts.
 
-mod common;
-
-use common::*;
+use crate::common::*;
 use flotta_native::raft::guard::Change;
 use flotta_native::raft::out::Reason;
 use flotta_native::raft::simdisk::SimDisk;

@@ -1,8 +1,6 @@
 //! Replicas that are far behind: the leader's spill, and flow control on both sides.
 
-mod common;
-
-use common::*;
+use crate::common::*;
 use flotta_native::raft::files::{Files, RealFiles};
 use flotta_native::raft::guard::Change;
 use flotta_native::raft::spill::Spill;

@@ -1,0 +1,12 @@
+//! One test program, because each one costs seconds to compile and link.
+
+mod catch_up;
+mod collection;
+mod common;
+mod fuzz_corpus;
+mod guards;
+mod mailbox;
+mod power_cut;
+mod recovery;
+mod traps;
+mod unsafe_recovery;
