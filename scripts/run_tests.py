@@ -126,6 +126,8 @@ def main() -> int:
         return 2
     os.environ.pop("PYTEST_ADDOPTS", None)  # it could leave out tests, or change the line of totals
     os.environ["PIP_COMPILE"] = "0"  # most installed files are never imported; the others are compiled when they are
+    if sys.platform == "linux" and os.sched_getscheduler(0) == os.SCHED_OTHER:
+        os.sched_setscheduler(0, os.SCHED_BATCH, os.sched_param(0))  # fewer context switches between many processes
     return 0 if run_suite(suite, SUITES[suite]) else 1
 
 

@@ -147,7 +147,7 @@ def _server(imported: tuple[str, ...]) -> str:
 
 def serve(owner: int, modules: Sequence[str]) -> Callable[[], object]:
     """Fork for every connection, while the owner runs. Returns in the programs' processes, with their main function."""
-    os.setsid()  # Ctrl-C is for the tests
+    os.setpgid(0, 0)  # Ctrl-C is for the tests
     for module in modules:
         importlib.import_module(module)
     if "shared_validators" in modules:

@@ -119,7 +119,7 @@ def born(connection: socket.socket) -> Callable[[], object]:
     """Take over what the request says, and tell the pid."""
     content, handles, _, _ = socket.recv_fds(connection, REQUEST_BYTES, 1)
     request = json.loads(content)
-    os.setsid()
+    os.setpgid(0, 0)  # not a session: Linux would give each one as much CPU time as all of pytest together
     os.setgid(request["group"])
     os.chdir(request["folder"])
     os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
