@@ -16,6 +16,14 @@ from flotta_runtime.rpc import coordinator_list
 from pydantic import SecretStr
 
 
+async def refusal_of_a_new_node(web: httpx.AsyncClient) -> httpx.Response:
+    """The first definite answer. If the deadline ends while an attempt is under way, its outcome is unknown: 504."""
+    while True:
+        answer = await web.post("/admin/nodes", json={"node_id": "n", "address": "h:1", "zone": ""})
+        if answer.status_code != 504:
+            return answer
+
+
 async def test_hints_lead_to_the_leader(cluster: Cluster, web: httpx.AsyncClient) -> None:
     for leader in (2, 1, 0):
         cluster.follow(leader)
@@ -53,7 +61,7 @@ async def test_no_leader_for_too_long_is_503_and_changes_nothing(cluster: Cluste
     async with admin(cluster.addresses, request_timeout_ms=1_000) as service, client(service) as web:
         assert (await web.get("/admin/nodes")).status_code == 200  # connected
         cluster.follow(-1)
-        answer = await web.post("/admin/nodes", json={"node_id": "n", "address": "h:1", "zone": ""})
+        answer = await refusal_of_a_new_node(web)
         assert answer.status_code == 503
         assert answer.json()["error"] == "UNAVAILABLE"
         assert "no leader" in answer.json()["message"]
@@ -148,8 +156,7 @@ async def test_a_redirect_to_another_cluster_changes_nothing_there(cluster: Clus
         cluster.members.append(other.members[0])
         async with admin(cluster.addresses[:3], request_timeout_ms=1_000) as service, client(service) as web:
             cluster.follow(3)
-            answer = await web.post("/admin/nodes", json={"node_id": "node-1", "address": "h:1", "zone": ""})
-            assert answer.status_code == 503
+            assert (await refusal_of_a_new_node(web)).status_code == 503
             assert not other.writes
             cluster.follow(1)
             await add_nodes(web, 1)

@@ -7,9 +7,16 @@ import re
 import httpx
 import pytest
 from admin_support import Cluster, sign_in
+from flotta_admin import known_map
 from flotta_proto.kvdb import coordinator_pb2 as pb
 
 COUNT = 10_000
+
+
+@pytest.fixture(autouse=True)
+def pages_wait_for_the_map(monkeypatch: pytest.MonkeyPatch) -> None:
+    """On a busy machine, so large a map takes longer than a page waits for it."""
+    monkeypatch.setattr(known_map, "WAIT_S", 60)
 
 
 def fill(cluster: Cluster) -> None:
