@@ -52,6 +52,7 @@ def test_a_command_that_did_something_else_is_noticed() -> None:
         replay(log)
 
 
+@pytest.mark.slow(1)
 def test_the_scenario_has_every_command_and_its_log_comes_to_the_same_again() -> None:
     """A short log. `record.py` records long ones, and fails unless every command changes something in them."""
     assert {name_of(request) for request in ASKED} == command_names()

@@ -97,6 +97,7 @@ def log(request: pytest.FixtureRequest) -> RecordedLog:
     return read_log(request.param)
 
 
+@pytest.mark.slow(1)
 def test_a_log_comes_to_what_it_came_to(log: RecordedLog, tmp_path: Path) -> None:
     """Entry by entry, so that every mark is compared. The tests below apply batches, also to RocksDB."""
     replay = Replay(log, "simulated", tmp_path)

@@ -14,6 +14,7 @@ from flotta_consensus.snapshot_files import SnapshotDamaged, SnapshotFiles
 from flotta_embedded import AsyncDatabase, CannotStart, CommandError, CommandTxn, Database, DatabaseClosed, Registry
 
 
+@pytest.mark.slow(1)
 def test_a_forked_process_is_told_to_open_its_own(tmp_path: Path) -> None:
     program = """
         import os

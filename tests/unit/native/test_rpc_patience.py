@@ -119,6 +119,7 @@ def test_who_does_not_read_is_refused_when_replies_fill_their_room_and_others_ar
         until(lambda: running.server.stats().reply_bytes == 0)
 
 
+@pytest.mark.slow(2)
 def test_a_peer_that_answers_no_ping_is_given_up_and_one_that_does_is_kept() -> None:
     with (
         served(keepalive_ms=100, keepalive_timeout_ms=2_000) as running,

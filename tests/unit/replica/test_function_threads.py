@@ -17,6 +17,7 @@ from flotta_replica.function_watch import FunctionWatch, Runs, TimeUp
 NEAR_S = 0.0002
 
 
+@pytest.mark.slow(1)
 @pytest.mark.parametrize("moment_s", [0, NEAR_S, 1])
 async def test_every_function_is_answered_once(moment_s: float) -> None:
     """Many end just when the loop ceases to wait for them."""
@@ -50,6 +51,7 @@ async def test_functions_run_again_after_a_close_over_one_that_hangs() -> None:
     threads.close()
 
 
+@pytest.mark.slow(1)
 def test_time_is_up_for_functions_alone(monkeypatch: pytest.MonkeyPatch) -> None:
     """Many end just when they are to be ended. What their thread does next must not be ended for them."""
     monkeypatch.setattr(function_watch, "LOOK_EVERY_S", 0.0002)

@@ -11,6 +11,7 @@ import tempfile
 from pathlib import Path
 from typing import Any
 
+import pytest
 from flotta_consensus.api import LogEntry, Members
 from flotta_embedded.testing import SimEngine
 from flotta_replica.codec import encode_value
@@ -164,6 +165,7 @@ def digest_of_fixed_log() -> str:
     return engine.digest.hexdigest()
 
 
+@pytest.mark.slow(1)
 def test_batches_results_and_snapshots_do_not_depend_on_the_hash_seed() -> None:
     digests = set()
     for seed in ("0", "4242"):

@@ -45,6 +45,7 @@ def run_part(data, code, **variables):
     return done.stdout.split()
 
 
+@pytest.mark.slow(1)
 def test_kvdb_s_scripts_find_the_token(tmp_path):
     ours, theirs = tmp_path / "internal-grpc-token", tmp_path / ".internal-grpc-token"
     used = "print(environment(layout)['KVDB_INTERNAL_GRPC_TOKEN'])"
@@ -78,6 +79,7 @@ print(*set(tokens))
     ]
 
 
+@pytest.mark.slow(1)
 def test_the_gateway_can_be_left_out_and_started_by_name(tmp_path):
     names = "print(*(member.name for member in expected(layout) if 'gateway' in member.name))"
     assert run_part(tmp_path, names, N_GATEWAYS="2") == ["gateway", "gateway-2"]

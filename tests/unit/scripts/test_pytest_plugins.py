@@ -6,6 +6,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 HARNESS = Path(__file__).resolve().parents[2] / "harness"
 TESTS = """
 import subprocess, time, pytest
@@ -25,6 +27,7 @@ def test_marked():
 """
 
 
+@pytest.mark.slow(1)
 def test_only_system_tests_can_run_system_programs_and_cpu_times_are_listed(tmp_path):
     (tmp_path / "test_helm.py").write_text(TESTS)
     (tmp_path / "helm").write_text("#!/bin/sh\n")
