@@ -15,8 +15,6 @@ if [ "${1:-}" != python ]; then
     need cc "a C linker" "your package manager, e.g. apt-get install gcc"
 fi
 if [ "${1:-}" = test ]; then
-    need git "some tests read the history" "your package manager, e.g. apt-get install git"
-    need patch "tests plant bugs with it" "your package manager, e.g. apt-get install patch"
     for component in clippy fmt; do
         cargo "$component" --version >/dev/null 2>&1 || {
             echo "missing: cargo $component, to lint the Rust code. Install it with: rustup component add clippy rustfmt" >&2
@@ -25,6 +23,8 @@ if [ "${1:-}" = test ]; then
     done
 fi
 if [ "${1:-}" = test-system ]; then
+    need git "tests clone this checkout" "your package manager, e.g. apt-get install git"
+    need patch "tests plant bugs with it" "your package manager, e.g. apt-get install patch"
     need go "for Go clients and tools" "your package manager, or https://go.dev/dl"
     if [ "$(id -u)" != 0 ]; then
         echo '`make test-system` needs root, for containers, mounts and firewall rules; `make test` does not' >&2

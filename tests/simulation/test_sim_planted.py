@@ -17,6 +17,7 @@ CLUSTER_PATCHES = planted.read_patches([], planted.CLUSTER_PATCHES)
 LOCK_PATCHES = planted.read_patches([], planted.LOCK_PATCHES)
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("patch", [*PATCHES, *CLUSTER_PATCHES, *LOCK_PATCHES], ids=lambda patch: patch.path.stem)
 def test_every_patch_applies_and_leaves_valid_sources(patch: planted.Patch, tmp_path: Path) -> None:
     text = patch.path.read_text()
@@ -60,6 +61,7 @@ def test_the_bugs_that_must_be_there_are() -> None:
     }
 
 
+@pytest.mark.system
 @pytest.mark.slow(3)
 @pytest.mark.timeout(240)
 def test_a_bug_of_a_cluster_is_found(tmp_path: Path) -> None:
@@ -71,6 +73,7 @@ def test_a_bug_of_a_cluster_is_found(tmp_path: Path) -> None:
     garden.weed(patch)
 
 
+@pytest.mark.system
 @pytest.mark.slow(3)
 @pytest.mark.timeout(240)
 def test_a_bug_of_the_lock_client_is_found(tmp_path: Path) -> None:

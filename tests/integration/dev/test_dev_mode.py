@@ -150,6 +150,16 @@ def test_the_command_line_beside_it(shared: tuple[Dev, str]) -> None:
     assert run.cli("get", "bytes").returncode == 1
 
 
+@pytest.mark.system
+def test_git_ignores_the_data_but_no_other_file_beside_it(shared: tuple[Dev, str], tmp_path: Path) -> None:
+    run, _ = shared
+    git = ["git", "-C", str(run.data), f"--git-dir={tmp_path}", "--work-tree=."]  # the data folder is shared
+    subprocess.run([*git, "init", "-q"], check=True)
+    (run.data / "mine.txt").touch(0o600)
+    git_status = subprocess.run([*git, "status", "--short"], capture_output=True, check=True)
+    assert git_status.stdout == b"?? mine.txt\n"
+
+
 def test_status_secrets_and_the_admin_api(shared: tuple[Dev, str]) -> None:
     run, output = shared
     endpoints = run.endpoints()
@@ -161,10 +171,6 @@ def test_status_secrets_and_the_admin_api(shared: tuple[Dev, str]) -> None:
         assert stat.S_IMODE((run.data / name).stat().st_mode) == 0o600
     for path in run.data.rglob("*"):
         assert stat.S_IMODE(path.stat().st_mode) & 0o077 == 0, path
-    subprocess.run(["git", "init", "-q", str(run.data)], check=True)
-    (run.data / "mine.txt").touch()
-    git_status = subprocess.run(["git", "-C", str(run.data), "status", "--short"], capture_output=True, check=True)
-    assert git_status.stdout == b"?? mine.txt\n"
     status = flotta(run, "status", "--json")
     assert status.exit_code == 0, status.output
     overview = json.loads(status.stdout)

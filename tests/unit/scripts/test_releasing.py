@@ -13,6 +13,7 @@ ROOT = Path(__file__).resolve().parents[3]
 PAGE = (ROOT / "docs" / "releasing.md").read_text()
 ELSEWHERE = ("make test", "make mixed-releases", "make wheels", ".venv/bin/python", "git push")
 """They take minutes, or change another place. That these targets and files are there, other tests see."""
+pytestmark = pytest.mark.system
 
 
 @pytest.fixture
