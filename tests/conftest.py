@@ -15,6 +15,7 @@ from typing import Any
 import hypothesis
 import pytest
 from flotta_runtime.logging import configure
+from hypothesis.internal.conjecture import providers
 
 pytest_plugins = ["cpu_times", "system_marker"]
 MEMORY, MEMORY_BYTES_MIN = "/dev/shm", 4 << 30
@@ -26,6 +27,10 @@ for name, the_same in (("same", True), ("fresh", False)):
         name, max_examples=examples, deadline=None, derandomize=the_same, suppress_health_check=slow
     )
 hypothesis.settings.load_profile(os.environ.get("PROPERTIES", "same"))
+if hypothesis.settings().derandomize:
+    # Hypothesis also draws constants from the source of every imported module of ours. So examples would depend on
+    # which tests were collected, and every worker would scan all modules. There is no setting for that.
+    providers._get_local_constants = lambda: providers._local_constants
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
