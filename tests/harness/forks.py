@@ -19,7 +19,6 @@ import atexit
 import contextlib
 import errno
 import functools
-import gc
 import importlib
 import marshal
 import os
@@ -57,8 +56,7 @@ COMMANDS = (
     *sorted({f"flotta.command_line.{place.partition('.')[0]}" for place in VERBS.values()}),
 )
 SERVICES = (
-    "shared_validators",
-    "flotta_runtime.process.run",
+    *nursery.ADMIN_PARTS,
     *nursery.PARTS,
     *nursery.IMPORTED_LATE,
     "flotta_dev.app",
@@ -148,12 +146,7 @@ def _server(imported: tuple[str, ...]) -> str:
 def serve(owner: int, modules: Sequence[str]) -> Callable[[], object]:
     """Fork for every connection, while the owner runs. Returns in the programs' processes, with their main function."""
     os.setpgid(0, 0)  # Ctrl-C is for the tests
-    for module in modules:
-        importlib.import_module(module)
-    if "shared_validators" in modules:
-        nursery.build_admin_routes()
-    gc.collect()
-    gc.freeze()  # otherwise a child's last collection takes longer than its work
+    nursery.preload(modules)
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)
     listener = socket.socket(fileno=os.dup(0))
     with open(os.devnull, "r+b") as nothing:

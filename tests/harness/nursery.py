@@ -5,7 +5,7 @@ Members of one cluster come from several nurseries, so that strings hash differe
 machines. Whatever else a process has of its own (ports, folders, environment, group, log) it gets as if it had been
 started by `python -m`. What reads its environment before any line of Python runs is started like that.
 
-    python nursery.py serve SOCKET            until standard input ends
+    python nursery.py serve SOCKET [admin]    until standard input ends; `admin`: also for admin services
     python nursery.py cluster start node-1    scripts/local_cluster.py, whose processes come from FLOTTA_TEST_NURSERIES
 """
 
@@ -37,7 +37,9 @@ from flotta_runtime.process.program import server_parts
 SCRIPT = Path(__file__).resolve().parents[2] / "scripts" / "local_cluster.py"
 VARIABLE = "FLOTTA_TEST_NURSERIES"
 COUNT = 3  # as many as a shard has replicas
-PARTS = ("flotta_coordinator.app", "flotta_storage.app", "flotta_gateway.app", "flotta_admin.service")
+PARTS = ("flotta_runtime.process.run", "flotta_coordinator.app", "flotta_storage.app", "flotta_gateway.app")
+ADMIN_PARTS = ("shared_validators", "flotta_admin.service")
+"""Only the first nursery has them: they cost as much as all others, and a cluster has one admin service."""
 IMPORTED_LATE = (
     *(f"flotta_gateway.faces.{name}" for name in ("kvdb", "flotta", "primatomic")),
     *("flotta_gateway.native_handlers", "flotta_gateway.mirrors.sources_service"),
@@ -53,18 +55,14 @@ SCRIPT_TIMEOUT_S = 120
 # --- the nursery -------------------------------------------------------------------------------------------------
 
 
-def serve(address: str) -> Callable[[], object]:
+def serve(address: str, *, admin: bool) -> Callable[[], object]:
     """Fork for every request. Returns in the children, with what such a child is to run."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as listener:
         listener.bind(address)
         listener.listen()
-        with server_parts("nursery"):
-            for module in ("shared_validators", "flotta_runtime.process.run", *PARTS, *IMPORTED_LATE):
-                importlib.import_module(module)
-        build_admin_routes()
         _script()
-        gc.collect()
-        gc.freeze()  # what was imported lives on: children need not look at it
+        with server_parts("nursery"):
+            preload((*(ADMIN_PARTS if admin else ()), *PARTS, *IMPORTED_LATE))
         print("ready", flush=True)
         while True:
             readable, _, _ = select.select([listener, sys.stdin], [], [], REAP_EVERY_S)
@@ -81,7 +79,18 @@ def serve(address: str) -> Callable[[], object]:
                         return born(connection)
 
 
-def build_admin_routes() -> None:
+def preload(modules: Sequence[str]) -> None:
+    """Import modules for later forks. They live to the end, so no garbage collection needs to look at them."""
+    gc.disable()
+    for module in modules:
+        importlib.import_module(module)
+    if "shared_validators" in modules:
+        _build_admin_routes()
+    gc.freeze()
+    gc.enable()
+
+
+def _build_admin_routes() -> None:
     """Fills the caches of FastAPI and `shared_validators`, which is half of the start of an admin service."""
     from unittest.mock import MagicMock
 
@@ -157,7 +166,8 @@ def _ask(words: Sequence[str], environment: Mapping[str, str], folder: Path, gro
     addresses = environment[VARIABLE].split(os.pathsep)
     request = {"words": words, "environment": dict(environment), "folder": str(folder), "group": group}
     with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as connection:
-        connection.connect(addresses[zlib.crc32(" ".join(words).encode()) % len(addresses)])
+        number = 0 if words[0] == "flotta_admin" else zlib.crc32(" ".join(words).encode()) % len(addresses)
+        connection.connect(addresses[number])
         socket.send_fds(connection, [json.dumps(request).encode()], [output.fileno()])
         return connection.recv(32)
 
@@ -204,9 +214,11 @@ class Nurseries:
             self._folder = tempfile.TemporaryDirectory(prefix="flotta-nursery-")
             started = [
                 subprocess.Popen(
-                    [sys.executable, __file__, "serve", address], stdin=subprocess.PIPE, stdout=subprocess.PIPE
+                    [sys.executable, __file__, "serve", address, *([] if number else ["admin"])],
+                    stdin=subprocess.PIPE,
+                    stdout=subprocess.PIPE,
                 )
-                for address in self._addresses()
+                for number, address in enumerate(self._addresses())
             ]
             for process in started:
                 atexit.register(_end, process)
@@ -229,4 +241,4 @@ if __name__ == "__main__":
     what, *rest = sys.argv[1:]
     if what == "cluster":
         cluster(rest)
-    sys.exit(serve(rest[0])())  # type: ignore[arg-type]
+    sys.exit(serve(rest[0], admin="admin" in rest[1:])())  # type: ignore[arg-type]
