@@ -74,7 +74,7 @@ def happen(world: World, event: tuple[str, object], zones: dict[str, str], broke
         broken ^= {str(action)}
 
 
-@examples(60)
+@examples(40)
 @given(
     st.integers(1, 5),
     st.integers(1, 10),

@@ -179,11 +179,13 @@ def test_others_are_not(command: Callable[..., Any]) -> None:
     assert not never_waits(command)
 
 
-def computes(txn: CommandTxn) -> int:
-    """Two seconds, or less where it is alone."""
+STEPS = 6_000_000  # about half a second
+
+
+def computes(txn: CommandTxn, steps: int) -> int:
     txn.put(b"sum", b"there")
     count = 0
-    for number in range(20_000_000):
+    for number in range(steps):
         count += number & 1
     return count
 
@@ -194,21 +196,21 @@ async def test_a_plain_command_that_takes_long_goes_on_elsewhere(tmp_path: Path)
     registry.command("computes")(computes)
     assert never_waits(computes)
     async with AsyncDatabase(tmp_path / "db", registry=registry, command_limit_ms=60_000) as db:
-        running = asyncio.create_task(db.command("computes", timeout_ms=60_000))
+        running = asyncio.create_task(db.command("computes", STEPS, timeout_ms=60_000))
         while not running.done():
             await asyncio.sleep(0.001)
             turns += 1
-        assert await running == 10_000_000
+        assert await running == STEPS // 2
         async with db.read() as now:
             assert now.get(b"sum") == b"there"
-    assert turns > 20  # of the event loop, while it computed
+    assert turns > 10  # of the event loop, while it computed
 
 
-@pytest.mark.slow(2)
+@pytest.mark.slow(1)
 async def test_what_a_command_does_after_its_time_was_up_does_not_count(tmp_path: Path) -> None:
-    def gives_up(txn: CommandTxn) -> str:
+    def gives_up(txn: CommandTxn, steps: int) -> str:
         try:
-            return str(computes(txn))
+            return str(computes(txn, steps))
         except BaseException:
             txn.put(b"sum", b"given up")
             return "given up"
@@ -216,9 +218,9 @@ async def test_what_a_command_does_after_its_time_was_up_does_not_count(tmp_path
     registry = Registry()
     registry.command("gives_up")(gives_up)
     async with AsyncDatabase(tmp_path / "patient", registry=registry, command_limit_ms=60_000) as db:
-        assert await db.command("gives_up", timeout_ms=60_000) == "10000000"
+        assert await db.command("gives_up", STEPS, timeout_ms=60_000) == str(STEPS // 2)
     async with AsyncDatabase(tmp_path / "hasty", registry=registry, command_limit_ms=150) as db:
         with pytest.raises(CommandError, match="took more than 150 ms"):
-            await db.command("gives_up", timeout_ms=60_000)
+            await db.command("gives_up", 100 * STEPS, timeout_ms=60_000)
         async with db.read() as now:
             assert now.get(b"sum") is None

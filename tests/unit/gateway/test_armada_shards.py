@@ -7,6 +7,7 @@ import random
 from collections.abc import AsyncIterator, Callable
 from typing import Any, cast
 
+import fake_armada
 import pytest
 from fake_armada import TO_THE_END, FakeArmada, Table, armada, delete, equal, put, there
 from flotta_cluster.change_rate import ChangeRate
@@ -196,10 +197,11 @@ async def test_a_copy_that_breaks_off_goes_on(move: Move) -> None:
 def large(move: Move, monkeypatch: pytest.MonkeyPatch) -> Move:
     """A table whose copy needs many pages and messages."""
     monkeypatch.setattr(armada_shard, "CATCH_UP_MS", 0)
-    monkeypatch.setattr(armada_snapshot, "PAGE_BYTES", 300_000)
+    monkeypatch.setattr(armada_snapshot, "PAGE_BYTES", 30_000)
+    monkeypatch.setattr(fake_armada, "CHUNK_BYTES", 100_000)
     draw = random.Random(4)
     for number in range(40):
-        move.table.put(b"%02d" % number, draw.randbytes(200_000))
+        move.table.put(b"%02d" % number, draw.randbytes(20_000))
     return move
 
 

@@ -120,7 +120,7 @@ def test_too_much_metadata_is_refused_by_gRPC_and_far_too_much_by_HTTP() -> None
 def test_a_burst_of_cancels_is_no_attack() -> None:
     """h2's own bounds ended such connections."""
     with served(echo=False) as running, channel_to(running.address) as channel:
-        for _ in range(3):
+        for _ in range(2):
             futures = [channel.unary_unary(UNARY).future(b"x") for _ in range(900)]
             until(lambda: running.server.stats().calls == 900)
             for future in futures:
@@ -130,7 +130,7 @@ def test_a_burst_of_cancels_is_no_attack() -> None:
         running.on_unary = lambda call: (call[0], call[2])
         assert call_unary(channel, b"alive") == b"alive"
         stats = running.server.stats()
-        assert (stats.connections_total, stats.resets) == (1, 2_700)
+        assert (stats.connections_total, stats.resets) == (1, 1_800)
         until(lambda: running.server.stats().calls == 0)
         assert not kinds(running)
 

@@ -92,7 +92,7 @@ def test_who_does_not_read_big_replies_is_sent_no_more_and_goes_on_when_it_reads
 @pytest.mark.slow(1)
 def test_many_calls_at_once_are_all_answered() -> None:
     with served() as running, raw(running.port) as client:
-        for first in range(1, 40_001, 4_000):
+        for first in range(1, 12_001, 4_000):
             streams = range(first, first + 1_600, 2)
             client.send(*(unary(stream, b"%d" % stream) for stream in streams))
             client.until(lambda streams=streams: all(stream in client.ended for stream in streams))

@@ -167,17 +167,14 @@ def digest_of_fixed_log() -> str:
 
 @pytest.mark.slow(1)
 def test_batches_results_and_snapshots_do_not_depend_on_the_hash_seed() -> None:
-    digests = set()
-    for seed in ("0", "4242"):
-        found = subprocess.run(
-            [sys.executable, "-c", "import test_machine_properties as t; print(t.digest_of_fixed_log())"],
-            env=os.environ | {"PYTHONHASHSEED": seed, "PYTHONPATH": os.pathsep.join(sys.path)},
-            cwd=Path(__file__).parent,
-            capture_output=True,
-            text=True,
-            check=True,
-            timeout=60,
-        )
-        digests.add(found.stdout.strip())
-    assert len(digests) == 1
-    assert digests == {digest_of_fixed_log()}
+    seed = "1" if os.environ.get("PYTHONHASHSEED") == "0" else "0"
+    other = subprocess.run(
+        [sys.executable, "-c", "import test_machine_properties as t; print(t.digest_of_fixed_log())"],
+        env=os.environ | {"PYTHONHASHSEED": seed, "PYTHONPATH": os.pathsep.join(sys.path)},
+        cwd=Path(__file__).parent,
+        capture_output=True,
+        text=True,
+        check=True,
+        timeout=60,
+    )
+    assert other.stdout.strip() == digest_of_fixed_log()

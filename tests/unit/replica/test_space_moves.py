@@ -64,8 +64,9 @@ def test_nothing_that_is_written_meanwhile_is_lost(tmp_path: Path) -> None:
         low = b"%05d" % rng.randrange(30_000)
         high = low + b"\xff"
         engine.write("a", list(puts.items()), sorted(deletes), [(low, high)])
-        kept = {key: value for key, value in expected.items() if not low <= key < high}
-        expected = {key: value for key, value in (kept | puts).items() if key not in deletes}
+        expected = expected | puts
+        for key in deletes | ({low} - puts.keys()):  # keys have one length, so the range has no other
+            expected.pop(key, None)
         if turns % 10 == 0:
             engine.flush("a")
             since = []

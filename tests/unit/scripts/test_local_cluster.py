@@ -19,7 +19,7 @@ SCRIPT = Path(__file__).resolve().parents[3] / "scripts" / "local_cluster.py"
 
 def run(data, *words):
     return subprocess.run(
-        [sys.executable, str(SCRIPT), *words],
+        [sys.executable, "-S", str(SCRIPT), *words],
         env={**os.environ, "DATA_DIR": str(data), "LOG_DIR": str(data / "logs")},
         capture_output=True,
         text=True,
@@ -34,7 +34,7 @@ def run_part(data, code, **variables):
     unset = {"KVDB_INTERNAL_GRPC_TOKEN", "KVDB_ADMIN_SECURITY_API_KEY"}
     inherited = {name: value for name, value in os.environ.items() if name not in unset}
     done = subprocess.run(
-        [sys.executable, "-c", f"{before}layout = Layout.from_environment(); {code}"],
+        [sys.executable, "-S", "-c", f"{before}layout = Layout.from_environment(); {code}"],
         env={**inherited, "DATA_DIR": str(data), **variables},
         capture_output=True,
         text=True,

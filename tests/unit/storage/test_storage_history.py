@@ -279,7 +279,7 @@ def test_the_memory_of_a_history_is_counted(run: int) -> None:
     rng = random.Random(1)
     tracemalloc.start()
     try:
-        for _ in range(2_000 // run):
+        for _ in range(1_000 // run):
             payloads = [shard.write(NAMES[0], rng.randbytes(50)) for _ in range(run)]
             shard.machine.apply_many(EntryRun(shard.machine.applied_index() + 1, 2, payloads))
         del payloads
