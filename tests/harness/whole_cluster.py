@@ -99,7 +99,7 @@ class WholeCluster:
                 http_listen=ANY,
                 coordinators=(self.coordinator,),
                 data_dir=self.folder / node_id,
-                **{"heartbeat_ms": 250, **self.of_nodes},
+                **{"heartbeat_ms": min(1_000, self.dead_after_ms // 16), **self.of_nodes},
                 **self.shared,
             )
         )

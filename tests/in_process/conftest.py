@@ -10,6 +10,22 @@ sys.path.append(str(Path(__file__).parents[1] / "simulation"))
 from calm_cluster import calm_cluster
 
 
+@pytest.fixture(scope="module", autouse=True)
+def coarse_deadlines():
+    """A gateway with an open call, such as a long poll, checks deadlines every 10 ms. That would be most events."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("flotta_gateway.open_calls.TICK_MS", 100)
+        yield
+
+
+@pytest.fixture(scope="module", autouse=True)
+def rare_clock_checks():
+    """Tests of clocks override this fixture."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("flotta_consensus.link_transport._CLOCKS_SECONDS", 2.0)
+        yield
+
+
 @pytest.fixture(scope="module")
 def calm():
     with calm_cluster() as cluster:

@@ -54,6 +54,11 @@ class Sdk:
         return self._cluster.run(self._calls.get(get_request(key), None))
 
 
+@pytest.fixture(scope="module")
+def rare_clock_checks() -> None:
+    """Here nodes compare their clocks as often as in production."""
+
+
 @pytest.fixture
 def cluster() -> Iterator[CalmCluster]:
     with small_cluster(nodes=3, shards=3, leap_ms=LEAP_MS) as cluster:

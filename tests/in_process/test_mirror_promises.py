@@ -221,6 +221,30 @@ def test_the_version_of_a_deleted_key_is_not_assigned_again(sites: Sites) -> Non
     assert sites.put(b"leader", address=sites.address) > last
 
 
+def test_a_link_that_was_cut_for_too_long_costs_a_new_copy(sites: Sites) -> None:
+    """The source has forgotten its changes by then. One of them deleted a row."""
+    sites.put_all(b"before")
+    sites.begin()
+    sites.cut()
+    sites.rome.call(KvGatewayStub, "Delete", kv.DeleteRequest(key=KEYS[0]))
+    sites.put(KEYS[1], b"meanwhile")
+    sites.heal()
+    sites.until_equal()
+    assert sites.rows().keys() == set(KEYS[1:])
+    assert sites.paris.world.map_rules.newest.table_named("default").mirror.copy == 2
+
+
+@pytest.mark.parametrize("sites", [3], indirect=True)
+def test_a_source_whose_shards_merge_is_followed_on(sites: Sites) -> None:
+    sites.put_all(b"before")
+    sites.begin()
+    order(sites.rome, OperatorStub, "SetShardCount", SetShardCountRequest(table="default", num_shards=1))
+    sites.put(b"after")
+    sites.until(lambda: all(len(site.world.map_rules.newest.shards) == 1 for site in (sites.rome, sites.paris)))
+    sites.until_equal()
+    assert sites.rows().keys() == {*KEYS, b"after"}
+
+
 @pytest.mark.parametrize(("sites", "shards"), [(1, 0), (1, 2), (2, 1), (2, 3)], indirect=["sites"])
 def test_a_new_copy_needs_no_operator_although_all_rows_were_overwritten(sites: Sites, shards: int) -> None:
     """`shards` 0: the source restarts instead of changing its number of shards."""

@@ -7,7 +7,7 @@ from typing import Any
 
 import grpc
 import pytest
-from calm_cluster import CalmCluster, calm_cluster
+from calm_cluster import CalmCluster, small_cluster
 from flotta_embedded.testing.rpc import TOKEN
 from flotta_gateway.faces.primatomic import keys, rows
 from flotta_proto.flotta import access_pb2
@@ -63,7 +63,7 @@ class App:
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[CalmCluster]:
-    with calm_cluster() as cluster:
+    with small_cluster() as cluster:
         yield cluster
 
 

@@ -9,7 +9,7 @@ from typing import Any
 
 import grpc
 import pytest
-from calm_cluster import CalmCluster, calm_cluster
+from calm_cluster import CalmCluster, small_cluster
 from flotta_cluster.namespace_rows import PIECE_BYTES
 from flotta_gateway.faces.primatomic import regions
 from flotta_gateway.faces.primatomic.rows import NamespaceRows
@@ -60,7 +60,7 @@ class Program:
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[CalmCluster]:
-    with calm_cluster(factor=3) as cluster:
+    with small_cluster() as cluster:
         yield cluster
 
 

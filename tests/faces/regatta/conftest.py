@@ -8,6 +8,7 @@ from contextlib import ExitStack
 import pytest
 from armada_client import Armada
 from armada_cluster import ArmadaCluster, armada_cluster
+from cheap_services import rare_timers  # noqa: F401 - a fixture
 from service_loop import pytest_asyncio_loop_factories  # noqa: F401 - a hook
 
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 import grpc
 import pytest
 from armada_client import Armada, refused
@@ -210,13 +212,14 @@ def test_values_may_be_longer_than_those_of_puts(armada: Armada) -> None:
     assert response.response_range.kvs[0].value == value
 
 
-def test_a_range_of_many_small_rows_fits_into_a_message(armada: Armada) -> None:
+def test_a_range_of_many_small_rows_fits_into_a_message(serve: Callable[..., Armada]) -> None:
     """All that is sent with each row counts as well."""
+    armada = serve(attempt_ms=30_000)  # on a busy machine, so many rows take longer than the default
     table = armada.table("small rows")
     keys = [b"%04d" % number for number in range(9_900)]
     for at in range(0, len(keys), 3_300):
-        armada.kv.Txn(pb.TxnRequest(table=table, success=[put(key, b"v" * 420) for key in keys[at : at + 3_300]]))
-    response = armada.kv.Txn(pb.TxnRequest(table=table, success=[get(ZERO, ZERO)]))
+        armada.put_together(table, dict.fromkeys(keys[at : at + 3_300], b"v" * 420))
+    response = armada.kv.Txn(pb.TxnRequest(table=table, success=[get(ZERO, ZERO)]), timeout=60)
     rows = response.responses[0].response_range
     assert response.ByteSize() <= MESSAGE_BYTES_MAX < response.ByteSize() + 2_000
     assert rows.more and [row.key for row in rows.kvs] == keys[: rows.count]

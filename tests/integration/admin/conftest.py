@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator
 import httpx
 import pytest
 from admin_support import Cluster, admin, client, coordinators
+from cheap_services import rare_timers, small_log_segments  # noqa: F401 - fixtures
 from service_loop import pytest_asyncio_loop_factories  # noqa: F401 - a hook
 
 

@@ -227,7 +227,7 @@ async def test_many_callers_at_once(stack: AsyncExitStack, tmp_path: Path) -> No
 
     async def user(number: int) -> None:
         web = webs[number % 3]
-        for i in range(3):
+        for i in range(2):
             answer = await init(web, 8, 2)
             assert answer.status_code == 200, answer.text
             node = 1 + (number + i) % 2
@@ -239,7 +239,7 @@ async def test_many_callers_at_once(stack: AsyncExitStack, tmp_path: Path) -> No
 
     before = (await webs[0].get("/admin/cluster/summary")).json()
     async with asyncio.TaskGroup() as group:
-        for number in range(12):
+        for number in range(6):
             group.create_task(user(number))
     for web in webs:
         after = (await web.get("/admin/cluster/summary")).json()

@@ -4,6 +4,7 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
+from cheap_services import rare_timers, small_log_segments  # noqa: F401 - fixtures
 from coordinator_harness import Coordinators
 from service_loop import pytest_asyncio_loop_factories  # noqa: F401 - a hook
 

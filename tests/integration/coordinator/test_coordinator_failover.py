@@ -94,7 +94,7 @@ async def test_a_stop_waits_for_no_stream_of_another_member(
         await three.stop(follower)
 
 
-async def test_exactly_one_leads_and_everybody_names_it(three: Coordinators) -> None:
+async def test_all_members_know_the_one_leader_and_the_releases_of_all(three: Coordinators) -> None:
     async def agreed() -> bool:
         leader = await three.leader()  # on a busy machine it may be another one by now
         calls = [
@@ -109,6 +109,9 @@ async def test_exactly_one_leads_and_everybody_names_it(three: Coordinators) -> 
         )
 
     assert await eventually(agreed, "the members disagree about who leads")
+    # Each knows the releases of all: the next leader must know them also if one member is away by then.
+    nodes = [app.node for app in three.apps.values()]
+    await eventually(lambda: {node.level() for node in nodes} == {LEVEL}, "some have never told each other their level")
 
 
 async def known_leader(three: Coordinators) -> str:
@@ -146,12 +149,6 @@ async def test_a_follower_refuses_a_watch_with_the_hint(three: Coordinators) -> 
             await anext(three.client(name).watch())
         assert caught.value.code() is grpc.StatusCode.FAILED_PRECONDITION
         assert caught.value.details() == f"Not the leader. Leader hint: {address}"
-
-
-async def test_each_knows_the_releases_of_all(three: Coordinators) -> None:
-    """Not the leader's alone: the next leader must know them also if one member is away by then."""
-    nodes = [app.node for app in three.apps.values()]
-    await eventually(lambda: {node.level() for node in nodes} == {LEVEL}, "some have never told each other their level")
 
 
 async def test_a_new_leader_serves_the_same_map_and_resumes_watches(three: Coordinators) -> None:

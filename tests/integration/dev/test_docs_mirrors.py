@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 import forks
 import pytest
 from certificates import Authority
+from cheap_services import rare_timers, small_log_segments  # noqa: F401 - fixtures
 from documented import check_output, in_a_shell
 from flotta_gateway.settings import GatewaySettings
 from flotta_runtime.config.settings_load import load_settings
@@ -104,7 +105,8 @@ class Site:
 
 
 @pytest.fixture
-async def sites(tmp_path: Path) -> AsyncIterator[dict[str, Site]]:
+async def sites(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[dict[str, Site]]:
+    monkeypatch.setattr("flotta_gateway.mirrors.mirrors.ROUND_MS", 1_000)
     authority = Authority(tmp_path)
     authority.cert.rename(tmp_path / "rome-ca.pem")
     authority.cert.symlink_to(tmp_path / "rome-ca.pem")

@@ -17,6 +17,8 @@ from flotta_embedded.database.layout import prefix_of
 from flotta_embedded.database.node_tasks import compare_digests
 from flotta_proto.kvdb import kvstore_pb2, kvstore_pb2_grpc
 
+from scripts.free_ports import free_address
+
 
 @pytest.fixture(autouse=True)
 def short_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -170,10 +172,11 @@ async def test_a_directory_of_another_database_is_refused(three: Nodes, tmp_path
         await foreign.start()
 
 
-async def test_a_taken_port_is_named(three: Nodes, tmp_path: Path) -> None:
-    taken = AsyncDatabase(tmp_path / "other", node="other", peers={"other": three.addresses["a"]})
-    with pytest.raises(CannotStart, match=three.addresses["a"].rpartition(":")[2]):
-        await taken.start()
+async def test_a_taken_port_is_named(tmp_path: Path) -> None:
+    address = free_address()
+    async with AsyncDatabase(tmp_path / "a", node="a", peers={"a": address}):
+        with pytest.raises(CannotStart, match=address.rpartition(":")[2]):
+            await AsyncDatabase(tmp_path / "other", node="other", peers={"other": address}).start()
 
 
 async def test_without_most_of_the_nodes_nothing_is_done_and_callers_are_told(three: Nodes) -> None:

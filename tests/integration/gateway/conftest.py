@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from typing import Any
 
 import grpc.aio
 import pytest
+from cheap_services import rare_timers  # noqa: F401 - a fixture
 from fake_cluster import FakeCluster
 from fake_node import TOKEN
 from flotta_gateway.app import Gateway, start
@@ -17,9 +18,11 @@ from service_loop import pytest_asyncio_loop_factories  # noqa: F401 - a hook
 StartGateway = Callable[..., Awaitable[tuple[Gateway, KvGatewayStub]]]
 
 
-@pytest.fixture(autouse=True)
-def short_mirror_rounds(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("flotta_gateway.mirrors.mirrors.ROUND_MS", 1_000)
+@pytest.fixture(scope="module", autouse=True)
+def short_mirror_rounds() -> Iterator[None]:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("flotta_gateway.mirrors.mirrors.ROUND_MS", 1_000)
+        yield
 
 
 @pytest.fixture

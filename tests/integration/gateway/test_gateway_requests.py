@@ -169,7 +169,7 @@ async def test_bad_input_is_named_and_goes_nowhere(cluster: FakeCluster, start_g
 
 
 async def test_the_largest_value_passes_and_one_more_byte_does_not(cluster: FakeCluster, start_gateway: Start) -> None:
-    _, stub = await start_gateway(cluster)
+    _, stub = await start_gateway(cluster, attempt_ms=20_000)
     value = b"v" * (16 << 20)
     assert (await stub.Put(put(key=b"k" * 1024, value=value), timeout=20)).status.code == Status.OK
     assert (await stub.Get(gw.GetRequest(key=b"k" * 1024), timeout=20)).kv.value == value

@@ -48,9 +48,10 @@ def address_of(cluster: WholeCluster) -> str:
 
 
 @pytest.fixture
-async def rome(tmp_path: Path) -> AsyncIterator[WholeCluster]:
+async def rome(tmp_path: Path, request: pytest.FixtureRequest) -> AsyncIterator[WholeCluster]:
+    """Its parameter is the number of shards of `default`."""
     async with running(tmp_path / "rome", nodes=1, backup_dir=None) as rome:
-        await rome.create(2, 1)
+        await rome.create(getattr(request, "param", 1), 1)
         yield rome
 
 
@@ -121,7 +122,7 @@ async def put_in_namespace(cluster: WholeCluster, key: str, value: bytes) -> Non
 @pytest.mark.slow(6)
 async def test_tables_are_copied_and_followed(sites: Sites) -> None:
     rome, paris = sites
-    await rome.client.create_table("orders", shards=3, replicas=1)
+    await rome.client.create_table("orders", shards=2, replicas=1)
     orders = rome.client.table("orders")
     await orders.put_many({f"order {number}": bytes(number) for number in range(20)})
     await rome.client.put_many({f"key {number}": b"v" for number in range(20)})
@@ -149,6 +150,7 @@ async def test_tables_are_copied_and_followed(sites: Sites) -> None:
     )
 
 
+@pytest.mark.parametrize("rome", [2], indirect=True)
 async def test_writes_at_the_source_are_shown_through_each_gateway(sites: Sites) -> None:
     """One gateway copies the table, the other one finds out how far it is."""
     rome, paris = sites

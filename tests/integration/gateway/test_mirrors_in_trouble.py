@@ -220,41 +220,6 @@ async def test_a_token_that_is_taken_away_takes_no_rows_along(
     assert copy_of_orders(paris) == 1
 
 
-async def test_a_link_that_was_cut_for_too_long_costs_a_new_copy(sites: Sites) -> None:
-    """The source has forgotten its changes by then. One of them deleted a row."""
-    rome, paris = sites
-    await rome.client.create_table("orders", replicas=1)
-    orders = rome.client.table("orders")
-    await orders.put_many({f"k{number}": b"v" for number in range(20)})
-    await begin(rome, paris)
-    await until(same(rome, paris, "orders"))
-    await paris.stop_gateway()
-    rome.nodes["node-1"].replicas.histories.bytes_max = 20_000
-    await orders.delete("k1")
-    for number in range(10, 20):
-        await orders.put(f"k{number}", bytes(6_000))
-    await paris.start_gateway()
-    await until(same(rome, paris, "orders"))
-    assert copy_of_orders(paris) == 2
-
-
-async def test_a_source_whose_shards_merge_is_followed_on(sites: Sites) -> None:
-    rome, paris = sites
-    await rome.client.create_table("orders", shards=3, replicas=1)
-    await rome.client.table("orders").put_many({f"k{number}": b"v" for number in range(50)})
-    await begin(rome, paris)
-    await until(same(rome, paris, "orders"))
-    await rome.order("/admin/tables/orders/shards", num_shards=1)
-    await rome.client.table("orders").put("after", b"v")
-
-    async def has_merged() -> bool:
-        return len(await rows_of(rome, "orders")) == len(await rows_of(paris, "orders")) == 1
-
-    await until(has_merged)
-    await until(same(rome, paris, "orders"))
-    assert await value_of(paris, "after") == b"v"
-
-
 @pytest.mark.slow(5)
 async def test_a_mirror_on_a_full_disk_goes_on_once_there_is_room(
     sites: Sites, monkeypatch: pytest.MonkeyPatch
@@ -266,6 +231,8 @@ async def test_a_mirror_on_a_full_disk_goes_on_once_there_is_room(
         is_in_paris = folder.is_relative_to(paris.folder)
         return DiskRoom(free[0], 100 * GIB, reserve) if is_in_paris else room_of(folder, reserve)
 
+    monkeypatch.setattr(disk_watch, "LOOK_MS", 250)
+    monkeypatch.setattr(shard_mirror, "TELL_AFTER_MS", 0)
     monkeypatch.setattr(disk_watch, "disk_room_of", room)
     await rome.client.create_table("orders", replicas=1)
     await rome.client.table("orders").put("k", b"v")

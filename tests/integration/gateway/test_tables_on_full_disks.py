@@ -21,6 +21,7 @@ async def restored(cluster: WholeCluster) -> dict[str, Any]:
 
 async def test_tables_come_and_go_while_disks_are_nearly_full(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     free = [50 * GIB]
+    monkeypatch.setattr(disk_watch, "LOOK_MS", 100)
     monkeypatch.setattr(disk_watch, "disk_room_of", lambda folder, reserve: DiskRoom(free[0], 100 * GIB, reserve))
     async with running(tmp_path, nodes=1, backup_dir=tmp_path / "backups") as cluster:
         await cluster.create(1, 1)

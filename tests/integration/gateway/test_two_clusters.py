@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import AsyncExitStack
+from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
@@ -33,17 +33,25 @@ from whole_cluster import ANY, KEY, SHARED, WholeCluster, running, until
 Two = tuple[WholeCluster, WholeCluster]
 
 
+@asynccontextmanager
+async def named(folder: Path, name: str) -> AsyncIterator[WholeCluster]:
+    """A cluster whose key `whose` has its name."""
+    async with running(folder / name, nodes=1, backup_dir=None) as cluster:
+        await cluster.create(1, 1)
+        await cluster.client.put("whose", name)
+        yield cluster
+
+
 @pytest.fixture
-async def two(tmp_path: Path) -> AsyncIterator[Two]:
-    """Each has the key `whose`, with its own value."""
-    async with AsyncExitStack() as stack:
-        clusters = []
-        for name in ("ours", "other"):
-            cluster = await stack.enter_async_context(running(tmp_path / name, nodes=1, backup_dir=None))
-            await cluster.create(1, 1)
-            await cluster.client.put("whose", name)
-            clusters.append(cluster)
-        yield clusters[0], clusters[1]
+async def own(tmp_path: Path) -> AsyncIterator[WholeCluster]:
+    async with named(tmp_path, "ours") as cluster:
+        yield cluster
+
+
+@pytest.fixture
+async def two(own: WholeCluster, tmp_path: Path) -> AsyncIterator[Two]:
+    async with named(tmp_path, "other") as other:
+        yield own, other
 
 
 class OlderStub:
@@ -119,9 +127,8 @@ async def test_a_node_of_the_other_cluster_at_an_address_of_ours_refuses(two: Tw
 
 
 async def test_a_gateway_keeps_to_its_cluster_when_a_coordinators_address_is_given_away(
-    two: Two, tmp_path: Path
+    own: WholeCluster, tmp_path: Path
 ) -> None:
-    own, _ = two
     assert own.leader is not None and own.gateway is not None
     version = own.gateway.core.maps.current.version
     await own.leader.stop()

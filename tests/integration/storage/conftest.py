@@ -4,9 +4,15 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
+from cheap_services import rare_timers, small_log_segments  # noqa: F401 - fixtures
 from flotta_runtime.security.tls import TlsFiles
 from service_loop import pytest_asyncio_loop_factories  # noqa: F401 - a hook
 from storage_cluster import Cluster
+
+
+@pytest.fixture(autouse=True)
+def rare_health_checks(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("flotta_runtime.readiness.CHECK_MS", 500)
 
 
 @pytest.fixture

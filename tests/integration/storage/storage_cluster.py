@@ -47,6 +47,7 @@ class ScriptedCoordinator(coordinator_pb2_grpc.CoordinatorServicer, cluster_pb2_
         self.refused: list[tuple[str, str]] = []  # reports of replicas that were given up
         self.sequence = 0
         self.seals = True  # whether shards are sealed as soon as their target has caught up
+        self.next_change: asyncio.Future[None] | None = None  # resolved by `change`, if `Cluster.until` waits
         self._changed = asyncio.Condition()
         self._deltas: list[pb.ShardMapDelta] = []
 
@@ -65,6 +66,9 @@ class ScriptedCoordinator(coordinator_pb2_grpc.CoordinatorServicer, cluster_pb2_
             )
             self._deltas.append(delta)
             self._changed.notify_all()
+        if self.next_change is not None:
+            self.next_change.set_result(None)
+            self.next_change = None
 
     async def send(self, delta: pb.ShardMapDelta) -> None:
         """Whatever the test wants the nodes to hear."""
@@ -231,7 +235,7 @@ class Cluster:
             "data_dir": self.path / node_id,
             "internal_token": TOKEN,
             "election_ticks": 8,
-            "heartbeat_ms": 250,
+            "heartbeat_ms": 1_000,
             "duties_ms": 100,
             "map_poll_ms": 200,
             "stop_timeout_ms": 2_000,
@@ -403,14 +407,20 @@ class Cluster:
         return self.coordinator.state.shards[shard_id].leader
 
     async def until(self, condition: Callable[[], object], timeout_s: float = 60) -> None:
+        """Checks after each change of the map, and with backoff for any other state."""
+        pause_s, coordinator = 0.02, self.coordinator
         async with asyncio.timeout(timeout_s):
-            while not condition():  # noqa: ASYNC110 - any state at all, which nobody signals
-                await asyncio.sleep(0.02)
+            while not condition():
+                coordinator.next_change = coordinator.next_change or asyncio.get_running_loop().create_future()
+                await asyncio.wait([coordinator.next_change], timeout=pause_s)
+                pause_s = min(1.5 * pause_s, 0.2)
 
     async def until_async(self, condition: Callable[[], Awaitable[object]], timeout_s: float = 60) -> None:
+        pause_s = 0.05
         async with asyncio.timeout(timeout_s):
-            while not await condition():  # noqa: ASYNC110 - as above
-                await asyncio.sleep(0.05)
+            while not await condition():
+                await asyncio.sleep(pause_s)
+                pause_s = min(1.5 * pause_s, 0.3)
 
     async def execute(self, node_id: str, *requests: storage_pb2.Operation) -> list[storage_pb2.Reply]:
         """One frame to one node, and the replies in the order of the requests."""
@@ -434,6 +444,7 @@ class Cluster:
         node_id = ""
         answers: list[storage_pb2.Reply] = []
         for request in requests:
+            pause_s = 0.05
             async with asyncio.timeout(60):
                 while True:
                     home = self._shard_of(request.key)
@@ -445,7 +456,8 @@ class Cluster:
                         break
                     hint = (reply.leader_hint or reply.new_node_hint).rpartition(":")[2]
                     node_id = next((name for name, port in self._ports.items() if str(port) == hint), node_id)
-                    await asyncio.sleep(0.05)
+                    await asyncio.sleep(pause_s)
+                    pause_s = min(1.5 * pause_s, 0.3)
             answers.append(reply)
         return answers
 

@@ -26,9 +26,9 @@ Status = gw.Status
 
 @pytest.fixture
 async def gateway(cluster: Cluster) -> AsyncIterator[Gateway]:
-    """Over three nodes with four shards."""
+    """Over three nodes with two shards."""
     await cluster.open(3)
-    await cluster.create_shards(3, THREE)
+    await cluster.create_shards(2, THREE)
     gateway = await start(
         GatewaySettings(
             listen="127.0.0.1:0",

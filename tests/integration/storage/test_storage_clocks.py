@@ -11,6 +11,11 @@ NODES = ["node-1", "node-2", "node-3"]
 HOUR_MS = 3_600_000
 
 
+@pytest.fixture(autouse=True)
+def frequent_clock_checks(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("flotta_consensus.link_transport._CLOCKS_SECONDS", 0.25)
+
+
 class WrongClock(SystemClock):
     def __init__(self) -> None:
         self.ahead_ms = 0

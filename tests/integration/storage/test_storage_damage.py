@@ -17,6 +17,11 @@ from test_storage_nodes import THREE, equal_digests
 ROWS = 400
 
 
+@pytest.fixture(autouse=True)
+def quick_renewals(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("flotta_storage.damage.renewals.LOOK_S", 0.1)
+
+
 def damage(folder: Path, begin: float, end: float) -> None:
     """Flip all bits of a stretch of the largest table file of a node that is stopped."""
     gc.collect()  # errors of reads keep views, and these the directory, until then; a process takes them with it

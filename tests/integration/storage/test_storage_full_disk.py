@@ -16,6 +16,7 @@ async def test_puts_are_refused_while_only_the_reserve_is_left(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     free = [50 * GIB]
+    monkeypatch.setattr(disk_watch, "LOOK_MS", 100)
     monkeypatch.setattr(disk_watch, "disk_room_of", lambda folder, reserve: DiskRoom(free[0], 100 * GIB, reserve))
     await cluster.open(1)
     await cluster.create_shards(1, ["node-1"])

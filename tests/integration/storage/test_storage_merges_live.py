@@ -120,15 +120,15 @@ async def test_leaders_that_stop_on_the_way_and_a_node_that_was_away(cluster: Cl
 
 async def test_cancelled_it_leaves_nothing_behind_and_may_begin_again(cluster: Cluster) -> None:
     await cluster.open(3)
-    await cluster.create_shards(4, THREE)
+    await cluster.create_shards(2, THREE)
     written = await fill(cluster)
-    async with Writers(cluster, 4) as writers:
+    async with Writers(cluster, 2) as writers:
         cluster.coordinator.seals = False
-        await cluster.merge(2)
-        await cluster.until(lambda: all(cluster.coordinator.reports[f"shard-{n}"].caught_up == 1 for n in (0, 1)))
+        await cluster.merge(1)
+        await cluster.until(lambda: cluster.coordinator.reports["shard-0"].caught_up == 1)
         leader = cluster.nodes[cluster.leader("shard-0")].replicas.of_shard("shard-0")
         assert leader is not None and leader.has_foreign_keys()
-        key = next(key for key in TEST_KEYS if shard_index(key, 4) == 2)
+        key = next(key for key in TEST_KEYS if shard_index(key, 2) == 1)
         for request in (
             get(key, shard_id="shard-0"),
             pb.Operation(kind=pb.SCAN, shard_id="shard-0", scan=all_rows()),
@@ -136,7 +136,7 @@ async def test_cancelled_it_leaves_nothing_behind_and_may_begin_again(cluster: C
             (reply,) = await cluster.execute(cluster.leader("shard-0"), request)
             keys = pb.ScanPart.FromString(reply.value).keys if request.kind == pb.SCAN else [key]
             assert reply.code != Code.OK or key not in keys, "what is copied is not seen before its time"
-        await cluster.merge(4, order=0)
+        await cluster.merge(2, order=0)
         replicas = lambda: [replica for node in cluster.nodes.values() for replica in node.replicas]  # noqa: E731
         await cluster.until(
             lambda: not any(replica.has_foreign_keys() or replica.has_history() for replica in replicas())

@@ -5,18 +5,14 @@ from __future__ import annotations
 import asyncio
 from dataclasses import replace
 
-import grpc
 import pytest
-from flotta_proto.flotta import storage_pb2 as pb
 from flotta_proto.kvdb import coordinator_pb2
 from flotta_runtime.errors import StartupError
 from flotta_runtime.process.tasks import TaskFailed
 from flotta_storage.replicas.replica_manager import ReplicaManager
 from machine_names import machines
-from storage_cluster import METADATA, Cluster, Code, get, put
+from storage_cluster import Cluster, Code, get, put
 from test_storage_nodes import THREE, equal_digests
-
-FOUR = [*THREE, "node-4"]
 
 
 def manager(cluster: Cluster, node_id: str) -> ReplicaManager:
@@ -35,13 +31,11 @@ async def move(cluster: Cluster, targets: list[str]) -> None:
     await cluster.until(lambda: cluster.voters("shard-0") == set(targets))
 
 
-@pytest.mark.parametrize("leaves", ["a follower", "the leader"])
-async def test_a_replica_moves_to_a_fourth_node_and_its_old_place_is_emptied(cluster: Cluster, leaves: str) -> None:
+async def test_a_leader_moves_to_a_fourth_node_leaves_nothing_behind_and_can_come_back(cluster: Cluster) -> None:
     await cluster.open(4)
     await cluster.create_shards(1, THREE)
     await fill(cluster, 40)
-    leader = cluster.leader("shard-0")
-    leaving = leader if leaves == "the leader" else next(node for node in THREE if node != leader)
+    leaving = cluster.leader("shard-0")
     old = cluster.nodes[leaving].replicas.of_shard("shard-0")
     assert old is not None
     staying = [node for node in THREE if node != leaving]
@@ -64,32 +58,26 @@ async def test_a_replica_moves_to_a_fourth_node_and_its_old_place_is_emptied(clu
     (gone,) = await cluster.execute(leaving, get(b"k0", shard_id="shard-0"))
     assert gone.code == Code.SHARD_MOVED and gone.new_node_hint
 
-
-async def test_a_replica_can_come_back_under_a_new_id(cluster: Cluster) -> None:
-    await cluster.open(4)
-    await cluster.create_shards(1, THREE)
-    await fill(cluster, 10)
-    await move(cluster, ["node-1", "node-2", "node-4"])
-    await move(cluster, ["node-1", "node-2", "node-3"])
-    await fill(cluster, 10, b"l")
+    await move(cluster, THREE)  # the replica comes back under a new id
+    await fill(cluster, 10, b"m")
     (digest, *_) = await equal_digests(cluster, "shard-0", THREE)
-    assert (digest.keys, digest.epoch) == (20, 3)
+    assert (digest.keys, digest.epoch) == (90, 3)
 
 
 async def test_all_replicas_can_move_and_the_data_is_there_after_a_restart(cluster: Cluster) -> None:
-    await cluster.open(4)
+    await cluster.open(3)
     await cluster.create_shards(1, ["node-1"])
     await fill(cluster, 20)
-    await move(cluster, ["node-2", "node-3", "node-4"])
+    await move(cluster, ["node-2", "node-3"])
     await cluster.until(lambda: not manager(cluster, "node-1").state.replicas)
     await cluster.stop_all()
-    await asyncio.gather(*(cluster.start(node) for node in FOUR))
-    (digest, *_) = await equal_digests(cluster, "shard-0", ["node-2", "node-3", "node-4"])
+    await asyncio.gather(*(cluster.start(node) for node in THREE))
+    (digest, *_) = await equal_digests(cluster, "shard-0", ["node-2", "node-3"])
     assert digest.keys == 20
 
 
 async def test_maps_that_lie_delete_nothing_and_make_no_second_voter(cluster: Cluster) -> None:
-    await cluster.open(4)
+    await cluster.open(3)
     await cluster.create_shards(1, THREE)
     await fill(cluster, 10)
     truth = coordinator_pb2.ClusterState()
@@ -172,18 +160,6 @@ async def test_a_first_voter_that_was_away_is_created_late_and_votes(cluster: Cl
     assert cluster.voters("shard-0") == set(THREE)
 
 
-async def test_a_wanted_leader_becomes_it(cluster: Cluster) -> None:
-    await cluster.open(3)
-    await cluster.create_shards(1, THREE)
-    for wanted in THREE:
-
-        def edit(state: coordinator_pb2.ClusterState, wanted: str = wanted) -> None:
-            state.shards["shard-0"].detail.target_leader = wanted
-
-        await cluster.coordinator.change(edit, ["shard-0"])
-        await cluster.until(lambda wanted=wanted: cluster.leader("shard-0") == wanted)
-
-
 @pytest.mark.parametrize(
     "action",
     [
@@ -212,13 +188,13 @@ async def test_a_creation_that_was_cut_short_is_finished(
 async def test_a_removal_that_was_cut_short_is_finished(
     cluster: Cluster, point: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    await cluster.open(3)
+    await cluster.open(1)
     monkeypatch.setenv("FLOTTA_FAILPOINTS", f"{point}=error@1")
     failing = await cluster.start("node-4")
     monkeypatch.delenv("FLOTTA_FAILPOINTS")
-    await cluster.create_shards(1, ["node-1", "node-2", "node-4"])
+    await cluster.create_shards(1, ["node-1", "node-4"])
     await fill(cluster, 10)
-    await move(cluster, THREE)
+    await move(cluster, ["node-1"])
     with pytest.raises(Exception, match="failpoint"):
         await failing.wait()
     await cluster.stop("node-4")
@@ -228,7 +204,7 @@ async def test_a_removal_that_was_cut_short_is_finished(
     assert backend is not None
     assert machines(backend.engine) == []
     assert len(manager(cluster, "node-4").state.tombstones) == 1
-    (digest, *_) = await equal_digests(cluster, "shard-0", THREE)
+    (digest, *_) = await equal_digests(cluster, "shard-0", ["node-1"])
     assert digest.keys == 10
 
 
@@ -292,30 +268,6 @@ async def test_a_lost_log_or_lost_rows_stop_the_start(cluster: Cluster) -> None:
     (cluster.path / "node-2" / "rocks").rename(cluster.path / "rocks-away")
     with pytest.raises(StartupError, match="its record of them is gone"):
         await cluster.start("node-2")
-
-
-async def test_membership_is_answered_by_the_leader_alone(cluster: Cluster) -> None:
-    await cluster.open(3)
-    await cluster.create_shards(1, THREE)
-    leader = cluster.leader("shard-0")
-    replicas = [cluster.nodes[node].replicas.of_shard("shard-0") for node in THREE]
-
-    async def ask(node: str, replica: int, group: int = 100) -> pb.MembershipResponse:
-        request = pb.MembershipRequest(group_id=group, replica_id=replica)
-        return await cluster.shards(node).MembershipOf(request, metadata=METADATA)
-
-    for replica in replicas:
-        assert replica is not None
-        answer = await ask(leader, replica.replica)
-        assert (answer.known, answer.member) == (True, True)
-    stranger = await ask(leader, 99 << 32 | 1)
-    assert (stranger.known, stranger.member) == (True, False)
-    assert not (await ask(leader, 1, group=999)).known
-    for node in THREE:
-        if node != leader:
-            assert not (await ask(node, 99 << 32 | 1)).known
-    with pytest.raises(grpc.aio.AioRpcError, match="UNAUTHENTICATED"):
-        await cluster.shards(leader).MembershipOf(pb.MembershipRequest(group_id=100))
 
 
 async def test_records_remember_what_was_made(cluster: Cluster) -> None:

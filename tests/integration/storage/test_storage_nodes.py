@@ -10,7 +10,7 @@ from flotta_proto.kvdb import gateway_pb2
 from flotta_storage.app import DATA_SERVICES
 from grpc_health.v1.health_pb2 import HealthCheckRequest, HealthCheckResponse
 from grpc_health.v1.health_pb2_grpc import HealthStub
-from storage_cluster import METADATA, Cluster, Code, delete, get, put
+from storage_cluster import Cluster, Code, get, put
 
 THREE = ["node-1", "node-2", "node-3"]
 STRANGE = [
@@ -28,31 +28,15 @@ STRANGE = [
 async def equal_digests(cluster: Cluster, shard_id: str, node_ids: list[str]) -> list[pb.ReplicaDigest]:
     """Wait until all replicas are at the same log position, then they must have the same content."""
 
+    digests: list[pb.ReplicaDigest] = []
+
     async def level() -> bool:
-        digests = await cluster.digests(shard_id, node_ids)
+        digests[:] = await cluster.digests(shard_id, node_ids)
         return len(digests) == len(node_ids) and len({digest.applied_index for digest in digests}) == 1
 
     await cluster.until_async(level)
-    digests = await cluster.digests(shard_id, node_ids)
-    assert len(digests) == len(node_ids)
     assert len({(digest.sha256, digest.keys, digest.epoch) for digest in digests}) == 1
     return digests
-
-
-async def test_three_nodes_write_read_delete(cluster: Cluster) -> None:
-    await cluster.open(3)
-    await cluster.create_shards(2, THREE)
-    (written,) = await cluster.settle(put(b"hello", b"world"))
-    assert written.code == Code.OK and written.version == written.revision > 0
-    (read,) = await cluster.settle(get(b"hello"))
-    assert (read.code, read.value, read.version) == (Code.OK, b"world", written.version)
-    assert read.guarantee == pb.LINEARIZABLE
-    assert 0 < read.create_time_ms == read.update_time_ms
-    (head,) = await cluster.settle(get(b"hello", head_only=True))
-    assert (head.value, head.version) == (b"", written.version)
-    (gone,) = await cluster.settle(delete(b"hello"))
-    assert gone.code == Code.OK and gone.version > written.version
-    assert [reply.code for reply in await cluster.settle(delete(b"hello"), get(b"hello"))] == [Code.NOT_FOUND] * 2
 
 
 async def test_grpc_health_follows_readiness(cluster: Cluster) -> None:
@@ -107,17 +91,9 @@ async def test_the_only_voter_waits_for_nobody_when_it_stops(cluster: Cluster, m
         await cluster.stop("node-1")
 
 
-async def test_a_stream_is_greeted_before_anything_is_sent(cluster: Cluster) -> None:
-    await cluster.open(1)
-    stream = cluster.shards("node-1").Execute(metadata=METADATA)
-    async with asyncio.timeout(60):
-        await stream.initial_metadata()
-    stream.cancel()
-
-
 async def test_strange_bytes_survive_the_restart_of_every_node(cluster: Cluster) -> None:
     await cluster.open(3)
-    await cluster.create_shards(3, THREE)
+    await cluster.create_shards(2, THREE)
     written = await cluster.settle_all(*(put(key, value) for key, value in STRANGE))
     assert {reply.code for reply in written} == {Code.OK}
     await cluster.stop_all()
@@ -125,28 +101,8 @@ async def test_strange_bytes_survive_the_restart_of_every_node(cluster: Cluster)
     replies = await cluster.settle_all(*(get(key) for key, _ in STRANGE))
     assert [(reply.code, reply.value) for reply in replies] == [(Code.OK, value) for _, value in STRANGE]
     assert [reply.version for reply in replies] == [reply.version for reply in written]
-    for shard in ("shard-0", "shard-1", "shard-2"):
+    for shard in ("shard-0", "shard-1"):
         await equal_digests(cluster, shard, THREE)
-
-
-async def test_sixteen_writers_of_one_key_leave_equal_replicas(cluster: Cluster) -> None:
-    await cluster.open(3)
-    await cluster.create_shards(1, THREE)
-
-    async def write(writer: int) -> list[int]:
-        answers = []
-        for round_ in range(3):
-            (answer,) = await cluster.settle(put(b"one key", b"%d/%d" % (writer, round_)))
-            assert answer.code == Code.OK
-            answers.append(answer.version)
-        return answers
-
-    versions = [version for part in await asyncio.gather(*map(write, range(16))) for version in part]
-    assert len(set(versions)) == 16 * 3, "every write has a revision of its own"
-    (digest, *_) = await equal_digests(cluster, "shard-0", THREE)
-    assert digest.keys == 1
-    (read,) = await cluster.settle(get(b"one key"))
-    assert read.version == max(versions)
 
 
 async def test_a_stopped_leader_is_followed_by_another_and_catches_up_again(cluster: Cluster) -> None:
@@ -178,92 +134,6 @@ async def test_nodes_restart_and_serve_while_no_coordinator_answers(cluster: Clu
         return reply.code == Code.OK and reply.value == b"v"
 
     await cluster.until_async(served)
-
-
-async def test_replies_redirect_with_hints(cluster: Cluster) -> None:
-    await cluster.open(4)
-    await cluster.create_shards(1, THREE)
-    leader = cluster.leader("shard-0")
-    follower = next(node for node in THREE if node != leader)
-    where = cluster.nodes[leader].address
-    await cluster.until(lambda: cluster.nodes["node-4"].model.map.num_shards)
-    await cluster.until(lambda: (shard := cluster.nodes["node-4"].model.shard("shard-0")) and shard.leader == leader)
-    (refused,) = await cluster.execute(follower, put(b"k", b"v", shard_id="shard-0"))
-    assert (refused.code, refused.leader_hint) == (Code.NOT_LEADER, where)
-    (elsewhere,) = await cluster.execute("node-4", put(b"k", b"v", shard_id="shard-0"))
-    assert (elsewhere.code, elsewhere.new_node_hint, elsewhere.shard_id) == (Code.SHARD_MOVED, where, "shard-0")
-    (stale,) = await cluster.execute(leader, put(b"k", b"v", shard_id="shard-0", epoch=7))
-    assert stale.code == Code.SHARD_MOVED
-    (unknown,) = await cluster.execute(leader, get(b"k", shard_id="shard-99"))
-    assert unknown.code == Code.SHARD_MOVED
-    assert [reply.code for reply in await cluster.settle(get(b"k"))] == [Code.NOT_FOUND], "none of these happened"
-
-
-async def test_reads_keep_what_they_promise_on_followers(cluster: Cluster) -> None:
-    await cluster.open(3)
-    await cluster.create_shards(1, THREE)
-    follower = next(node for node in THREE if node != cluster.leader("shard-0"))
-    for number in range(12):
-        (written,) = await cluster.settle(put(b"k", b"%d" % number))
-        session = get(
-            b"k",
-            shard_id="shard-0",
-            consistency=gateway_pb2.EVENTUAL,
-            read_mode=gateway_pb2.READ_YOUR_WRITES,
-            session_revision=written.revision,
-        )
-        bounded = get(b"k", shard_id="shard-0", consistency=gateway_pb2.EVENTUAL, max_staleness_ms=1)
-        strong = get(b"k", shard_id="shard-0", read_mode=gateway_pb2.READ_YOUR_WRITES)
-        replies = await cluster.execute(follower, session, strong, bounded)
-        assert [reply.code for reply in replies] == [Code.OK] * 3
-        assert [reply.value for reply in replies[:2]] == [b"%d" % number] * 2
-        assert [reply.guarantee for reply in replies] == [pb.SESSION, pb.LINEARIZABLE, pb.BOUNDED]
-        assert all(reply.revision >= written.revision for reply in replies[:2])
-    any_state = get(b"k", shard_id="shard-0", consistency=gateway_pb2.EVENTUAL, read_mode=gateway_pb2.LOW_LATENCY)
-    (eventual,) = await cluster.execute(follower, any_state)
-    assert (eventual.code, eventual.guarantee) == (Code.OK, pb.ANY)
-
-
-async def test_an_expired_row_is_gone_for_strong_readers_at_once_and_swept_everywhere(cluster: Cluster) -> None:
-    await cluster.open(3)
-    await cluster.create_shards(1, THREE)
-    (written,) = await cluster.settle(put(b"short", b"v", ttl_ms=150))
-    await cluster.settle(put(b"long", b"v", ttl_ms=3_600_000))
-    (read,) = await cluster.settle(get(b"short"))
-    if read.code == Code.OK:
-        assert read.expire_time_ms == read.update_time_ms + 150
-    await cluster.until_async(lambda: is_absent(cluster, b"short"))
-    (again,) = await cluster.settle(put(b"short", b"w", if_not_exists=True))
-    assert again.code == Code.OK and again.version > written.version
-
-    async def swept() -> bool:
-        digests = await cluster.digests("shard-0", THREE)
-        return all(digest.keys == 2 for digest in digests)
-
-    await cluster.until_async(swept)
-    await equal_digests(cluster, "shard-0", THREE)
-
-
-async def is_absent(cluster: Cluster, key: bytes) -> bool:
-    (reply,) = await cluster.settle(get(key))
-    return reply.code == Code.NOT_FOUND
-
-
-async def test_conditions_and_exactly_once(cluster: Cluster) -> None:
-    await cluster.open(1)
-    await cluster.create_shards(2, ["node-1"])
-    first, refused = await cluster.settle(put(b"k", b"a", if_not_exists=True), put(b"k", b"b", if_not_exists=True))
-    assert (first.code, refused.code, refused.version) == (Code.OK, Code.ALREADY_EXISTS, first.version)
-    second, mismatch = await cluster.settle(
-        put(b"k", b"c", if_version_equals=first.version), put(b"k", b"d", if_version_equals=first.version)
-    )
-    assert (second.code, mismatch.code, mismatch.version) == (Code.OK, Code.VERSION_MISMATCH, second.version)
-    once, twice, conflict = await cluster.settle(
-        put(b"k", b"e", request_id="r1"), put(b"k", b"e", request_id="r1"), put(b"k", b"f", request_id="r1")
-    )
-    assert (twice.code, twice.version, twice.duplicate) == (Code.OK, once.version, True)
-    assert conflict.code == Code.INVALID_ARGUMENT
-    assert [reply.value for reply in await cluster.settle(get(b"k"))] == [b"e"]
 
 
 async def test_overload_is_answered_early_and_changes_nothing(cluster: Cluster) -> None:

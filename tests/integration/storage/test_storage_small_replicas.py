@@ -17,10 +17,10 @@ def engine(cluster: Cluster, node_id: str) -> RocksEngine:
 
 
 async def test_a_removed_one_gives_its_room_back_and_the_others_can_grow(cluster: Cluster) -> None:
-    await cluster.open(4)
-    await cluster.create_shards(3, THREE, table="orders")
+    await cluster.open(3)
+    await cluster.create_shards(3, ["node-1", "node-2"], table="orders")
     await fill(cluster, 60)
-    await move(cluster, ["node-2", "node-3", "node-4"])
+    await move(cluster, ["node-2", "node-3"])
     await cluster.until(lambda: len(manager(cluster, "node-1").state.replicas) == 2)
     assert await asyncio.to_thread(engine(cluster, "node-1").reclaim) == 1, "nobody holds on to what was removed"
     grown = [space for space in engine(cluster, "node-2").spaces() if space != "node"]
@@ -29,9 +29,10 @@ async def test_a_removed_one_gives_its_room_back_and_the_others_can_grow(cluster
         *(asyncio.to_thread(engine(cluster, "node-2").move_out, shard_id) for shard_id in grown)
     ) == ([True] * 3)
     await writing
-    before = {shard: await equal_digests(cluster, shard, ["node-2", "node-3"]) for shard in ("shard-0", "shard-1")}
+    voters = {"shard-0": ["node-2", "node-3"], "shard-1": ["node-1", "node-2"]}
+    before = {shard: await equal_digests(cluster, shard, nodes) for shard, nodes in voters.items()}
     await cluster.stop_all()
-    await asyncio.gather(*(cluster.start(node) for node in [*THREE, "node-4"]))
+    await asyncio.gather(*(cluster.start(node) for node in THREE))
     for shard, digests in before.items():
-        (digest, *_) = await equal_digests(cluster, shard, ["node-2", "node-3"])
+        (digest, *_) = await equal_digests(cluster, shard, voters[shard])
         assert digest.keys == digests[0].keys > 0

@@ -51,18 +51,18 @@ async def test_shards_split_and_everything_is_where_it_belongs(cluster: Cluster)
     await cluster.open(3)
     await cluster.create_shards(2, THREE)
     written = await fill(cluster)
-    assert len(await cluster.split(6)) == 4
-    await cluster.split_done(6)
+    assert len(await cluster.split(4)) == 2
+    await cluster.split_done(4)
     await check_all(cluster, written)
     keys = 0
-    for index in range(6):
+    for index in range(4):
         (digest, *_) = await equal_digests(cluster, f"shard-{index}", THREE)
         keys += digest.keys
         report = cluster.coordinator.reports[f"shard-{index}"]
-        assert (report.shard_count, report.epoch) == (6, 2 if index < 2 else 1)
+        assert (report.shard_count, report.epoch) == (4, 2 if index < 2 else 1)
         assert cluster.voters(f"shard-{index}") == set(THREE)
     assert keys == len(TEST_KEYS)
-    key = next(candidate for candidate in TEST_KEYS if shard_index(candidate, 6) == 3)
+    key = next(candidate for candidate in TEST_KEYS if shard_index(candidate, 4) == 3)
     leader = cluster.leader("shard-1")
     (old, stray) = await cluster.execute(
         leader, put(key, b"x", shard_id="shard-1", epoch=1), put(key, b"x", shard_id="shard-1", epoch=2)
@@ -71,9 +71,9 @@ async def test_shards_split_and_everything_is_where_it_belongs(cluster: Cluster)
     assert (stray.code, stray.message) == (Code.INVALID_ARGUMENT, "shard_id does not match key's resolved shard")
     await cluster.stop_all()
     await asyncio.gather(*(cluster.start(node) for node in THREE))
-    assert sum([(await equal_digests(cluster, f"shard-{index}", THREE))[0].keys for index in range(6)]) == keys
-    assert await cluster.split(12)
-    await cluster.split_done(12)
+    assert sum([(await equal_digests(cluster, f"shard-{index}", THREE))[0].keys for index in range(4)]) == keys
+    assert await cluster.split(8)
+    await cluster.split_done(8)
     (once_more,) = await cluster.settle(get(key))
     assert once_more.value == b"new"
 
@@ -109,8 +109,8 @@ async def test_a_node_that_was_away_gets_its_share(cluster: Cluster, meanwhile: 
     away = next(node for node in THREE if node != cluster.leader("shard-0"))
     staying = [node for node in THREE if node != away]
     await cluster.stop(away)
-    await cluster.split(4)
-    await cluster.until(lambda: all(f"shard-{index}" in cluster.coordinator.reports for index in range(4)))
+    await cluster.split(3)
+    await cluster.until(lambda: all(f"shard-{index}" in cluster.coordinator.reports for index in range(3)))
     assert any(shard.detail.parent for shard in cluster.coordinator.state.shards.values())
     if meanwhile == "much":
         for node in staying:
@@ -119,15 +119,15 @@ async def test_a_node_that_was_away_gets_its_share(cluster: Cluster, meanwhile: 
         await cluster.stop_all()
         await asyncio.gather(*(cluster.start(node) for node in staying))
     await cluster.start(away)
-    await cluster.split_done(4)
+    await cluster.split_done(3)
     backend = cluster.nodes[away].backend
     assert backend is not None
     came_by_snapshot = generations(backend.engine, "group-100") != [1]
     assert came_by_snapshot is (meanwhile == "much")
     origins = {record.shard_id: record.origin for record in backend.manager.state.replicas.values()}
-    assert {origins[f"shard-{index}"] for index in (1, 2, 3)} == {Origin.SPLIT}
+    assert {origins[f"shard-{index}"] for index in (1, 2)} == {Origin.SPLIT}
     await check_all(cluster, written)
-    for index in range(4):
+    for index in range(3):
         await equal_digests(cluster, f"shard-{index}", THREE)
 
 

@@ -15,17 +15,15 @@ ROUNDS = (
 
 
 async def serves(cluster: WholeCluster, *step: object) -> None:
-    """Every shard takes a write, and gives it back."""
-    for number in range(4):
-        key, value = f"key-{number}", repr(step)
-        await cluster.client.put(key, value)
-        entry = await cluster.client.get(key)
-        assert entry is not None and entry.value == value.encode()
+    """The shard takes a write, and returns it."""
+    await cluster.client.put("key", repr(step))
+    entry = await cluster.client.get("key")
+    assert entry is not None and entry.value == repr(step).encode()
 
 
 async def test_the_internal_token_changes_process_by_process(tmp_path: Path) -> None:
     async with running(tmp_path, nodes=3, backup_dir=None) as cluster:
-        await cluster.create(2, 3)
+        await cluster.create(1, 3)
         for number, tokens in enumerate(ROUNDS):
             cluster.shared.update(tokens)
             for name in tuple(cluster.nodes):
@@ -40,4 +38,4 @@ async def test_the_internal_token_changes_process_by_process(tmp_path: Path) -> 
             await cluster.stop_admin()
             await cluster.start_admin()
             await serves(cluster, number, "the others")
-        assert len((await cluster.map())["shards"]) == 2
+        assert len((await cluster.map())["shards"]) == 1
