@@ -43,9 +43,11 @@ class Node(Setup):
     def write(self, key: bytes, value: bytes = b"v", **more: Any) -> None:
         self.apply(encode_payload(0, encode_write(Write(key, value, **more))))
 
-    def ask(self, after: int | None = None, *, at_once: bool = False, **more: Any) -> list[pb.Reply]:
+    def ask(
+        self, after: int | None = None, *, at_once: bool = False, strong: bool = False, **more: Any
+    ) -> list[pb.Reply]:
         """Where the reply will be."""
-        changes = pb.ChangesWanted(shard_index=0, shard_count=1, bytes_max=1_000, at_once=at_once)
+        changes = pb.ChangesWanted(shard_index=0, shard_count=1, bytes_max=1_000, at_once=at_once, strong=strong)
         if after is not None:
             changes.after = after
         more.setdefault("deadline_ms", 10_000)
@@ -273,3 +275,32 @@ def test_while_somebody_waits_changes_are_applied_at_once_but_not_in_a_busy_shar
     node.pass_time(20)
     node.pass_time(20)
     assert len(wanted) > seen, "it is no longer busy"
+
+
+def test_a_strong_request_is_answered_by_the_leader_after_a_barrier_and_says_what_is_left() -> None:
+    node = Node()
+    node.groups.on_barrier = lambda: node.write(b"committed", b"x" * 900)
+    node.write(b"first", b"x" * 900)
+    found = told(node.ask(1, strong=True))
+    assert (found.upto, found.newest) == (2, 3)
+    node.groups.leads = False
+    assert node.ask(1, strong=True)[0].code == Status.NOT_LEADER
+
+
+def test_a_change_that_fits_no_message_ends_a_strong_request(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(watch_requests, "CHANGE_BYTES_MAX", 500)
+    node = Node()
+    node.write(b"large", b"x" * 600)
+    assert told(node.ask(1, strong=True)).compacted.endswith("bytes; the limit is 500")
+
+
+def test_the_last_changes_of_a_sealed_shard_outlive_its_replica_for_a_minute() -> None:
+    node = Node()
+    node.write(b"last")
+    node.apply(merge_source.start_history_payload(0), merge_source.seal_payload(0))
+    node.replicas.remove(GROUP)
+    replies = node.ask(1, strong=True)
+    assert keys_of(replies) == [b"last"] and told(replies).sealed_ms
+    assert node.ask(1)[0].code == Status.SHARD_MOVED
+    node.pass_time(watch_requests.SEALED_MS)
+    assert (node.ask(1, strong=True)[0].code, node.replicas.histories.size) == (Status.SHARD_MOVED, 0)

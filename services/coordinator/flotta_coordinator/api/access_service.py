@@ -49,10 +49,23 @@ class AccessService(access_pb2_grpc.AccessServicer):
             raise RateLimited(f"{WATCHERS_MAX} watchers are connected already", retry_after_ms=RETRY_AFTER_MS)
         self._watchers += 1
         try:
+            if request.dated:
+                yield await self._dated(context)
             async for news in self._news(context):
                 yield news
         finally:
             self._watchers -= 1
+
+    async def _dated(self, context: Context) -> pb.AccessNews:
+        clock = self._member.clock
+        date = pb.StateDate(time_ms=clock.wall_ms())
+        state = await self._member.fresh(context)
+        date.map_version = state.map_version
+        if state.access_log:
+            last = state.access_log[-1]
+            age_ms = max(0, self._member.pipeline.now_ms() - last.time_ms)  # group time may be ahead of the clock
+            date.access_version, date.access_changed_ms = last.number, max(0, clock.wall_ms() - age_ms)
+        return pb.AccessNews(state=self._message(state), date=date)
 
     async def _news(self, context: Context) -> AsyncIterator[pb.AccessNews]:
         store, waker, sent = self._member.store, asyncio.Event(), None

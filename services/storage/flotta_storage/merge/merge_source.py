@@ -27,7 +27,7 @@ from flotta_replica.machine_header import read_header
 from flotta_storage.core import keys
 from flotta_storage.core.shard_state import Stage, decode_state, encode_state, read_state
 from flotta_storage.split.open_splits import SLICE_BYTES, SLICE_ROWS, row_kinds
-from flotta_storage.watches.noted_changes import HistoryBegins
+from flotta_storage.watches.noted_changes import HistoryEnds
 
 START_HISTORY: Final = "kv.follow"
 SEAL: Final = "kv.seal"
@@ -99,7 +99,7 @@ def seal(overlay: Overlay, command: Command) -> bool:
     state = read_state(overlay)
     if state is not None and state.stage is Stage.SOURCE:
         overlay.put(keys.SHARD_KEY, encode_state(replace(state, stage=Stage.SEALED, epoch=state.epoch + 1)))
-        overlay.note(HistoryBegins(command.revision))
+        overlay.note(HistoryEnds(command.revision))
         return True
     return state is not None and state.sealed
 

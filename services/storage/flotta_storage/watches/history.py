@@ -6,6 +6,8 @@ Invariants:
 - A change is here only once it is stored.
 - All histories of a node together have at most `bytes_max`, give or take a 64th. The longest one lets go first, so a
   busy table does not cost quiet ones their histories.
+- The history of a sealed shard outlives its replica, until `forget_sealed`: an archive needs the last writes of a table
+  that is dropped.
 
 Writes are kept as they were applied, and taken apart only when somebody reads them (`change_messages.py`). Each batch
 of writes comes here, whether somebody reads or not, so `applied_in_bulk` does as little as possible.
@@ -15,13 +17,14 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Callable, Container, Sequence
+from copy import copy
 from operator import itemgetter
 from typing import Any, Final, NamedTuple, Protocol
 
 from flotta_replica.recorder import Recorder
 
 from flotta_storage.core.write_runs import WriteResults
-from flotta_storage.watches.noted_changes import HistoryBegins, NotedChange
+from flotta_storage.watches.noted_changes import HistoryBegins, HistoryEnds, NotedChange
 
 HISTORY_BYTES: Final = 64 << 20
 SLACK: Final = 64  # a full memory is cleared by this share of it at a time
@@ -85,6 +88,10 @@ class History:
         for note in notes:
             if isinstance(note, HistoryBegins):
                 self._begin(note.revision)
+            elif isinstance(note, HistoryEnds):
+                final = copy(self)
+                self._records, self.size, self.since = [], 0, note.revision
+                self._share.keep_sealed(self._group, final, note.revision)
             elif isinstance(note, NotedChange):
                 size = NOTE_BYTES + sum(ROW_BYTES + len(key) + len(row or b"") for key, row in note.rows)
                 size += sum(map(len, note.cleared or ()))
@@ -141,14 +148,16 @@ class Histories:
     """The histories of a node's replicas, by group.
 
     For the groups in `awaited`, `on_news(group)` is called in the step that applies entries, and when a history begins
-    anew or ends."""
+    anew or ends. `on_sealed(group, history, revision)` takes over the history of a sealed shard."""
 
     def __init__(self, bytes_max: int = HISTORY_BYTES) -> None:
         self.bytes_max = bytes_max
         self.size = 0
         self.awaited: Container[int] = ()
         self.on_news: Callable[[int], None] = lambda group: None
+        self.on_sealed: Callable[[int, History, int], None] = lambda group, history, _: self.forget_sealed(history)
         self._by_group: dict[int, History] = {}
+        self._sealed: list[History] = []
 
     def begin(self, group: int, machine: Recorded) -> None:
         """Keep a history of the replica from now on."""
@@ -162,6 +171,14 @@ class Histories:
         self._forget(group)
         self.tell(group)
 
+    def keep_sealed(self, group: int, history: History, revision: int) -> None:
+        self._sealed.append(history)
+        self.on_sealed(group, history, revision)
+
+    def forget_sealed(self, history: History) -> None:
+        self._sealed.remove(history)
+        history.let_go(history.size)
+
     def of(self, group: int) -> History | None:
         return self._by_group.get(group)
 
@@ -173,7 +190,7 @@ class Histories:
         """Make room for new changes."""
         share = self.bytes_max // SLACK
         while self.size > self.bytes_max - share:
-            max(self._by_group.values(), key=lambda history: history.size).let_go(share or 1)
+            max((*self._by_group.values(), *self._sealed), key=lambda history: history.size).let_go(share or 1)
 
     def _forget(self, group: int) -> None:
         history = self._by_group.pop(group, None)

@@ -25,3 +25,9 @@ class HistoryBegins(NamedTuple):
     readers were told."""
 
     revision: int
+
+
+class HistoryEnds(NamedTuple):
+    """The shard is sealed: no change follows."""
+
+    revision: int

@@ -13,6 +13,8 @@ Invariants:
   own. Their replies do take budget: a request is refused with RATE_LIMITED instead of getting changes while the budget
   is full, or once `STEP_BYTES_MAX` of changes were copied in one step. It is never kept waiting for memory, because the
   archive concludes from a waiting request that nothing has changed.
+- A `strong` request waits only at a leader. For `SEALED_MS` after a shard was sealed, it gets the shard's last changes,
+  also if the replica is gone.
 - While a request waits, the shard's next change is applied at once, which is otherwise delayed (`apply_delay_ms`). If
   the node's watched shards change fast, they are applied as if nobody waited.
 """
@@ -21,11 +23,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 from flotta_cluster.change_rate import ChangeRate
+from flotta_cluster.request_limits import MESSAGE_BYTES_MAX
 from flotta_consensus.api import ReadOutcome, ReadReady, RoleChange
 from flotta_proto.flotta.storage_pb2 import Operation, Reply, ShardChanges
+from flotta_proto.kvdb.gateway_pb2 import Status
 
 from flotta_storage.core.shard_state import ShardState
 from flotta_storage.reads.turn_reads import Later
@@ -35,12 +39,22 @@ from flotta_storage.requests.connection import STOPPING, Answer
 from flotta_storage.requests.shard_access import ShardAccess
 from flotta_storage.views.view_requests import Timer
 from flotta_storage.watches.change_messages import changes_after
+from flotta_storage.watches.history import History
 
 WAITING_MAX: Final = 20_000
 BYTES_MAX: Final = 4 << 20  # of keys and values in one answer
 STEP_BYTES_MAX: Final = 32 << 20  # of all answers to one frame, one turn's changes, or one look at the deadlines
 REST_MS: Final = 20  # while shards change fast: time until the next look whether they still do
 EARLY_MS: Final = 1_000  # how long before its deadline a request is answered, but at most a quarter of its time
+SEALED_MS: Final = 60_000
+CHANGE_BYTES_MAX: Final = MESSAGE_BYTES_MAX - (64 << 10)  # leaves room for the rest of a message
+
+
+class _Sealed(NamedTuple):
+    history: History
+    state: ShardState
+    revision: int
+    time_ms: int
 
 
 class _Waiting:
@@ -66,6 +80,8 @@ class ShardWatches:
         self._timer = timer
         self._waiting: dict[int, list[_Waiting]] = {}  # by group
         self._histories.awaited, self._histories.on_news = self._waiting, self._news
+        self._sealed: dict[str, _Sealed] = {}  # by shard id
+        self._histories.on_sealed = self._keep_sealed
         self._count = 0
         self._step_bytes = 0
         self._changed: dict[int, None] = {}  # groups to look at when the turn ends
@@ -84,7 +100,7 @@ class ShardWatches:
             if self._is_closed:
                 answer([replies.unavailable(request, STOPPING)], 0)
             elif request.changes.HasField("after"):
-                self._begin(request, answer)
+                self._begin(request, partial(self._dated, answer) if request.changes.strong else answer)
             else:
                 self._tell_revision(request, answer)
 
@@ -119,19 +135,31 @@ class ShardWatches:
     def _begin(self, request: Operation, answer: Answer) -> None:
         replica, state = self._shard_of(request)
         if replica is None or state is None:
-            answer([replies.moved(request, self._shards.hints)], 0)
+            answer([self._without_shard(request)], 0)
         elif self._count >= WAITING_MAX or self._shards.budget.full:
             answer([replies.rate_limited(request)], 0)
+        elif request.changes.strong and (refusal := self._unless_leader(request, replica)):
+            answer([refusal], 0)
         else:
             if request.changes.at_once:  # a write that was answered may not be applied yet
                 self._groups.catch_up(replica.group)
             timeout_ms = self._shards.deadlines.of(request)
             until_ms = self._groups.now_ms() + timeout_ms - min(EARLY_MS, timeout_ms // 4)
             one = _Waiting(request, answer, until_ms)
-            if request.changes.after <= replica.applied_revision():
+            if request.changes.after <= replica.applied_revision() and not request.changes.strong:
                 self._answer_or_wait(replica.group, one)
-            else:  # this replica is behind, or the revision never was
+            else:  # unless it is strong: this replica is behind, or the revision never was
                 self._after_barrier(replica, request, answer, partial(self._answer_or_wait, replica.group, one))
+
+    def _dated(self, answer: Answer, answers: list[Reply], taken: int) -> None:
+        for reply in answers:
+            if reply.code == Status.OK:
+                reply.value += ShardChanges(now_ms=self._shards.stamps.now_ms()).SerializeToString()
+        answer(answers, taken)
+
+    def _unless_leader(self, request: Operation, replica: Replica) -> Reply | None:
+        role = self._groups.role(replica.group)
+        return None if role is not None and role.is_leader else replies.not_leader(request, self._shards.hints, role)
 
     def _after_barrier(self, replica: Replica, request: Operation, answer: Answer, tell: Callable[[], None]) -> None:
         def done(outcome: ReadOutcome) -> None:
@@ -162,14 +190,31 @@ class ShardWatches:
 
     def _reply(self, one: _Waiting) -> Reply | None:
         """The answer to a request; None: there is nothing to tell yet."""
-        request, wanted = one.request, one.request.changes
+        request = one.request
         replica, state = self._shard_of(request)
-        history = self._histories.of(replica.group) if replica is not None else None
         if replica is None or state is None:
-            return replies.moved(request, self._shards.hints)
+            return self._without_shard(request)
+        history = self._histories.of(replica.group)
         if history is None:
             return replies.unavailable(request, f"this node keeps no history of {request.shard_id}")
-        after, upto = wanted.after, history.revision()
+        upto = history.revision()
+        reply = self._changes(request, one.seen, history, state, upto)
+        one.seen = upto
+        return reply
+
+    def _without_shard(self, request: Operation) -> Reply:
+        sealed = self._sealed.get(request.shard_id) if request.changes.strong else None
+        if sealed is None:
+            return replies.moved(request, self._shards.hints)
+        history, state, upto, time_ms = sealed
+        reply = self._changes(request, request.changes.after, history, state, upto) or _done(request, state, upto)
+        if reply.code == Status.OK:
+            reply.value += ShardChanges(sealed_ms=time_ms).SerializeToString()
+        return reply
+
+    def _changes(self, request: Operation, seen: int, history: History, state: ShardState, upto: int) -> Reply | None:
+        """The changes after the revision `seen`, or why they are not available; None: there are none."""
+        wanted, after = request.changes, request.changes.after
         compacted = ""
         if (wanted.shard_index, wanted.shard_count) != (state.shard_index, state.shard_count):
             if request.epoch not in (0, state.epoch):  # the gateway needs a new map first
@@ -177,18 +222,33 @@ class ShardWatches:
             compacted = f"{request.shard_id} has split or merged since revision {after}"
         elif after > upto:
             compacted = f"revision {after} never was: {request.shard_id} is at {upto}"
-        elif one.seen < history.since:
+        elif seen < history.since:
             compacted = f"the history of {request.shard_id} begins after revision {history.since}, not after {after}"
         if compacted:
             return _done(request, state, upto, compacted=compacted)
-        if upto > one.seen and (self._step_bytes >= STEP_BYTES_MAX or self._shards.budget.full):
+        if upto > seen and (self._step_bytes >= STEP_BYTES_MAX or self._shards.budget.full):
             return replies.rate_limited(request)
-        changes, last = changes_after(history.after(one.seen), one.seen, state, min(wanted.bytes_max, BYTES_MAX))
+        changes, last = changes_after(history.after(seen), seen, state, min(wanted.bytes_max, BYTES_MAX))
         self._step_bytes += len(changes)
-        one.seen = upto
-        return _done(request, state, last or upto, changes=changes) if changes else None
+        if wanted.strong and len(changes) > CHANGE_BYTES_MAX:
+            text = f"a change of {request.shard_id} has {len(changes)} bytes; the limit is {CHANGE_BYTES_MAX}"
+            return _done(request, state, upto, compacted=text)
+        return _done(request, state, last or upto, changes=changes, newest=upto) if changes else None
 
     # --- what happens meanwhile
+
+    def _keep_sealed(self, group: int, history: History, revision: int) -> None:
+        replica = self._shards.replicas.of_group(group)
+        state = replica.state() if replica is not None else None
+        if state is not None:
+            self._sealed[state.shard_id] = _Sealed(history, state, revision, self._shards.stamps.now_ms())
+
+        def forget() -> None:
+            self._histories.forget_sealed(history)
+            if state is not None and (kept := self._sealed.get(state.shard_id)) and kept.history is history:
+                del self._sealed[state.shard_id]
+
+        self._timer(SEALED_MS / 1000, forget)
 
     def _news(self, group: int) -> None:
         is_first = not self._changed
@@ -261,7 +321,7 @@ class ShardWatches:
     def _nothing(self, one: _Waiting) -> Reply:
         replica, state = self._shard_of(one.request)
         if replica is None or state is None:
-            return replies.moved(one.request, self._shards.hints)
+            return self._without_shard(one.request)
         return self._reply(one) or _done(one.request, state, one.seen)
 
 
@@ -269,8 +329,12 @@ def _deadlines(waiting: Iterable[Sequence[_Waiting]]) -> Iterable[int]:
     return (one.until_ms for some in waiting for one in some)
 
 
-def _done(request: Operation, state: ShardState, upto: int, *, changes: bytes = b"", compacted: str = "") -> Reply:
+def _done(
+    request: Operation, state: ShardState, upto: int, *, changes: bytes = b"", compacted: str = "", newest: int = 0
+) -> Reply:
     """`changes`: a serialised `ShardChanges`, which protobuf joins with the rest of the answer."""
     index, count = state.shard_index, state.shard_count
     rest = ShardChanges(upto=upto, shard_index=index, shard_count=count, compacted=compacted)
+    if request.changes.strong:
+        rest.newest = newest or upto
     return replies.done(request, changes + rest.SerializeToString(), revision=upto)
