@@ -164,6 +164,7 @@ class Native:
 
 def install_packages() -> None:
     began = time.monotonic()
+    pip("--upgrade", "pip")
     pip("--requirement", "constraints.txt")
     pip("--no-build-isolation", "--no-deps", "--editable", ".")
     say(f"Python packages: installed after {time.monotonic() - began:.0f} s")
@@ -178,8 +179,6 @@ def build(kind: str) -> None:
     native_due = stamped(NATIVE_STAMP) not in {f"release {native}", f"{kind} {native}"}
     if not any(list(WHEELS[one].glob("*.whl")) for one in {kind, "release"}):
         native_due = True  # images and other environments install the wheel
-    if packages_due:
-        pip("--upgrade", "pip")
     compiling: Native | None = None
     try:
         if native_due:
