@@ -20,8 +20,9 @@ from flotta_backup.format import files
 from flotta_backup.format.frames import FIRST_LINE, frame_of
 from flotta_backup.format.manifest import Manifest, SavedTable, ShardFile, encode, file_of
 from flotta_backup.format.names import ChangesName, FullName
+from flotta_backup.format.summary import Summarizer
 from flotta_native import key_hashes
-from flotta_proto.flotta.archive_pb2 import Block, Catalog, Round, ShardBlock
+from flotta_proto.flotta.archive_pb2 import Block, Catalog, ShardBlock
 from flotta_proto.flotta.storage_pb2 import ShardChanges
 from flotta_proto.flotta.watch_pb2 import Change, Row
 from flotta_runtime.saved_rows import SavedRow, encode_row
@@ -77,10 +78,9 @@ def save(archive: Path, rows: int, now_ms: int) -> str:
     return name
 
 
-def blocks(rows: int, now_ms: int) -> Iterator[Block]:
+def blocks(rows: int, now_ms: int) -> Iterator[ShardBlock]:
     """One second after the other."""
     rng, revisions = random.Random(16), [REVISION] * SHARDS
-    yield Block(catalog=Catalog(time_ms=now_ms, map_version=3, tables=json.dumps([TABLE])))
     for start in range(0, rows, PER_SECOND):
         now_ms += 1000
         keys = [b"order/%09d" % rng.randrange(2 * rows) for _ in range(min(PER_SECOND, rows - start))]
@@ -94,16 +94,20 @@ def blocks(rows: int, now_ms: int) -> Iterator[Block]:
             block = ShardBlock(table_id="t10009", shard_index=index, shard_count=SHARDS, after=after, upto=told.upto)
             block.first_ms = block.last_ms = now_ms
             block.changes = told.SerializeToString()
-            yield Block(shard=block)
-        yield Block(round=Round(time_ms=now_ms + 1))
+            yield block
 
 
 def change(archive: Path, rows: int, now_ms: int) -> None:
     last_ms = now_ms + 1000 * (rows // PER_SECOND + 1)
+    summary, frames = Summarizer("bench"), []
+    summary.catalogs.append(
+        Catalog(time_ms=now_ms, until_ms=last_ms, map_version=3, tables=json.dumps([TABLE]), dated=True)
+    )
+    for block in blocks(rows, now_ms):
+        summary.add_changes(block)
+        frames.append(frame_of(Block(shard=block)))
     with (archive / str(ChangesName(now_ms, last_ms, "1a2b"))).open("wb") as file:
-        file.write(FIRST_LINE)
-        for block in blocks(rows, now_ms):
-            file.write(frame_of(block))
+        file.writelines([FIRST_LINE, frame_of(Block(summary=summary.summary(sum(map(len, frames))))), *frames])
 
 
 def restored(target: Flotta, directory: str, name: str) -> str:

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from flotta_backup.format.files import read_manifest, read_rows
-from flotta_backup.format.frames import FrameReader
+from flotta_backup.format.frames import block_of, frames_in
 from flotta_backup.format.names import ShardKey
 from flotta_proto.flotta.archive_pb2 import Behind, Block, ShardBlock
 from flotta_proto.flotta.storage_pb2 import ShardChanges
@@ -46,7 +46,7 @@ class ArchiveContents:
             self.blocks[ShardKey(told.table_id, told.shard_index, told.shard_count)].append(told)
         elif kind == "catalog":
             self.tables.update((table["name"], table) for table in json.loads(block.catalog.tables))
-        else:
+        elif kind == "round":
             self.behind += block.round.behind
             self.until_ms = max(self.until_ms, block.round.time_ms)
 
@@ -91,7 +91,4 @@ def _apply(change: Change, rows: Rows, events: dict[bytes, list[Event]]) -> None
 
 
 def _blocks(path: Path) -> list[Block]:
-    reader = FrameReader()
-    found = reader.feed(path.read_bytes())
-    reader.finish()
-    return found
+    return [block_of(frame) for frame in frames_in([path.read_bytes()])]

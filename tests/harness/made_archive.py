@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import json
+from copy import copy
 from pathlib import Path
 
 from flotta_backup.format import files
 from flotta_backup.format.frames import FIRST_LINE, frame_of
 from flotta_backup.format.manifest import Manifest, SavedTable, ShardFile, encode, file_of
-from flotta_backup.format.names import ChangesName, FullName
+from flotta_backup.format.names import ChangesName, FullName, ShardKey
+from flotta_backup.format.summary import Summarizer
 from flotta_cluster.hashing import shard_index, shard_name
-from flotta_proto.flotta.archive_pb2 import Behind, Block, Catalog, Round, ShardBlock
+from flotta_proto.flotta.archive_pb2 import Behind, Block, Catalog, Round, ShardBlock, Span, Summary
 from flotta_proto.flotta.storage_pb2 import ShardChanges
 from flotta_proto.flotta.watch_pb2 import Change, Range, Row
 from flotta_runtime.saved_rows import SavedRow, encode_row
@@ -24,6 +26,7 @@ class MadeTable:
     def __init__(self, name: str, table_id: str, num_shards: int = 1) -> None:
         self.name = name
         self.table_id = table_id
+        self.options: dict[str, object] = {}
         self.rows: list[Rows] = [{} for _ in range(num_shards)]
         self.revisions = [10] * num_shards
         self.times_ms = [1] * num_shards
@@ -58,7 +61,7 @@ class MadeTable:
 
     def catalog(self) -> dict[str, object]:
         sizes = {"num_shards": len(self.rows), "replication_factor": 1}
-        return {"name": self.name, "table_id": self.table_id, **sizes, "options": {}}
+        return {"name": self.name, "table_id": self.table_id, **sizes, "options": self.options}
 
     def blocks(self) -> list[Block]:
         """What the archive does not have yet."""
@@ -112,6 +115,10 @@ class MadeTable:
 
 class MadeArchive:
     def __init__(self, folder: Path, tables: list[MadeTable], run: str = "1a2b", cluster_id: str = "c") -> None:
+        self.has_summaries = True  # False: files as release 2a5c5e84 wrote them
+        self.access_version = self.access_changed_ms = 0
+        self.credentials: dict[str, object] = {}
+        self._catalog, self._listed = Catalog(), ""
         self.folder = folder
         self.tables = tables
         self.run = run
@@ -136,6 +143,8 @@ class MadeArchive:
         go on waiting. `lag_ms`: how long after `now_ms`, which the round covers, it lists the tables."""
         late, blocks = behind or {}, []
         told = json.dumps([table.catalog() for table in self.tables])
+        self.map_version += self._listed not in ("", told)
+        self._listed = told
         blocks.append(Block(catalog=Catalog(time_ms=now_ms + lag_ms, map_version=self.map_version, tables=told)))
         for table in self.tables:
             blocks += table.blocks() if table.table_id not in late else []
@@ -148,12 +157,36 @@ class MadeArchive:
             for index in range(table.behind_shards if why else 0)
         ]
         blocks.append(Block(round=Round(time_ms=now_ms, behind=told_behind)))
+        if self.has_summaries:
+            blocks.insert(0, Block(summary=self._summary(blocks, late)))
         first_ms = min([one.shard.first_ms for one in blocks if one.shard.first_ms] + [self._upto_ms or now_ms])
         path = self.folder / str(ChangesName(first_ms, now_ms, self.run))
         path.parent.mkdir(exist_ok=True)
         path.write_bytes(FIRST_LINE + b"".join(map(frame_of, blocks)))
         self._upto_ms = now_ms
         return path
+
+    def _summary(self, blocks: list[Block], late: dict[str, tuple[int, str]]) -> Summary:
+        summary, catalog, told = Summarizer(self.cluster_id), copy(blocks[0].catalog), blocks[-1].round
+        for block in blocks[1:-1]:
+            summary.add_changes(block.shard)
+        for table in self.tables:
+            for index, saved in enumerate(table.saved if table.table_id not in late else ()):
+                key = ShardKey(table.table_id, index, len(table.rows))._asdict()
+                summary.add_span(Span(**key, after=saved, upto=saved, checked=saved, complete_ms=told.time_ms))
+        summary.add_behind(told.behind)
+        summary.round_ms = told.time_ms
+        catalog.until_ms, catalog.dated = catalog.time_ms, True
+        catalog.credentials = json.dumps(self.credentials)
+        catalog.access_version, catalog.access_changed_ms = self.access_version, self.access_changed_ms
+        if all(
+            getattr(catalog, name) == getattr(self._catalog, name)
+            for name in ("tables", "map_version", "access_version")
+        ):
+            catalog.time_ms = self._catalog.until_ms
+        self._catalog = catalog
+        summary.catalogs.append(catalog)
+        return summary.summary(sum(len(frame_of(block)) for block in blocks))
 
 
 def _save_shard(growing: Path, table: MadeTable, index: int) -> ShardFile:

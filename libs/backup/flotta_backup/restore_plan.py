@@ -29,6 +29,7 @@ class RestoreOrder:
     replication_factor: int = 0  # replicas of each shard, in all tables
     credentials: bool = False  # restore them too
     credentials_only: bool = False  # restore them, and no table
+    partial: bool = False  # of an archive: restore what is there, also if something is missing
 
 
 @dataclass(frozen=True, slots=True)

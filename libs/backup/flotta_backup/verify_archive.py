@@ -7,106 +7,129 @@ missed.
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
 
+from flotta_cluster.errors import InvalidArgument, PreconditionFailed
+from flotta_cluster.wording import count
 from flotta_proto.flotta.storage_pb2 import ShardChanges
+from flotta_runtime.config.settings_load import SettingsError, load_settings
 from google.protobuf.message import DecodeError
 
-from flotta_backup.format.files import BackupDamaged
 from flotta_backup.format.manifest import MANIFEST_FILE, PARTIAL
 from flotta_backup.format.names import ChangesName, parse
 from flotta_backup.pitr import reading
-from flotta_backup.pitr.missing import MissingChanges
+from flotta_backup.pitr.choice import check_has_backups, is_archive
+from flotta_backup.pitr.coverage import MISSING
 from flotta_backup.pitr.moments import Moment
-from flotta_backup.stores.store import Store, StoreFailed
-from flotta_backup.verify import FileFound
+from flotta_backup.pitr.plan import Wanted, make_plan, newest_ms
+from flotta_backup.pitr.reading import ArchiveReader, FileDamaged
+from flotta_backup.pitr.timeline import NEVER
+from flotta_backup.stores.places import in_s3, parse_s3
+from flotta_backup.stores.s3 import open_s3
+from flotta_backup.stores.s3_settings import S3Settings
+from flotta_backup.stores.store import FolderStore, Store
+from flotta_backup.verify import FileFound, StoredBackup
 
 
 class StoredArchive:
-    """PreconditionFailed if the archive has no complete full backup, or backups of several clusters. Every method may
-    raise StoreFailed."""
+    """PreconditionFailed if the archive has no complete full backup, or files of several clusters. Every method may
+    raise OSError."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
-        self._found = reading.contents(self._store)
-        self._sizes = self._files()
-        self._missing = MissingChanges()
+        self._reader = ArchiveReader(store)
+        self._coverage = self._reader.survey()
+        check_has_backups(store.place, self._coverage)
 
     def look_through(self) -> Iterator[FileFound]:
         """Check one file after the other. After a damaged one, the others are checked as well. For a file of changes,
         `rows` counts the changes."""
-        for folder, why in self._found.damaged.items():
-            name = f"{folder}/{MANIFEST_FILE}"
-            yield FileFound(name, 0, None, self._sizes.get(name, 0), why)
-        for folder, made in self._found.fulls.items():
-            for shard in made.shards:
+        first = self._coverage
+        for name, why in first.damaged.items():
+            if name.endswith(MANIFEST_FILE):
+                yield FileFound(name, 0, None, first.sizes[name], why)
+        for folder, full in first.fulls.items():
+            for shard in full.shards:
                 rows, wrong = 0, ""
                 try:
                     for keys, _ in reading.full_rows(self._store, folder, shard):
                         rows += len(keys)
-                except BackupDamaged as damaged:
-                    if f"{folder}/{MANIFEST_FILE}" not in self._files():
+                except FileDamaged as damaged:
+                    self._reader.distrust(damaged.file, wrong := damaged.why)
+                    if folder not in self._reader.survey().fulls:
                         break  # the backup was too old
-                    wrong = damaged.message.rpartition(f"{shard.file}: ")[2]
                 yield FileFound(f"{folder}/{shard.file}", rows, shard.rows, shard.file_bytes, wrong)
-        left, read = self._found.changes, set[ChangesName]()
-        while left:
-            for changes in left:
-                if (checked := self._changes(changes)) is not None:
-                    yield checked
-            read.update(left)
-            left = [changes for changes in self._joined() if changes not in read]
+        end_ms, read = max((file.name.upto_ms for file in first.changes), default=0), set[ChangesName]()
+        while left := [one for one in self._coverage.changes if one.name not in read and one.name.from_ms <= end_ms]:
+            for file in left:
+                read.add(file.name)
+                with suppress(FileNotFoundError):  # it was joined with others, or too old
+                    yield self._check_changes(file.name, file.damage)
+            self._coverage = self._reader.survey()
+        self._coverage = self._reader.survey()
 
     def strangers(self) -> list[str]:
         """Complete files that do not belong to the archive. Unfinished files and backups are left out, because an
         archiver may be writing them."""
-        known = {f"{folder}/{shard.file}" for folder, made in self._found.fulls.items() for shard in made.shards}
-        whole = self._found.fulls.keys()
+        fulls = self._coverage.fulls
+        known = {f"{folder}/{shard.file}" for folder, full in fulls.items() for shard in full.shards}
         return [
             name
-            for name in sorted(self._sizes)
+            for name in sorted(self._coverage.sizes)
             if name not in known
             and not name.endswith((PARTIAL, f"/{MANIFEST_FILE}"))
-            and (parse(name.partition("/")[0]) is None or ("/" in name and name.partition("/")[0] in whole))
+            and (parse(name.partition("/")[0]) is None or ("/" in name and name.partition("/")[0] in fulls))
         ]
 
     def missing(self) -> list[str]:
-        """Changes that the archive has lost, in sentences. Call this after `look_through`."""
-        there = self._files()
-        fulls = [made for folder, made in self._found.fulls.items() if f"{folder}/{MANIFEST_FILE}" in there]
-        return [
-            f"{table} lacks changes from {Moment(begin)} to {Moment(end)}: a file is missing"
-            for table, begin, end in self._missing.periods(fulls)
+        """Changes that the archive has lost, and why its newest state cannot be restored. Call this after
+        `look_through`. Gaps that never were archived, as after a split, are no fault of the files."""
+        coverage = self._coverage
+        faults = [
+            f"{coverage.timeline.lives[gap.table_id].table.name} lacks changes from {Moment(gap.from_ms)} "
+            f"{'on' if gap.until_ms == NEVER else f'to {Moment(gap.until_ms)}'}: {gap.why}"
+            for gap in coverage.gaps
+            if gap.why == MISSING
         ]
+        try:
+            make_plan(coverage, Wanted(None, Moment(newest_ms(coverage))))
+        except PreconditionFailed as error:
+            faults.append(error.message)
+        return faults
 
     @property
     def what(self) -> str:
-        first, last = Moment(self._found.first_ms), Moment(self._found.last_ms)
-        return f"an archive from {first} to {last}"
+        coverage = self._coverage
+        gaps = f", with {count(len(coverage.gaps), 'gap')}" if coverage.gaps else ""
+        return f"an archive from {Moment(coverage.from_ms)} to {Moment(coverage.until_ms)}{gaps}"
 
-    def _joined(self) -> list[ChangesName]:
-        """The files that are there now with changes from before the check."""
-        there = self._files()
-        self._sizes |= there
-        names = [name for file in there if isinstance(name := parse(file), ChangesName)]
-        return [name for name in names if name.from_ms < self._found.last_ms]
-
-    def _files(self) -> dict[str, int]:
-        """The size of each file that is there now."""
-        return {file.name: file.size for file in self._store.files()}
-
-    def _changes(self, name: ChangesName) -> FileFound | None:
-        """None if the file was joined with others meanwhile, or deleted."""
+    def _check_changes(self, name: ChangesName, wrong: str) -> FileFound:
         changes = 0
         try:
             for block in reading.blocks(self._store, name):
-                self._missing.add(block.shard)
                 changes += len(ShardChanges.FromString(block.shard.changes).changes)
-        except FileNotFoundError:
-            return None
-        except StoreFailed:
-            raise
-        except (ValueError, DecodeError, OSError) as error:
-            wrong = str(error.strerror if isinstance(error, OSError) else error)
-            return FileFound(str(name), changes, None, self._sizes[str(name)], wrong)
-        return FileFound(str(name), changes, None, self._sizes[str(name)])
+        except (FileDamaged, DecodeError) as error:
+            wrong = error.why if isinstance(error, FileDamaged) else "its changes cannot be read"
+            self._reader.distrust(str(name), wrong)
+        return FileFound(str(name), changes, None, self._coverage.sizes[str(name)], wrong)
+
+
+def stored(place: str) -> StoredArchive | StoredBackup:
+    """In a directory of this machine, or in S3. A ServiceError if nothing can be checked there: InvalidArgument if the
+    place or a setting is wrong. StoreFailed if the store cannot be used now."""
+    if in_s3(place):
+        return StoredArchive(_opened(place))
+    directory = Path(place)
+    return StoredArchive(FolderStore(directory)) if is_archive(directory) else StoredBackup(directory)
+
+
+def _opened(place: str) -> Store:
+    """The variables of the admin service count, but not its file, which may have settings for other machines."""
+    environ = {name: value for name, value in os.environ.items() if name != "FLOTTA_ADMIN_CONFIG"}
+    try:
+        return open_s3(parse_s3(place), load_settings(S3Settings, [], environ))
+    except (PreconditionFailed, SettingsError, ValueError) as error:
+        raise InvalidArgument(error.message if isinstance(error, PreconditionFailed) else str(error)) from error

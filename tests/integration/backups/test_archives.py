@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+import shutil
 import time
 from collections import defaultdict
 from collections.abc import Awaitable, Callable
@@ -15,12 +16,10 @@ import pytest
 from archive_contents import ArchiveContents, Event, Rows
 from flotta import AsyncTransaction
 from flotta_admin.backups.archiver import archiver, follower, fulls, rounds
-from flotta_admin.backups.archiver.chains import Chains
-from flotta_admin.backups.archiver.state import encode
 from flotta_admin.cluster import presence
-from flotta_backup.format.names import StateName
 from flotta_backup.stores.store import FolderStore, NewFile
 from flotta_storage.replicas.leader_duties import LeaderDuties
+from made_archive import MadeArchive
 from test_backup_commands import flotta
 from whole_cluster import WholeCluster, running, until
 
@@ -198,8 +197,7 @@ async def test_an_archive_that_cannot_be_written_is_named_and_goes_on_later(
         await cluster.client.put("key", "value")  # the cluster does not wait for it
         folder.unlink()
         folder.mkdir()
-        foreign = folder / str(StateName(0, "1a2b"))
-        foreign.write_bytes(encode(Chains(), "another"))
+        foreign = MadeArchive(folder, [], cluster_id="another").end_round(1_000)
         await until(told("it is of cluster another, and this is cluster "))
         assert "does not work: it is of cluster" in (await flotta(cluster, "archive", code=1))["problem"]
         foreign.unlink()
@@ -215,7 +213,7 @@ async def test_without_the_setting_there_is_no_archive(tmp_path: Path) -> None:
         assert "set `archive` for the admin service" in await flotta(cluster, "archive", code=3)
 
 
-async def test_a_full_backup_that_finds_no_room_is_named_and_repeated(
+async def test_a_full_backup_that_finds_no_room_or_is_lost_is_named_and_repeated(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(fulls, "LOOK_S", 0.1)
@@ -243,6 +241,14 @@ async def test_a_full_backup_that_finds_no_room_is_named_and_repeated(
         is_full = False
         await writer.put("after", "value")
         assert (await archived(cluster))["problem"] is None
+        assert contents(cluster).restored("default")[0] == writer.rows
+        await flotta(cluster, "archive", "--full-backup", "--wait")
+        assert len(contents(cluster).fulls) == 2
+        listed = await flotta(cluster, "archive", "--tables", "--at", "1ms ago")
+        assert listed["tables"] == [{"name": "default", "num_shards": 2, "problem": None}]
+
+        shutil.rmtree(tmp_path / "b" / "archive")
+        assert "has lost files of default" in (await archived(cluster))["problem"]
         assert contents(cluster).restored("default")[0] == writer.rows
 
 

@@ -192,7 +192,7 @@ async def broken(*_: object, **__: object) -> int:
 async def test_a_cluster_goes_on_without_its_store_and_archives_the_changes_later(
     s3: S3Server, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(archiver, "SIZE_S", 0.5)
+    monkeypatch.setattr(archiver, "ANSWER_S", 0.5)
     monkeypatch.setattr(s3_store, "RETRIES", 0)
     proxy = await StallingProxy(s3.address).start()
     of_admin: dict[str, Any] = {

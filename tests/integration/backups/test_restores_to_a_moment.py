@@ -93,6 +93,13 @@ async def test_what_cannot_be_restored_is_told_and_changes_nothing(
         assert [path.name for path in backups.iterdir()] == ["archive"]
         assert {"default", "orders"} == {table["name"] for table in (await cluster.web.get("/admin/tables")).json()}
 
+        saved = next(backups.glob("archive/full-*/t*-00000.rows"))
+        saved.write_bytes(b"x" * saved.stat().st_size)
+        failed = await flotta(cluster, "restore", "archive", *beside, "--wait", code=6)
+        assert f"{saved.name} is damaged: " in failed["outcome"]
+        assert saved.name in (await archived(cluster))["problem"]
+        assert "200 keys" in (await flotta(cluster, "restore", "archive", *beside, "--wait"))["outcome"]
+
 
 async def test_an_interrupted_restore_goes_on_or_is_abandoned(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     backups = tmp_path / "b"
@@ -128,13 +135,15 @@ async def test_a_new_cluster_gets_everything_that_the_archive_has(tmp_path: Path
         await old.create(2, 1)
         await create(old, "orders", 2)
         await archived(old)
+        await old.web.post("/admin/credentials", json={"name": "app"})
         await fill(old, "default", KEYS[:50])
         await fill(old, "orders", KEYS)
         await archived(old)
         before = {name: await rows(old, name) for name in ("default", "orders")}
     async with running(tmp_path / "new", nodes=1, backup_dir=backups) as new:
         await until(new.takes_a_restore)
-        outcome = (await flotta(new, "restore", "archive", "--wait"))["outcome"]
+        outcome = (await flotta(new, "restore", "archive", "--credentials", "--wait"))["outcome"]
+        assert "app" in (await new.web.get("/admin/credentials")).text
         assert "250 keys of 4 shards into 4, orders among them" in outcome
         assert {name: await rows(new, name) for name in before} == before
 
@@ -161,5 +170,5 @@ async def test_a_split_leaves_a_gap_with_moments_around_it(tmp_path: Path) -> No
             return str((await flotta(new, *order, "--as", f"at-{until_ms}", "--wait"))["outcome"])
 
         assert "100 keys of 1 shards into 1 of" in await restored(gap["from_ms"])
-        assert "100 keys of 2 shards into 2 of" in await restored(gap["until_ms"])
+        assert "100 keys of 2 shards into" in await restored(gap["until_ms"])
         assert "200 keys of 2 shards into 2 of" in await restored(last_ms)

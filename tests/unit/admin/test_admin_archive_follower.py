@@ -140,6 +140,15 @@ def test_lost_changes_end_the_chain_until_a_full_backup_begins_another(world: Wo
     ((_, first),) = world.tick()
     world.reply(first, value=changes(upto=99, compacted="they are forgotten"))
     assert not world.tick(EVERY_MS)
-    assert [one.why for one in world.follower.covered(WALL_MS)[1]] == ["they are forgotten"]
+    assert [one.why for one in world.chains.end_round(0)[1]] == ["they are forgotten"]
     world.chains.begin(ONE, 120, WALL_MS)
     assert [request.changes.after for _, request in world.tick()] == [120]
+
+
+def test_a_small_answer_before_a_large_change_does_not_count_as_complete(world: World) -> None:
+    ((_, first),) = world.tick(30_000)
+    world.reply(first, value=changes(11, newest=12))
+    assert world.chains.shards[ONE].covered_ms == WALL_MS
+    ((_, second),) = world.sent
+    world.reply(second, value=changes(12, newest=12))
+    assert world.chains.shards[ONE].covered_ms == WALL_MS + 30_000

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import json
 from pathlib import Path
 
 import pytest
 from flotta_admin.backups.archiver.change_log import ChangeLog
-from flotta_backup.format.frames import FrameReader
+from flotta_backup.format.frames import block_of, frames_in
 from flotta_backup.format.names import ChangesName, parse
+from flotta_backup.pitr.reading import ArchiveReader, summary_of
 from flotta_backup.stores.store import FolderStore, NewFile
 from flotta_proto.flotta.archive_pb2 import Block, Catalog, ShardBlock
 
@@ -24,13 +26,7 @@ class FullStore(FolderStore):
 
 
 def read(store: FolderStore) -> list[Block]:
-    found = []
-    for file in store.files():
-        reader = FrameReader()
-        for piece in store.read(file.name):
-            found += reader.feed(piece)
-        reader.finish()
-    return found
+    return [block_of(frame) for file in store.files() for frame in frames_in(store.read(file.name))]
 
 
 def names(store: FolderStore) -> list[ChangesName]:
@@ -41,46 +37,58 @@ def block(upto: int) -> ShardBlock:
     return ShardBlock(table_id="t1", after=upto - 1, upto=upto, first_ms=upto, last_ms=upto)
 
 
-async def test_changes_wait_until_the_store_takes_them(tmp_path: Path) -> None:
+def catalog(time_ms: int, name: str) -> Catalog:
+    tables = [{"name": name, "table_id": "t1", "num_shards": 1, "replication_factor": 1}]
+    return Catalog(time_ms=time_ms - 1_000, until_ms=time_ms, tables=json.dumps(tables), dated=True)
+
+
+async def store_round(log: ChangeLog, time_ms: int, name: str = "orders") -> None:
+    log.end_round([], time_ms, [])
+    log.add_catalog(catalog(time_ms, name))
+    await log.write()
+
+
+async def test_changes_and_catalogs_wait_until_the_store_takes_them(tmp_path: Path) -> None:
     store = FullStore(tmp_path)
-    log = ChangeLog(store, "1a2b")
+    log = ChangeLog(store, "c", "1a2b", "77aa")
     log.add(block(500))
     store.is_full = True
     with pytest.raises(OSError, match="No space"):
-        await log.write(Catalog(tables="[]"), 1_000, [])
+        await store_round(log, 1_000, "before")
     log.add(block(1_700))
     store.is_full = False
-    await log.write(Catalog(tables="[]"), 2_000, [])
+    await store_round(log, 2_000)
     assert names(store) == [ChangesName(500, 2_000, "1a2b")]
     assert [one.shard.upto for one in read(store) if one.HasField("shard")] == [500, 1_700]
+    assert list(read(store)[0].summary.catalogs) == [catalog(1_000, "before"), catalog(2_000, "orders")]
 
 
-async def test_joined_files_have_all_blocks_and_each_catalog_once(tmp_path: Path) -> None:
+async def test_a_joined_file_has_all_blocks_each_catalog_once_and_one_summary(tmp_path: Path) -> None:
     store = FolderStore(tmp_path)
-    log = ChangeLog(store, "1a2b")
-    for time_ms, tables in ((1_000, "[1]"), (2_000, "[1]"), (3_000, "[2]"), (4_000, "[1]")):
-        log.add(block(time_ms))
-        await log.write(Catalog(time_ms=time_ms, tables=tables), time_ms, [])
-    before = read(store)
-    log.join(now_ms=5_000)
-    (name,) = names(store)
-    assert (name.from_ms, name.upto_ms) == (1_000, 4_000)
-    assert read(store) == [one for one in before if one.catalog.time_ms != 2_000]
-    log.join(now_ms=5_000)
-    assert names(store) == [name]
-
-
-async def test_what_others_have_left_is_joined_later_and_damaged_files_stay(tmp_path: Path) -> None:
-    store = FolderStore(tmp_path)
-    for run in ("aaaa", "bbbb", "cccc"):
-        await ChangeLog(store, run).write(Catalog(tables=run), 1_000, [])
-    damaged = tmp_path / str(ChangesName(1_000, 1_000, "bbbb"))
-    damaged.write_bytes(damaged.read_bytes()[:-1])
-    log = ChangeLog(store, "dddd")
-    log.join(now_ms=2_000)
-    assert len(names(store)) == 3
+    log = ChangeLog(store, "c", "1a2b", "77aa")
+    for number, name in enumerate("aaba", 1):
+        log.add(block(number))
+        await store_round(log, number * 1_000, name)
+    before = [one for one in read(store) if not one.HasField("summary")]
     for _ in range(2):
-        log.join(now_ms=10_000_000)
-    assert [name.run for name in names(store) if name.run in ("aaaa", "bbbb", "cccc")] == ["bbbb"]
-    damaged.unlink()
-    assert [one.catalog.tables for one in read(store) if one.HasField("catalog")] == ["aaaa", "cccc"]
+        assert log.join(ArchiveReader(store).survey(), now_ms=5_000) is None
+        assert names(store) == [ChangesName(1, 4_000, "77aa")]
+    first, *body = read(store)
+    assert body == [one for one in before if one.catalog.time_ms != 2_000]
+    assert summary_of(store, names(store)[0], store.files()[0].size) == (first.summary, "")
+    assert [(span.after, span.upto) for span in first.summary.spans] == [(0, 4)]
+    assert [one.until_ms for one in first.summary.catalogs] == [2_000, 3_000, 4_000]
+
+
+async def test_what_others_have_left_is_joined_later_and_corrupt_files_stay(tmp_path: Path) -> None:
+    store, corrupt = FolderStore(tmp_path), str(ChangesName(1_000, 1_000, "bbbb"))
+    for run in ("aaaa", "bbbb", "cccc"):
+        await store_round(ChangeLog(store, "c", run, "77aa"), 1_000)
+    (tmp_path / corrupt).write_bytes((tmp_path / corrupt).read_bytes()[:-1] + b"x")
+    log, reader = ChangeLog(store, "c", "dddd", "77aa"), ArchiveReader(store)
+    assert log.join(reader.survey(), now_ms=2_000) is None
+    damage = log.join(reader.survey(), now_ms=10_000_000)
+    assert (damage, len(names(store))) == ((corrupt, "a block does not match its checksum"), 3)
+    reader.distrust(*damage)
+    log.join(reader.survey(), now_ms=10_000_000)
+    assert [name.run for name in names(store)] == ["77aa", "bbbb"]

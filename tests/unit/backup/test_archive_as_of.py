@@ -9,13 +9,14 @@ from random import Random
 
 import pytest
 from flotta_backup.format import files
-from flotta_backup.format.frames import FIRST_LINE
+from flotta_backup.format.frames import FIRST_LINE, frames_in
 from flotta_backup.format.manifest import Manifest
 from flotta_backup.format.names import ChangesName, parse
 from flotta_backup.pitr import as_of, newest_rows
 from flotta_backup.pitr.as_of import BackupAsOf
 from flotta_backup.pitr.moments import Moment
-from flotta_backup.pitr.planning import Wanted
+from flotta_backup.pitr.plan import Wanted, make_plan, newest_ms
+from flotta_backup.pitr.reading import ArchiveReader, ForeignArchive
 from flotta_backup.stores.store import FolderStore
 from flotta_cluster.errors import PreconditionFailed
 from made_archive import MadeArchive, MadeTable, Rows
@@ -23,12 +24,14 @@ from made_archive import MadeArchive, MadeTable, Rows
 T0 = 1_798_104_600_000  # 2026-12-24 09:30:00 UTC
 
 
-def restored(archive: MadeArchive, until_ms: int | None, *tables: MadeTable) -> tuple[dict[str, Rows], str]:
+def restored(
+    archive: MadeArchive, until_ms: int | None, *tables: MadeTable, **options: bool
+) -> tuple[dict[str, Rows], str]:
     """The rows of each table in the backup that is made, and what it says of missing changes."""
-    path = archive.folder.with_name("made")
-    moment = None if until_ms is None else Moment(until_ms)
-    ids = [table.table_id for table in tables or archive.tables]
-    making = BackupAsOf(FolderStore(archive.folder), files.begin(path), Wanted(moment, moment or Moment(T0), ids))
+    path, reader = archive.folder.with_name("made"), ArchiveReader(FolderStore(archive.folder))
+    named = Moment(until_ms or newest_ms(reader.survey()))
+    wanted = Wanted(named if until_ms else None, named, [table.name for table in tables] or None, **options)
+    making = BackupAsOf(reader, files.begin(path), wanted)
     try:
         for _ in making.steps():
             pass
@@ -102,36 +105,32 @@ def test_lost_changes_are_a_gap_until_the_next_full_backup(tmp_path: Path) -> No
     archive, table, _ = archived_minute(tmp_path / "archive")
     since_ms = T0 + 18_500
     archive.end_round(T0 + 22_000, {"t10009": (since_ms, "node-1 was unreachable")})
-    text = "orders cannot be restored to 2026-12-24 09:30:20 UTC: the archive lacks its changes "
-    assert refusal(archive, T0 + 20_000) == f"{text}since 2026-12-24 09:30:18 UTC (node-1 was unreachable)"
-    assert restored(archive, None) == (
-        {"orders": table.at(since_ms)},
-        "; orders lacks changes since 2026-12-24 09:30:18 UTC (node-1 was unreachable)",
+    assert refusal(archive, T0 + 20_000).startswith(
+        "orders cannot be restored to 2026-12-24 09:30:20 UTC: the archive has no later changes of it; "
+        "the nearest time that works is 2026-12-24 09:30:18.500 UTC"
     )
+    assert restored(archive, None) == ({"orders": table.at(since_ms)}, "")
     table.put(T0 + 21_000, b"lost", b"value")
     table.lose()
     archive.save(T0 + 24_000, T0 + 24_200)
     table.put(T0 + 25_000, b"later", b"value")
     archive.end_round(T0 + 26_000)
-    period = "from 2026-12-24 09:30:18 UTC to 2026-12-24 09:30:25 UTC"
-    wanted = f"{text}{period} (node-1 was unreachable); choose a moment before or after"
-    assert refusal(archive, T0 + 20_000) == wanted
-    for until_ms in (since_ms, T0 + 24_200, T0 + 25_500, None):
+    assert refusal(archive, T0 + 20_000) == (
+        "orders cannot be restored to 2026-12-24 09:30:20 UTC: node-1 was unreachable; the nearest times that work are "
+        "2026-12-24 09:30:18.500 UTC and 2026-12-24 09:30:21.001 UTC; --partial restores what is there"
+    )
+    for until_ms in (since_ms, T0 + 21_001, T0 + 25_500, None):
         assert restored(archive, until_ms) == ({"orders": table.at(until_ms or T0 + 99_000)}, "")
 
 
-def test_a_full_backup_that_is_deleted_after_the_order_is_missed_in_words(tmp_path: Path) -> None:
-    archive, _, paths = archived_minute(tmp_path / "archive")
-    [full] = archive.folder.glob("full-*")
-    shutil.rmtree(full)
+def test_a_time_before_the_oldest_full_backup_is_refused(tmp_path: Path) -> None:
+    archive, _, _ = archived_minute(tmp_path / "archive")
+    shutil.rmtree(*archive.folder.glob("full-*"))
     archive.save(T0 + 20_000, T0 + 20_010)
-    until = "2026-12-24 09:30:05 UTC"
-    first = "its first full backup is of 2026-12-24 09:30:21 UTC; choose that moment or a later one"
-    assert refusal(archive, T0 + 5_000) == f"orders cannot be restored to {until}: {first}"
-    for path in (*paths, *archive.folder.glob("*.log")):
-        path.unlink(missing_ok=True)
-    gone = f"has nothing from before {until} any more; choose a later moment"
-    assert refusal(archive, T0 + 5_000) == f"the archive in {archive.folder} {gone}"
+    assert refusal(archive, T0 + 5_000) == (
+        "orders cannot be restored to 2026-12-24 09:30:05 UTC: the archive has no full backup of it from before; "
+        "the nearest time that works is 2026-12-24 09:30:19.001 UTC"
+    )
 
 
 def test_a_shard_that_was_behind_for_a_while_lacks_nothing(tmp_path: Path) -> None:
@@ -146,12 +145,12 @@ def test_a_shard_that_was_behind_for_a_while_lacks_nothing(tmp_path: Path) -> No
 
 
 def cut_off(path: Path) -> None:
-    path.write_bytes(path.read_bytes()[:200])
+    path.write_bytes(path.read_bytes()[:-60])
 
 
 def flip(path: Path) -> None:
     content = bytearray(path.read_bytes())
-    content[200] ^= 1
+    content[-60] ^= 1
     path.write_bytes(content)
 
 
@@ -173,16 +172,19 @@ def test_a_harmed_file_is_a_gap(tmp_path: Path, harm: Callable[[Path], object], 
     assert restored(archive, T0 + 11_000) == ({"orders": table.at(T0 + 11_000)}, "")
     harm(paths[3])  # with the changes of the seconds 7 and 8
     said = refusal(archive, T0 + 11_000)
-    assert (
-        "orders cannot be restored to 2026-12-24 09:30:11 UTC: the archive lacks its changes since 2026-12-24 09:30:0"
-        in said
+    cause = "a file is missing" if why is None else f"{paths[3].name} is damaged: {why}"
+    assert said.startswith(
+        f"orders cannot be restored to 2026-12-24 09:30:11 UTC: {cause}; the nearest time that works"
     )
-    assert why is None or f"({paths[3].name} is damaged: {why})" in said
-    assert restored(archive, T0 + 5_500) == ({"orders": table.at(T0 + 5_500)}, "")
+    assert f"orders cannot be restored to its newest state: {cause}" in refusal(archive, None)
+    rows, remarks = restored(archive, None, partial=True)
+    assert rows == {"orders": table.at(T0 + 6_500)}
+    assert f"; PARTIAL: orders cannot be restored to its newest state: {cause}" in remarks
+    assert restored(archive, T0 + 5_500)[0] == {"orders": table.at(T0 + 5_500)}
     archive.save(T0 + 30_000, T0 + 30_100)
     table.put(T0 + 31_000, b"later", b"value")
     archive.end_round(T0 + 32_000)
-    assert restored(archive, T0 + 31_500) == ({"orders": table.at(T0 + 31_500)}, "")
+    assert restored(archive, T0 + 31_500)[0] == {"orders": table.at(T0 + 31_500)}
 
 
 def test_two_archivers_and_joined_files_do_no_harm(tmp_path: Path) -> None:
@@ -208,24 +210,30 @@ def test_only_the_asked_tables_are_needed(tmp_path: Path) -> None:
     archive.tables.append(young)
     archive.end_round(T0 + 20_000)
     archive.end_round(T0 + 21_500)
-    text = "young cannot be restored to 2026-12-24 09:30:21 UTC: the archive has no full backup of it yet"
-    assert refusal(archive, T0 + 21_000) == f"{text}; you can restore orders"
+    text = "young cannot be restored to 2026-12-24 09:30:21 UTC: the archive has no full backup of it from before"
+    assert refusal(archive, T0 + 21_000) == f"{text}; you can restore orders; --partial restores what is there"
+    assert restored(archive, None) == (
+        {"orders": table.at(T0 + 21_000)},
+        "; young is left out: it was created too late for a full backup",
+    )
     archive.save(T0 + 22_000, T0 + 22_500, [young])
     archive.end_round(T0 + 23_000)
     assert restored(archive, T0 + 21_000, table) == ({"orders": table.at(T0 + 21_000)}, "")
     assert restored(archive, T0 + 22_600, young, table) == ({"orders": table.at(T0 + 22_600), "young": {}}, "")
 
 
-def test_a_damaged_full_backup_fails_the_restore(tmp_path: Path) -> None:
-    archive, _, _ = archived_minute(tmp_path / "archive")
-    [rows] = archive.folder.glob("full-*/*.rows")
-    flip_last = bytearray(rows.read_bytes())
-    flip_last[-1] ^= 1
-    rows.write_bytes(flip_last)
-    assert "t10009-00000.rows: it does not match its checksum" in refusal(archive, T0 + 3_000)
-    manifest = rows.with_name("manifest.json")
-    manifest.write_bytes(b"{}")
-    assert "has no complete full backup; full-" in refusal(archive, T0 + 3_000)
+@pytest.mark.parametrize("harm", [flip, cut_off, Path.unlink])
+def test_an_older_full_backup_replaces_a_damaged_one(tmp_path: Path, harm: Callable[[Path], object]) -> None:
+    archive, table, _ = archived_minute(tmp_path / "archive")
+    archive.end_round(T0 + 20_000)
+    newer = archive.save(T0 + 21_000, T0 + 21_010)
+    table.put(T0 + 22_000, b"later", b"value")
+    archive.end_round(T0 + 23_000)
+    harm(newer / "t10009-00000.rows")
+    remark = f"; these files are damaged or missing: {newer.name}/t10009-00000.rows"
+    assert restored(archive, None) == ({"orders": table.at(T0 + 23_000)}, remark)
+    shutil.rmtree(min(archive.folder.glob("full-*")))
+    assert f"{newer.name}/t10009-00000.rows is damaged: " in refusal(archive, None)
 
 
 def test_a_disk_that_is_too_small_is_not_filled_up(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -234,35 +242,69 @@ def test_a_disk_that_is_too_small_is_not_filled_up(tmp_path: Path, monkeypatch: 
     assert f"{tmp_path} has 0 MiB left" in refusal(archive, T0 + 3_000)
 
 
-def test_backups_of_two_clusters_are_told_apart(tmp_path: Path) -> None:
+def test_any_file_of_another_cluster_is_refused(tmp_path: Path) -> None:
     archive, table, _ = archived_minute(tmp_path / "archive")
-    MadeArchive(archive.folder, [table], run="77aa", cluster_id="other").save(T0 + 3_000, T0 + 4_000)
-    assert "has backups of two clusters: " in refusal(archive, T0 + 3_000)
+    MadeArchive(archive.folder, [table], run="77aa", cluster_id="other").end_round(T0 + 30_000)
+    with pytest.raises(ForeignArchive, match=r"2 clusters: \*-1a2b\* of cluster c and \*-77aa\* of cluster other"):
+        restored(archive, None)
 
 
-def test_the_last_changes_of_a_dropped_table_may_be_missing(tmp_path: Path) -> None:
+def test_a_table_that_was_dropped_before_its_last_changes_were_archived(tmp_path: Path) -> None:
     archive, table, _ = archived_minute(tmp_path / "archive")
-    archive.tables = [MadeTable("other", "t10011")]
+    archive.tables = []
     archive.end_round(T0 + 20_000)
-    archive.tables.append(table)
     assert restored(archive, T0 + 18_500, table) == ({"orders": table.at(T0 + 18_500)}, "")
-    said = refusal(archive, T0 + 19_500)
-    text = "the archive has its changes only up to 2026-12-24 09:30:18 UTC, and it was dropped soon after; "
-    text += "choose that moment or an "
-    assert said == f"orders cannot be restored to 2026-12-24 09:30:19.500 UTC: {text}earlier one"
+    assert "it was dropped before its last changes were archived" in refusal(archive, T0 + 19_500)
 
 
-def test_one_damaged_file_may_be_a_gap_for_several_shards(tmp_path: Path) -> None:
-    """One of them is in a later full backup already."""
-    table = MadeTable("orders", "t10009", 2)
-    archive = MadeArchive(tmp_path / "archive", [table])
-    archive.save(T0, T0 + 10)
-    for n in range(20):
-        table.put(T0 + 1_000 + n, b"%d" % n, b"value")
-    flip(archive.end_round(T0 + 2_000))
-    archive.end_round(T0 + 4_000)
-    assert "lacks its changes since 2026-12-24 09:30:01 UTC (changes-20261224T093001" in refusal(archive, T0 + 3_000)
-    archive.save(T0 + 5_000, T0 + 5_010)
-    archive.end_round(T0 + 6_000)
-    assert restored(archive, T0 + 3_000) == ({"orders": table.at(T0 + 3_000)}, "")
-    assert "lacks its changes from 2026-12-24 09:30:0" in refusal(archive, T0 + 1_010)
+def test_a_file_that_ends_between_two_blocks_is_damaged(tmp_path: Path) -> None:
+    archive, _, paths = archived_minute(tmp_path / "archive")
+    paths[-1].write_bytes(FIRST_LINE + next(frames_in([paths[-1].read_bytes()])))
+    assert f"{paths[-1].name} is damaged: it ends too early" in refusal(archive, None)
+
+
+@pytest.mark.parametrize(
+    ("changes", "until_ms", "right"),
+    [(1, 20_000, None), (1, 21_001, "read"), (2, 20_000, "none"), (2, 21_001, "read"), (2, 18_500, None)],
+)
+def test_permissions_are_those_of_that_time_or_the_table_is_closed(tmp_path: Path, changes, until_ms, right) -> None:
+    """The last change is at 21 s, between two rounds."""
+    archive, table, _ = archived_minute(tmp_path / "archive")
+    archive.access_version, archive.access_changed_ms = changes, T0 + 21_000
+    table.options = {"rights": {"anonymous": {"right": "read"}}}
+    archive.end_round(T0 + 30_000)
+    moment = Moment(T0 + until_ms)
+    plan = make_plan(ArchiveReader(FolderStore(archive.folder)).survey(), Wanted(moment, moment))
+    assert plan.tables[0].listed.options == ({"rights": {"anonymous": {"right": right}}} if right else {})
+    assert any("cannot prove the permissions of orders" in remark for remark in plan.remarks) == (right == "none")
+
+
+def test_unknown_permissions_revoke_every_credential(tmp_path: Path) -> None:
+    """A grant for all tables would open the table to a credential that is not named."""
+    archive, table, _ = archived_minute(tmp_path / "archive")
+    archive.access_version, archive.access_changed_ms = 2, T0 + 21_000
+    archive.credentials = {"everywhere": {"tokens": {}, "grants": {}}}
+    table.options = {"rights": {"app": {"right": "read"}}}
+    archive.end_round(T0 + 30_000)
+    moment = Moment(T0 + 20_000)
+    (planned,) = make_plan(ArchiveReader(FolderStore(archive.folder)).survey(), Wanted(moment, moment)).tables
+    assert planned.listed.options["rights"] == {name: {"right": "none"} for name in ("anonymous", "app", "everywhere")}
+
+
+def test_a_full_backup_after_the_last_catalog_brings_its_own_permissions(tmp_path: Path) -> None:
+    archive, table, _ = archived_minute(tmp_path / "archive")
+    table.options = {"rights": {"anonymous": {"right": "none"}}}
+    archive.save(T0 + 20_000, T0 + 20_010)
+    (planned,) = make_plan(ArchiveReader(FolderStore(archive.folder)).survey(), Wanted(None, Moment(T0))).tables
+    assert planned.listed.options == table.options
+
+
+@pytest.mark.parametrize(("round_ms", "is_closed"), [(19_000, False), (60_000, True)])
+def test_rows_from_long_after_the_last_catalog_are_closed_unless_only_their_clock_is_ahead(
+    tmp_path, round_ms, is_closed
+):
+    archive, table, _ = archived_minute(tmp_path / "archive")
+    table.put(T0 + 59_000, b"secret", b"value")
+    archive.end_round(T0 + round_ms, lag_ms=19_000 - round_ms)
+    rows, remarks = restored(archive, None)
+    assert (b"secret" in rows["orders"], "cannot prove the permissions" in remarks) == (True, is_closed)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from flotta_backup.format.frames import BLOCK_BYTES_MAX, FIRST_LINE, FrameReader, frame_of
+from flotta_backup.format.frames import BLOCK_BYTES_MAX, FIRST_LINE, block_of, frame_of, frames_in
 from flotta_proto.flotta.archive_pb2 import Block, Catalog, Round, ShardBlock
 
 BLOCKS = [
@@ -15,12 +15,8 @@ FILE = FIRST_LINE + b"".join(map(frame_of, BLOCKS))
 
 
 def read(document: bytes, piece_bytes: int) -> list[Block]:
-    reader = FrameReader()
-    found = [
-        block for at in range(0, len(document), piece_bytes) for block in reader.feed(document[at : at + piece_bytes])
-    ]
-    reader.finish()
-    return found
+    pieces = (document[at : at + piece_bytes] for at in range(0, len(document), piece_bytes))
+    return [block_of(frame) for frame in frames_in(pieces)]
 
 
 @pytest.mark.parametrize("piece_bytes", [1, 7, 1000])

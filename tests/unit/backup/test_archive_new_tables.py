@@ -5,13 +5,11 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from flotta_admin.backups import backup_json
-from flotta_admin.backups.archiver.chains import Chains, Root
 from flotta_admin.backups.archiver.change_log import ChangeLog
-from flotta_admin.backups.archiver.report import ArchiveReport
-from flotta_backup.format.names import ShardKey
 from flotta_backup.pitr.plan import NotYet
+from flotta_backup.pitr.reading import ArchiveReader
 from flotta_backup.stores.store import FolderStore
+from flotta_cluster.errors import PreconditionFailed
 from made_archive import MadeArchive, MadeTable
 from test_archive_as_of import T0, restored
 from test_archive_orders import chosen
@@ -30,6 +28,11 @@ def create(archive: MadeArchive, name: str, table_id: str, now_ms: int) -> MadeT
 def drop(archive: MadeArchive, table: MadeTable) -> None:
     archive.tables.remove(table)
     archive.map_version += 1
+
+
+def join(archive: MadeArchive) -> None:
+    store = FolderStore(archive.folder)
+    ChangeLog(store, archive.cluster_id, archive.run, "77aa").join(ArchiveReader(store).survey(), 0)
 
 
 def table_ids(archive: MadeArchive, until_ms: int | None) -> list[str]:
@@ -54,7 +57,7 @@ def test_a_new_archive_restores_the_times_before_it_first_lists_tables(tmp_path:
     orders.put(T0 + 1_400, b"before", b"value")
     orders.put(T0 + 1_600, b"after", b"value")
     archive.end_round(T0 + 1_700, lag_ms=2_000)
-    assert table_ids(archive, T0 + 200) == ["t1"]
+    assert restored(archive, T0 + 200, users) == ({"users": users.at(T0 + 200)}, "")
     until_ms = T0 + 1_500
     assert table_ids(archive, until_ms) == ["t1", "t2"]
     assert restored(archive, until_ms) == ({"users": users.at(until_ms), "orders": orders.at(until_ms)}, "")
@@ -64,7 +67,7 @@ def test_a_restore_waits_for_the_first_round_of_a_new_table(archive: MadeArchive
     orders = create(archive, "orders", "t2", T0 + 1_100)
     assert table_ids(archive, None) == ["t1", "t2"]
     with pytest.raises(NotYet):
-        restored(archive, T0 + 1_500, orders)
+        restored(archive, T0 + 1_500, orders, waits=True)
     archive.end_round(T0 + 3_000)
     assert restored(archive, T0 + 1_500, orders) == ({"orders": orders.at(T0 + 1_500)}, "")
 
@@ -73,7 +76,7 @@ def test_a_new_table_replaces_the_dropped_table_of_its_name(archive: MadeArchive
     drop(archive, archive.tables[0])
     create(archive, "users", "t2", T0 + 1_100)
     archive.end_round(T0 + 3_000)
-    assert (table_ids(archive, T0 + 1_050), table_ids(archive, T0 + 1_500)) == (["t1"], ["t2"])
+    assert (table_ids(archive, T0 + 1_000), table_ids(archive, T0 + 1_500)) == (["t1"], ["t2"])
 
 
 def test_a_table_that_no_round_listed_stays_dropped_after_files_are_joined(archive: MadeArchive) -> None:
@@ -82,7 +85,7 @@ def test_a_table_that_no_round_listed_stays_dropped_after_files_are_joined(archi
     archive.end_round(T0 + 3_000)
     archive.end_round(T0 + 5_000)
     assert table_ids(archive, T0 + 4_000) == table_ids(archive, None) == ["t1"]
-    ChangeLog(FolderStore(archive.folder), archive.run).join(T0 + 5_000)
+    join(archive)
     assert len(list(archive.folder.glob("*.log"))) == 1
     assert table_ids(archive, T0 + 4_000) == table_ids(archive, None) == ["t1"]
 
@@ -93,21 +96,6 @@ def test_a_full_backup_dated_by_a_wrong_clock_does_not_revive_a_dropped_table(ar
     assert table_ids(archive, None) == ["t1"]
 
 
-def test_a_new_table_is_waiting_until_the_newest_time_is_after_its_first_full_backup() -> None:
-    chains, key = Chains(), ShardKey("t1", 0, 1)
-
-    def waiting(until_ms: int) -> list[str]:
-        return backup_json.archive(ArchiveReport("archive", until_ms=until_ms), chains, 1_000, 0).waiting
-
-    chains.tables_are({"t1": ("users", [key])}, 0)
-    chains.begin(key, 10, 100)
-    assert waiting(150) == ["users"]
-    chains.take_root("t1", Root("full-1", 100, 200), {key: 10})
-    assert (waiting(150), waiting(201)) == (["users"], [])
-    chains.take_root("t1", Root("full-2", 800, 900), {key: 20})
-    assert waiting(850) == []
-
-
 @pytest.mark.parametrize("lose", [Path.unlink, lambda log: log.write_bytes(b"garbage")], ids=["missing", "corrupt"])
 def test_without_lists_of_tables_older_full_backups_do_not_revive_a_dropped_table(archive: MadeArchive, lose) -> None:
     drop(archive, create(archive, "secrets", "t2", T0 + 1_100))
@@ -115,4 +103,5 @@ def test_without_lists_of_tables_older_full_backups_do_not_revive_a_dropped_tabl
     archive.save(T0 + 3_600_000, T0 + 3_600_200)
     for log in archive.folder.glob("*.log"):
         lose(log)
-    assert table_ids(archive, None) == ["t1"]
+    with pytest.raises(PreconditionFailed, match="has no list of tables and permissions at all"):
+        table_ids(archive, None)

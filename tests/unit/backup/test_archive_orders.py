@@ -32,6 +32,7 @@ def archive(tmp_path: Path) -> MadeArchive:
     made.end_round(T0 + 10_000)
     made.tables = [orders, new]
     made.end_round(T0 + 20_000)
+    made.save(T0 + 21_000, T0 + 21_100, [new])
     made.end_round(T0 + 30_000)
     return made
 
@@ -62,8 +63,7 @@ def test_tables_have_the_names_of_that_moment(archive: MadeArchive) -> None:
     assert [(table.name, table.table_id) for table in then.manifest.tables] == [("sales", "t10009"), ("old", "t10010")]
     assert then.path.name == "archive-20261224T093005Z"
     later = chosen(archive, T0 + 25_500, "old")
-    assert (later.wanted is not None and later.wanted.tables) == ["t10012"], "the one that has taken its place"
-    assert later.path.name == "archive-20261224T093025500Z-t10012"
+    assert later.path.name == "archive-20261224T093025500Z-t10012", "the one that has taken its place"
     assert chosen(archive, None).path.name == "archive-20261224T093030Z"
 
 
@@ -71,12 +71,12 @@ def test_tables_have_the_names_of_that_moment(archive: MadeArchive) -> None:
     ("until_ms", "tables", "kind", "words"),
     [
         (NOW + 1, (), InvalidArgument, "until: 2026-12-24 10:30:00.001 UTC is in the future"),
-        (T0 - 86_400_000, (), PreconditionFailed, "nothing from before 2026-12-24 09:30:00 UTC; choose a later moment"),
+        (T0 - 86_400_000, (), PreconditionFailed, "nothing from before 2026-12-24 09:30:02 UTC; choose that time"),
         (
             T0 + 61_000,
             (),
             PreconditionFailed,
-            "until: the archive reaches only to 2026-12-24 09:30:30 UTC so far; choose an earlier",
+            "the archive has no list of tables and permissions after 2026-12-24 09:30:30 UTC",
         ),
         (T0 + 5_000, ("orders",), NotFound, "no table 'orders' at 2026-12-24 09:30:05 UTC: it was called sales then"),
         (T0 + 5_000, ("x",), NotFound, "no table 'x' at 2026-12-24 09:30:05 UTC; there were sales, old"),
@@ -93,7 +93,7 @@ def test_an_impossible_order_is_refused_in_a_sentence(
 
 
 def test_an_ordinary_backup_has_no_other_moment(archive: MadeArchive) -> None:
-    [full] = archive.folder.glob("full-*")
+    full = min(archive.folder.glob("full-*"))
     order = RestoreOrder()
     assert choose_backup(full, order, None, HERE, {}, NOW).wanted is None
     with pytest.raises(InvalidArgument, match="is the backup of one moment, and no archive; leave it out"):
@@ -103,7 +103,7 @@ def test_an_ordinary_backup_has_no_other_moment(archive: MadeArchive) -> None:
 
 
 def test_an_interrupted_restore_goes_on_with_its_backup(archive: MadeArchive) -> None:
-    [full] = archive.folder.glob("full-*")
+    full = min(archive.folder.glob("full-*"))
     made = archive.folder.with_name("archive-20261224T093005Z")
     full.rename(made)
     (made / files.MADE_FILE).touch()
@@ -125,7 +125,7 @@ def test_an_interrupted_restore_goes_on_with_its_backup(archive: MadeArchive) ->
 
 def test_a_backup_of_an_operator_is_never_taken_for_one_that_a_restore_has_made(archive: MadeArchive) -> None:
     """A restore deletes what it has made."""
-    [full] = archive.folder.glob("full-*")
+    full = min(archive.folder.glob("full-*"))
     named = archive.folder.with_name("archive-20261224T093005Z")
     full.rename(named)
     MadeArchive(archive.folder, archive.tables).save(T0, T0 + 100)

@@ -8,7 +8,6 @@ from pathlib import Path
 from random import Random
 
 import pytest
-from flotta_backup.pitr import archived_shard
 from flotta_cluster.errors import PreconditionFailed
 from made_archive import MadeArchive, MadeTable
 from test_archive_as_of import T0, restored
@@ -19,10 +18,11 @@ MINUTE = range(2_000, 60_001, 2_000)
 class Outages:
     """A minute with a round every two seconds. `gaps`: the periods to which the table cannot be restored."""
 
-    def __init__(self, folder: Path, seed: int) -> None:
+    def __init__(self, folder: Path, seed: int, has_summaries: bool) -> None:
         self.random = Random(seed)
         self.table = MadeTable("orders", "t10009", self.random.choice([1, 2]))
         self.archive = MadeArchive(folder, [self.table])
+        self.archive.has_summaries = has_summaries
         self.gaps: list[tuple[int, int]] = []
         self.files: list[Path] = []
         self._since_ms = self._covered_ms = T0  # the table is behind since then
@@ -70,14 +70,10 @@ class Outages:
         self._why, self._is_lost = "", False
 
 
-@pytest.fixture(autouse=True)
-def at_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(archived_shard, "ROUND_LATE_MS", 0)
-
-
+@pytest.mark.parametrize("has_summaries", [True, False], ids=["proven", "earlier release"])
 @pytest.mark.parametrize("seed", range(3))
-def test_every_moment_is_exact_or_refused(tmp_path: Path, seed: int) -> None:
-    world = Outages(tmp_path / "archive", seed)
+def test_every_moment_is_exact_or_refused(tmp_path: Path, seed: int, has_summaries: bool) -> None:
+    world = Outages(tmp_path / "archive", seed, has_summaries)
     for _ in range(12):
         until_ms = world.random.randrange(T0 + 2, world._covered_ms + 1)
         try:
@@ -88,9 +84,10 @@ def test_every_moment_is_exact_or_refused(tmp_path: Path, seed: int) -> None:
             assert found == {"orders": world.table.at(until_ms)}
 
 
+@pytest.mark.parametrize("has_summaries", [True, False], ids=["proven", "earlier release"])
 @pytest.mark.parametrize("seed", range(3))
-def test_a_lost_file_is_never_passed_over_in_silence(tmp_path: Path, seed: int) -> None:
-    world = Outages(tmp_path / "archive", seed)
+def test_a_lost_file_is_never_passed_over_in_silence(tmp_path: Path, seed: int, has_summaries: bool) -> None:
+    world = Outages(tmp_path / "archive", seed, has_summaries)
     harmed = world.random.choice(world.files)
     if world.random.random() < 0.5:
         harmed.unlink()
@@ -102,4 +99,4 @@ def test_a_lost_file_is_never_passed_over_in_silence(tmp_path: Path, seed: int) 
             found, lacking = restored(world.archive, until_ms)
         except PreconditionFailed:
             continue
-        assert found == {"orders": world.table.at(until_ms)} or "may lack changes" in lacking
+        assert found == {"orders": world.table.at(until_ms)} or ("cannot prove" in lacking and not has_summaries)

@@ -6,10 +6,10 @@ import shutil
 from pathlib import Path
 
 import pytest
-from flotta_admin.backups.archiver.change_log import ChangeLog
 from flotta_backup.stores.store import FolderStore
 from flotta_backup.verify_archive import StoredArchive
 from made_archive import MadeArchive, MadeTable
+from test_archive_new_tables import join
 
 NOW = 1_798_104_600_000
 
@@ -31,7 +31,7 @@ def test_changes_that_are_joined_meanwhile_are_read(archive: MadeArchive) -> Non
     checked = StoredArchive(FolderStore(archive.folder))
     files = checked.look_through()
     found = [next(files) for _ in range(4)]  # two full backups and two rounds
-    ChangeLog(FolderStore(archive.folder), archive.run).join(NOW + 10_000)
+    join(archive)
     found += files
     assert [one.rows for one in found] == [0, 1, 1, 1, 10]
     assert [one.wrong for one in found if one.wrong] == checked.missing() == checked.strangers() == []
@@ -45,3 +45,10 @@ def test_what_is_deleted_meanwhile_as_too_old_is_not_missed(archive: MadeArchive
     found = list(checked.look_through())
     assert [one.rows for one in found] == [1] * 7
     assert [one.wrong for one in found if one.wrong] == checked.missing() == checked.strangers() == []
+
+
+def test_a_missing_file_is_named_by_its_period(archive: MadeArchive) -> None:
+    sorted(archive.folder.glob("*.log"))[7].unlink()
+    checked = StoredArchive(FolderStore(archive.folder))
+    assert not [one.wrong for one in checked.look_through() if one.wrong]
+    assert checked.missing()[0] == "orders lacks changes from 2026-12-24 09:30:06.900 UTC on: a file is missing"

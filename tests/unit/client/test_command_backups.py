@@ -206,20 +206,22 @@ def test_an_archive_is_checked(run: Run, tmp_path: Path) -> None:
     path = archive.end_round(1_798_104_602_000)
     ended = run("check", str(archive.folder))
     assert ended.exit_code == 0, ended.stdout
-    assert "an archive from 2026-12-24 09:30:00 UTC to 2026-12-24 09:30:02 UTC: nothing is wrong" in ended.stdout
+    assert "an archive from 2026-12-24 09:30:02 UTC to 2026-12-24 09:30:02 UTC: nothing is wrong" in ended.stdout
     table.put(1_798_104_603_000, b"key", b"other")
     middle = archive.end_round(1_798_104_604_000)
     table.put(1_798_104_605_000, b"key", b"last")
     archive.end_round(1_798_104_606_000)
     middle.unlink()
     found = run("check", str(archive.folder))
-    lost = "orders lacks changes from 2026-12-24 09:30:01 UTC to 2026-12-24 09:30:05 UTC: a file is missing"
+    lost = "orders lacks changes from 2026-12-24 09:30:02 UTC on: a file is missing"
     assert found.exit_code == 1 and lost in found.stdout
     path.write_bytes(path.read_bytes()[:-1])
     (archive.folder / "notes.txt").write_text("not of the archive")
     found = run("check", str(archive.folder), "--json")
     wrong = [f"{path.name}: it ends too early", "notes.txt does not belong to the backup", lost]
-    assert (found.exit_code, json.loads(found.stdout)["problems"]) == (1, wrong)
+    *problems, newest = json.loads(found.stdout)["problems"]
+    assert (found.exit_code, problems) == (1, wrong)
+    assert newest.startswith("orders cannot be restored to its newest state: ")
 
 
 def test_a_restore_that_nobody_wants_is_abandoned_as_a_whole(run: Run, admin: FakeAdmin) -> None:

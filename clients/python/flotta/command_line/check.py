@@ -74,9 +74,8 @@ def check(
 def _backup(directory: str, json_: bool) -> tuple[list[str], str, bool]:
     """Check the files of a backup, and print their state. Returns the arguments of `_end`."""
     try:
-        from flotta_backup.stored import stored
         from flotta_backup.stores.store import StoreFailed
-        from flotta_backup.verify_archive import StoredArchive
+        from flotta_backup.verify_archive import StoredArchive, stored
         from flotta_cluster.errors import InvalidArgument, NotFound, ServiceError
     except ImportError as reason:
         fail(f"a backup cannot be read here: {reason}", Exit.USAGE, how_to_install("server"))

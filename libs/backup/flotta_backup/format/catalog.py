@@ -1,42 +1,54 @@
-"""The tables of a cluster as an archive describes them (`flotta.archive.v1.Catalog`). Pure."""
+"""The tables in a catalog of an archive (`flotta.archive.v1.Catalog`). Pure."""
 
 from __future__ import annotations
 
 import json
-from typing import Final
+from collections.abc import Iterable, Sequence
+from functools import lru_cache
+from typing import Annotated, Any, Final
+from weakref import WeakValueDictionary
 
-from flotta_cluster.hashing import shard_name
-from pydantic import ValidationError
+from flotta_proto.flotta.access_pb2 import AccessState
+from flotta_proto.kvdb.coordinator_pb2 import TableRecord
+from pydantic import BaseModel, ConfigDict, Field, TypeAdapter, ValidationError
 
-from flotta_backup.format.manifest import SavedTable
-
-_UNREAD: Final = {
-    "epoch": 0, "applied_index": 0, "revision": 0, "group_time_ms": 0, "rows": 0, "file_bytes": 0, "sha256": "0" * 64
-}  # fmt: skip
+from flotta_backup.format.manifest import CountOfReplicas, CountOfShards, SavedTable, ShardFile
+from flotta_backup.format.saved_rights import options_of
 
 
-def tables_in(text: str) -> list[SavedTable]:
-    """Their shards have no facts about rows. ValueError if the text is not a list of tables."""
-    found = json.loads(text)
-    if not isinstance(found, list) or not all(isinstance(one, dict) for one in found):
-        raise ValueError("a catalog is not a list of tables")
+class ListedTable(BaseModel):
+    """A table as a manifest describes it, without its shards."""
+
+    model_config = ConfigDict(frozen=True, strict=True)
+
+    name: Annotated[str, Field(min_length=1)]
+    table_id: Annotated[str, Field(pattern=r"^(default|[tg][0-9]{1,19})$")]
+    num_shards: CountOfShards
+    replication_factor: CountOfReplicas
+    options: dict[str, Any] = {}
+
+    @classmethod
+    def of(cls, table: SavedTable) -> ListedTable:
+        return cls(**table.model_dump(exclude={"shards"}))
+
+    def with_shards(self, shards: list[ShardFile]) -> SavedTable:
+        return SavedTable(**self.model_dump(exclude={"num_shards"}), num_shards=len(shards), shards=shards)
+
+
+_TABLES: Final = TypeAdapter(tuple[ListedTable, ...])
+_SHARED: Final = WeakValueDictionary[str, ListedTable]()  # thousands of catalogs differ in one table each
+
+
+def encode_tables(tables: Iterable[TableRecord], access: AccessState) -> str:
+    fields = ("name", "table_id", "num_shards", "replication_factor")
+    listed = [{name: getattr(one, name) for name in fields} | {"options": options_of(one, access)} for one in tables]
+    return json.dumps(listed, separators=(",", ":"))
+
+
+@lru_cache(maxsize=64)
+def tables_in(text: str) -> Sequence[ListedTable]:
+    """ValueError if the text is not a list of tables."""
     try:
-        return [_table({name: value for name, value in one.items() if name != "shards"}) for one in found]
-    except (KeyError, TypeError, ValidationError) as error:
-        raise ValueError("a catalog has a table that cannot be read") from error
-
-
-def ids_in(text: str) -> frozenset[str]:
-    """The ids of the tables. ValueError as in `tables_in`."""
-    return frozenset(table.table_id for table in tables_in(text))
-
-
-def _table(facts: dict[str, object]) -> SavedTable:
-    table_id, count = str(facts["table_id"]), facts["num_shards"]
-    if type(count) is not int:
-        raise TypeError("no number of shards")
-    shards = [
-        {"shard_id": shard_name(table_id, index), "shard_index": index, "shard_count": count, **_UNREAD}
-        for index in range(count)
-    ]
-    return SavedTable.model_validate({**facts, "shards": shards})
+        return tuple(_SHARED.setdefault(table.model_dump_json(), table) for table in _TABLES.validate_json(text))
+    except ValidationError as error:
+        raise ValueError("its list of tables cannot be read") from error

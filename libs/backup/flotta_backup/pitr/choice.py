@@ -2,35 +2,48 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
-from dataclasses import dataclass, field
+import hashlib
+import re
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
 from pathlib import Path
+from typing import Final
 
 from flotta_cluster.errors import AlreadyExists, InvalidArgument, NotFound, PreconditionFailed, Unavailable
+from flotta_cluster.hashing import shard_name
+from flotta_cluster.table_records import tables_of
+from flotta_cluster.wording import name_some
 from flotta_proto.kvdb.coordinator_pb2 import ClusterState
 
 from flotta_backup.format import files
-from flotta_backup.format.manifest import MANIFEST_FILE, PARTIAL, Manifest
+from flotta_backup.format.catalog import ListedTable
+from flotta_backup.format.manifest import MANIFEST_FILE, PARTIAL, Manifest, ShardFile
 from flotta_backup.pitr import reading
-from flotta_backup.pitr.archived_shard import NEVER
+from flotta_backup.pitr.as_of import manifest_of
+from flotta_backup.pitr.coverage import LATE_MS, Coverage
 from flotta_backup.pitr.moments import Moment
-from flotta_backup.pitr.planning import Wanted
-from flotta_backup.pitr.restore_order import archive_name, check_moment, check_tables, folder_name
+from flotta_backup.pitr.plan import NotYet, Plan, Wanted, catalog_fault, make_plan, newest_ms, tables_at
+from flotta_backup.pitr.reading import ArchiveReader, OnDamage
+from flotta_backup.pitr.timeline import NEVER
 from flotta_backup.restore_plan import RestoreOrder
 from flotta_backup.stores.places import is_stand_in
 from flotta_backup.stores.store import FolderStore, Store
 
+IDS_CHARS_MAX: Final = 64
+_MADE: Final = re.compile(r"(.+)-\d{8}T\d{6}(?:\d{3})?Z(?:-[0-9a-z-]+)?")
+
 
 @dataclass(frozen=True, slots=True)
 class ChosenBackup:
-    """`wanted` None: the backup is there. Otherwise it is made first, from `store`, and `manifest` lacks all facts
+    """`wanted` None: the backup is there. Otherwise it is made first, by `reader`, and `manifest` lacks all facts
     about its rows. `is_made`: it is deleted once no restore needs it. `full_rows`: the number of rows in the last full
     backup of each table before the moment, by table id."""
 
     path: Path
     manifest: Manifest
     is_made: bool = False
-    store: Store | None = None
+    reader: ArchiveReader | None = None
     wanted: Wanted | None = None
     full_rows: Mapping[str, int] = field(default_factory=dict)
 
@@ -43,10 +56,14 @@ def choose_backup(
     unfinished: Mapping[str, Collection[str]],
     now_ms: int,
     remote: Store | None = None,
+    *,
+    waits: bool = False,
+    on_damage: OnDamage | None = None,
 ) -> ChosenBackup:
     """`path`: a backup or an archive; with `remote`, the stand-in of the archive there. `state`: the tables of this
     cluster. `unfinished`: the names of partly restored tables, by the name of their backup's folder. A ServiceError if
-    there is no such backup or moment. The tables of the order are checked only for an archive."""
+    there is no such backup or moment. The tables of the order are checked only for an archive. `waits`: see
+    `survey_for`."""
     store = remote or FolderStore(path)
     try:
         if remote is not None and not reading.is_archive(remote):
@@ -55,10 +72,14 @@ def choose_backup(
             manifest = files.read_manifest(path)
             if until is not None:
                 raise InvalidArgument(f"until: {path.name} is the backup of one moment, and no archive; leave it out")
+            if ordered.partial:
+                raise InvalidArgument(f"partial: {path.name} is no archive; name the undamaged tables instead")
             return ChosenBackup(path, manifest, is_made=archive_of(path) is not None)
         if until is None and (begun := _begun(path, ordered, unfinished)) is not None:
             return ChosenBackup(begun, files.read_manifest(begun), is_made=True)
-        return _from_archive(path, store, ordered, until, state, now_ms)
+        if until is not None and until.ms > now_ms:
+            raise InvalidArgument(f"until: {until} is in the future")
+        return _from_archive(path, ArchiveReader(store, on_damage), ordered, until, state, waits)
     except OSError as error:
         raise Unavailable(f"directory: {store.place} cannot be read: {error.strerror}") from error
 
@@ -93,31 +114,105 @@ def _begun(path: Path, ordered: RestoreOrder, unfinished: Mapping[str, Collectio
 
 
 def _from_archive(
-    path: Path, store: Store, ordered: RestoreOrder, until: Moment | None, state: ClusterState, now_ms: int
+    path: Path, reader: ArchiveReader, ordered: RestoreOrder, until: Moment | None, state: ClusterState, waits: bool
 ) -> ChosenBackup:
-    found = reading.contents(store)
-    if until is not None:
-        check_moment(until, found.first_ms, found.last_ms, now_ms)
-    named = until or Moment(found.last_ms)
-    tables, map_version = reading.tables_at(store, found, until.ms if until is not None else NEVER)
-    if not tables:
-        raise PreconditionFailed(f"until: there were no tables at {named}")
-    check_tables(ordered.tables or (), tables, named, state)
-    chosen = [table.table_id for table in tables if ordered.tables is None or table.name in ordered.tables]
-    made = path.with_name(folder_name(path.name, named, None if ordered.tables is None else chosen))
+    coverage, wanted = survey_for(reader, until, waits=waits)
+    wanted = replace(wanted, tables=ordered.tables, partial=ordered.partial)
+    tables, then = tables_at(coverage, wanted.until_ms)
+    check_tables(ordered.tables or (), tables, wanted, coverage, state)
+    tables = [table for table in tables if ordered.tables is None or table.name in ordered.tables]
+    ids = None if ordered.tables is None else [table.table_id for table in tables]
+    made = path.with_name(folder_name(path.name, wanted.named, ids))
     if (made / MANIFEST_FILE).exists():
         if archive_of(made) is None:
             raise AlreadyExists(f"directory: {made} is in the way: the restore makes a backup of that name; rename it")
         return ChosenBackup(made, files.read_manifest(made), is_made=True)
-    outline = Manifest(
-        cluster_id=next(iter(found.fulls.values())).cluster_id,
-        map_version=map_version,
-        begun_ms=named.ms,
-        ended_ms=named.ms,
-        tables=tables,
-        has_rights=True,
-    )
-    fulls = sorted(found.fulls.values(), key=lambda one: one.ended_ms)
-    rows = {table.table_id: table.rows for one in fulls if one.begun_ms < named.ms for table in one.tables}
-    wanted = Wanted(until, named, chosen)
-    return ChosenBackup(made, outline, is_made=True, store=store, wanted=wanted, full_rows=rows)
+    plan = Plan(coverage.cluster_id, then.map_version, then.credentials)
+    if plan.credentials is None and (ordered.credentials or ordered.credentials_only):
+        why = "they changed several times around then" if then.is_dated else "an earlier release wrote that part"
+        raise PreconditionFailed(f"credentials: the archive lacks those of {wanted.named}: {why}; choose another time")
+    if not reader.has_skipped:  # otherwise the proof takes long, and the restore makes it
+        with suppress(NotYet):  # the restore waits
+            plan = make_plan(coverage, replace(wanted, waits=True))
+            tables = [table.listed for table in plan.tables]
+    if not tables:
+        raise PreconditionFailed(f"until: there were no tables at {wanted.named}")
+    outline = manifest_of(plan, wanted, [table.with_shards(_unread_shards(table)) for table in tables])
+    starts = {table.table_id: coverage.newest(table.table_id, wanted.until_ms) for table in tables}
+    rows = {table_id: sum(start.shard.rows for start in some) for table_id, some in starts.items()}
+    return ChosenBackup(made, outline, is_made=True, reader=reader, wanted=wanted, full_rows=rows)
+
+
+def survey_for(reader: ArchiveReader, until: Moment | None, *, waits: bool = False) -> tuple[Coverage, Wanted]:
+    """For all tables at a time; None: the newest state. NotYet if it `waits`, and their list is about to be stored."""
+    coverage = reader.survey(near_ms=NEVER if until is None else until.ms)
+    check_has_backups(reader.store.place, coverage)
+    begun_ms = min(coverage.timeline.first_ms, *(full.begun_ms for full in coverage.fulls.values()))
+    if until is not None and until.ms < begun_ms:
+        first = until.beside(coverage.from_ms or max(full.ended_ms for full in coverage.fulls.values()), up=True)
+        raise PreconditionFailed(f"until: the archive has nothing from before {first}; choose that time or a later one")
+    end_ms = max(newest_ms(coverage), coverage.timeline.last_ms - LATE_MS if reader.has_skipped else 0)
+    wanted = Wanted(until, until or Moment(end_ms), waits=waits)
+    if isinstance(fault := catalog_fault(coverage, wanted), NotYet):
+        raise fault
+    return coverage, wanted
+
+
+def _unread_shards(table: ListedTable) -> list[ShardFile]:
+    unknown = dict.fromkeys(("epoch", "applied_index", "revision", "group_time_ms", "rows", "file_bytes"), 0)
+    return [
+        ShardFile(
+            shard_id=shard_name(table.table_id, index),
+            shard_index=index,
+            shard_count=table.num_shards,
+            sha256="0" * 64,
+            **unknown,
+        )
+        for index in range(table.num_shards)
+    ]
+
+
+def folder_name(archive: str, moment: Moment, chosen: Collection[str] | None) -> str:
+    """Such as `archive-20261224T093000Z`. `chosen`: the ids of the tables that are wanted; None: all."""
+    if chosen is None:
+        return f"{archive}-{moment.stamp}"
+    ids = "-".join(sorted(chosen))
+    if len(ids) > IDS_CHARS_MAX:
+        ids = hashlib.sha256(ids.encode()).hexdigest()[:16]
+    return f"{archive}-{moment.stamp}-{ids}"
+
+
+def archive_name(folder: str) -> str | None:
+    """The archive for which a folder with this name may have been made; None: it was made for none."""
+    found = _MADE.fullmatch(folder)
+    return found[1] if found else None
+
+
+def check_has_backups(place: str, coverage: Coverage) -> None:
+    if not coverage.fulls:
+        why = "".join(f"; {name} is damaged: {wrong}" for name, wrong in list(coverage.damaged.items())[-1:])
+        raise PreconditionFailed(f"directory: the archive in {place} has no complete full backup{why}")
+
+
+def check_tables(
+    names: Sequence[str], then: Sequence[ListedTable], wanted: Wanted, coverage: Coverage, now: ClusterState
+) -> None:
+    """NotFound for a name that no table had at that time. `now`: the tables of this cluster, for a hint."""
+    there = {table.name: table.table_id for table in then}
+    for name in names:
+        if name in there:
+            continue
+        text = f"tables: there was no table {name!r:.100} at {wanted.named}"
+        table_id = next((table.table_id for table in tables_of(now) if table.name == name), None)
+        if earlier := [other for other, its_id in there.items() if its_id == table_id]:
+            raise NotFound(f"{text}: it was called {earlier[0]} then")
+        periods = [
+            (max(low + 1, life.born_ms + 1, coverage.from_ms), min(high, life.gone_ms - 1))
+            for table_id, life in coverage.timeline.lives.items()
+            if life.table.name == name
+            for low, high in coverage.periods(table_id)
+        ]
+        if periods := [(first, last) for first, last in periods if first <= last]:
+            first, last = (Moment(time_ms, wanted.named.zone) for time_ms in max(periods))
+            raise NotFound(f"{text}; it can be restored with --until from {first} to {last}")
+        raise NotFound(f"{text}; there were {name_some(list(there))}" if there else text)

@@ -1,25 +1,24 @@
-"""Decides from which full backup and up to which revision each shard is restored to a moment. Pure.
-
-A moment has every change before it. Each shard begins with its newest rows in a full backup that has no later change,
-and goes on without a known gap. Tables have the names, options and rights that were last told before the moment.
-"""
+"""Decides from which full backup each shard is restored to a time, or refuses and names the nearest times that work.
+Pure."""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass
-from typing import Final
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass, field
+from typing import Any, Final
 
 from flotta_cluster.errors import PreconditionFailed
-from flotta_cluster.wording import name_some
-from flotta_proto.flotta.archive_pb2 import Round, ShardBlock
+from flotta_cluster.wording import duration, name_some
 
-from flotta_backup.format.manifest import Manifest, SavedTable
-from flotta_backup.format.names import ShardKey
-from flotta_backup.pitr.archived_shard import NEVER, ArchivedShard, BlockSpan, ChainStart, ChainState
+from flotta_backup.format.catalog import ListedTable
+from flotta_backup.pitr.coverage import LATE_MS, Coverage, Start
 from flotta_backup.pitr.moments import Moment
+from flotta_backup.pitr.timeline import NEVER, TablesAt
 
-CLOCKS_DIFFER_MS: Final = 600_000
+PARTIAL_HINT: Final = "--partial restores what is there"
+WAIT_MS_MAX: Final = 30_000
+"""An archive that works is behind by less, so a restore waits for it."""
+UNLISTED_MS: Final = 60_000  # a working archive stores a catalog long before a full backup is this old
 
 
 class NotYet(PreconditionFailed):
@@ -27,187 +26,178 @@ class NotYet(PreconditionFailed):
 
 
 @dataclass(frozen=True, slots=True)
-class PlannedShard:
-    """The rows in a full backup, and all changes from there up to the revision `upto`."""
+class Wanted:
+    """`moment` None: the newest state, and `named` is its time. Otherwise both are the moment. `tables`: their names at
+    that time; None: all. `partial`: restore what is there, also if something is missing. `waits`: raise NotYet for
+    what a running archiver is about to store."""
 
-    start: ChainStart
-    upto: int
+    moment: Moment | None
+    named: Moment
+    tables: Collection[str] | None = None
+    partial: bool = False
+    waits: bool = False
+
+    @property
+    def until_ms(self) -> int:
+        return NEVER if self.moment is None else self.moment.ms
 
 
 @dataclass(frozen=True, slots=True)
 class PlannedTable:
-    saved: SavedTable  # as it was at the moment
-    shards: Sequence[PlannedShard]  # by index
+    listed: ListedTable  # as it was at the time
+    starts: Sequence[Start]  # by the index of the shard
 
 
-class Planner:
-    """Give it the blocks that the archive has since `since_ms`, until `is_settled`.
+@dataclass(slots=True)
+class Plan:
+    """`remarks`: what the restored tables lack, or cannot be proven to have."""
 
-    `moment` None: the newest state of each shard. Otherwise `named` is that moment. `fulls`: the manifests of all full
-    backups, by folder."""
-
-    def __init__(
-        self, moment: Moment | None, named: Moment, fulls: Mapping[str, Manifest], tables: Iterable[SavedTable]
-    ) -> None:
-        self._until_ms = NEVER if moment is None else moment.ms
-        self._named = named
-        self._tables = list(tables)
-        self._ways: dict[str, list[list[ArchivedShard]]] = {}  # by table id; each has all keys of the table
-        self._first_ms: dict[str, int] = {}  # end of the first full backup of each table
-        self._shards: dict[ShardKey, ArchivedShard] = {}
-        self._holes: list[tuple[int, int]] = []
-        self._there: Collection[str] = {table.table_id for table in self._tables}  # ids in the newest catalog
-        self._listed_ms = 0  # time of that catalog
-        for table in self._tables:
-            self._find_ways(table, fulls)
-
-    @property
-    def since_ms(self) -> int:
-        """No change with an earlier group time is needed."""
-        return min((one.start.begun_ms for one in self._shards.values()), default=NEVER) - CLOCKS_DIFFER_MS
-
-    @property
-    def is_settled(self) -> bool:
-        """The plan needs no further blocks."""
-        return all(
-            any(_verdict(way) is ChainState.WHOLE for way in ways)
-            or all(_verdict(way) is ChainState.GAP for way in ways)
-            for ways in self._ways.values()
-        )
-
-    def add(self, block: ShardBlock) -> None:
-        shard = self._shards.get(ShardKey(block.table_id, block.shard_index, block.shard_count))
-        if shard is not None:
-            shard.add(BlockSpan(block.after, block.upto, block.first_ms, block.last_ms))
-
-    def list_tables(self, table_ids: Collection[str], time_ms: int) -> None:
-        """These tables exist from here on. Nobody knows the last changes of one that was dropped."""
-        self._there, self._listed_ms = table_ids, time_ms
-
-    def end_round(self, told: Round) -> None:
-        late = {ShardKey(one.table_id, one.shard_index, one.shard_count): one for one in told.behind}
-        for key, shard in self._shards.items():
-            behind = late.get(key)
-            if behind is not None:
-                shard.behind(behind.since_ms, told.time_ms, behind.why)
-            if key.table_id in self._there and (behind is None or behind.since_ms >= self._until_ms):
-                shard.complete(told.time_ms)
-
-    def lose(self, from_ms: int, upto_ms: int, why: str) -> None:
-        """A part of the archive cannot be read, with changes of this period."""
-        for shard in self._shards.values():
-            if from_ms < self._until_ms:
-                shard.behind(from_ms, upto_ms, why, is_lost=True)
-
-    def skip(self, from_ms: int, upto_ms: int) -> None:
-        """There are no files for this period: nobody archived, or they were deleted."""
-        if from_ms < self._until_ms:
-            self._holes.append((from_ms, upto_ms))
-
-    def tables(self) -> list[PlannedTable]:
-        """PreconditionFailed if a table cannot be restored to the moment."""
-        found: list[PlannedTable] = []
-        refused: dict[str, str] = {}
-        is_late = True
-        for table in self._tables:
-            ways = self._ways[table.table_id]
-            way = self._way(table)
-            if way is None:
-                refused[table.name] = self._refusal(table, ways)
-                is_late = is_late and self._is_late(table.table_id)
-            else:
-                found.append(PlannedTable(table, [PlannedShard(one.start, one.needed) for one in way]))
-        if refused:
-            others = f"; you can restore {name_some([one.saved.name for one in found])}" if found else ""
-            raise (NotYet if is_late else PreconditionFailed)(next(iter(refused.values())) + others)
-        return found
-
-    def lacking(self) -> str:
-        """The end of a sentence about tables whose newest changes are missing, or may be; empty if there are none."""
-        said = ""
-        for from_ms, upto_ms in self._holes:
-            # A shard with a later change lacks nothing: its blocks follow each other.
-            if names := [
-                table.name
-                for table in self._tables
-                if any(one.last_ms < from_ms and one.start.begun_ms < upto_ms for one in self._way(table) or ())
-            ]:
-                period = f"from {self._named.beside(from_ms)} to {self._named.beside(upto_ms, up=True)}"
-                said += (
-                    f"; the archive has no files {period}: if some were deleted, {name_some(names)} may lack changes"
-                )
-        for table in self._tables if self._until_ms == NEVER else ():
-            lacks = [(found[0], one.why) for one in self._ways[table.table_id][0] if (found := one.lacks) is not None]
-            if lacks:
-                since_ms, why = min(lacks)
-                said += f"; {table.name} lacks changes since {self._named.beside(since_ms)}{_because(why)}"
-        return said
-
-    def _find_ways(self, table: SavedTable, fulls: Mapping[str, Manifest]) -> None:
-        saved = sorted(
-            (made.begun_ms, folder, made.ended_ms, one)
-            for folder, made in fulls.items()
-            for one in made.tables
-            if one.table_id == table.table_id
-        )
-        ways: dict[int, dict[int, ArchivedShard]] = {}
-        later_ms: int | None = None
-        for begun_ms, folder, ended_ms, one in reversed(saved):
-            way = ways.setdefault(one.num_shards, {})
-            rebased_ms = NEVER if later_ms is None and one.num_shards != table.num_shards else later_ms
-            for shard in one.shards:
-                if shard.shard_index not in way and shard.group_time_ms < self._until_ms:
-                    start = ChainStart(folder, begun_ms, shard)
-                    way[shard.shard_index] = ArchivedShard(start, self._until_ms, rebased_ms)
-            later_ms = self._first_ms[table.table_id] = ended_ms
-        whole = [[way[index] for index in range(count)] for count, way in ways.items() if len(way) == count]
-        self._ways[table.table_id] = whole
-        self._shards |= {
-            ShardKey(table.table_id, one.start.shard.shard_index, one.start.shard.shard_count): one
-            for way in whole
-            for one in way
-        }
-
-    def _way(self, table: SavedTable) -> list[ArchivedShard] | None:
-        """The shards from which the table is restored; None: it cannot be."""
-        ways = self._ways[table.table_id]
-        return next((one for one in ways if self._until_ms == NEVER or _verdict(one) is ChainState.WHOLE), None)
-
-    def _is_late(self, table_id: str) -> bool:
-        """Whether nothing is missing but the newest changes."""
-        ways = self._ways[table_id]
-        return bool(ways) and not self._is_dropped(table_id) and all(one.lacks is None for one in ways[0])
-
-    def _is_dropped(self, table_id: str) -> bool:
-        """A catalog from before the table's first full backup may lack it because it is new."""
-        return table_id not in self._there and self._listed_ms > self._first_ms[table_id]
-
-    def _refusal(self, table: SavedTable, ways: list[list[ArchivedShard]]) -> str:
-        text = f"{table.name} cannot be restored to {self._named}"
-        if table.table_id not in self._first_ms:
-            return f"{text}: the archive has no full backup of it yet"
-        if not ways:
-            first = self._named.beside(self._first_ms[table.table_id], up=True)
-            return f"{text}: its first full backup is of {first}; choose that moment or a later one"
-        lacks = [(*found, one.why) for one in ways[0] if (found := one.lacks) is not None]
-        since_ms = min((begin for begin, _, _ in lacks), default=0)
-        if ended := [(end, why) for _, end, why in lacks if end is not None]:
-            end, why = max(ended)
-            period = f"from {self._named.beside(since_ms)} to {self._named.beside(end, up=True)}"
-            return f"{text}: the archive lacks its changes {period}{_because(why)}; choose a moment before or after"
-        if lacks:
-            why = next(why for begin, _, why in lacks if begin == since_ms)
-            return f"{text}: the archive lacks its changes since {self._named.beside(since_ms)}{_because(why)}"
-        reached_ms = min(max(one.told_ms, one.last_ms) for one in ways[0])
-        reached = self._named.beside(reached_ms)
-        why = ", and it was dropped soon after" if self._is_dropped(table.table_id) else ""
-        return f"{text}: the archive has its changes only up to {reached}{why}; choose that moment or an earlier one"
+    cluster_id: str
+    map_version: int
+    credentials: Any
+    tables: list[PlannedTable] = field(default_factory=list)
+    remarks: list[str] = field(default_factory=list)
 
 
-def _verdict(way: Sequence[ArchivedShard]) -> ChainState:
-    found = {one.verdict for one in way}
-    return next(one for one in (ChainState.GAP, ChainState.OPEN, ChainState.WHOLE) if one in found)
+def tables_at(coverage: Coverage, until_ms: int) -> tuple[list[ListedTable], TablesAt]:
+    """The tables that existed at a time, or may have. Of two with the same name, the one that certainly did."""
+    state = coverage.timeline.at(until_ms)
+    by_name: dict[str, ListedTable] = {}
+    for table in state.tables:
+        table_id = table.table_id
+        if coverage.ended_ms(table_id) < until_ms:
+            continue
+        written_ms = max((start.shard.group_time_ms for start in coverage.newest(table_id, until_ms)), default=0)
+        if table.name not in by_name or table_id not in state.later or written_ms:
+            by_name[table.name] = table
+    return list(by_name.values()), state
 
 
-def _because(why: str) -> str:
-    return f" ({why})" if why else ""
+def newest_ms(coverage: Coverage) -> int:
+    """The newest state has all changes before this time, except of tables that are far behind the others."""
+    ends = [coverage.complete_ms(table, starts) for table in coverage.tables if (starts := coverage.newest(table))]
+    best_ms = max(ends, default=coverage.timeline.last_ms)
+    return min((end_ms for end_ms in ends if end_ms > best_ms - LATE_MS), default=best_ms)
+
+
+def make_plan(coverage: Coverage, wanted: Wanted) -> Plan:
+    """PreconditionFailed unless the files prove that every wanted table is complete, or `wanted.partial` is set."""
+    tables, state = tables_at(coverage, wanted.until_ms)
+    plan = Plan(coverage.cluster_id, state.map_version, state.credentials)
+    faults = [fault] if (fault := catalog_fault(coverage, wanted)) else []
+    for table in tables:
+        if wanted.tables is not None and table.name not in wanted.tables:
+            continue
+        starts, fault = starts_of(coverage, table, wanted)
+        if wanted.moment is None and wanted.tables is None and _is_too_young(coverage, table.table_id, wanted.named.ms):
+            plan.remarks.append(f"{table.name} is left out: it was created too late for a full backup")
+        elif fault is not None:
+            faults.append(fault)
+        if starts:
+            plan.tables.append(PlannedTable(_protected(coverage, table, state, wanted), starts))
+    if faults and (not wanted.partial or not plan.tables or all(isinstance(one, NotYet) for one in faults)):
+        raise _refusal(coverage, wanted, faults, plan)
+    if not plan.tables:
+        raise PreconditionFailed("; ".join([f"no table can be restored to {wanted.named}", *plan.remarks]))
+    plan.remarks += [f"PARTIAL: {fault.message}" for fault in faults] + _remarks(coverage, wanted, plan, state)
+    return plan
+
+
+def _is_too_young(coverage: Coverage, table_id: str, end_ms: int) -> bool:
+    """It was created just before the archive's changes end, and got no full backup."""
+    is_recent = coverage.timeline.lives[table_id].born_ms > max(0, end_ms - UNLISTED_MS)
+    return is_recent and not coverage.newest(table_id) and not coverage.damaged
+
+
+def starts_of(coverage: Coverage, table: ListedTable, wanted: Wanted) -> tuple[list[Start], PreconditionFailed | None]:
+    """The best starts of a table, and the error that says why they are not enough."""
+    table_id, until_ms = table.table_id, wanted.until_ms
+    # Of two chains that prove the time, the earlier one was current then. Within a chain, the newest start is quickest.
+    proven = [
+        [min(usable, key=lambda start: (start.period[1], -start.shard.revision)) for usable in shards]
+        for layout in coverage.layouts(table_id)
+        if all(shards := [[one for one in starts if one.period[0] < until_ms <= one.period[1]] for starts in layout])
+    ]
+    if proven:
+        return min(proven, key=lambda starts: min(start.period[1] for start in starts)), None
+    starts = coverage.newest(table_id, until_ms)
+    if wanted.moment is None and starts and not coverage.has_lost(table_id):
+        return starts, None
+    named, periods = wanted.named, coverage.periods(table_id)
+    from_ms = max((high for _, high in periods if high < until_ms), default=0)
+    from_ms = min(from_ms, coverage.timeline.last_ms)
+    next_ms = min((low + 1 for low, _ in periods if low >= until_ms), default=NEVER)
+    text = f"{table.name} cannot be restored to {'its newest state' if wanted.moment is None else named}"
+    is_last = table_id in coverage.tables and next_ms == NEVER and not coverage.has_lost(table_id)
+    if wanted.waits and is_last and from_ms > until_ms - WAIT_MS_MAX:
+        return starts, NotYet(f"{text}: the archive has its changes only up to {Moment(from_ms, named.zone)} so far")
+    nearest = [str(Moment(time_ms, named.zone)) for time_ms in (from_ms, next_ms) if 0 < time_ms < NEVER]
+    why = coverage.why(table_id, from_ms, min(next_ms, coverage.timeline.lives[table_id].gone_ms))
+    why = "the archive has no later changes of it" if is_last and from_ms else why
+    works = ("", "; the nearest time that works is ", "; the nearest times that work are ")[len(nearest)]
+    return starts, PreconditionFailed(f"{text}: {why}{works}{' and '.join(nearest)}")
+
+
+def catalog_fault(coverage: Coverage, wanted: Wanted) -> PreconditionFailed | None:
+    last_ms = coverage.timeline.last_ms
+    last = f"after {Moment(last_ms, wanted.named.zone)}" if last_ms else "at all"
+    text = f"the archive has no list of tables and permissions {last}"
+    if wanted.tables is None and last_ms and wanted.until_ms < coverage.timeline.first_ms - LATE_MS:
+        first = Moment(coverage.timeline.first_ms, wanted.named.zone)
+        return PreconditionFailed(f"the archive has no list of tables before {first}")
+    if wanted.moment is not None:
+        kind = NotYet if wanted.waits and last_ms > wanted.until_ms - WAIT_MS_MAX else PreconditionFailed
+        return kind(text) if last_ms < wanted.until_ms else None
+    later = [full for full in coverage.fulls.values() if full.map_version >= coverage.timeline.last_version]
+    is_lost = not last_ms or any(full.begun_ms > last_ms + UNLISTED_MS for full in later)
+    return PreconditionFailed(f"{text}, so files of changes are missing") if is_lost else None
+
+
+def _refusal(
+    coverage: Coverage, wanted: Wanted, faults: Sequence[PreconditionFailed], plan: Plan
+) -> PreconditionFailed:
+    lasting = [fault for fault in faults if not isinstance(fault, NotYet)]
+    if not lasting:
+        return faults[-1]
+    others = [one.listed.name for one in plan.tables if starts_of(coverage, one.listed, wanted)[1] is None]
+    parts = [lasting[0].message, *([f"{len(lasting) - 1} more cannot be restored either"] if len(lasting) > 1 else [])]
+    parts += [f"you can restore {name_some(others)}"] if others and not catalog_fault(coverage, wanted) else []
+    return PreconditionFailed("; ".join([*parts, *([PARTIAL_HINT] if plan.tables else [])]))
+
+
+def _protected(coverage: Coverage, table: ListedTable, state: TablesAt, wanted: Wanted) -> ListedTable:
+    """Rows from after the last catalog may have been written because the table was closed by then."""
+    last_ms = coverage.timeline.last_ms
+    is_unknown = 0 < last_ms < min(wanted.until_ms, coverage.round_ms, coverage.changed_ms(table.table_id)) - LATE_MS
+    return state.close(table) if is_unknown else table
+
+
+def _remarks(coverage: Coverage, wanted: Wanted, plan: Plan, state: TablesAt) -> list[str]:
+    remarks, until_ms = [], wanted.until_ms
+    names = {table.listed.table_id: table.listed.name for table in plan.tables}
+    unproven = set() if state.is_dated else set(names)
+    for table in plan.tables:
+        table_id = table.listed.table_id
+        complete_ms = coverage.complete_ms(table_id, table.starts)
+        if wanted.moment is None and complete_ms < wanted.named.ms:
+            remarks.append(f"{names[table_id]} has only the changes before {Moment(complete_ms, wanted.named.zone)}")
+        if (
+            wanted.moment
+            and coverage.round_ms
+            and (ahead_ms := coverage.changed_ms(table_id) - coverage.round_ms) > LATE_MS
+        ):
+            remarks.append(
+                f"the clock of {names[table_id]} is {duration(ahead_ms)} ahead, so its changes count as later"
+            )
+        if any(start.complete_ms < min(until_ms, start.claimed_ms) for start in table.starts):
+            unproven.add(table_id)
+    for ids, text in (
+        (unproven, "an earlier release wrote this part of the archive, so it cannot prove that {} lack nothing"),
+        (state.closed, "the archive cannot prove the permissions of {} at that time, so all grants are revoked"),
+        (state.changing, "the name or options of {} changed around that time; they are the earlier ones"),
+    ):
+        if affected := [name for table_id, name in names.items() if table_id in ids]:
+            remarks.append(text.format(name_some(affected)))
+    if coverage.damaged:
+        remarks.append(f"these files are damaged or missing: {name_some(list(coverage.damaged))}")
+    return remarks

@@ -1,5 +1,4 @@
-"""Reads an archive: its full backups, its tables at a moment, its blocks, and the rows of a full backup. Everything
-here blocks.
+"""Reads an archive: what its files prove, their blocks, and the rows of a full backup. Everything here blocks.
 
 An archiver may join or delete files at the same time. If `blocks` raises a FileNotFoundError, list the files again,
 since a joined file appears before its parts are deleted.
@@ -8,74 +7,195 @@ since a joined file appears before its parts are deleted.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterator
-from dataclasses import dataclass
-from operator import attrgetter
+import sys
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from functools import partial
+from itertools import groupby
 from typing import Final
 
-from flotta_cluster.errors import PreconditionFailed
-from flotta_proto.flotta.archive_pb2 import Block, Catalog
+from flotta_cluster.errors import PreconditionFailed, Unavailable
+from flotta_cluster.wording import name_some
+from flotta_proto.flotta.archive_pb2 import Block, Summary
 from flotta_runtime.saved_rows import split_rows
 
+from flotta_backup.format import frames
 from flotta_backup.format.catalog import tables_in
 from flotta_backup.format.files import FIRST_LINE, BackupDamaged
-from flotta_backup.format.frames import FrameReader
-from flotta_backup.format.manifest import MANIFEST_BYTES_MAX, Manifest, SavedTable, ShardFile, decode, file_of
+from flotta_backup.format.manifest import MANIFEST_BYTES_MAX, Manifest, ShardFile, decode, file_of
 from flotta_backup.format.names import ChangesName, FullName, parse
-from flotta_backup.pitr.archived_shard import NEVER
-from flotta_backup.pitr.moments import Moment
-from flotta_backup.stores.store import Store, StoreFailed
+from flotta_backup.format.summary import Scanner, Summarizer
+from flotta_backup.pitr.coverage import ChangesFile, Coverage
+from flotta_backup.pitr.timeline import Listing
+from flotta_backup.stores.places import in_s3
+from flotta_backup.stores.store import Store, StoredFile, StoreFailed
 
-UNLISTED_MS: Final = 60_000  # a round lists a new table long before this
-CATALOGS_FROM: Final = 4  # files before a moment that are searched for its tables
+LISTINGS_MAX: Final = 5
+S3_READS_AT_ONCE: Final = 16
+NEAR_MS: Final = 1_200_000
+GROUPS_MS: Final = (86_400_000, 3_600_000, 60_000)
 
-
-@dataclass(frozen=True, slots=True)
-class Contents:
-    """The files of an archive, by time. `damaged`: what is wrong with the manifests of full backups, by folder."""
-
-    fulls: dict[str, Manifest]
-    damaged: dict[str, str]
-    changes: list[ChangesName]
-
-    @property
-    def first_ms(self) -> int:
-        """No table can be restored to this moment or an earlier one."""
-        return min((made.begun_ms for made in self.fulls.values()), default=NEVER)
-
-    @property
-    def last_ms(self) -> int:
-        """The newest moment that the archive knows."""
-        ends = [made.ended_ms for made in self.fulls.values()] + [name.upto_ms for name in self.changes]
-        return max(ends, default=0)
+OnDamage = Callable[[str, str, str], None]
+"""(the store's place, the name of a file, what is wrong with it); called in any thread."""
 
 
-def contents(store: Store) -> Contents:
-    """PreconditionFailed if no full backup has an undamaged manifest, or if they are of several clusters."""
-    found = Contents({}, {}, [])
-    for file in store.files():
+class FileDamaged(BackupDamaged):
+    def __init__(self, place: str, name: str, why: str) -> None:
+        super().__init__(f"the archive in {place} is damaged: {name}: {why}")
+        self.file, self.why = name, why
+
+
+class ForeignArchive(PreconditionFailed):
+    """The archive has files of another cluster."""
+
+
+class ArchiveReader:
+    """Files never change, so each is read once, and of a file of changes only its summary. One thread at a time may
+    call `survey`."""
+
+    def __init__(self, store: Store, on_damage: OnDamage | None = None) -> None:
+        self.store = store
+        self._on_damage = on_damage
+        self._merged: dict[tuple[bytes, ...], bytes] = {}  # summaries of groups of files, by those of their members
+        self._known: dict[StoredFile, Manifest | ChangesFile | str] = {}  # str: why a manifest is damaged
+        self._damaged: dict[str, str] = {}
+        self.has_skipped = False
+
+    def distrust(self, name: str, why: str) -> None:
+        """Later surveys use only as much of this file as is undamaged. Any thread may call this."""
+        self._damaged[name] = why
+        if self._on_damage is not None:
+            self._on_damage(self.store.place, name, why)
+
+    def survey(self, cluster_id: str = "", *, near_ms: int | None = None) -> Coverage:
+        """What the store holds now. ForeignArchive if it has files of two clusters, or of another than this one.
+
+        A file of an earlier release has no summary, and is read to its end. With `near_ms`, only those around that
+        time are, or the newest ones; `has_skipped` then says whether there are others."""
+        for _ in range(LISTINGS_MAX):
+            files = self.store.files()
+            with suppress(FileNotFoundError):  # it was joined with others, or too old
+                self._read_new(files, near_ms)
+                break
+        else:
+            raise Unavailable(f"the files in {self.store.place} change all the time; try again")
+        known = self._known = {file: self._known[file] for file in files if file in self._known}
+        owners = {file.name: one.cluster_id for file, one in known.items() if not isinstance(one, str)}
+        _check_owners(self.store.place, owners, cluster_id)
+        fulls = {file.name.partition("/")[0]: one for file, one in known.items() if isinstance(one, Manifest)}
+        changes = [one for one in known.values() if isinstance(one, ChangesFile)]
+        sizes = {file.name: file.size for file in files}
+        damaged = {file.name: why for file, why in known.items() if isinstance(why, str)}
+        damaged |= {str(one.name): one.damage for one in changes if one.damage}
+        for folder, full in fulls.items():
+            for shard in full.shards:
+                name = f"{folder}/{shard.file}"
+                if name not in sizes:
+                    damaged[name] = "it is missing"
+                elif sizes[name] != shard.file_bytes:
+                    damaged[name] = f"it has {sizes[name]} bytes instead of {shard.file_bytes}"
+                elif name in self._damaged:
+                    damaged[name] = self._damaged[name]
+        before, self._merged = self._merged, {}
+        summaries = self._summaries(changes, GROUPS_MS, before)
+        return Coverage(next(filter(None, owners.values()), ""), sizes, fulls, changes, damaged, summaries)
+
+    def _summaries(
+        self, files: Sequence[ChangesFile], widths_ms: Sequence[int], before: Mapping[tuple[bytes, ...], bytes]
+    ) -> tuple[bytes, ...]:
+        """One for each period of the first width. Each file names every shard, so only periods whose files have
+        changed since the last survey are merged again."""
+        if not widths_ms:
+            return tuple(file.summary for file in files)
+        merged = []
+        for _, group in groupby(files, lambda file: file.name.from_ms // widths_ms[0]):
+            parts = self._summaries(list(group), widths_ms[1:], before)
+            summary = parts[0] if len(parts) == 1 else before.get(parts)
+            if summary is None:
+                summarizer = Summarizer()
+                for part in parts:
+                    summarizer.add_summary(Summary.FromString(part))
+                summary = summarizer.summary().SerializeToString()
+            merged.append(self._merged.setdefault(parts, summary))
+        return tuple(merged)
+
+    def _read_new(self, files: list[StoredFile], near_ms: int | None) -> None:
+        for file, content in list(self._known.items()):
+            if file.name in self._damaged and isinstance(content, ChangesFile) and not content.damage:
+                del self._known[file]
+        new = [file for file in files if file not in self._known and not file.name.endswith(".rows")]
+        names = {file: name for file in new if isinstance(name := parse(file.name), ChangesName)}
+        near_ms = near_ms and min(near_ms, max((name.from_ms for name in names.values()), default=0))
+        read = partial(self._read, near_ms=near_ms)
+        with ThreadPoolExecutor(S3_READS_AT_ONCE) as pool:
+            contents = pool.map(read, new) if in_s3(self.store.place) else map(read, new)
+            self._known.update((file, one) for file, one in zip(new, contents, strict=True) if one is not None)
+        self.has_skipped = any(file not in self._known for file in names)
+
+    def _read(self, file: StoredFile, near_ms: int | None) -> Manifest | ChangesFile | str | None:
         folder, _, inside = file.name.partition("/")
         name = parse(folder)
         if isinstance(name, ChangesName) and not inside:
-            found.changes.append(name)
-        elif isinstance(name, FullName) and file.name == name.manifest:
-            try:
-                if file.size > MANIFEST_BYTES_MAX:
-                    raise ValueError(f"its manifest has more than {MANIFEST_BYTES_MAX} bytes")
-                found.fulls[folder] = decode(b"".join(store.read(file.name)))
-            except FileNotFoundError:
-                continue  # it was too old
-            except ValueError as error:
-                found.damaged[folder] = str(error)
-    clusters = {made.cluster_id: folder for folder, made in found.fulls.items()}
-    if len(clusters) > 1:
-        (one, first), (other, second), *_ = clusters.items()
-        text = f"directory: {store.place} has backups of two clusters: {first} of {one}, and {second} of {other}"
-        raise PreconditionFailed(f"{text}; move one of them away")
-    if not found.fulls:
-        why = "".join(f"; {folder} is damaged: {wrong}" for folder, wrong in list(found.damaged.items())[:1])
-        raise PreconditionFailed(f"directory: the archive in {store.place} has no complete full backup{why}")
-    return found
+            is_far = near_ms is not None and not name.from_ms - NEAR_MS < near_ms < name.upto_ms + NEAR_MS
+            with suppress(FileDamaged):
+                if is_far and not next(blocks(self.store, name), Block()).HasField("summary"):
+                    return None
+            summary, damage = summary_of(self.store, name, None if file.name in self._damaged else file.size)
+            listings = [
+                Listing(
+                    *(catalog.map_version, catalog.access_version, catalog.time_ms, catalog.until_ms),
+                    *(catalog.access_changed_ms, catalog.dated, tables_in(catalog.tables)),
+                    sys.intern(catalog.credentials),
+                )
+                for catalog in summary.catalogs
+            ]
+            summary.ClearField("catalogs")
+            damage = damage or self._damaged.get(file.name, "")
+            return ChangesFile(name, summary.cluster_id, summary.SerializeToString(), listings, damage)
+        if not isinstance(name, FullName) or file.name != name.manifest:
+            return None
+        if file.size > MANIFEST_BYTES_MAX:
+            return f"it has more than {MANIFEST_BYTES_MAX} bytes"
+        try:
+            return decode(b"".join(self.store.read(file.name)))
+        except ValueError as error:
+            return str(error)
+
+
+def _check_owners(place: str, owners: Mapping[str, str], cluster_id: str) -> None:
+    """`owners`: the cluster of each file. Names end with the id of the archiver's run, which tells them apart."""
+    runs: dict[str, set[str]] = {}
+    for file, owner in owners.items():
+        if owner and (name := parse(file.partition("/")[0])) is not None:
+            runs.setdefault(owner, set()).add(f"*-{name.run}*")
+    if len(runs) > 1:
+        each = " and ".join(f"{name_some(sorted(patterns))} of cluster {owner}" for owner, patterns in runs.items())
+        raise ForeignArchive(f"{place} has files of {len(runs)} clusters: {each}; move all files of one elsewhere")
+    if cluster_id and (other := next(iter(runs), cluster_id)) != cluster_id:
+        text = f"it is of cluster {other}, and this is cluster {cluster_id}"
+        raise ForeignArchive(f"{text}: name another folder in the setting archive")
+
+
+def summary_of(store: Store, name: ChangesName, size: int | None) -> tuple[Summary, str]:
+    """What a file proves, and why it is damaged, if it is. Its own summary counts if that agrees with `size`."""
+    scanner, damage = Scanner(name.from_ms), ""
+    try:
+        for number, frame in enumerate(frames.frames_in(store.read(str(name)))):
+            block = frames.block_of(frame)
+            expected = len(frames.FIRST_LINE) + len(frame) + block.summary.body_bytes
+            for catalog in block.summary.catalogs:
+                tables_in(catalog.tables)
+            if number == 0 and block.HasField("summary") and size == expected:
+                return block.summary, ""
+            scanner.add(block)
+            if number == 0 and block.HasField("summary") and size is not None and size < expected:
+                damage = "it ends too early"  # also if it ends between two blocks
+    except (FileNotFoundError, StoreFailed):
+        raise
+    except (ValueError, OSError) as error:
+        damage = _why(error)
+    return scanner.summary(), damage
 
 
 def is_archive(store: Store) -> bool:
@@ -83,61 +203,19 @@ def is_archive(store: Store) -> bool:
     return any(parse(file.name.partition("/")[0]) is not None for file in store.files())
 
 
-def tables_at(store: Store, found: Contents, until_ms: int) -> tuple[list[SavedTable], int]:
-    """The tables at a moment, and the version of the map. Ignore what their shards say about rows. PreconditionFailed
-    if the archive has nothing from before the moment.
-
-    Rounds only sample the list of tables, and a table can be restored as soon as it has a full backup. So the tables
-    of the last catalog are completed by those of the full backups that began after it. Of these, only the
-    newest count: if catalogs are lost, older full backups may have tables that were dropped since."""
-    catalog, current_ms = _last_catalog(store, found, until_ms)
-    fulls = [
-        full
-        for full in sorted(found.fulls.values(), key=lambda full: full.begun_ms)
-        if current_ms <= full.begun_ms < until_ms and full.map_version >= catalog.map_version
-    ]
-    fulls = [full for full in fulls if full.begun_ms >= fulls[-1].begun_ms - UNLISTED_MS]
-    if not catalog.tables and not fulls:
-        text = f"the archive in {store.place} has nothing from before {Moment(until_ms)} any more"
-        raise PreconditionFailed(f"{text}; choose a later moment")
-    listed = {table.table_id: table for table in tables_in(catalog.tables or "[]")}
-    added = {table.table_id: table for full in fulls for table in full.tables if table.table_id not in listed}
-    by_name = {table.name: table for table in (listed | added).values()}  # a reused name belongs to the newer table
-    return list(by_name.values()), max([catalog.map_version, *(full.map_version for full in fulls)])
-
-
-def _last_catalog(store: Store, found: Contents, until_ms: int) -> tuple[Catalog, int]:
-    """The last catalog before a moment, or an empty one, and the last time at which it is known to be current. A joined
-    file omits repeated catalogs, so each round confirms the catalog before it."""
-    before = [name for name in found.changes if name.from_ms < until_ms]
-    around = [name for name in before if name.upto_ms >= until_ms]
-    last, current_ms = Catalog(), 0
-    for names in (around, sorted(before, key=lambda name: name.upto_ms)[: -CATALOGS_FROM - 1 : -1]):
-        for name in () if last.tables else names:
-            catalog = Catalog()
-            try:
-                for block in blocks(store, name):
-                    catalog = block.catalog if block.HasField("catalog") else catalog
-                    time_ms = max(catalog.time_ms, block.round.time_ms)
-                    if catalog.tables and time_ms < until_ms:
-                        last = max(last, catalog, key=attrgetter("time_ms", "map_version"))
-                        current_ms = max(current_ms, time_ms)
-            except (ValueError, FileNotFoundError):
-                continue  # another file may say it
-    return last, current_ms
-
-
 def blocks(store: Store, name: ChangesName) -> Iterator[Block]:
-    """ValueError for a damaged file, perhaps after some of its blocks."""
-    reader = FrameReader()
-    for piece in store.read(str(name)):
-        yield from reader.feed(piece)
-    reader.finish()
+    """FileDamaged may come after some blocks."""
+    try:
+        yield from map(frames.block_of, frames.frames_in(store.read(str(name))))
+    except (FileNotFoundError, StoreFailed):
+        raise
+    except (ValueError, OSError) as error:
+        raise FileDamaged(store.place, str(name), _why(error)) from error
 
 
 def full_rows(store: Store, folder: str, shard: ShardFile) -> Iterator[tuple[list[bytes], list[bytes]]]:
     """Keys and encoded rows of a shard in a full backup, some at a time. Trust them only after the end, since
-    BackupDamaged may come as late as that."""
+    FileDamaged may come as late as that."""
     name = f"{folder}/{file_of(shard.shard_id)}"
     hashed, rest, count, begun, last = hashlib.sha256(), b"", 0, False, b""
     try:
@@ -162,5 +240,8 @@ def full_rows(store: Store, folder: str, shard: ShardFile) -> Iterator[tuple[lis
     except StoreFailed:
         raise
     except (ValueError, OSError) as error:
-        reason = error.strerror if isinstance(error, OSError) else error
-        raise BackupDamaged(f"the archive in {store.place} is damaged: {name}: {reason}") from error
+        raise FileDamaged(store.place, name, _why(error)) from error
+
+
+def _why(error: ValueError | OSError) -> str:
+    return str(error.strerror if isinstance(error, OSError) else error)

@@ -33,6 +33,7 @@ if TYPE_CHECKING:
 PART_BYTES: Final = 16 << 20
 """A file has at most 10,000 parts."""
 RANGE_BYTES: Final = 4 << 20
+FIRST_RANGE_BYTES: Final = 256 << 10  # many readers want only the summary of a file
 RETRIES: Final = 10
 BACKOFF: Final = timedelta(seconds=1)  # at least, so the retries outlast an outage of 10 s
 ANY_REGION: Final = "us-east-1"
@@ -102,18 +103,18 @@ class S3Store:
         return sorted(StoredFile(name, size) for name, size in sizes.items())
 
     def read(self, name: str, offset: int = 0) -> Iterator[bytes]:
-        size = offset + 1
+        size, step = offset + 1, min(FIRST_RANGE_BYTES, RANGE_BYTES)
         while offset < size:
             with self._told(name):
                 try:
-                    found = self._s3.get(name, options={"range": (offset, offset + RANGE_BYTES)})
+                    found = self._s3.get(name, options={"range": (offset, offset + step)})
                 except BaseError as error:
                     if _NOTHING_THERE in str(error):
                         return
                     raise
                 piece, size = bytes(found.bytes()), found.meta["size"]
             yield piece
-            offset += len(piece)
+            offset, step = offset + len(piece), RANGE_BYTES
 
     def new(self, name: str) -> NewFile:
         """Only a name in the last listing is looked up: names are unique, unless a join derives one from a listing."""

@@ -16,6 +16,8 @@ from threading import Lock
 from types import TracebackType
 from typing import Final, Protocol, Self
 
+from flotta_cluster.errors import ServiceError
+
 from flotta_backup.format.files import make_directory, make_file, sync_directory
 from flotta_backup.format.manifest import PARTIAL
 
@@ -171,3 +173,14 @@ class _FolderFile:
             self._file.close()
         finally:
             self._growing.unlink(missing_ok=True)
+
+
+def reason(error: BaseException) -> str:
+    """An error in words; of a group, the first."""
+    while isinstance(error, BaseExceptionGroup):
+        error = error.exceptions[0]
+    if isinstance(error, ServiceError):
+        return error.message
+    if isinstance(error, OSError) and error.strerror:
+        return f"{error.strerror}: {error.filename}" if error.filename else error.strerror
+    return str(error) or type(error).__name__

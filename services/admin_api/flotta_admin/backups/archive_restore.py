@@ -9,15 +9,15 @@ from __future__ import annotations
 import asyncio
 import shutil
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 from typing import Final
 
 from flotta_backup.format import files
 from flotta_backup.format.manifest import PARTIAL
 from flotta_backup.pitr.as_of import BackupAsOf
-from flotta_backup.pitr.choice import ChosenBackup, archive_of
+from flotta_backup.pitr.choice import ChosenBackup, archive_name, archive_of
 from flotta_backup.pitr.moments import Moment
 from flotta_backup.pitr.plan import NotYet
-from flotta_backup.pitr.restore_order import archive_name
 from flotta_backup.stores.store import StoreFailed
 from flotta_cluster.errors import PreconditionFailed
 
@@ -46,7 +46,7 @@ class RestoreAsOf:
         is_fresh = self._chosen.wanted is not None
         lacking = await self._make_backup(operation)
         named = self._chosen.wanted.named if self._chosen.wanted else Moment(self._chosen.manifest.ended_ms)
-        about = f", with all changes before {named}{lacking}"
+        about = f", {'as of' if 'PARTIAL' in lacking else 'with all changes before'} {named}{lacking}"
         self._restore = await asyncio.to_thread(self._make_restore, about, is_fresh)
         return await self._restore.run(client, operation)
 
@@ -60,27 +60,25 @@ class RestoreAsOf:
 
     async def _make_backup(self, operation: RunningOperation) -> str:
         """Returns the end of a sentence about changes that are missing."""
-        path, store, wanted = self._chosen.path, self._chosen.store, self._chosen.wanted
-        if store is None or wanted is None:
+        path, reader, wanted = self._chosen.path, self._chosen.reader, self._chosen.wanted
+        if reader is None or wanted is None:
             return await asyncio.to_thread((path / files.MADE_FILE).read_text, "utf-8") if self._chosen.is_made else ""
         try:
             await to_its_end(asyncio.to_thread(self._remove_remains))
             growing = await to_its_end(asyncio.to_thread(files.begin, path, made=True))
             for left in reversed(range(TRIES)):
-                making = BackupAsOf(store, growing, wanted)
+                making = BackupAsOf(reader, growing, replace(wanted, waits=left > 0))
                 try:
                     await in_steps(_told(making, operation))
                     break
                 except NotYet:
-                    if not left:
-                        raise
                     await asyncio.sleep(PAUSE_S)
             await to_its_end(asyncio.to_thread((growing / files.MADE_FILE).write_text, making.lacking, "utf-8"))
             await to_its_end(asyncio.to_thread(files.complete, path, making.document))
-        except files.BackupDamaged as error:
-            raise files.BackupDamaged(f"{error.message}; nothing was changed") from error
+        except PreconditionFailed as error:
+            raise PreconditionFailed(f"{error.message}; nothing was changed") from error
         except OSError as error:
-            where = store.place if isinstance(error, StoreFailed) else path.parent
+            where = reader.store.place if isinstance(error, StoreFailed) else path.parent
             raise PreconditionFailed(f"{where}: {reason(error)}; nothing was changed") from error
         return making.lacking
 

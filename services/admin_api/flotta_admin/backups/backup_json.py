@@ -1,30 +1,68 @@
-"""Makes the admin API's JSON of backups and of the archive. Pure."""
+"""Makes the admin API's JSON of backups and of the archive."""
 
 from __future__ import annotations
 
-from flotta_admin.backups.archiver.chains import Chains
+from collections.abc import Mapping
+
+from flotta_backup.pitr.choice import survey_for
+from flotta_backup.pitr.coverage import Coverage
+from flotta_backup.pitr.moments import Moment
+from flotta_backup.pitr.plan import NotYet, catalog_fault, starts_of, tables_at
+from flotta_backup.pitr.reading import ArchiveReader
+from flotta_backup.pitr.timeline import NEVER
+
 from flotta_admin.backups.archiver.report import ArchiveReport
 from flotta_admin.backups.saved_backups import SavedBackup
-from flotta_admin.models.archive import Archive, ArchiveGap
+from flotta_admin.models.archive import Archive, ArchivedTable, ArchivedTables, ArchiveGap
 from flotta_admin.models.backups import FoundBackup, TriedRestore
 
 TABLES_SHOWN = 20
 
 
-def archive(report: ArchiveReport, chains: Chains, now_ms: int, size: int) -> Archive:
+def archive(report: ArchiveReport, coverage: Coverage, tables: Mapping[str, str], now_ms: int) -> Archive:
+    """`tables`: the names of those that exist, by id."""
+    lives, until_ms = coverage.timeline.lives, coverage.until_ms
+    names = {table_id: lives[table_id].table.name for table_id in coverage.tables} | dict(tables)
+    waiting = [
+        name
+        for table_id, name in names.items()
+        if not any(low < until_ms <= high for low, high in coverage.periods(table_id))
+    ]
     return Archive(
         archive=report.place,
-        from_ms=report.from_ms or None,
-        until_ms=report.until_ms or None,
-        lag_ms=report.lag_ms(now_ms),
+        from_ms=coverage.from_ms or None,
+        until_ms=until_ms or None,
+        lag_ms=max(0, now_ms - (until_ms or report.begun_ms)),
         gaps=[
-            ArchiveGap(table=gap.table, from_ms=gap.from_ms, until_ms=gap.upto_ms or None, why=gap.why)
-            for gap in chains.gaps
+            ArchiveGap(
+                table=lives[gap.table_id].table.name,
+                from_ms=gap.from_ms,
+                until_ms=None if gap.until_ms == NEVER else gap.until_ms,
+                why=gap.why,
+            )
+            for gap in coverage.gaps
         ],
-        waiting=chains.waiting(report.until_ms),
-        bytes=size,
+        waiting=sorted(waiting),
+        full_backup_ms=min(map(coverage.saved_ms, names), default=0) or None,
+        bytes=sum(coverage.sizes.values()),
         problem=report.problem(now_ms) or None,
     )
+
+
+def archived_tables(reader: ArchiveReader, at: Moment | None, *, waits: bool) -> ArchivedTables:
+    """Blocks."""
+    _, wanted = survey_for(reader, at, waits=waits)
+    coverage = reader.survey()
+    if fault := catalog_fault(coverage, wanted):
+        raise fault
+    tables = []
+    for table in sorted(tables_at(coverage, wanted.until_ms)[0], key=lambda table: table.name):
+        _, fault = starts_of(coverage, table, wanted)
+        if isinstance(fault, NotYet):
+            raise fault
+        problem = None if fault is None else fault.message
+        tables.append(ArchivedTable(name=table.name, num_shards=table.num_shards, problem=problem))
+    return ArchivedTables(time_ms=wanted.named.ms, tables=tables)
 
 
 def backup(found: SavedBackup) -> FoundBackup:

@@ -10,20 +10,32 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
-from typing import Final, Protocol
+from typing import Final, Protocol, TypeVar
 
 from flotta_backup.format import files
 from flotta_backup.format.manifest import PARTIAL
 from flotta_backup.pitr.choice import ChosenBackup, choose_backup, made_backups
 from flotta_backup.pitr.moments import Moment
+from flotta_backup.pitr.plan import NotYet
+from flotta_backup.pitr.reading import ArchiveReader, OnDamage
 from flotta_backup.restore_plan import RestoreOrder, Target, targets
 from flotta_backup.stores.places import in_s3, parse_s3
 from flotta_backup.stores.s3 import open_s3
 from flotta_backup.stores.s3_settings import S3Settings
-from flotta_cluster.errors import AlreadyExists, InvalidArgument, NotFound, PreconditionFailed, ServiceError
+from flotta_backup.stores.store import FolderStore
+from flotta_cluster.errors import (
+    AlreadyExists,
+    InvalidArgument,
+    NotFound,
+    PreconditionFailed,
+    ServiceError,
+    Unavailable,
+)
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.table_records import chosen_tables
 from flotta_cluster.wording import name_some
@@ -33,7 +45,7 @@ from flotta_runtime.clock import Clock
 from flotta_runtime.logging import get_logger
 from flotta_runtime.rpc.server import Dial
 
-from flotta_admin.backups import earlier_coordinators, restored_credentials
+from flotta_admin.backups import backup_json, earlier_coordinators, restored_credentials
 from flotta_admin.backups.archive_restore import RestoreAsOf
 from flotta_admin.backups.backup import Backup, find_outdated
 from flotta_admin.backups.restore import CredentialsRestore, Restore, reason
@@ -41,9 +53,13 @@ from flotta_admin.backups.restored_tables import RestoreSource, check_unwritten
 from flotta_admin.backups.shard_client import ShardClient
 from flotta_admin.backups.unfinished import check_names, wanted_tables
 from flotta_admin.cluster.coordinator import CoordinatorClient
+from flotta_admin.models.archive import ArchivedTables
 from flotta_admin.operations.operation import OperationEnded, RunningOperation, cancel, to_its_end
 
 STOPPED: Final = "the admin service that copied was stopped"
+T = TypeVar("T")
+LISTED_TRIES: Final = 12
+LISTED_PAUSE_S: Final = 0.4
 NAME_BYTES_MAX: Final = 255  # of a file name on Linux
 
 
@@ -94,6 +110,7 @@ class Copier:
         self._clock = clock
         self._root = root
         self._s3 = s3 or S3Settings()
+        self.on_damage: OnDamage | None = None
         self._tasks: set[asyncio.Task[None]] = set()
         self._log = get_logger("admin.copies")
 
@@ -164,7 +181,8 @@ class Copier:
         for one in unfinished.tables if unfinished is not None else ():
             begun.setdefault(Path(one.directory).name, []).append(one.name)
         now_ms = self._clock.wall_ms()
-        chosen = await asyncio.to_thread(choose_backup, path, ordered, until, state, begun, now_ms, store)
+        choose = partial(choose_backup, path, ordered, until, state, begun, now_ms, store, on_damage=self.on_damage)
+        chosen = await _once_listed(choose)
         path, manifest = chosen.path, chosen.manifest
         request = pb.BeginCopyRequest(restore=True, directory=str(path), beside=True)
         if unfinished is None and (ordered.credentials or ordered.credentials_only):
@@ -187,6 +205,15 @@ class Copier:
         is_shared = bool(set(begun.get(path.name, ())) - {one.name for one in wanted})
         copy = self._restore(chosen, wanted, remembered=True, is_shared=is_shared, credentials=ordered.credentials)
         return PlannedRestore(chosen, wanted, request, copy)
+
+    async def archived_tables(self, directory: str, at: Moment | None) -> ArchivedTables:
+        """The tables in an archive at a time, and whether each can be restored; None: in its newest state."""
+        path = self.path(directory)
+        store = open_s3(parse_s3(directory), self._s3) if in_s3(directory) else FolderStore(path)
+        try:
+            return await _once_listed(partial(backup_json.archived_tables, ArchiveReader(store), at))
+        except OSError as error:
+            raise Unavailable(f"directory: {store.place} cannot be read: {error.strerror}") from error
 
     def _restore(
         self,
@@ -310,3 +337,12 @@ class Copier:
         self._log.info("a copy failed", operation=operation.number, reason=why)
         await asyncio.to_thread(copy.undo)
         await operation.fail(why)
+
+
+async def _once_listed(read: Callable[..., T]) -> T:
+    """Calls `read` in a thread. An archiver may need a round to store the tables of a time that has just passed."""
+    for _ in range(LISTED_TRIES):
+        with suppress(NotYet):
+            return await asyncio.to_thread(read, waits=True)
+        await asyncio.sleep(LISTED_PAUSE_S)
+    return await asyncio.to_thread(read, waits=False)

@@ -45,11 +45,10 @@ class BackupTimes(Collector):
 
     def collect(self) -> Iterator[Metric]:
         report = self._archiver.report if self._archiver is not None else None
-        full_backups = list(self._archiver.chains.roots.values()) if self._archiver is not None else []  # also in S3
         yield _gauge(
             "flotta_admin_backup_last_success_timestamp_seconds",
             "When the newest complete backup in backup_dir or the archive ended, in seconds since 1970.",
-            max([self.newest_ms, *(full.ended_ms for full in full_backups)]),
+            max(self.newest_ms, report.full_ms if report is not None else 0),
         )
         yield _gauge(
             "flotta_admin_backup_last_tried_timestamp_seconds",

@@ -2,16 +2,22 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+import asyncio
+from dataclasses import dataclass, replace
 from pathlib import Path
 
+from flotta_backup.pitr.coverage import Coverage
+from flotta_backup.pitr.reading import ForeignArchive
+from flotta_cluster.errors import Unavailable
 from flotta_cluster.table_records import chosen_tables
 
+from flotta_admin.backups import backup_json
 from flotta_admin.backups.archiver.archiver import Archiver
 from flotta_admin.backups.backup_folder import BackupFolder, BackupList
 from flotta_admin.backups.restorable import NO_PLACE, ArchiveReach, Restorable, judge
 from flotta_admin.backups.saved_backups import SavedBackup
 from flotta_admin.cluster.known_map import MapKeeper
+from flotta_admin.models.archive import Archive
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,13 +29,14 @@ class BackupOverview:
     judged: Restorable
     backups: list[SavedBackup]
     problem: str
+    archive: Archive | None = None  # None: there is none, or its store does not answer
 
 
 async def look_at_backups(
     folder: BackupFolder | None, archiver: Archiver | None, known_map: MapKeeper, now_ms: int
 ) -> BackupOverview:
     """Unavailable if the disk with the backups does not answer, and never did."""
-    reach = _reach(archiver, now_ms)
+    archive, reach = (None, None) if archiver is None else await _reach(archiver, now_ms)
     if folder is None and reach is None:
         return BackupOverview(None, NO_PLACE, [], "")
     found = BackupList([], 0) if folder is None else await folder.found()
@@ -44,15 +51,26 @@ async def look_at_backups(
         newest = next((one for one in found.backups if one.is_good), None)
         cluster_id, tables = (newest.cluster_id, newest.tables) if newest is not None else ("", None)
     judged = judge(now_ms, cluster_id, tables, found.backups, reach, str(root or ""))
-    return BackupOverview(root, judged, found.backups, problem)
+    return BackupOverview(root, judged, found.backups, problem, archive)
 
 
-def _reach(archiver: Archiver | None, now_ms: int) -> ArchiveReach | None:
-    if archiver is None:
-        return None
-    chains, report = archiver.chains, archiver.report
-    names = {table_id: name for table_id, name in chains.names.items() if table_id in chains.wanted}
-    covered = frozenset(name for table_id, name in names.items() if table_id in chains.roots)
-    problem = report.problem(now_ms)
-    coming = frozenset() if problem else frozenset(names.values()) - covered
-    return ArchiveReach(report.place, report.until_ms, covered, coming, problem)
+async def look_at_archive(archiver: Archiver, now_ms: int) -> Archive:
+    """Unavailable if its store does not answer. Another cluster's files count for nothing."""
+    report = archiver.report
+    try:
+        coverage = await archiver.coverage()
+    except ForeignArchive as error:
+        coverage, report = Coverage("", {}, {}, [], {}), replace(report, store_problem=error.message)
+    return await asyncio.to_thread(backup_json.archive, report, coverage, archiver.chains.names, now_ms)
+
+
+async def _reach(archiver: Archiver, now_ms: int) -> tuple[Archive | None, ArchiveReach]:
+    place, names = archiver.report.place, frozenset(archiver.chains.names.values())
+    try:
+        archive = await look_at_archive(archiver, now_ms)
+    except Unavailable as error:
+        return None, ArchiveReach(place, 0, frozenset(), problem=error.message)
+    waiting = frozenset(archive.waiting)
+    failure = archiver.report.failure(now_ms) or ("" if archive.until_ms else archive.problem or "")
+    coming = frozenset() if failure else waiting
+    return archive, ArchiveReach(place, archive.until_ms or 0, names - waiting, coming, failure, archive.problem or "")

@@ -20,13 +20,14 @@ TRIED_MS: Final = 7 * 86_400_000
 @dataclass(frozen=True, slots=True)
 class ArchiveReach:
     """The archive that this service writes: up to when it has which tables. `coming`: those whose full backup is under
-    way. `problem`: what is wrong with the archive, as a sentence; empty: nothing."""
+    way. `problem`: why it does not work, and `warning`: what else is wrong with it, as sentences."""
 
     place: str
     until_ms: int
     tables: frozenset[str]
     coming: frozenset[str] = frozenset()
     problem: str = ""
+    warning: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,9 +69,15 @@ def judge(
     if archive is not None and archive.until_ms and left & archive.tables:
         left -= archive.tables
         sources["the archive"] = archive.until_ms
+    own = next((one for one in backups if archive and f"{root}/{one.directory}" == archive.place), None)
+    if own is not None and own.trial is not None and own.trial.problem:
+        advice = f"{sentence(own.trial.problem)} Run `flotta archive --full-backup`, and repeat the trial."
+        return Restorable("bad", "The last trial of the archive has failed", advice, 0)
     for one in good:
         if not left:
             break
+        if one is own:  # its manifests say less than `archive`
+            continue
         if found := left.intersection(one.tables):
             left -= found
             sources[one.directory] = one.full_ms
@@ -81,6 +88,7 @@ def judge(
         )
     if not sources:
         advice = _failed(backups, cluster_id) or "Back up now, and then at least once a day."
+        advice = f"{sentence(archive.problem)} {advice}" if archive is not None and archive.problem else advice
         return Restorable("bad", "Nothing could be restored: there is no good backup of this cluster", advice, 0)
     as_of_ms = min(sources.values())
     tried_ms = max((one.trial.tried_ms for one in good if one.trial is not None), default=0)
@@ -99,6 +107,8 @@ def judge(
     text = f"All tables could be restored as they were {age} ago, from {source}"
     if now_ms - as_of_ms > OLD_MS:
         advice = "Later changes would be lost. Back up now, and then at least once a day."
+    elif archive is not None and archive.warning:
+        advice = sentence(archive.warning)
     else:
         advice = _failed(backups, cluster_id) or _untried(now_ms, tried_ms, good, archive, root)
     return Restorable("warn" if advice else "good", text, advice, as_of_ms, tried_ms)

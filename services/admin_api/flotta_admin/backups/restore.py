@@ -158,7 +158,7 @@ class Restore:
             restored = f"; {await credentials.run(client, operation)}" if self._credentials else ""
             await operation.check()  # otherwise the tables could belong to a later restore
             await self._load(client, operation, directory, wanted, shards)
-            said = outcome(manifest, wanted, self._clock.wall_ms()) + restored + self._about
+            said = outcome(manifest, wanted, self._clock.wall_ms()) + self._about + restored
             if self._source is None:
                 await earlier_coordinators.finish(self._coordinators, wanted)
             else:

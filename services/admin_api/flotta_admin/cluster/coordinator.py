@@ -298,13 +298,19 @@ class CoordinatorClient:
 
     async def credentials(self) -> access_pb2.AccessState:
         """The credentials and their rights. Changes of the last half second may be missing."""
+        return (await self._access_news(access_pb2.WatchRequest())).state
 
-        async def fetch(connection: Channel, timeout_s: float) -> access_pb2.AccessState:
+    async def dated_credentials(self) -> access_pb2.AccessNews:
+        """With every acknowledged change, and a date. A coordinator of an earlier release gives neither."""
+        return await self._access_news(access_pb2.WatchRequest(dated=True))
+
+    async def _access_news(self, request: access_pb2.WatchRequest) -> access_pb2.AccessNews:
+        async def fetch(connection: Channel, timeout_s: float) -> access_pb2.AccessNews:
             stub = access_pb2_grpc.AccessStub(connection.grpc)
-            call = stub.Watch(access_pb2.WatchRequest(), timeout=timeout_s, metadata=connection.metadata)
+            call = stub.Watch(request, timeout=timeout_s, metadata=connection.metadata)
             try:
-                async for news in call:
-                    return news.state
+                if isinstance(news := await call.read(), access_pb2.AccessNews):
+                    return news
             finally:
                 call.cancel()
             raise Unavailable("the coordinator ended the stream of credentials")

@@ -11,8 +11,10 @@ class ArchiveGap(Answer):
     """A period to which a table cannot be restored."""
 
     table: str = Field(description="The table's name.")
-    from_ms: int = Field(description="When it begins, in ms since the epoch.")
-    until_ms: int | None = Field(description="When it ends; null until a new full backup of the table is complete.")
+    from_ms: int = Field(description="The last time before it that can be restored, in ms since the epoch.")
+    until_ms: int | None = Field(
+        description="The first time after it; null until a new full backup of the table is complete."
+    )
     why: str = Field(description="Why changes are missing, in a sentence.")
 
 
@@ -30,5 +32,29 @@ class Archive(Answer):
         description="Names of tables that cannot be restored to the newest moment, because their full backup is not "
         "complete."
     )
+    full_backup_ms: int | None = Field(
+        description="Every table has a full backup that began at this time or later; null while one has none."
+    )
     bytes: int = Field(description="Size of all files.")
     problem: str | None = Field(description="What is wrong with the archive, in a sentence; null: nothing.")
+
+
+class FullBackupRequested(Answer):
+    """A full backup of all tables begins."""
+
+    requested_ms: int = Field(description="It is complete once full_backup_ms of the archive is at least this.")
+
+
+class ArchivedTable(Answer):
+    """A table as it was at a time."""
+
+    name: str = Field(description="Its name at that time.")
+    num_shards: int = Field(description="Its number of shards.")
+    problem: str | None = Field(description="Why it cannot be restored to that time; null: it can.")
+
+
+class ArchivedTables(Answer):
+    """The tables in an archive at a time."""
+
+    time_ms: int = Field(description="The time, in ms since the epoch.")
+    tables: list[ArchivedTable] = Field(description="By name.")

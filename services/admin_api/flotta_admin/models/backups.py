@@ -58,6 +58,10 @@ class RestoreRequest(Request):
         description="For an archive: restore what changed before this moment, such as 2026-12-24T09:30:00Z; null: the "
         "newest state.",
     )
+    partial: StrictBool = Field(
+        default=False,
+        description="For an archive that lacks something: restore what is there. The outcome lists what is missing.",
+    )
     tables: list[StrictStr] | None = Field(
         default=None,
         min_length=1,

@@ -79,6 +79,7 @@ def router(context: Context) -> APIRouter:
             *(body.tables, body.names or {}, body.num_shards or 0, body.replication_factor or 0),
             credentials=body.credentials,
             credentials_only=body.credentials_only,
+            partial=body.partial,
         )
         until = None if body.until is None else parse_moment(body.until)
         return convert.order(await context.copier.begin_restore(body.directory, ordered, until))

@@ -3,35 +3,48 @@
 Invariants:
 - The cluster never waits for the archive. If the store is slow or fails, changes are asked for later. If nodes have
   forgotten them by then, that period cannot be restored, and a new full backup begins.
-- What a stored state counts is in the archive.
+- The archiver compares the files with what it has stored. A table whose files are lost gets a new full backup, and
+  files of another cluster stop the archiver.
 """
 
 from __future__ import annotations
 
 import asyncio
+import os
 import secrets
-from collections.abc import Sequence
-from typing import Final
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import Final, TypeVar
 
-from flotta_backup.stores.errors import reason
-from flotta_backup.stores.store import Store
-from flotta_cluster.errors import ServiceError
+from flotta_backup.pitr.coverage import Coverage
+from flotta_backup.pitr.reading import ArchiveReader, ForeignArchive
+from flotta_backup.pitr.timeline import NEVER
+from flotta_backup.stores.store import Store, reason
+from flotta_cluster.errors import ServiceError, Unavailable
+from flotta_cluster.wording import name_some
 from flotta_runtime.clock import Clock
 from flotta_runtime.logging import get_logger
 from flotta_runtime.rpc.server import Dial
 
-from flotta_admin.backups.archiver import saved_state
 from flotta_admin.backups.archiver.chains import Chains
 from flotta_admin.backups.archiver.change_log import ChangeLog
+from flotta_admin.backups.archiver.clock import ArchiveClock
 from flotta_admin.backups.archiver.following import Following
 from flotta_admin.backups.archiver.fulls import FullBackups
 from flotta_admin.backups.archiver.report import ArchiveReport
+from flotta_admin.backups.archiver.retention import outdated_files
 from flotta_admin.backups.archiver.rounds import ArchiveRounds
-from flotta_admin.backups.archiver.tidying import Tidying
 from flotta_admin.cluster.coordinator import CoordinatorClient
 
+T = TypeVar("T")
 AGAIN_S: Final = 5.0
-SIZE_S: Final = 5.0
+NO_ID_S: Final = 0.5
+ANSWER_S: Final = 5.0
+SURVEY_S: Final = 30.0
+TIDY_MS: Final = 600_000
+REMAINS_MS: Final = 3_600_000  # unfinished files that are older are deleted
+RESTS: Final = 10  # a slow survey counts for so many times as long as it has taken
+QUICK_MS: Final = 100
 
 
 class Archiver:
@@ -48,16 +61,22 @@ class Archiver:
         keep_ms: int,
     ) -> None:
         self._store = store
+        self._reader = ArchiveReader(store)
         self._coordinators = coordinators
         self._addresses = addresses
         self._dial = dial
-        self._clock = clock
+        self._clock = ArchiveClock(clock)
         self._every_ms = every_ms
         self._keep_ms = keep_ms
-        self.chains = Chains()
+        self._cluster_id = ""
+        self._changes: ChangeLog | None = None  # None: nothing is archived now
+        self._reading = asyncio.Lock()  # of the reader
+        self._surveying: asyncio.Task[Coverage] | None = None
+        self._fresh_until_ms = 0
+        self._alarmed = asyncio.Event()  # a survey has found another cluster's files
         self._log = get_logger("admin.archive")
+        self.chains = Chains()
         self.report = ArchiveReport(store.place, begun_ms=clock.wall_ms())
-        self._measuring: asyncio.Task[int] | None = None
 
     async def run(self) -> None:
         """Run until cancelled. After an error that no task handles, begin again with what is in the archive."""
@@ -72,36 +91,110 @@ class Archiver:
                 self._log.error("unexpected error in the archiver", exc_info=errors)
             await asyncio.sleep(AGAIN_S)
 
-    async def size(self) -> int:
-        """Bytes of all complete files in the archive. TimeoutError if the store is slow; however many ask, it is asked
-        once."""
-        if self._measuring is None or self._measuring.done():
-            self._measuring = asyncio.create_task(asyncio.to_thread(self._measure), name="archive size")
-            self._measuring.add_done_callback(lambda task: task.cancelled() or task.exception())
-        async with asyncio.timeout(SIZE_S):
-            return await asyncio.shield(self._measuring)
+    async def coverage(self) -> Coverage:
+        """What the store holds. However many ask, it is asked once. ForeignArchive, or Unavailable if it does not
+        answer."""
+        task = self._surveying
+        if task is None or (task.done() and self._clock.monotonic_ms() >= self._fresh_until_ms):
+            task = self._surveying = asyncio.create_task(self._survey(), name="archive survey")
+            task.add_done_callback(lambda task: task.cancelled() or task.exception())
+        try:
+            async with asyncio.timeout(ANSWER_S):
+                return await asyncio.shield(task)
+        except TimeoutError as error:
+            why = self.report.problem(self._clock.wall_ms())
+            raise Unavailable(why or f"the archive in {self.report.place} does not answer") from error
+        except OSError as error:
+            raise Unavailable(f"the archive in {self.report.place} cannot be read: {reason(error)}") from error
 
-    def _measure(self) -> int:
-        return sum(file.size for file in self._store.files())
+    def request_full_backup(self) -> int:
+        """Of all tables. Returns a time at or after which it begins."""
+        self.chains.requested_ms = self._clock.wall_ms()
+        return self.chains.requested_ms
+
+    def note_damage(self, place: str, name: str, why: str) -> None:
+        """A restore has found a corrupt file. If it is of this archive, the next survey does without it."""
+        if os.path.realpath(place) == os.path.realpath(self._store.place):
+            self._reader.distrust(name, why)
+
+    async def _survey(self) -> Coverage:
+        began_ms, chains, changes = self._clock.monotonic_ms(), self.chains, self._changes
+        roots, stored = dict(chains.roots), changes.stored if changes is not None else ()
+        try:
+            coverage = await self._with_reader(lambda: _evaluated(self._reader.survey(self._cluster_id)))
+        except ForeignArchive:
+            self._alarmed.set()
+            raise
+        taken_ms = self._clock.monotonic_ms() - began_ms
+        self._fresh_until_ms = began_ms + RESTS * taken_ms if taken_ms > QUICK_MS else 0
+        self.report.take(coverage)
+        if changes is not None and (names := chains.check(coverage, roots, stored)):
+            self._log.error("files of the archive are lost; a new full backup begins", tables=name_some(names))
+            self.report.lost, self.report.lost_ms = name_some(names), self._clock.wall_ms()
+        return coverage
+
+    async def _with_reader(self, work: Callable[[], T]) -> T:
+        async with self._reading:
+            return await asyncio.to_thread(work)
 
     async def _archive(self) -> None:
-        run, store, clock, report = secrets.token_hex(2), self._store, self._clock, self.report
-        cluster_id = (await self._coordinators.state()).cluster_id
-        chains = self.chains = await asyncio.to_thread(saved_state.load, store, cluster_id)
-        changes = ChangeLog(store, run)
+        store, clock, report, coordinators = self._store, self._clock, self.report, self._coordinators
+        while not (cluster_id := (await coordinators.state()).cluster_id):  # noqa: ASYNC110 - the cluster is forming
+            await asyncio.sleep(NO_ID_S)
+        self._cluster_id = cluster_id
+        clock.compare("coordinators", (await coordinators.dated_credentials()).date.time_ms)
+        coverage = await self._with_reader(lambda: self._reader.survey(cluster_id, near_ms=NEVER))
+        self._alarmed.clear()
+        run, chains = secrets.token_hex(4), Chains.resumed(coverage)
+        changes = ChangeLog(store, cluster_id, run, secrets.token_hex(4))
         following = Following(chains, self._addresses, self._dial, clock, changes.add, lambda: changes.has_room)
-        rounds = ArchiveRounds(store, self._coordinators, clock, chains, changes, following, report, run, cluster_id)
-        fulls = FullBackups(
-            *(store, self._coordinators, self._dial, clock, chains, run, self._every_ms, report, rounds.want_state)
-        )
-        tidying = Tidying(store, clock, chains, changes, fulls, report, self._keep_ms)
+        rounds = ArchiveRounds(coordinators, clock, chains, changes, following, report)
+        fulls = FullBackups(store, coordinators, self._dial, clock, chains, run, self._every_ms, report)
         try:
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(following.run(), name="archive changes")
                 await following.ready.wait()
-                tasks.create_task(fulls.run(), name="archive full backups")
+                chains.requested_ms = self.chains.requested_ms
+                self.chains, self._changes = chains, changes
                 tasks.create_task(rounds.run(), name="archive rounds")
-                tasks.create_task(tidying.run(), name="archive tidying")
+                tasks.create_task(fulls.run(), name="archive full backups")
+                tasks.create_task(self._maintain(changes, fulls), name="archive maintenance")
         finally:
-            if following.ready.is_set():
+            self._changes = None
+            if following.ready.is_set() and not self._alarmed.is_set():
                 await rounds.end()
+
+    async def _maintain(self, changes: ChangeLog, fulls: FullBackups) -> None:
+        """Surveys the store, deletes what is too old, and joins small files. Joining needs room, so it comes last."""
+        due_ms = 0
+        while True:
+            began_ms = self._clock.monotonic_ms()
+            try:
+                coverage = await self._survey()
+                pause_s = max(SURVEY_S, RESTS * (self._clock.monotonic_ms() - began_ms) / 1000)
+                if began_ms >= due_ms:
+                    due_ms = began_ms + TIDY_MS
+                    await self._tidy(coverage, changes, fulls)
+            except (OSError, ValueError, Unavailable) as error:
+                pause_s = SURVEY_S
+                self._log.warning("the archive cannot be maintained", reason=reason(error))
+            with suppress(TimeoutError):
+                async with asyncio.timeout(min(pause_s, TIDY_MS / 1000)):
+                    await self._alarmed.wait()
+            self._alarmed.clear()
+
+    async def _tidy(self, coverage: Coverage, changes: ChangeLog, fulls: FullBackups) -> None:
+        now_ms = self._clock.wall_ms()
+        if old := outdated_files(coverage, self.chains.wanted.keys(), now_ms, self._keep_ms, fulls.given_up):
+            self._log.info("what is too old is deleted from the archive", files=len(old))
+            await asyncio.to_thread(self._store.remove, old)
+            coverage = await self._survey()
+        await asyncio.to_thread(self._store.remove_unfinished, now_ms - REMAINS_MS)
+        if damage := await asyncio.to_thread(changes.join, coverage, now_ms):
+            self._reader.distrust(*damage)
+
+
+def _evaluated(coverage: Coverage) -> Coverage:
+    """Computes its cached properties, which must not keep the event loop busy."""
+    _ = coverage.gaps, coverage.until_ms
+    return coverage

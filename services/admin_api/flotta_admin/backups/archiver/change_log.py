@@ -3,105 +3,126 @@
 from __future__ import annotations
 
 import asyncio
-import secrets
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
-from flotta_backup.format.frames import FIRST_LINE, frame_of
-from flotta_backup.format.joining import Joiner
-from flotta_backup.format.names import ChangesName, parse
+from flotta_backup.format.frames import BLOCK_BYTES_MAX, FIRST_LINE, Joiner, frame_of
+from flotta_backup.format.names import ChangesName
+from flotta_backup.format.summary import Summarizer, append_catalog
+from flotta_backup.pitr.coverage import Coverage
+from flotta_backup.pitr.reading import summary_of
 from flotta_backup.stores.store import Store
-from flotta_proto.flotta.archive_pb2 import Behind, Block, Catalog, Round, ShardBlock
-from flotta_runtime.logging import get_logger
+from flotta_proto.flotta.archive_pb2 import Behind, Block, Catalog, Round, ShardBlock, Span, Summary
 
 BYTES_MAX: Final = 64 << 20
 """Of changes in memory. While there are more, nobody is asked for others."""
+CATALOG_BYTES_MAX: Final = BLOCK_BYTES_MAX // 2  # in one summary
 JOINED_BYTES_MAX: Final = 1 << 30
 LEFT_MS: Final = 1_200_000  # an archiver that runs has joined its files by then
 PART_MS_MAX: Final = 60_000  # others' files for longer times are taken for joined ones
 
 
 class ChangeLog:
-    """`run` is in the name of the file of each round. Joined files have another one."""
+    """`run` is in the name of the file of each round, `joined_run` in those of joined files: one may cover the same
+    time as one of its parts. `stored`: the positions in the last file."""
 
-    def __init__(self, store: Store, run: str) -> None:
+    def __init__(self, store: Store, cluster_id: str, run: str, joined_run: str) -> None:
         self._store = store
+        self._cluster_id = cluster_id
         self._run = run
-        self._joined_run = secrets.token_hex(4)  # a joined file may cover the same time as one of its parts
-        self._frames: list[bytes] = []
+        self._joined_run = joined_run
+        self._blocks: list[ShardBlock] = []  # of the current round
+        self._frames: list[bytes] = []  # of ended rounds that are not stored yet
+        self._summary = Summarizer(cluster_id)  # of those rounds
         self._bytes = 0
-        self._first_ms = self._last_ms = 0  # group times of the waiting changes; 0: there are none
+        self._round = Round()
+        self._positions: Sequence[Span] = ()
+        self._catalog = Catalog()
         self._upto_ms = 0  # end of the last stored file
         self._named_ms = 0  # in the newest name; a write that was cancelled may still go on under it
-        self._damaged: set[ChangesName] = set()
-        self._log = get_logger("admin.archive")
+        self.stored: Sequence[Span] = ()
 
     @property
     def has_room(self) -> bool:
         return self._bytes < BYTES_MAX
 
     def add(self, block: ShardBlock) -> None:
-        frame = frame_of(Block(shard=block))
-        self._frames.append(frame)
-        self._bytes += len(frame)
-        self._first_ms = min(self._first_ms or block.first_ms, block.first_ms)
-        self._last_ms = max(self._last_ms, block.last_ms)
+        self._blocks.append(block)
+        self._bytes += block.ByteSize()
 
-    async def write(self, catalog: Catalog, covered_ms: int, behind: Sequence[Behind]) -> None:
-        """End a round: store all changes that were added. If that fails, they stay for the next round."""
-        frames, size = self._frames, self._bytes
-        self._frames = []
-        first_ms, last_ms = self._first_ms, self._last_ms
-        self._first_ms = self._last_ms = 0
-        from_ms = min(self._upto_ms or covered_ms, first_ms or covered_ms)
-        name = ChangesName(from_ms, max(self._named_ms + 1, covered_ms, last_ms), self._run)
-        self._named_ms = name.upto_ms
-        around = frame_of(Block(catalog=catalog)), frame_of(Block(round=Round(time_ms=covered_ms, behind=behind)))
-        try:
-            await asyncio.to_thread(self._store_file, str(name), [FIRST_LINE, around[0], *frames, around[1]])
-        except BaseException:
-            self._frames = frames + self._frames
-            self._first_ms = min(first_ms or self._first_ms, self._first_ms or first_ms)
-            self._last_ms = max(last_ms, self._last_ms)
-            raise
-        self._bytes -= size
-        self._upto_ms = name.upto_ms
+    def end_round(self, positions: Sequence[Span], covered_ms: int, behind: Sequence[Behind]) -> None:
+        """The next file gets the blocks that were added until now."""
+        for block in self._blocks:
+            self._summary.add_changes(block)
+            self._frames.append(frame_of(Block(shard=block)))
+        for span in positions:
+            self._summary.add_span(span)
+        self._summary.add_behind(behind)
+        self._summary.round_ms = covered_ms
+        self._blocks, self._positions, self._round = [], positions, Round(time_ms=covered_ms, behind=behind)
 
-    def _store_file(self, name: str, frames: Sequence[bytes]) -> None:
-        with self._store.new(name) as file:
-            for frame in frames:
+    def add_catalog(self, catalog: Catalog) -> None:
+        """While the store fails, catalogs wait too. If there are too many, the period of the oldest is unproven."""
+        catalogs, self._catalog = self._summary.catalogs, catalog
+        append_catalog(catalogs, catalog)
+        while len(catalogs) > 1 and _size(catalogs) > CATALOG_BYTES_MAX:
+            del catalogs[0]
+
+    async def write(self) -> None:
+        """Store the ended rounds. If that fails, they stay for the next file."""
+        last, covered_ms = self._catalog, self._round.time_ms
+        plain = Catalog(time_ms=last.until_ms, map_version=last.map_version, tables=last.tables)
+        body = [frame_of(Block(catalog=plain)), *self._frames, frame_of(Block(round=self._round))]
+        summary = self._summary.summary(sum(map(len, body)))
+        from_ms = min([self._upto_ms or covered_ms, *(span.first_ms for span in summary.spans if span.first_ms)])
+        self._named_ms = max([self._named_ms + 1, covered_ms, *(span.last_ms for span in summary.spans)])
+        await asyncio.to_thread(self._store_file, ChangesName(from_ms, self._named_ms, self._run), summary, body)
+        self._frames, self._summary = [], Summarizer(self._cluster_id)
+        self._bytes = sum(block.ByteSize() for block in self._blocks)
+        self._upto_ms, self.stored = self._named_ms, self._positions
+
+    def _store_file(self, name: ChangesName, summary: Summary, body: Iterable[bytes]) -> None:
+        with self._store.new(str(name)) as file:
+            file.write(FIRST_LINE + frame_of(Block(summary=summary)))
+            for frame in body:
                 file.write(frame)
             file.finish()
 
-    def join(self, now_ms: int) -> None:
-        """Make one file of the small ones: those of this archiver, and those that others have left. Blocks."""
-        parts, size = list[ChangesName](), 0
-        for file in self._store.files():
-            name = parse(file.name)
-            if isinstance(name, ChangesName) and self._is_part(name, now_ms) and size + file.size <= JOINED_BYTES_MAX:
-                parts.append(name)
-                size += file.size
-        if len(parts) < 2:
-            return
-        upto_ms = max(name.upto_ms for name in parts)
-        with self._store.new(str(ChangesName(min(name.from_ms for name in parts), upto_ms, self._joined_run))) as made:
-            made.write(FIRST_LINE)
-            joiner = Joiner()
-            for name in parts:
-                try:
-                    joiner.begin()
-                    for piece in self._store.read(str(name)):
-                        made.write(joiner.feed(piece))
-                    joiner.end()
-                except ValueError as error:
-                    self._log.error("a file of the archive is damaged", file=str(name), reason=str(error))
-                    self._damaged.add(name)
-                    return
-            made.finish()
-        self._store.remove(map(str, parts))
+    def join(self, coverage: Coverage, now_ms: int) -> tuple[str, str] | None:
+        """Make one file of the small ones: those of this archiver, and those that others have left. Blocks.
+
+        The summary comes first and states the size, so the parts are read twice. If one is damaged, nothing is joined:
+        returns its name and what is wrong."""
+        parts, summary, joiner, size = list[ChangesName](), Summarizer(self._cluster_id), Joiner(), 0
+        for file in coverage.changes:
+            file_bytes = coverage.sizes[str(file.name)]
+            if file.damage or not self._is_part(file.name, now_ms) or size + file_bytes > JOINED_BYTES_MAX:
+                continue
+            part, damage = summary_of(self._store, file.name, file_bytes)
+            if _size([*summary.catalogs, *part.catalogs]) > CATALOG_BYTES_MAX:
+                break
+            try:
+                size += sum(map(len, self._frames_of([file.name], joiner)))
+            except ValueError as error:
+                damage = str(error)
+            if damage:
+                return str(file.name), damage
+            summary.add_summary(part)
+            parts.append(file.name)
+        if len(parts) > 1:
+            name = ChangesName(min(one.from_ms for one in parts), max(one.upto_ms for one in parts), self._joined_run)
+            self._store_file(name, summary.summary(size), self._frames_of(parts, Joiner()))
+            self._store.remove(map(str, parts))
+        return None
+
+    def _frames_of(self, parts: Iterable[ChangesName], joiner: Joiner) -> Iterator[bytes]:
+        for name in parts:
+            yield from joiner.frames(self._store.read(str(name)))
 
     def _is_part(self, name: ChangesName, now_ms: int) -> bool:
-        if name in self._damaged:
-            return False
         is_left = name.upto_ms < now_ms - LEFT_MS and name.upto_ms - name.from_ms < PART_MS_MAX
         return name.run == self._run or is_left
+
+
+def _size(catalogs: Iterable[Catalog]) -> int:
+    return sum(catalog.ByteSize() for catalog in catalogs)

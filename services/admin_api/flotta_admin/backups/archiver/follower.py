@@ -5,6 +5,7 @@
   all at once.
 - Each node with waiting requests is probed every `EVERY_MS`, as the leader of one of their shards. While it answers, a
   silent shard there has had no changes: a node that leads a shard no more would say so within `SLACK_MS`.
+- The shards of a dropped table are asked at their last leaders, until they answer that they are sealed.
 - While `has_room` is false, no shard is asked, and answers are dropped.
 """
 
@@ -14,6 +15,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
 from flotta_backup.format.names import ShardKey
+from flotta_backup.pitr.coverage import SPLIT
 from flotta_proto.flotta.archive_pb2 import Behind, ShardBlock
 from flotta_proto.flotta.storage_pb2 import CHANGES, ChangesWanted, Operation, Reply, ShardChanges
 from flotta_proto.kvdb.gateway_pb2 import Status
@@ -35,7 +37,7 @@ Send = Callable[[str, list[Operation]], None]
 
 
 class _Shard:
-    __slots__ = ("address", "call", "due_ms", "failures", "hint", "key", "sent_ms", "why")
+    __slots__ = ("address", "call", "due_ms", "failures", "has_answered", "hint", "key", "sent_ms", "why")
 
     def __init__(self, key: ShardKey) -> None:
         self.key = key
@@ -45,6 +47,7 @@ class _Shard:
         self.sent_ms = 0  # wall time
         self.due_ms = 0  # monotonic time of the next request
         self.failures = 0
+        self.has_answered = False
         self.why = ""
 
 
@@ -76,10 +79,12 @@ class Follower:
         self._followed = -1  # `Chains.followed` when the shards were compared last
         self._idle: dict[ShardKey, _Shard] = {}  # without a running request
         self.leaders: Mapping[str, str] = {}  # address by shard id; empty if unknown
+        self.node_ms = 0  # the nodes' time in the last replies; 0: they had none
 
     def lead(self, leaders: Mapping[str, str]) -> None:
         """The map has changed. Requests that wait at other nodes than the leaders in this map are given up."""
-        self.leaders = leaders
+        ending = (key.shard_id for key, chain in self._chains.shards.items() if chain.ends_ms)
+        self.leaders = {shard_id: self.leaders.get(shard_id, "") for shard_id in ending} | dict(leaders)
         for shard in self._shards.values():
             shard.hint = ""
             if shard.call and leaders.get(shard.key.shard_id, shard.address) != shard.address:
@@ -90,10 +95,13 @@ class Follower:
         if self._followed != self._chains.followed:
             self._followed = self._chains.followed
             chains = self._chains.shards
-            for key in chains.keys() - self._shards.keys():
+            for key in sorted(chains.keys() - self._shards.keys()):
                 self._shards[key] = self._idle[key] = _Shard(key)
             for key in self._shards.keys() - chains.keys():
                 self._drop(self._shards.pop(key))
+            for key, chain in chains.items():
+                if chain.upto < chain.needed:
+                    self._rest(self._shards[key], 0)
         if not self._has_room():
             return
         sending: dict[str, list[Operation]] = {}
@@ -112,6 +120,7 @@ class Follower:
 
     def replied(self, address: str, replies: Iterable[Reply], now_ms: int, wall_ms: int) -> None:
         again: list[Operation] = []
+        self.node_ms = 0
         for reply in replies:
             asked = self._calls.pop(reply.call, None)
             if isinstance(asked, _Node):
@@ -135,19 +144,12 @@ class Follower:
     def covered(self, wall_ms: int) -> tuple[int, list[Behind]]:
         """The moment before which the archive will have every change once all taken blocks are stored, and the shards
         for which that is not so. Shards of new tables, which have no chain yet, are in neither."""
-        behind = [
-            Behind(
-                table_id=key.table_id,
-                shard_index=key.shard_index,
-                shard_count=key.shard_count,
-                since_ms=since_ms,
-                why=why,
-            )
-            for key, since_ms, why in self._chains.lost()
-        ]
+        behind = []
         least = wall_ms
         for key, chain in self._chains.shards.items():
             shard = self._shards.get(key)
+            if chain.ends_ms:
+                continue
             if shard is not None and shard.call:
                 node = self._nodes.get(shard.address)
                 if node is not None and node.alive_ms >= shard.sent_ms:
@@ -156,15 +158,7 @@ class Follower:
                 least = min(least, chain.covered_ms)
                 continue
             why = (shard.why if shard is not None else "") or "its changes come faster than they can be archived"
-            behind.append(
-                Behind(
-                    table_id=key.table_id,
-                    shard_index=key.shard_index,
-                    shard_count=key.shard_count,
-                    since_ms=chain.covered_ms,
-                    why=why,
-                )
-            )
+            behind.append(Behind(**key._asdict(), since_ms=chain.covered_ms, why=why))
         return least, behind
 
     # --- requests
@@ -176,7 +170,12 @@ class Follower:
         shard.call, shard.address, shard.sent_ms, shard.due_ms = self._next(shard), address, wall_ms, now_ms + EVERY_MS
         wait_ms = WAIT_MS - shard.call * SPREAD_MS % (WAIT_MS // 2)
         wanted = ChangesWanted(
-            after=chain.upto, shard_index=key.shard_index, shard_count=key.shard_count, bytes_max=ANSWER_BYTES_MAX
+            after=chain.upto,
+            shard_index=key.shard_index,
+            shard_count=key.shard_count,
+            bytes_max=ANSWER_BYTES_MAX,
+            at_once=chain.upto < chain.needed or not shard.has_answered,
+            strong=True,
         )
         return Operation(call=shard.call, kind=CHANGES, shard_id=key.shard_id, deadline_ms=wait_ms, changes=wanted)
 
@@ -212,14 +211,16 @@ class Follower:
     def _answered(self, shard: _Shard, value: bytes) -> bool:
         """Take the changes. Returns whether there may be more by now."""
         key, found = shard.key, ShardChanges.FromString(value)
-        chain = self._chains.shards.get(key)
+        chain, self.node_ms = self._chains.shards.get(key), found.now_ms
         if chain is None or found.compacted:
             self._rest(shard, 0)  # a new full backup may begin a new chain before the next tick
             if chain is not None:
-                self._chains.lose(key, found.compacted)
+                is_reshaped = (found.shard_index, found.shard_count) != (key.shard_index, key.shard_count)
+                self._chains.lose(key, SPLIT if is_reshaped and found.shard_count else found.compacted)
             return False
-        shard.failures, shard.why, shard.hint = 0, "", ""
-        is_full = len(value) > ANSWER_BYTES_MAX // 2
+        shard.failures, shard.why, shard.hint, shard.has_answered = 0, "", "", True
+        # Nodes of earlier releases do not say whether more changes are waiting.
+        is_full = found.upto < found.newest if found.newest else len(value) > ANSWER_BYTES_MAX // 2
         if found.changes:
             last_ms = found.changes[-1].time_ms
             self._take(
@@ -238,10 +239,15 @@ class Follower:
             if is_full:
                 chain.covered_ms = max(chain.covered_ms, min(last_ms, shard.sent_ms) - SLACK_MS)
         chain.upto = max(chain.upto, found.upto)
-        if not is_full:
-            chain.covered_ms = max(chain.covered_ms, shard.sent_ms - SLACK_MS)
+        if is_full:
+            return True
+        chain.covered_ms = max(chain.covered_ms, found.sealed_ms or shard.sent_ms - (0 if found.newest else SLACK_MS))
+        if found.sealed_ms:
+            chain.sealed = True
+            self._drop(shard)
+        else:
             self._rest(shard, shard.due_ms)
-        return is_full
+        return False
 
     def _failed(self, shard: _Shard, why: str, now_ms: int, hint: str) -> None:
         shard.why, shard.hint = why, hint if hint != shard.address else ""

@@ -15,8 +15,7 @@ from flotta_backup.format.files import FIRST_LINE
 from flotta_backup.format.manifest import Manifest, SavedTable, ShardFile, encode, file_of
 from flotta_backup.format.names import FullName
 from flotta_backup.format.saved_rights import credentials_of, options_of
-from flotta_backup.stores.errors import reason
-from flotta_backup.stores.store import NewFile, Store
+from flotta_backup.stores.store import NewFile, Store, reason
 from flotta_cluster.errors import ServiceError, Unavailable
 from flotta_cluster.table_records import chosen_tables, shards_of, tables_of
 from flotta_proto.flotta.storage_pb2 import DumpHead
@@ -56,16 +55,21 @@ class FullBackup:
         tables = [table for table in chosen_tables(state, None) if table.table_id in table_ids]
         saved: dict[str, list[ShardFile]] = {}
 
-        async def save(table_id: str) -> None:
+        async def save(table: TableRecord) -> None:
+            table_id, shards = table.table_id, shards_of(state, table.table_id)
+            if [shard.detail.shard_count for shard in shards] != [table.num_shards] * table.num_shards:
+                self.left_out[table_id] = f"shards of {table.name} are splitting or merging"
+                return
             try:
-                saved[table_id] = await self._save_table(name, shards_of(state, table_id))
+                saved[table_id] = await self._save_table(name, shards)
             except* ServiceError as errors:
                 self.left_out[table_id] = reason(errors)
 
         async with asyncio.TaskGroup() as tasks:
             for table in tables:
-                tasks.create_task(save(table.table_id))
-        now, access = await self._coordinators.state(all_tables=True), await self._coordinators.credentials()
+                tasks.create_task(save(table))
+        now = await self._coordinators.state(all_tables=True)
+        access = (await self._coordinators.dated_credentials()).state
         there = {table.table_id for table in tables_of(now)}
         made = []
         for table in tables:

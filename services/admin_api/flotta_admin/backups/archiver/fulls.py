@@ -1,31 +1,29 @@
-"""Makes the full backups of an archive when they are due, and knows those that are complete."""
+"""Makes the full backups of an archive when they are due."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from functools import partial
 from typing import Final, NamedTuple
 
-from flotta_backup.format.manifest import Manifest, decode
-from flotta_backup.format.names import FullName, ShardKey, parse
-from flotta_backup.stores.errors import reason
-from flotta_backup.stores.store import Store
+from flotta_backup.format.manifest import Manifest
+from flotta_backup.format.names import FullName, ShardKey
+from flotta_backup.stores.store import Store, reason
 from flotta_cluster.errors import ServiceError
 from flotta_proto.flotta.storage_pb2 import DumpHead
 from flotta_runtime.clock import Clock
 from flotta_runtime.logging import get_logger
 from flotta_runtime.rpc.server import Dial
 
-from flotta_admin.backups.archiver.chains import Chains, Root
+from flotta_admin.backups.archiver.chains import Chains
 from flotta_admin.backups.archiver.full_backup import FullBackup
 from flotta_admin.backups.archiver.report import ArchiveReport
-from flotta_admin.backups.archiver.retention import Full
 from flotta_admin.backups.shard_client import ShardClient
 from flotta_admin.cluster.coordinator import CoordinatorClient
 from flotta_admin.operations.operation import to_its_end
 
 AT_ONCE: Final = 2  # so that a new table does not wait for the daily backup of all
-LOOK_S: Final = 1.1  # the names of two backups differ by a second at least
+LOOK_S: Final = 1.0
 PAUSE_MS: Final = 2_000
 PAUSE_MS_MAX: Final = 600_000
 PROBLEM_TIMES: Final = 4
@@ -48,7 +46,6 @@ class FullBackups:
         run: str,
         every_ms: int,
         report: ArchiveReport,
-        want_state: Callable[[], None],
     ) -> None:
         self._store = store
         self._coordinators = coordinators
@@ -58,37 +55,21 @@ class FullBackups:
         self._run = run
         self._every_ms = every_ms
         self._report = report
-        self._want_state = want_state
         self._running: dict[str, FullName] = {}  # by table id
         self._failures: dict[str, _Failure] = {}  # by table id
-        self._known: dict[str, Full] = {}  # by the name of the folder
         self._log = get_logger("admin.archive")
         self.given_up: set[str] = set()  # folders of failed backups that could not be deleted
 
     async def run(self) -> None:
+        named_ms = 0
         async with asyncio.TaskGroup() as tasks:
             while True:
                 if len(set(self._running.values())) < AT_ONCE and (due := self._due()):
-                    name = FullName(self._clock.wall_ms() // 1000 * 1000, self._run)
-                    self._running.update(dict.fromkeys(due, name))
+                    named_ms = max(named_ms + 1000, self._clock.wall_ms() // 1000 * 1000)  # the clock may go back
+                    name = FullName(named_ms, self._run)
+                    self._running.update(dict.fromkeys(sorted(due), name))
                     tasks.create_task(self._save(name, due), name=str(name))
                 await asyncio.sleep(LOOK_S)
-
-    def complete(self) -> list[Full]:
-        """All full backups in the archive that have an undamaged manifest. Blocks."""
-        there = {}
-        for file in self._store.files():
-            name = parse(file.name.partition("/")[0])
-            if isinstance(name, FullName) and file.name == name.manifest:
-                known = self._known.get(str(name))
-                try:
-                    there[str(name)] = known or _full(name, decode(b"".join(self._store.read(file.name))))
-                except ValueError as error:
-                    self._log.error("a full backup of the archive is damaged", file=file.name, reason=str(error))
-                except FileNotFoundError:
-                    continue
-        self._known = there
-        return list(there.values())
 
     def _due(self) -> set[str]:
         now_ms = self._clock.monotonic_ms()
@@ -97,7 +78,8 @@ class FullBackups:
 
     async def _save(self, name: FullName, table_ids: set[str]) -> None:
         client = ShardClient(self._coordinators, self._dial)
-        backup = FullBackup(self._coordinators, client, self._store, self._clock, self._begin_chain)
+        begin_chain = partial(self._begin_chain, self._clock.wall_ms())
+        backup = FullBackup(self._coordinators, client, self._store, self._clock, begin_chain)
         manifest: Manifest | None = None
         why = "its changes since then are not complete"
         try:
@@ -111,7 +93,7 @@ class FullBackups:
             if manifest is None:
                 await to_its_end(asyncio.to_thread(self._remove, name))
         rooted = self._take(name, manifest) if manifest is not None else set()
-        for table_id in table_ids:
+        for table_id in sorted(table_ids):
             if table_id in rooted or table_id not in self._chains.wanted:
                 self._failures.pop(table_id, None)
             else:
@@ -120,24 +102,19 @@ class FullBackups:
         names = self._chains.names
         self._report.full_problem = next((f"{names.get(table_id, table_id)}: {text}" for table_id, text in late), "")
 
-    def _begin_chain(self, head: DumpHead) -> None:
-        key = ShardKey(head.table, head.shard_index, head.shard_count)
-        self._chains.begin(key, head.revision, self._clock.wall_ms())
+    def _begin_chain(self, begun_ms: int, head: DumpHead) -> None:
+        self._chains.begin(ShardKey(head.table, head.shard_index, head.shard_count), head.revision, begun_ms)
 
     def _take(self, name: FullName, manifest: Manifest) -> set[str]:
         """Returns the tables whose changes since this backup are complete."""
-        self._known[str(name)] = _full(name, manifest)
-        root = Root(str(name), manifest.begun_ms, manifest.ended_ms)
         rooted = set()
         for table in manifest.tables:
             read_as_of = {
                 ShardKey(table.table_id, shard.shard_index, shard.shard_count): shard.revision for shard in table.shards
             }
-            if self._chains.take_root(table.table_id, root, read_as_of):
+            if self._chains.take_root(table.table_id, manifest.begun_ms, read_as_of):
                 rooted.add(table.table_id)
-        if rooted:
-            self._want_state()
-        self._report.from_ms = self._report.from_ms or manifest.ended_ms
+        self._report.full_ms = max(self._report.full_ms, manifest.ended_ms)
         self._log.info("a full backup is complete", name=str(name), what=manifest.what)
         return rooted
 
@@ -154,8 +131,3 @@ class FullBackups:
         except OSError as error:
             self.given_up.add(str(name))
             self._log.warning("an incomplete full backup stays", name=str(name), reason=str(error))
-
-
-def _full(name: FullName, manifest: Manifest) -> Full:
-    tables = frozenset(table.table_id for table in manifest.tables)
-    return Full(name, manifest.begun_ms, manifest.ended_ms, tables, manifest.cluster_id)

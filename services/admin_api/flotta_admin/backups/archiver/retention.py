@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from flotta_backup.format.names import ChangesName, FullName, StateName, parse
+from flotta_backup.pitr.coverage import Coverage
 
 SLACK_MS: Final = 600_000
 """Clocks of machines differ by less, and an archiver lists a dropped table for less."""
@@ -27,7 +28,28 @@ class Full:
     begun_ms: int
     ended_ms: int
     tables: Collection[str]  # ids
-    cluster_id: str = ""
+
+
+def outdated_files(
+    coverage: Coverage, tables: Collection[str], now_ms: int, keep_ms: int, given_up: Collection[str]
+) -> list[str]:
+    """`tables`: the ids of those that exist. A damaged full backup replaces no older one."""
+    fulls = [
+        Full(
+            name,
+            full.begun_ms,
+            full.ended_ms,
+            [
+                table.table_id
+                for table in full.tables
+                if not any(f"{folder}/{shard.file}" in coverage.damaged for shard in table.shards)
+            ],
+        )
+        for folder, full in coverage.fulls.items()
+        if isinstance(name := parse(folder), FullName)
+    ]
+    dropped = {table_id: life.gone_ms for table_id, life in coverage.timeline.lives.items() if table_id not in tables}
+    return too_old(coverage.sizes.keys(), fulls, dropped, now_ms, keep_ms, given_up)
 
 
 def too_old(
@@ -47,7 +69,6 @@ def too_old(
     begun_ms = [one.begun_ms for one in fulls if str(one.name) in kept]
     oldest_ms = min([*begun_ms, *growing.values()], default=horizon_ms) - SLACK_MS
     complete = {str(one.name) for one in fulls}
-    newest_ms = max((one.time_ms for one in map(parse, files) if isinstance(one, StateName)), default=0)
     found, manifests = list[str](), list[str]()
     for file in files:
         folder, _, inside = file.partition("/")
@@ -60,7 +81,7 @@ def too_old(
                     (manifests if file == name.manifest else found).append(file)
             case ChangesName() if not inside and name.upto_ms < min(oldest_ms, horizon_ms):
                 found.append(file)
-            case StateName() if not inside and name.time_ms < min(newest_ms, now_ms - ABANDONED_MS):
+            case StateName() if not inside and name.time_ms < now_ms - ABANDONED_MS:  # of an earlier release
                 found.append(file)
     return manifests + found  # without its manifest, a backup is no longer complete
 

@@ -1,117 +1,114 @@
-"""Stores what has changed, every two seconds, and sometimes how far the archiver is. It begins as soon as it knows the
-rights of tables."""
+"""Every two seconds, stores what has changed, and the tables and permissions that the coordinators confirm."""
 
 from __future__ import annotations
 
 import asyncio
+import json
 from contextlib import suppress
 from typing import Final
 
-from flotta_backup.format.names import StateName
-from flotta_backup.stores.errors import reason
-from flotta_backup.stores.store import Store
+from flotta_backup.format.catalog import encode_tables
+from flotta_backup.format.saved_rights import credentials_of
+from flotta_backup.stores.store import reason
 from flotta_cluster.errors import ServiceError
-from flotta_proto.flotta.access_pb2 import AccessState
 from flotta_proto.flotta.archive_pb2 import Catalog
-from flotta_proto.kvdb.coordinator_pb2 import TableRecord
-from flotta_runtime.clock import Clock
 from flotta_runtime.logging import get_logger
 
-from flotta_admin.backups.archiver import catalog, saved_state, state
 from flotta_admin.backups.archiver.chains import Chains
 from flotta_admin.backups.archiver.change_log import ChangeLog
+from flotta_admin.backups.archiver.clock import ArchiveClock
 from flotta_admin.backups.archiver.following import Following
 from flotta_admin.backups.archiver.report import ArchiveReport
 from flotta_admin.cluster.coordinator import CoordinatorClient
 
 EVERY_S: Final = 2.0
 LAST_S: Final = 2.0
-STATE_EVERY: Final = 300  # rounds
+CATALOG_S: Final = 1.5  # changes do not wait longer for the coordinators
 
 
 class ArchiveRounds:
     def __init__(
         self,
-        store: Store,
         coordinators: CoordinatorClient,
-        clock: Clock,
+        clock: ArchiveClock,
         chains: Chains,
         log: ChangeLog,
         following: Following,
         report: ArchiveReport,
-        run: str,
-        cluster_id: str,
     ) -> None:
-        self._store = store
         self._coordinators = coordinators
         self._clock = clock
         self._chains = chains
         self._changes = log
         self._following = following
         self._report = report
-        self._run = run
-        self._cluster_id = cluster_id
-        self._access: AccessState | None = None  # not known yet; a restore would open tables to everybody without it
-        self._described: tuple[list[TableRecord] | None, AccessState | None, str] = (None, None, "")
-        self._count = 0
-        self._wants_state = False
+        self._catalog = Catalog()
+        self._sources: tuple[object, object] = (None, None)  # the tables and permissions in that catalog
         self._log = get_logger("admin.archive")
 
     async def run(self) -> None:
         while True:
-            await self._read_rights()
-            if self._access is not None:
-                await self._store_round(with_state=self._wants_state or self._count % STATE_EVERY == STATE_EVERY - 1)
-                self._count += 1
+            await self._store_round(CATALOG_S if self._catalog.tables else None)
             await asyncio.sleep(EVERY_S)
-
-    def want_state(self) -> None:
-        """Store how far the archiver is with the next round."""
-        self._wants_state = True
 
     async def end(self) -> None:
         """Store the last round, if the store is quick enough."""
-        if self._access is None:
-            return
         with suppress(TimeoutError):
             async with asyncio.timeout(LAST_S):
-                await self._store_round(with_state=True)
+                await self._store_round(LAST_S / 4)
 
-    async def _store_round(self, *, with_state: bool) -> None:
-        """Store one round. If that fails, the next one has its changes, too."""
+    async def _store_round(self, catalog_s: float | None) -> None:
+        """The catalog is read after the changes, so its permissions are not older than the rows that they protect."""
         covered_ms, behind = self._following.covered()
-        made = Catalog(
-            time_ms=self._clock.wall_ms(),
-            map_version=self._following.map_version,
-            tables=self._described_tables(),
-        )
-        document = state.encode(self._chains, self._cluster_id) if with_state else b""
-        self._wants_state = False
+        positions, lost = self._chains.end_round(self._clock.monotonic_ms())
+        behind = [*lost, *behind]
+        self._changes.end_round(positions, covered_ms, behind)
         try:
-            await self._changes.write(made, covered_ms, behind)
-            if document:
-                name = StateName(self._clock.wall_ms(), self._run)
-                await asyncio.to_thread(saved_state.save, self._store, name, document)
+            async with asyncio.timeout(catalog_s):
+                await self._read_catalog()
+        except (ServiceError, TimeoutError) as error:  # the last catalog ends here
+            self._log.info("the coordinators do not confirm tables and permissions", reason=reason(error))
+        if not self._catalog.tables:
+            return
+        try:
+            await self._changes.write()
         except OSError as error:
             if not self._report.store_problem:
                 self._log.warning("the archive cannot be written", reason=reason(error))
             self._report.store_problem = reason(error)
-            self._wants_state = self._wants_state or with_state
             return
         self._report.store_problem = ""
-        self._report.until_ms = min([covered_ms, *(one.since_ms for one in behind)])
-        self._report.behind = behind[0].why if behind else ""
+        limits = [(shard.since_ms, shard.why) for shard in behind if shard.table_id in self._chains.wanted]
+        limits += [
+            (covered_ms, ""),
+            (self._catalog.until_ms, "the coordinators do not answer, or their clock is wrong"),
+        ]
+        self._report.until_ms, self._report.behind = min(limits)
 
-    def _described_tables(self) -> str:
-        """With thousands of tables and credentials this takes long, so it is made anew only after a change."""
-        tables, access, text = self._described
-        if self._access is not None and (tables is not self._following.tables or access != self._access):
-            text = catalog.encode(self._following.tables, self._access)
-            self._described = self._following.tables, self._access, text
-        return text
-
-    async def _read_rights(self) -> None:
-        try:
-            self._access = await self._coordinators.credentials()
-        except ServiceError as error:  # those of the last round are the newest that are known
-            self._log.info("the rights of tables cannot be read", reason=error.message)
+    async def _read_catalog(self) -> None:
+        """Tables count only if they were the same before the coordinators answered and at their version of the map."""
+        tables = await self._following.tables_at(0)
+        news = await self._coordinators.dated_credentials()
+        date, last = news.date, self._catalog
+        self._clock.compare("coordinators", date.time_ms)
+        time_ms = self._clock.cluster_ms()
+        if time_ms is None or await self._following.tables_at(date.map_version) is not tables:
+            return
+        changed_ms = date.access_changed_ms and time_ms - max(0, date.time_ms - date.access_changed_ms)
+        access = date.access_version if date.time_ms else news.state
+        catalog = Catalog(
+            time_ms=time_ms,
+            until_ms=time_ms,
+            map_version=date.map_version or self._following.map_version,
+            dated=bool(date.time_ms),
+            access_version=date.access_version,
+            access_changed_ms=max(0, changed_ms),
+        )
+        if self._sources[0] is tables and self._sources[1] == access:  # encoding thousands of tables takes long
+            catalog.time_ms = min(last.until_ms, time_ms)
+            catalog.tables, catalog.credentials = last.tables, last.credentials
+        else:
+            catalog.tables = encode_tables(tables, news.state)
+            catalog.credentials = json.dumps(credentials_of(news.state, time_ms))
+        self._catalog, self._sources = catalog, (tables, access)
+        self._changes.add_catalog(catalog)

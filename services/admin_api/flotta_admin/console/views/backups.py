@@ -15,7 +15,6 @@ from flotta_proto.flotta import operator_pb2 as pb
 from starlette.requests import Request
 from starlette.responses import Response
 
-from flotta_admin.backups import backup_json
 from flotta_admin.backups.overview import look_at_backups
 from flotta_admin.backups.saved_backups import page_of
 from flotta_admin.cluster import convert
@@ -66,8 +65,13 @@ def router(parts: Parts) -> APIRouter:
         shown["running"] = [one for one in operations if one.status == "RUNNING"]
         shown["ended"] = [one for one in operations if one.status != "RUNNING"]
         shown |= {"unfinished": left, "q": q}
-        archive = _archive(parts)
-        shown |= {"archive": archive, "archive_name": _name_of(archive, shown["root"]), "gaps_max": GAPS_MAX}
+        archive = None if isinstance(found, BaseException) else found.archive
+        shown |= {
+            "archive": archive,
+            "archives": context.archiver is not None,
+            "archive_name": _name_of(archive, shown["root"]),
+            "gaps_max": GAPS_MAX,
+        }
         return pages.show(request, viewer, "backups.html", **shown)
 
     @routes.get("/back-up")
@@ -130,13 +134,6 @@ def router(parts: Parts) -> APIRouter:
         return pages.show(request, viewer, "back_up.html", status, given=filled, problem=problem, keep_days=KEEP_DAYS)
 
     return routes
-
-
-def _archive(parts: Parts) -> Archive | None:
-    archiver = parts.context.archiver
-    if archiver is None:
-        return None
-    return backup_json.archive(archiver.report, archiver.chains, parts.context.clock.wall_ms(), 0)
 
 
 def _name_of(archive: Archive | None, root: Path | None) -> str:

@@ -202,8 +202,8 @@ async def _find(parts: Parts, name: str) -> tuple[SavedBackup, str]:
     """The backup with this name, and where all are. The archive of this service may be in S3."""
     archiver = parts.context.archiver
     if in_s3(name) and archiver is not None and archiver.report.place == name:
-        names, report = tuple(archiver.chains.names.values()), archiver.report
-        return SavedBackup(name, report.from_ms, report.until_ms, names, is_archive=True), name
+        names, coverage = tuple(archiver.chains.names.values()), await archiver.coverage()
+        return SavedBackup(name, coverage.from_ms, coverage.until_ms, names, is_archive=True), name
     backups = parts.context.backups
     if backups is None:
         raise PreconditionFailed("This admin service has no directory for backups: set its backup_dir.")

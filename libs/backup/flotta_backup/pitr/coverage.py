@@ -1,0 +1,287 @@
+"""What the files of an archive prove: to which times each table can be restored, and why not to others. Pure.
+
+A shard can be restored to a time if a full backup has it from before that time, the changes since that revision are
+there without a hole, and a file states that no other change was acknowledged before that time. Restores, checks and
+reports all use this proof. It depends neither on the names of files, nor on an archiver's memory.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from functools import cached_property, reduce
+from itertools import pairwise
+from typing import Final, NamedTuple
+
+from flotta_cluster.hashing import DEFAULT_TABLE
+from flotta_proto.flotta.archive_pb2 import Behind, Span, Summary
+
+from flotta_backup.format.manifest import Manifest, ShardFile
+from flotta_backup.format.names import ChangesName, ShardKey
+from flotta_backup.format.summary import append_span, key_of
+from flotta_backup.pitr.timeline import NEVER, Listing, Timeline
+
+LATE_MS: Final = 15_000  # by which one shard of a working archive may be behind another
+SPLIT: Final = "its shards have split or merged"
+MISSING: Final = "a file is missing"
+
+Period = tuple[int, int]
+"""The times after the first one, up to and including the second one."""
+
+
+class ChangesFile(NamedTuple):
+    """`summary`: serialised, without the catalogs. `damage`: why only a part of the file counts."""
+
+    name: ChangesName
+    cluster_id: str
+    summary: bytes
+    listings: Sequence[Listing]
+    damage: str
+
+
+@dataclass(frozen=True, slots=True)
+class Start:
+    """A shard in a full backup, and how far the changes continue it: up to the revision `upto`, which is proven to be
+    complete before `complete_ms`. An earlier release claims the same of `claimed_ms`."""
+
+    folder: str
+    full: Manifest
+    shard: ShardFile
+    upto: int
+    checked: int
+    complete_ms: int
+    claimed_ms: int
+    sealed: bool
+
+    @property
+    def period(self) -> Period:
+        return self.shard.group_time_ms, max(self.complete_ms, self.claimed_ms)
+
+
+class Gap(NamedTuple):
+    """A table cannot be restored to the times after `from_ms` and before `until_ms`, which may be `NEVER`."""
+
+    table_id: str
+    from_ms: int
+    until_ms: int
+    why: str
+
+
+class Coverage:
+    """`sizes`: of all files. `fulls`: by folder. `damaged`: what is wrong, by the name of the file.
+    `summaries`: those of `changes`, perhaps merged."""
+
+    def __init__(
+        self,
+        cluster_id: str,
+        sizes: Mapping[str, int],
+        fulls: Mapping[str, Manifest],
+        changes: Sequence[ChangesFile],
+        damaged: Mapping[str, str],
+        summaries: Iterable[bytes] = (),
+    ) -> None:
+        self.cluster_id, self.sizes, self.fulls, self.changes, self.damaged = cluster_id, sizes, fulls, changes, damaged
+        self.timeline = Timeline((listing for file in changes for listing in file.listings), fulls.values())
+        self._chains: dict[ShardKey, list[Span]] = {}
+        self._claims: dict[tuple[str, int], list[Period]] = {}
+        self._behind: dict[str, list[Behind]] = {}
+        self.round_ms = 0  # by the archiver's clock, its last round
+        self._read_summaries(summaries)
+        self._saved: dict[ShardKey, list[tuple[str, ShardFile]]] = {}
+        for folder, full in fulls.items():
+            for table in full.tables:
+                for shard in table.shards:
+                    key = ShardKey(table.table_id, shard.shard_index, shard.shard_count)
+                    self._saved.setdefault(key, []).append((folder, shard))
+        self._keys: dict[str, list[ShardKey]] = {}
+        for key in sorted(self._saved.keys() | self._chains.keys()):
+            self._keys.setdefault(key.table_id, []).append(key)
+        self._starts = {key: self._starts_of(key) for key in self._saved}
+
+    def _read_summaries(self, summaries: Iterable[bytes]) -> None:
+        for summary in map(Summary.FromString, summaries):
+            self.round_ms = max(self.round_ms, summary.round_ms)
+            for span in summary.spans:
+                append_span(self._chains.setdefault(key_of(span), []), span)
+            for claim in summary.claims:
+                self._claims.setdefault((claim.table_id, claim.shard_count), []).append((claim.from_ms, claim.until_ms))
+            for shard in summary.behind:
+                self._behind.setdefault(shard.table_id, []).append(shard)
+        for key, spans in self._chains.items():  # files may overlap, and their names need not be in order
+            chains = self._chains[key] = []
+            for span in sorted(spans, key=lambda span: span.after):
+                append_span(chains, span)
+        self._claims = {key: _union(periods) for key, periods in self._claims.items()}
+
+    def _starts_of(self, key: ShardKey) -> list[Start]:
+        starts = []
+        for folder, shard in self._saved[key]:
+            if f"{folder}/{shard.file}" in self.damaged:
+                continue
+            full, revision = self.fulls[folder], shard.revision
+            chains = [chain for chain in self._chains.get(key, ()) if chain.after <= revision <= chain.checked]
+            upto = max([revision, *(chain.upto for chain in chains)])
+            checked = max([revision, *(chain.checked for chain in chains)])
+            complete_ms = max([full.begun_ms, shard.group_time_ms + 1, *(chain.complete_ms for chain in chains)])
+            # Claims name no revision. They apply across an interruption only if no later change is known.
+            is_last = not self._has_later(key, checked)
+            claimed_ms = max(
+                (
+                    until_ms
+                    for from_ms, until_ms in self._claims.get((key.table_id, key.shard_count), ())
+                    if is_last or from_ms <= max(complete_ms, full.ended_ms)
+                ),
+                default=0,
+            )
+            sealed = any(chain.sealed for chain in chains)
+            starts.append(Start(folder, full, shard, upto, checked, complete_ms, claimed_ms, sealed))
+        return starts
+
+    def _has_later(self, key: ShardKey, revision: int) -> bool:
+        chains, saved = self._chains.get(key, ()), self._saved.get(key, ())
+        return any(chain.upto > revision for chain in chains) or any(one.revision > revision for _, one in saved)
+
+    def last_span(self, key: ShardKey) -> Span | None:
+        return self._chains[key][-1] if key in self._chains else None
+
+    # --- one table
+
+    def layouts(self, table_id: str) -> list[list[list[Start]]]:
+        """For each number of shards with a full backup of every shard: the starts of each shard, by index."""
+        counts = sorted({key.shard_count for key in self._keys.get(table_id, ())})
+        layouts = [[self._starts.get(ShardKey(table_id, at, count), []) for at in range(count)] for count in counts]
+        return [layout for layout in layouts if all(layout)]
+
+    def periods(self, table_id: str) -> list[Period]:
+        """To which its rows can be restored."""
+        each = [[_union(start.period for start in starts) for starts in layout] for layout in self.layouts(table_id)]
+        return _union(period for shards in each for period in reduce(_intersection, shards))
+
+    def newest(self, table_id: str, before_ms: int = NEVER) -> list[Start]:
+        """The starts that reach furthest, of those without a change from `before_ms` on; empty: there are none."""
+        choices = [
+            [
+                max(usable, key=lambda start: (start.upto, start.shard.revision, start.full.begun_ms))
+                for usable in shards
+            ]
+            for layout in self.layouts(table_id)
+            if all(shards := [[one for one in starts if one.shard.group_time_ms < before_ms] for starts in layout])
+        ]
+        return max(choices, key=lambda starts: min(start.full.map_version for start in starts), default=[])
+
+    def complete_ms(self, table_id: str, starts: Sequence[Start]) -> int:
+        """These starts, with all their changes, have every change from before this time."""
+        keys = [ShardKey(table_id, start.shard.shard_index, start.shard.shard_count) for start in starts]
+        return min(
+            max(other.period[1] for other in self._starts[key] if other.upto <= start.upto)
+            for key, start in zip(keys, starts, strict=True)
+        )
+
+    def saved_ms(self, table_id: str) -> int:
+        """Each shard has an undamaged full backup that began at this time or later; 0: not all have one."""
+        count = len(self.newest(table_id))
+        keys = (ShardKey(table_id, index, count) for index in range(count))
+        return min((max(start.full.begun_ms for start in self._starts[key]) for key in keys), default=0)
+
+    def changed_ms(self, table_id: str) -> int:
+        """The time of the table's last change that any file has."""
+        return max((span.last_ms for key in self._keys[table_id] for span in self._chains.get(key, ())), default=0)
+
+    def has_lost(self, table_id: str) -> bool:
+        """Whether the files show that the table has later changes than its newest state can get."""
+        starts = self.newest(table_id)
+        if not starts:
+            return table_id in self._keys
+        count, complete_ms = len(starts), self.complete_ms(table_id, starts)
+        if any(self._has_later(ShardKey(table_id, at, count), start.checked) for at, start in enumerate(starts)):
+            return True
+        others = [key for key in self._keys[table_id] if key.shard_count != count]
+        times = [chain.complete_ms for key in others for chain in self._chains.get(key, ())]
+        times += [self.fulls[folder].begun_ms for key in others for folder, _ in self._saved.get(key, ())]
+        return any(time_ms > max(start.period[1] for start in starts) for time_ms in times) or any(
+            file.damage and file.name.upto_ms > complete_ms for file in self.changes
+        )
+
+    def ended_ms(self, table_id: str) -> int:
+        """When a dropped table got its last change at the latest, if the archive has all of them; otherwise `NEVER`."""
+        starts = self.newest(table_id) if table_id != DEFAULT_TABLE else []  # a restore replaces its shards
+        return min(start.complete_ms for start in starts) if starts and all(one.sealed for one in starts) else NEVER
+
+    def why(self, table_id: str, from_ms: int, until_ms: int) -> str:
+        """The reason for a gap."""
+        for name, damage in self.damaged.items():
+            folder, _, inside = name.partition("/")
+            if inside.startswith(("shard-" if table_id == DEFAULT_TABLE else f"{table_id}-", "manifest")) and (
+                folder not in self.fulls or self.fulls[folder].begun_ms < until_ms
+            ):
+                return f"{name} is damaged: {damage}"
+        for file in self.changes:
+            if file.damage and file.name.upto_ms > from_ms and file.name.from_ms < until_ms:
+                return f"{file.name} is damaged: {file.damage}"
+        periods, keys = self.periods(table_id), self._keys.get(table_id, ())
+        if not periods or from_ms < periods[0][0]:
+            return "the archive has no full backup of it from before"
+        for shard in reversed(self._behind.get(table_id, ())):
+            if from_ms - LATE_MS <= shard.since_ms < until_ms:
+                return shard.why
+        for key in keys:  # a chain that begins at a full backup may follow one that the archiver had to give up
+            saved = {shard.revision for _, shard in self._saved.get(key, ())}
+            for chain, following in pairwise(self._chains.get(key, ())):
+                if from_ms <= chain.complete_ms < until_ms and following.after not in saved:
+                    return MISSING
+        if len({key.shard_count for key in keys}) > 1:
+            return SPLIT
+        if self.timeline.lives[table_id].gone_ms <= until_ms < NEVER:
+            return "it was dropped before its last changes were archived"
+        return "its changes were not archived, or their files are missing"
+
+    # --- all tables
+
+    @cached_property
+    def tables(self) -> list[str]:
+        """The ids of the tables in the newest state."""
+        lives = self.timeline.lives
+        return [table_id for table_id in lives if min(lives[table_id].gone_ms, self.ended_ms(table_id)) == NEVER]
+
+    @cached_property
+    def from_ms(self) -> int:
+        """The first time to which all tables can be restored, except in gaps; 0: there is no full backup."""
+        ends = [full.ended_ms + 1 for full in self.fulls.values() if any(self.layouts(t.table_id) for t in full.tables)]
+        return max(min(ends), self.timeline.first_ms) if ends and self.timeline.last_ms else 0
+
+    @cached_property
+    def until_ms(self) -> int:
+        """The last such time. Tables without any full backup do not count."""
+        ends = [periods[-1][1] for table_id in self.tables if (periods := self.periods(table_id))]
+        return min([self.timeline.last_ms, *ends])
+
+    @cached_property
+    def gaps(self) -> list[Gap]:
+        """Between `from_ms` and `until_ms`, and of tables that are far behind. In the order of their beginnings."""
+        gaps = []
+        for table_id, life in self.timeline.lives.items() if self.from_ms else ():
+            periods = self.periods(table_id)
+            begin_ms = max(life.born_ms, self.from_ms - 1)
+            end_ms = min(life.gone_ms, self.ended_ms(table_id) + 1)
+            for after_ms, until_ms in [*periods, (NEVER, NEVER)]:
+                gap_ms = min(after_ms + 1, end_ms)
+                is_current = gap_ms == NEVER and (not periods or begin_ms > self.timeline.last_ms - LATE_MS)
+                if begin_ms + 1 < gap_ms and not (is_current and not (periods and self.has_lost(table_id))):
+                    gaps.append(Gap(table_id, begin_ms, gap_ms, self.why(table_id, begin_ms, gap_ms)))
+                begin_ms = max(begin_ms, until_ms)
+        return sorted(gaps, key=lambda gap: gap.from_ms)
+
+
+def _union(periods: Iterable[Period]) -> list[Period]:
+    merged: list[Period] = []
+    for low, high in sorted(periods):
+        if merged and low <= merged[-1][1]:
+            merged[-1] = merged[-1][0], max(merged[-1][1], high)
+        else:
+            merged.append((low, high))
+    return merged
+
+
+def _intersection(first: list[Period], second: list[Period]) -> list[Period]:
+    both = ((max(a[0], b[0]), min(a[1], b[1])) for a in first for b in second)
+    return [(low, high) for low, high in both if low < high]

@@ -1,0 +1,39 @@
+"""The archiver's time."""
+
+from __future__ import annotations
+
+from statistics import median_low
+from typing import Final, Literal
+
+from flotta_runtime.clock import Clock
+
+AGREE_MS: Final = 5_000
+
+
+class ArchiveClock:
+    """Compares this machine's clock with those of the coordinators and of the storage nodes. Any one may be wrong."""
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self.monotonic_ms = self.elapsed_ms = clock.monotonic_ms
+        self._offsets_ms: dict[str, int] = {}  # from the monotonic time
+
+    def compare(self, source: Literal["coordinators", "nodes"], time_ms: int) -> None:
+        """They have just read their clock. 0: they run an earlier release, which does not say."""
+        if time_ms:
+            self._offsets_ms[source] = time_ms - self.monotonic_ms()
+
+    def cluster_ms(self) -> int | None:
+        """The median of the three; None while only two are known, and they disagree."""
+        times = self._times()
+        return None if len(times) == 2 and abs(times[0] - times[1]) > AGREE_MS else median_low(times)
+
+    def wall_ms(self) -> int:
+        """This machine's time, but never ahead of the others. That would promise changes which the archive does not
+        have yet, and delete files too early."""
+        times = self._times()
+        return min(times[0], median_low(times))
+
+    def _times(self) -> list[int]:
+        now_ms = self.monotonic_ms()
+        return [self._clock.wall_ms(), *(now_ms + offset_ms for offset_ms in self._offsets_ms.values())]
