@@ -1,0 +1,39 @@
+"""Backups and an archive that earlier releases wrote are restored whole.
+
+Each has `k1` to `k10` in `default`, with the values `v1` to `v10`. In the archive, `orders` had 8 keys and was open
+at `BEFORE`. Then it got 4 more, and was closed to clients without a token.
+"""
+
+import shutil
+from pathlib import Path
+
+from test_backup_commands import flotta
+from whole_cluster import running, until
+
+STORED = Path(__file__).parents[2] / "releases" / "backups"
+BEFORE = "2026-12-26T05:55:30.672Z"
+
+
+async def test_they_are_restored(tmp_path):
+    shutil.copytree(STORED, tmp_path / "b")
+    async with running(tmp_path / "c", nodes=1, backup_dir=tmp_path / "b") as cluster:
+        await until(cluster.takes_a_restore)
+        await cluster.create(1, 1)
+        for number, (directory, table, keys, *until_time) in enumerate(
+            [
+                ("backup-4eb2140", "default", 10),
+                ("backup-d6e888ce", "default", 10),
+                ("backup-d6e888ce", "orders", 5),
+                ("archive-2a5c5e84", "default", 10),
+                ("archive-2a5c5e84", "orders", 8, "--until", BEFORE),
+                ("archive-2a5c5e84", "orders", 12),
+            ]
+        ):
+            name = f"copy-{number}"
+            done = await flotta(cluster, "restore", directory, "--table", table, "--as", name, "--wait", *until_time)
+            assert ("an earlier release wrote this part" in done["outcome"]) == directory.startswith("archive")
+            if keys == 12:
+                assert "closed" in done["outcome"]
+                await flotta(cluster, "credential", "grant", "anonymous", "read", "--table", name)
+            rows = {entry.key: entry.value async for entry in cluster.client.table(name).scan()}
+            assert rows == {b"k%d" % n: b"v%d" % n for n in range(1, keys + 1)}
