@@ -23,7 +23,8 @@ COLLECT := $(PYTHON) -m pytest --collect-only --quiet --quiet
 	test-python test-python-system compile-tests container-engine compose-test installing kvdb-sequences \
 	mixed-releases sim sim-cluster sim-locks sim-embedded sim-planted sim-cluster-planted sim-locks-planted bank \
 	bank-mirrored bank-embedded self-care overload fuzz bench-tools bench bench-full soak profile k6-gateway-bench \
-	k6-admin-bench ghz-gateway-bench vegeta-admin-bench docs site console-pictures release help
+	k6-admin-bench ghz-gateway-bench vegeta-admin-bench docs site console-pictures release help sim-archive \
+	sim-archive-planted
 
 ##@ Every day
 
@@ -158,6 +159,9 @@ sim-cluster: build ## SEEDS=n: that many fresh seeds of whole clusters; SEED=k: 
 sim-locks: build ## SEEDS=n: that many fresh seeds of the SDK's lock client; SEED=k: replay one exactly
 	$(PYTHON) tests/simulation/run.py --locks $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),50))
 
+sim-archive: build ## SEEDS=n: that many fresh seeds of archivers and restores; SEED=k: replay one exactly
+	$(PYTHON) tests/simulation/run.py --archive $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),50))
+
 sim-embedded: build ## SEEDS=n: that many seeds for each promise of the embedded database
 	SIM_EMBEDDED_SEEDS=$(or $(SEEDS),12) $(PYTHON) -m pytest -q $(SIDE_BY_SIDE) tests/simulation/test_embedded_failover.py \
 		tests/simulation/test_embedded_nemesis.py tests/simulation/test_embedded_transfers.py
@@ -170,6 +174,9 @@ sim-cluster-planted: build ## the same for the simulator of whole clusters
 
 sim-locks-planted: build ## the same for the simulator of lock clients
 	$(PYTHON) tests/simulation/planted.py --locks
+
+sim-archive-planted: build ## the same for the simulator of archives
+	$(PYTHON) tests/simulation/planted.py --archive
 
 ##@ Long tests
 

@@ -1,7 +1,7 @@
 """Many seeds in a row, and the demand that everything which can happen did.
 
 A campaign that found nothing because nothing happened is a failure too: the counts of all seeds are added up, and
-each of what its simulator demands must be there. The simulators run bare shards, whole clusters, or lock clients.
+each of what its simulator demands must be there. The simulators run shards, clusters, lock clients, or archivers.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from itertools import count as numbers
 from itertools import islice
 from pathlib import Path
 
+from archive_world import run_archive
 from cluster_profile import ClusterProfile, draw_cluster
 from cluster_world import run_cluster
 from lock_world import run_locks
@@ -136,6 +137,29 @@ LOCKS = Simulator(
         "moves_cancelled": "cancelled moves",
     },
     (),
+)
+ARCHIVE = Simulator(
+    "sim-archive",
+    HERE / "archive_corpus.txt",
+    run_archive,
+    {
+        "restores_compared": "restores compared",
+        "restores_refused": "restores refused",
+        "offers_restored": "offered times restored",
+        "archivers_killed": "archivers killed",
+        "clock_jumps": "clock jumps",
+        "files_lost": "files lost",
+        "files_corrupted": "files corrupted",
+        "archives_emptied": "archives emptied",
+        "store_outages": "outages of the store",
+        "stores_filled": "full stores",
+        "files_deleted": "files joined, expired",
+        "tables_resharded": "splits and merges",
+        "tables_dropped": "tables dropped",
+        "permissions_changed": "permissions changed",
+        "servers_crashed": "crashes",
+    },
+    ("restores_closed", "restores_fell_back", "drops_restored"),
 )
 
 

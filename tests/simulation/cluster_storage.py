@@ -28,12 +28,13 @@ from flotta_embedded.testing.wires import End
 from flotta_native import PlainPuts
 from flotta_proto.flotta.raft_pb2_grpc import add_RaftTransportServicer_to_server
 from flotta_proto.flotta.storage_pb2 import OperationFrame, Reply
-from flotta_proto.flotta.storage_pb2_grpc import add_ShardsServicer_to_server
+from flotta_proto.flotta.storage_pb2_grpc import add_BackupsServicer_to_server, add_ShardsServicer_to_server
 from flotta_proto.kvdb.kvstore_pb2_grpc import add_KVServiceServicer_to_server
 from flotta_replica.machine import Machine
 from flotta_runtime.rpc.coordinator_link import CoordinatorLink
 from flotta_runtime.rpc.turns import Turns
 from flotta_storage.backend import Backend
+from flotta_storage.backups.backups_service import BackupsService
 from flotta_storage.calls.call_requests import Calls
 from flotta_storage.calls.functions import Functions
 from flotta_storage.clocks.stamps import Stamps, SteadyClock
@@ -237,6 +238,8 @@ class StorageProcess(ClusterNode):
         self.gets = PlainGets(replicas, stamps.of, budget, uncounted)
         shards = ShardsService(handler, handler, replicas, self.connections, self.stamps.of)
         add_ShardsServicer_to_server(shards, self.server)
+        backups = BackupsService(replicas, hints, stamps.of)
+        add_BackupsServicer_to_server(backups, self.server)
         kv_service = KvService(handler, handler, budget, uncounted, model, directory.identity, _nobody_calls)
         add_KVServiceServicer_to_server(kv_service, self.server)
         transport = self.transport = PeerTransport(self, directory, self._address_of)
@@ -257,7 +260,7 @@ class StorageProcess(ClusterNode):
         await transport.starts.announce(directory.peers.numbers())
         await backend.run(supervisor)
         shards.backend = backend
-        work.groups = backend.host
+        work.groups = backups.host = backend.host
         reads, scans = TurnReads(work, turns.soon), ShardScanner(work, loop.call_soon)
         calls = Calls(work, Functions(FUNCTIONS, 1_000), at_once)
         supervisor.spawn("calls", calls.run())

@@ -25,10 +25,12 @@ ROOT = HERE.parents[1]
 PATCHES = HERE / "planted"
 CLUSTER_PATCHES = HERE / "planted_cluster"
 LOCK_PATCHES = HERE / "planted_locks"
+ARCHIVE_PATCHES = HERE / "planted_archive"
 PARTS = ("libs", "services", "clients/python", "native", "tests/harness", "tests/simulation")
 PACKAGES = (
     "libs/proto", "libs/cluster", "libs/consensus", "libs/replica", "libs/embedded", "libs/runtime", "libs/backup",
     "services/storage", "services/coordinator", "services/gateway", "services/admin_api", "clients/python",
+    "libs/backup", "services/admin_api",
 )  # fmt: skip
 SEEDS_MAX = 150
 QUICK_BUILD = {
@@ -164,11 +166,14 @@ def main() -> int:
     parser.add_argument("--folder", type=Path, default=ROOT / "build/planted", help="where to work")
     parser.add_argument("--cluster", action="store_true", help="the bugs for the simulator of whole clusters")
     parser.add_argument("--locks", action="store_true", help="the bugs for the simulator of lock clients")
+    parser.add_argument("--archive", action="store_true", help="the bugs for the simulator of archives")
     options = parser.parse_args()
     base = options.base if options.base is not None else int(time.time() * 1_000) % (1 << 40)
     folder, flags = (CLUSTER_PATCHES, ["--cluster"]) if options.cluster else (PATCHES, [])
     if options.locks:
         folder, flags = LOCK_PATCHES, ["--locks"]
+    if options.archive:
+        folder, flags = ARCHIVE_PATCHES, ["--archive"]
     patches = sorted(read_patches(options.names, folder), key=lambda patch: patch.native)
     garden = Garden(options.folder.resolve())
     print(f"copying the tree; seeds from {base} on", flush=True)
@@ -183,7 +188,9 @@ def main() -> int:
         garden.weed(patch)
         took = f"{time.monotonic() - began:.0f} s"
         if found.seeds:
-            print(f"{patch.path.stem}: found by seed number {found.seeds} ({took})", flush=True)
+            print(
+                f"{patch.path.stem}: found by seed number {found.seeds}, {base + found.seeds - 1} ({took})", flush=True
+            )
             print(f"    {patch.what}\n    {found.how[:200]}", flush=True)
         else:
             missed.append(patch.path.stem)

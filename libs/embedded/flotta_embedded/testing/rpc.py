@@ -106,6 +106,20 @@ class _ReplyStream:
         self._end.close()
 
 
+class _BothWays(_ReplyStream):
+    """A call with a stream of requests, which begins after the server's initial metadata."""
+
+    def __init__(self, end: End, serialize: Any, parse: Any, address: str) -> None:
+        super().__init__(end, parse, address)
+        self._serialize = serialize
+
+    async def initial_metadata(self) -> None:
+        await self.read()
+
+    async def write(self, request: Any) -> None:
+        self._end.send(self._serialize(request))
+
+
 class SimChannel:
     """A channel to one address, for stubs and in place of `flotta_runtime.rpc.server.Channel`."""
 
@@ -132,7 +146,12 @@ class SimChannel:
     def stream_unary(self, path: str, **_: Any) -> None:
         """Returns nothing: stubs ask for these methods, too, and nobody in the simulation calls them."""
 
-    stream_stream = stream_unary
+    def stream_stream(self, path: str, request_serializer: Any, response_deserializer: Any, **_: Any) -> Any:
+        def call(metadata: Iterable[Any] = ()) -> _BothWays:
+            end = self.open(path, b"", metadata, None)
+            return _BothWays(end, request_serializer, response_deserializer, self.address)
+
+        return call
 
     async def reach(self, timeout_s: float) -> None:
         """Never waits. Raises Unavailable if the process is down and its machine is up. Otherwise returns, even if
@@ -160,6 +179,14 @@ class SimContext:
         self.details = ""
         self.trailing: Metadata = ()
         self.send: Callable[[Any], object]  # set for a stream of responses
+        self.greet: Callable[[], object]  # likewise
+        self.requests: asyncio.Queue[Any] = asyncio.Queue()
+
+    async def send_initial_metadata(self, metadata: Metadata) -> None:
+        self.greet()
+
+    async def read(self) -> Any:
+        return await self.requests.get()
 
     async def write(self, message: Any) -> None:
         self.send(message)
@@ -229,7 +256,9 @@ class SimServer:
         try:
             if handler.response_streaming:
                 context.send = lambda message: end.send(("message", encode(message)))
-                answering = handler.unary_stream(request, context)
+                context.greet = lambda: end.send(("message", b""))
+                end.on_message = lambda data: context.requests.put_nowait(handler.request_deserializer(data))
+                answering = (handler.unary_stream or handler.stream_stream)(request, context)
                 if inspect.isasyncgen(answering):
                     async for message in answering:
                         context.send(message)
