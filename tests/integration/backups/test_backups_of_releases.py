@@ -7,6 +7,8 @@ at `BEFORE`. Then it got 4 more, and was closed to clients without a token.
 import shutil
 from pathlib import Path
 
+import pytest
+from flotta import FlottaError
 from test_backup_commands import flotta
 from whole_cluster import running, until
 
@@ -33,7 +35,9 @@ async def test_they_are_restored(tmp_path):
             done = await flotta(cluster, "restore", directory, "--table", table, "--as", name, "--wait", *until_time)
             assert ("an earlier release wrote this part" in done["outcome"]) == directory.startswith("archive")
             if keys == 12:
-                assert "closed" in done["outcome"]
+                assert "app could use" in done["outcome"]
+                with pytest.raises(FlottaError, match="token"):
+                    await cluster.client.table(name).get("k1")
                 await flotta(cluster, "credential", "grant", "anonymous", "read", "--table", name)
             rows = {entry.key: entry.value async for entry in cluster.client.table(name).scan()}
             assert rows == {b"k%d" % n: b"v%d" % n for n in range(1, keys + 1)}

@@ -267,4 +267,4 @@ def test_an_archive_is_described(run: Run, admin: FakeAdmin, monkeypatch: pytest
     shown = run("archive")
     first, second, *_, last = shown.stdout.splitlines()
     assert (shown.exit_code, first, last) == (1, "/b/archive, 9 bytes", "the disk is full")
-    assert second == "nothing can be restored yet: the first full backup is not complete"
+    assert second == "nothing can be restored"

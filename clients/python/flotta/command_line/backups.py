@@ -187,8 +187,8 @@ def _show(found: Any) -> None:
         first, last = local_time(found["from_ms"] + 999), local_time(found["until_ms"])
         text = f"tables can be restored to any moment from {first} to {last}, {found['lag_ms'] / 1000:.0f} s ago"
         out.print(text, soft_wrap=True)
-    elif not found["problem"]:
-        out.print("nothing can be restored yet: the first full backup is not complete")
+    else:
+        out.print(f"nothing can be restored{'' if found['problem'] else ' yet: the first full backup is not complete'}")
     for gap in found["gaps"]:
         end = f"to {local_time(gap['until_ms'] + 999)}" if gap["until_ms"] else "on"
         text = f"except {gap['table']} from {local_time(gap['from_ms'])} {end}: {gap['why']}"

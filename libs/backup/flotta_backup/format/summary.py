@@ -110,7 +110,7 @@ class Summarizer:
         )
 
 
-class Scanner(Summarizer):
+class BlockScanner(Summarizer):
     """Summarizes a file from its blocks, because it has no valid summary: it is damaged, or an earlier release wrote
     or joined it. `from_ms`: the first time in its name. ValueError for a catalog that cannot be read."""
 

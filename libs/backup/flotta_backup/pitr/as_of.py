@@ -27,7 +27,7 @@ from flotta_backup.format.manifest import Manifest, SavedTable, ShardFile, encod
 from flotta_backup.format.names import ShardKey
 from flotta_backup.format.summary import key_of
 from flotta_backup.pitr import reading
-from flotta_backup.pitr.coverage import Start
+from flotta_backup.pitr.coverage import ChainStart
 from flotta_backup.pitr.newest_rows import Chunk, NewestRows
 from flotta_backup.pitr.plan import Plan, PlannedTable, Wanted, make_plan
 from flotta_backup.pitr.reading import ArchiveReader, FileDamaged
@@ -98,7 +98,7 @@ class BackupAsOf:
             except FileDamaged as error:
                 self._reader.distrust(error.file, error.why)
 
-    def _last_key(self, table: PlannedTable, start: Start) -> bytes | None:
+    def _last_key(self, table: PlannedTable, start: ChainStart) -> bytes | None:
         """The last key that is wanted; None: all are."""
         if self._rows_max is None:
             return None
@@ -156,7 +156,7 @@ class _GrowingShard:
     """A shard, and the changes before `until_ms` that it has got so far. Without the keys after `last`, unless it is
     None."""
 
-    def __init__(self, start: Start, growing: Path, last: bytes | None, until_ms: int) -> None:
+    def __init__(self, start: ChainStart, growing: Path, last: bytes | None, until_ms: int) -> None:
         self._start = start
         self._last = last
         self._until_ms = until_ms
@@ -224,7 +224,7 @@ def _up_to(last: bytes, rows: Iterator[Chunk]) -> Iterator[Chunk]:
             return
 
 
-def _key(table: PlannedTable, start: Start) -> ShardKey:
+def _key(table: PlannedTable, start: ChainStart) -> ShardKey:
     return ShardKey(table.listed.table_id, start.shard.shard_index, start.shard.shard_count)
 
 

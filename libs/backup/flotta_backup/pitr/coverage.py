@@ -40,7 +40,7 @@ class ChangesFile(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Start:
+class ChainStart:
     """A shard in a full backup, and how far the changes continue it: up to the revision `upto`, which is proven to be
     complete before `complete_ms`. An earlier release claims the same of `claimed_ms`."""
 
@@ -113,7 +113,7 @@ class Coverage:
                 append_span(chains, span)
         self._claims = {key: _union(periods) for key, periods in self._claims.items()}
 
-    def _starts_of(self, key: ShardKey) -> list[Start]:
+    def _starts_of(self, key: ShardKey) -> list[ChainStart]:
         starts = []
         for folder, shard in self._saved[key]:
             if f"{folder}/{shard.file}" in self.damaged:
@@ -134,7 +134,7 @@ class Coverage:
                 default=0,
             )
             sealed = any(chain.sealed for chain in chains)
-            starts.append(Start(folder, full, shard, upto, checked, complete_ms, claimed_ms, sealed))
+            starts.append(ChainStart(folder, full, shard, upto, checked, complete_ms, claimed_ms, sealed))
         return starts
 
     def _has_later(self, key: ShardKey, revision: int) -> bool:
@@ -146,7 +146,7 @@ class Coverage:
 
     # --- one table
 
-    def layouts(self, table_id: str) -> list[list[list[Start]]]:
+    def layouts(self, table_id: str) -> list[list[list[ChainStart]]]:
         """For each number of shards with a full backup of every shard: the starts of each shard, by index."""
         counts = sorted({key.shard_count for key in self._keys.get(table_id, ())})
         layouts = [[self._starts.get(ShardKey(table_id, at, count), []) for at in range(count)] for count in counts]
@@ -157,7 +157,7 @@ class Coverage:
         each = [[_union(start.period for start in starts) for starts in layout] for layout in self.layouts(table_id)]
         return _union(period for shards in each for period in reduce(_intersection, shards))
 
-    def newest(self, table_id: str, before_ms: int = NEVER) -> list[Start]:
+    def newest(self, table_id: str, before_ms: int = NEVER) -> list[ChainStart]:
         """The starts that reach furthest, of those without a change from `before_ms` on; empty: there are none."""
         choices = [
             [
@@ -169,7 +169,7 @@ class Coverage:
         ]
         return max(choices, key=lambda starts: min(start.full.map_version for start in starts), default=[])
 
-    def complete_ms(self, table_id: str, starts: Sequence[Start]) -> int:
+    def complete_ms(self, table_id: str, starts: Sequence[ChainStart]) -> int:
         """These starts, with all their changes, have every change from before this time."""
         keys = [ShardKey(table_id, start.shard.shard_index, start.shard.shard_count) for start in starts]
         return min(

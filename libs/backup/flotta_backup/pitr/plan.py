@@ -11,7 +11,7 @@ from flotta_cluster.errors import PreconditionFailed
 from flotta_cluster.wording import duration, name_some
 
 from flotta_backup.format.catalog import ListedTable
-from flotta_backup.pitr.coverage import LATE_MS, Coverage, Start
+from flotta_backup.pitr.coverage import LATE_MS, ChainStart, Coverage
 from flotta_backup.pitr.moments import Moment
 from flotta_backup.pitr.timeline import NEVER, TablesAt
 
@@ -45,7 +45,7 @@ class Wanted:
 @dataclass(frozen=True, slots=True)
 class PlannedTable:
     listed: ListedTable  # as it was at the time
-    starts: Sequence[Start]  # by the index of the shard
+    starts: Sequence[ChainStart]  # by the index of the shard
 
 
 @dataclass(slots=True)
@@ -109,7 +109,9 @@ def _is_too_young(coverage: Coverage, table_id: str, end_ms: int) -> bool:
     return is_recent and not coverage.newest(table_id) and not coverage.damaged
 
 
-def starts_of(coverage: Coverage, table: ListedTable, wanted: Wanted) -> tuple[list[Start], PreconditionFailed | None]:
+def starts_of(
+    coverage: Coverage, table: ListedTable, wanted: Wanted
+) -> tuple[list[ChainStart], PreconditionFailed | None]:
     """The best starts of a table, and the error that says why they are not enough."""
     table_id, until_ms = table.table_id, wanted.until_ms
     # Of two chains that prove the time, the earlier one was current then. Within a chain, the newest start is quickest.

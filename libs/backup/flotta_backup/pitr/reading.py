@@ -25,7 +25,7 @@ from flotta_backup.format.catalog import tables_in
 from flotta_backup.format.files import FIRST_LINE, BackupDamaged
 from flotta_backup.format.manifest import MANIFEST_BYTES_MAX, Manifest, ShardFile, decode, file_of
 from flotta_backup.format.names import ChangesName, FullName, parse
-from flotta_backup.format.summary import Scanner, Summarizer
+from flotta_backup.format.summary import BlockScanner, Summarizer
 from flotta_backup.pitr.coverage import ChangesFile, Coverage
 from flotta_backup.pitr.timeline import Listing
 from flotta_backup.stores.places import in_s3
@@ -179,7 +179,7 @@ def _check_owners(place: str, owners: Mapping[str, str], cluster_id: str) -> Non
 
 def summary_of(store: Store, name: ChangesName, size: int | None) -> tuple[Summary, str]:
     """What a file proves, and why it is damaged, if it is. Its own summary counts if that agrees with `size`."""
-    scanner, damage = Scanner(name.from_ms), ""
+    scanner, damage = BlockScanner(name.from_ms), ""
     try:
         for number, frame in enumerate(frames.frames_in(store.read(str(name)))):
             block = frames.block_of(frame)
