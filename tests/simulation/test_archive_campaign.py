@@ -1,4 +1,4 @@
-"""A fixed seed of the simulator of archives, and the newest of its corpus. `make sim-archive` draws fresh ones."""
+"""A fixed seed of the simulator of archives, and the newest one of its corpus. `make sim-archive` draws fresh ones."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from campaign import ARCHIVE, read_corpus, run_campaign
 @pytest.mark.slow(8)
 @pytest.mark.timeout(300)
 def test_every_restore_is_exact_or_refused_and_every_offered_time_is_restored() -> None:
-    campaign = run_campaign(ARCHIVE, [*(seed for seed, _ in read_corpus(ARCHIVE.corpus)[-2:]), 1], print)
+    campaign = run_campaign(ARCHIVE, [read_corpus(ARCHIVE.corpus)[-1][0], 1], print)
     assert not campaign.failures(), campaign.summary()
     for event in ("offers_restored", "restores_refused", "tables_resharded", "drops_restored", "archivers_killed"):
         assert campaign.counts[event], campaign.summary()

@@ -54,11 +54,11 @@ async def look_at_backups(
     return BackupOverview(root, judged, found.backups, problem, archive)
 
 
-async def look_at_archive(archiver: Archiver, now_ms: int) -> Archive:
+async def look_at_archive(archiver: Archiver, now_ms: int, *, may_be_old: bool = False) -> Archive:
     """Unavailable if its store does not answer. Another cluster's files count for nothing."""
     report = archiver.report
     try:
-        coverage = await archiver.coverage()
+        coverage = await archiver.coverage(may_be_old=may_be_old)
     except ForeignArchive as error:
         coverage, report = Coverage("", {}, {}, [], {}), replace(report, store_problem=error.message)
     return await asyncio.to_thread(backup_json.archive, report, coverage, archiver.chains.names, now_ms)
@@ -67,7 +67,7 @@ async def look_at_archive(archiver: Archiver, now_ms: int) -> Archive:
 async def _reach(archiver: Archiver, now_ms: int) -> tuple[Archive | None, ArchiveReach]:
     place, names = archiver.report.place, frozenset(archiver.chains.names.values())
     try:
-        archive = await look_at_archive(archiver, now_ms)
+        archive = await look_at_archive(archiver, now_ms, may_be_old=True)
     except Unavailable as error:
         return None, ArchiveReach(place, 0, frozenset(), problem=error.message)
     waiting = frozenset(archive.waiting)

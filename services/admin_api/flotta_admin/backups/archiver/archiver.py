@@ -72,6 +72,7 @@ class Archiver:
         self._changes: ChangeLog | None = None  # None: nothing is archived now
         self._reading = asyncio.Lock()  # of the reader
         self._surveying: asyncio.Task[Coverage] | None = None
+        self._last: Coverage | None = None
         self._fresh_until_ms = 0
         self._alarmed = asyncio.Event()  # a survey has found another cluster's files
         self._log = get_logger("admin.archive")
@@ -91,11 +92,12 @@ class Archiver:
                 self._log.error("unexpected error in the archiver", exc_info=errors)
             await asyncio.sleep(AGAIN_S)
 
-    async def coverage(self) -> Coverage:
+    async def coverage(self, *, may_be_old: bool = False) -> Coverage:
         """What the store holds. However many ask, it is asked once. ForeignArchive, or Unavailable if it does not
-        answer."""
-        task = self._surveying
-        if task is None or (task.done() and self._clock.monotonic_ms() >= self._fresh_until_ms):
+        answer. `may_be_old`: for those who poll, so that they do not keep a slow store busy."""
+        if may_be_old and self._last is not None and self._clock.monotonic_ms() < self._fresh_until_ms:
+            return self._last
+        if (task := self._surveying) is None or task.done():
             task = self._surveying = asyncio.create_task(self._survey(), name="archive survey")
             task.add_done_callback(lambda task: task.cancelled() or task.exception())
         try:
@@ -126,7 +128,7 @@ class Archiver:
             self._alarmed.set()
             raise
         taken_ms = self._clock.monotonic_ms() - began_ms
-        self._fresh_until_ms = began_ms + RESTS * taken_ms if taken_ms > QUICK_MS else 0
+        self._last, self._fresh_until_ms = coverage, began_ms + RESTS * taken_ms if taken_ms > QUICK_MS else 0
         self.report.take(coverage)
         if changes is not None and (names := chains.check(coverage, roots, stored)):
             self._log.error("files of the archive are lost; a new full backup begins", tables=name_some(names))
