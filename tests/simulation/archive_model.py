@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
@@ -49,6 +49,7 @@ class Restored(NamedTuple):
     is_open: dict[str, bool]
     names: dict[str, str]
     remarks: str
+    listed: Collection[str]  # the tables that any catalog or manifest names
 
 
 def restore(store: Store, until_ms: int | None) -> Restored:
@@ -59,7 +60,7 @@ def restore(store: Store, until_ms: int | None) -> Restored:
         making = BackupAsOf(reader, Path(folder), Wanted(named if until_ms else None, named))
         for _ in making.steps():
             pass
-        restored = Restored(named.ms, {}, {}, {}, making.lacking)
+        restored = Restored(named.ms, {}, {}, {}, making.lacking, reader.survey().timeline.lives.keys())
         for table in decode(making.document).tables:
             pieces = (rows for shard in table.shards for rows in files.read_rows(Path(folder), shard))
             restored.rows[table.table_id] = {row.key: row.value for rows in pieces for row in rows}
@@ -116,7 +117,8 @@ class ArchiveModel:
         states = self._tables_between(until_ms - SKEW_MS, last_ms + SKEW_MS)
         what = f"the restore to {'the newest state, ' * is_newest}{until_ms}"
         for table_id in sorted(set.intersection(*map(set, states)) - restored.rows.keys()) if states else ():
-            if not (is_newest and "is left out" in restored.remarks and table_id != "default"):
+            is_unknown = table_id not in restored.listed and table_id not in self._tables[-1][1]  # a documented limit
+            if not is_unknown and not (is_newest and "is left out" in restored.remarks and table_id != "default"):
                 raise SafetyViolation(f"{what} lacks the table {table_id}{restored.remarks}")
         for table_id, rows in restored.rows.items():
             was_open = {tables[table_id] for tables in states if table_id in tables}

@@ -2,7 +2,7 @@
 
     full-20261224T093000Z-1a2b/manifest.json, …                  a full backup, and when it began
     changes-20261224T093000123Z-20261224T093002130Z-1a2b.log     changes from one moment to another
-    state-20261224T093002130Z-1a2b.json                          how far an archiver was
+    state-20261224T093002130Z-1a2b.json                          the state of an earlier release
 
 No change in a `.log` file has a group time outside of the two moments in its name. Changes of the same time may be in
 several files. The end of each name is drawn by every start of an archiver.

@@ -200,6 +200,8 @@ def _remarks(coverage: Coverage, wanted: Wanted, plan: Plan, state: TablesAt) ->
     ):
         if affected := [name for table_id, name in names.items() if table_id in ids]:
             remarks.append(text.format(name_some(affected)))
+    if wanted.tables is None and state.unlisted_ms > LATE_MS:
+        remarks.append(f"a table that existed only within {duration(state.unlisted_ms)} around then would be unknown")
     if coverage.damaged:
         remarks.append(f"these files are damaged or missing: {name_some(list(coverage.damaged))}")
     return remarks

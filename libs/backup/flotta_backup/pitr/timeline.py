@@ -49,6 +49,7 @@ class TablesAt:
     credentials: Any = None
     holders: set[str] = field(default_factory=lambda: {ANONYMOUS})
     is_dated: bool = True
+    unlisted_ms: int = 0  # for so long around the time, the map changed without a catalog
 
     def close(self, table: ListedTable) -> ListedTable:
         """Revokes all access, also that by grants for all tables."""
@@ -94,6 +95,8 @@ class Timeline:
         newest = {table.table_id: ListedTable.of(table) for full in newer for table in full.tables}
         versions = [side.map_version for side in sides[:1]] + [full.map_version for full in fulls]
         state = TablesAt(max(versions, default=0), is_dated=all(side.dated for side in sides))
+        if before is not None and after is not None and before.map_version < after.map_version:
+            state.unlisted_ms = after.time_ms - before.until_ms
         valid = _permissions_from(before, after, time_ms)
         state.credentials = json.loads(valid[0].credentials or "null") if valid else None
         state.credentials = (newer[-1].credentials if newer else None) or state.credentials
