@@ -48,12 +48,12 @@ class SimStore:
             self._bucket.deleted = []
         return sorted(files)
 
-    def read(self, name: str, offset: int = 0) -> Iterator[bytes]:
+    def read(self, name: str) -> Iterator[bytes]:
         self._operation()
         if name not in self._bucket.files:
             raise FileNotFoundError(errno.ENOENT, "No such file", name)
         content = self._bucket.files[name]
-        yield from (content[at : at + PIECE_BYTES] for at in range(offset, len(content), PIECE_BYTES))
+        yield from (content[at : at + PIECE_BYTES] for at in range(0, len(content), PIECE_BYTES))
 
     def new(self, name: str) -> _SimFile:
         self._operation()

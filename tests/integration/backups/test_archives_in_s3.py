@@ -59,7 +59,7 @@ def test_files_appear_only_when_they_are_whole(s3: S3Server) -> None:
     put(store, "full-1/manifest.json", b"who", b"le")
     put(store, "changes-1.log", b"one")
     assert store.files() == [StoredFile("changes-1.log", 3), StoredFile("full-1/manifest.json", 5)]
-    assert [b"".join(store.read("full-1/manifest.json", offset)) for offset in (0, 2, 5)] == [b"whole", b"ole", b""]
+    assert b"".join(store.read("full-1/manifest.json")) == b"whole"
     with pytest.raises(FileExistsError):
         store.new("changes-1.log")
     with pytest.raises(FileNotFoundError):

@@ -6,6 +6,7 @@ import pytest
 from flotta_admin.backups.archiver.chains import Chains
 from flotta_admin.backups.archiver.follower import ANSWER_BYTES_MAX, BEHIND_MS, EVERY_MS, SLACK_MS, Follower
 from flotta_backup.format.names import ShardKey
+from flotta_backup.pitr.timeline import CLOCKS_DIFFER_MS
 from flotta_proto.flotta.archive_pb2 import ShardBlock
 from flotta_proto.flotta.storage_pb2 import Operation, Reply, ShardChanges
 from flotta_proto.flotta.watch_pb2 import Change, Row
@@ -151,4 +152,4 @@ def test_a_small_answer_before_a_large_change_does_not_count_as_complete(world: 
     assert world.chains.shards[ONE].covered_ms == WALL_MS
     ((_, second),) = world.sent
     world.reply(second, value=changes(12, newest=12))
-    assert world.chains.shards[ONE].covered_ms == WALL_MS + 30_000
+    assert world.chains.shards[ONE].covered_ms == WALL_MS + 30_000 - CLOCKS_DIFFER_MS

@@ -4,8 +4,7 @@
     changes-20261224T093000123Z-20261224T093002130Z-1a2b.log     changes from one moment to another
     state-20261224T093002130Z-1a2b.json                          the state of an earlier release
 
-No change in a `.log` file has a group time outside of the two moments in its name. Changes of the same time may be in
-several files. The end of each name is drawn by every start of an archiver.
+No change in a `.log` file has a group time outside of its name's period. Each start of an archiver draws the suffix.
 """
 
 from __future__ import annotations

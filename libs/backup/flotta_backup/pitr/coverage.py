@@ -19,7 +19,7 @@ from flotta_proto.flotta.archive_pb2 import Behind, Span, Summary
 from flotta_backup.format.manifest import Manifest, ShardFile
 from flotta_backup.format.names import ChangesName, ShardKey
 from flotta_backup.format.summary import append_span, key_of
-from flotta_backup.pitr.timeline import NEVER, Listing, Timeline
+from flotta_backup.pitr.timeline import CLOCKS_DIFFER_MS, NEVER, Listing, Timeline
 
 LATE_MS: Final = 15_000  # by which one shard of a working archive may be behind another
 SPLIT: Final = "its shards have split or merged"
@@ -122,7 +122,8 @@ class Coverage:
             chains = [chain for chain in self._chains.get(key, ()) if chain.after <= revision <= chain.checked]
             upto = max([revision, *(chain.upto for chain in chains)])
             checked = max([revision, *(chain.checked for chain in chains)])
-            complete_ms = max([full.begun_ms, shard.group_time_ms + 1, *(chain.complete_ms for chain in chains)])
+            begun_ms = full.begun_ms - CLOCKS_DIFFER_MS
+            complete_ms = max([begun_ms, shard.group_time_ms + 1, *(chain.complete_ms for chain in chains)])
             # Claims name no revision. They apply across an interruption only if no later change is known.
             is_last = not self._has_later(key, checked)
             claimed_ms = max(

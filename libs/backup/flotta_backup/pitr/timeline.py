@@ -18,7 +18,7 @@ from flotta_backup.format.catalog import ListedTable
 from flotta_backup.format.manifest import Manifest
 
 NEVER: Final = 1 << 62  # a time after all others, in ms
-CLOCKS_DIFFER_MS: Final = 1_000
+CLOCKS_DIFFER_MS: Final = 500  # between correct clocks of two machines, at most
 
 
 class Listing(NamedTuple):

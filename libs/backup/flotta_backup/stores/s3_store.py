@@ -102,8 +102,8 @@ class S3Store:
         self._listed = sizes.keys()
         return sorted(StoredFile(name, size) for name, size in sizes.items())
 
-    def read(self, name: str, offset: int = 0) -> Iterator[bytes]:
-        size, step = offset + 1, min(FIRST_RANGE_BYTES, RANGE_BYTES)
+    def read(self, name: str) -> Iterator[bytes]:
+        offset, size, step = 0, 1, min(FIRST_RANGE_BYTES, RANGE_BYTES)
         while offset < size:
             with self._told(name):
                 try:

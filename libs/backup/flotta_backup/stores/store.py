@@ -57,7 +57,7 @@ class Store(Protocol):
     def files(self) -> list[StoredFile]:
         """All complete files, ordered by name. A store without any files may not exist yet."""
 
-    def read(self, name: str, offset: int = 0) -> Iterator[bytes]:
+    def read(self, name: str) -> Iterator[bytes]:
         """The content in pieces. It fails at the first piece if the file is missing."""
 
     def new(self, name: str) -> NewFile: ...
@@ -89,9 +89,8 @@ class FolderStore:
                 return sorted(file for file in listed if not file.name.endswith(PARTIAL))
             known = gone  # a joined file may have appeared after the folder was read
 
-    def read(self, name: str, offset: int = 0) -> Iterator[bytes]:
+    def read(self, name: str) -> Iterator[bytes]:
         with (self._folder / name).open("rb") as file:
-            file.seek(offset)
             while piece := file.read(READ_BYTES):
                 yield piece
 

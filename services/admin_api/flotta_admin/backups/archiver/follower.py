@@ -16,6 +16,7 @@ from typing import Final
 
 from flotta_backup.format.names import ShardKey
 from flotta_backup.pitr.coverage import SPLIT
+from flotta_backup.pitr.timeline import CLOCKS_DIFFER_MS
 from flotta_proto.flotta.archive_pb2 import Behind, ShardBlock
 from flotta_proto.flotta.storage_pb2 import CHANGES, ChangesWanted, Operation, Reply, ShardChanges
 from flotta_proto.kvdb.gateway_pb2 import Status
@@ -241,7 +242,8 @@ class Follower:
         chain.upto = max(chain.upto, found.upto)
         if is_full:
             return True
-        chain.covered_ms = max(chain.covered_ms, found.sealed_ms or shard.sent_ms - (0 if found.newest else SLACK_MS))
+        asked_ms = shard.sent_ms - (CLOCKS_DIFFER_MS if found.newest else SLACK_MS)
+        chain.covered_ms = max(chain.covered_ms, found.sealed_ms or asked_ms)
         if found.sealed_ms:
             chain.sealed = True
             self._drop(shard)

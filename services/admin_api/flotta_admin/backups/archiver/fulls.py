@@ -8,6 +8,7 @@ from typing import Final, NamedTuple
 
 from flotta_backup.format.manifest import Manifest
 from flotta_backup.format.names import FullName, ShardKey
+from flotta_backup.pitr.timeline import CLOCKS_DIFFER_MS
 from flotta_backup.stores.store import Store, reason
 from flotta_cluster.errors import ServiceError
 from flotta_proto.flotta.storage_pb2 import DumpHead
@@ -78,7 +79,7 @@ class FullBackups:
 
     async def _save(self, name: FullName, table_ids: set[str]) -> None:
         client = ShardClient(self._coordinators, self._dial)
-        begin_chain = partial(self._begin_chain, self._clock.wall_ms())
+        begin_chain = partial(self._begin_chain, self._clock.wall_ms() - CLOCKS_DIFFER_MS)
         backup = FullBackup(self._coordinators, client, self._store, self._clock, begin_chain)
         manifest: Manifest | None = None
         why = "its changes since then are not complete"
