@@ -130,8 +130,9 @@ class Node:
         self.turn: list[Callable[[], None]] = []
         at_once = self._world.rng.random() < 0.5
         hints, budget = Hints(MapModel(), self.name), Budget(100, 1 << 20)
+        stamps = SimpleNamespace(now_ms=lambda: 1)  # only dates a sealed shard
         shards: Any = SimpleNamespace(
-            replicas=table, groups=self, hints=hints, budget=budget, deadlines=Deadlines(), stamps=None
+            replicas=table, groups=self, hints=hints, budget=budget, deadlines=Deadlines(), stamps=stamps
         )
         self.watches = ShardWatches(
             shards, (lambda action: action()) if at_once else self.turn.append, lambda delay_s, callback: None
