@@ -55,8 +55,10 @@ async def test_a_wrong_clock_is_overruled(cluster: Cluster, ahead_ms: int) -> No
     await cluster.settle_all(*(put(key, b"w", ttl_ms=HOUR_MS // 2) for key in keys))
     assert [reply.value for reply in await cluster.settle_all(*(get(key) for key in keys))] == [b"w"] * len(keys)
     written_ms = min(group_times(cluster))
+    await cluster.until(lambda: SYSTEM_CLOCK.wall_ms() > written_ms + 1)
     await cluster.settle(*(put(key, b"x") for key in keys))
-    assert written_ms < min(group_times(cluster)) <= max(group_times(cluster)) <= SYSTEM_CLOCK.wall_ms()
+    await cluster.until(lambda: written_ms < min(group_times(cluster)))  # followers apply later
+    assert max(group_times(cluster)) <= SYSTEM_CLOCK.wall_ms()
     clocks["node-1"].ahead_ms = 0
     await cluster.until(lambda: "whose time is used" not in said(wrong))
     await cluster.until(lambda: not notices["node-1"])
