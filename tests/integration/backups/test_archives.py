@@ -75,7 +75,10 @@ async def archived(cluster: WholeCluster, ready: Callable[[dict[str, Any]], bool
     now_ms, found = time.time() * 1000, dict[str, Any]()
 
     async def is_there() -> bool:
-        found.update((await cluster.web.get("/admin/archive")).json())
+        answer = await cluster.web.get("/admin/archive")
+        if answer.status_code == 503:  # a listing from before the store recovered has failed
+            return False
+        found.update(answer.json())
         return (found["until_ms"] or 0) >= now_ms and not found["waiting"] and ready(found)
 
     await until(is_there)

@@ -7,6 +7,7 @@ import socket
 import threading
 import time
 from collections.abc import Awaitable, Callable, Iterator
+from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import Any
 
@@ -192,7 +193,6 @@ async def broken(*_: object, **__: object) -> int:
 async def test_a_cluster_goes_on_without_its_store_and_archives_the_changes_later(
     s3: S3Server, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(archiver, "ANSWER_S", 0.5)
     monkeypatch.setattr(s3_store, "RETRIES", 0)
     proxy = await StallingProxy(s3.address).start()
     of_admin: dict[str, Any] = {
@@ -201,15 +201,22 @@ async def test_a_cluster_goes_on_without_its_store_and_archives_the_changes_late
         **s3.settings(address=proxy.address),
     }
     backups = tmp_path / "b"
-    async with running(tmp_path / "c", nodes=1, backup_dir=backups, of_admin=of_admin) as cluster:
+    async with AsyncExitStack() as stack:
+        stack.push_async_callback(proxy.stop)  # an event loop with an open server never closes
+        cluster = await stack.enter_async_context(
+            running(tmp_path / "c", nodes=1, backup_dir=backups, of_admin=of_admin)
+        )
         await cluster.create(1, 1)
         await create(cluster, "orders", 1)
+        await archived(cluster)
         await fill(cluster, "orders", KEYS[:100])
         await archived(cluster)
         proxy.stall()
         await fill(cluster, "orders", KEYS[100:])
         await until(told(cluster, "the archive in s3://backups/lost does not work: http://127.0.0.1:"))
-        assert "the archive in s3://backups/lost does not work" in await flotta(cluster, "archive", code=4)
+        with monkeypatch.context() as patched:
+            patched.setattr(archiver, "ANSWER_S", 0.5)
+            assert "the archive in s3://backups/lost does not work" in await flotta(cluster, "archive", code=4)
         stopped_ms = time.time() * 1000
         proxy.flow()
         found = await archived(cluster)
