@@ -38,7 +38,6 @@ up: setup build run-cluster bootstrap-cluster smoke-test ## build, start and boo
 stop: ## stop the local cluster; data stays
 	@python3 scripts/local_cluster.py stop
 
-test-quick: EXTRA_WORKERS := 1
 test-quick: build ## the tests that start no cluster and are not slow
 	$(PYTHON) -m pytest $(SIDE_BY_SIDE) -m "not slow and not system" tests/unit tests/transcripts tests/in_process tests/releases
 
