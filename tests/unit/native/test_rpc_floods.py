@@ -75,12 +75,13 @@ def test_a_turn_of_one_connection_ends_though_more_could_be_read() -> None:
 
 def test_busy_connections_are_no_flood() -> None:
     """Every call with all the frames that an eager client may send for it, and far more calls than the bound."""
-    with served(idle_frames_per_second_max=2_000) as running, raw(running.port, window=65_535) as client:
+    options = {"idle_frames_per_second_max": 2_000, "streams_per_connection_max": 2_000}  # all may be open at once
+    with served(**options) as running, raw(running.port, window=65_535) as client:
         for stream in range(1, 4_001, 2):
             extra = 2 * h2.window_update(stream, 1) + FLOODS["priorities"]
             client.send(open_call(stream), extra, h2.data(stream, h2.message(b"x")), h2.data(stream, b"", end=True))
-        client.until(lambda: len(client.ended) == 2_000)
-        assert not client.goaways
+        client.until(lambda: len(client.ended) == 2_000 or client.resets or client.goaways)
+        assert (client.resets, client.goaways) == ({}, [])
         assert running.server.stats().frame_floods == 0
 
 
