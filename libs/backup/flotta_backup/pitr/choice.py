@@ -98,7 +98,7 @@ def archive_of(path: Path) -> Path | None:
 
 
 def made_backups(path: Path, directories: Collection[Path]) -> list[Path]:
-    """Those of the directories that were made for restores, and are `path` or come from the archive there."""
+    """The backup directories built for restores that are `path` itself or come from the archive at `path`."""
     return [one for one in directories if (archive := archive_of(one)) is not None and path in (one, archive)]
 
 

@@ -1,4 +1,4 @@
-"""What the files of an archive prove: to which times each table can be restored, and why not to others. Pure.
+"""The times to which an archive can restore each table, and why other times are refused. No I/O.
 
 A shard can be restored to a time if a full backup has it from before that time, the changes since that revision are
 there without a hole, and a file states that no other change was acknowledged before that time. Restores, checks and
@@ -171,7 +171,7 @@ class Coverage:
         return max(choices, key=lambda starts: min(start.full.map_version for start in starts), default=[])
 
     def complete_ms(self, table_id: str, starts: Sequence[ChainStart]) -> int:
-        """These starts, with all their changes, have every change from before this time."""
+        """The time before which the chains that begin at `starts` contain every change."""
         keys = [ShardKey(table_id, start.shard.shard_index, start.shard.shard_count) for start in starts]
         return min(
             max(other.period[1] for other in self._starts[key] if other.upto <= start.upto)

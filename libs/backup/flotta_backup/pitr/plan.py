@@ -104,7 +104,7 @@ def make_plan(coverage: Coverage, wanted: Wanted) -> Plan:
 
 
 def _is_too_young(coverage: Coverage, table_id: str, end_ms: int) -> bool:
-    """It was created just before the archive's changes end, and got no full backup."""
+    """Whether the table was created just before the archive's changes end, and has no full backup."""
     is_recent = coverage.timeline.lives[table_id].born_ms > max(0, end_ms - UNLISTED_MS)
     return is_recent and not coverage.newest(table_id) and not coverage.damaged
 

@@ -69,7 +69,7 @@ class ArchiveReader:
             self._on_damage(self.store.place, name, why)
 
     def survey(self, cluster_id: str = "", *, near_ms: int | None = None) -> Coverage:
-        """What the store holds now. ForeignArchive if it has files of two clusters, or of another than this one.
+        """The store's current coverage. Raises ForeignArchive for files of two clusters, or of another cluster.
 
         A file of an earlier release has no summary, and is read to its end. With `near_ms`, only those around that
         time are, or the newest ones; `has_skipped` then says whether there are others."""
@@ -164,7 +164,7 @@ class ArchiveReader:
 
 
 def _check_owners(place: str, owners: Mapping[str, str], cluster_id: str) -> None:
-    """`owners`: the cluster of each file. Names end with the id of the archiver's run, which tells them apart."""
+    """`owners` maps each file to its cluster. File names end with the id of the archiver run that wrote them."""
     runs: dict[str, set[str]] = {}
     for file, owner in owners.items():
         if owner and (name := parse(file.partition("/")[0])) is not None:
@@ -178,7 +178,7 @@ def _check_owners(place: str, owners: Mapping[str, str], cluster_id: str) -> Non
 
 
 def summary_of(store: Store, name: ChangesName, size: int | None) -> tuple[Summary, str]:
-    """What a file proves, and why it is damaged, if it is. Its own summary counts if that agrees with `size`."""
+    """A file's summary, and its damage, if any. The stored summary is trusted if it agrees with `size`."""
     scanner, damage = BlockScanner(name.from_ms), ""
     try:
         for number, frame in enumerate(frames.frames_in(store.read(str(name)))):

@@ -148,7 +148,7 @@ class Timeline:
 
 
 def _permissions_from(before: Listing | None, after: Listing | None, time_ms: int) -> list[Listing]:
-    """Those of two consecutive catalogs whose permissions held at a time between them."""
+    """The catalogs, of two consecutive ones, whose permissions held at `time_ms`, a time between them."""
     sides = [side for side in (before, after) if side is not None]
     if after is None or not all(side.dated for side in sides):
         return sides
