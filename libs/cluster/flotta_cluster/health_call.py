@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import Any
 
+CHECK = "/grpc.health.v1.Health/Check"
 ASK = b""
 SERVING = b"\x08\x01"  # field 1, value 1
 # Trailers of the answer:
@@ -28,4 +29,4 @@ class HealthStub:
     """Has the form of a generated stub."""
 
     def __init__(self, channel: Any) -> None:
-        self.Check = channel.unary_unary("/grpc.health.v1.Health/Check")
+        self.Check = channel.unary_unary(CHECK)

@@ -10,8 +10,9 @@ import asyncio
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
+import grpc.aio
 from flotta_cluster import process_questions as questions
 from flotta_cluster.errors import ServiceError
 from flotta_cluster.overview import Overview
@@ -116,11 +117,12 @@ class StatusReader:
     async def _coordinator(self, address: str) -> CoordinatorAnswer:
         async with self._channels.to(address) as channel:
             reason = partial(self._reason, address)
-            return await questions.ask_coordinator(channel.grpc, address, ANSWER_S, reason, LEADS)
+            return await questions.ask_coordinator(partial(_call, channel.grpc), address, ANSWER_S, reason, LEADS)
 
     async def _gateway(self, address: str) -> GatewayAnswer:
         async with self._channels.to(address) as channel:
-            return await questions.ask_gateway(channel.grpc, address, ANSWER_S, partial(self._reason, address))
+            reason = partial(self._reason, address)
+            return await questions.ask_gateway(partial(_call, channel.grpc), address, ANSWER_S, reason)
 
     async def _nodes(self, addresses: dict[str, str]) -> dict[str, bool]:
         some = dict(list(addresses.items())[:NODES_MAX])
@@ -138,6 +140,18 @@ class StatusReader:
         if not details or self._tls is None:
             return ""
         return await asyncio.to_thread(certificate_problem, self._tls, address, details)
+
+
+async def _call(channel: grpc.aio.Channel, method: str, request: bytes, timeout_s: float) -> questions.Answer:
+    """A `questions.Call` on grpcio."""
+    rpc: Any = channel.unary_unary(method)
+    call = rpc(request, timeout=timeout_s)
+    try:
+        code, details, message = "OK", "", await call
+    except grpc.aio.AioRpcError as error:
+        code, details, message = error.code().name, error.details() or "", b""
+    trailers = {name: value for name, value in await call.trailing_metadata() or () if isinstance(value, str)}
+    return questions.Answer(code, details, message, trailers)
 
 
 async def _nothing() -> None:
