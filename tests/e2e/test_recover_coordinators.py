@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 from command_line import Operator
 from flotta_proto.flotta import storage_pb2, storage_pb2_grpc
-from flotta_runtime.security.tls import open_channel
+from flotta_runtime.rpc.grpcio_tls import open_channel
 from load import Load, acks_grow, under_load
 from process_cluster import ProcessCluster, replicas_equal, running, start_is_refused, until
 

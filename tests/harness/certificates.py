@@ -6,6 +6,7 @@ import shutil
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from ipaddress import ip_address
+from os import PathLike
 from pathlib import Path
 
 from cryptography import x509
@@ -82,7 +83,7 @@ def replace(pair: Pair, by: Pair) -> None:
         fresh.replace(old)
 
 
-def settings(files: TlsFiles) -> dict[str, Path | str]:
+def settings(files: TlsFiles) -> dict[str, PathLike[str] | str]:
     """The files as fields of a service's settings."""
     fields = {
         "tls_cert_file": files.cert_file,

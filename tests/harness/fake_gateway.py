@@ -20,6 +20,7 @@ from flotta_proto.flotta.tables_pb2_grpc import add_TablesServicer_to_server
 from flotta_proto.flotta.watch_pb2_grpc import add_WatchesServicer_to_server
 from flotta_proto.kvdb import gateway_pb2 as gw
 from flotta_proto.kvdb import gateway_pb2_grpc
+from flotta_runtime.rpc.grpcio_tls import server_credentials
 from flotta_runtime.security.tls import Tls
 
 from scripts.free_ports import free_port
@@ -90,7 +91,7 @@ class FakeGateway(gateway_pb2_grpc.KvGatewayServicer, kv_pb2_grpc.KvServicer):
         if self._tls is None:
             port = self._server.add_insecure_port(place)
         else:
-            port = self._server.add_secure_port(place, self._tls.server_credentials())
+            port = self._server.add_secure_port(place, server_credentials(self._tls))
         self.address = f"127.0.0.1:{port}"
         await self._server.start()
         return self

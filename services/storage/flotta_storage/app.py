@@ -35,13 +35,13 @@ from flotta_runtime.readiness import follow_readiness
 from flotta_runtime.release_levels import ReleaseLevels
 from flotta_runtime.rpc.coordinator_link import CoordinatorLink
 from flotta_runtime.rpc.coordinator_list import CoordinatorList
+from flotta_runtime.rpc.grpcio_tls import open_channel
 from flotta_runtime.rpc.server import CALLS_MAX, REQUEST_BYTES_MAX, build_server, dialer, service_of
 from flotta_runtime.rpc.turns import Turns
 from flotta_runtime.security import exposure
 from flotta_runtime.security.certificate_times import CertificateTimes
 from flotta_runtime.security.method_access import Access
 from flotta_runtime.security.native_tls import linked_tls
-from flotta_runtime.security.tls import open_channel
 from flotta_runtime.security.tls_watch import follow_files
 from flotta_runtime.throttle import Throttle
 from flotta_runtime.tracing import open_tracer

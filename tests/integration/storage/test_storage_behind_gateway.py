@@ -15,9 +15,10 @@ from flotta_gateway.settings import GatewaySettings
 from flotta_proto.kvdb import gateway_pb2 as gw
 from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
 from flotta_runtime.links import Links, hello_of
+from flotta_runtime.rpc.grpcio_tls import open_channel
 from flotta_runtime.rpc.turns import Turns
 from flotta_runtime.security.method_access import BAD_TOKEN_TEXT, token_metadata
-from flotta_runtime.security.tls import Tls, TlsFiles, open_channel
+from flotta_runtime.security.tls import Tls, TlsFiles
 from storage_cluster import TOKEN, Cluster
 
 THREE = ["node-1", "node-2", "node-3"]

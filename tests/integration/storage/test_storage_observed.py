@@ -17,8 +17,8 @@ from flotta_gateway.settings import GatewaySettings
 from flotta_proto.flotta import storage_pb2 as pb
 from flotta_proto.kvdb import gateway_pb2 as gw
 from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
+from flotta_runtime.rpc.grpcio_tls import open_channel
 from flotta_runtime.security.method_access import token_metadata
-from flotta_runtime.security.tls import open_channel
 from flotta_storage.metrics import engine_figures
 from storage_cluster import TOKEN, Cluster, delete, get, put
 

@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import socket
 import ssl
+import subprocess
+import sys
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any, ClassVar
@@ -25,6 +27,7 @@ from flotta_runtime.config.settings_load import SettingsError, load_settings
 from flotta_runtime.errors import StartupError
 from flotta_runtime.http import HttpServer, status_app
 from flotta_runtime.metrics import Metrics
+from flotta_runtime.rpc.grpcio_tls import server_credentials
 from flotta_runtime.rpc.server import GrpcServer, build_server, channel
 from flotta_runtime.security.native_tls import linked_tls
 from flotta_runtime.security.ssl_contexts import client_ssl_context
@@ -202,6 +205,11 @@ def test_a_key_is_taken_once_its_rights_are_corrected(
     assert tls.refresh() and tls.content.key == read(pair.key)
 
 
+def test_importing_it_loads_neither_openssl_nor_grpc() -> None:
+    program = "import sys, flotta_runtime.security.tls; print(*{'ssl', 'grpc'} & set(sys.modules))"
+    assert subprocess.check_output([sys.executable, "-c", program], text=True).split() == []
+
+
 def test_grpc_is_given_files_only_once_they_are_replaced(
     authority: Authority, pair: Pair, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -209,7 +217,7 @@ def test_grpc_is_given_files_only_once_they_are_replaced(
     requests: list[Any] = []
     monkeypatch.setattr(grpc, "dynamic_ssl_server_credentials", lambda first, fetch, demands: requests.append(fetch))
     tls = Tls(TlsFiles(pair.cert, pair.key))
-    tls.server_credentials()
+    server_credentials(tls)
     (fetch,) = requests
     assert [fetch(), fetch()] == [None, None]
     replace(pair, authority.sign("another"))

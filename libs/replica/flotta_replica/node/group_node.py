@@ -32,11 +32,12 @@ from flotta_runtime.logging import get_logger
 from flotta_runtime.metrics import Metrics
 from flotta_runtime.own_cluster import OwnCluster
 from flotta_runtime.process.tasks import Supervisor
+from flotta_runtime.rpc.grpcio_tls import open_channel
 from flotta_runtime.rpc.server import GrpcServer, GrpcService, build_server, dialer, service_of
 from flotta_runtime.rpc.turns import Turns
 from flotta_runtime.security.method_access import RULES, Access, AccessRules
 from flotta_runtime.security.native_tls import linked_tls
-from flotta_runtime.security.tls import Tls, open_channel
+from flotta_runtime.security.tls import Tls
 from flotta_runtime.security.tls_watch import follow_files
 from flotta_runtime.throttle import Throttle
 

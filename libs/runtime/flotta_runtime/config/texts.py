@@ -3,7 +3,11 @@
 from __future__ import annotations
 
 import codecs
-from pathlib import Path
+from os import PathLike
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from pathlib import Path
 
 BYTE_ORDER_MARK = "\ufeff"
 
@@ -18,8 +22,10 @@ def read_text(path: Path) -> str:
     return raw.decode("utf-16" if wide else "utf-8-sig")
 
 
-def expanded(path: str | Path) -> Path:
+def expanded(path: str | PathLike[str]) -> Path:
     """Expands `~`. Raises ValueError if there is no such home directory."""
+    from pathlib import Path  # every SDK client imports this module, and few read a file
+
     try:
         return Path(path).expanduser()
     except RuntimeError as error:

@@ -10,6 +10,7 @@ import grpc.aio
 from flotta_runtime.config.addresses import split_address
 from flotta_runtime.errors import StartupError
 from flotta_runtime.listening import bind_all, close_all
+from flotta_runtime.rpc.grpcio_tls import server_credentials
 from flotta_runtime.security.tls import Tls
 
 
@@ -33,7 +34,7 @@ class GrpcioPort:
             close_all(bind_all(host, port, listen, "gRPC"))
         try:
             if self._tls is not None and self._tls.serves:
-                bound = self._server.add_secure_port(listen, self._tls.server_credentials())
+                bound = self._server.add_secure_port(listen, server_credentials(self._tls))
             else:
                 bound = self._server.add_insecure_port(listen)
         except RuntimeError:

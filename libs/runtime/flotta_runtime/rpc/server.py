@@ -31,6 +31,7 @@ from flotta_runtime.process import fatal
 from flotta_runtime.release import release
 from flotta_runtime.rpc.call_metrics import CallMetrics
 from flotta_runtime.rpc.grpcio_port import GrpcioPort
+from flotta_runtime.rpc.grpcio_tls import open_channel
 from flotta_runtime.rpc.handlers import HandlerWrapper
 from flotta_runtime.rpc.reflection_pool import ReflectionPool
 from flotta_runtime.rpc.stream_limit import StreamLimit
@@ -38,7 +39,7 @@ from flotta_runtime.rpc.turn_service import TurnService
 from flotta_runtime.rpc.turns import Turns
 from flotta_runtime.security.method_access import Access, token_metadata
 from flotta_runtime.security.ordered_by import author_metadata
-from flotta_runtime.security.tls import Tls, open_channel
+from flotta_runtime.security.tls import Tls
 
 if TYPE_CHECKING:
     from flotta_native import LinkHub, PlainRouter

@@ -7,6 +7,19 @@ of a chain.
 from __future__ import annotations
 
 import ssl
+from collections.abc import Callable
+from typing import Any
+
+
+class CurrentContext(ssl.SSLContext):
+    """Uses the current context for each connection. With one context for all, a client could resume an earlier session,
+    without a certificate that the newest authorities accept."""
+
+    find: Callable[[], ssl.SSLContext | None]
+
+    def wrap_bio(self, *arguments: Any, **named: Any) -> ssl.SSLObject:
+        context = self.find()
+        return super().wrap_bio(*arguments, **named) if context is None else context.wrap_bio(*arguments, **named)
 
 
 def client_ssl_context(ca_pem: bytes | None = None) -> ssl.SSLContext:

@@ -1,7 +1,7 @@
 """TLS of one process: its files, their content in force, and the replacement of files.
 
-Servers, channels and the command line use it. It needs only the standard library and grpc, so that the SDK can use it
-on a bare install.
+Servers, channels and the command line use it. It needs only the standard library, so that the SDK can use it
+on a bare install. `ssl` and `pathlib` are imported on first use, which saves a client without TLS megabytes of memory.
 
 Invariants:
 - Only checked content comes into force: certificates and keys can be parsed, and belong together.
@@ -13,20 +13,17 @@ Invariants:
 
 from __future__ import annotations
 
-import ssl
-import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
-from pathlib import Path
-from typing import Any
+from os import PathLike
+from typing import TYPE_CHECKING
 
-import grpc
-import grpc.aio
-
-from flotta_runtime.security.ssl_contexts import client_ssl_context, set_verify_flags
 from flotta_runtime.security.tls_files import TlsError as TlsError
 from flotta_runtime.security.tls_files import TlsFiles as TlsFiles
+
+if TYPE_CHECKING:
+    import ssl
 
 _READS_MAX = 5
 # grpc's messages when the other side ends the connection after the handshake. Only grpc's log has the reason.
@@ -136,40 +133,23 @@ class Tls:
         self.generation += 1
         return True
 
-    def server_credentials(self) -> grpc.ServerCredentials:
-        """For a grpcio port. Each new connection uses the content in force."""
-        given, lock = self.content, threading.Lock()
-
-        def replaced() -> Any:
-            """grpc calls this for each new connection, in its own threads. It must return None while nothing changed:
-            a new configuration for each of many simultaneous handshakes crashes grpc."""
-            nonlocal given
-            with lock:
-                if given is self.content:
-                    return None
-                given = self.content
-                return _server_configuration(given)
-
-        credentials: grpc.ServerCredentials = grpc.dynamic_ssl_server_credentials(
-            _server_configuration(given), replaced, bool(given.client_ca)
-        )
-        return credentials
-
     def server_context(self) -> ssl.SSLContext:
         """For an asyncio port. Each new connection uses the content in force."""
-        made = _InForce(ssl.PROTOCOL_TLS_SERVER)
+        import ssl
+
+        from flotta_runtime.security.ssl_contexts import CurrentContext
+
+        made = CurrentContext(ssl.PROTOCOL_TLS_SERVER)
         made.find = lambda: self._loaded.context
         return made
 
-    def channel_credentials(self) -> grpc.ChannelCredentials:
-        """For connections that trust `tls_ca_file` and show our certificate, if there is one. A channel keeps the
-        content with which it was opened: open another one when `generation` has grown."""
-        content = self.content
-        return grpc.ssl_channel_credentials(content.ca, content.key or None, content.cert or None)
-
     def client_context(self) -> ssl.SSLContext:
-        """Like `channel_credentials`, for a socket with HTTP/2. Reads our certificate and key anew, and raises TlsError
-        if they cannot be used now."""
+        """For an HTTP/2 connection that trusts `tls_ca_file` and presents our certificate, if there is one. Reads our
+        certificate and key again, and raises TlsError if they cannot be used now."""
+        import ssl
+
+        from flotta_runtime.security.ssl_contexts import client_ssl_context
+
         context = client_ssl_context(self.content.ca)
         context.minimum_version = ssl.TLSVersion.TLSv1_2
         context.set_alpn_protocols(["h2"])
@@ -180,24 +160,6 @@ class Tls:
                 raise TlsError(f"tls_cert_file {self.files.cert_file} cannot be used now: {error}") from error
         return context
 
-    def channel_options(self, options: Sequence[tuple[str, Any]]) -> list[tuple[str, Any]]:
-        """Adds the expected name of the server."""
-        name = self.files.server_name
-        if not name:
-            return list(options)
-        return [*options, ("grpc.ssl_target_name_override", name), ("grpc.default_authority", name)]
-
-
-class _InForce(ssl.SSLContext):
-    """Uses the current context for each connection. With one context for all, a client could resume an earlier session,
-    without a certificate that the newest authorities accept."""
-
-    find: Callable[[], ssl.SSLContext | None]
-
-    def wrap_bio(self, *arguments: Any, **named: Any) -> ssl.SSLObject:
-        context = self.find()
-        return super().wrap_bio(*arguments, **named) if context is None else context.wrap_bio(*arguments, **named)
-
 
 def client_tls(files: TlsFiles | None) -> Tls | None:
     """For a process that only connects. None without files: its connections are not encrypted then. Raises TlsError
@@ -207,18 +169,6 @@ def client_tls(files: TlsFiles | None) -> Tls | None:
     if files.ca_file is None:
         raise TlsError("tls_ca_file is missing: connections use TLS only with an authority to trust")
     return Tls(files)
-
-
-def open_channel(tls: Tls | None, address: str, options: Sequence[tuple[str, Any]]) -> grpc.aio.Channel:
-    if tls is not None and tls.dials:
-        return grpc.aio.secure_channel(address, tls.channel_credentials(), options=tls.channel_options(options))
-    return grpc.aio.insecure_channel(address, options=list(options))
-
-
-def open_blocking_channel(tls: Tls | None, address: str, options: Sequence[tuple[str, Any]]) -> grpc.Channel:
-    if tls is not None and tls.dials:
-        return grpc.secure_channel(address, tls.channel_credentials(), options=tls.channel_options(options))
-    return grpc.insecure_channel(address, options=list(options))
 
 
 def is_refusal(details: str) -> bool:
@@ -237,10 +187,6 @@ def tls_hint(tls: Tls | None, details: str) -> str:
     return "; does it use TLS, and trust the authority that signed our tls_cert_file?"
 
 
-def _server_configuration(content: TlsContent) -> Any:
-    return grpc.ssl_server_certificate_configuration([(content.key, content.cert)], content.client_ca or None)
-
-
 def _read(files: TlsFiles) -> TlsContent:
     return TlsContent(
         cert=_read_one("tls_cert_file", files.cert_file, b"-----BEGIN CERTIFICATE-----", "certificate"),
@@ -250,9 +196,11 @@ def _read(files: TlsFiles) -> TlsContent:
     )
 
 
-def _read_one(setting: str, path: str | Path | None, sign: bytes, what: str) -> bytes:
+def _read_one(setting: str, path: str | PathLike[str] | None, sign: bytes, what: str) -> bytes:
     if path is None:
         return b""
+    from pathlib import Path
+
     try:
         content = Path(path).read_bytes()
     except OSError as error:
@@ -268,6 +216,10 @@ def _read_one(setting: str, path: str | Path | None, sign: bytes, what: str) -> 
 def _check(files: TlsFiles, content: TlsContent) -> ssl.SSLContext | None:
     """Raises TlsError unless everything can be used. Returns the context of a server, if this process has a
     certificate."""
+    import ssl
+
+    from flotta_runtime.security.ssl_contexts import set_verify_flags
+
     for setting, path, pem in (
         ("tls_client_ca_file", files.client_ca_file, content.client_ca),
         ("tls_ca_file", files.ca_file, content.ca),

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+import os
 from dataclasses import dataclass
-from pathlib import Path
 
 
 class TlsError(ValueError):
@@ -14,12 +14,12 @@ class TlsError(ValueError):
 class TlsFiles:
     """Paths of the PEM files. All unset: no TLS."""
 
-    cert_file: str | Path | None = None
+    cert_file: str | os.PathLike[str] | None = None
     """The certificate chain of this process, for its ports with TLS and for its connections."""
-    key_file: str | Path | None = None
-    client_ca_file: str | Path | None = None
+    key_file: str | os.PathLike[str] | None = None
+    client_ca_file: str | os.PathLike[str] | None = None
     """If set, clients of ports with TLS must show a certificate that one of these authorities signed."""
-    ca_file: str | Path | None = None
+    ca_file: str | os.PathLike[str] | None = None
     """If set, connections to others use TLS, and one of these authorities must have signed their certificates."""
     server_name: str | None = None
     """The name expected in others' certificates, instead of the host in their address."""
@@ -27,7 +27,7 @@ class TlsFiles:
     def __bool__(self) -> bool:
         return any(path is not None for path in self._paths()) or self.server_name is not None
 
-    def _paths(self) -> tuple[str | Path | None, ...]:
+    def _paths(self) -> tuple[str | os.PathLike[str] | None, ...]:
         return (self.cert_file, self.key_file, self.client_ca_file, self.ca_file)
 
     def signature(self) -> tuple[object, ...]:
@@ -38,11 +38,11 @@ class TlsFiles:
 NO_TLS = TlsFiles()
 
 
-def _stamp(path: str | Path | None) -> object:
+def _stamp(path: str | os.PathLike[str] | None) -> object:
     if path is None:
         return None
     try:
-        found = Path(path).stat()
+        found = os.stat(path)
     except OSError as error:
         return error.errno
     # The last one also tells a change of the rights to read the file.

@@ -1,0 +1,47 @@
+"""Opens grpcio channels and ports with the TLS of this process."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Sequence
+from typing import Any
+
+import grpc
+import grpc.aio
+
+from flotta_runtime.security.tls import Tls, TlsContent
+
+
+def open_channel(tls: Tls | None, address: str, options: Sequence[tuple[str, Any]]) -> grpc.aio.Channel:
+    """A channel keeps the certificates with which it was opened: open another one when `tls.generation` has grown."""
+    if tls is None or not tls.dials:
+        return grpc.aio.insecure_channel(address, options=list(options))
+    if name := tls.files.server_name:
+        options = [*options, ("grpc.ssl_target_name_override", name), ("grpc.default_authority", name)]
+    content = tls.content
+    credentials = grpc.ssl_channel_credentials(content.ca, content.key or None, content.cert or None)
+    return grpc.aio.secure_channel(address, credentials, options=list(options))
+
+
+def server_credentials(tls: Tls) -> grpc.ServerCredentials:
+    """Each new connection uses the current certificates."""
+    given, lock = tls.content, threading.Lock()
+
+    def replaced() -> Any:
+        """grpc calls this for each new connection, in its own threads. It must return None while nothing changed: a new
+        configuration for each of many simultaneous handshakes crashes grpc."""
+        nonlocal given
+        with lock:
+            if given is tls.content:
+                return None
+            given = tls.content
+            return _server_configuration(given)
+
+    credentials: grpc.ServerCredentials = grpc.dynamic_ssl_server_credentials(
+        _server_configuration(given), replaced, bool(given.client_ca)
+    )
+    return credentials
+
+
+def _server_configuration(content: TlsContent) -> Any:
+    return grpc.ssl_server_certificate_configuration([(content.key, content.cert)], content.client_ca or None)
