@@ -5,6 +5,10 @@ Stubs are never edited or committed; every build and editable install generates 
 
 Their messages are registered in a separate descriptor pool. Names in protobuf's default pool are unique, so otherwise a
 program could not have its own stubs for the same contracts.
+
+protobuf does not support code from a newer protoc than its runtime, and an old protoc cannot be installed on a new
+Python. So a `_pb2` module keeps only protoc's serialized descriptor, which is data, and the installed runtime builds
+the classes from it.
 """
 
 from __future__ import annotations
@@ -13,6 +17,7 @@ import os
 import re
 import sys
 import tempfile
+import tomllib
 from pathlib import Path
 from typing import Any
 
@@ -23,26 +28,33 @@ PROTO = ROOT / "proto"
 OUT = ROOT / "libs" / "proto" / "flotta_proto"
 PACKAGE = "flotta_proto"
 MARKER = '"""Generated from proto/ by the build; never edited."""\n'
-OWN_POOL = """
-from importlib.util import find_spec, module_from_spec
-
-from google.protobuf.descriptor import _USE_C_DESCRIPTORS
+LOADER = """
 from google.protobuf.descriptor_pool import DescriptorPool
-from google.protobuf.internal import builder as BUILDER
-from google.protobuf.symbol_database import SymbolDatabase
+from google.protobuf.internal.enum_type_wrapper import EnumTypeWrapper
+from google.protobuf.message_factory import GetMessageClass
 
 POOL = DescriptorPool()
 
-if not _USE_C_DESCRIPTORS:
-    # As on Alpine. There this module registers each message in the default pool too, so the package has one of its own.
-    _spec = find_spec(BUILDER.__name__)
-    BUILDER = module_from_spec(_spec)
-    _spec.loader.exec_module(BUILDER)
-    BUILDER._sym_db = SymbolDatabase(POOL)
+
+def load(module, serialized):
+    file = module["DESCRIPTOR"] = POOL.AddSerializedFile(serialized)
+    for name, enum in file.enum_types_by_name.items():
+        module[name] = EnumTypeWrapper(enum)
+        module.update(module[name].items())
+    for name, message in file.message_types_by_name.items():
+        module[name] = _message_class(message, module["__name__"], name)
+
+
+def _message_class(message, module_name, qualified_name):
+    cls = GetMessageClass(message)
+    cls.__module__, cls.__qualname__ = module_name, qualified_name  # pickle finds a class by these
+    for name, nested in message.nested_types_by_name.items():
+        setattr(cls, name, _message_class(nested, module_name, f"{qualified_name}.{name}"))
+    return cls
 """
-DEFAULT_POOL = "from google.protobuf import descriptor_pool as _descriptor_pool\n"
-BUILDER = "from google.protobuf.internal import builder as _builder\n"
-WELL_KNOWN = re.compile(r"^from google\.protobuf import \w+_pb2 as (\w+)\n", re.MULTILINE)
+SERIALIZED = re.compile(r"^DESCRIPTOR = .*\.AddSerializedFile\((b'.*')\)$", re.MULTILINE)
+DEPENDENCY = re.compile(r"^from (\S+) import \w+_pb2 as (\w+)$", re.MULTILINE)
+GRPCIO_CHECK = re.compile(r"^GRPC_GENERATED_VERSION = .*", re.MULTILINE)
 
 
 def generate() -> None:
@@ -82,10 +94,14 @@ def _stubs(staging: Path) -> dict[str, str]:
     ]
     if protoc.main(arguments) != 0:
         raise RuntimeError("protoc refused a contract; see the message above")
-    made = {"__init__.py": MARKER + OWN_POOL, "py.typed": ""}
+    made = {"__init__.py": MARKER + LOADER, "py.typed": ""}
     for path in sorted((out / PACKAGE).rglob("*.py*")):
         name, text = path.relative_to(out / PACKAGE), path.read_text("utf-8")
-        made[str(name)] = _in_own_pool(text) if name.name.endswith("_pb2.py") else text
+        if name.name.endswith("_pb2.py"):
+            text = _from_descriptor(text)
+        elif name.name.endswith("_pb2_grpc.py"):
+            text = GRPCIO_CHECK.sub(f"GRPC_GENERATED_VERSION = {_oldest_grpcio()!r}", text)
+        made[str(name)] = text
         made[str(name.parent / "__init__.py")] = MARKER
     return made
 
@@ -106,14 +122,23 @@ def bring_up_to_date(made: dict[str, str]) -> None:
             old.unlink()
 
 
-def _in_own_pool(stub: str) -> str:
-    """The same stub, registered in the package's own descriptor pool."""
-    if any(stub.count(text) != 1 for text in (DEFAULT_POOL, "_descriptor_pool.Default()", BUILDER)):
-        raise RuntimeError("protoc writes stubs in another way now: look how they name the default pool")
-    stub = stub.replace(DEFAULT_POOL, f"from {PACKAGE} import POOL as _POOL\n")
-    stub = stub.replace(BUILDER, f"from {PACKAGE} import BUILDER as _builder\n")
-    stub = WELL_KNOWN.sub(r"\g<0>_POOL.AddSerializedFile(\1.DESCRIPTOR.serialized_pb)\n", stub)
-    return stub.replace("_descriptor_pool.Default()", "_POOL")
+def _from_descriptor(stub: str) -> str:
+    """A module with the messages and enums of protoc's `stub`, for any protobuf runtime."""
+    serialized = SERIALIZED.search(stub)
+    if serialized is None:
+        raise RuntimeError("protoc's output has changed: it has no AddSerializedFile call")
+    lines = [MARKER, f"import {PACKAGE} as _package"]
+    for dependency in DEPENDENCY.finditer(stub):
+        lines.append(dependency[0])
+        if dependency[1] == "google.protobuf":
+            lines.append(f"_package.POOL.AddSerializedFile({dependency[2]}.DESCRIPTOR.serialized_pb)")
+    return "\n".join([*lines, f"_package.load(globals(), {serialized[1]})\n"])
+
+
+def _oldest_grpcio() -> str:
+    """The declared minimum. Service stubs would otherwise refuse any grpcio older than their generator."""
+    extras = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]["optional-dependencies"]
+    return next(match[1] for line in extras["embedded"] if (match := re.match(r"grpcio>=([\d.]+)", line)))
 
 
 def _has_mypy_plugin() -> bool:
