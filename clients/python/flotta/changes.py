@@ -46,8 +46,9 @@ class Change:
 
     def clears(self, key: bytes) -> bool:
         """Whether `key` is in a deleted range, and belongs to this shard."""
-        if not any(low <= key and (high is None or key < high) for low, high in self.cleared):
-            return False
+        return any(low <= key and (high is None or key < high) for low, high in self.cleared) and self._owns(key)
+
+    def _owns(self, key: bytes) -> bool:
         if self.shard_count == 1:
             return True
         return shard_index(tag_of(key) if self._has_tags else key, self.shard_count) == self.shard_index

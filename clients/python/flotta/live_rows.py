@@ -9,12 +9,14 @@ import os
 import threading
 from collections.abc import Callable, ItemsView, Iterator, KeysView, Mapping, ValuesView
 from dataclasses import dataclass
+from itertools import chain
 from typing import Generic, TypeVar, overload
 
 from flotta.arguments import data
 from flotta.changes import Change
 from flotta.errors import FlottaError, UnavailableError
 from flotta.models import Data
+from flotta.sorted_keys import SortedKeys
 
 Key = TypeVar("Key", bound=str | bytes)
 Default = TypeVar("Default")
@@ -35,6 +37,7 @@ class LiveRows(Mapping[Key, bytes]):
     def __init__(self, form: RowForm[Key]) -> None:
         self._form = form
         self._rows: dict[bytes, bytes] = {}
+        self._index: SortedKeys | None = None  # the keys of `_rows`, from the first range deletion on; not for readers
         self._writing = threading.RLock()  # a signal handler may read while its own thread has the lock
         self._failure: FlottaError | None = None  # what reads raise
         self._process = os.getpid()
@@ -110,12 +113,26 @@ class LiveRows(Mapping[Key, bytes]):
         """Make a change to `rows`, or to those that readers see."""
         if end := self._form.end:
             change.rows[:] = [row for row in change.rows if row[0] < end]
+        if rows is not None:
+            change.update(rows)
+            return
+        rows, index = self._rows, self._index
+        cleared: list[tuple[bytes, None]] = []
+        if change.cleared:  # readers need not wait for the search, since only this task changes the rows
+            index = self._index = index or SortedKeys(rows)
+            cleared = [(key, None) for bounds in change.cleared for key in index.between(*bounds) if change._owns(key)]
         with self._writing:
-            change.update(self._rows if rows is None else rows)
+            for key, value in chain(cleared, change.rows):
+                if value is not None:
+                    if index and key not in rows:
+                        index.add(key)
+                    rows[key] = value
+                elif rows.pop(key, None) is not None and index:
+                    index.remove(key)
 
     def _replace(self, rows: dict[bytes, bytes]) -> None:
         """Show these rows from now on."""
-        self._rows = rows
+        self._rows, self._index = rows, None
         self._failure = None
 
     def _refuse(self, failure: FlottaError) -> None:
@@ -126,4 +143,4 @@ class LiveRows(Mapping[Key, bytes]):
     def _end(self, failure: FlottaError) -> None:
         """Reads raise `failure` from now on."""
         self._failure = failure
-        self._rows = {}
+        self._rows, self._index = {}, None
