@@ -12,7 +12,8 @@ import subprocess
 import sys
 from collections.abc import AsyncIterator, Callable, Iterator
 from pathlib import Path
-from typing import IO, Any
+from subprocess import PIPE
+from typing import IO
 
 import pytest
 from fake_gateway import FakeGateway
@@ -50,11 +51,9 @@ def start(gateway: FakeGateway, tmp_path: Path) -> Iterator[Start]:
     environ = os.environ | {"FLOTTA_GATEWAY": gateway.address, "FLOTTA_CONFIG": "", "XDG_CONFIG_HOME": str(tmp_path)}
     with contextlib.ExitStack() as stack:
 
-        def run(hangup: str = "SIG_DFL", **streams: Any) -> Process:
+        def run(hangup: str = "SIG_DFL", stderr: int | IO[bytes] = PIPE) -> Process:
             command = [sys.executable, "-c", MAIN.format(hangup=hangup), "watch", "--present"]
-            streams = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE} | streams
-            process: Process = subprocess.Popen(command, env=environ, bufsize=0, **streams)
-            stack.enter_context(process)
+            process = stack.enter_context(subprocess.Popen(command, env=environ, bufsize=0, stdout=PIPE, stderr=stderr))
             stack.callback(process.kill)
             return process
 
