@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs what `make test-system` needs beyond the build: a container engine with compose, mmdebstrap, network tools, grpcurl, helm,
-# an S3 store, systemd with its containers, Prometheus, a browser, and what the benchmark measures with and compares with:
-# h2load, etcd, Redis.
+# an S3 store, systemd with its containers, Prometheus, a browser, nginx, HAProxy, and what the benchmark measures with and
+# compares with: h2load, etcd, Redis.
 set -euo pipefail
 compile() { # runs in parallel, because it takes longest and needs none of the packages
     "$(dirname "$0")/go_tools.sh" grpcurl helm
@@ -35,12 +35,29 @@ want promtool prometheus
 want chromium-headless-shell chromium-headless-shell
 want systemd-analyze systemd
 want systemd-nspawn systemd-container
-if [ ${#packages[@]} -gt 0 ]; then
+proxies=()
+for proxy in nginx haproxy; do
+    command -v "$proxy" >/dev/null 2>&1 || proxies+=("$proxy")
+done
+install_packages() { DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "$@" >/dev/null; }
+# Debian starts and enables the service of a new package, and nginx would take port 80. The tests start their own proxies.
+install_without_services() (
+    policy=/usr/sbin/policy-rc.d
+    if [ ! -e "$policy" ]; then
+        trap 'rm -f "$policy"' EXIT
+        printf '#!/bin/sh\nexit 101\n' >"$policy"
+        chmod +x "$policy"
+    fi
+    install_packages "$@"
+    for service in "$@"; do update-rc.d "$service" disable; done
+)
+if [ $((${#packages[@]} + ${#proxies[@]})) -gt 0 ]; then
     if ! command -v apt-get >/dev/null 2>&1; then
-        echo "the tests need these Debian packages: ${packages[*]}" >&2
+        echo "the tests need these Debian packages: ${packages[*]} ${proxies[*]}" >&2
         exit 1
     fi
     apt-get update -qq
-    DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${packages[@]}" >/dev/null
+    [ ${#packages[@]} -eq 0 ] || install_packages "${packages[@]}"
+    [ ${#proxies[@]} -eq 0 ] || install_without_services "${proxies[@]}"
 fi
 wait "$compiling"

@@ -1,0 +1,91 @@
+"""nginx and HAProxy in front of gateways on loopback, with the settings of docs/proxies.md."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import re
+import signal
+import subprocess
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+from process_cluster import ROOT, until
+
+from scripts.free_ports import HTTP_OFFSET, free_port
+
+RELOAD_SIGNALS = {"nginx": signal.SIGHUP, "haproxy": signal.SIGUSR2}
+DRAINING_LOG = {"nginx": "gracefully shutting down", "haproxy": "Proxy flotta stopped"}
+
+
+def documented_settings(program: str) -> str:
+    page = (ROOT / "docs/proxies.md").read_text()
+    (block,) = re.findall(rf"^```{program}\n(.*?)^```", page, re.MULTILINE | re.DOTALL)
+    return str(block)
+
+
+@dataclass(frozen=True)
+class Proxy:
+    program: str
+    address: str
+    process: subprocess.Popen[bytes]
+    log: Path
+
+    async def reload(self) -> None:
+        """Returns once the old worker has begun to drain its connections."""
+        before = self.log.read_text().count(DRAINING_LOG[self.program])
+        self.process.send_signal(RELOAD_SIGNALS[self.program])
+
+        async def is_draining() -> bool:
+            return self.log.read_text().count(DRAINING_LOG[self.program]) > before
+
+        await until(is_draining, f"{self.program} reloads")
+
+
+@asynccontextmanager
+async def running_proxy(
+    program: str, settings: str, gateway_ports: Sequence[int], folder: Path
+) -> AsyncIterator[Proxy]:
+    """`settings` has the addresses that the page uses."""
+    port = free_port()
+    settings = re.sub(r"(listen|bind) :?7000", rf"\1 127.0.0.1:{port}", settings)
+    for number, gateway in enumerate(gateway_ports, 1):
+        example, local = f"10.0.0.{number}:7000", f"127.0.0.1:{gateway}"
+        settings = settings.replace(f"{example} check port 17000", f"{local} check port {gateway + HTTP_OFFSET}")
+        settings = settings.replace(example, local)
+    assert "10.0.0." not in settings and f"127.0.0.1:{port}" in settings, settings
+    process = _start(program, settings, folder)
+    proxy = Proxy(program, f"127.0.0.1:{port}", process, folder / "proxy.log")
+
+    async def is_listening() -> bool:
+        assert process.poll() is None, f"{program} has exited"
+        _, writer = await asyncio.open_connection("127.0.0.1", port)
+        writer.close()
+        await writer.wait_closed()
+        return True
+
+    try:
+        await until(is_listening, f"{program} listens")
+        yield proxy
+    finally:
+        with suppress(ProcessLookupError):
+            os.killpg(process.pid, signal.SIGKILL)  # with its workers
+        process.wait()
+        print(proxy.log.read_text())
+
+
+def _start(program: str, settings: str, folder: Path) -> subprocess.Popen[bytes]:
+    file = folder / "proxy.conf"
+    if program == "nginx":  # the paths that are compiled in belong to the system's nginx
+        paths = "".join(f" {kind}_temp_path {kind};" for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
+        settings = settings.replace("http {", f"http {{ access_log off;{paths}")
+        settings = settings.replace("worker_processes auto", "worker_processes 1")
+        main = "daemon off; pid nginx.pid; error_log stderr notice;"
+        options = ["-e", "stderr", "-p", str(folder), "-c", str(file), "-g", main]
+    else:
+        options = ["-W", "-f", str(file)]
+    file.write_text(settings)
+    with (folder / "proxy.log").open("ab") as log:
+        return subprocess.Popen([program, *options], stdout=log, stderr=log, process_group=0)
