@@ -6,10 +6,13 @@ own kinds, such as `dns:///host:port`, are left as they are, but end at a comma,
 
 from __future__ import annotations
 
+from flotta.transport.targets import target_of
+
 GATEWAY_PORT = 7000
 COORDINATOR_PORT = 9001
 SCHEME = "flotta://"
-GRPC_TARGETS = ("dns:", "ipv4:", "ipv6:", "unix:", "unix-abstract:", "vsock:", "xds:")
+GRPC_TARGETS = ("dns:", "ipv4:", "ipv6:", "unix:")
+_UNSUPPORTED = ("unix-abstract:", "vsock:", "xds:")
 
 
 class AddressError(ValueError):
@@ -28,7 +31,16 @@ def parse(text: object, port: int) -> tuple[str, ...]:
 
 
 def _one(text: str, port: int) -> str:
+    if text.startswith(_UNSUPPORTED):
+        supported = ", ".join(GRPC_TARGETS)
+        raise AddressError(
+            f'{text.partition(":")[0]}: targets are not supported; write "host:port", or use {supported}'
+        )
     if text.startswith(GRPC_TARGETS):
+        try:
+            target_of(text)
+        except ValueError as error:
+            raise AddressError(f"{text!r} is not an address; {error}") from error
         return text
     wrong = AddressError(f'{text!r} is not an address; write "host:port"')
     if len(text.split()) > 1:

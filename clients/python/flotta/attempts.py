@@ -38,7 +38,7 @@ class Attempts:
         return now_ms - self._sent_ms
 
     def left_s(self) -> float:
-        """At least a millisecond: grpc takes no timeout of 0."""
+        """At least a millisecond, since a timeout of 0 is refused."""
         return max(0.001, self.deadline_s - time.monotonic())
 
     def is_over(self) -> bool:

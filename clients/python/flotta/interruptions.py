@@ -9,12 +9,19 @@ from __future__ import annotations
 import dis
 import inspect
 import signal
+import sys
 import traceback
-from asyncio import CancelledError
+import weakref
+from collections.abc import Callable
+from functools import partial
 from itertools import pairwise
 from types import FrameType
+from typing import Any, TypeVar, cast
 
 _RAISE = dis.opmap["RAISE_VARARGS"]
+F = TypeVar("F", bound=Callable[..., Any])
+Block = Callable[[], object]
+"""A weak reference that is alive while a `with` statement runs."""
 
 
 def is_interruption(error: BaseException, handled: BaseException | None, *, is_cancelled: bool) -> bool:
@@ -25,6 +32,7 @@ def is_interruption(error: BaseException, handled: BaseException | None, *, is_c
     behind an exception group counts only with `is_cancelled`: a request to cancel the running task is still pending."""
     pending: list[BaseException | None] = [error]
     seen = {id(handled)}
+    cancelled = getattr(sys.modules.get("asyncio"), "CancelledError", ())  # blocking programs need no asyncio
     while pending:
         cause = pending.pop()
         if cause is None or id(cause) in seen:
@@ -36,7 +44,7 @@ def is_interruption(error: BaseException, handled: BaseException | None, *, is_c
         context = cause.__context__
         if isinstance(cause, BaseExceptionGroup):
             pending += cause.exceptions
-            if isinstance(context, CancelledError) and not is_cancelled:
+            if isinstance(context, cancelled) and not is_cancelled:
                 context = None
         pending += (cause.__cause__, context)
     return False
@@ -48,6 +56,24 @@ def is_from_signal_handler(error: BaseException) -> bool:
     frames = [frame for frame, _ in traceback.walk_tb(error.__traceback__)]
     installed = {getattr(signal.getsignal(number), "__code__", None) for number in signal.valid_signals()}
     return any(frame.f_code in installed or _has_handler_arguments(frame, caller) for caller, frame in pairwise(frames))
+
+
+def watched_exit(method: F) -> F:
+    """Decorates the exit of a context manager, whose `_will_enter` then gets the `Block` of each `with` statement.
+
+    An interrupt can strike when the exit is called, before its first line, so no `try` can make sure that it runs. But
+    the statement looks up the exit before it enters, and holds the only reference to what it found until it is over.
+    """
+
+    class Exit:
+        def __get__(self, manager: Any, owner: object = None) -> Any:
+            if manager is None:
+                return method
+            bound = partial(method, manager)
+            manager._will_enter(weakref.ref(bound))
+            return bound
+
+    return cast("F", Exit())
 
 
 def _has_handler_arguments(frame: FrameType, caller: FrameType) -> bool:

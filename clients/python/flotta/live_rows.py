@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 import threading
+from abc import abstractmethod
 from collections.abc import Callable, ItemsView, Iterator, KeysView, Mapping, ValuesView
 from dataclasses import dataclass
 from itertools import chain
@@ -14,7 +15,7 @@ from typing import Generic, TypeVar, overload
 
 from flotta.arguments import data
 from flotta.changes import Change
-from flotta.errors import FlottaError, UnavailableError
+from flotta.errors import FlottaError
 from flotta.models import Data
 from flotta.sorted_keys import SortedKeys
 
@@ -40,7 +41,8 @@ class LiveRows(Mapping[Key, bytes]):
         self._index: SortedKeys | None = None  # the keys of `_rows`, from the first range deletion on; not for readers
         self._writing = threading.RLock()  # a signal handler may read while its own thread has the lock
         self._failure: FlottaError | None = None  # what reads raise
-        self._process = os.getpid()
+        self._is_torn = False  # a change is half applied; only a forked child can see that
+        self._process = os.getpid()  # keeps the rows up to date
 
     def __getitem__(self, key: Data) -> bytes:
         value = self.get(key)
@@ -95,16 +97,18 @@ class LiveRows(Mapping[Key, bytes]):
         return {shown(key): value for key, value in found.items()}
 
     def __repr__(self) -> str:
+        if self._failure is not None:
+            return f"<{type(self).__name__}: {self._failure}>"
         return f"{type(self).__name__}({self.copy()!r})"
 
-    def _is_here(self) -> bool:
-        """Whether this is the process that keeps the rows up to date, and not one that was forked from it."""
-        return self._process == os.getpid()
+    @abstractmethod
+    def _restart(self) -> None:
+        """Keep the rows up to date in this process, which was forked, and set `_process`."""
 
     def _current(self) -> dict[bytes, bytes]:
+        if self._process != os.getpid():
+            self._restart()
         rows, failure = self._rows, self._failure  # in this order, since `_end` changes them in the other
-        if not self._is_here():
-            failure = UnavailableError("this copy belongs to the process from which this one was forked: make another")
         if failure is not None:
             raise self._form.error(failure).with_traceback(None)
         return rows
@@ -122,6 +126,7 @@ class LiveRows(Mapping[Key, bytes]):
             index = self._index = index or SortedKeys(rows)
             cleared = [(key, None) for bounds in change.cleared for key in index.between(*bounds) if change._owns(key)]
         with self._writing:
+            self._is_torn = True
             for key, value in chain(cleared, change.rows):
                 if value is not None:
                     if index and key not in rows:
@@ -129,10 +134,11 @@ class LiveRows(Mapping[Key, bytes]):
                     rows[key] = value
                 elif rows.pop(key, None) is not None and index:
                     index.remove(key)
+            self._is_torn = False
 
     def _replace(self, rows: dict[bytes, bytes]) -> None:
         """Show these rows from now on."""
-        self._rows, self._index = rows, None
+        self._rows, self._index, self._is_torn = rows, None, False
         self._failure = None
 
     def _refuse(self, failure: FlottaError) -> None:

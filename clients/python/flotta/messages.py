@@ -12,6 +12,7 @@ from flotta_proto.kvdb import gateway_pb2 as pb
 from flotta import arguments, errors
 from flotta.models import Consistency, Data, Duration, Entry, Get, Guarantee, Page, Put
 from flotta.models import Request as Operation
+from flotta.tracing import add_trace
 from flotta.write_ids import WriteIds
 
 PAGE_ROWS = 1_000
@@ -82,6 +83,7 @@ def get_request(
     if head_only:
         request.head_only = True
     set_reading(request.options, consistency, max_staleness_ms)
+    add_trace(request.ctx)
     return request
 
 
@@ -93,6 +95,7 @@ def _write_options(
     if not request_id and ids is not None:
         request_id = ids.new()
     request.ctx.request_id = request_id
+    add_trace(request.ctx)
     options = request.options
     options.require_idempotency = bool(request_id)
     if version:

@@ -1,26 +1,26 @@
-"""Explains failed grpc calls, of both of grpc's clients and of the pipeline."""
+"""Explains failed gRPC calls."""
 
 from __future__ import annotations
 
 import re
-from typing import NoReturn, cast
+from typing import NoReturn
 
-import grpc
 from flotta_cluster.errors import Unfinished
 from flotta_cluster.request_limits import VALUE_BYTES_MAX
 from flotta_runtime.security.tls import Tls, tls_hint
 
 from flotta import errors
+from flotta.transport.status import Code, RpcError
 
-_LOST = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.CANCELLED)
-_NO_ANSWER = (*_LOST, grpc.StatusCode.DEADLINE_EXCEEDED)
+_LOST = (Code.UNAVAILABLE, Code.CANCELLED)
+_NO_ANSWER = (*_LOST, Code.DEADLINE_EXCEEDED)
 _PERHAPS_PASSING = (
-    *(grpc.StatusCode.PERMISSION_DENIED, grpc.StatusCode.UNAUTHENTICATED),
-    *(grpc.StatusCode.INTERNAL, grpc.StatusCode.UNKNOWN),
+    *(Code.PERMISSION_DENIED, Code.UNAUTHENTICATED),
+    *(Code.INTERNAL, Code.UNKNOWN),
 )
 _PROVE_NOTHING = (
-    *(grpc.StatusCode.PERMISSION_DENIED, grpc.StatusCode.UNAUTHENTICATED),
-    *(grpc.StatusCode.RESOURCE_EXHAUSTED, grpc.StatusCode.UNIMPLEMENTED),
+    *(Code.PERMISSION_DENIED, Code.UNAUTHENTICATED),
+    *(Code.RESOURCE_EXHAUSTED, Code.UNIMPLEMENTED),
 )
 """Refusals of a gateway that say nothing about an earlier attempt. With most others, the cluster has looked at the
 request, and it recognises repeats."""
@@ -28,53 +28,38 @@ _ARGUMENTS = {"items": "operations", "num_shards": "shards", "replication_factor
 _FIELD = re.compile(rf"^({'|'.join(_ARGUMENTS)})\b")
 """Names of fields in the cluster's messages, which are replaced by the names of this client's arguments."""
 _OVERSIZE = re.compile(r"larger than max \((\d+) vs\. (\d+)\)")
-"""grpc's own error for a message that is too large."""
+"""gRPC's error for a message that is too large."""
 _PLAIN = {
-    "http1.x server": "what listens there speaks HTTP/1, as the admin service does; name the port of a gateway",
+    "speaks HTTP/1": "what listens there speaks HTTP/1, as the admin service does; name the port of a gateway",
+    "certificate is not valid for": "its certificate is for another name; use an address that the certificate has, or "
+    "set tls_server_name to a name in it",
     "CERTIFICATE_VERIFY_FAILED": "no authority in tls_ca_file signed its certificate (CERTIFICATE_VERIFY_FAILED); use "
     "the CA file of this cluster",
-    "Hostname Verification Check failed": "its certificate is for another name; use an address that the certificate "
-    "has, or set tls_server_name to a name in it",
     "WRONG_VERSION_NUMBER": "it does not use TLS; leave out tls_ca_file",
 }
-"""Parts of grpc's reasons why a connection failed, and what they mean."""
-_REFUSED: dict[grpc.StatusCode, type[errors.FlottaError]] = {
-    grpc.StatusCode.INVALID_ARGUMENT: errors.InvalidArgumentError,
-    grpc.StatusCode.OUT_OF_RANGE: errors.OutOfRangeError,
-    grpc.StatusCode.NOT_FOUND: errors.NoTableError,
-    grpc.StatusCode.ALREADY_EXISTS: errors.AlreadyExistsError,
-    grpc.StatusCode.FAILED_PRECONDITION: errors.PreconditionFailedError,
-    grpc.StatusCode.UNAUTHENTICATED: errors.PermissionDeniedError,
-    grpc.StatusCode.PERMISSION_DENIED: errors.PermissionDeniedError,
+"""Parts of the reasons why a connection failed, and what they mean."""
+_REFUSED: dict[Code, type[errors.FlottaError]] = {
+    Code.INVALID_ARGUMENT: errors.InvalidArgumentError,
+    Code.OUT_OF_RANGE: errors.OutOfRangeError,
+    Code.NOT_FOUND: errors.NoTableError,
+    Code.ALREADY_EXISTS: errors.AlreadyExistsError,
+    Code.FAILED_PRECONDITION: errors.PreconditionFailedError,
+    Code.UNAUTHENTICATED: errors.PermissionDeniedError,
+    Code.PERMISSION_DENIED: errors.PermissionDeniedError,
 }
 """The SDK's responses about keys have a status field, so its NOT_FOUND is always about a table. In Primatomic's client
 NOT_FOUND is about a key, lock or region, and `primatomic_errors` translates it."""
 
 
-def code_of(error: grpc.RpcError) -> grpc.StatusCode:
-    """The status of a failed call. In both clients the error is also the call."""
-    return cast("grpc.Call", error).code()
-
-
-def details_of(error: grpc.RpcError) -> str:
-    return str(cast("grpc.Call", error).details() or code_of(error).name)
-
-
-def metadata_of(error: grpc.RpcError, name: str) -> str:
-    """The first trailer with that name; empty if there is none."""
-    trailers = cast("grpc.Call", error).trailing_metadata() or ()
-    return next((str(value) for key, value in trailers if key == name), "")
-
-
-def is_lost(error: grpc.RpcError) -> bool:
+def is_lost(error: RpcError) -> bool:
     """Whether the connection was lost, or the gateway calls itself unavailable. Another attempt may succeed."""
-    return code_of(error) in _LOST
+    return error.code in _LOST
 
 
-def is_unanswered(error: grpc.RpcError) -> bool:
+def is_unanswered(error: RpcError) -> bool:
     """Whether the connection was lost, the deadline passed, or the process calls itself unavailable. Another one may
     answer."""
-    return code_of(error) in _NO_ANSWER
+    return error.code in _NO_ANSWER
 
 
 def not_reached(address: str, reason: str, certificate: str, in_doubt: bool, tls: Tls | None) -> errors.FlottaError:
@@ -87,20 +72,20 @@ def not_reached(address: str, reason: str, certificate: str, in_doubt: bool, tls
     return errors.CertificateError(message) if certificate else errors.UnavailableError(message)
 
 
-def is_refusal(error: grpc.RpcError) -> bool:
-    """Whether a gateway has answered that it cannot serve the request now. grpc gives a lost connection the same code,
+def is_refusal(error: RpcError) -> bool:
+    """Whether a gateway has answered that it cannot serve the request now. A lost connection has the same code,
     but no name of an error."""
-    name = metadata_of(error, "x-flotta-error")
-    return code_of(error) is grpc.StatusCode.UNAVAILABLE and name not in ("", Unfinished.name)
+    name = error.trailers.get("x-flotta-error", "")
+    return error.code is Code.UNAVAILABLE and name not in ("", Unfinished.name)
 
 
-def is_overload(error: grpc.RpcError) -> bool:
+def is_overload(error: RpcError) -> bool:
     """Whether the gateway did nothing, because it is overloaded or a limit of the credential is reached."""
-    return code_of(error) is grpc.StatusCode.RESOURCE_EXHAUSTED and "larger than" not in details_of(error)
+    return error.code is Code.RESOURCE_EXHAUSTED and "larger than" not in error.details
 
 
 def raise_transport(
-    error: grpc.RpcError, address: str, *, later: str = "", in_doubt: bool = False, changes: bool = False
+    error: RpcError, address: str, *, later: str = "", in_doubt: bool = False, changes: bool = False
 ) -> NoReturn:
     """Raise the error for a call that was sent to the gateway at `address` and failed.
 
@@ -108,47 +93,47 @@ def raise_transport(
     may have been carried out. `changes`: the call may change more than keys. Gateways of earlier releases may refuse
     such a call after the change.
     """
-    code, details = code_of(error), details_of(error)
+    code, details = error.code, error.details
     if in_doubt and code in _PROVE_NOTHING:
         raise errors.OutcomeUnknownError(
             f"an earlier attempt may have been carried out; the gateway at {address} refused its repeat: {details}"
         ) from error
-    if code is grpc.StatusCode.RESOURCE_EXHAUSTED and "larger than" in details:
+    if code is Code.RESOURCE_EXHAUSTED and "larger than" in details:
         if sizes := _OVERSIZE.search(details):
             details = f"it is {sizes[1]} bytes long; the limit is {sizes[2]}, and that of each value {VALUE_BYTES_MAX}"
         raise errors.PayloadTooLargeError(f"the request is too large: {details}") from error
-    if code is grpc.StatusCode.RESOURCE_EXHAUSTED:
+    if code is Code.RESOURCE_EXHAUSTED:
         raise errors.RateLimitedError(details) from error
-    if code is grpc.StatusCode.DEADLINE_EXCEEDED and "Deadline Exceeded" in details:  # grpc's own words
+    if code is Code.DEADLINE_EXCEEDED and "Deadline Exceeded" in details:  # the client's own deadline
         details = "the time for the call is over; `flotta status` says whether a quorum is lost"
     if is_refusal(error) and not in_doubt and not changes:
         raise errors.UnavailableError(f"the gateway at {address} cannot serve this now: {details}") from error
     if code in _NO_ANSWER:
         raise errors.OutcomeUnknownError(f"no answer from the gateway at {address}: {details}") from error
     if code in _REFUSED:
-        too_large = metadata_of(error, "x-flotta-error") == "PAYLOAD_TOO_LARGE"
+        too_large = error.trailers.get("x-flotta-error", "") == "PAYLOAD_TOO_LARGE"
         kind = errors.PayloadTooLargeError if too_large else _REFUSED[code]
-        if code is grpc.StatusCode.INVALID_ARGUMENT or not details.startswith("table "):  # as in "table x is read-only"
+        if code is Code.INVALID_ARGUMENT or not details.startswith("table "):  # as in "table x is read-only"
             details = _FIELD.sub(lambda found: _ARGUMENTS[found[1]], details)
         raise kind(details) from error
-    if code is grpc.StatusCode.UNIMPLEMENTED and later:
+    if code is Code.UNIMPLEMENTED and later:
         raise errors.InvalidArgumentError(f"the gateway at {address} knows no {later}; upgrade it") from error
-    if code is grpc.StatusCode.UNIMPLEMENTED:
+    if code is Code.UNIMPLEMENTED:
         raise errors.InvalidArgumentError(f"what listens at {address} is not a Flotta gateway: {details}") from error
     raise errors.InternalError(f"the gateway at {address} answered {code.name}: {details}") from error
 
 
-def passing_trouble(error: grpc.RpcError, address: str, *, has_answered: bool) -> errors.FlottaError:
+def passing_trouble(error: RpcError, address: str, *, has_answered: bool) -> errors.FlottaError:
     """Why a watch ended at the gateway at `address`, if it can go on. Otherwise raise the error.
 
     `has_answered`: the gateway had accepted the watch. Then another attempt is worth it also if the token was refused,
     which may have expired since, or if a proxy between them has cut the connection.
     """
-    code, details = code_of(error), details_of(error)
-    if code is grpc.StatusCode.OUT_OF_RANGE:
+    code, details = error.code, error.details
+    if code is Code.OUT_OF_RANGE:
         raise errors.CompactedError(details) from error
     if is_overload(error):
         return errors.RateLimitedError(details)
-    if code in _NO_ANSWER or (has_answered and code in _PERHAPS_PASSING):
+    if code in _NO_ANSWER or code is Code.OK or (has_answered and code in _PERHAPS_PASSING):
         return errors.UnavailableError(f"the gateway at {address} ended the watch: {details}")
     raise_transport(error, address, later="watches")

@@ -5,12 +5,14 @@ Invariants:
 - A change that came in pieces is given as a whole. If the connection is lost between two pieces, it comes anew.
 - Present rows are given piece by piece. If the connection is lost before all of them have come, they all come anew. If
   some were given already, a change that clears the prefix comes first.
+- An exception at any line loses and repeats nothing. A message is taken in one assignment, and a change is given by
+  counting it in `given`, which the caller sets back if the change did not reach the program.
 """
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Sequence
+from typing import NamedTuple
 
 from flotta_cluster.hashing import has_tags
 from flotta_cluster.ranges import after_prefix, bounds_of
@@ -25,6 +27,25 @@ _Shard = tuple[int, int]
 _NOT_WRITTEN = (-1, b"")
 
 
+class _Place(NamedTuple):
+    cluster_id: str
+    table_id: str
+    revisions: dict[_Shard, int]
+
+
+class _Batch(NamedTuple):
+    """The changes of one message, and the state of the watch around them."""
+
+    source: object  # identifies the message
+    first: int  # how many changes were given before
+    changes: list[Change]
+    before: _Place  # moves on as the changes are given, one change behind
+    after: _Place
+    pieces: dict[_Shard, list[pb.Change]]  # of changes whose last piece has not come yet
+    has_rows: bool = False  # whether any present rows came so far
+    must_clear: bool = False
+
+
 class WatchProgress:
     """`after`: the token to go on from. `present`: the rows that are there come first."""
 
@@ -32,89 +53,85 @@ class WatchProgress:
         if present and after is not None:
             raise InvalidArgumentError("present and after contradict each other: give one of them")
         self.table = table
+        self.given = 0
         self._prefix = prefix
         self._present = present
         start = pb.Position() if after is None else _position_in(after)
-        self._cluster_id, self._table_id = start.cluster_id, start.table_id
-        self._has_tags = has_tags(start.table_id)
-        self._revisions = {_shard_of(one): one.revision for one in start.shards}
+        place = _Place(start.cluster_id, start.table_id, {_shard_of(one): one.revision for one in start.shards})
+        self._batch = _Batch(None, 0, [], place, place, {})
         self._written: dict[_Shard, tuple[int, bytes]] = {}  # the parts of the last token, each with its revision
-        self._pieces: dict[_Shard, list[pb.Change]] = {}  # of changes whose last piece has not come yet
-        self._ready: deque[Change] = deque()
-        self._reached = pb.Position()  # the position behind the changes that are ready
-        self._has_told_rows = False  # whether present rows were told, and not all of them
-        self._must_clear = False
 
     @property
     def is_whole(self) -> bool:
         """Whether the watch has a position. If it began with the present rows, all of them have been told then."""
-        return bool(self._revisions)
+        batch = self._batch
+        return bool((batch.after if self.given - batch.first == len(batch.changes) else batch.before).revisions)
 
     @property
     def token(self) -> bytes:
         """The position up to which all changes were told; empty if there is none yet."""
-        if not self._revisions:
+        batch, known = self._batch, self._written
+        count = min(self.given - batch.first, len(batch.changes))
+        cluster_id, table_id, revisions = batch.after if count == len(batch.changes) else batch.before
+        if not revisions:
             return b""
-        known = self._written
-        for shard, revision in self._revisions.items():
+        if 0 < count < len(batch.changes):
+            revisions = revisions | _moved_by(batch.changes[count - 1])
+        for shard, revision in revisions.items():
             if known.get(shard, _NOT_WRITTEN)[0] != revision:
                 one = pb.ShardPosition(shard_index=shard[0], shard_count=shard[1], revision=revision)
                 known[shard] = revision, pb.Position(shards=(one,)).SerializeToString()
-        origin = pb.Position(cluster_id=self._cluster_id, table_id=self._table_id).SerializeToString()
-        return origin + b"".join([known[shard][1] for shard in self._revisions])  # protobuf merges the parts
+        origin = pb.Position(cluster_id=cluster_id, table_id=table_id).SerializeToString()
+        return origin + b"".join([known[shard][1] for shard in revisions])  # protobuf merges the parts
 
     def request(self) -> pb.WatchRequest:
         """The request for everything that is still to be told. Call this when all changes that came were given out."""
-        self._pieces.clear()
+        batch = self._batch
+        self._batch = batch._replace(source=None, pieces={}, must_clear=batch.has_rows and not self.is_whole)
         request = pb.WatchRequest(table=self.table, prefix=self._prefix)
-        if self._revisions:
+        if self.is_whole:
             request.after.MergeFromString(self.token)
         else:
             request.present = self._present
-            self._must_clear = self._has_told_rows
         return request
 
-    def take(self, response: pb.WatchResponse) -> None:
-        """Take a message of the gateway; `next` then gives its changes."""
-        if self._must_clear:
-            self._must_clear = False
-            self._ready.append(_of_rows(cleared=[(self._prefix, after_prefix(self._prefix) or None)]))
+    def take(self, response: pb.WatchResponse, source: object = None) -> None:
+        """Take a message of the gateway, once all changes were given out; `next` then gives its changes. A message with
+        the same `source` as the last one is ignored."""
+        last, reached = self._batch, response.position
+        if source is not None and source is last.source:
+            return
+        cluster_id, table_id = reached.cluster_id or last.after.cluster_id, reached.table_id or last.after.table_id
+        changes = [_of_rows(cleared=[(self._prefix, after_prefix(self._prefix) or None)])] if last.must_clear else []
+        pieces, tags = last.pieces.copy(), has_tags(table_id)
         for piece in response.changes:
             if piece.more and piece.revision:  # present rows need not wait for each other
-                self._pieces.setdefault(_shard_of(piece), []).append(piece)
-            elif self._pieces:
-                self._ready.append(self._change([*self._pieces.pop(_shard_of(piece), ()), piece]))
+                pieces[_shard_of(piece)] = [*pieces.get(_shard_of(piece), ()), piece]
             else:
-                self._ready.append(self._change((piece,)))
-        if self._present and not self.is_whole and response.position.shards:
-            self._ready.append(_of_rows())  # tells the program that it has all present rows
-        self._reached = response.position
-        if not self._ready:
-            self._arrive()
+                changes.append(self._change([*pieces.pop(_shard_of(piece), ()), piece] if pieces else (piece,), tags))
+        if self._present and not self.is_whole and reached.shards:
+            changes.append(_of_rows())  # tells the program that it has all present rows
+        revisions = last.after.revisions.copy()
+        revisions |= {(one.shard_index, one.shard_count): one.revision for one in changes if one.revision}
+        revisions |= {_shard_of(one): one.revision for one in reached.shards if _shard_of(one) not in pieces}
+        has_rows = last.has_rows or (bool(changes) and not self.is_whole)
+        before = last.after._replace(revisions=last.after.revisions.copy())
+        self._batch = _Batch(
+            source, self.given, changes, before, _Place(cluster_id, table_id, revisions), pieces, has_rows
+        )
 
     def next(self) -> Change | None:
         """The next change to tell; None: none is ready."""
-        if not self._ready:
+        batch = self._batch
+        count = self.given - batch.first
+        if count == len(batch.changes):
             return None
-        change = self._ready.popleft()
-        if change.revision:
-            self._revisions[change.shard_index, change.shard_count] = change.revision
-        else:
-            self._has_told_rows = True
-        if not self._ready:
-            self._arrive()
-        return change
+        if count:  # the program has asked again, so it has got that one
+            batch.before.revisions.update(_moved_by(batch.changes[count - 1]))
+        self.given += 1
+        return batch.changes[count]
 
-    def _arrive(self) -> None:
-        reached = self._reached
-        self._cluster_id = reached.cluster_id or self._cluster_id
-        self._table_id = reached.table_id or self._table_id
-        self._has_tags = has_tags(self._table_id)
-        self._revisions |= {
-            _shard_of(one): one.revision for one in reached.shards if _shard_of(one) not in self._pieces
-        }
-
-    def _change(self, pieces: Sequence[pb.Change]) -> Change:
+    def _change(self, pieces: Sequence[pb.Change], tags: bool) -> Change:
         rows: list[tuple[bytes, bytes | None]] = []
         cleared: list[tuple[bytes, bytes | None]] = []
         for piece in pieces:
@@ -131,7 +148,7 @@ class WatchProgress:
             cleared=cleared,
             shard_index=last.shard_index,
             shard_count=last.shard_count or 1,
-            _has_tags=self._has_tags,
+            _has_tags=tags,
             _times=[
                 (row.version, row.create_time_ms, row.update_time_ms, row.expire_time_ms)
                 for piece in pieces
@@ -143,6 +160,10 @@ class WatchProgress:
 def _of_rows(cleared: Sequence[tuple[bytes, bytes | None]] = ()) -> Change:
     """A change without rows: it clears ranges, or tells that all present rows have come."""
     return Change(revision=0, time_ms=0, rows=[], cleared=[*cleared])
+
+
+def _moved_by(change: Change) -> dict[_Shard, int]:
+    return {(change.shard_index, change.shard_count): change.revision} if change.revision else {}
 
 
 def _shard_of(one: pb.Change | pb.ShardPosition) -> _Shard:

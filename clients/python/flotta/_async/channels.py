@@ -1,35 +1,61 @@
-"""The grpc connections of a client: one for each address, shared by all calls that do not go over a pipeline.
+"""The connections of a client: a pool for each address and kind of call.
 
-Invariants: once this client has noticed new TLS files, new calls get new connections, and running calls keep theirs.
-After `close` no connection is open or opened, and pauses between attempts end.
+Invariants:
+- Callers that need a connection at the same time share one attempt to open it.
+- A call that a connection provably did not send is retried at once on another one. No other call is retried here.
+- Once this client has noticed new TLS files, new calls get new connections, and running calls keep theirs.
+- After `close` no connection is open or opened, and pauses between attempts end.
 """
 
 from __future__ import annotations
 
 import logging
+import math
 import time
-from weakref import WeakSet
+import weakref
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from functools import partial
 
+from flotta_cluster.request_limits import MESSAGE_BYTES_MAX
 from flotta_runtime.security.tls import Tls, TlsError
 
-from flotta import hosts_file
-from flotta._async.primitives import Channel, Event, connect, why_unreached
+from flotta._async.connection import AsyncConnection
+from flotta._async.primitives import Event, from_any_thread
 from flotta.attempts import Attempts
-from flotta.channel_options import named
-from flotta.errors import UnavailableError
+from flotta.transport.calls import Call, Kind
+from flotta.transport.dial import dial
+from flotta.transport.status import Code, RpcError, lost, not_sent, too_long
+from flotta.transport.wire import Wire
 
 TLS_CHECK_S = 1.0
+CONNECTIONS_MAX = 256  # in one pool
+REDIAL_S = 0.02  # for this long, a failed attempt to connect also answers other callers
+RESENDS_MAX = 3  # of a call that connections refuse, before its caller hears of it
 CLOSED = "the client is closed"
 
 _LOG = logging.getLogger("flotta")
 
 
+@dataclass
+class _Dialing:
+    done: Event = field(default_factory=Event)
+    failure: str = ""
+    valid_until_s: float = math.inf
+
+
+@dataclass
+class _Pool:
+    connections: list[AsyncConnection] = field(default_factory=list)
+    dialing: _Dialing | None = None
+
+
 class AsyncChannels:
+    """Calls raise RpcError. It is UNAVAILABLE and not sent if no server was reached."""
+
     def __init__(self, tls: Tls | None) -> None:
         self.tls = tls
-        self._opened: dict[str, Channel] = {}
-        self._replaced: WeakSet[Channel] = WeakSet()  # those that running calls still keep
-        self._others: dict[str, list[str]] = {}  # further addresses from the hosts file
+        self._pools: dict[tuple[str, Kind], _Pool] = {}
         self._checked_s = time.monotonic()
         self._generation = 0 if tls is None else tls.generation
         self._closed = Event()
@@ -38,57 +64,55 @@ class AsyncChannels:
     def are_closed(self) -> bool:
         return self._closed.is_set()
 
-    def generation(self) -> int:
-        """A number that changes when TLS files were replaced. UnavailableError once the channels are closed."""
-        if self._closed.is_set():
-            raise UnavailableError(CLOSED)
-        if self.tls is not None:
-            self._refresh_files(self.tls)
-        return self._generation
+    async def call(
+        self, address: str, call: Call, share: float = 1.0, before_sending: Callable[[], None] | None = None
+    ) -> Call:
+        """The attempt that has a reply. `share`: the part of the call's time that connecting may take."""
+        if len(call.message) > MESSAGE_BYTES_MAX:
+            raise too_long(len(call.message), MESSAGE_BYTES_MAX)
+        resends = 0
+        while True:
+            connection = self._usable(address, call.kind) or await self._connect(
+                address, call.kind, (call.deadline_s - time.monotonic()) * share
+            )
+            if before_sending is not None:
+                before_sending()
+            try:
+                await connection.call(call)
+                return call
+            except RpcError as error:
+                if error.was_sent or error.code is not Code.UNAVAILABLE or resends == RESENDS_MAX:
+                    raise
+                call, resends = call.again(), resends + 1
+            finally:
+                if connection.core.is_unresponsive:  # what has silenced it has probably silenced the others
+                    connection.core.is_unresponsive = False
+                    self._retire(lambda key: key in ((address, Kind.SHORT), (address, Kind.ALONE)))
 
-    def to(self, address: str) -> Channel:
-        """The connection to an address. It connects when it is first used."""
-        self.generation()
-        channel = self._opened.get(address)
-        if channel is None:
-            self._others[address] = hosts_file.addresses(address)
-            channel = self._opened.setdefault(address, connect(self.tls, address))
-        return channel
+    async def stream(self, address: str, call: Call, reach_s: float) -> AsyncStream:
+        """Begin a call with many replies. Connecting may take `reach_s`."""
+        connection = self._usable(address, call.kind) or await self._connect(address, call.kind, reach_s)
+        stream = AsyncStream(connection, call)
+        connection.post(connection.core.submit, call)
+        return stream
 
-    async def reach(self, address: str, timeout_s: float) -> tuple[Channel, str]:
-        """A connection to an address, and the reason why nobody is reached over it; empty if somebody is.
-
-        A name may have several addresses in /etc/hosts, and a machine that is off uses up all the time that it is
-        given. So each address gets a part of the time, and the first one, which may only be slow, also gets what is
-        left at the end.
-        """
-        end_s = time.monotonic() + timeout_s
-        channel = self.to(address)
-        reason = await self._why_unreached(channel, timeout_s / (1 + len(self._others[address])))
-        if not reason:
-            return channel, ""
-        others = self._others[address] = hosts_file.addresses(address)  # the file may have changed
-        for tried_before, other in enumerate(others):
-            left_s = end_s - time.monotonic()
-            if left_s <= 0:
-                return channel, reason
-            other_channel = connect(self.tls, other, *named(address))
-            if not await self._why_unreached(other_channel, left_s / (1 + len(others) - tried_before)):
-                self._replaced.add(channel)
-                self._opened[address] = other_channel
-                return other_channel, ""
-            await other_channel.close()
-        left_s = end_s - time.monotonic()
-        if others and left_s > 0:
-            reason = await self._why_unreached(channel, left_s)
-        return channel, reason
+    def must_leave(self, address: str) -> bool:
+        """Whether the server has announced that it stops soon. True once, so that a single call fails over."""
+        pool = self._pools.get((address, Kind.SHORT))
+        for connection in pool.connections if pool is not None else ():
+            if connection.core.is_leaving and not connection.core.was_left:
+                connection.core.was_left = True
+                return True
+        return False
 
     async def close(self) -> None:
-        """Close the connections, and cancel their calls."""
+        """Close the connections; their calls fail."""
         self._closed.set()
-        opened, self._opened = self._opened, {}
-        for channel in (*opened.values(), *self._replaced):
-            await channel.close()
+        for pool in list(self._pools.values()):
+            if pool.dialing is not None:
+                pool.dialing.done.set()
+            for connection in pool.connections.copy():
+                connection.close(CLOSED)
 
     async def rest(self, attempts: Attempts) -> bool:
         """Pause between two attempts. False: there is no time for another one, or the channels were closed."""
@@ -96,13 +120,55 @@ class AsyncChannels:
             return False
         return attempts.has_time_for_attempt()
 
-    async def _why_unreached(self, channel: Channel, timeout_s: float) -> str:
-        """Why nobody is reached over the channel; empty if somebody is. UnavailableError if the client was closed
-        meanwhile, since a closed channel gives no reason either."""
-        reason = await why_unreached(channel, timeout_s)
-        if self.are_closed:
-            raise UnavailableError(CLOSED)
-        return reason
+    def _usable(self, address: str, kind: Kind) -> AsyncConnection | None:
+        if self.tls is not None:
+            self._refresh_files(self.tls)
+        pool = self._pools.get((address, kind))
+        for connection in pool.connections if pool is not None else ():
+            if connection.is_usable():
+                return connection
+        return None
+
+    async def _connect(self, address: str, kind: Kind, timeout_s: float) -> AsyncConnection:
+        end_s = time.monotonic() + timeout_s
+        pool = self._pools.setdefault((address, kind), _Pool())
+        while not self.are_closed:
+            if connection := self._usable(address, kind):
+                return connection
+            dialing = pool.dialing
+            if dialing is None or dialing.valid_until_s <= time.monotonic():
+                if sum(not connection.core.ended for connection in pool.connections) >= CONNECTIONS_MAX:
+                    raise not_sent(f"all connections to it are full; the limit is {CONNECTIONS_MAX}")
+                dialing = _Dialing()
+                dial(address, self.tls, kind, from_any_thread(partial(self._adopt, pool, kind, dialing)))
+                pool.dialing = dialing  # only now, so that an interrupt leaves none that never ends
+            if not self._closed.is_set() and not await dialing.done.wait(end_s - time.monotonic()):
+                raise not_sent(f"no answer within {max(0.0, timeout_s):.1f} s")
+            if dialing.failure:
+                raise not_sent(dialing.failure)
+        raise not_sent(CLOSED)
+
+    def _adopt(self, pool: _Pool, kind: Kind, dialing: _Dialing, result: Wire | str) -> None:
+        try:
+            if isinstance(result, str):
+                dialing.failure = result
+                return
+            connection = AsyncConnection(result, kind)
+            pool.connections.append(connection)
+            for ended in [other for other in pool.connections.copy() if other.core.ended]:
+                pool.connections.remove(ended)
+            if self.are_closed:
+                connection.close(CLOSED)
+        except OSError as error:  # no descriptor is left
+            dialing.failure = str(error)
+        finally:
+            dialing.valid_until_s = time.monotonic() + REDIAL_S if dialing.failure else 0.0
+            dialing.done.set()
+
+    def _retire(self, is_meant: Callable[[tuple[str, Kind]], bool]) -> None:
+        for key, pool in list(self._pools.items()):
+            for connection in pool.connections.copy() if is_meant(key) else ():
+                connection.retire()
 
     def _refresh_files(self, tls: Tls) -> None:
         """Check the TLS files, at most once a second."""
@@ -114,7 +180,62 @@ class AsyncChannels:
             tls.refresh()
         except TlsError as error:
             _LOG.error("the replaced TLS files cannot be used; the old ones stay in force: %s", error)
-        if tls.generation != self._generation:  # another client with the same files may have refreshed them
-            self._generation = tls.generation
-            self._replaced.update(tuple(self._opened.values()))  # other threads may add some
-            self._opened.clear()
+        if (generation := tls.generation) != self._generation:  # another client may have refreshed the same files
+            self._retire(lambda _: True)
+            self._generation = generation
+
+
+class AsyncStream:
+    """A call with many replies, for one reader. Its end raises RpcError, also with the code OK."""
+
+    def __init__(self, connection: AsyncConnection, call: Call) -> None:
+        self._connection = connection
+        self._call = call
+        weakref.finalize(self, setattr, call, "is_abandoned", True).atexit = False
+
+    async def headers(self) -> dict[str, str]:
+        """The server's initial metadata; empty if the stream has ended without any."""
+        call = self._call
+        await self._connection.wait(
+            call, lambda: self._has_ended() or bool(call.stream and call.stream.headers), math.inf
+        )
+        return (call.stream and call.stream.headers) or {}
+
+    async def peek(self, timeout_s: float) -> bytes | None:
+        """The next message, which stays the next one until `advance`; None if none comes in time."""
+        call, core = self._call, self._connection.core
+        if not self._is_ready():
+            if call.stream is not None and core.http2.owes_window(call.stream):
+                self._connection.post(core.resume, call)
+            await self._connection.wait(call, self._is_ready, time.monotonic() + timeout_s)
+        failure = call.failure or (lost(core.ended or "the call was cancelled") if self._has_ended() else None)
+        if call.stream is not None and call.stream.messages:  # after `failure`: messages come before the end
+            return call.stream.messages[0]
+        if failure is not None:
+            raise call.failure or failure
+        return None
+
+    def advance(self) -> None:
+        if self._call.stream is not None:
+            self._call.stream.messages.popleft()
+
+    async def read(self) -> bytes:
+        while (message := await self.peek(math.inf)) is None:
+            pass
+        self.advance()
+        return message
+
+    def send(self, add: Callable[[], object]) -> None:
+        """Send what the call's `source` returns after `add`. Both run in one thread at a time."""
+        resume = self._connection.core.resume
+        self._connection.post(lambda call, now_s: (add(), resume(call, now_s))[1], self._call)
+
+    def cancel(self) -> None:
+        """End the call. A read that waits then ends, too."""
+        self._connection.cancel(self._call)
+
+    def _has_ended(self) -> bool:
+        return self._call.is_abandoned or self._call.is_done() or bool(self._connection.core.ended)
+
+    def _is_ready(self) -> bool:
+        return bool(self._call.stream and self._call.stream.messages) or self._has_ended()

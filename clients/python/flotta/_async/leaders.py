@@ -29,7 +29,7 @@ from flotta_runtime.security.tls import Tls
 from flotta._async.channels import CLOSED, AsyncChannels
 from flotta._async.map_watch import AsyncMapWatch
 from flotta._async.node_stream import AsyncNodeStream
-from flotta._async.primitives import CHANNEL_CLOSED, Lock, certificate_trouble, run_all
+from flotta._async.primitives import Lock, certificate_trouble, run_all
 from flotta.attempts import Attempts
 from flotta.errors import CertificateError, InvalidArgumentError, UnavailableError
 from flotta.messages import Request, Response
@@ -58,15 +58,15 @@ class AsyncLeaders:
         self._channels = AsyncChannels(tls)
         self._streams: dict[str, AsyncNodeStream] = {}
         self._opening = Lock()
-        self.map = AsyncMapWatch(coordinators, self._channels.to)
+        self.map = AsyncMapWatch(coordinators, self._channels)
 
     async def close(self) -> None:
         """Close the connections; calls that wait fail."""
+        await self._channels.close()  # first, so that nothing below waits for a connection
         await self.map.stop()
         streams, self._streams = self._streams, {}
         for stream in streams.values():
             await stream.stop()
-        await self._channels.close()
 
     async def rest(self, attempts: Attempts) -> bool:
         """Pause between two attempts. False: there is no time for another one, or the client is closed."""
@@ -174,14 +174,10 @@ class AsyncLeaders:
         timeout_s = min(attempts.left_s(), ATTEMPT_TIMEOUT_S) if safe else attempts.left_s()
         for item, _ in group:
             item.node_request.deadline_ms = max(1, int(timeout_s * 1000))
-        outcomes: list[Outcome]
-        try:
+        outcomes: Sequence[Outcome] = [NotSent(CLOSED)] * len(group)
+        if not self._channels.are_closed:
             stream = await self._stream(address)
             outcomes = await stream.ask([item.node_request for item, _ in group], timeout_s)
-        except (UnavailableError, *CHANNEL_CLOSED):
-            if not self._channels.are_closed:
-                raise
-            outcomes = [NotSent(CLOSED)] * len(group)
         return [(item, route, outcome) for (item, route), outcome in zip(group, outcomes, strict=True)]
 
     async def _stream(self, address: str) -> AsyncNodeStream:
@@ -189,7 +185,7 @@ class AsyncLeaders:
             stream = self._streams.get(address)
             if stream is None or not stream.usable:
                 metadata = (*self._metadata, *cluster_metadata(self.map.current.cluster_id))
-                stream = self._streams[address] = AsyncNodeStream(self._channels.to(address), metadata)
+                stream = self._streams[address] = AsyncNodeStream(self._channels, address, metadata)
             return stream
 
 

@@ -20,7 +20,7 @@ from typing import Final
 from weakref import WeakMethod
 
 from flotta._async.lock_lease import Lease, now_s
-from flotta._async.primitives import Background, Event, Lock
+from flotta._async.primitives import Background, Event
 from flotta.primatomic_errors import PrimatomicError
 
 HEARTBEAT_EVERY_S: Final = 3.0  # sooner if a lock lasts less than 9 s without one
@@ -45,9 +45,9 @@ class AsyncLockHeartbeat:
         self.session = new_session()
         self._keep_alive = WeakMethod(keep_alive)
         self._held: dict[str, Lease] = {}  # by claim
-        self._deciding = Lock()  # guards `_is_idle`
-        self._background: Background | None = None
-        self._is_idle = True  # a new lock needs a new task, because no task will notice it
+        self._runs: list[Background] = []
+        self._runner: dict[str, object] = {}  # has an item while a run keeps the schedule; further runs end at once
+        self._process = os.getpid()  # a forked child inherits greenlets
         self._requests: list[Background] = []  # each lease is in one open request at most
         self._ending: dict[Lease, Background] = {}
         self._changed = Event()
@@ -56,23 +56,16 @@ class AsyncLockHeartbeat:
     def held(self) -> list[Lease]:
         return list(self._held.values())
 
-    async def add(self, held: Lease) -> None:
+    def add(self, held: Lease) -> None:
         """Include a lock from now on. It replaces an earlier holding of the same lock by the same session."""
         for other in self.held():
             if other.is_of(held.session, held.namespace, held.key, read_write=held.read_write):
                 self.remove(other)
         held.heartbeat_due_s = held.confirmed_s + _interval_s(held)
         self._held[held.claim] = held
-        async with self._deciding:
-            starts = self._is_idle or (self._background is not None and self._background.is_done())
-            if starts:
-                self._is_idle, self._background = False, None
-        if starts:
-            try:
-                self._background = Background(self._run, self._interrupt)
-            except BaseException:  # no further thread can be had
-                self._is_idle = True
-                raise
+        if not self._runner:
+            self._runs = [run for run in self._runs if not run.is_done()]
+            self._runs.append(Background(self._run, self._interrupt))
         self._changed.set()
 
     def remove(self, held: Lease) -> None:
@@ -92,8 +85,8 @@ class AsyncLockHeartbeat:
     async def stop(self) -> list[Lease]:
         """End this heartbeat for good. Returns the locks that the caller has to release."""
         self._is_over = True
-        if self._background is not None:
-            await self._background.stop()
+        for run in self._runs:
+            await run.stop()
         for request in self._requests:
             await request.stop()
         ending = {one: work for one, work in list(self._ending.items()) if not work.is_done()}
@@ -106,13 +99,26 @@ class AsyncLockHeartbeat:
         self._changed.set()
 
     async def _run(self) -> None:
-        while not self._is_over:
+        me = object()
+        # `add` starts no run while `_runner` has an item, so the locks are checked again after it was removed.
+        while self._held and not self._is_over and self._runner.setdefault("", me) is me:
+            try:
+                await self._keep_schedule()
+            finally:
+                self._runner.clear()
+            if self._process != os.getpid():
+                return
+
+    async def _keep_schedule(self) -> None:
+        while not self._is_over and self._process == os.getpid():
             changed = self._changed = Event()  # made before `_held` is read, so that no later lock is missed
-            async with self._deciding:
-                if not self._held:
-                    self._is_idle = True
-                    return
+            if not self._held:
+                return
             for lease in self.held():
+                if lease.is_orphaned:
+                    self.remove(lease)
+                    lease.on_lost.clear()
+                    lease.lost = True
                 lease.report_loss()
             await self._send_due()
             await changed.wait(self._pause_s())

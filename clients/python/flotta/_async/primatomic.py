@@ -9,7 +9,6 @@ from __future__ import annotations
 import math
 import os
 import secrets
-from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Self, cast
 
@@ -17,8 +16,6 @@ from flotta_cluster.namespaces import table_of_namespace
 from flotta_proto.kvdb.gateway_pb2 import PutRequest, RequestContext, WriteOptions
 from flotta_proto.primatomic import kv_pb2 as pb
 from flotta_proto.primatomic import memory_pb2
-from flotta_proto.primatomic.kv_pb2_grpc import KeyValueServiceStub
-from flotta_proto.primatomic.memory_pb2_grpc import MemoryServiceStub
 from flotta_runtime.config.texts import trimmed
 from flotta_runtime.security.tls import TlsFiles
 from google.protobuf.message import Message
@@ -27,20 +24,23 @@ from flotta import arguments
 from flotta._async.calls import AsyncCalls
 from flotta._async.connections import AsyncConnections
 from flotta._async.gateways import AsyncGateways
-from flotta._async.locks import AsyncLocks
-from flotta._async.primitives import Channel
+from flotta._async.locks import FIRST_WAIT_MS, AsyncLocks
 from flotta.addresses import GATEWAY_PORT, AddressError, parse
 from flotta.arguments import Token, tls_of, token_of
 from flotta.attempts import Attempts
 from flotta.errors import FlottaError, RateLimitedError
 from flotta.local_cluster import Named, named_in
 from flotta.models import Data, Duration
-from flotta.pipeline.requests import Metadata
 from flotta.primatomic_arguments import checked
 from flotta.primatomic_errors import InvalidArgument, primatomic_error
+from flotta.transport.calls import Metadata
+from flotta.transport.methods import Method, service
 
 if TYPE_CHECKING:
     from flotta._async.live import AsyncLive
+
+_KEYS = service(pb, "KeyValueService", "namespaces")
+_REGIONS = service(memory_pb2, "MemoryService", "regions of memory")
 
 
 class AsyncClient(AsyncLocks):
@@ -171,14 +171,14 @@ class AsyncClient(AsyncLocks):
         fields |= {"namespace": namespace, "key": key}
         changes = method not in ("DescribeMemory", "ReadMemory")
         # A repeat of AllocateMemory or FreeMemory would be refused. One of the others could undo a later change.
-        return await self._call(method, kind, stub=MemoryServiceStub, changes=changes, safe=not changes, **fields)
+        return await self._call(method, kind, methods=_REGIONS, changes=changes, safe=not changes, **fields)
 
     async def _call(
         self,
         method: str,
         kind: type[Message],
         *,
-        stub: Callable[[Channel], Any] = KeyValueServiceStub,
+        methods: dict[str, Method] = _KEYS,
         metadata: Metadata = (),
         wait_ms: float = 0,
         most_ms: float = math.inf,
@@ -209,7 +209,11 @@ class AsyncClient(AsyncLocks):
                 gateways = cast("AsyncGateways", self._connections.here())
                 try:
                     return await gateways.exchange(
-                        *(stub, method, request, attempts, writes), metadata=metadata, changes=changes, safe=safe
+                        *(methods[method], request, attempts, writes),
+                        metadata=metadata,
+                        changes=changes,
+                        safe=safe,
+                        waits=wait_ms > FIRST_WAIT_MS,
                     )
                 except RateLimitedError:
                     if not await gateways.rest(attempts):

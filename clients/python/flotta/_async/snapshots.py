@@ -8,7 +8,6 @@ from typing import Any
 
 from flotta_proto.flotta import txn_pb2 as pb
 from flotta_proto.flotta.kv_pb2 import ScanRequest
-from flotta_proto.flotta.txn_pb2_grpc import SnapshotsStub
 
 from flotta import arguments
 from flotta._async.calls import AsyncCalls
@@ -17,6 +16,9 @@ from flotta.attempts import Attempts
 from flotta.errors import FlottaError
 from flotta.messages import raise_unless_ok, scan_request, sizes
 from flotta.models import Data, Duration, Entry
+from flotta.transport.methods import service
+
+_SNAPSHOTS = service(pb, "Snapshots", "snapshots")
 
 
 class _AsyncSnapshotPager(AsyncPager):
@@ -26,7 +28,7 @@ class _AsyncSnapshotPager(AsyncPager):
 
     async def _send(self, request: ScanRequest, attempts: Attempts) -> Any:
         scan = pb.ScanRequest(snapshot=self._snapshot, scan=request)
-        return await self._calls.cluster.exchange(SnapshotsStub, "Scan", scan, attempts)
+        return await self._calls.cluster.exchange(_SNAPSHOTS["Scan"], scan, attempts)
 
 
 class AsyncSnapshot:
@@ -47,7 +49,7 @@ class AsyncSnapshot:
     async def __aenter__(self) -> AsyncSnapshot:
         attempts = self._calls.attempts(self._timeout_ms)
         request = pb.OpenRequest(table=self._calls.table)
-        send = partial(self._calls.cluster.exchange, SnapshotsStub, "Open", request, attempts)
+        send = partial(self._calls.cluster.exchange, _SNAPSHOTS["Open"], request, attempts)
         response: pb.OpenResponse = await self._calls.past_overload(send, attempts)
         raise_unless_ok(response.status)
         self._snapshot, self._process = response.snapshot, os.getpid()
@@ -59,7 +61,7 @@ class AsyncSnapshot:
         attempts = self._calls.attempts(self._timeout_ms)
         try:
             request = pb.CloseRequest(snapshot=self._snapshot)
-            await self._calls.cluster.exchange(SnapshotsStub, "Close", request, attempts)
+            await self._calls.cluster.exchange(_SNAPSHOTS["Close"], request, attempts)
         except FlottaError:
             return  # the cluster deletes unused snapshots by itself
 

@@ -5,7 +5,7 @@ All keys and ranges of a transaction must be in one shard. The cluster refuses a
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Any
 
@@ -13,18 +13,21 @@ from flotta_cluster.hashing import table_key_hash, table_of
 from flotta_cluster.ranges import bounds_of
 from flotta_cluster.txn_checks import STEPS_MAX
 from flotta_proto.flotta import txn_pb2 as pb
-from flotta_proto.flotta.txn_pb2_grpc import RangesStub, TransactionsStub
 from flotta_proto.kvdb.gateway_pb2 import Status
 
 from flotta import arguments
 from flotta._async.calls import AsyncCalls
-from flotta._async.primitives import Channel
 from flotta._async.scans import AsyncPager, AsyncScan
 from flotta.attempts import Attempts
 from flotta.errors import AlreadyExistsError, FlottaError, InvalidArgumentError
 from flotta.messages import raise_unless_ok, scan_request
 from flotta.models import Data, Delete, Duration
 from flotta.resending import raise_in_doubt, renewed_id
+from flotta.tracing import add_trace
+from flotta.transport.methods import Method, service
+
+_COMMIT = service(pb, "Transactions", "transactions")["Commit"]
+_CLEAR = service(pb, "Ranges", "deletions of whole ranges")["Clear"]
 
 PIECE_ROWS = 500
 TXN_ROWS_MAX = 10_000
@@ -41,14 +44,13 @@ async def answer_to(calls: AsyncCalls, txn: pb.Txn, attempts: Attempts) -> pb.Co
     """The cluster's answer, a refusal included."""
     writes = any(step.WhichOneof("step") != "get" for step in (*txn.success, *txn.failure))
     request = pb.CommitRequest(table=calls.table, txn=txn)
-    response: pb.CommitResponse = await until_known(calls, TransactionsStub, "Commit", request, attempts, writes=writes)
+    response: pb.CommitResponse = await until_known(calls, _COMMIT, request, attempts, writes=writes)
     return response
 
 
 async def until_known(
     calls: AsyncCalls,
-    stub: Callable[[Channel], Any],
-    method: str,
+    method: Method,
     request: pb.CommitRequest | pb.CallRequest,
     attempts: Attempts,
     *,
@@ -58,9 +60,10 @@ async def until_known(
     cluster, ids = calls.cluster, calls.ids
     if writes and ids is not None:
         request.ctx.request_id = ids.new()
+    add_trace(request.ctx)
     safe = not writes or ids is not None
     while True:
-        response = await cluster.exchange(stub, method, request, attempts, changes=writes, safe=safe)
+        response = await cluster.exchange(method, request, attempts, changes=writes, safe=safe)
         if response.status.code == Status.RATE_LIMITED:
             attempts.pause_at_least(response.status.retry_after_ms)
             if await cluster.rest(attempts):
@@ -159,7 +162,7 @@ async def clear_range(calls: AsyncCalls, prefix: Data, start: Data, end: Data, t
 
 
 async def _clear(calls: AsyncCalls, request: pb.ClearRequest, attempts: Attempts, *, changes: bool) -> pb.ClearResponse:
-    send = partial(calls.cluster.exchange, RangesStub, "Clear", request, attempts, changes=changes, safe=not changes)
+    send = partial(calls.cluster.exchange, _CLEAR, request, attempts, changes=changes, safe=not changes)
     response: pb.ClearResponse = await calls.past_overload(send, attempts)
     raise_unless_ok(response.status)
     return response

@@ -3,7 +3,8 @@
 Invariant: after a lost connection the watch goes on at the next gateway that answers, and each change is told once,
 those of a shard in their order. Present rows come anew if the connection is lost among them. A loop that waits looks
 for a gateway for as long as the watch is open; only the first connection has a timeout. If the cluster no longer knows
-all changes, or shards have split or merged, the loop raises CompactedError.
+all changes, or shards have split or merged, the loop raises CompactedError. An interrupt at any line, such as Ctrl-C
+or a cancellation, ends only that call: the next one continues with the same change.
 """
 
 from __future__ import annotations
@@ -14,23 +15,26 @@ import os
 import time
 from typing import Self, cast
 
-import grpc
-from flotta_proto.flotta.watch_pb2_grpc import WatchesStub
+from flotta_proto.flotta import watch_pb2
 
 from flotta import arguments
 from flotta._async.calls import AsyncCalls
+from flotta._async.channels import AsyncStream
 from flotta._async.gateways import AsyncGateways
-from flotta._async.primitives import Event, Messages
+from flotta._async.primitives import Event
 from flotta.attempts import Attempts
 from flotta.changes import Change
 from flotta.errors import FlottaError, InvalidArgumentError, RateLimitedError, UnavailableError
 from flotta.models import Duration
 from flotta.rpc_failures import passing_trouble
+from flotta.transport.methods import service
+from flotta.transport.status import RpcError
 from flotta.watch_progress import WatchProgress
 
 SILENT_S = 30.0  # a gateway sends a message at least every 10 seconds
 PAUSE_S = 1.0  # between two searches for a gateway, and after a connection that lasted for less
 
+_WATCH = service(watch_pb2, "Watches", "watches")["Watch"]
 _LOG = logging.getLogger("flotta")
 
 
@@ -43,7 +47,7 @@ class AsyncWatch:
         self._timeout_ms = timeout_ms
         self._gateways: AsyncGateways | None = None
         self._address = ""
-        self._messages: Messages | None = None
+        self._messages: AsyncStream | None = None
         self._opened_s = 0.0
         self._has_heard = False  # whether the gateway has sent a message on this connection
         self._heard_s = time.monotonic()  # when the last message came
@@ -61,10 +65,10 @@ class AsyncWatch:
         self._gateways, self._process = cast("AsyncGateways", self._calls.cluster), os.getpid()
         try:
             await self._begin(attempts, attempts)
+            return self
         except BaseException:
             self._stop()
             raise
-        return self
 
     async def __aexit__(self, *_: object) -> None:
         await self.close()
@@ -73,10 +77,14 @@ class AsyncWatch:
         return self
 
     async def __anext__(self) -> Change:
-        change = await self._next(math.inf)
-        if change is None:
-            raise StopAsyncIteration
-        return change
+        given = self._given()
+        try:
+            if (change := await self._next(math.inf)) is not None:
+                return change
+        except BaseException:
+            self._progress.given, self._is_awaited = given, False
+            raise
+        raise StopAsyncIteration
 
     async def next(self, timeout_ms: Duration | None = None) -> Change | None:
         """The next change; None if none comes within `timeout_ms`. Without `timeout_ms` this waits for ever. `token`
@@ -85,25 +93,28 @@ class AsyncWatch:
         While no gateway can be reached, this may take a second longer. If one is reached and says nothing, it may take
         up to the timeout of a call. Raises UnavailableError once the watch or its client is closed."""
         wait_s = math.inf if timeout_ms is None else arguments.timeout_ms(timeout_ms) / 1000
-        change = await self._next(time.monotonic() + wait_s)
-        if change is None and self._is_over():
-            raise UnavailableError("this watch is closed")
-        return change
+        given = self._given()
+        try:
+            if (change := await self._next(time.monotonic() + wait_s)) is not None or not self._is_over():
+                return change
+        except BaseException:
+            self._progress.given, self._is_awaited = given, False
+            raise
+        raise UnavailableError("this watch is closed")
 
-    async def _next(self, until_s: float) -> Change | None:
+    def _given(self) -> int:
+        """The count to return to if an exception keeps the next change from the program. Only the outermost frame can
+        know that, so each public method does it."""
         if self._is_awaited:  # both would be told the same changes
             raise InvalidArgumentError("another loop already waits for changes of this watch: give each loop its own")
-        try:
-            self._is_awaited = True
-            while not self._is_over():
-                if (change := self._progress.next()) is not None:
-                    return change
-                if time.monotonic() >= until_s:
-                    return None
-                await self._receive(until_s)
-        finally:
-            self._is_awaited = False
-        return None
+        return self._progress.given
+
+    async def _next(self, until_s: float) -> Change | None:
+        self._is_awaited, change = True, None
+        while not self._is_over() and (change := self._progress.next()) is None and time.monotonic() < until_s:
+            await self._receive(until_s)
+        self._is_awaited = False
+        return change
 
     @property
     def has_all_rows(self) -> bool:
@@ -174,8 +185,9 @@ class AsyncWatch:
         request = self._progress.request()
         trouble: FlottaError | None = None
         while True:
-            self._address, self._messages = await gateways.open_stream(WatchesStub, "Watch", request, search)
+            address, messages = await gateways.open_stream(_WATCH, request, search)
             self._opened_s, self._has_heard, self._waited_s = time.monotonic(), False, 0.0
+            self._address, self._messages = address, messages
             found = await self._read(gateways.share_s(attempts))
             if found is None:
                 return
@@ -190,22 +202,22 @@ class AsyncWatch:
             self._drop()
             return UnavailableError("the watch is closed")
         try:
-            message = await messages.read(timeout_s)
-            if message is not None:
-                self._progress.take(message)
-                self._has_heard, self._heard_s, self._waited_s = True, time.monotonic(), 0.0
-                return None
-            trouble: FlottaError = UnavailableError(f"the gateway at {address} ended the watch")
-        except TimeoutError:
-            self._waited_s += timeout_s
-            if self._has_heard and self._waited_s < SILENT_S:
-                return None
-            trouble = UnavailableError(f"the gateway at {address} said nothing for {self._waited_s:.1f} s")
-        except grpc.RpcError as error:
+            message = await messages.peek(timeout_s)
+        except RpcError as error:
             self._drop()
             if self._is_over():
                 return UnavailableError("the watch is closed")
             trouble = passing_trouble(error, address, has_answered=self._has_heard)
+        else:
+            if message is not None:
+                self._has_heard, self._heard_s, self._waited_s = True, time.monotonic(), 0.0
+                self._progress.take(_WATCH.parse(message), message)
+                messages.advance()
+                return None
+            self._waited_s += timeout_s
+            if self._has_heard and self._waited_s < SILENT_S:
+                return None
+            trouble = UnavailableError(f"the gateway at {address} said nothing for {self._waited_s:.1f} s")
         self._drop()
         cast("AsyncGateways", self._gateways).turn_from(address)
         return trouble

@@ -2,8 +2,7 @@
 """The connections of a client, kept apart for each event loop (Client) or process (Client).
 
 An event loop or process is the *owner* of the connections that were made in it. Nobody else uses or closes them. Those
-of a closed event loop are forgotten when another one makes its own. A pickled client has no connections. Some forked
-processes cannot make any: `flotta.forks` says which.
+of a closed event loop are forgotten when another one makes its own. A pickled client has no connections.
 """
 
 from __future__ import annotations
@@ -29,9 +28,10 @@ class Connections:
         self._make = make
         self._by_owner: dict[object, Cluster] = {}
         self._closed = False
+        self.on_close: list[Callable[[], object]] = []
 
     def __getstate__(self) -> dict[str, object]:
-        return {**self.__dict__, "_by_owner": {}}
+        return {**self.__dict__, "_by_owner": {}, "on_close": []}
 
     def __setstate__(self, state: dict[str, object]) -> None:
         self.__dict__.update(state)
@@ -44,7 +44,7 @@ class Connections:
         if found is None:
             if self._closed:
                 raise UnavailableError(CLOSED)
-            for other in [other for other in self._by_owner if is_gone(other)]:
+            for other in [other for other in self._by_owner.copy() if is_gone(other)]:
                 self._by_owner.pop(other, None)
             found = self._by_owner.setdefault(owner, self._make())
         return found
@@ -56,10 +56,8 @@ class Connections:
     def close(self) -> None:
         """Close the connections of the current owner, and make no new ones. Other owners go on using theirs."""
         self._closed = True
-        try:
-            owner = current_owner()
-        except UnavailableError:
-            return  # this process was forked, and all connections are its parent's
-        found = self._by_owner.pop(owner, None)
+        while self.on_close:
+            self.on_close.pop()()
+        found = self._by_owner.pop(current_owner(), None)
         if found is not None:
             found.close()

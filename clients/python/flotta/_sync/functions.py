@@ -8,7 +8,6 @@ from typing import Any, cast
 
 from flotta_cluster.values import python_of, value_of
 from flotta_proto.flotta import txn_pb2 as pb
-from flotta_proto.flotta.txn_pb2_grpc import FunctionsStub
 from flotta_proto.kvdb.gateway_pb2 import Status
 
 from flotta import arguments
@@ -18,6 +17,9 @@ from flotta.errors import FlottaError, InternalError, InvalidArgumentError, Outc
 from flotta.messages import raise_unless_ok
 from flotta.models import Call, Duration
 from flotta.resending import raise_in_doubt, renewed_id
+from flotta.transport.methods import service
+
+_FUNCTIONS = service(pb, "Functions", "functions")
 
 _NO_ROOM = "the call was done, but its result did not fit into one response with those of the others"
 
@@ -35,7 +37,7 @@ def invoke(calls: Calls, call: Call, timeout_ms: Duration | None) -> Any:
     request = _request_of(call)
     request.table = calls.table
     attempts = calls.attempts(timeout_ms)
-    response: pb.CallResponse = until_known(calls, FunctionsStub, "Call", request, attempts, writes=True)
+    response: pb.CallResponse = until_known(calls, _FUNCTIONS["Call"], request, attempts, writes=True)
     raise_unless_ok(response.status)
     return python_of(response.result)
 
@@ -58,7 +60,7 @@ def invoke_many(calls: Calls, given: Iterable[Call], timeout_ms: Duration | None
     def send(positions: Sequence[int]) -> Sequence[pb.CallResponse]:
         batch = pb.CallManyRequest(table=calls.table, calls=[requests[position] for position in positions])
         safe = ids is not None
-        answer = cluster.exchange(FunctionsStub, "CallMany", batch, attempts, changes=True, safe=safe)
+        answer = cluster.exchange(_FUNCTIONS["CallMany"], batch, attempts, changes=True, safe=safe)
         if len(answer.results) != len(positions):
             raise InternalError(f"the gateway gave {len(answer.results)} results for {len(positions)} calls")
         return cast("Sequence[pb.CallResponse]", answer.results)

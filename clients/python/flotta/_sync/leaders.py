@@ -30,7 +30,7 @@ from flotta_runtime.security.tls import Tls
 from flotta._sync.channels import CLOSED, Channels
 from flotta._sync.map_watch import MapWatch
 from flotta._sync.node_stream import NodeStream
-from flotta._sync.primitives import CHANNEL_CLOSED, Lock, certificate_trouble, run_all
+from flotta._sync.primitives import Lock, certificate_trouble, run_all
 from flotta.attempts import Attempts
 from flotta.errors import CertificateError, InvalidArgumentError, UnavailableError
 from flotta.messages import Request, Response
@@ -59,15 +59,15 @@ class Leaders:
         self._channels = Channels(tls)
         self._streams: dict[str, NodeStream] = {}
         self._opening = Lock()
-        self.map = MapWatch(coordinators, self._channels.to)
+        self.map = MapWatch(coordinators, self._channels)
 
     def close(self) -> None:
         """Close the connections; calls that wait fail."""
+        self._channels.close()  # first, so that nothing below waits for a connection
         self.map.stop()
         streams, self._streams = self._streams, {}
         for stream in streams.values():
             stream.stop()
-        self._channels.close()
 
     def rest(self, attempts: Attempts) -> bool:
         """Pause between two attempts. False: there is no time for another one, or the client is closed."""
@@ -175,14 +175,10 @@ class Leaders:
         timeout_s = min(attempts.left_s(), ATTEMPT_TIMEOUT_S) if safe else attempts.left_s()
         for item, _ in group:
             item.node_request.deadline_ms = max(1, int(timeout_s * 1000))
-        outcomes: list[Outcome]
-        try:
+        outcomes: Sequence[Outcome] = [NotSent(CLOSED)] * len(group)
+        if not self._channels.are_closed:
             stream = self._stream(address)
             outcomes = stream.ask([item.node_request for item, _ in group], timeout_s)
-        except (UnavailableError, *CHANNEL_CLOSED):
-            if not self._channels.are_closed:
-                raise
-            outcomes = [NotSent(CLOSED)] * len(group)
         return [(item, route, outcome) for (item, route), outcome in zip(group, outcomes, strict=True)]
 
     def _stream(self, address: str) -> NodeStream:
@@ -190,7 +186,7 @@ class Leaders:
             stream = self._streams.get(address)
             if stream is None or not stream.usable:
                 metadata = (*self._metadata, *cluster_metadata(self.map.current.cluster_id))
-                stream = self._streams[address] = NodeStream(self._channels.to(address), metadata)
+                stream = self._streams[address] = NodeStream(self._channels, address, metadata)
             return stream
 
 

@@ -7,21 +7,27 @@ Invariants:
 - While a copy is refused the rows, reads raise that error. While no gateway answers, or the rate is exceeded, it shows
   its last state.
 - Only `close` and the end of the client end a copy that once had all rows.
+- In a forked child the first read restarts the copy, and waits for its rows. A child that never reads it connects to
+  nothing.
 """
 
 from __future__ import annotations
 
 import logging
+import os
+import threading
 import time
+from collections.abc import Callable
+from functools import partial
 from typing import Self, cast
 
 from flotta_cluster.namespace_rows import HIDDEN_START
 
-from flotta import arguments
+from flotta import arguments, threads
 from flotta._sync.calls import Calls
 from flotta._sync.channels import CLOSED
 from flotta._sync.gateways import Gateways
-from flotta._sync.primitives import Background, Event
+from flotta._sync.primitives import Background, Event, from_any_thread, run_in_thread
 from flotta._sync.watches import PAUSE_S, Watch
 from flotta.errors import CompactedError, FlottaError, RateLimitedError, UnavailableError
 from flotta.live_rows import Key, LiveRows, RowForm
@@ -32,6 +38,7 @@ from flotta.watch_progress import WatchProgress
 START_TIMEOUT_MS = 30_000
 REFUSED_PAUSES = 5  # a refused copy asks again after so many usual pauses
 
+_WAS_CLOSED = "this copy was closed"
 _LOG = logging.getLogger("flotta")
 
 AS_BYTES: RowForm[bytes] = RowForm(lambda key: key, lambda error: error)
@@ -42,7 +49,8 @@ AS_TEXT: RowForm[str] = RowForm(lambda key: key.decode(), namespace_error, end=H
 class Live(LiveRows[Key]):
     """A read-only dict that follows a table, as `Table.live` returns it. Reading it sends nothing.
 
-    Any thread may read it, but no forked process. It ends with its client.
+    Any thread may read it. In a forked process, the first read waits until the copy follows the table there. It ends
+    with its client.
     """
 
     def __init__(self, calls: Calls, prefix: bytes, form: RowForm[Key]) -> None:
@@ -53,9 +61,11 @@ class Live(LiveRows[Key]):
         self._followed: Watch | None = None  # the watch whose rows readers see; `_watch` may be a newer one
         self._closed = Event()
         self._known = Event()  # set when all rows are here, or will never be
+        self._restarted: dict[int, threads.Event] = {}  # the same for each forked process
+        self._stops: dict[int, Callable[[], None]] = {}  # end the restarted copy of each process
+        self._is_over = False
         self._trouble = ""
         self._following: Background | None = None
-        self._gateways: Gateways | None = None
 
     def __enter__(self) -> Self:
         return self
@@ -65,65 +75,98 @@ class Live(LiveRows[Key]):
 
     def close(self) -> None:
         """Stop following. Later reads raise UnavailableError, or for a namespace `Unavailable`."""
-        if self._is_here() and self._following is not None:
+        process = os.getpid()
+        if process in self._stops or process != self._process:
+            self._end(UnavailableError(_WAS_CLOSED))
+            self._stops.setdefault(process, lambda: None)()
+            self._is_over, self._process, self._following = True, process, None
+        elif self._following is not None:
             self._following.stop()
 
     @property
     def silent_ms(self) -> int:
         """For how long no gateway has told anything about the rows that reads see, not even that nothing has changed.
         Up to 10,000 ms are normal. While the rows are read anew, it grows."""
+        if self._process != os.getpid():
+            self._restart()
         return 0 if self._followed is None else int((time.monotonic() - self._followed._heard_s) * 1000)
 
     def _start(self, timeout_ms: Duration | None) -> None:
         """Return once all rows are here."""
         timeout_s = arguments.timeout_ms(START_TIMEOUT_MS if timeout_ms is None else timeout_ms) / 1000
-        self._gateways = cast("Gateways", self._calls.cluster)
-        self._following = Background(self._follow, self._interrupt)
         try:
+            self._following = Background(partial(self._follow, self._known.set), self._interrupt)
             if not self._known.wait(timeout_s):
                 text = f"the rows did not come within {timeout_s:g} s"
                 raise UnavailableError(f"{text}: {self._trouble}" if self._trouble else text)
             self._current()  # raises the error that has ended it
         except BaseException:
+            self._interrupt()
             self.close()
             raise
+
+    def _restart(self) -> None:
+        process = os.getpid()
+        known = self._restarted.setdefault(process, threads.Event())
+        if not self._is_over:
+            if not known.is_set() and not run_in_thread(partial(self._follow_in_child, known)):
+                raise self._form.error(UnavailableError("no thread can be started to keep this copy up to date"))
+            known.wait(START_TIMEOUT_MS / 1000)
+        self._process = process
+
+    def _follow_in_child(self, known: threads.Event) -> None:
+        """Each of the first readers starts this, and one continues. Nothing that the parent's threads used is safe."""
+        stop = from_any_thread(self._interrupt)
+        if self._stops.setdefault(os.getpid(), stop) is not stop:
+            return
+        self._writing, self._closed, self._watch = threading.RLock(), Event(), None
+        if self._is_torn:
+            self._refuse(UnavailableError("this copy was forked during a change, and no gateway has answered since"))
+        self._calls.connections.on_close.append(stop)
+        self._follow(known.set)
 
     def _interrupt(self) -> None:
         self._closed.set()
         if self._watch is not None:
             self._watch._stop()
 
-    def _follow(self) -> None:
-        end: FlottaError = UnavailableError("this copy was closed")
+    def _follow(self, on_known: Callable[[], None]) -> None:
+        process = os.getpid()  # a forked child inherits greenlets
+        end: FlottaError = UnavailableError(_WAS_CLOSED)
         try:
-            while not self._closed.is_set():
+            gateways = cast("Gateways", self._calls.cluster)
+            while not self._closed.is_set() and process == os.getpid():
                 pause_s = PAUSE_S
                 try:
-                    self._read_anew()
+                    self._read_anew(on_known)
                 except (CompactedError, UnavailableError, RateLimitedError) as error:
                     self._trouble = str(error)
                 except FlottaError as error:
-                    if not self._known.is_set():
+                    if self._followed is None:
                         raise
                     self._refuse(error)
                     pause_s *= REFUSED_PAUSES
                 except Exception as error:  # raised by the program's own function for tokens
                     self._trouble = f"the rows cannot be read: {type(error).__name__}: {error}"
-                    if not self._known.is_set():
+                    if self._followed is None:
                         raise UnavailableError(self._trouble) from error
                     _LOG.warning("a live copy of table %s is not kept up to date: %s", self._calls.table, self._trouble)
                     pause_s *= REFUSED_PAUSES
-                if self._gateways is None or self._gateways.are_closed:
+                if self._followed is not None:
+                    on_known()  # a forked child shows the last state
+                if gateways.are_closed:
                     end = UnavailableError(CLOSED)
                     break
                 self._closed.wait(pause_s)
         except FlottaError as error:
             end = error
         finally:
-            self._end(end)
-            self._known.set()
+            if process == os.getpid():
+                self._is_over = True
+                self._end(end)
+                on_known()
 
-    def _read_anew(self) -> None:
+    def _read_anew(self, on_known: Callable[[], None]) -> None:
         """Replace all rows, and follow their changes until the watch ends."""
         progress = WatchProgress(self._calls.table, self._prefix, present=True)
         self._watch = Watch(self._calls, progress)
@@ -139,7 +182,7 @@ class Live(LiveRows[Key]):
                 return
             self._replace(fresh)
             self._followed = self._watch
-            self._known.set()
+            on_known()
             for change in changes:
                 self._apply(change)
 

@@ -21,7 +21,7 @@ from typing import Final
 from weakref import WeakMethod
 
 from flotta._sync.lock_lease import Lease, now_s
-from flotta._sync.primitives import Background, Event, Lock
+from flotta._sync.primitives import Background, Event
 from flotta.primatomic_errors import PrimatomicError
 
 HEARTBEAT_EVERY_S: Final = 3.0  # sooner if a lock lasts less than 9 s without one
@@ -46,9 +46,9 @@ class LockHeartbeat:
         self.session = new_session()
         self._keep_alive = WeakMethod(keep_alive)
         self._held: dict[str, Lease] = {}  # by claim
-        self._deciding = Lock()  # guards `_is_idle`
-        self._background: Background | None = None
-        self._is_idle = True  # a new lock needs a new task, because no task will notice it
+        self._runs: list[Background] = []
+        self._runner: dict[str, object] = {}  # has an item while a run keeps the schedule; further runs end at once
+        self._process = os.getpid()  # a forked child inherits greenlets
         self._requests: list[Background] = []  # each lease is in one open request at most
         self._ending: dict[Lease, Background] = {}
         self._changed = Event()
@@ -64,16 +64,9 @@ class LockHeartbeat:
                 self.remove(other)
         held.heartbeat_due_s = held.confirmed_s + _interval_s(held)
         self._held[held.claim] = held
-        with self._deciding:
-            starts = self._is_idle or (self._background is not None and self._background.is_done())
-            if starts:
-                self._is_idle, self._background = False, None
-        if starts:
-            try:
-                self._background = Background(self._run, self._interrupt)
-            except BaseException:  # no further thread can be had
-                self._is_idle = True
-                raise
+        if not self._runner:
+            self._runs = [run for run in self._runs if not run.is_done()]
+            self._runs.append(Background(self._run, self._interrupt))
         self._changed.set()
 
     def remove(self, held: Lease) -> None:
@@ -93,8 +86,8 @@ class LockHeartbeat:
     def stop(self) -> list[Lease]:
         """End this heartbeat for good. Returns the locks that the caller has to release."""
         self._is_over = True
-        if self._background is not None:
-            self._background.stop()
+        for run in self._runs:
+            run.stop()
         for request in self._requests:
             request.stop()
         ending = {one: work for one, work in list(self._ending.items()) if not work.is_done()}
@@ -107,13 +100,26 @@ class LockHeartbeat:
         self._changed.set()
 
     def _run(self) -> None:
-        while not self._is_over:
+        me = object()
+        # `add` starts no run while `_runner` has an item, so the locks are checked again after it was removed.
+        while self._held and not self._is_over and self._runner.setdefault("", me) is me:
+            try:
+                self._keep_schedule()
+            finally:
+                self._runner.clear()
+            if self._process != os.getpid():
+                return
+
+    def _keep_schedule(self) -> None:
+        while not self._is_over and self._process == os.getpid():
             changed = self._changed = Event()  # made before `_held` is read, so that no later lock is missed
-            with self._deciding:
-                if not self._held:
-                    self._is_idle = True
-                    return
+            if not self._held:
+                return
             for lease in self.held():
+                if lease.is_orphaned:
+                    self.remove(lease)
+                    lease.on_lost.clear()
+                    lease.lost = True
                 lease.report_loss()
             self._send_due()
             changed.wait(self._pause_s())

@@ -15,6 +15,7 @@ from typing import Final
 from flotta_runtime.clock import SYSTEM_CLOCK
 
 from flotta._sync.primitives import call_back
+from flotta.interruptions import Block
 
 SILENT_S: Final = 10.0  # after this silence of a client the cluster gives its locks to others
 TRUSTED_SHARE: Final = 0.98  # of a lease; the rest allows for a faster clock in the cluster
@@ -44,6 +45,12 @@ class Lease:
         # lock between two of its requests.
         self.confirmed_s = now_s()
         self.heartbeat_due_s = 0.0
+        self.block: Block | None = None  # the `with` statement that holds the lock
+
+    @property
+    def is_orphaned(self) -> bool:
+        """Whether its `with` statement is over. An interrupt can end that before its exit has released the lock."""
+        return self.block is not None and self.block() is None
 
     @property
     def is_held(self) -> bool:

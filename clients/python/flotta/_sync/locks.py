@@ -26,12 +26,11 @@ from types import TracebackType
 from typing import Any, Final, cast
 
 from flotta_proto.primatomic import locks_pb2 as pb
-from flotta_proto.primatomic.locks_pb2_grpc import HolderServiceStub, LockServiceStub
 
 from flotta._sync.lock_heartbeat import LockHeartbeat, new_session
 from flotta._sync.lock_lease import SILENT_S, Lease, now_s
 from flotta._sync.primitives import Background, current_caller, current_owner, is_gone
-from flotta.errors import UnavailableError
+from flotta.interruptions import Block, watched_exit
 from flotta.models import Data, Duration, LockInfo
 from flotta.primatomic_arguments import checked
 from flotta.primatomic_errors import (
@@ -39,11 +38,13 @@ from flotta.primatomic_errors import (
     FailedPrecondition,
     PrimatomicError,
     Unavailable,
-    primatomic_error,
 )
+from flotta.transport.methods import service
 
 FIRST_WAIT_MS: Final = 1_000  # the first request waits only briefly, to notice soon if there is no cluster
 WAIT_MS: Final = 300_000  # longest wait of one request; the client keeps its place in the queue for the next one
+_LOCKS = service(pb, "LockService", "locks")
+_HOLDERS = service(pb, "HolderService", "locks")
 
 
 class HeldLock:
@@ -100,7 +101,7 @@ class HeldLock:
     def _write(self, method: str, kind: Any, **fields: Any) -> None:
         guard = pb.Guard(lock=self.key, token=self.token, read_write=self._lease.read_write)
         try:
-            self._locks._call(method, kind, stub=HolderServiceStub, changes=True, guard=guard, **fields)
+            self._locks._call(method, kind, methods=_HOLDERS, changes=True, guard=guard, **fields)
         except FailedPrecondition as error:
             # Other refusals, such as that of a read-only namespace, do not name the token.
             if f"token {self.token}" in str(error):
@@ -187,10 +188,7 @@ class Locks(ABC):
 
     def _here(self) -> LockHeartbeat:
         """The heartbeat of this event loop or process."""
-        try:
-            owner = current_owner()
-        except UnavailableError as error:
-            raise primatomic_error(error) from error
+        owner = current_owner()
         found = self._heartbeats.get(owner)
         if found is None:
             found = self._heartbeats.setdefault(owner, LockHeartbeat(self._keep_alive))
@@ -202,26 +200,27 @@ class Locks(ABC):
         given = checked(namespace=namespace, key=key, timeout_ms=timeout_ms)
         wait_ms, session = given.pop("timeout_ms"), self._here().session
         held = Lease(**given, session=session, read_write=read_write, renew=False)
-        return held.token if self._take(held, wait_ms, write=write) else 0
-
-    def _take(self, held: Lease, timeout_ms: int | None, *, write: bool = True) -> bool:
-        """Acquire a lock and include it in the heartbeat. False: it was not available in time."""
         try:
-            if not self._acquire(held, timeout_ms, write=write):
-                if timeout_ms:
-                    self._give_up(held)  # leave the queue
-                return False
-            if held.left_s < held.life_s / 2:  # the wait has used up most of the lease, as far as this client can know
-                lost = self._keep_alive([held])
-                if lost or (held.is_renewed and not held.is_held):
-                    raise DeadlineExceeded(
-                        f"the lock {held.key!r} was lost before this client learned that it had it: the answer took "
-                        f"longer than the lock lasts ({held.life_s:g} s)"
-                    )
-            self._here().add(held)
+            return held.token if self._take(held, wait_ms, write=write) else 0
         except BaseException:
             self._give_up_beside(held)
             raise
+
+    def _take(self, held: Lease, timeout_ms: int | None, *, write: bool = True) -> bool:
+        """Acquire a lock and include it in the heartbeat. False: it was not available in time. After an exception the
+        caller must give it up."""
+        if not self._acquire(held, timeout_ms, write=write):
+            if timeout_ms:
+                self._give_up(held)  # leave the queue
+            return False
+        if held.left_s < held.life_s / 2:  # the wait has used up most of the lease, as far as this client can know
+            lost = self._keep_alive([held])
+            if lost or (held.is_renewed and not held.is_held):
+                raise DeadlineExceeded(
+                    f"the lock {held.key!r} was lost before this client learned that it had it: the answer took "
+                    f"longer than the lock lasts ({held.life_s:g} s)"
+                )
+        self._here().add(held)
         return True
 
     def _acquire(self, held: Lease, timeout_ms: int | None, *, write: bool) -> bool:
@@ -247,7 +246,7 @@ class Locks(ABC):
 
     def _describe(self, method: str, namespace: str, key: str) -> LockInfo:
         found: pb.DescribeLockResponse = self._call(
-            method, pb.DescribeLockRequest, stub=LockServiceStub, namespace=namespace, key=key
+            method, pb.DescribeLockRequest, methods=_LOCKS, namespace=namespace, key=key
         )
         return LockInfo(tuple(found.held_by), found.holders, found.waiting, found.token, found.ttl_ms)
 
@@ -263,10 +262,10 @@ class Locks(ABC):
     def _release(self, held: Lease) -> None:
         if held.process != os.getpid():
             raise FailedPrecondition(f"the lock {held.key!r} belongs to the process from which this one was forked")
-        self._here().remove(held)
-        held.on_lost.clear()
-        held.lost = True
         try:
+            self._here().remove(held)
+            held.on_lost.clear()
+            held.lost = True
             self._let_go(held)
         except PrimatomicError:
             raise
@@ -288,16 +287,14 @@ class Locks(ABC):
     def _give_up_beside(self, held: Lease) -> None:
         """Do `_give_up` in the background."""
         held.on_lost.clear()
+        held.lost = True
         self._here().let_go_beside(held, Background(lambda: self._give_up(held)))
 
     def _release_all(self) -> None:
         """Release the locks of this event loop or process. Others keep theirs."""
-        for owner in [owner for owner in self._heartbeats if is_gone(owner)]:
+        for owner in [owner for owner in self._heartbeats.copy() if is_gone(owner)]:
             self._heartbeats.pop(owner, None)
-        try:
-            here = self._heartbeats.pop(current_owner(), None)
-        except UnavailableError:
-            return  # this process was forked, and all locks are its parent's
+        here = self._heartbeats.pop(current_owner(), None)
         if here is None:
             return
         for held in here.held():  # first, because the waits below may be long, or end early
@@ -323,7 +320,7 @@ class Locks(ABC):
             ],
             "most_ms": timeout_s * 1000,
         }
-        lost = set((self._call("KeepAlive", pb.KeepAliveRequest, stub=HolderServiceStub, **fields)).lost)
+        lost = set((self._call("KeepAlive", pb.KeepAliveRequest, methods=_HOLDERS, **fields)).lost)
         for lease in leases:
             if lease.claim not in lost:
                 lease.confirm(sent_s)
@@ -331,7 +328,7 @@ class Locks(ABC):
 
     def _order(self, method: str, kind: Any, namespace: str, key: str, **fields: Any) -> Any:
         fields |= {"namespace": namespace, "key": key}
-        return self._call(method, kind, stub=LockServiceStub, changes=True, **fields)
+        return self._call(method, kind, methods=_LOCKS, changes=True, **fields)
 
 
 @dataclass(eq=False)
@@ -346,19 +343,29 @@ class LockContext:
     on_lost: Callable[[], object] | None
     # Each open block with the task or thread that entered it. There are several only after a loss of the lock.
     _entered: dict[Lease, object] = field(default_factory=dict, init=False, repr=False)
+    _blocks: dict[object, Block] = field(default_factory=dict, init=False, repr=False)  # that are about to be entered
 
     def __enter__(self) -> HeldLock:
-        locks = self.locks
+        locks, block = self.locks, self._blocks.pop(current_caller(), None)
         locks.create_lock(self.namespace, self.key)
         lease = Lease(self.namespace, self.key, new_session(), read_write=False, renew=True)
         lease.ttl_ms = self.ttl_ms
         if self.on_lost is not None:
             lease.on_lost.append(self.on_lost)
-        if not locks._take(lease, self.timeout_ms):
-            raise DeadlineExceeded(f"the lock {self.key!r} was not available within {self.timeout_ms} ms")
-        self._entered[lease] = current_caller()
-        return HeldLock(locks, lease)
+        lease.block = block
+        if lease.is_orphaned:  # no `with` statement has looked up the exit
+            lease.block = None
+        try:
+            if locks._take(lease, self.timeout_ms):
+                self._entered[lease] = current_caller()
+                return HeldLock(locks, lease)
+        except BaseException:
+            locks._give_up_beside(lease)
+            self._entered.pop(lease, None)
+            raise
+        raise DeadlineExceeded(f"the lock {self.key!r} was not available within {self.timeout_ms} ms")
 
+    @watched_exit
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
@@ -371,6 +378,9 @@ class LockContext:
             if error is None:
                 raise
             error.add_note(f"the lock {self.key!r} was not released: {failure}")
+
+    def _will_enter(self, block: Block) -> None:
+        self._blocks[current_caller()] = block
 
     def _leave(self) -> Lease | None:
         """The acquisition of the block that ends: the caller's newest, or the oldest if the caller has entered none."""

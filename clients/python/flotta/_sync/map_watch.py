@@ -14,42 +14,49 @@ Invariants:
 from __future__ import annotations
 
 import logging
+import math
+import os
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
+from typing import Any
 
-import grpc
 from flotta_cluster.cluster_ids import ClusterChoice, cluster_metadata, mixed_clusters_reason
 from flotta_cluster.errors import OtherCluster
 from flotta_cluster.shard_map import RECORDS_METADATA, OtherClusterMapError, ShardMap
 from flotta_proto.kvdb import coordinator_pb2 as pb
-from flotta_proto.kvdb.coordinator_pb2_grpc import CoordinatorStub
+from google.protobuf.message import Message
 
-from flotta._sync.channels import CLOSED
-from flotta._sync.primitives import Background, Channel, Event, Lock, WatchCall, run_all
+from flotta._sync.channels import CLOSED, Channels, Stream
+from flotta._sync.primitives import Background, Event, Lock, run_all
 from flotta.attempts import Attempts
-from flotta.rpc_failures import code_of, details_of, is_unanswered, metadata_of
+from flotta.rpc_failures import is_unanswered
+from flotta.transport.calls import Call, Kind, Metadata
+from flotta.transport.dial import CONNECT_S
+from flotta.transport.methods import service
+from flotta.transport.status import Code, RpcError
 
 FETCH_TIMEOUT_S = 1.5
 FETCH_PAUSE_S = 0.1
 GRACE_S = 3.0  # for coordinators that are just starting, before the first map
 PATIENCE_MS = 10**12  # a watch is tried again for as long as the client lives
 
+_COORDINATOR = service(pb, "Coordinator")
 _LOG = logging.getLogger("flotta")
 
 
 class MapWatch:
-    """`channel` gives the connection to an address. `on_change` is called with the old and the new map."""
+    """`on_change` is called with the old and the new map."""
 
     def __init__(
         self,
         coordinators: Sequence[str],
-        channel: Callable[[str], Channel],
+        channels: Channels,
         on_change: Callable[[ShardMap, ShardMap], object] | None = None,
         grace_s: float = GRACE_S,
     ) -> None:
         self._coordinators = tuple(coordinators)
-        self._channel = channel
+        self._channels = channels
         self._on_change = on_change
         self._preferred = self._coordinators[0]
         self._choice = ClusterChoice(self._coordinators, grace_s)
@@ -60,7 +67,7 @@ class MapWatch:
         self._fetching = Lock()
         self._fetched_s = float("-inf")
         self.asked_s = float("-inf")  # `current` is at least as new as this moment
-        self._call: WatchCall | None = None
+        self._call: Stream | None = None
         self._stopping = Event()
         self._following: Background | None = None
         self._refreshing: Background | None = None
@@ -84,8 +91,8 @@ class MapWatch:
         self.known.set()
 
     def _interrupt(self) -> None:
-        if self._call is not None:
-            self._call.cancel()
+        if (call := self._call) is not None:
+            call.cancel()
 
     def fetch_soon(self) -> None:
         """Fetch the map in the background, unless that is under way or was just done."""
@@ -140,22 +147,26 @@ class MapWatch:
     def _cluster_of(self, address: str, failures: list[tuple[str, str]]) -> str | None:
         """The id of a coordinator's cluster. Empty: it does not answer, or belongs to no cluster yet. None: its release
         tells no id."""
-        stub = CoordinatorStub(self._channel(address))
         try:
-            leader = stub.GetCoordinatorLeader(pb.GetCoordinatorLeaderRequest(), timeout=FETCH_TIMEOUT_S)
+            leader = self._request(address, "GetCoordinatorLeader", pb.GetCoordinatorLeaderRequest())
             self._named.update(leader.peers)
             if leader.cluster_id:
                 return str(leader.cluster_id)
-            answer = stub.GetShardMap(pb.GetShardMapRequest(), timeout=FETCH_TIMEOUT_S)  # earlier release
-        except grpc.RpcError as error:
+            answer = self._request(address, "GetShardMap", pb.GetShardMapRequest())  # earlier release
+        except RpcError as error:
             failures.append((address, _words(address, error)))
             return "" if is_unanswered(error) else None
         return str(answer.state.cluster_id) or None
 
-    def _log_refusal(self, address: str, error: grpc.RpcError) -> None:
+    def _request(self, address: str, name: str, request: Message, metadata: Metadata = ()) -> Any:
+        method = _COORDINATOR[name]
+        call = Call(Kind.ALONE, method.path, request.SerializeToString(), time.monotonic() + FETCH_TIMEOUT_S, metadata)
+        return method.parse((self._channels.call(address, call)).reply or b"")
+
+    def _log_refusal(self, address: str, error: RpcError) -> None:
         """Log the coordinator if it refuses because it belongs to another cluster."""
-        if metadata_of(error, "x-flotta-error") == OtherCluster.name:
-            self._log_other_cluster(address, details_of(error))
+        if error.trailers.get("x-flotta-error", "") == OtherCluster.name:
+            self._log_other_cluster(address, error.details)
 
     def _log_other_cluster(self, address: str, reason: str) -> None:
         """Log a coordinator of another cluster, once."""
@@ -168,17 +179,15 @@ class MapWatch:
         request = pb.GetShardMapRequest(if_version_gt=self.current.version, all_tables=True, tags=True)
         asked_s = time.monotonic()
         try:
-            answer = CoordinatorStub(self._channel(address)).GetShardMap(
-                request, timeout=FETCH_TIMEOUT_S, metadata=cluster_metadata(self.current.cluster_id)
-            )
+            answer = self._request(address, "GetShardMap", request, cluster_metadata(self.current.cluster_id))
             if answer.HasField("state"):
                 self._take(self.current.with_state(answer.state))
             self.trouble = f"the coordinator at {address} has none yet: the cluster is empty"
-        except grpc.RpcError as error:
+        except RpcError as error:
             self.troubled = address
             self.trouble = _words(address, error)
             self._log_refusal(address, error)
-            return metadata_of(error, "x-leader-hint")
+            return error.trailers.get("x-leader-hint", "")
         except OtherClusterMapError as error:
             self.trouble = f"{address}: {error}"
             self._log_other_cluster(address, str(error))
@@ -190,7 +199,8 @@ class MapWatch:
         """Keep a watch open until `stop`, at one coordinator after the other."""
         address = self._coordinators[0]
         attempts = Attempts(PATIENCE_MS)
-        while not self._stopping.is_set():
+        process = os.getpid()  # a forked child inherits greenlets
+        while not self._stopping.is_set() and process == os.getpid():
             self.fetch()
             version = self.current.version
             hint = self._watch(address) if self._is_decided else ""
@@ -203,30 +213,30 @@ class MapWatch:
         """Follow one watch until it ends. Returns the address of the leader, if the coordinator named one."""
         request = pb.WatchShardMapRequest(from_version=self.current.version, all_tables=True, tags=True)
         metadata = (*RECORDS_METADATA, *cluster_metadata(self.current.cluster_id))
-        call = CoordinatorStub(self._channel(address)).WatchShardMap(request, metadata=metadata)
-        self._call = call
-        if self._stopping.is_set():
-            call.cancel()
+        method = _COORDINATOR["WatchShardMap"]
+        call = Call(Kind.STREAM, method.path, request.SerializeToString(), math.inf, metadata)
         try:
-            for delta in call:
+            stream = self._call = self._channels.stream(address, call, CONNECT_S)
+            while not self._stopping.is_set():
+                delta = method.parse(stream.read())
                 following = self.current.with_delta(delta)
                 if following is None:
                     self.fetch()
                 else:
                     self._take(following)
-        except grpc.RpcError as error:
+        except RpcError as error:
             self.troubled = address
-            if code_of(error) is grpc.StatusCode.UNIMPLEMENTED:
+            if error.code is Code.UNIMPLEMENTED:
                 self.trouble = f"what listens at {address} is not a coordinator"
             else:
-                self.trouble = f"the watch of {address} ended with {code_of(error).name}: {details_of(error)}"
+                self.trouble = f"the watch of {address} ended with {error}"
             self._log_refusal(address, error)
-            return metadata_of(error, "x-leader-hint")
+            return error.trailers.get("x-leader-hint", "")
         except OtherClusterMapError as error:
             self._log_other_cluster(address, str(error))
         finally:
+            self._interrupt()
             self._call = None
-            call.cancel()
         return ""
 
     def _take(self, following: ShardMap) -> None:
@@ -244,5 +254,5 @@ class MapWatch:
         return self._coordinators[(self._coordinators.index(address) + 1) % len(self._coordinators)]
 
 
-def _words(address: str, error: grpc.RpcError) -> str:
-    return f"the coordinator at {address} says {code_of(error).name}: {details_of(error)}"
+def _words(address: str, error: RpcError) -> str:
+    return f"the coordinator at {address} says {error}"

@@ -10,16 +10,24 @@ Invariants:
 from __future__ import annotations
 
 import itertools
+import math
 import time
 from collections.abc import Sequence
+from functools import partial
 
-import grpc
+from flotta_proto.flotta import storage_pb2
 from flotta_proto.flotta.storage_pb2 import Operation, Reply
 
-from flotta._sync.primitives import Background, Channel, Event, Frames
+from flotta._sync.channels import Channels, Stream
+from flotta._sync.primitives import Background, Event
+from flotta.outgoing import Outgoing
 from flotta.routing import Lost, NotSent, Outcome
-from flotta.rpc_failures import code_of, details_of
+from flotta.transport.calls import Call, Kind, Metadata
+from flotta.transport.dial import CONNECT_S
+from flotta.transport.methods import service
+from flotta.transport.status import Code, RpcError
 
+_EXECUTE = service(storage_pb2, "Shards")["Execute"]
 GREETING = "x-flotta-accepted"
 GREETING_TIMEOUT_S = 1.5
 
@@ -40,14 +48,15 @@ class _PendingReplies:
 class NodeStream:
     """Begins to connect when it is made."""
 
-    def __init__(self, channel: Channel, metadata: tuple[tuple[str, str], ...]) -> None:
+    def __init__(self, channels: Channels, address: str, metadata: Metadata) -> None:
         self._waiting: dict[int, tuple[_PendingReplies, int]] = {}
-        self._frames = Frames(channel, metadata, self._waiting)
+        self._outgoing = Outgoing(self._waiting)
+        self._stream: Stream | None = None
         self._numbers = itertools.count(1)
         self._greeted = Event()
         self.ended = ""  # the reason, once the stream has ended
         self.leaving = False
-        self._background = Background(self._read, self._frames.cancel)
+        self._background = Background(partial(self._read, channels, address, metadata), self._cancel)
 
     @property
     def usable(self) -> bool:
@@ -64,15 +73,16 @@ class NodeStream:
         if not self._greeted.wait(greeting_s):
             short = timeout_s < GREETING_TIMEOUT_S
             return [NotSent(f"no greeting within {greeting_s:.1f} s", short)] * len(requests)
-        if not self.usable:
+        if not self.usable or self._stream is None:
             return [NotSent(self.ended or "the node is stopping")] * len(requests)
         pending = _PendingReplies(len(requests))
         numbered = {next(self._numbers): request for request in requests}
-        for position, number in enumerate(numbered):
-            self._waiting[number] = (pending, position)
+        if not self._outgoing.has_room(numbered):
+            return [NotSent("too much waits to be sent to it")] * len(requests)
         try:
-            if not self._frames.send(numbered):
-                return [NotSent("too much waits to be sent to it")] * len(requests)
+            for position, number in enumerate(numbered):
+                self._waiting[number] = (pending, position)
+            self._stream.send(partial(self._outgoing.add, numbered))
             if self.ended:  # `_wake_all` may have run before these requests were registered
                 pending.done.set()
             pending.done.wait(max(0.0, deadline_s - time.monotonic()))
@@ -82,26 +92,32 @@ class NodeStream:
         lost = Lost(self.ended or f"no answer within {timeout_s:.1f} s")
         return [lost if reply is None else reply for reply in pending.replies]
 
-    def _read(self) -> None:
+    def _cancel(self) -> None:
+        if self._stream is not None:
+            self._stream.cancel()
+
+    def _read(self, channels: Channels, address: str, metadata: Metadata) -> None:
         ended = "the stream was closed"
+        call = Call(Kind.STREAM, _EXECUTE.path, b"", math.inf, metadata)
+        call.source = self._outgoing.take
         try:
-            names = [name for name, _ in self._frames.greeting()]
-            if GREETING in names:
+            stream = self._stream = channels.stream(address, call, CONNECT_S)
+            if GREETING in stream.headers():
                 self._greeted.set()
-            for frame in self._frames:
+            while True:
+                frame = _EXECUTE.parse(stream.read())
                 self.leaving = self.leaving or frame.leaving
                 for reply in frame.replies:
                     pending, position = self._waiting.pop(reply.call, (None, 0))
                     if pending is not None:
                         pending.put(position, reply)
-            ended = "the node ended the stream"
-        except grpc.RpcError as error:
-            ended = f"{code_of(error).name}: {details_of(error)}"
-            if code_of(error) is grpc.StatusCode.UNAUTHENTICATED:
+        except RpcError as error:
+            ended = str(error) if error.code else "the node ended the stream"
+            if error.code is Code.UNAUTHENTICATED:
                 ended = "UNAUTHENTICATED: the node refuses this internal_token; it must be that of the cluster"
         finally:
             self.ended = ended
-            self._frames.cancel()
+            self._cancel()
             self._greeted.set()
             self._wake_all()
 

@@ -9,7 +9,6 @@ from typing import Any
 
 from flotta_proto.flotta import txn_pb2 as pb
 from flotta_proto.flotta.kv_pb2 import ScanRequest
-from flotta_proto.flotta.txn_pb2_grpc import SnapshotsStub
 
 from flotta import arguments
 from flotta._sync.calls import Calls
@@ -18,6 +17,9 @@ from flotta.attempts import Attempts
 from flotta.errors import FlottaError
 from flotta.messages import raise_unless_ok, scan_request, sizes
 from flotta.models import Data, Duration, Entry
+from flotta.transport.methods import service
+
+_SNAPSHOTS = service(pb, "Snapshots", "snapshots")
 
 
 class _AsyncSnapshotPager(Pager):
@@ -27,7 +29,7 @@ class _AsyncSnapshotPager(Pager):
 
     def _send(self, request: ScanRequest, attempts: Attempts) -> Any:
         scan = pb.ScanRequest(snapshot=self._snapshot, scan=request)
-        return self._calls.cluster.exchange(SnapshotsStub, "Scan", scan, attempts)
+        return self._calls.cluster.exchange(_SNAPSHOTS["Scan"], scan, attempts)
 
 
 class Snapshot:
@@ -48,7 +50,7 @@ class Snapshot:
     def __enter__(self) -> Snapshot:
         attempts = self._calls.attempts(self._timeout_ms)
         request = pb.OpenRequest(table=self._calls.table)
-        send = partial(self._calls.cluster.exchange, SnapshotsStub, "Open", request, attempts)
+        send = partial(self._calls.cluster.exchange, _SNAPSHOTS["Open"], request, attempts)
         response: pb.OpenResponse = self._calls.past_overload(send, attempts)
         raise_unless_ok(response.status)
         self._snapshot, self._process = response.snapshot, os.getpid()
@@ -60,7 +62,7 @@ class Snapshot:
         attempts = self._calls.attempts(self._timeout_ms)
         try:
             request = pb.CloseRequest(snapshot=self._snapshot)
-            self._calls.cluster.exchange(SnapshotsStub, "Close", request, attempts)
+            self._calls.cluster.exchange(_SNAPSHOTS["Close"], request, attempts)
         except FlottaError:
             return  # the cluster deletes unused snapshots by itself
 

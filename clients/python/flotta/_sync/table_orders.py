@@ -17,7 +17,6 @@ from flotta_cluster.hashing import has_tags
 from flotta_cluster.request_limits import VALUE_BYTES_MAX
 from flotta_cluster.table_options import is_read_only
 from flotta_proto.flotta import tables_pb2 as pb
-from flotta_proto.flotta.tables_pb2_grpc import TablesStub
 from google.protobuf.message import Message
 
 from flotta import arguments
@@ -25,6 +24,11 @@ from flotta._sync.calls import Calls
 from flotta.attempts import Attempts
 from flotta.errors import NoTableError, OutcomeUnknownError, RateLimitedError, UnavailableError
 from flotta.models import Duration, TableInfo
+from flotta.transport.methods import service
+
+_TABLES = service(pb, "Tables", "tables")
+_TABLES["CreateWithTags"] = _TABLES["CreateWithTags"]._replace(feature="tables with tags")
+_TABLES["SetOptions"] = _TABLES["SetOptions"]._replace(feature="options of tables")
 
 
 def create(
@@ -101,7 +105,7 @@ def _ask(calls: Calls, method: str, request: Message, attempts: Attempts) -> Any
     cluster = calls.cluster
     while True:
         try:
-            return cluster.exchange(TablesStub, method, request, attempts, changes=method != "List")
+            return cluster.exchange(_TABLES[method], request, attempts, changes=method != "List")
         except RateLimitedError:
             if not cluster.rest(attempts):
                 raise

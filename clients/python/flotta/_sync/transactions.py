@@ -6,7 +6,7 @@ All keys and ranges of a transaction must be in one shard. The cluster refuses a
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Any
 
@@ -14,18 +14,21 @@ from flotta_cluster.hashing import table_key_hash, table_of
 from flotta_cluster.ranges import bounds_of
 from flotta_cluster.txn_checks import STEPS_MAX
 from flotta_proto.flotta import txn_pb2 as pb
-from flotta_proto.flotta.txn_pb2_grpc import RangesStub, TransactionsStub
 from flotta_proto.kvdb.gateway_pb2 import Status
 
 from flotta import arguments
 from flotta._sync.calls import Calls
-from flotta._sync.primitives import Channel
 from flotta._sync.scans import Pager, Scan
 from flotta.attempts import Attempts
 from flotta.errors import AlreadyExistsError, FlottaError, InvalidArgumentError
 from flotta.messages import raise_unless_ok, scan_request
 from flotta.models import Data, Delete, Duration
 from flotta.resending import raise_in_doubt, renewed_id
+from flotta.tracing import add_trace
+from flotta.transport.methods import Method, service
+
+_COMMIT = service(pb, "Transactions", "transactions")["Commit"]
+_CLEAR = service(pb, "Ranges", "deletions of whole ranges")["Clear"]
 
 PIECE_ROWS = 500
 TXN_ROWS_MAX = 10_000
@@ -42,14 +45,13 @@ def answer_to(calls: Calls, txn: pb.Txn, attempts: Attempts) -> pb.CommitRespons
     """The cluster's answer, a refusal included."""
     writes = any(step.WhichOneof("step") != "get" for step in (*txn.success, *txn.failure))
     request = pb.CommitRequest(table=calls.table, txn=txn)
-    response: pb.CommitResponse = until_known(calls, TransactionsStub, "Commit", request, attempts, writes=writes)
+    response: pb.CommitResponse = until_known(calls, _COMMIT, request, attempts, writes=writes)
     return response
 
 
 def until_known(
     calls: Calls,
-    stub: Callable[[Channel], Any],
-    method: str,
+    method: Method,
     request: pb.CommitRequest | pb.CallRequest,
     attempts: Attempts,
     *,
@@ -59,9 +61,10 @@ def until_known(
     cluster, ids = calls.cluster, calls.ids
     if writes and ids is not None:
         request.ctx.request_id = ids.new()
+    add_trace(request.ctx)
     safe = not writes or ids is not None
     while True:
-        response = cluster.exchange(stub, method, request, attempts, changes=writes, safe=safe)
+        response = cluster.exchange(method, request, attempts, changes=writes, safe=safe)
         if response.status.code == Status.RATE_LIMITED:
             attempts.pause_at_least(response.status.retry_after_ms)
             if cluster.rest(attempts):
@@ -160,7 +163,7 @@ def clear_range(calls: Calls, prefix: Data, start: Data, end: Data, timeout_ms: 
 
 
 def _clear(calls: Calls, request: pb.ClearRequest, attempts: Attempts, *, changes: bool) -> pb.ClearResponse:
-    send = partial(calls.cluster.exchange, RangesStub, "Clear", request, attempts, changes=changes, safe=not changes)
+    send = partial(calls.cluster.exchange, _CLEAR, request, attempts, changes=changes, safe=not changes)
     response: pb.ClearResponse = calls.past_overload(send, attempts)
     raise_unless_ok(response.status)
     return response

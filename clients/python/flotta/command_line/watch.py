@@ -39,7 +39,7 @@ async def _follow(where: Endpoints, count: int | None, json_: bool) -> None:
     news: asyncio.Queue[tuple[ShardMap, ShardMap]] = asyncio.Queue()
     channels = AsyncChannels(tls_of(where.tls))
     watch = AsyncMapWatch(
-        where.coordinators, channels.to, lambda before, after: news.put_nowait((before, after)), grace_s=0
+        where.coordinators, channels, lambda before, after: news.put_nowait((before, after)), grace_s=0
     )
     try:
         if not await watch.fetch():

@@ -1,0 +1,206 @@
+"""One connection, shared by the tasks of an event loop. `flotta._sync.connection` does the same for threads; both are
+written by hand.
+
+Calls that tasks make in one turn of the loop are sent together. The next call of a lone task is sent at once. The
+socket is watched with `add_reader`: a transport of asyncio would stay open, and warn, when a program ends its loop
+without closing its client.
+
+Invariants:
+- While calls are open, a timer of the loop refers to the connection and keeps it alive. Otherwise only its client
+  does, so the connection ends when a program forgets its client.
+- An exception inside `Wire.exchange`, as from a signal handler, ends the connection.
+- A forked child never touches the loop's selector, which it shares with its parent.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import os
+import time
+import weakref
+from collections.abc import Callable
+
+from flotta.transport.calls import Call, Kind
+from flotta.transport.core import TICK_S
+from flotta.transport.wire import Job, Wire
+
+_POLL_S = 0.05  # for loops that cannot watch sockets
+
+
+class AsyncConnection:
+    def __init__(self, wire: Wire, kind: Kind) -> None:
+        self.core = wire.core
+        self.is_usable = wire.core.is_usable
+        self._wire = wire
+        self._loop = asyncio.get_running_loop()
+        self._deadlines: dict[Call, float] = {}  # of all that are awaited
+        self._is_flushing = False
+        self._is_lone = False  # the last call was alone when its reply came, so the next one is likely to be
+        self._is_writing = False  # the loop watches for room in the socket
+        self._timer: asyncio.TimerHandle | None = None
+        self._timer_s = math.inf
+        try:
+            self._loop.add_reader(wire.socket.fileno(), _on_ready, weakref.ref(self))
+            self._is_watched = True
+        except NotImplementedError:  # the default loop of Windows
+            self._is_watched = False
+            _poll_in_thread(weakref.ref(self))
+        self._forgotten = weakref.finalize(self, _forget, self._loop, wire, self._is_watched)
+        self._forgotten.atexit = False
+
+    async def call(self, call: Call) -> bytes:
+        """The reply. Raises RpcError if there is none."""
+        try:
+            call.waiter = self._loop.create_future()
+            self._deadlines[call] = call.deadline_s
+            if call.deadline_s < self._timer_s:
+                self._set_timer(call.deadline_s)
+            self.post(self.core.submit, call)
+            await call.waiter
+            del self._deadlines[call]
+        except BaseException:
+            self._deadlines.pop(call, None)
+            self.cancel(call)
+            raise
+        if call.reply is not None:
+            return call.reply
+        if call.failure is not None:
+            raise call.failure
+        failure = self.core.abandon(call, time.monotonic())
+        self.post(self.core.forget, call)
+        raise failure
+
+    async def wait(self, call: Call, is_ready: Callable[[], bool], until_s: float) -> None:
+        """Return when a stream is ready, the connection has ended, or the time is over."""
+        while not is_ready() and not self.core.ended:
+            left_s = until_s - time.monotonic()
+            call.waiter = self._loop.create_future()
+            timer = None if left_s == math.inf else self._loop.call_later(left_s, _wake, call)
+            try:
+                self._deadlines[call] = math.inf
+                await call.waiter
+            finally:
+                self._deadlines.pop(call, None)
+                if timer is not None:
+                    timer.cancel()
+            if time.monotonic() >= until_s:
+                return
+
+    def post(self, job: Job, call: Call) -> None:
+        """Have a job done, in this turn of the loop or the next."""
+        self._wire.jobs.append((job, call))
+        if self._is_lone or (call.kind is not Kind.SHORT and call.stream is None):  # `is_usable` must count it
+            self._is_lone = False
+            self._work()
+        elif not self._is_flushing and not self._loop.is_closed():
+            self._loop.call_soon(self._work)
+            self._is_flushing = True
+
+    def cancel(self, call: Call) -> None:
+        if not call.is_done():
+            self.core.abandon(call, time.monotonic())
+        self.post(self.core.forget, call)
+
+    def retire(self) -> None:
+        """Take no new calls, and end after the last one."""
+        self.core.is_retired = True
+        self._work()
+
+    def close(self, reason: str) -> None:
+        """End now; calls that wait fail."""
+        self.core.end(reason)
+        self._work()
+
+    def _work(self, read: bool = False) -> None:
+        core, wire = self.core, self._wire
+        try:
+            self._is_flushing = False
+            if not core.ended and not self._loop.is_closed():
+                finished = wire.exchange(read=read)
+                if read:
+                    self._is_lone = len(finished) == 1 and core.is_idle
+                for call in finished:
+                    _wake(call)
+                if self._is_watched and self._is_writing != bool(wire.unsent):
+                    self._watch_for_room()
+                if self._timer is None and not core.is_idle:
+                    self._set_timer(math.inf)
+        except BaseException:
+            core.end("the connection was interrupted by an exception")
+            self._end()
+            raise
+        if core.ended:
+            self._end()
+
+    def _watch_for_room(self) -> None:
+        self._is_writing = not self._is_writing
+        if self._is_writing:
+            self._loop.add_writer(self._wire.socket.fileno(), _on_ready, weakref.ref(self))
+        else:
+            self._loop.remove_writer(self._wire.socket.fileno())
+
+    def _set_timer(self, when_s: float) -> None:
+        now_s, earlier = time.monotonic(), self._timer
+        when_s = min(when_s, now_s + TICK_S)
+        self._timer, self._timer_s = self._loop.call_later(max(0.001, when_s - now_s), self._on_timer), when_s
+        if earlier is not None:
+            earlier.cancel()
+
+    def _on_timer(self) -> None:
+        """Wake the calls whose time is over."""
+        self._timer, self._timer_s = None, math.inf
+        self._work(read=True)
+        now_s, next_s = time.monotonic(), math.inf
+        for call, deadline_s in self._deadlines.items():
+            if deadline_s <= now_s:
+                _wake(call)
+            elif deadline_s < next_s:
+                next_s = deadline_s
+        if next_s < self._timer_s and not self.core.ended:
+            self._set_timer(next_s)
+
+    def _end(self) -> None:
+        if not self._loop.is_closed():
+            for call in self._deadlines:
+                _wake(call)
+        if self._timer is not None:
+            self._timer.cancel()
+        self._forgotten.detach()
+        _close(self._loop, self._wire, self._is_watched)
+
+
+def _wake(call: Call) -> None:
+    if call.waiter is not None and not call.waiter.done():
+        call.waiter.set_result(None)
+
+
+def _on_ready(reference: weakref.ref[AsyncConnection]) -> None:
+    if (connection := reference()) is not None:
+        connection._work(read=True)
+
+
+def _poll_in_thread(reference: weakref.ref[AsyncConnection], waited: asyncio.Future[bool] | None = None) -> None:
+    if waited is not None and (waited.cancelled() or waited.exception()):  # the socket was closed meanwhile
+        return
+    if waited is not None:
+        _on_ready(reference)
+    if (connection := reference()) is not None and not connection.core.ended:
+        waiting = connection._loop.run_in_executor(None, connection._wire.wait, _POLL_S)
+        waiting.add_done_callback(lambda done: _poll_in_thread(reference, done))
+
+
+def _close(loop: asyncio.AbstractEventLoop, wire: Wire, is_watched: bool) -> None:
+    if is_watched and wire.socket.fileno() >= 0 and wire.process == os.getpid():
+        loop.remove_reader(wire.socket.fileno())
+        loop.remove_writer(wire.socket.fileno())
+    wire.close()
+
+
+def _forget(loop: asyncio.AbstractEventLoop, wire: Wire, is_watched: bool) -> None:
+    """Close the socket of a connection that was garbage-collected, in whichever thread that happened."""
+    try:
+        if wire.process == os.getpid():
+            loop.call_soon_threadsafe(_close, loop, wire, is_watched)
+    except RuntimeError:  # the loop is closed
+        wire.close()

@@ -1,0 +1,206 @@
+"""One connection, shared by threads. `flotta._async.connection` does the same for tasks; both are written by hand.
+
+Calls need no thread of the SDK. The calling threads share two roles, each held by one at a time:
+
+- The *worker* calls `Wire.exchange`, for the jobs of all threads. It never blocks. A thread that finds the role taken
+  only leaves its job, and the worker looks for jobs again after it has given up the role.
+- The *poller* sleeps until the socket is ready. When its own reply has come, it wakes another thread to take over.
+
+Invariants:
+- Nobody waits for a role, so an exception or a signal handler at any line cannot cause a deadlock. A handler's call
+  takes another connection if its thread has a role on this one.
+- A worker that is interrupted leaves the core in an unknown state. It ends the connection, and nothing reads the core's
+  buffers again. An interrupt anywhere else ends only that call.
+- All waits are short and repeated, so a wake-up that an interrupt prevents only delays a call.
+- The last thread that leaves an ended connection closes the socket.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+import threading
+import time
+import weakref
+from collections.abc import Callable
+from functools import partial
+
+from flotta.threads import Waiter, new_waiter, start_thread, wake
+from flotta.transport.calls import Call, Kind
+from flotta.transport.core import TICK_S
+from flotta.transport.wire import Job, Wire
+
+_WORKER, _POLLER = 0, 1
+_NAP_S = 0.05  # a thread without a role reads by itself after this time, and then less and less often
+_STALLED_S = 2.0  # a role that makes no progress for this long was left behind, or is under a slow signal handler
+_KEEPER_S = 1.0
+_YIELDS_MAX = 3  # how often a worker lets other threads add calls first
+_YIELD_S = 0.001  # it stops yielding after this time
+
+
+class Connection:
+    def __init__(self, wire: Wire, kind: Kind) -> None:
+        self.core = wire.core
+        self._wire = wire
+        self._bell, self._bell_push = pair = socket.socketpair()  # wakes the poller
+        wire.sockets += pair
+        for sock in pair:
+            sock.setblocking(False)
+        self._roles: dict[int, Waiter] = {}  # `setdefault` takes a role and records its owner in one step
+        self._threads: dict[Waiter, int] = {}  # all that are in `_run`
+        self._sleeper: Waiter | None = None  # the poller, while it may be in `Wire.wait`
+        self._readers: list[Waiter] = []  # ask the worker to read, and to wake them
+        self._woken = 0  # threads that the newest replies have woken
+        self._worked_s = self._polled_s = time.monotonic()
+        if kind is Kind.STREAM:
+            start_thread(partial(_keep, weakref.ref(self)))
+
+    def is_usable(self) -> bool:
+        """Whether a new call of this thread belongs here."""
+        if self._roles and threading.get_ident() in map(self._threads.get, list(self._roles.values())):
+            return False
+        return self.core.is_usable()
+
+    def call(self, call: Call) -> bytes:
+        """The reply. Raises RpcError if there is none."""
+        try:
+            self._wire.jobs.append((self.core.submit, call))
+            self._run(call, call.is_done, call.deadline_s)
+        except BaseException:
+            self.cancel(call)
+            raise
+        if call.reply is not None:
+            return call.reply
+        if call.failure is not None:
+            raise call.failure
+        failure = self.core.abandon(call, time.monotonic())
+        self.post(self.core.forget, call)
+        raise failure
+
+    def wait(self, call: Call, is_ready: Callable[[], bool], until_s: float) -> None:
+        """Return when a stream is ready, the connection has ended, or the time is over."""
+        self._run(call, is_ready, until_s, read=True)
+
+    def post(self, job: Job, call: Call) -> None:
+        """Have the worker do a job, without waiting for it."""
+        self._wire.jobs.append((job, call))
+        self._run(None)
+
+    def cancel(self, call: Call) -> None:
+        if not call.is_done():
+            self.core.abandon(call, time.monotonic())
+        self.post(self.core.forget, call)
+
+    def retire(self) -> None:
+        """Take no new calls, and end after the last one."""
+        self.core.is_retired = True
+        self._run(None)
+
+    def close(self, reason: str) -> None:
+        """End now; calls that wait fail."""
+        self.core.end(reason)
+        self._run(None)
+
+    def _run(
+        self, call: Call | None, is_ready: Callable[[], bool] = bool, until_s: float = 0.0, *, read: bool = False
+    ) -> None:
+        me = new_waiter()
+        try:
+            self._threads[me] = threading.get_ident()
+            if call is not None:
+                call.waiter = me
+            self._work(me, read=read)
+            nap_s = _NAP_S
+            while not is_ready() and not self.core.ended and (left_s := until_s - (now_s := time.monotonic())) > 0:
+                if self._roles.setdefault(_POLLER, me) is me:
+                    self._polled_s = now_s
+                    self._poll(me, is_ready, min(left_s, TICK_S))
+                elif not me.acquire(timeout=min(left_s, nap_s)):
+                    nap_s = min(2 * nap_s, TICK_S)
+                    self._work(me, read=True)
+                    self._retire_if_stalled(self._polled_s, _POLLER)
+            self._leave(me)
+        except BaseException:
+            self._leave(me)
+            raise
+
+    def _poll(self, me: Waiter, is_ready: Callable[[], bool], timeout_s: float) -> None:
+        self._sleeper = me  # before the checks, so that whatever happens after them rings the bell
+        if not is_ready() and not self.core.ended and self._wire.wait(timeout_s, self._bell):
+            self._bell.recv(4096)
+        self._sleeper = None
+        if not self._work(me, read=True):
+            self._readers.append(me)
+            if not self._work(me, read=True):
+                me.acquire(timeout=min(timeout_s, _NAP_S))
+                self._retire_if_stalled(self._worked_s, _WORKER)
+
+    def _work(self, me: Waiter, *, read: bool) -> bool:
+        """Be the worker. False: another thread is, and will do the jobs."""
+        wire, roles = self._wire, self._roles
+        while roles.setdefault(_WORKER, me) is me:
+            if not self.core.ended:
+                if self._woken > 1 and not read:
+                    self._let_others_call()
+                self._worked_s = time.monotonic()
+                woken: list[Waiter | None] = []
+                while self._readers:
+                    woken.append(self._readers.pop())
+                finished = wire.exchange(read=read or bool(woken))
+                if read:
+                    self._woken = len(finished)
+                woken += [call.waiter for call in finished]
+                if self._sleeper is not None and (wire.unsent or self._sleeper in woken):
+                    self._ring()
+                for waiter in woken:
+                    if waiter is not me and waiter is not None:
+                        wake(waiter)
+            del roles[_WORKER]
+            if self.core.ended or not (wire.jobs or self._readers):
+                return True
+            read = False
+        return False
+
+    def _let_others_call(self) -> None:
+        """Threads that were woken together will soon make new calls. Only one of them runs at a time, so each would
+        send alone if it did not let the others go first."""
+        begun_s, jobs = time.monotonic(), -1
+        for _ in range(_YIELDS_MAX):
+            if jobs == (jobs := len(self._wire.jobs)) or time.monotonic() - begun_s > _YIELD_S:
+                return
+            time.sleep(0)
+
+    def _retire_if_stalled(self, progressed_s: float, role: int) -> None:
+        if role in self._roles and time.monotonic() - progressed_s > _STALLED_S:
+            self.core.is_retired = True
+
+    def _leave(self, me: Waiter) -> None:
+        """Give up all roles, from any state. May be interrupted, and then called again."""
+        roles, core = self._roles, self.core
+        if roles.get(_WORKER) is me:
+            core.end("another call was interrupted while it used the connection")
+            del roles[_WORKER]
+        if roles.get(_POLLER) is me:
+            self._sleeper = None
+            del roles[_POLLER]
+        if core.ended and self._sleeper is not None and me in self._threads:
+            self._ring()
+        self._threads.pop(me, None)
+        if self._threads and (core.ended or _POLLER not in roles):
+            for waiter in list(self._threads)[-1:]:  # it wakes the next one when it leaves
+                wake(waiter)
+        if core.ended and not self._threads:
+            self._wire.close()
+
+    def _ring(self) -> None:
+        if self._sleeper is not None and self._wire.process == os.getpid():
+            self._sleeper = None  # once is enough, so the bell is never full
+            self._bell_push.send(b"\0")
+
+
+def _keep(reference: weakref.ref[Connection]) -> None:
+    """Answer the server's pings while the program is busy and reads none of its streams."""
+    while (connection := reference()) and not connection.core.ended and connection._wire.process == os.getpid():
+        connection._run(None, read=True)
+        del connection
+        time.sleep(_KEEPER_S)

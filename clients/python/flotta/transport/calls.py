@@ -1,0 +1,97 @@
+"""Calls, and the queue of those that cannot be sent yet. Pure.
+
+Invariant: each lane gets its turn, so a call does not wait until another lane is empty. Each table except `default` has
+one lane for its single keys, batches and scans. All other calls have the lane of their method, so transactions of all
+tables share one.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Callable, Mapping
+from enum import IntEnum
+from typing import TYPE_CHECKING, Any
+
+from flotta.transport.status import RpcError
+
+if TYPE_CHECKING:
+    from flotta.transport.http2 import Stream
+
+Metadata = tuple[tuple[str, str], ...]
+
+
+class Kind(IntEnum):
+    """Each kind has connections of its own, so that large messages and waiting calls do not delay the others."""
+
+    SHORT = 0  # one request and one reply, on a pipeline if there is one
+    ALONE = 1  # the same as a gRPC call of its own
+    STREAM = 2  # many replies
+
+
+class Call:
+    """One attempt of a call. `authorization` is the metadata that a pipeline sends once for all its calls."""
+
+    number = 0  # unique on its connection
+    stream: Stream | None = None  # set once a server may have the request
+    is_abandoned = False
+    parts: list[bytes] | None = None  # of a long reply
+    reply: bytes | None = None
+    trailers: Mapping[str, str] = {}
+    failure: RpcError | None = None  # of a stream: also the status OK
+    waiter: Any = None  # wakes the caller
+    source: Callable[[], bytes | None] | None = None  # of a stream with many requests: returns the next one
+
+    def __init__(
+        self,
+        kind: Kind,
+        path: str,
+        message: bytes,
+        deadline_s: float,
+        authorization: Metadata = (),
+        metadata: Metadata = (),
+        lane: str = "",
+    ) -> None:
+        self.kind = kind
+        self.path = path
+        self.message = message
+        self.deadline_s = deadline_s
+        self.authorization = authorization
+        self.metadata = metadata
+        self.lane = lane or path
+
+    def is_done(self) -> bool:
+        return self.reply is not None or self.failure is not None
+
+    def again(self) -> Call:
+        """The next attempt."""
+        return Call(self.kind, self.path, self.message, self.deadline_s, self.authorization, self.metadata, self.lane)
+
+
+class CallQueue:
+    """Bounded by its callers: each waits for its call, and removes it at the deadline."""
+
+    def __init__(self) -> None:
+        self.lanes: OrderedDict[str, OrderedDict[Call, None]] = OrderedDict()  # none is empty
+
+    def add(self, call: Call) -> None:
+        lane = self.lanes.get(call.lane)
+        if lane is None:
+            lane = self.lanes[call.lane] = OrderedDict()
+        lane[call] = None
+
+    def first(self) -> Call | None:
+        """The call whose turn it is."""
+        for lane in self.lanes.values():
+            for call in lane:
+                return call
+        return None
+
+    def remove(self, call: Call) -> None:
+        """Its lane goes to the back."""
+        lane = self.lanes.get(call.lane)
+        if lane is not None and call in lane:
+            del lane[call]
+            if lane:
+                self.lanes.move_to_end(call.lane)
+            else:
+                del self.lanes[call.lane]

@@ -1,0 +1,212 @@
+"""All decisions about one connection: how each call travels, and when the connection is given up. Pure.
+
+Calls and bytes from the server go in. Bytes for the server and `finished` calls come out. One caller at a time may be
+in a method, except in those that say "any thread". Deadlines are the callers' business (`abandon`).
+
+Invariants:
+- A call fails as "not sent" only if no server can have begun it.
+- Once `ended` is set, no method needs to be called again, so a core that was interrupted can simply be left behind.
+- A ping proves the connection, but not the gateway, since a proxy answers it. Only answers to calls prove the gateway.
+"""
+
+from __future__ import annotations
+
+from google.protobuf.message import DecodeError
+from h2.exceptions import ProtocolError
+
+from flotta.transport.calls import Call, CallQueue, Kind
+from flotta.transport.http2 import Http2, Stream
+from flotta.transport.pipeline import PIPELINE, Pipeline
+from flotta.transport.status import Code, RpcError, lost, not_sent
+
+TICK_S = 0.5  # while the connection is not idle, `tick` must be called about this often
+SILENCE_S = 10.0  # afterwards the server gets a ping
+PING_TIMEOUT_S = 5.0
+IDLE_S = 30.0  # a NAT may have forgotten a connection that was unused for longer, so it takes no more calls
+UNANSWERED_S = 0.2  # a call that is given up after so long without any answer retires the connection
+_RECENTLY_S = 1.0  # a server that has answered within this time is slow only with some calls
+_CALL_WINDOW_BYTES = 4 << 20
+_STREAM_WINDOW_BYTES = 1 << 20  # what an unread watch holds
+_CANCELLED = RpcError(Code.CANCELLED, "the call was cancelled")
+
+
+class Core:
+    """A connection for calls of one `kind`."""
+
+    def __init__(self, authority: str, kind: Kind, now_s: float, *, is_secure: bool, pipelines: bool) -> None:
+        window_bytes = _STREAM_WINDOW_BYTES if kind is Kind.STREAM else _CALL_WINDOW_BYTES
+        self.http2 = Http2(authority, window_bytes, is_secure=is_secure)
+        self.finished: list[Call] = []  # have their outcome, or news on their stream; the owner empties the list
+        self.ended = ""  # the reason
+        self.is_retired = False  # takes no new calls, and ends after its last one; any thread may set it
+        self.is_leaving = False  # the same because the server stops
+        self.is_unresponsive = False  # the same because it did not answer
+        self.was_left = False  # the client has reacted to `is_leaving`
+        self._kind = kind
+        self._pipelines = pipelines and kind is Kind.SHORT
+        self._pipeline = Pipeline(self.http2, self.finished)
+        self._queue = CallQueue()
+        self._alone: dict[Stream, Call] = {}  # calls with a stream of their own
+        self._sending: dict[Call, None] = {}  # those whose `source` may have requests
+        self._asked = 0  # the number of the newest call
+        self._asked_then = 0  # the same at the last answer
+        self._answered_s = self._heard_s = self._used_s = now_s
+        self._owed_s = 0.0  # since when the server owes an answer and has given none; 0: it owes none
+        self._pinged_s = 0.0
+
+    @property
+    def is_idle(self) -> bool:
+        return not (self._pipeline.open or self._queue.lanes or self._alone)
+
+    def is_usable(self) -> bool:
+        """Whether a new call belongs here. Short calls wait for room; others need another connection. Any thread."""
+        return not (self.ended or self.is_retired) and (self._kind is Kind.SHORT or self.http2.room > 0)
+
+    def end(self, reason: str) -> None:
+        """The owner then wakes all callers, which `abandon` their calls. Any thread."""
+        self.ended = self.ended or reason
+
+    def submit(self, call: Call, now_s: float) -> None:
+        if now_s - self._used_s > IDLE_S and self.is_idle:
+            self.is_retired = True
+        self._asked = call.number = self._asked + 1
+        self._owed_s, self._used_s = self._owed_s or now_s, now_s
+        self._queue.add(call)
+
+    def abandon(self, call: Call, now_s: float) -> RpcError:
+        """The failure of a call whose time is over, or whose connection has ended. `forget` must follow. Any thread.
+
+        The call is marked before `stream` is read, and senders set `stream` before they read the mark. So a call that
+        is reported as not sent never will be.
+        """
+        call.is_abandoned = True
+        was_sent = call.stream is not None
+        if self.ended:
+            return RpcError(Code.UNAVAILABLE, self.ended, was_sent=was_sent)
+        failure = RpcError(Code.DEADLINE_EXCEEDED, "Deadline Exceeded", was_sent=was_sent)
+        failure.others_answered = 0 < call.number <= self._asked_then and now_s - self._answered_s < _RECENTLY_S
+        if self._owed_s and now_s - self._owed_s >= UNANSWERED_S and not failure.others_answered:
+            self.is_retired = self.is_unresponsive = True
+        return failure
+
+    def forget(self, call: Call, now_s: float) -> None:
+        """Remove an abandoned call, and cancel it at the server."""
+        self._queue.remove(call)
+        self._pipeline.cancel(call)
+        if call.stream is not None and call.stream in self._alone:
+            self.http2.end(call.stream, _CANCELLED)
+            self._finish(call, call.stream, _CANCELLED)
+        elif call.kind is Kind.STREAM:
+            self.finished.append(call)  # its reader may be waiting
+
+    def resume(self, call: Call, now_s: float) -> None:
+        """The owner of a stream has taken its messages, or has more to send."""
+        if call.stream is not None and call.stream in self._alone:
+            self.http2.acknowledge(call.stream)
+            if call.source is not None:
+                self._sending[call] = None
+
+    def tick(self, now_s: float) -> None:
+        """Do what is due. Call this after reading what has arrived, so that the server does not seem silent."""
+        self._pipeline.tick(now_s)
+        if self.is_retired:
+            self._refuse_waiting("the gateway is stopping" if self.is_leaving else "the connection was replaced")
+        if self.is_idle:
+            if self.is_retired or now_s - self._used_s > IDLE_S:
+                self.end("the connection is no longer needed")
+            return
+        self._used_s = now_s
+        if not self._pinged_s and now_s - self._heard_s >= SILENCE_S:
+            self._pinged_s = now_s
+            self.http2.ping()
+        elif self._pinged_s and now_s - self._pinged_s >= PING_TIMEOUT_S:
+            self.end("the server does not answer")
+
+    def to_send(self, now_s: float) -> bytes:
+        """Bytes for the server, with the calls that it takes now. Empty: there is nothing more."""
+        http2 = self.http2
+        while self._queue.lanes and not self.is_retired and (call := self._queue.first()):
+            if self._pipelines and call.number > 1 and self._pipeline.takes(call, now_s):  # 1 is the probe
+                if not self._pipeline.write(self._queue, now_s):
+                    break
+            elif http2.room > 0:
+                self._start(call, now_s)
+            else:
+                if self._kind is not Kind.SHORT:
+                    self._refuse_waiting("the connection is full")
+                break
+        for call in list(self._sending) if self._sending else ():
+            self._pull(call)
+        return http2.to_send() if http2.has_bytes else b""
+
+    def received(self, data: bytes, now_s: float) -> None:
+        self._heard_s, self._pinged_s = now_s, 0.0
+        changed: list[Stream] = []
+        finished_before = len(self.finished)
+        try:
+            self.http2.receive(data, changed)
+            for stream in changed:
+                if stream.path == PIPELINE:
+                    self._pipeline.read(stream, now_s)
+                elif stream in self._alone:
+                    self._read(self._alone[stream], stream)
+                self.http2.acknowledge(stream)
+        except (ProtocolError, DecodeError) as error:
+            self.end(f"the server broke the protocol: {error}")
+        if len(self.finished) > finished_before:
+            self._answered_s, self._asked_then = now_s, self._asked
+            self._owed_s = 0.0 if self._kind is Kind.STREAM or self.is_idle else now_s
+        if self.http2.is_leaving or self._pipeline.is_leaving:
+            self.is_retired = self.is_leaving = True
+
+    def _start(self, call: Call, now_s: float) -> None:
+        self._queue.remove(call)
+        metadata = (*call.authorization, *call.metadata)
+        if call.kind is not Kind.STREAM:
+            timeout_ms = max(1, int((call.deadline_s - now_s) * 1000))
+            timeout = f"{timeout_ms}m" if timeout_ms < 10**8 else f"{timeout_ms // 1000}S"  # eight digits at most
+            metadata = (("grpc-timeout", timeout), *metadata)
+        stream = call.stream = self.http2.open(call.path, metadata)
+        self._alone[stream] = call
+        if call.is_abandoned:  # checked after `stream` is set: see `abandon`
+            self.forget(call, now_s)
+        elif call.source is None:
+            self.http2.write(stream, call.message)
+            self.http2.close(stream)
+
+    def _pull(self, call: Call) -> None:
+        while call.source is not None and call.stream is not None and not call.stream.unsent:
+            if (message := call.source()) is None:
+                del self._sending[call]
+                return
+            self.http2.write(call.stream, message)
+
+    def _read(self, call: Call, stream: Stream) -> None:
+        if call.is_abandoned:  # also a stream that was garbage-collected
+            self.http2.end(stream, _CANCELLED)
+        if stream.status is not None:
+            self._finish(call, stream, stream.status)
+        elif call.kind is Kind.STREAM:
+            self.finished.append(call)
+        elif stream.messages:
+            call.parts = [stream.messages.pop()]
+            stream.messages.clear()
+
+    def _finish(self, call: Call, stream: Stream, status: RpcError) -> None:
+        del self._alone[stream]
+        self._sending.pop(call, None)
+        call.trailers = status.trailers
+        replies = stream.messages or call.parts
+        if status.code or call.kind is Kind.STREAM:
+            call.failure = RpcError(status.code, status.details, status.trailers, status.was_sent)
+        elif replies:
+            call.reply = replies[-1]
+        else:
+            call.failure = lost("the server ended the call without a reply")
+        self.finished.append(call)
+
+    def _refuse_waiting(self, reason: str) -> None:
+        while call := self._queue.first():
+            self._queue.remove(call)
+            call.failure = not_sent(reason)
+            self.finished.append(call)

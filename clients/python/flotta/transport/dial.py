@@ -1,0 +1,164 @@
+"""Opens a connection in the background: name resolution, TCP, a CONNECT proxy, TLS, and a health check.
+
+It does not run in the caller, so it survives a short timeout or an interrupt, and a slow resolver blocks nobody. The
+addresses of a name are tried side by side, a little apart, as in Happy Eyeballs (RFC 8305).
+
+Invariant: a connection is delivered only after a server has answered on it, also behind a proxy. Until then no request
+is sent, so none is in doubt.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+import time
+from binascii import b2a_base64
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+from urllib.parse import SplitResult, unquote_to_bytes
+
+from flotta_runtime.security.tls import Tls
+
+from flotta.threads import Event, start_thread
+from flotta.transport.calls import Call, Kind
+from flotta.transport.core import Core
+from flotta.transport.methods import HEALTH
+from flotta.transport.status import Code
+from flotta.transport.targets import proxy_for, target_of
+from flotta.transport.wire import Wire, describe
+
+PIPELINE_VARIABLE = "FLOTTA_PIPELINE"
+CONNECT_S = 5.0  # for each step with each address
+STAGGER_S = 0.25
+_PROXY_ANSWER_BYTES_MAX = 16 << 10
+
+
+def dial(address: str, tls: Tls | None, kind: Kind, deliver: Callable[[Wire | str], None]) -> None:
+    """`deliver` is called once, in any thread, with the connection or with the reason why there is none."""
+    run = _Dial(address, tls if tls is not None and tls.dials else None, kind, deliver).run
+    if not start_thread(run):
+        run()
+
+
+class _Dial:
+    def __init__(self, address: str, tls: Tls | None, kind: Kind, deliver: Callable[[Wire | str], None]) -> None:
+        self._address = address
+        self._tls = tls
+        self._kind = kind
+        self._deliver = [deliver]  # empty once it was called
+        self._proxy: SplitResult | None = None
+        self._places: list[tuple[int, Any]] = []  # address family and address
+        self._failures: list[tuple[bool, str]] = []  # whether TCP had connected, and the reason
+
+    def run(self) -> None:
+        try:
+            self._target = target_of(self._address)
+            self._proxy = proxy_for(self._target, os.environ)
+            self._places = self._resolve()
+        except (OSError, ValueError) as error:
+            self._finish(describe(error))
+        for place in self._places:
+            ended = Event()
+            attempt = partial(self._attempt, *place, ended)
+            if place is self._places[-1] or not start_thread(attempt):
+                attempt()
+            ended.wait(STAGGER_S)
+            if not self._deliver:
+                return
+
+    def _resolve(self) -> list[tuple[int, Any]]:
+        if self._target.path:
+            return [(socket.AF_UNIX, self._target.path)]
+        host, port = self._target[:2] if self._proxy is None else (self._proxy.hostname or "", self._proxy.port)
+        try:  # bytes need no codec, which takes long to import
+            places = socket.getaddrinfo(host.encode() if host.isascii() else host, port, type=socket.SOCK_STREAM)
+        except (OSError, UnicodeError) as error:
+            raise ValueError(f"the name {host} cannot be resolved: {describe(error)}") from error
+        return [(family, place) for family, _, _, _, place in places]
+
+    def _attempt(self, family: int, place: Any, ended: Event) -> None:
+        opened: list[socket.socket] = []
+        is_connected = False
+        try:
+            opened.append(sock := socket.socket(family, socket.SOCK_STREAM))
+            sock.settimeout(CONNECT_S)
+            sock.connect(place)
+            is_connected = True
+            if not self._target.path:
+                sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            if self._finish(self._greet(opened)):
+                opened.clear()
+        except Exception as error:  # the callers get it as the reason
+            is_late = isinstance(error, TimeoutError)
+            reason = f"no answer within {CONNECT_S:.1f} s" if is_late else describe(error)
+            self._failures.append((is_connected, reason if self._proxy is None else f"through the proxy: {reason}"))
+            if len(self._failures) == len(self._places):
+                self._finish(max(self._failures)[1])
+        finally:
+            for sock in opened:
+                sock.close()
+            ended.set()
+
+    def _greet(self, opened: list[socket.socket]) -> Wire:
+        """Everything after TCP. `opened` has the socket, and gets its TLS wrapper."""
+        authority = self._target.authority
+        try_later: tuple[type[OSError], ...] = ()
+        if self._proxy is not None:
+            _tunnel(opened[0], self._proxy, authority)
+        if self._tls is not None:
+            import ssl  # megabytes that programs without TLS do not need
+
+            name = self._tls.files.server_name
+            opened.append(self._tls.client_context().wrap_socket(opened[0], server_hostname=name or self._target.host))
+            if opened[-1].selected_alpn_protocol() != "h2":  # type: ignore[attr-defined]
+                raise ValueError("it speaks HTTP/1 over TLS")
+            authority, try_later = name or authority, (ssl.SSLWantReadError, ssl.SSLWantWriteError)
+        pipelines = os.environ.get(PIPELINE_VARIABLE) != "0"
+        core = Core(authority, self._kind, time.monotonic(), is_secure=self._tls is not None, pipelines=pipelines)
+        wire = Wire(opened[-1], core, try_later)
+        _probe(wire)
+        return wire
+
+    def _finish(self, result: Wire | str) -> bool:
+        """False: another attempt was first."""
+        try:
+            deliver = self._deliver.pop()
+        except IndexError:
+            return False
+        deliver(result)
+        return True
+
+
+def _tunnel(sock: socket.socket, proxy: SplitResult, authority: str) -> None:
+    request = f"CONNECT {authority} HTTP/1.1\r\nHost: {authority}\r\n".encode()
+    if proxy.username is not None:
+        secret = unquote_to_bytes(f"{proxy.username}:{proxy.password or ''}")
+        request += b"Proxy-Authorization: Basic %b\r\n" % b2a_base64(secret, newline=False)
+    sock.sendall(request + b"\r\n")
+    answer = b""
+    while not answer.endswith(b"\r\n\r\n"):  # byte by byte: the server's first frames may follow at once
+        if not (byte := sock.recv(1)) or len(answer) > _PROXY_ANSWER_BYTES_MAX:
+            raise ValueError("it did not answer CONNECT")
+        answer += byte
+    status = answer.partition(b"\r\n")[0].decode("latin-1")
+    if not status.partition(" ")[2].startswith("2"):
+        raise ValueError(f"it answered CONNECT with {status!a}")
+
+
+def _probe(wire: Wire) -> None:
+    """Any answer but UNAVAILABLE proves that a server is there."""
+    probe = Call(Kind.ALONE, HEALTH.path, b"", time.monotonic() + CONNECT_S)
+    wire.jobs.append((wire.core.submit, probe))
+    wire.exchange(read=False)
+    while not probe.is_done() and not wire.core.ended:
+        if (left_s := probe.deadline_s - time.monotonic()) <= 0:
+            raise TimeoutError
+        wire.wait(left_s)
+        wire.exchange(read=True)
+    if probe.failure is not None and probe.failure.code is Code.DEADLINE_EXCEEDED:
+        raise TimeoutError
+    if probe.failure is not None and probe.failure.code is Code.UNAVAILABLE:
+        raise ValueError(probe.failure.details)
+    if not wire.core.is_usable():
+        raise ValueError(wire.core.ended or "the server takes no calls")

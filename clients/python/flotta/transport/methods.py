@@ -1,0 +1,32 @@
+"""Paths and response types of gRPC methods, from protobuf's descriptors: generated stubs would import grpcio."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from types import ModuleType
+from typing import Any, NamedTuple
+
+from flotta_cluster.health_call import CHECK
+from google.protobuf.message_factory import GetMessageClass
+
+
+class Method(NamedTuple):
+    """`feature`: what gateways of earlier releases lack if they do not know the method; empty: all know it."""
+
+    path: str
+    parse: Callable[[bytes], Any]
+    feature: str = ""
+
+
+HEALTH = Method(CHECK, bytes)
+
+
+def service(module: ModuleType, name: str, feature: str = "") -> dict[str, Method]:
+    """The methods of a service in a `*_pb2` module, by name."""
+    described = module.DESCRIPTOR.services_by_name[name]
+    return {
+        method.name: Method(
+            f"/{described.full_name}/{method.name}", GetMessageClass(method.output_type).FromString, feature
+        )
+        for method in described.methods
+    }

@@ -1,0 +1,188 @@
+"""The pipeline of a connection (`flotta/pipeline.proto`): many short calls on one stream. Pure.
+
+Proxies take the stream for one request: nginx limits it to 1 MiB, and Traefik to 60 s. So it is replaced before that.
+Its successor is opened when half of either is used up, and a replaced stream still delivers its replies.
+
+Invariants:
+- No call is sent on a stream before the gateway has greeted, and never more are open than it accepts.
+- A stream carries only calls with its own token.
+- No call fails because there is no pipeline: it is then a gRPC call of its own.
+"""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass
+
+from flotta_cluster.request_limits import MESSAGE_BYTES_MAX
+from flotta_proto.flotta.pipeline_pb2 import Reply, ReplyFrame, RequestFrame
+
+from flotta.transport.calls import Call, CallQueue, Metadata
+from flotta.transport.http2 import Http2, Stream
+from flotta.transport.status import Code, RpcError, lost, too_long
+
+PIPELINE = "/flotta.pipeline.v1.Pipeline/Open"
+CALL_BYTES_MAX = 64 << 10  # a longer message would delay the short ones behind it
+STREAM_BYTES = 800 << 10  # a stream of this length takes no further frame
+STREAM_S = 25.0
+GREETING_S = 1.0  # calls wait this long for a stream
+SOON_S = 1.0  # a stream is opened for a call that follows another one with its token within this time
+PAUSE_S = 5.0  # without a pipeline, after one that was refused or cut
+UNKNOWN_PAUSE_S = 180.0  # the same if the gateway knows no pipelines
+_FRAME_BYTES = 64 << 10  # a frame of this size takes no further call
+_CALL_OVERHEAD_BYTES = 100
+_NOT_NEEDED = lost("the pipeline is no longer needed")
+
+
+@dataclass(slots=True)
+class _Leg:
+    """One stream of the pipeline."""
+
+    stream: Stream
+    opened_s: float
+    written_bytes: int = 0
+    calls_max: int = 0  # until the gateway has greeted
+
+
+class Pipeline:
+    """`finished` gets the calls that have their outcome."""
+
+    def __init__(self, http2: Http2, finished: list[Call]) -> None:
+        self.open: dict[int, Call] = {}
+        self.is_leaving = False  # the gateway stops soon
+        self._http2 = http2
+        self._finished = finished
+        self._current: _Leg | None = None  # has greeted
+        self._next: _Leg | None = None
+        self._cancelled: list[int] = []  # of the current stream
+        self._authorization: Metadata | None = None
+        self._previous: tuple[Metadata, float] = ((), -math.inf)  # token and time of the last call that went alone
+        self._not_before_s = -math.inf
+
+    def takes(self, call: Call, now_s: float) -> bool:
+        """Whether the call is to go on the pipeline, now or after a greeting."""
+        if call.authorization != self._authorization:
+            (authorization, sent_s), self._previous = self._previous, (call.authorization, now_s)
+            if authorization != call.authorization or now_s - sent_s > SOON_S or now_s < self._not_before_s:
+                return False
+            self._stop(0.0)
+            self._authorization = authorization
+        leg = self._current
+        is_due = leg is None or leg.written_bytes > STREAM_BYTES // 2 or now_s - leg.opened_s > STREAM_S / 2
+        if is_due and self._next is None and self._http2.room > 1:  # single calls need a stream, too
+            self._next = _Leg(self._http2.open(PIPELINE, call.authorization), now_s)
+        return leg is not None or self._next is not None
+
+    def write(self, queue: CallQueue, now_s: float) -> bool:
+        """Send one frame with the first calls of the queue. False: they have to wait."""
+        leg = self._current
+        if leg is None or leg.stream.unsent or self._cancelled or len(self.open) >= leg.calls_max:
+            return False
+        frame, size, room = RequestFrame(), 0, leg.calls_max - len(self.open)
+        add = frame.requests.add
+        while room and size < _FRAME_BYTES and (call := queue.first()) and call.authorization == self._authorization:
+            queue.remove(call)
+            call.stream = leg.stream
+            if call.is_abandoned:  # checked after `stream` is set: see `Core.abandon`
+                continue
+            timeout_ms = max(1, int((call.deadline_s - now_s) * 1000))
+            added = add(number=call.number, method=call.path, timeout_ms=timeout_ms, message=call.message)
+            for name, value in call.metadata:
+                added.metadata.add(name=name, value=value.encode())
+            self.open[call.number] = call
+            size += len(call.message) + _CALL_OVERHEAD_BYTES
+            room -= 1
+        self._write(leg, frame)
+        return True
+
+    def cancel(self, call: Call) -> None:
+        """On a replaced stream nothing can be sent, so there the call runs to its end."""
+        if self.open.pop(call.number, None) and self._current is not None and call.stream is self._current.stream:
+            self._cancelled.append(call.number)
+
+    def tick(self, now_s: float) -> None:
+        leg = self._current
+        if leg is not None and self._cancelled and not leg.stream.unsent:
+            cancelled, self._cancelled = self._cancelled, []
+            self._write(leg, RequestFrame(cancelled=cancelled))
+        if leg is not None and now_s - leg.opened_s > STREAM_S:
+            self._replace(None)
+            if self._next is None:
+                self._authorization = None
+        if self._next is not None and now_s - self._next.opened_s > GREETING_S:
+            self._stop(now_s + PAUSE_S)
+
+    def read(self, stream: Stream, now_s: float) -> None:
+        """Take the news of one of its streams. Raises protobuf's DecodeError."""
+        while stream.messages:
+            frame = ReplyFrame.FromString(stream.messages.popleft())
+            if self._next is not None and stream is self._next.stream:
+                if frame.leaving:  # a stopping gateway may still serve single calls
+                    self._stop(now_s + PAUSE_S)
+                elif frame.requests_max:
+                    leg, self._next = self._next, None
+                    leg.calls_max = frame.requests_max
+                    self._replace(leg)
+            elif frame.leaving:
+                self.is_leaving = True
+            for reply in frame.replies:
+                call = self.open.get(reply.number)
+                if call is None:
+                    continue  # the caller has given up
+                if reply.more or reply.code or call.parts is not None:
+                    if not self._join(call, reply):
+                        continue
+                else:
+                    call.reply = reply.message
+                self.open.pop(call.number, None)
+                self._finished.append(call)
+        if stream.status is not None:
+            self._fail(stream, stream.status, now_s)
+
+    def _fail(self, stream: Stream, status: RpcError, now_s: float) -> None:
+        calls = [call for call in self.open.values() if call.stream is stream]
+        for call in calls:
+            del self.open[call.number]
+            call.failure = lost(status.details if status.code else "the gateway ended the stream")
+        self._finished += calls
+        if self._next is not None and stream is self._next.stream:
+            self._stop(now_s + (UNKNOWN_PAUSE_S if status.code is Code.UNIMPLEMENTED else PAUSE_S))
+        elif self._current is not None and stream is self._current.stream:
+            self._stop(now_s + PAUSE_S if calls else 0.0)
+
+    def _write(self, leg: _Leg, frame: RequestFrame) -> None:
+        message = frame.SerializeToString()
+        self._http2.write(leg.stream, message)
+        leg.written_bytes += len(message) + 5
+        if leg.written_bytes > STREAM_BYTES:
+            self._replace(None)
+
+    def _replace(self, successor: _Leg | None) -> None:
+        leg, self._current, self._cancelled = self._current, successor, []
+        if leg is not None:
+            self._http2.close(leg.stream)
+
+    def _stop(self, until_s: float) -> None:
+        """Send single calls, at least until then."""
+        self._replace(None)
+        if self._next is not None:
+            self._http2.end(self._next.stream, _NOT_NEEDED)
+        self._next, self._authorization, self._not_before_s = None, None, until_s
+
+    def _join(self, call: Call, reply: Reply) -> bool:
+        """Add a part of a reply. True: the call has its outcome."""
+        parts = call.parts = call.parts or []
+        parts.append(reply.message)
+        size = sum(map(len, parts))
+        if size > MESSAGE_BYTES_MAX:
+            call.failure = too_long(size, MESSAGE_BYTES_MAX)
+            self.cancel(call)
+        elif reply.more:
+            return False
+        elif reply.code:
+            trailers = {header.name: header.value.decode("utf-8", "replace") for header in reversed(reply.trailers)}
+            call.failure = RpcError(Code(reply.code), reply.details, trailers)
+        else:
+            call.reply = b"".join(parts)
+        call.parts = None
+        return True

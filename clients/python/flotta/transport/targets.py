@@ -1,0 +1,70 @@
+"""Where to connect for an address: its host or socket file, and the HTTP proxy of the environment. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import NamedTuple
+from urllib.parse import SplitResult, urlsplit
+
+PROXY_VARIABLE = "FLOTTA_USE_PROXY"
+_DEFAULT_PORT = 443  # gRPC's, for its own forms of targets and for proxies
+
+
+class Target(NamedTuple):
+    """`path`: of a Unix socket; empty for TCP."""
+
+    host: str
+    port: int
+    path: str = ""
+
+    @property
+    def authority(self) -> str:
+        if self.path:
+            return self.host
+        host = self.host if self.host.isascii() else self.host.encode("idna").decode()
+        return f"[{host}]:{self.port}" if ":" in host else f"{host}:{self.port}"
+
+
+def target_of(address: str) -> Target:
+    """For `host:port`, and gRPC's forms `dns:`, `ipv4:`, `ipv6:` and `unix:`. ValueError if it is malformed."""
+    scheme, _, rest = address.partition(":")
+    if scheme == "unix":
+        path = rest.removeprefix("//")
+        if not path or (rest.startswith("//") and not path.startswith("/")):
+            raise ValueError('write "unix:///absolute/path" or "unix:relative/path"')
+        return Target("localhost", 0, path)
+    if scheme in ("dns", "ipv4", "ipv6"):
+        if rest.startswith("//") and not rest.startswith("///"):
+            raise ValueError('a name server cannot be chosen; write "dns:///host:port"')
+        address = rest.lstrip("/")
+    if address.count(":") > 1 and not address.startswith("["):
+        return Target(address, _DEFAULT_PORT)
+    host, colon, port = address.rpartition(":")
+    if not colon or address.endswith("]"):
+        host, port = address, str(_DEFAULT_PORT)
+    if not (host and address.isprintable() and port.isascii() and port.isdecimal() and 0 < int(port) < 65_536):
+        raise ValueError('write "host:port"')
+    return Target(host.strip("[]"), int(port))
+
+
+def proxy_for(target: Target, environment: Mapping[str, str]) -> SplitResult | None:
+    """The proxy by gRPC's variables. Clusters are usually near, so they count only with FLOTTA_USE_PROXY=1."""
+    url = environment.get("grpc_proxy", environment.get("https_proxy", environment.get("http_proxy", "")))
+    if environment.get(PROXY_VARIABLE) != "1" or not url or target.path:
+        return None
+    exempt = environment.get("no_grpc_proxy", environment.get("no_proxy", ""))
+    if any(_matches(target.host.lower(), entry.strip().lower()) for entry in exempt.split(",") if entry.strip()):
+        return None
+    proxy = urlsplit(url if "//" in url else f"http://{url}")
+    if proxy.scheme != "http" or not proxy.hostname:
+        raise ValueError("the proxy of the environment must have the form http://host:port")
+    return proxy if proxy.port else proxy._replace(netloc=f"{proxy.netloc.rstrip(':')}:{_DEFAULT_PORT}")
+
+
+def _matches(host: str, entry: str) -> bool:
+    from ipaddress import ip_address, ip_network
+
+    try:
+        return ip_address(host) in ip_network(entry, strict=False)
+    except ValueError:  # one of them is a name
+        return entry == "*" or f".{host}".endswith(f".{entry.lstrip('.')}")

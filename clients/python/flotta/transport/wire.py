@@ -1,0 +1,145 @@
+"""Moves bytes between a socket and its core, without ever blocking.
+
+Invariants:
+- Only `exchange` calls the core and the socket, and one caller at a time may be in it. Others leave `jobs`.
+- A forked child closes its copies of all sockets. That does not end its parent's connections, and does not keep them
+  open after the parent has exited.
+"""
+
+from __future__ import annotations
+
+import math
+import os
+import select
+import socket
+import time
+import weakref
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+
+from flotta.interruptions import is_from_signal_handler
+from flotta.transport.calls import Call
+from flotta.transport.core import Core
+
+CLOSED_BY_PEER = "Socket closed"  # the words that `tls_hint` looks for
+_READ_BYTES = 64 << 10  # above 128 KiB the C library asks the kernel for memory each time, which takes 18 µs
+_TLS_RECORD_BYTES = 16 << 10  # a shorter read has probably emptied the socket
+_READS_MAX = 16  # in one exchange
+_IDLE_S = 0.01  # after a longer pause the connection may have ended unnoticed
+Job = Callable[[Call, float], None]
+_open: weakref.WeakSet[Wire] = weakref.WeakSet()
+
+
+class Wire:
+    """`sock` is connected. `try_later`: its errors that only mean that it would block."""
+
+    def __init__(self, sock: socket.socket, core: Core, try_later: tuple[type[OSError], ...] = ()) -> None:
+        self.socket = sock
+        self.core = core
+        self.jobs: deque[tuple[Job, Call]] = deque()
+        self.unsent = memoryview(b"")
+        self.process = os.getpid()
+        self.sockets = [sock]  # all that are closed with it
+        sock.setblocking(False)
+        self._try_later: tuple[type[OSError], ...] = (BlockingIOError, *try_later)
+        self._read_s = time.monotonic()
+        # For programs that close nothing. This runs before the socket's own warning; `__del__` could run after it.
+        weakref.finalize(self, _close_all, self.sockets).atexit = False
+        _open.add(self)
+
+    def __del__(self) -> None:
+        """At the interpreter's exit, when finalizers no longer run. Until then, `atexit` functions may make calls."""
+        for sock in self.sockets:
+            sock.close()
+
+    def exchange(self, *, read: bool) -> list[Call]:
+        """Read if asked to, do the jobs, and write. Returns the calls that have news."""
+        core, now_s, jobs = self.core, time.monotonic(), self.jobs
+        is_stale = now_s - self._read_s > _IDLE_S and core.is_idle
+        if read or is_stale:
+            self._read(now_s, _TLS_RECORD_BYTES * (not is_stale))
+        while jobs:
+            job, call = jobs.popleft()
+            job(call, now_s)
+        core.tick(now_s)
+        while not core.ended and (unsent := self.unsent or core.to_send(now_s)):
+            try:
+                sent = self.socket.send(unsent)
+            except self._try_later:
+                sent = 0
+            except OSError as error:
+                reason = _reason(error)
+                self._read(now_s, 0)  # replies may have come before the end
+                core.end(reason)
+                break
+            self.unsent = memoryview(unsent)[sent:]
+            if self.unsent:
+                break
+        finished = core.finished.copy()
+        core.finished.clear()
+        return finished
+
+    def wait(self, timeout_s: float, other: socket.socket | None = None) -> bool:
+        """Block until `exchange` has something to do, or `other` can be read. Returns whether it can."""
+        if not hasattr(select, "poll"):  # Windows and eventlet
+            reads = [self.socket, other] if other else [self.socket]
+            return other in select.select(reads, [self.socket] if self.unsent else [], [], timeout_s)[0]
+        poll = select.poll()
+        poll.register(self.socket, select.POLLIN | select.POLLOUT if self.unsent else select.POLLIN)
+        if other is not None:
+            poll.register(other, select.POLLIN)
+        ready = poll.poll(math.ceil(timeout_s * 1000))
+        return other is not None and other.fileno() in dict(ready)
+
+    def close(self) -> None:
+        """Nobody may be using the socket, because the next one can get the same descriptor."""
+        self.core.end("the connection is closed")
+        if self.process == os.getpid():
+            with suppress(OSError):  # it has ended already
+                self.socket.shutdown(socket.SHUT_RDWR)  # a child that was forked without Python's hooks has a copy
+        _close_all(self.sockets)
+
+    def _read(self, now_s: float, more_after_bytes: int) -> None:
+        core, self._read_s = self.core, now_s
+        for _ in range(_READS_MAX):
+            try:
+                data = self.socket.recv(_READ_BYTES)
+            except self._try_later:
+                return
+            except OSError as error:
+                core.end(_reason(error))
+                return
+            if data:
+                core.received(data, now_s)
+            else:
+                core.end(CLOSED_BY_PEER)
+            if core.ended or len(data) < more_after_bytes:
+                return
+
+
+def describe(error: Exception) -> str:
+    """Why a connection failed. A TLS alert or an early end is how a server refuses a certificate."""
+    text = str(getattr(error, "strerror", None) or error)
+    return f"{CLOSED_BY_PEER}: {text}" if any(word in text for word in ("ALERT", "EOF", "Broken pipe")) else text
+
+
+def _reason(error: OSError) -> str:
+    """Raises the error again if it is a program's time limit: TimeoutError is an OSError."""
+    if error.errno is None or is_from_signal_handler(error):
+        raise error
+    return describe(error)
+
+
+def _close_all(sockets: list[socket.socket]) -> None:
+    for sock in sockets:
+        sock.close()
+
+
+def _close_in_child() -> None:
+    for wire in list(_open):
+        wire.close()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_close_in_child)
