@@ -157,7 +157,7 @@ def test_an_unavailable_that_the_transport_made_up_may_have_happened() -> None:
     def said(details: str, *trailers: tuple[str, str]) -> errors.ServiceError:
         trailing = grpc.aio.Metadata(*trailers)
         return grpc_errors.from_rpc_error(
-            grpc.aio.AioRpcError(grpc.StatusCode.UNAVAILABLE, trailing_metadata=trailing, details=details)
+            grpc.aio.AioRpcError(grpc.StatusCode.UNAVAILABLE, grpc.aio.Metadata(), trailing, details)
         )
 
     assert type(said("Socket closed")) is errors.ConnectionLost
@@ -181,7 +181,10 @@ async def test_a_call_whose_server_dies_may_have_happened(running: Running) -> N
 
 async def test_words_of_a_kvdb_server_are_understood() -> None:
     def said(words: str) -> errors.ServiceError:
-        return grpc_errors.from_rpc_error(grpc.aio.AioRpcError(grpc.StatusCode.FAILED_PRECONDITION, details=words))
+        empty = grpc.aio.Metadata()
+        return grpc_errors.from_rpc_error(
+            grpc.aio.AioRpcError(grpc.StatusCode.FAILED_PRECONDITION, empty, empty, words)
+        )
 
     known = said("Not the leader. Leader hint: h:9001")
     assert isinstance(known, errors.NotLeader)

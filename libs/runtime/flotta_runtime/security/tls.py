@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 _READS_MAX = 5
 # grpc's messages when the other side ends the connection after the handshake. Only grpc's log has the reason.
-_REFUSED_IN_HANDSHAKE = ("Socket closed", "Connection reset", "TSI_DATA_CORRUPTED")
+_REFUSED_IN_HANDSHAKE = ("Socket closed", "Connection reset", "TSI_DATA_CORRUPTED", "Secure read failed")
 
 
 @dataclass(frozen=True, slots=True)
