@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import html
+import os
 import re
 import shutil
+import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Any
 
 from axe_playwright_python.base import AXE_SCRIPT
@@ -38,8 +41,12 @@ def chromium() -> Iterator[Browser]:
     path = shutil.which("chromium-headless-shell") or shutil.which("chromium")
     assert path is not None, "these tests need a browser: apt-get install chromium-headless-shell"
     expect.set_options(timeout=WAIT_MS)
-    with sync_playwright() as playwright:
-        browser = playwright.chromium.launch(executable_path=path, args=[*QUIET, *NO_GPU, NAMES])
+    with TemporaryDirectory() as folder, sync_playwright() as playwright:
+        library = f"{folder}/no_netlink.so"
+        subprocess.run(["cc", "-shared", "-fPIC", "-o", library, Path(__file__).with_name("no_netlink.c")], check=True)
+        browser = playwright.chromium.launch(
+            executable_path=path, args=[*QUIET, *NO_GPU, NAMES], env={**os.environ, "LD_PRELOAD": library}
+        )
         try:
             yield browser
         finally:
@@ -66,6 +73,9 @@ class Console:
         self.errors: list[str] = []
         self.page.on("pageerror", lambda error: self.errors.append(str(error)))
         self.page.on("console", lambda said: self.errors.append(said.text) if "Security Policy" in said.text else None)
+        # pytest shows this output for a failed test. Playwright's timeout names only the element that was missing.
+        self.page.on("response", lambda response: print(response.status, response.url))
+        self.page.on("requestfailed", lambda request: print(request.failure, request.url))
 
     def key(self) -> str:
         return (Path(self.run.data) / "admin-api-key").read_text().strip()
