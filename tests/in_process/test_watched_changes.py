@@ -7,7 +7,7 @@ from typing import Any, NoReturn
 
 import grpc.aio
 import pytest
-from calm_cluster import CalmCluster, calm_cluster
+from calm_cluster import CalmCluster, calm_cluster, small_cluster
 from flotta_cluster.grpc_errors import from_rpc_error
 from flotta_cluster.values import value_of
 from flotta_embedded.testing.rpc import TOKEN
@@ -173,8 +173,7 @@ def test_a_watch_goes_on_when_a_leader_dies_and_a_shard_moves():
     with calm_cluster(shards=1, nodes=4) as cluster:
         watch = Watch(cluster)
         put(cluster, b"a", b"1")
-        shard = cluster.world.map_rules.newest.shards["shard-0"]
-        leader = next(node for node in cluster.world.storages if node.name == shard.leader)
+        leader = leader_of(cluster)
         leader.crash(power=False, why="the test kills it")
         put(cluster, b"a", b"2")
         assert watch.next(2) == [{b"a": b"1"}, {b"a": b"2"}]
@@ -211,3 +210,36 @@ def test_a_split_and_a_merge_end_watches():
         merged = Watch(cluster, present=True)
         put(cluster, b"a", b"2")
         merged.until(lambda: merged.copy.rows[b"a"][0] == b"2")
+
+
+def leader_of(cluster: CalmCluster) -> Any:
+    shard = cluster.world.map_rules.newest.shards["shard-0"]
+    return next(node for node in cluster.world.storages if node.name == shard.leader)
+
+
+@pytest.mark.parametrize("with_leader", [False, True], ids=["alone", "with the old leader"])
+def test_a_gateway_that_is_cut_off_ends_its_watches_and_accepts_none(with_leader):
+    with small_cluster(nodes=3, gateways=2) as cluster:
+        watch = Watch(cluster, gateway=1)
+        side = [cluster.world.gateways[1], *([leader_of(cluster)] if with_leader else [])]
+        cluster.world.world.network.split([process.number for process in side])
+        cut_s = watch.now_s()
+        watch.until(lambda: watch.error is not None)
+        assert (watch.error.name, "no answer" in watch.error.message) == ("UNAVAILABLE", True)
+        assert watch.heard_s[-1] <= cut_s + 10
+        put(cluster, b"a", b"1")
+        refused = Watch(cluster, gateway=1, after=watch.copy.position)
+        assert (refused.error.name, refused.heard_s) == ("UNAVAILABLE", [])
+        assert Watch(cluster, after=watch.copy.position).next() == [{b"a": b"1"}]
+
+
+def test_an_idle_watch_survives_a_leader_that_vanishes_at_the_end_of_a_long_poll():
+    with small_cluster(nodes=3) as cluster:
+        watch = Watch(cluster)
+        cluster.wait(8_900)
+        cluster.world.world.network.split([leader_of(cluster).number])
+        cluster.wait(25_000)
+        assert watch.error is None
+        assert watch.now_s() - watch.heard_s[-1] <= 10
+        put(cluster, b"a", b"1")
+        assert watch.next() == [{b"a": b"1"}]

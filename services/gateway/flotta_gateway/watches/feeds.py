@@ -5,6 +5,9 @@ asked before a watch ends.
 
 Watchers that catch up from different positions have a request each, and each answer may have the same large value. So
 only a few of these requests run at a time.
+
+After a request has failed, the feed cannot know whether the shard has changed. It retries with probes, which the shard
+answers at once. If the shard stays silent for `SILENT_MS_MAX`, the watches end, so that clients try another gateway.
 """
 
 from __future__ import annotations
@@ -35,6 +38,8 @@ from flotta_gateway.watches.shard_requests import ANSWER_BYTES_MAX, ChangesCall,
 
 WAIT_MS: Final = 10_000  # a storage node answers by then, also without changes
 OTHER_REPLICA_WAIT_MS: Final = 2_000
+PROBE_WAIT_MS: Final = 2_000  # short, since the map may soon name a new leader; it doubles up to WAIT_MS
+SILENT_MS_MAX: Final = 20_000  # a long poll that a dead leader never answers, and then time for an election
 EVERY_MS: Final = 2  # a reading asks its shard at most this often
 FAST_EVERY_MS: Final = 50  # the same after a short answer while watched shards change fast: each costs all processes
 WATCHERS_PER_MS: Final = 100  # the pause is at least 1 ms for so many watchers, so that they get more changes at once
@@ -85,6 +90,8 @@ class Feed(Generic[W]):
         self.table = table
         self.residue = residue
         self.members = 0  # its watchers, also those that have left it for a while
+        self.is_failing = False  # a request has failed since the shard's last answer
+        self._heard_ms = 0.0  # when the shard last answered, or an idle feed began to ask
         self._dispatcher = dispatcher
         self._maps = scanner.maps
         self._clock = clock
@@ -114,6 +121,7 @@ class Feed(Generic[W]):
 
     def _abandon(self, reading: Reading[W]) -> None:
         request = self._requests.pop(reading)
+        self.is_failing = self.is_failing and bool(self._requests)
         if request.timer is not None:
             request.timer.cancel()
         if request.call is not None:
@@ -129,6 +137,8 @@ class Feed(Generic[W]):
 
     def _begin(self, reading: Reading[W] | None) -> None:
         if reading is not None:
+            if not self._requests:
+                self._heard_ms = self._clock.monotonic_ms()
             request = self._requests[reading] = _FeedRequest(reading)
             self._send(request)
 
@@ -148,7 +158,10 @@ class Feed(Generic[W]):
                 return
             self._catching_up.add(request)
         request.sent_ms = self._clock.monotonic_ms()
-        deadline_ms = request.sent_ms + (OTHER_REPLICA_WAIT_MS if request.address else WAIT_MS)
+        wait_ms = OTHER_REPLICA_WAIT_MS if request.address else WAIT_MS
+        if request.failures:
+            at_once, wait_ms = True, min(wait_ms, PROBE_WAIT_MS << (request.failures - 1))
+        deadline_ms = request.sent_ms + wait_ms
         loop = asyncio.get_running_loop()
 
         def done(answer: tuple[str, bytes] | Failure) -> None:
@@ -174,6 +187,7 @@ class Feed(Generic[W]):
 
     def _answered(self, request: _FeedRequest[W], answer: tuple[str, bytes]) -> None:
         address, value = answer
+        self.is_failing, self._heard_ms = False, self._clock.monotonic_ms()
         found = ShardChanges.FromString(value)
         if (found.shard_index, found.shard_count) != self.residue:
             self._end_all(positions.changed_shards())
@@ -205,8 +219,8 @@ class Feed(Generic[W]):
             self._send_after(request, request.sent_ms + every_ms - now_ms)
 
     def _failed(self, request: _FeedRequest[W], failure: Failure) -> None:
-        """Ask again after a pause, or ask another replica, unless the table was dropped. The positions of the watchers
-        stay as they are."""
+        """Ask again after a pause, or ask another replica, unless the table was dropped or the shard has been silent
+        for too long. The positions of the watchers stay as they are."""
         gone = self.table.why_gone(self._maps.current)
         if gone is not None:
             self._end_all(gone)
@@ -218,6 +232,12 @@ class Feed(Generic[W]):
             text = f"no replica of {failure.shard_id or 'a shard'} can tell its changes: {failure.message}"
             self._ask_another(request, request.address or failure.address, Unavailable(text))
             return
+        if self._clock.monotonic_ms() - self._heard_ms >= SILENT_MS_MAX:
+            shard = failure.shard_id or f"a shard of table {self.table.name!r}"
+            text = f"this gateway has had no answer from {shard} for {SILENT_MS_MAX // 1000} s ({failure.message})"
+            self._end_all(Unavailable(f"{text}: resume at another gateway, from your last position"))
+            return
+        self.is_failing = True
         request.failures += 1
         self._send_after(request, pause_ms(request.failures, 0.5))
 
@@ -232,7 +252,7 @@ class Feed(Generic[W]):
         if request.address:
             self._send_after(request, EVERY_MS)
             return
-        del self._requests[request.reading]
+        self._abandon(request.reading)
         ended, following = self._watchers.compacted(request.reading)
         self._begin(following)
         for watcher in ended:

@@ -137,8 +137,9 @@ class Watcher:
         self._news.set()
 
     def positions(self) -> dict[Residue, int] | None:
-        """Up to which revision of each shard it was sent everything; None while it has messages to read."""
-        if self._is_paused or self._waiting:
+        """Up to which revision of each shard it was sent everything; None while it has messages to read, or while a
+        shard does not answer: a client takes its positions as proof that it is up to date."""
+        if self._is_paused or self._waiting or any(feed.is_failing for feed in self._feeds):
             return None
         return {
             feed.residue: self._left[feed] if feed in self._left else feed.position_of(self) for feed in self._feeds

@@ -9,6 +9,7 @@ Invariants:
   that is impossible, the answer has no changes, and says why in `compacted`.
 - A request that waits is answered shortly before its deadline at the latest, and at once when the roles of replicas
   change and this one does not lead.
+- A replica that knows no leader never answers that nothing has changed: it may be cut off from a majority that writes.
 - Requests that wait take nothing of the budget, because they may wait in thousands. Their number has a limit of its
   own. Their replies do take budget: a request is refused with RATE_LIMITED instead of getting changes while the budget
   is full, or once `STEP_BYTES_MAX` of changes were copied in one step. It is never kept waiting for memory, because the
@@ -322,7 +323,12 @@ class ShardWatches:
         replica, state = self._shard_of(one.request)
         if replica is None or state is None:
             return self._without_shard(one.request)
-        return self._reply(one) or _done(one.request, state, one.seen)
+        if (reply := self._reply(one)) is not None:
+            return reply
+        role = self._groups.role(replica.group)
+        if role is None or not role.leader:
+            return replies.not_leader(one.request, self._shards.hints, role)
+        return _done(one.request, state, one.seen)
 
 
 def _deadlines(waiting: Iterable[Sequence[_Waiting]]) -> Iterable[int]:
