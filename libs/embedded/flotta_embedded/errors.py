@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any
 
-from flotta_replica.errors import CommandError, MachineError, UnknownCommandError
+from flotta_replica.errors import CommandError, MachineError, PicklableError, UnknownCommandError
 
 __all__ = [
     "CannotStart",
@@ -33,7 +33,7 @@ class Rejection:
     detail: Any = None
 
 
-class DatabaseError(Exception):
+class DatabaseError(PicklableError):
     """The base of an embedded database's own errors, except `CommandError` and `MachineError`."""
 
 

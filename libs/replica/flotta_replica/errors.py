@@ -16,7 +16,14 @@ class UnknownCommandError(MachineError):
     differ."""
 
 
-class CommandError(Exception):
+class PicklableError(Exception):
+    """Survives pickling and copying whatever its `__init__` takes. By default, unpickling passes it `args`."""
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return Exception.__new__, (type(self), *self.args), self.__dict__
+
+
+class CommandError(PicklableError):
     """Raise it in a command to undo its changes and refuse. The caller gets `code`, `message` and `detail`."""
 
     __module__ = "flotta_embedded.errors"  # the public name, which tracebacks show
