@@ -15,6 +15,7 @@ from typing import Any
 
 import flotta_native
 from flotta_runtime.rpc.turns import Turns
+from flotta_runtime.threads import to_thread
 
 from flotta_consensus.api import Failpoints, NoFailpoints, StateMachine
 from flotta_consensus.core.effects import Effects
@@ -123,7 +124,7 @@ class GroupHost(Groups):
         if self._started:
             await self._ended.wait()
         else:
-            await asyncio.to_thread(self._stop_threads)
+            await to_thread(self._stop_threads)
 
     def receive(self, frame: bytes) -> None:
         if not self._ending.is_set():
@@ -137,7 +138,7 @@ class GroupHost(Groups):
 
     async def _stop_for_good(self) -> None:
         """Wait until the threads have ended, even if this is cancelled: only then may the caller close the machines."""
-        stopping = asyncio.get_running_loop().run_in_executor(None, self._stop_threads)
+        stopping = to_thread(self._stop_threads)
         cancelled: asyncio.CancelledError | None = None
         try:
             while not stopping.done():

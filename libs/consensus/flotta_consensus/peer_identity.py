@@ -15,6 +15,7 @@ from dataclasses import dataclass
 
 import grpc
 from flotta_proto.flotta import raft_pb2, raft_pb2_grpc
+from flotta_runtime.threads import to_thread
 from google.protobuf.message import DecodeError
 
 from flotta_consensus.core.starts import Start, StartError, make_start, parse_start
@@ -191,7 +192,7 @@ class PeerGuard:
         level = self.levels.heard(sender.node_num, sender.node_id, metadata.get(_LEVEL_KEY, ""))
         if self._directory.peers.level_of(sender.node_num) != level:
             async with self._recording:
-                await asyncio.to_thread(self._directory.peers.update, sender.node_num, level=level)
+                await to_thread(self._directory.peers.update, sender.node_num, level=level)
         return sender.node_num
 
     async def admit_answer(self, answer: PeerAnswer, to_node_num: int) -> None:
@@ -233,7 +234,7 @@ class PeerGuard:
         if peers.check(peer.node_num, peer.node_id, peer.store_id):
             return
         async with self._recording:
-            await asyncio.to_thread(peers.record, peer.node_num, peer.node_id, peer.store_id)
+            await to_thread(peers.record, peer.node_num, peer.node_id, peer.store_id)
 
 
 def readable(metadata: Iterable[tuple[str, str | bytes]] | None) -> dict[str, str]:

@@ -8,10 +8,10 @@ from __future__ import annotations
 import asyncio
 import errno
 from collections.abc import Callable, Coroutine, Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from typing import Any, TypeVar
 
 import flotta_native
+from flotta_runtime.threads import ThreadPool
 
 from flotta_consensus.api import Failpoints, StateDamaged
 from flotta_consensus.core.effects import BuildSnapshot, Effects, Flush, HostEvent, InstallSnapshot, SendSnapshot
@@ -29,8 +29,8 @@ class Threads:
     """Two pools, so that a flush never waits for a large snapshot."""
 
     def __init__(self) -> None:
-        self.short = ThreadPoolExecutor(2, thread_name_prefix="flotta-short")
-        self.bulk = ThreadPoolExecutor(2, thread_name_prefix="flotta-bulk")
+        self.short = ThreadPool(2, "flotta-short")
+        self.bulk = ThreadPool(2, "flotta-bulk")
 
     def shutdown(self) -> None:
         """Block until running work has ended. Work that has not begun is dropped."""

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import grpc
 from flotta_proto.flotta import raft_pb2, raft_pb2_grpc
+from flotta_runtime.threads import to_thread
 
 from flotta_consensus.core.effects import SendSnapshot
 from flotta_consensus.core.manifest import SnapshotManifest
@@ -96,7 +97,7 @@ class SnapshotSender:
         if address is None:
             return "the address of this node is not known"
         size_bytes = SnapshotManifest.decode(offer.manifest).size_bytes
-        rows_bytes = await asyncio.to_thread(stored_bytes, path, size_bytes)
+        rows_bytes = await to_thread(stored_bytes, path, size_bytes)
         async with self._channels(address, _CHANNEL_OPTIONS) as channel:
             call = raft_pb2_grpc.RaftTransportStub(channel).SendSnapshot(
                 metadata=stream_metadata(

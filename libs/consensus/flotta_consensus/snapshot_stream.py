@@ -7,7 +7,6 @@ then the receiver has either no file, or a complete one that the next attempt ma
 
 from __future__ import annotations
 
-import asyncio
 import hashlib
 import os
 import uuid
@@ -15,6 +14,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from pathlib import Path
 
 from flotta_proto.flotta import raft_pb2
+from flotta_runtime.threads import to_thread
 
 from flotta_consensus.api import Failpoints
 from flotta_consensus.core.effects import SendSnapshot
@@ -51,11 +51,11 @@ def header_of(offer: SendSnapshot, rows_bytes: int) -> raft_pb2.SnapshotChunk:
 
 async def slices(path: Path, size_bytes: int) -> AsyncIterator[raft_pb2.SnapshotChunk]:
     """The content of a snapshot file. OSError if the file is missing or too short."""
-    descriptor = await asyncio.to_thread(os.open, path, os.O_RDONLY | os.O_CLOEXEC)
+    descriptor = await to_thread(os.open, path, os.O_RDONLY | os.O_CLOEXEC)
     try:
         offset = 0
         while offset < size_bytes:
-            data = await asyncio.to_thread(os.pread, descriptor, min(SLICE_BYTES, size_bytes - offset), offset)
+            data = await to_thread(os.pread, descriptor, min(SLICE_BYTES, size_bytes - offset), offset)
             if not data:
                 raise OSError(f"{path} ends at {offset} of {size_bytes} bytes")
             offset += len(data)
@@ -95,7 +95,7 @@ class SnapshotReceiver:
             path = directory / incoming_name(group, header.index, header.sha256)
             if not path.exists():
                 coming_bytes = sum(self._groups.values())
-                if not await asyncio.to_thread(has_room, directory, coming_bytes, header.total_bytes):
+                if not await to_thread(has_room, directory, coming_bytes, header.total_bytes):
                     raise SnapshotRefused(NO_ROOM)
                 part = path.with_name(f"{path.name}.{uuid.uuid4().hex}.part")
                 descriptor = os.open(part, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
@@ -107,7 +107,7 @@ class SnapshotReceiver:
                     os.close(descriptor)
                     part.unlink(missing_ok=True)
             # Even if the file existed: an earlier attempt may have failed at this very step.
-            await asyncio.to_thread(sync_directory, directory)
+            await to_thread(sync_directory, directory)
             self._failpoints.reach("consensus.after_incoming_sync")
             step(header.message)
             yield raft_pb2.SnapshotReceipt(accepted=True)
@@ -129,7 +129,7 @@ class SnapshotReceiver:
             if len(chunk.data) > _SLICE_BYTES_MAX or size > header.total_bytes:
                 raise SnapshotRefused(f"the snapshot has more than the announced {header.total_bytes} bytes")
             digest.update(chunk.data)
-            await asyncio.to_thread(write_all, descriptor, chunk.data)
+            await to_thread(write_all, descriptor, chunk.data)
             self.coming[header.group_id] = (size, header.total_bytes)
             self._groups[header.group_id] -= len(chunk.data)  # the file has taken this space
         if size != header.total_bytes or digest.digest() != header.sha256:
@@ -137,7 +137,7 @@ class SnapshotReceiver:
                 f"the snapshot is damaged: {size} of {header.total_bytes} bytes came, or their checksum differs"
             )
         self._failpoints.reach("consensus.before_incoming_sync")
-        await asyncio.to_thread(os.fsync, descriptor)
+        await to_thread(os.fsync, descriptor)
 
 
 async def _header(chunks: AsyncIterator[raft_pb2.SnapshotChunk], node_num: int) -> raft_pb2.SnapshotChunk.Header:

@@ -23,6 +23,7 @@ from typing import NamedTuple, ParamSpec
 
 from flotta_proto.flotta import raft_pb2
 from flotta_runtime.errors import StartupError
+from flotta_runtime.threads import to_thread
 
 from flotta_consensus.core.starts import (
     RAISE_EVERY_MS,
@@ -106,7 +107,7 @@ class StartGuard:
             if judgement is Judgement.LATER:
                 peers.note_start(number, shown)
             elif judgement is not Judgement.KNOWN:
-                await asyncio.to_thread(peers.update, number, start=shown)
+                await to_thread(peers.update, number, start=shown)
             if judgement is Judgement.RESTARTED and known is not None:
                 self.restarted(number)
 
@@ -136,7 +137,7 @@ class StartGuard:
     async def listen_at(self, address: str) -> None:
         """Store this start before peers see it. StartupError if the disk fails."""
         try:
-            await asyncio.to_thread(self._directory.start.listen_at, address)
+            await to_thread(self._directory.start.listen_at, address)
         except OSError as error:
             raise StartupError(f"data directory {self._directory.path} cannot be used: {error.strerror}") from error
 
@@ -161,7 +162,7 @@ class StartGuard:
 
         Peers that did not answer `check` are left out: the first link tells them."""
         await self._show([number for number in node_nums if number not in self._silent])
-        await asyncio.to_thread(self._directory.start.settle)
+        await to_thread(self._directory.start.settle)
 
     def doubt(self) -> None:
         """A link to a peer has failed, perhaps because the peer refuses this process: have `keep` ask soon."""
@@ -262,7 +263,7 @@ class StartGuard:
 async def _if_room(write: Callable[P, None], *args: P.args, **named: P.kwargs) -> None:
     """Store a raised number. On a full disk this is skipped, since a process need not end for it."""
     try:
-        await asyncio.to_thread(write, *args, **named)
+        await to_thread(write, *args, **named)
     except OSError as error:
         if error.errno not in (errno.ENOSPC, errno.EDQUOT):
             raise

@@ -13,6 +13,8 @@ from embedded_programs import run
 from flotta_consensus.snapshot_files import SnapshotDamaged, SnapshotFiles
 from flotta_embedded import AsyncDatabase, CannotStart, CommandError, CommandTxn, Database, DatabaseClosed, Registry
 
+from scripts.free_ports import free_address
+
 
 @pytest.mark.slow(1)
 def test_a_forked_process_is_told_to_open_its_own(tmp_path: Path) -> None:
@@ -312,3 +314,31 @@ async def test_a_database_that_was_closed_opens_again(tmp_path: Path) -> None:
         with db.snapshot_now() as now:
             assert now.get(b"times") == b"%d" % (3 * number)
         await db.close()
+
+
+@pytest.mark.slow(2)
+def test_databases_serve_threads_that_outlive_the_main_thread(tmp_path: Path) -> None:
+    program = f"""
+        import asyncio, threading
+        from flotta_embedded import AsyncDatabase, Database
+        db = Database("early")
+
+        async def two_nodes():
+            peers = {{"a": "{free_address()}", "b": "{free_address()}"}}
+            nodes = [AsyncDatabase(name, node=name, peers=peers, election_timeout_ms=400) for name in peers]
+            await asyncio.gather(*(node.start() for node in nodes))
+            print([await node.put_if_absent(b"k", b"v") for node in nodes])
+            await asyncio.gather(*(node.close() for node in nodes))
+
+        def work():
+            global late
+            threading.main_thread().join()
+            late = Database("late")
+            for database in (db, late):
+                print(database.put_if_absent(b"k", b"v"))
+                database.compact()
+            asyncio.run(two_nodes())
+
+        threading.Thread(target=work).start()
+    """
+    assert run(tmp_path, program).split("\n") == ["True", "True", "[True, False]", ""]

@@ -14,7 +14,7 @@ from flotta_embedded.database.database_core import DatabaseCore
 from flotta_embedded.database.request_ids import request_id_of
 from flotta_embedded.database.rounds import stored_result
 from flotta_embedded.database.snapshots import Consistency, Snapshot
-from flotta_embedded.database.watches import KEEP_MS, Change
+from flotta_embedded.database.watches import KEEP_MS, AsyncWatch, Change, Peek
 from flotta_embedded.errors import DatabaseClosed
 
 TIMEOUT_MS: Final = 10_000
@@ -136,12 +136,17 @@ class AsyncDatabaseCalls(ABC):
         earlier watch. By default it begins with the loop. `Compacted` is raised if the history begins later. Within
         the limits of `keep_history`, the history is kept while anybody takes the changes of a watch, and for more than
         a minute afterwards.
-        """
 
+        A timeout, a cancellation or Ctrl-C ends only the wait for the next change. The watch then continues, and loses
+        and repeats nothing.
+        """
+        return AsyncWatch(self._watch(prefix, table, after))
+
+    def _watch(self, prefix: bytes, table: str, after: int | None) -> Peek:
         async def keep(for_ms: int) -> int:
             return await self.keep_history(for_ms / 1000)
 
-        return self._open().watch(table, prefix, after, keep)
+        return self._open().history(table, prefix, after, keep).peek
 
     @property
     def is_leader(self) -> bool:

@@ -26,6 +26,7 @@ from flotta_runtime.release import release
 from flotta_runtime.rpc.server import GrpcService, service_of
 from flotta_runtime.security.method_access import RULES, OpenService
 from flotta_runtime.security.tls import Tls, TlsError, TlsFiles
+from flotta_runtime.threads import to_thread
 
 from flotta_embedded.database import forks
 from flotta_embedded.database.async_calls import TIMEOUT_MS, AsyncDatabaseCalls
@@ -330,7 +331,7 @@ class AsyncDatabase(AsyncDatabaseCalls):
 
     async def compact(self) -> None:
         """Free the disk space that deleted and replaced rows take on this node."""
-        await asyncio.to_thread(self._open().machine.compact())
+        await to_thread(self._open().machine.compact())
 
     def _open(self) -> DatabaseCore:
         core, node = self._core, self._node

@@ -12,11 +12,10 @@ import os
 import sys
 import threading
 import weakref
-from collections.abc import AsyncIterator, Coroutine, Iterable, Iterator, Mapping, Sequence
-from concurrent import futures
-from functools import cache
+from collections.abc import Coroutine, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Any, Final, Self, TypeVar
+from queue import SimpleQueue
+from typing import Any, Final, Generic, Self, TypeVar
 
 from flotta_replica.registry import Registry
 from flotta_runtime.rpc.server import GrpcService
@@ -35,7 +34,7 @@ from flotta_embedded.database.async_database import (
 )
 from flotta_embedded.database.rounds import is_in_command
 from flotta_embedded.database.snapshots import Consistency, Snapshot
-from flotta_embedded.database.watches import KEEP_MS, Change
+from flotta_embedded.database.watches import KEEP_MS, Change, Watch
 from flotta_embedded.errors import DatabaseClosed
 
 END_S: Final = 1.0
@@ -85,8 +84,8 @@ class Database:
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=_serve, args=(self._loop,), name="database", daemon=True)
         self._thread.start()
-        self._lock = threading.Lock()
-        self._answers: set[futures.Future[Any]] = set()
+        self._lock = threading.RLock()  # a signal handler may make a call during another one
+        self._calls: dict[asyncio.Task[Any], _Call[Any]] = {}
         self._has_ended = False
         try:
             self._run(self._database.start())
@@ -96,12 +95,11 @@ class Database:
             raise
         self._forgotten = weakref.finalize(self, _leave, self._database, self._loop, self._thread, self._pid)
         self._forgotten.atexit = False
-        _register()
         _open.add(self)
 
     def close(self) -> None:
-        """See `AsyncDatabase`. The database also closes by itself when the program ends, when the program no longer
-        refers to it, or when the same cell of a notebook opens it again."""
+        """See `AsyncDatabase`. The database also closes by itself when the program's last thread ends (daemon threads
+        do not count), when the program no longer refers to it, or when the same cell of a notebook opens it again."""
         if not self._loop.is_closed() and os.getpid() == self._pid:
             try:
                 self._run(self._database.close())
@@ -159,14 +157,8 @@ class Database:
         """See `AsyncDatabase`. Without `after` the watch begins with this call."""
         since = self.keep_history()
         behind = max(since, self._database.revision) if after is None else after
-        return self._following(self._database.watch(prefix, table=table, after=behind))
-
-    def _following(self, changes: AsyncIterator[Change]) -> Iterator[Change]:
-        async def following() -> Change:
-            return await anext(changes)
-
-        while True:
-            yield self._run(following())
+        peek = self._database._watch(prefix, table, behind)
+        return Watch(lambda received: self._run(peek(received)))
 
     @property
     def trouble(self) -> str:
@@ -210,31 +202,76 @@ class Database:
         if is_in_command() or threading.get_ident() == self._thread.ident:
             work.close()
             raise RuntimeError("a command cannot call the database that runs it: read and write with its `txn`")
-        with self._lock:
-            if self._has_ended:
-                work.close()
-                raise DatabaseClosed(f"the database is closed: {self._database.trouble}")
-            answer = asyncio.run_coroutine_threadsafe(work, self._loop)
-            self._answers.add(answer)
+        call = _Call(work, self._calls)
         try:
-            return answer.result()
-        except futures.CancelledError:
-            raise DatabaseClosed("the database was closed before it answered") from None
+            with self._lock:
+                if self._has_ended:
+                    work.close()
+                    raise DatabaseClosed(f"the database is closed: {self._database.trouble}")
+                self._loop.call_soon_threadsafe(call.begin)
+            call.finished.get()
         except BaseException:  # such as Ctrl-C: nobody waits for the answer any more
-            answer.cancel()
+            with self._lock:
+                if not self._has_ended:
+                    self._loop.call_soon_threadsafe(call.cancel)
             raise
-        finally:
-            self._answers.discard(answer)
+        if call.errors:
+            raise call.errors.pop()  # a cycle through its traceback would keep a forgotten database open
+        return call.result
 
     def _end(self) -> None:
-        """Finish or cancel the waiting calls before the loop stops. Otherwise their threads would wait for ever."""
         with self._lock:
-            self._has_ended = True
-            left = tuple(self._answers)
-        for late in futures.wait(left, timeout=END_S).not_done:
-            late.cancel()
-        self._loop.call_soon_threadsafe(self._loop.stop)
+            if not self._has_ended:
+                self._has_ended = True
+                asyncio.run_coroutine_threadsafe(_stop_after(self._calls), self._loop)
         self._thread.join()
+
+
+class _Call(Generic[T]):
+    """A call from another thread; the methods run on the loop. The caller waits on a queue, not on a future: Ctrl-C can
+    leave the lock of a future held, and the loop would then wait for it for ever."""
+
+    result: T
+
+    def __init__(self, work: Coroutine[Any, Any, T], running: dict[asyncio.Task[Any], _Call[Any]]) -> None:
+        self.finished: SimpleQueue[None] = SimpleQueue()
+        self.errors: list[BaseException] = []
+        self._work = work
+        self._running = running
+        self._task: asyncio.Task[T] | None = None
+
+    def begin(self) -> None:
+        self._task = asyncio.create_task(self._work)
+        self._running[self._task] = self
+        self._task.add_done_callback(self.finish)
+
+    def cancel(self) -> None:
+        if self._task is None:
+            self._work.close()
+        else:
+            self._task.cancel()
+
+    def finish(self, task: asyncio.Task[T]) -> None:
+        if self._running.pop(task, None) is None:
+            return
+        self._task = None  # freeing a task runs a weakref callback, which would swallow a Ctrl-C in the caller's thread
+        if not task.done() or task.cancelled():
+            self.errors.append(DatabaseClosed("the database was closed before it answered"))
+        elif (error := task.exception()) is not None:
+            self.errors.append(error)
+        else:
+            self.result = task.result()
+        self.finished.put(None)
+
+
+async def _stop_after(calls: dict[asyncio.Task[Any], _Call[Any]]) -> None:
+    """Finish or cancel the waiting calls before the loop stops. Otherwise their threads would wait for ever."""
+    if calls:
+        await asyncio.wait(calls, timeout=END_S)
+    for task, call in tuple(calls.items()):
+        task.cancel()
+        call.finish(task)
+    asyncio.get_running_loop().stop()
 
 
 def _serve(loop: asyncio.AbstractEventLoop) -> None:
@@ -264,12 +301,8 @@ def _leave(database: AsyncDatabase, loop: asyncio.AbstractEventLoop, thread: thr
 _open: weakref.WeakSet[Database] = weakref.WeakSet()
 
 
-@cache
-def _register() -> None:
-    """Python joins threads before it runs `atexit`, so the databases must be closed earlier."""
-    getattr(threading, "_register_atexit", atexit.register)(_close_all)
-
-
+@atexit.register
 def _close_all() -> None:
+    """Python calls this after the program's threads have ended, except daemon threads."""
     for database in list(_open):
         database.close()

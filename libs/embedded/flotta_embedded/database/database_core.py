@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import secrets
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Coroutine
+from collections.abc import Callable, Coroutine
 from typing import Any, Final
 
 from flotta_consensus.api import ReadReady
@@ -32,7 +32,7 @@ from flotta_embedded.database.request_ids import NAMED, WINDOW_MS
 from flotta_embedded.database.round_applier import RoundApplier
 from flotta_embedded.database.rounds import AT_ONCE_S, Runner
 from flotta_embedded.database.snapshots import Consistency, OpenSnapshots, Snapshot
-from flotta_embedded.database.watches import Change, KeepHistory, watch
+from flotta_embedded.database.watches import HistoryReader, KeepHistory
 from flotta_embedded.errors import CommandError, DatabaseError, Unavailable
 
 FREEZE_TRIES: Final = 5
@@ -128,8 +128,8 @@ class DatabaseCore:
         """Close all snapshots after the end of the database, because they keep the directory locked."""
         self._shown.close()
 
-    def watch(self, table: str, prefix: bytes, after: int | None, keep: KeepHistory) -> AsyncIterator[Change]:
-        return watch(self.machine, self.applied, keep, self.groups.now_ms, table, prefix, after)
+    def history(self, table: str, prefix: bytes, after: int | None, keep: KeepHistory) -> HistoryReader:
+        return HistoryReader(self.machine, self.applied, keep, self.groups.now_ms, table, prefix, after)
 
     async def _upkeep(self) -> None:
         ages = AgeTracker(WINDOW_MS)

@@ -23,6 +23,7 @@ from flotta_replica.node.member_changes import MemberChanges, MemberTargets
 from flotta_replica.registry import TIME_COMMAND
 from flotta_runtime.errors import StartupError
 from flotta_runtime.rpc.server import Channel
+from flotta_runtime.threads import to_thread
 
 from flotta_embedded.database.database_core import DatabaseCore
 from flotta_embedded.database.members import MemberList
@@ -118,7 +119,7 @@ class NodeTasks:
             self.disagreement, is_out = compare_digests(dict(core.applier.digests), others, len(voters))
             if is_out:
                 text = f"{self._founders.node_id} is the one that differs from most: {self.disagreement}"
-                await asyncio.to_thread(replace_file, node.directory.path / DIFFERS_FILE, text.encode())
+                await to_thread(replace_file, node.directory.path / DIFFERS_FILE, text.encode())
                 node.refuse(StartupError(text))
                 return
 

@@ -9,8 +9,10 @@ later changes may get the revisions of lost ones.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable
-from typing import Final, NamedTuple
+import asyncio
+from collections import deque
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import Any, Final, NamedTuple, Self
 
 from flotta_proto.flotta.database_pb2 import Round
 from flotta_replica.keys import prefix_end
@@ -39,43 +41,130 @@ class Change(NamedTuple):
 KeepHistory = Callable[[int], Awaitable[int]]
 """Has the history kept for this many ms, and returns the revision after which it is complete."""
 
+Peek = Callable[[int], Coroutine[Any, Any, Change]]
+"""Waits for the first change of a watch after this revision, which the program has received; 0: none yet."""
 
-async def watch(
-    machine: Machine,
-    progress: AppliedRevision,
-    keep: KeepHistory,
-    now_ms: Callable[[], int],
-    table: str,
-    prefix: bytes,
-    after: int | None,
-) -> AsyncIterator[Change]:
-    """See `AsyncDatabaseCalls.watch`."""
-    start = prefix_of(table)
-    low, high = start + prefix, prefix_end(start + prefix) or b""
-    since = await keep(KEEP_MS)
-    renew_ms = now_ms() + RENEW_MS
-    revision = (max(since, progress.revision) if after is None else after) + 1
-    while True:
-        if now_ms() >= renew_ms:
-            try:
-                await keep(KEEP_MS)
-                renew_ms = now_ms() + RENEW_MS
-            except (Unavailable, OutcomeUnknown):  # there is time to try again, and a missing row raises Compacted
-                renew_ms = now_ms() + RENEW_AGAIN_MS
-        if revision > progress.revision:
-            await progress.wait_for(revision, max(1, renew_ms - now_ms()))
-            continue
-        wanted = range(revision, min(progress.revision + 1, revision + READ_AT_ONCE))
-        for number, row in zip(wanted, machine.view().multi_get([history_key(one) for one in wanted]), strict=True):
+
+class HistoryReader:
+    """Reads the changes of one watch. It keeps a change until a later `peek` has passed it, so any call may be
+    cancelled, or its result lost."""
+
+    def __init__(
+        self,
+        machine: Machine,
+        progress: AppliedRevision,
+        keep: KeepHistory,
+        now_ms: Callable[[], int],
+        table: str,
+        prefix: bytes,
+        after: int | None,
+    ) -> None:
+        self._machine = machine
+        self._progress = progress
+        self._keep = keep
+        self._now_ms = now_ms
+        start = prefix_of(table)
+        self._bounds = (len(start), start + prefix, prefix_end(start + prefix) or b"")
+        self._after = after
+        self._next = 0  # the first revision that was not read; 0 until the history is kept
+        self._changes: deque[Change] = deque()
+        self._renew_ms = 0
+        self._renewal: asyncio.Task[None] | None = None
+
+    async def peek(self, received: int) -> Change:
+        """See `Peek`."""
+        while True:
+            while self._changes and self._changes[0].revision <= received:
+                self._changes.popleft()
+            if not self._next or self._now_ms() >= self._renew_ms:
+                await self._renewed()
+            elif self._changes:
+                return self._changes[0]
+            elif self._next > self._progress.revision:
+                await self._progress.wait_for(self._next, max(1, self._renew_ms - self._now_ms()))
+            else:
+                self._read()
+
+    async def _renewed(self) -> None:
+        """The renewal outlives a cancelled caller, or one with a short timeout would never get past it."""
+        if self._renewal is None or self._renewal.done():
+            self._renewal = asyncio.create_task(self._renew(self._progress.revision))
+            self._renewal.add_done_callback(lambda task: task.cancelled() or task.exception())  # may have no caller
+        renewal = self._renewal
+        await asyncio.wait([renewal])
+        renewal.result()
+
+    async def _renew(self, revision: int) -> None:
+        try:
+            since = await self._keep(KEEP_MS)
+        except (Unavailable, OutcomeUnknown):
+            if not self._next:
+                raise
+            self._renew_ms = self._now_ms() + RENEW_AGAIN_MS  # there is time, and a missing row raises Compacted
+        else:
+            self._renew_ms = self._now_ms() + RENEW_MS
+            self._next = self._next or (max(since, revision) if self._after is None else self._after) + 1
+
+    def _read(self) -> None:
+        wanted = range(self._next, min(self._progress.revision + 1, self._next + READ_AT_ONCE))
+        rows = self._machine.view().multi_get([history_key(revision) for revision in wanted])
+        for revision, row in zip(wanted, rows, strict=True):
             if row is None:
-                begins = HistoryExtent.decode(machine.kept_row(HISTORY_EXTENT)).since
-                text = f"revision {number} is no longer in the history, which begins after revision {begins}"
-                raise Compacted(begins, text)
-            revision = number + 1
-            if change := _change(number, row, len(start), low, high):
-                yield change
-                if now_ms() >= renew_ms:  # the program has taken its time
-                    break
+                if self._changes:
+                    return
+                since = HistoryExtent.decode(self._machine.kept_row(HISTORY_EXTENT)).since
+                text = f"revision {revision} is no longer in the history, which begins after revision {since}"
+                raise Compacted(since, text)
+            if change := _change(revision, row, *self._bounds):
+                self._changes.append(change)
+            self._next = revision + 1
+
+
+class AsyncWatch:
+    """The changes of a watch. It is no generator, because an exception would end one."""
+
+    def __init__(self, peek: Peek) -> None:
+        self._peek = peek
+        self._received = 0
+        self._is_closed = False
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> Change:
+        while not self._is_closed:
+            change = await self._peek(self._received)
+            if change.revision > self._received:  # otherwise another task has taken it
+                self._received = change.revision
+                return change
+        raise StopAsyncIteration
+
+    async def aclose(self) -> None:
+        self._is_closed = True
+
+
+class Watch:
+    """The blocking form of `AsyncWatch`. The position moves in the caller's thread, as the last step of a call."""
+
+    def __init__(self, peek: Callable[[int], Change]) -> None:
+        self._peek = peek
+        self._received = 0
+        self._is_closed = False
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> Change:
+        while not self._is_closed:
+            change = self._peek(self._received)
+            # Python runs signal handlers and switches threads only at calls and loops, so there are none from here on.
+            if change.revision > self._received:
+                self._received = change.revision
+                return change
+        raise StopIteration
+
+    def close(self) -> None:
+        self._is_closed = True
 
 
 def _change(revision: int, row: bytes, table_bytes: int, low: bytes, high: bytes) -> Change | None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine
+from functools import partial
 from typing import Any, Final, TypeVar
 
 from flotta_consensus.api import Members, ReadReady
@@ -26,7 +27,7 @@ from flotta_embedded.database.members import MemberList, founder_rows
 from flotta_embedded.database.peer_service import DatabaseService
 from flotta_embedded.database.registered_commands import RegisteredCommands
 from flotta_embedded.database.round_applier import RoundApplier
-from flotta_embedded.database.watches import Change
+from flotta_embedded.database.watches import AsyncWatch, Change, HistoryReader
 from flotta_embedded.errors import CommandError, DatabaseClosed, Unavailable
 from flotta_embedded.testing.clock import US_PER_S
 from flotta_embedded.testing.cluster_node import ClusterNode, Surroundings, supervised
@@ -189,25 +190,23 @@ class NodeDatabase(AsyncDatabaseCalls):
             self._failures.explain(refusal)
             raise
 
-    async def watch(self, prefix: bytes = b"", *, table: str = "", after: int | None = None) -> AsyncIterator[Change]:
+    def watch(self, prefix: bytes = b"", *, table: str = "", after: int | None = None) -> AsyncIterator[Change]:
         """See `AsyncDatabaseCalls`. Raises DatabaseClosed if the node goes down: watch again after the last
         revision."""
+        begun: tuple[DatabaseCore, HistoryReader] | None = None
 
-        async def begin(core: DatabaseCore) -> tuple[int, AsyncIterator[Change]]:
+        async def peek(received: int, core: DatabaseCore) -> Change:
+            nonlocal begun
+
             async def keep(for_ms: int) -> int:
                 return int(await core.client.command("db.keep_history", (for_ms,), TIMEOUT_MS))
 
-            return self._node.incarnation, core.watch(table, prefix, after, keep)
-
-        incarnation, changes = await self._run(begin)
-
-        async def following(core: DatabaseCore) -> Change:
-            if self._node.incarnation != incarnation:
+            first_core, reader = begun = begun or (core, core.history(table, prefix, after, keep))
+            if core is not first_core:
                 raise DatabaseClosed(f"{self._node.name} was started anew: watch again, after the last revision")
-            return await anext(changes)
+            return await reader.peek(received)
 
-        while True:
-            yield await self._run(following)
+        return AsyncWatch(lambda received: self._run(partial(peek, received)))
 
     async def _run(self, work: Callable[[DatabaseCore], Coroutine[Any, Any, T]]) -> T:
         return await self._node.ask(work)

@@ -38,6 +38,7 @@ from flotta_runtime.security.method_access import RULES, Access, AccessRules
 from flotta_runtime.security.native_tls import linked_tls
 from flotta_runtime.security.tls import Tls, open_channel
 from flotta_runtime.security.tls_watch import follow_files
+from flotta_runtime.threads import to_thread
 from flotta_runtime.throttle import Throttle
 
 from flotta_replica.api import Row
@@ -333,7 +334,7 @@ class GroupNode:
         self._links.shut_down()
         try:
             if self._engine is not None:
-                await asyncio.to_thread(self._close_engine, self._engine)
+                await to_thread(self._close_engine, self._engine)
         finally:
             if hasattr(self, "directory"):
                 self.directory.close()

@@ -20,6 +20,7 @@ from flotta_runtime.metrics import Metrics
 from flotta_runtime.process.disk_room import DiskRoom, free_space_text
 from flotta_runtime.process.log_sync_metrics import SyncTimes
 from flotta_runtime.process.slow_syncs import SLOW_MS, SlowSyncs
+from flotta_runtime.threads import to_thread
 
 LOOK_MS: Final = 500
 _QUICK_SLOTS: Final = sum(bound_us <= SLOW_MS * 1_000 for bound_us in flotta_native.TIME_BOUNDS_US)
@@ -49,7 +50,7 @@ class DiskWatch:
     async def run(self, sync_times: SyncTimes, on_look: Callable[[], object] = lambda: None) -> None:
         while True:
             self.look(sync_times)
-            found = await asyncio.to_thread(disk_room_of, self._folder, self._reserve_max_bytes)
+            found = await to_thread(disk_room_of, self._folder, self._reserve_max_bytes)
             self.room = replace(found, was_reserve=self.room.is_reserve)
             on_look()
             await asyncio.sleep(LOOK_MS / 1000)

@@ -36,6 +36,7 @@ from flotta_runtime.rpc.turns import Turns
 from flotta_runtime.security import method_access
 from flotta_runtime.security.native_tls import server_tls
 from flotta_runtime.security.tls import Tls
+from flotta_runtime.threads import to_thread
 
 _UNAVAILABLE = CODE_NUMBERS["UNAVAILABLE"]
 _STOPPING = "the server is stopping"
@@ -132,7 +133,7 @@ class NativePort:
         if self._looking is not None:
             self._looking.cancel()
         server.drain()
-        stopping = asyncio.create_task(asyncio.to_thread(server.stop, grace_ms), name="grpc.stop")
+        stopping = to_thread(server.stop, grace_ms)
         while not stopping.done():
             await asyncio.wait({stopping}, timeout=_STOP_LOOK_MS / 1000)
             if not self._turn_services.calls_open and len(self._running) == len(self._lasting):
