@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any
 
-from flotta_replica.errors import CommandError, MachineError, PicklableError, UnknownCommandError
+from flotta_replica.errors import CommandError, MachineError, UnknownCommandError, reduce_error
 
 __all__ = [
     "CannotStart",
@@ -33,8 +33,11 @@ class Rejection:
     detail: Any = None
 
 
-class DatabaseError(PicklableError):
+class DatabaseError(Exception):
     """The base of an embedded database's own errors, except `CommandError` and `MachineError`."""
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return reduce_error(self)
 
 
 class CannotStart(DatabaseError):

@@ -16,14 +16,12 @@ class UnknownCommandError(MachineError):
     differ."""
 
 
-class PicklableError(Exception):
-    """Survives pickling and copying whatever its `__init__` takes. By default, unpickling passes it `args`."""
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        return Exception.__new__, (type(self), *self.args), self.__dict__
+def reduce_error(error: Exception) -> tuple[Any, ...]:
+    """A `__reduce__` that works whatever `__init__` takes. By default, unpickling calls `__init__` with `args`."""
+    return Exception.__new__, (type(error), *error.args), error.__dict__
 
 
-class CommandError(PicklableError):
+class CommandError(Exception):
     """Raise it in a command to undo its changes and refuse. The caller gets `code`, `message` and `detail`."""
 
     __module__ = "flotta_embedded.errors"  # the public name, which tracebacks show
@@ -33,6 +31,9 @@ class CommandError(PicklableError):
         self.code = code
         self.message = message
         self.detail = detail
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return reduce_error(self)
 
 
 def sentence(error: BaseException) -> str:
