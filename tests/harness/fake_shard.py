@@ -93,7 +93,7 @@ class _Connection:
 
     scan = call
 
-    def exchange(self, _stub: Any, _method: str, request: Any, _attempts: Any, **_: Any) -> Any:
+    def exchange(self, _method: Any, request: Any, _attempts: Any, **_: Any) -> Any:
         return self._send(request)
 
 

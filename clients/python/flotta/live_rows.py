@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import os
 import threading
-from abc import abstractmethod
 from collections.abc import Callable, ItemsView, Iterator, KeysView, Mapping, ValuesView
 from dataclasses import dataclass
 from itertools import chain
@@ -101,9 +100,8 @@ class LiveRows(Mapping[Key, bytes]):
             return f"<{type(self).__name__}: {self._failure}>"
         return f"{type(self).__name__}({self.copy()!r})"
 
-    @abstractmethod
     def _restart(self) -> None:
-        """Keep the rows up to date in this process, which was forked, and set `_process`."""
+        """Called in a forked process, until `_process` names it. Subclasses keep the rows up to date there."""
 
     def _current(self) -> dict[bytes, bytes]:
         if self._process != os.getpid():

@@ -8,7 +8,6 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import flotta
-import grpc.aio
 import pytest
 from flotta import (
     AsyncClient,
@@ -25,6 +24,7 @@ from flotta import (
 from flotta.addresses import AddressError, parse
 from flotta.arguments import shown, token_of
 from flotta.rpc_failures import not_reached, raise_transport
+from flotta.transport.status import Code, RpcError
 from flotta_proto.kvdb import gateway_pb2 as gw
 
 TOO_LONG = b"x" * ((16 << 20) + 1)
@@ -204,22 +204,19 @@ async def test_messages_name_what_the_caller_gave(client, gateway):
     gateway.script = [gw.Status(code=gw.Status.INVALID_ARGUMENT, message="page_token is damaged, or of another scan")]
     with pytest.raises(InvalidArgumentError, match=r"^token is damaged"):
         [entry async for entry in client.scan(token=b"\x01")]
-    metadata, text = grpc.aio.Metadata(), "items has 1001 entries; the limit is 1000"
+    text = "items has 1001 entries; the limit is 1000"
     with pytest.raises(InvalidArgumentError, match=r"^operations has 1001 entries; the limit is 1000"):
-        raise_transport(grpc.aio.AioRpcError(grpc.StatusCode.INVALID_ARGUMENT, metadata, metadata, text), "a:7000")
+        raise_transport(RpcError(Code.INVALID_ARGUMENT, text), "a:7000")
 
 
 def test_a_refusal_about_a_table_keeps_its_words():
-    metadata, text = grpc.aio.Metadata(), "table ns/jobs is read-only"
+    text = "table ns/jobs is read-only"
     with pytest.raises(flotta.PreconditionFailedError, match=f"^{text}$"):
-        raise_transport(grpc.aio.AioRpcError(grpc.StatusCode.FAILED_PRECONDITION, metadata, metadata, text), "a:7000")
+        raise_transport(RpcError(Code.FAILED_PRECONDITION, text), "a:7000")
 
 
 def test_a_call_that_is_not_answered_says_where_to_look():
-    metadata = grpc.aio.Metadata()
-    late = grpc.aio.AioRpcError(
-        grpc.StatusCode.DEADLINE_EXCEEDED, metadata, metadata, "Stream removed (Deadline Exceeded)"
-    )
+    late = RpcError(Code.DEADLINE_EXCEEDED, "Deadline Exceeded")
     with pytest.raises(OutcomeUnknownError, match=r"a:7000: the time for the call is over; `flotta status` says"):
         raise_transport(late, "a:7000")
 
@@ -227,14 +224,14 @@ def test_a_call_that_is_not_answered_says_where_to_look():
 @pytest.mark.parametrize(
     ("reason", "words"),
     [
-        ("Failed parsing HTTP/2 (Trying to connect an http1.x server (HTTP status 400))", "name the port of a gateway"),
-        ("OPENSSL_internal:CERTIFICATE_VERIFY_FAILED: self signed certificate: OK", "use the CA file of this cluster"),
-        ("UNAUTHENTICATED: Hostname Verification Check failed.", "set tls_server_name to a name in it"),
-        ("OPENSSL_internal:WRONG_VERSION_NUMBER: Invalid certificate", "it does not use TLS; leave out tls_ca_file"),
+        ("the server broke the protocol: it speaks HTTP/1", "name the port of a gateway"),
+        ("[SSL: CERTIFICATE_VERIFY_FAILED] self-signed certificate", "use the CA file of this cluster"),
+        ("[SSL: CERTIFICATE_VERIFY_FAILED] certificate is not valid for 'a'.", "set tls_server_name to a name in it"),
+        ("[SSL: WRONG_VERSION_NUMBER] wrong version number", "it does not use TLS; leave out tls_ca_file"),
         ("Connection refused", "at a:1: Connection refused"),
     ],
 )
-def test_reasons_of_grpc_are_told_in_plain_words(reason, words):
+def test_connection_errors_are_explained(reason, words):
     assert words in str(not_reached("a:1", reason, "", False, None))
 
 

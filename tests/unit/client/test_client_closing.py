@@ -4,6 +4,7 @@ that a write was not done if it may have been."""
 import asyncio
 import contextlib
 import threading
+import time
 from types import SimpleNamespace
 
 import flotta
@@ -12,6 +13,7 @@ from fake_cluster import FakeCluster, wait_until
 from fake_node import TOKEN
 from flotta import AsyncClient, Client, Get, Put
 from flotta._async import channels
+from flotta.transport.calls import Call, Kind
 from flotta_proto.kvdb import gateway_pb2 as gw
 from grpc import StatusCode
 
@@ -153,22 +155,17 @@ async def test_a_closed_client_says_so_until_it_is_entered_again(gateway):
     await asyncio.to_thread(use)
 
 
-async def test_connections_that_were_replaced_end_with_the_client(monkeypatch):
+async def test_connections_that_were_replaced_end_with_the_client(gateway, monkeypatch):
     """A running call, such as a watch, has kept its connection when the TLS files were replaced."""
-
-    class Connection:
-        is_open = True
-
-        async def close(self):
-            self.is_open = False
-
-    monkeypatch.setattr(channels, "connect", lambda tls, address, *more: Connection())
     monkeypatch.setattr(channels, "TLS_CHECK_S", 0)
-    tls = SimpleNamespace(generation=0, refresh=lambda: None)
+    tls = SimpleNamespace(generation=0, refresh=lambda: None, dials=False)
     opened = channels.AsyncChannels(tls)
-    old = opened.to("localhost:7000")
-    tls.generation = 1
-    new = opened.to("localhost:7000")
-    assert old is not new and old.is_open
+    gateway.script = ["hang", "hang"]
+    calls = []
+    for tls.generation in (0, 1):
+        call = Call(Kind.ALONE, "/kvdb.gateway.KvGateway/Get", b"", time.monotonic() + 60)
+        calls.append(asyncio.create_task(opened.call(gateway.address, call)))
+        await wait_until(lambda: len(gateway.seen) == len(calls))
+    assert len(gateway.peers) == 2 and not calls[0].done()
     await opened.close()
-    assert (old.is_open, new.is_open) == (False, False)
+    assert [error.details for error in await asyncio.gather(*calls, return_exceptions=True)] == [channels.CLOSED] * 2

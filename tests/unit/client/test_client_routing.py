@@ -9,7 +9,7 @@ from flotta.write_ids import REMEMBERED_MS
 from flotta_cluster.errors import KvCode
 from flotta_cluster.retry import AttemptHistory, Failure, Fate
 from flotta_cluster.shard_map import Route
-from flotta_proto.flotta.storage_pb2 import LINEARIZABLE, PUT, Operation, Reply
+from flotta_proto.flotta.storage_pb2 import LINEARIZABLE, PUT, Operation, OperationFrame, Reply
 from flotta_proto.kvdb import gateway_pb2 as pb
 from flotta_proto.kvdb.gateway_pb2 import Status
 
@@ -165,20 +165,22 @@ def test_small_requests_share_a_frame_and_large_ones_go_alone() -> None:
     assert outgoing.take() is None
     small = {number: Operation(kind=PUT, value=b"x" * 1_000) for number in range(3)}
     large = {9: Operation(kind=PUT, value=b"x" * (2 * FRAME_BYTES_MAX))}
-    assert outgoing.add(small) and outgoing.add(large) and outgoing.add(small)
+    for requests in (small, large, small):
+        outgoing.add(requests)
     frames = []
     while (frame := outgoing.take()) is not None:
-        frames.append([request.call for request in frame.operations])
+        frames.append([request.call for request in OperationFrame.FromString(frame).operations])
     assert frames == [[0, 1, 2], [9], [0, 1, 2]]
 
 
 def test_only_so_much_waits_and_there_is_room_again_afterwards() -> None:
     outgoing = Outgoing({1})
     half = {1: Operation(kind=PUT, value=b"x" * (UNSENT_BYTES_MAX // 2 + 1))}
-    assert outgoing.add(half)
-    assert not outgoing.add(half)
+    assert outgoing.has_room(half)
+    outgoing.add(half)
+    assert not outgoing.has_room(half)
     assert outgoing.take() is not None
-    assert outgoing.add(half)
+    assert outgoing.has_room(half)
 
 
 def test_what_is_lost_before_it_is_sent_takes_no_number_of_another_operation() -> None:
@@ -187,11 +189,11 @@ def test_what_is_lost_before_it_is_sent_takes_no_number_of_another_operation() -
     awaited = {1, 2}
     here, elsewhere = Outgoing(awaited), Outgoing({2})
     lost, other = item_of(pb.GetRequest(key=b"lost")), item_of(pb.GetRequest(key=b"other"))
-    assert here.add({1: lost.node_request}) and here.add({2: other.node_request})
+    here.add({1: lost.node_request, 2: other.node_request})
     awaited.remove(1)
     settle(lost, "a:1", Lost("no answer within 1.5 s"), ROUTE)
-    assert elsewhere.add({2: lost.node_request})
-    sent = [frame.operations for frame in (elsewhere.take(), here.take()) if frame is not None]
+    elsewhere.add({2: lost.node_request})
+    sent = [OperationFrame.FromString(frame).operations for frame in (elsewhere.take(), here.take())]
     assert [[(request.call, request.key) for request in requests] for requests in sent] == [
         [(2, b"lost")],
         [(2, b"other")],

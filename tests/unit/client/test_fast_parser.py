@@ -38,7 +38,7 @@ def test_a_key_command_imports_what_it_needs(words: tuple[str, ...], tmp_path: P
     ended = subprocess.run(command, env=environ, capture_output=True, text=True, timeout=90)
     assert ended.returncode == 4, ended.stderr
     imported = set(json.loads(ended.stderr.splitlines()[-1]))
-    assert "grpc" in imported
+    assert "h2" in imported and "grpc" not in imported
     assert not imported & SLOW
     ours = {name for name in imported if name.startswith("flotta.")}
     assert not ours & {

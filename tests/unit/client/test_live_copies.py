@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import signal
 import threading
 from collections.abc import AsyncIterator, Callable, Iterator
@@ -290,18 +289,3 @@ def test_a_namespace_has_copies_with_its_own_keys_and_errors(
             client.live("my-app", 5)  # type: ignore[arg-type]
     with pytest.raises(primatomic.Unavailable, match="the client is closed"):
         client.live("my-app")
-
-
-def test_a_forked_process_is_told_that_the_copy_is_not_its_own(
-    served: tuple[LoopThread, FakeGateway, FakeWatches], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    _, gateway, _ = served
-    with Client(gateway.address) as client, client.live() as copy, client.watch() as changes:
-        pid = os.getpid()
-        monkeypatch.setattr(os, "getpid", lambda: pid + 1)
-        calls: list[Any] = [lambda: copy.get("a"), lambda: next(changes)]
-        for call in calls:
-            with pytest.raises(flotta.UnavailableError, match="belongs to the process from which this one was forked"):
-                call()
-        monkeypatch.undo()
-        assert copy.get("a") is None

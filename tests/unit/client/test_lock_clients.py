@@ -19,7 +19,7 @@ from queue import Queue
 from typing import Any
 
 import pytest
-from flotta import forks, primatomic
+from flotta import primatomic
 from flotta._async import lock_lease
 from flotta._async.lock_heartbeat import HEARTBEAT_EVERY_S
 from flotta_proto.primatomic import locks_pb2 as pb
@@ -112,15 +112,6 @@ def test_a_forked_child_ends_nothing_that_its_parent_opened(client: Noted) -> No
     assert not client.told("ReleaseLock") and held.is_held
     context.__exit__(None, None, None)
     assert len(client.told("ReleaseLock")) == 1
-
-
-def test_a_process_that_cannot_use_grpc_is_told_so_by_the_clients_own_error(monkeypatch: pytest.MonkeyPatch) -> None:
-    client = primatomic.Client("127.0.0.1:1", timeout_ms=300)
-    monkeypatch.setattr(forks._STATE, "broken", forks.BROKEN)
-    for call in (client.acquire_lock, client.release_lock, client.create_lock):
-        with pytest.raises(primatomic.Unavailable, match="forked while another thread was in a call"):
-            call("app", "jobs")
-    client.close()
 
 
 def test_one_thread_speaks_for_all_locks_and_ends_with_the_last(client: Noted) -> None:

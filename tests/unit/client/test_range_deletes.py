@@ -32,7 +32,7 @@ class Cluster:
         entries = [KeyValue(key=b"k%d" % number, version=1)]
         return ScanResponse(status=Status(code=Status.OK), entries=entries, next_page_token=token)
 
-    async def exchange(self, _stub: Any, _method: str, _request: Any, attempts: Attempts, **_: Any) -> Any:
+    async def exchange(self, _method: Any, _request: Any, attempts: Attempts, **_: Any) -> Any:
         self.deadlines_s.append(attempts.deadline_s)
         result = txn_pb2.StepResult(count=PAGES)
         return txn_pb2.CommitResponse(status=Status(code=Status.OK), succeeded=True, results=[result])

@@ -59,6 +59,8 @@ def test_both_sides_have_the_same_primitives() -> None:
         named = {node.name for node in tree.body if isinstance(node, ast.ClassDef | ast.FunctionDef)}
         named |= {node.name for node in tree.body if isinstance(node, ast.AsyncFunctionDef)}
         for node in tree.body:
+            if isinstance(node, ast.ImportFrom):
+                named |= {alias.name for alias in node.names if alias.asname}
             if isinstance(node, ast.Assign):
                 named |= {target.id for target in node.targets if isinstance(target, ast.Name)}
         return {name for name in named if not name.startswith("_")}

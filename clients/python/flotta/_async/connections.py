@@ -6,11 +6,13 @@ of a closed event loop are forgotten when another one makes its own. A pickled c
 
 from __future__ import annotations
 
+import os
+import weakref
 from collections.abc import Callable
 from typing import TYPE_CHECKING, TypeAlias
 
 from flotta._async.channels import CLOSED
-from flotta._async.primitives import current_owner, is_gone, keep_copy
+from flotta._async.primitives import current_owner, is_gone
 from flotta.errors import UnavailableError
 
 if TYPE_CHECKING:
@@ -18,6 +20,8 @@ if TYPE_CHECKING:
     from flotta._async.leaders import AsyncLeaders
 
 Cluster: TypeAlias = "AsyncGateways | AsyncLeaders"
+_COPIES_MAX = 2
+_copies: dict[bytes, tuple[Callable[[], object], dict[object, Cluster]]] = {}  # the newest, by identity
 
 
 class AsyncConnections:
@@ -25,6 +29,7 @@ class AsyncConnections:
 
     def __init__(self, make: Callable[[], Cluster]) -> None:
         self._make = make
+        self._identity = os.urandom(16)  # shared by its copies
         self._by_owner: dict[object, Cluster] = {}
         self._closed = False
         self.on_close: list[Callable[[], object]] = []
@@ -33,8 +38,14 @@ class AsyncConnections:
         return {**self.__dict__, "_by_owner": {}, "on_close": []}
 
     def __setstate__(self, state: dict[str, object]) -> None:
+        """A process pool unpickles the client for each task, so a copy inherits the connections of a dead twin."""
         self.__dict__.update(state)
-        keep_copy(self)
+        twin, by_owner = _copies.pop(self._identity, (None, {}))
+        if twin is not None and twin() is None:
+            self._by_owner = by_owner
+        _copies[self._identity] = (weakref.ref(self), self._by_owner)
+        for oldest in list(_copies)[:-_COPIES_MAX]:
+            _copies.pop(oldest, None)
 
     def here(self) -> Cluster:
         """The connections of the current owner, made if it has none. After `close` none are made: UnavailableError."""

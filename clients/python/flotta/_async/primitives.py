@@ -42,10 +42,6 @@ def is_gone(owner: object) -> bool:
     return isinstance(owner, tuple) and bool(owner[1].is_closed())
 
 
-def keep_copy(copy: object) -> None:
-    """Nothing: the connections of an event loop end with it."""
-
-
 def from_any_thread(function: Callable[..., None]) -> Callable[..., None]:
     """A function that has this event loop call `function`."""
     loop = asyncio.get_running_loop()

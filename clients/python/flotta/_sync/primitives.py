@@ -11,7 +11,6 @@ import logging
 import math
 import os
 import threading
-from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TypeVar
@@ -29,7 +28,6 @@ Lock = threading.RLock  # a signal handler may call while its own thread has it
 current_owner = os.getpid  # all connections that are made now belong to the process
 run_in_thread = start_thread
 _STOP_TIMEOUT_S = 5.0
-_copies: deque[object] = deque(maxlen=2)
 
 
 def current_caller() -> object:
@@ -40,12 +38,6 @@ def current_caller() -> object:
 def is_gone(owner: object) -> bool:
     """Always False: closing connections of a parent process here would end them there, too."""
     return False
-
-
-def keep_copy(copy: object) -> None:
-    """Keep the newest unpickled clients, so that the next copy shares their connections: a process pool unpickles the
-    client for each call."""
-    _copies.append(copy)
 
 
 def from_any_thread(function: Callable[..., None]) -> Callable[..., None]:

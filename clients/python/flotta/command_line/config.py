@@ -76,7 +76,7 @@ def load(named: Path | None, environ: Mapping[str, str]) -> Config:
     return Config(path, {key: _text(path, key, value) for key, value in content.items()})
 
 
-def home_known(path: str | Path, source: str) -> Path:
+def home_known(path: str | os.PathLike[str], source: str) -> Path:
     """A path in which `~` is replaced, if no shell did that. EndpointError names the source."""
     try:
         return expanded(path)

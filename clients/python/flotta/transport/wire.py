@@ -84,7 +84,12 @@ class Wire:
         """Block until `exchange` has something to do, or `other` can be read. Returns whether it can."""
         if not hasattr(select, "poll"):  # Windows and eventlet
             reads = [self.socket, other] if other else [self.socket]
-            return other in select.select(reads, [self.socket] if self.unsent else [], [], timeout_s)[0]
+            try:
+                return other in select.select(reads, [self.socket] if self.unsent else [], [], timeout_s)[0]
+            except OSError:
+                if self.process == os.getpid():
+                    raise
+                return False  # a forked child has inherited this greenlet, and closed its sockets
         poll = select.poll()
         poll.register(self.socket, select.POLLIN | select.POLLOUT if self.unsent else select.POLLIN)
         if other is not None:
