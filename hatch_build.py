@@ -136,9 +136,10 @@ def _from_descriptor(stub: str) -> str:
 
 
 def _oldest_grpcio() -> str:
-    """The declared minimum. Service stubs would otherwise refuse any grpcio older than their generator."""
+    """The declared minimum, in the three parts that grpcio compares. Service stubs would otherwise refuse any grpcio
+    older than their generator."""
     extras = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]["optional-dependencies"]
-    return next(match[1] for line in extras["embedded"] if (match := re.match(r"grpcio>=([\d.]+)", line)))
+    return next(match[1] for line in extras["embedded"] if (match := re.match(r"grpcio>=(\d+\.\d+\.\d+)", line)))
 
 
 def _has_mypy_plugin() -> bool:
