@@ -31,6 +31,16 @@ SDK, SERVER, PACKAGES = [
 
 
 NATIVE = "flotta-native @ git+URL#subdirectory=native"
+SDK_PROGRAM = """
+from flotta import Client
+
+with Client() as client:
+    client.put("oldest", "one")
+    print(client.get("oldest").value)
+    with client.watch("oldest") as changes:
+        client.put("oldest", "two")
+        print(next(changes).rows)
+"""
 
 
 WHOLE = os.environ.get("COMPILE") == "1"
@@ -138,6 +148,20 @@ def test_the_documented_commands_install_what_they_say(tmp_path: Path) -> None:
         assert installed_from_packages(cloned, tmp_path, repository) == after
 
 
+def check_oldest_dependencies(place: Place, wheel: Path, data: Path) -> None:
+    """The bare install works with the minimum version of each dependency, and without grpcio. `data`: the directory of a
+    running `flotta dev`."""
+    declared = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]
+    place.pip("install", str(wheel), *(requirement.replace(">=", "==") for requirement in declared))
+    place.environ["FLOTTA_DATA"] = str(data)
+    assert "No module named 'grpc'" in place.run("python", "-c", "import grpc", code=1)
+    assert place.run("python", "-W", "error", "-c", SDK_PROGRAM) == "b'one'\n[(b'oldest', b'two')]\n"
+    assert place.run("flotta", "get", "oldest") == "two\n"
+    assert "oldest" in place.run("flotta", "scan", "--prefix", "old")
+    assert "replication factor" in place.run("flotta", "status")
+    assert "Needs the server parts" in place.run("flotta", "--help")
+
+
 def check_console(address: str) -> None:
     """The first page opens, and everything that it loads comes from the same service."""
     with httpx.Client(follow_redirects=True, trust_env=False, timeout=60) as web:
@@ -152,7 +176,8 @@ def check_console(address: str) -> None:
 @pytest.mark.slow(20)
 @pytest.mark.timeout(600)
 def test_a_clone_with_packages_serves_without_a_compiler(tmp_path: Path) -> None:
-    """`make dev` installs what `make wheels` has made of the same sources."""
+    """`make dev` installs what `make wheels` has made of the same sources. The oldest dependencies are checked here,
+    to share the wheel and the server."""
     repository = tmp_path / "repository"
     subprocess.run(["git", "clone", "--quiet", ROOT, repository], check=True)
     place = Place(tmp_path / "git", repository)
@@ -176,5 +201,7 @@ def test_a_clone_with_packages_serves_without_a_compiler(tmp_path: Path) -> None
             check_console(
                 subprocess.run(console, env=environ, capture_output=True, check=True, text=True).stdout.strip()
             )
+            (wheel,) = (repository / "dist" / "wheels").glob("flotta-*.whl")
+            check_oldest_dependencies(Place(tmp_path / "oldest", repository), wheel, tmp_path / "data")
         finally:
             server.terminate()
