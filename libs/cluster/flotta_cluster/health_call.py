@@ -6,8 +6,6 @@ request that names a service asks whether the process can do its work (`/readyz`
 
 from __future__ import annotations
 
-from typing import Any
-
 CHECK = "/grpc.health.v1.Health/Check"
 ASK = b""
 SERVING = b"\x08\x01"  # field 1, value 1
@@ -23,10 +21,3 @@ def ask(service: str) -> bytes:
     """The request for one service, whose name has less than 128 bytes."""
     name = service.encode("ascii")
     return bytes((0x0A, len(name))) + name
-
-
-class HealthStub:
-    """Has the form of a generated stub."""
-
-    def __init__(self, channel: Any) -> None:
-        self.Check = channel.unary_unary(CHECK)

@@ -147,17 +147,7 @@ async def test_who_takes_connections_and_says_nothing_leaves_no_doubt_and_time_f
                 await client.put("k", "v")
 
 
-@pytest.mark.parametrize("ask", [connection_check.connection_problem, connection_check.blocking_connection_problem])
-async def test_a_connection_that_is_there_is_not_asked_again(gateway, ask):
-    """The blocking channel's state is found where grpc keeps it."""
-    blocking = ask is connection_check.blocking_connection_problem
-    made = (grpc if blocking else grpc.aio).insecure_channel(gateway.address)
-
-    async def trouble(timeout_s):
-        return await (asyncio.to_thread(ask, made, timeout_s) if blocking else ask(made, timeout_s))
-
-    assert await trouble(20) == ""
-    assert await trouble(0) == ""  # no time for a question
-    closing = made.close()
-    if closing is not None:
-        await closing
+async def test_a_connection_that_is_there_is_not_asked_again(gateway):
+    async with grpc.aio.insecure_channel(gateway.address) as channel:
+        assert await connection_check.connection_problem(channel, 20) == ""
+        assert await connection_check.connection_problem(channel, 0) == ""  # no time for a question

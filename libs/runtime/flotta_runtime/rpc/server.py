@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Any
 
 import grpc
 import grpc.aio
-from flotta_cluster.channels import Option, channel_options
 from flotta_cluster.cluster_ids import ClusterMetadata
 from flotta_cluster.errors import Unavailable
 from flotta_cluster.request_limits import MESSAGE_BYTES_MAX
@@ -94,16 +93,25 @@ def server_options() -> list[tuple[str, Any]]:
     ]
 
 
-def client_options() -> list[Option]:
+def client_options() -> list[tuple[str, Any]]:
     """Connections are not shared, use no proxy, and ask name servers for addresses only."""
-    return channel_options(
-        CONNECT_TIMEOUT_MS,
+    return [
+        ("grpc.max_receive_message_length", MESSAGE_BYTES_MAX),
+        ("grpc.max_send_message_length", MESSAGE_BYTES_MAX),
+        ("grpc.initial_reconnect_backoff_ms", 50),
+        ("grpc.min_reconnect_backoff_ms", CONNECT_TIMEOUT_MS),  # bounds one attempt, with its TLS handshake
+        ("grpc.max_reconnect_backoff_ms", 1_000),
+        ("grpc.keepalive_time_ms", 10_000),
+        ("grpc.keepalive_timeout_ms", 5_000),
+        ("grpc.http2.ping_timeout_ms", 5_000),
+        ("grpc.http2.max_pings_without_data", 0),
+        ("grpc.enable_retries", 0),  # `retry.py` decides about retries, never gRPC
         ("grpc.max_metadata_size", METADATA_BYTES_MAX),
         ("grpc.keepalive_permit_without_calls", 1),
         ("grpc.use_local_subchannel_pool", 1),
         ("grpc.enable_http_proxy", 0),
         ("grpc.service_config_disable_resolution", 1),
-    )
+    ]
 
 
 class Channel:
