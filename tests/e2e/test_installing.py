@@ -149,8 +149,8 @@ def test_the_documented_commands_install_what_they_say(tmp_path: Path) -> None:
 
 
 def check_oldest_dependencies(place: Place, wheel: Path, data: Path) -> None:
-    """The bare install works with the minimum version of each dependency, and without grpcio. `data`: the directory of a
-    running `flotta dev`."""
+    """The bare install works with the minimum version of each dependency, and without grpcio. `data`: the directory of
+    a running `flotta dev`."""
     declared = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]
     place.pip("install", str(wheel), *(requirement.replace(">=", "==") for requirement in declared))
     place.environ["FLOTTA_DATA"] = str(data)
@@ -159,7 +159,7 @@ def check_oldest_dependencies(place: Place, wheel: Path, data: Path) -> None:
     assert place.run("flotta", "get", "oldest") == "two\n"
     assert "oldest" in place.run("flotta", "scan", "--prefix", "old")
     assert "replication factor" in place.run("flotta", "status")
-    assert "Needs the server parts" in place.run("flotta", "--help")
+    assert "may-restart" in place.run("flotta", "--help")
 
 
 def check_console(address: str) -> None:
