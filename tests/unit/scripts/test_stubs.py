@@ -1,9 +1,11 @@
 """A build writes only stubs that changed: type checkers and programs may be reading them."""
 
+import pickle
 import sys
 from pathlib import Path
 
 import pytest
+from flotta_proto.kvdb.gateway_pb2 import PutRequest
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[3]))
 import hatch_build
@@ -34,3 +36,8 @@ def test_a_build_writes_changed_stubs_and_removes_those_without_a_contract(packa
     (package / "flotta" / "gone_pb2_grpc.py").write_text("old")
     hatch_build.bring_up_to_date(STUBS)
     assert texts(package) == STUBS
+
+
+def test_messages_built_from_descriptors_can_be_pickled():
+    request = PutRequest(key=b"k")
+    assert pickle.loads(pickle.dumps(request)) == request
