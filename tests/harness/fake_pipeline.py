@@ -133,6 +133,8 @@ class _Stream:
                 assert request.number not in self._tasks
                 assert len(self._tasks) < self._pipeline.requests_max
                 self._tasks[request.number] = asyncio.create_task(self._answer(request))
+        if self._tasks:  # the client has half-closed, and still gets its replies
+            await asyncio.wait(self._tasks.values())
 
     def joined(self, frame: ReplyFrame) -> ReplyFrame:
         """With what else is there by now."""
@@ -146,6 +148,11 @@ class _Stream:
     def say(self, frame: ReplyFrame | None) -> None:
         """Send a frame, or end the stream, from any thread."""
         self._loop.call_soon_threadsafe(self.replies.put_nowait, frame)
+
+    def release(self, reply: Reply) -> None:
+        """Answer a request that hangs, from any thread."""
+        self.say(ReplyFrame(replies=[reply]))
+        self._loop.call_soon_threadsafe(lambda: self._tasks.pop(reply.number).cancel())
 
     def stop(self) -> None:
         for task in self._tasks.values():

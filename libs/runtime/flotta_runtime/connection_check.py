@@ -8,7 +8,7 @@ connection.
 
 from __future__ import annotations
 
-from typing import Any, cast
+from typing import Any
 
 import grpc
 import grpc.aio
@@ -28,26 +28,7 @@ async def connection_problem(channel: grpc.aio.Channel, timeout_s: float) -> str
     return ""
 
 
-def blocking_connection_problem(channel: grpc.Channel, timeout_s: float) -> str:
-    """Like `connection_problem`, for a caller without an event loop."""
-    if _is_ready(channel):
-        return ""
-    ask: Any = channel.unary_unary(QUESTION)
-    try:
-        ask(b"", timeout=timeout_s)
-    except grpc.RpcError as error:
-        return _meaning(cast("grpc.Call", error), timeout_s)
-    return ""
-
-
-def _is_ready(channel: Any) -> bool:
-    """Reads the state of a blocking channel from grpc's internals: its public interface starts a thread per subscriber.
-    In releases without these internals, every call is preceded by the health check."""
-    look = getattr(getattr(channel, "_channel", None), "check_connectivity_state", None)
-    return look is not None and look(False) == grpc.ChannelConnectivity.READY.value[0]
-
-
-def _meaning(error: grpc.Call | grpc.aio.AioRpcError, timeout_s: float) -> str:
+def _meaning(error: grpc.aio.AioRpcError, timeout_s: float) -> str:
     if error.code() is grpc.StatusCode.DEADLINE_EXCEEDED:
         return f"no answer within {timeout_s:.1f} s"
     return error.details() or "UNAVAILABLE" if error.code() is grpc.StatusCode.UNAVAILABLE else ""

@@ -6,8 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from flotta import AsyncClient, Client, Delete, Entry, FlottaError, Get, Put
-from flotta._async import pipeline_manager as async_manager
-from flotta._sync import pipeline_manager as sync_manager
+from flotta.transport import pipeline
 from whole_cluster import running
 
 KEYS = 2
@@ -59,7 +58,6 @@ async def by_tasks(address, prefix):
     async with AsyncClient(address, timeout_ms=60_000) as client:
         for calls in rounds(1, prefix):
             results += await asyncio.gather(*(call(client) for call in calls), return_exceptions=True)
-        assert (client._calls.cluster._pipelines._opened is None) == (prefix == "0")
     return [said(result_, prefix) for result_ in results]
 
 
@@ -75,7 +73,6 @@ async def by_threads(address, prefix):
         with Client(address, timeout_ms=60_000) as client, ThreadPoolExecutor(AT_ONCE) as pool:
             for calls in rounds(2, prefix):
                 results += pool.map(outcome, calls, [client] * len(calls))
-            assert (client._calls.cluster._pipelines._opened is None) == (prefix == "0")
         return [said(result, prefix) for result in results]
 
     return await asyncio.to_thread(run)
@@ -83,16 +80,18 @@ async def by_threads(address, prefix):
 
 @pytest.mark.parametrize("calls", [by_tasks, by_threads])
 async def test_random_traffic_is_answered_alike_both_ways(tmp_path, monkeypatch, calls):
-    for module in (async_manager, sync_manager):
-        monkeypatch.setattr(module, "CALLS_MIN", 0)
-        monkeypatch.setattr(module, "OPEN_S", 60)
+    frames, write = [], pipeline.Pipeline.write
+    monkeypatch.setattr(pipeline.Pipeline, "write", lambda *arguments: write(*arguments) and not frames.append(1))
+    monkeypatch.setattr(pipeline, "GREETING_S", 60)
+    monkeypatch.setattr(pipeline, "STREAM_BYTES", 20_000)  # the stream is replaced many times
     async with running(tmp_path, nodes=1, backup_dir=None) as cluster:
         await cluster.create(shards=2, replication_factor=1)
         address = f"127.0.0.1:{cluster.gateway.port}"
         answers = []
-        for pipeline in ("0", "1"):
-            monkeypatch.setenv("FLOTTA_PIPELINE", pipeline)
-            answers.append(await calls(address, pipeline))
+        for setting in ("0", "1"):
+            monkeypatch.setenv("FLOTTA_PIPELINE", setting)
+            answers.append(await calls(address, setting))
+            assert bool(frames) == (setting == "1")
     single, together = answers
     assert together == single
     assert len({str(result)[:20] for result in single}) > 5

@@ -6,7 +6,7 @@ import socket
 import grpc
 import grpc.aio
 import pytest
-from flotta import AsyncClient, Client, UnavailableError, hosts_file
+from flotta import AsyncClient, Client, UnavailableError
 from flotta_proto.kvdb.gateway_pb2 import GetRequest, Status
 from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
 from flotta_runtime import connection_check
@@ -100,42 +100,6 @@ async def test_where_nobody_is_reached_nothing_was_sent_and_the_next_gateway_is_
         await put(nobody, timeout_ms=500)
 
 
-@pytest.mark.parametrize("kind", [AsyncClient, Client])
-async def test_every_address_of_a_name_in_the_hosts_file_is_tried(gateway, kind, tmp_path, monkeypatch):
-    """grpc cannot look this name up at all."""
-    host = NO_NAME.partition(":")[0]
-    hosts = tmp_path / "hosts"
-    hosts.write_text(f"# {host}\n\n::1 other\n127.0.0.9 {host} # first\n127.0.0.1 alias {host.upper()}\n")
-    monkeypatch.setattr(hosts_file, "HOSTS", hosts)
-    client = kind(f"{host}:{gateway.port}", timeout_ms=20_000)
-    for _ in range(2):
-        call = client.get("k") if kind is AsyncClient else asyncio.to_thread(client.get, "k")
-        assert await call is None
-    assert len(gateway.peers) == 1
-    closing = client.close()
-    if closing is not None:
-        await closing
-
-
-@pytest.mark.slow(3)
-@pytest.mark.parametrize("kind", [AsyncClient, Client])
-async def test_an_address_that_says_nothing_leaves_time_for_the_others_of_its_name(
-    gateway, kind, tmp_path, monkeypatch
-):
-    """As that of a machine that is off."""
-    host = NO_NAME.partition(":")[0]
-    hosts = tmp_path / "hosts"
-    hosts.write_text(f"127.0.0.2 {host}\n127.0.0.1 {host}\n")
-    monkeypatch.setattr(hosts_file, "HOSTS", hosts)
-    with socket.create_server(("127.0.0.2", gateway.port)):
-        client = kind(f"{host}:{gateway.port}", timeout_ms=9_000)
-        call = client.get("k") if kind is AsyncClient else asyncio.to_thread(client.get, "k")
-        assert await call is None
-        closing = client.close()
-        if closing is not None:
-            await closing
-
-
 @pytest.mark.slow(4)
 async def test_who_takes_connections_and_says_nothing_leaves_no_doubt_and_time_for_the_next(gateway):
     with socket.create_server(("127.0.0.1", 0)) as silent:
@@ -147,17 +111,7 @@ async def test_who_takes_connections_and_says_nothing_leaves_no_doubt_and_time_f
                 await client.put("k", "v")
 
 
-@pytest.mark.parametrize("ask", [connection_check.connection_problem, connection_check.blocking_connection_problem])
-async def test_a_connection_that_is_there_is_not_asked_again(gateway, ask):
-    """The blocking channel's state is found where grpc keeps it."""
-    blocking = ask is connection_check.blocking_connection_problem
-    made = (grpc if blocking else grpc.aio).insecure_channel(gateway.address)
-
-    async def trouble(timeout_s):
-        return await (asyncio.to_thread(ask, made, timeout_s) if blocking else ask(made, timeout_s))
-
-    assert await trouble(20) == ""
-    assert await trouble(0) == ""  # no time for a question
-    closing = made.close()
-    if closing is not None:
-        await closing
+async def test_a_grpc_channel_that_is_connected_is_not_checked_again(gateway):
+    async with grpc.aio.insecure_channel(gateway.address) as connected:
+        assert await connection_check.connection_problem(connected, 20) == ""
+        assert await connection_check.connection_problem(connected, 0) == ""  # no time for a health check

@@ -29,7 +29,7 @@ class Script:
     def here(self) -> Script:
         return self
 
-    async def exchange(self, _stub: Any, _method: str, batch: pb.CallManyRequest, *_: Any, **_how: Any) -> Any:
+    async def exchange(self, _method: Any, batch: pb.CallManyRequest, *_: Any, **_how: Any) -> Any:
         self.ids.append([call.ctx.request_id for call in batch.calls])
         answer = self.answers.pop(0)
         if isinstance(answer, errors.FlottaError):

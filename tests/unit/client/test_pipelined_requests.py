@@ -2,6 +2,7 @@
 
 import asyncio
 import gc
+import math
 import subprocess
 import sys
 import textwrap
@@ -15,13 +16,7 @@ from certificates import Authority, replace
 from fake_gateway import FakeGateway
 from fake_pipeline import FakePipeline
 from flotta import Put, UnavailableError
-from flotta._async import pipeline as async_pipeline
-from flotta._async import pipeline_manager as async_manager
-from flotta._async.pipeline import open_pipeline
-from flotta._sync import pipeline as sync_pipeline
-from flotta._sync import pipeline_manager as sync_manager
-from flotta.pipeline.failures import PipelineRpcError
-from flotta.pipeline.requests import OpenRequest
+from flotta.transport import pipeline
 from flotta_proto.flotta.pipeline_pb2 import Reply, ReplyFrame
 from flotta_proto.kvdb import gateway_pb2 as gw
 from flotta_runtime.security.tls import Tls
@@ -36,9 +31,9 @@ def loop():
 
 @pytest.fixture(autouse=True)
 def at_once(monkeypatch):
-    """The first call opens the stream."""
-    for module in (async_manager, sync_manager):
-        monkeypatch.setattr(module, "CALLS_MIN", 0)
+    """The first call without a token opens the stream, and a slow machine does not end it."""
+    for name in ("SOON_S", "GREETING_S", "STREAM_S"):
+        monkeypatch.setattr(pipeline, name, math.inf)
 
 
 @pytest.fixture
@@ -89,7 +84,7 @@ def put(key, **named):
 def reply_of_77(number):
     """To a put, which the gateway itself will never answer."""
     response = gw.PutResponse(status=gw.Status(code=gw.Status.OK), version=77)
-    return ReplyFrame(replies=[Reply(number=number, message=response.SerializeToString())])
+    return Reply(number=number, message=response.SerializeToString())
 
 
 def on_the_stream(gateway):
@@ -112,34 +107,7 @@ def test_calls_that_begin_before_there_is_a_stream_wait_for_it(kind, gateway):
         assert len(gateway.pipeline.tokens) == 1
 
 
-def test_a_stream_that_another_call_has_just_opened_is_used(gateway):
-    lines = sync_manager.PipelineManager(None)
-    purpose = (gateway.address, (), 0)
-    first = lines.open(purpose, 30)
-    assert first is not None
-    assert lines.open(purpose, 30) is first
-    lines.close()
-
-
-def test_a_stream_never_serves_a_token_that_came_while_it_was_opened(gateway, monkeypatch):
-    lines = sync_manager.PipelineManager(None)
-    old, new = ((gateway.address, (("authorization", f"Bearer {token}"),), 0) for token in ("old", "new"))
-    open_pipeline = sync_pipeline.open_pipeline
-
-    def disturbed(*arguments):
-        assert lines.open(new, 0.01) is None
-        return open_pipeline(*arguments)
-
-    monkeypatch.setattr(sync_pipeline, "open_pipeline", disturbed)
-    lines.open(old, 30)
-    assert gateway.pipeline.tokens == ["Bearer old"]
-    assert lines.ready(new) is None
-    lines.close()
-
-
-def test_a_client_that_is_forgotten_takes_its_stream_along(gateway, loop, monkeypatch):
-    monkeypatch.setattr(async_pipeline, "_CHECK_S", 0.01)
-
+def test_a_client_that_is_forgotten_takes_its_stream_along(gateway, loop):
     async def use():
         await flotta.AsyncClient(gateway.address, timeout_ms=30_000).put("k", "v")
 
@@ -192,7 +160,7 @@ def test_a_refusal_reads_as_before(client, gateway):
         one(client, lambda client: client.table("none").get("k"))
 
 
-def test_a_long_request_goes_the_old_way_and_a_long_reply_comes_in_parts(client, gateway):
+def test_a_long_request_is_a_single_call_and_a_long_reply_comes_in_parts(client, gateway):
     value = bytes(1_000_000)
     assert one(client, lambda client: client.put("long", value)) == 2
     assert on_the_stream(gateway) == 1
@@ -230,7 +198,7 @@ def test_a_gateway_that_leaves_finishes_its_requests_while_new_ones_go_elsewhere
         stream.say(ReplyFrame(leaving=True))
         until(lambda: one(client, put("k")) and other.seen)
         assert one(client, put("last")) == len(other.seen)
-        stream.say(reply_of_77(number))
+        stream.release(reply_of_77(number))
         assert slow() == [77]
         until(lambda: not leaving.pipeline.streams)
 
@@ -257,7 +225,7 @@ def test_a_new_token_is_shown_on_a_new_stream(kind, gateway):
     with kind(gateway.address, timeout_ms=20_000, token=lambda: token) as client:
         one(client, put("first"))
         gateway.script = ["hang"]
-        slow = client.start([put("slow")])
+        slow = client.start([put("slow")])  # the second call with a token opens a stream
         until(lambda: not gateway.script)
         (old,) = gateway.pipeline.streams
         token = "two"
@@ -266,7 +234,7 @@ def test_a_new_token_is_shown_on_a_new_stream(kind, gateway):
         assert gateway.pipeline.tokens == ["Bearer one", "Bearer two"]
         assert old in gateway.pipeline.streams
         number = max(old.open)
-        old.say(reply_of_77(number))
+        old.release(reply_of_77(number))
         assert slow() == [77]
         until(lambda: old not in gateway.pipeline.streams)
 
@@ -340,8 +308,7 @@ def test_a_task_that_is_cancelled_takes_its_request_back(gateway):
 
 def program(text, *arguments):
     """What a program prints that must end well, and without a warning."""
-    preface = "import flotta._async.pipeline_manager as a\nimport flotta._sync.pipeline_manager as s\n"
-    preface += "a.CALLS_MIN = s.CALLS_MIN = 0\n"
+    preface = "import flotta.transport.pipeline as p\np.SOON_S = p.GREETING_S = float('inf')\n"
     warnings = ("-W", "error", "-W", "ignore:This process")  # Python 3.12 warns of forks beside threads
     command = [sys.executable, *warnings, "-c", preface + textwrap.dedent(text), *arguments]
     done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
@@ -389,37 +356,3 @@ def test_a_program_that_closes_nothing_leaves_no_warning_and_no_thread(gateway):
     """
     assert program(text, gateway.address) == ["5", "5"]
     until(lambda: not gateway.pipeline.streams)
-
-
-async def test_a_lone_request_over_a_broken_connection_leaves_no_timer(gateway, monkeypatch):
-    pipeline = await open_pipeline(gateway.address, None, (), 10)
-    first, second = get_request(30), get_request(3)  # the second needs a timer
-    assert gw.GetResponse.FromString(await pipeline.ask(first)).status.code == gw.Status.NOT_FOUND
-
-    def broken(data):
-        raise ConnectionResetError("the peer has gone")
-
-    monkeypatch.setattr(pipeline._socket, "send", broken)
-    with pytest.raises(PipelineRpcError, match="the peer has gone"):
-        await pipeline.ask(second)
-    assert pipeline._timer is None or pipeline._timer.cancelled()
-
-
-def get_request(timeout_s):
-    message = gw.GetRequest(key=b"k").SerializeToString()
-    return OpenRequest("/kvdb.gateway.KvGateway/Get", message, time.monotonic() + timeout_s)
-
-
-@pytest.mark.parametrize(("timeout_s", "outcome"), [(30, asyncio.CancelledError), (0.3, PipelineRpcError)])
-async def test_a_retired_stream_ends_when_its_last_request_is_given_up(gateway, timeout_s, outcome):
-    pipeline = await open_pipeline(gateway.address, None, (), 10)
-    gateway.script = ["hang"]
-    call = asyncio.create_task(pipeline.ask(get_request(timeout_s)))
-    await asyncio.to_thread(until, lambda: not gateway.script)
-    pipeline.retire()
-    assert pipeline.core.ended is None
-    if timeout_s == 30:
-        call.cancel()
-    assert isinstance((await asyncio.gather(call, return_exceptions=True))[0], outcome)
-    assert pipeline.core.ended is not None
-    await asyncio.to_thread(until, lambda: not gateway.pipeline.streams)

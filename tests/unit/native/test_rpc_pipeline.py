@@ -11,10 +11,9 @@ from typing import Any
 
 import grpc
 import pytest
-from flotta._async import pipeline as async_pipeline
-from flotta._sync.pipeline import open_pipeline
-from flotta.pipeline.failures import PipelineRpcError
-from flotta.pipeline.requests import OpenRequest
+from flotta._async.channels import AsyncChannels
+from flotta._sync.channels import Channels
+from flotta.transport.calls import Call, Kind
 from flotta_proto.flotta.pipeline_pb2 import Header, ReplyFrame, Request, RequestFrame
 from rpc_harness import METHODS, PATIENCE_S, STREAM, UNARY, Served, channel_to, served, until
 
@@ -236,22 +235,34 @@ def test_nothing_is_sent_on_a_stream_that_ended_while_nobody_read() -> None:
             stats = running.server.stats()
             return (stats.keepalive_timeouts, stats.connections) == (count, 0)
 
-        def request() -> OpenRequest:
-            return OpenRequest(UNARY, b"", time.monotonic() + PATIENCE_S)
+        def request() -> Call:
+            return Call(Kind.SHORT, UNARY, b"echo", time.monotonic() + PATIENCE_S)
 
-        async def ask() -> None:
-            pipeline = await async_pipeline.open_pipeline(running.address, None, (), PATIENCE_S)
+        async def call_twice() -> None:
+            channels = AsyncChannels(None)
+            await channels.call(running.address, request())
             until(lambda: is_ended(2))
-            await pipeline.ask(request())
+            assert (await channels.call(running.address, request())).reply == b"echo"
+            await channels.close()
 
-        pipeline = open_pipeline(running.address, None, (), PATIENCE_S)
+        channels = Channels(None)
+        channels.call(running.address, request())
         until(lambda: is_ended(1))
-        with pytest.raises(PipelineRpcError) as error:
-            pipeline.ask(request())
-        assert not error.value.was_sent
-        with pytest.raises(PipelineRpcError) as error:
-            asyncio.run(ask())
-        assert not error.value.was_sent
+        assert channels.call(running.address, request()).reply == b"echo", "only calls that were not sent are retried"
+        channels.close()
+        asyncio.run(call_twice())
+
+
+def test_open_requests_are_answered_after_the_client_has_half_closed() -> None:
+    """The SDK relies on this when it replaces its stream."""
+    with served(echo=False, methods=ALL) as running, pipeline(running) as client:
+        client.send(ask(1), ask(2, timeout_ms=50))
+        client.end()
+        assert client.replies(1).keys() == {2}
+        running.server.reply_many([(running.unary[0][0], b"late")])
+        assert client.replies(1) == {1: (0, "", b"late")}
+        assert next(client.call, None) is None
+        assert client.call.code() is grpc.StatusCode.OK
 
 
 def test_a_server_that_stops_answers_what_is_open_and_says_so() -> None:

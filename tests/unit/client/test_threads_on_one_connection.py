@@ -1,4 +1,4 @@
-"""Threads that share a stream without a thread of its own: whatever happens to one, the others get their replies.
+"""Threads that share a connection without a thread of its own: whatever happens to one, the others get their replies.
 
 Each test ends by itself or by the time limit: a lost wake-up is a call that waits for its deadline.
 """
@@ -7,6 +7,7 @@ import contextlib
 import ctypes
 import random
 import signal
+import socket
 import threading
 import time
 
@@ -15,11 +16,6 @@ import pytest
 from fake_gateway import FakeGateway
 from fake_pipeline import FakePipeline
 from flotta import Client
-from flotta._sync import pipeline_manager
-from flotta._sync.pipeline import open_pipeline
-from flotta.pipeline.failures import PipelineRpcError
-from flotta.pipeline.nonblocking_socket import NonblockingSocket
-from flotta.pipeline.requests import OpenRequest
 from loop_thread import LoopThread
 
 TIMEOUT_MS = 60_000
@@ -34,8 +30,7 @@ def gateway():
 
 
 @pytest.fixture
-def client(gateway, monkeypatch):
-    monkeypatch.setattr(pipeline_manager, "CALLS_MIN", 0)
+def client(gateway):
     with Client(gateway.address, timeout_ms=TIMEOUT_MS) as client:
         client.put("first", "1")
         yield client
@@ -72,46 +67,19 @@ class Interrupted(Exception):
     pass
 
 
-def get():
-    return OpenRequest("/kvdb.gateway.KvGateway/Get", b"", time.monotonic() + TIMEOUT_MS / 1000)
-
-
-class Pipelines:
-    """A pipeline for all threads, and a new one when it has ended, as it must if an interruption left it in doubt."""
-
-    def __init__(self, address):
-        self._address = address
-        self._lock = threading.Lock()
-        self.made = []
-
-    def ask(self):
-        with self._lock:
-            if not self.made or not self.made[-1].core.is_usable:
-                self.made.append(open_pipeline(self._address, None, (), 10))
-            pipeline = self.made[-1]
-        request = get()
-        with contextlib.suppress(PipelineRpcError):
-            pipeline.ask(request)
-        assert request.is_done
-        assert request.failure is None or "Deadline" not in request.failure.details()
-
-
-def test_a_thread_that_is_interrupted_gives_its_job_back(gateway):
+def test_a_thread_that_is_interrupted_gives_its_job_back(client):
     """As Ctrl-C does to the main thread: the exception may come at any point of a call."""
-    pipelines, stop, done, interrupted = Pipelines(gateway.address), threading.Event(), [], []
-    pipelines.ask()
+    stop, done, interrupted = threading.Event(), [], []
 
     def call():
         while not stop.is_set():
-            pipelines.ask()
-            done.append(1)
+            done.append(client.get("first").value)
 
     def call_and_be_interrupted():
         while not stop.is_set():
             try:
                 while True:
-                    with contextlib.suppress(PipelineRpcError):
-                        pipelines.made[-1].ask(get())
+                    client.get("none")
             except Interrupted:
                 interrupted.append(1)
 
@@ -129,31 +97,28 @@ def test_a_thread_that_is_interrupted_gives_its_job_back(gateway):
             assert time.monotonic() < end_s
             time.sleep(0.002)
     joined((victim, *threads))
-    pipelines.made[-1].close()
-    assert len(done) > 40
+    assert set(done) == {b"1"}
 
 
-@pytest.mark.parametrize("step", ["shake_hands", "send", "receive"])
-def test_the_timeout_error_of_an_alarm_is_no_broken_connection(gateway, monkeypatch, step):
+@pytest.mark.parametrize("step", ["send", "recv"])
+def test_the_timeout_error_of_an_alarm_is_no_broken_connection(client, monkeypatch, step):
     """TimeoutError is an OSError. The call must not be retried as if the socket had raised it."""
-    original = getattr(NonblockingSocket, step)
+    original = getattr(socket.socket, step)
 
     def alarm(_number, _frame):
         raise TimeoutError("the alarm")
 
     def interrupted(*arguments):
-        monkeypatch.setattr(NonblockingSocket, step, original)
-        signal.raise_signal(signal.SIGUSR1)
+        if threading.current_thread() is threading.main_thread():
+            monkeypatch.setattr(socket.socket, step, original)
+            signal.raise_signal(signal.SIGUSR1)
+        return original(*arguments)
 
-    monkeypatch.setattr(pipeline_manager, "CALLS_MIN", 0)
     before = signal.signal(signal.SIGUSR1, alarm)
     try:
-        with Client(gateway.address, timeout_ms=TIMEOUT_MS) as client:
-            if step != "shake_hands":
-                client.get("k")
-            monkeypatch.setattr(NonblockingSocket, step, interrupted)
-            with pytest.raises(TimeoutError, match="the alarm"):
-                client.transact(lambda t: t.get("k"))
-            assert client.get("k") is None
+        monkeypatch.setattr(socket.socket, step, interrupted)
+        with pytest.raises(TimeoutError, match="the alarm"):
+            client.transact(lambda t: t.get("k"))
+        assert client.get("k") is None
     finally:
         signal.signal(signal.SIGUSR1, before)
