@@ -20,7 +20,7 @@ from contextlib import suppress
 
 from flotta.interruptions import is_from_signal_handler
 from flotta.transport.calls import Call
-from flotta.transport.core import Core
+from flotta.transport.core import TICK_S, Core
 
 CLOSED_BY_PEER = "Socket closed"  # the words that `tls_hint` looks for
 _READ_BYTES = 64 << 10  # above 128 KiB the C library asks the kernel for memory each time, which takes 18 µs
@@ -56,7 +56,7 @@ class Wire:
     def exchange(self, *, read: bool) -> list[Call]:
         """Read if asked to, do the jobs, and write. Returns the calls that have news."""
         core, now_s, jobs = self.core, time.monotonic(), self.jobs
-        is_stale = now_s - self._read_s > _IDLE_S and core.is_idle
+        is_stale = now_s - self._read_s > (_IDLE_S if core.is_idle else TICK_S)
         if read or is_stale:
             self._read(now_s, _TLS_RECORD_BYTES * (not is_stale))
         while jobs:
