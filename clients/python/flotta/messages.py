@@ -83,7 +83,7 @@ def get_request(
     if head_only:
         request.head_only = True
     set_reading(request.options, consistency, max_staleness_ms)
-    add_trace(request.ctx)
+    add_trace(request)
     return request
 
 
@@ -95,7 +95,7 @@ def _write_options(
     if not request_id and ids is not None:
         request_id = ids.new()
     request.ctx.request_id = request_id
-    add_trace(request.ctx)
+    add_trace(request)
     options = request.options
     options.require_idempotency = bool(request_id)
     if version:

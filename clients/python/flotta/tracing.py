@@ -3,19 +3,24 @@
 from __future__ import annotations
 
 import sys
+from typing import Any
 
-from flotta_proto.kvdb.gateway_pb2 import RequestContext
+_MODULE = "opentelemetry.trace"
 
 
 def trace_headers() -> tuple[tuple[str, str], ...]:
     """`traceparent` and `tracestate`; none outside of a span. Baggage is left out."""
-    current_span = getattr(sys.modules.get("opentelemetry.trace"), "get_current_span", None)
+    if _MODULE not in sys.modules:
+        return ()
+    current_span = getattr(sys.modules[_MODULE], "get_current_span", None)  # it may be half imported
     if current_span is None or not (span := current_span().get_span_context()).is_valid:
         return ()
     parent = ("traceparent", f"00-{span.trace_id:032x}-{span.span_id:016x}-{span.trace_flags:02x}")
     return (parent, ("tracestate", span.trace_state.to_header())) if span.trace_state else (parent,)
 
 
-def add_trace(context: RequestContext) -> None:
-    for name, value in trace_headers():
-        setattr(context, name, value)
+def add_trace(request: Any) -> None:
+    """Set them in the `ctx` of a request, where gateways look for them."""
+    if _MODULE in sys.modules:
+        for name, value in trace_headers():
+            setattr(request.ctx, name, value)

@@ -16,6 +16,7 @@ from flotta.errors import FlottaError, InternalError, InvalidArgumentError, Outc
 from flotta.messages import raise_unless_ok
 from flotta.models import Call, Duration
 from flotta.resending import raise_in_doubt, renewed_id
+from flotta.tracing import add_trace
 from flotta.transport.methods import service
 
 _FUNCTIONS = service(pb, "Functions", "functions")
@@ -29,7 +30,9 @@ def _request_of(call: Call) -> pb.CallRequest:
     except (TypeError, ValueError) as error:
         raise InvalidArgumentError(f"arguments: {error}") from error
     invocation = pb.Invocation(function=arguments.text("function", call.function), arguments=given)
-    return pb.CallRequest(call=invocation, key=arguments.data("key", call.key))
+    request = pb.CallRequest(call=invocation, key=arguments.data("key", call.key))
+    add_trace(request)
+    return request
 
 
 async def invoke(calls: AsyncCalls, call: Call, timeout_ms: Duration | None) -> Any:

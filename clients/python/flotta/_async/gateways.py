@@ -119,7 +119,7 @@ class AsyncGateways:
         lane, metadata = "" if table == DEFAULT_TABLE else table, metadata + trace_headers()
         check_age = partial(_check_age, requests, attempts)
         while True:
-            if self._channels.must_leave(self._addresses[self._current]):
+            if len(self._addresses) > 1 and self._channels.must_leave(self._addresses[self._current]):
                 self._turn_from(self._current)
             current = self._current
             address = self._addresses[current]

@@ -52,7 +52,7 @@ class Connection:
         self._sleeper: Waiter | None = None  # the poller, while it may be in `Wire.wait`
         self._readers: list[Waiter] = []  # ask the worker to read, and to wake them
         self._woken = 0  # threads that the newest replies have woken
-        self._worked_s = self._polled_s = time.monotonic()
+        self._polled_s = time.monotonic()
         if kind is Kind.STREAM:
             start_thread(partial(_keep, weakref.ref(self)))
 
@@ -135,7 +135,7 @@ class Connection:
             self._readers.append(me)
             if not self._work(me, read=True):
                 me.acquire(timeout=min(timeout_s, _NAP_S))
-                self._retire_if_stalled(self._worked_s, _WORKER)
+                self._retire_if_stalled(self._wire.ticked_s, _WORKER)
 
     def _work(self, me: Waiter, *, read: bool) -> bool:
         """Be the worker. False: another thread is, and will do the jobs."""
@@ -144,19 +144,19 @@ class Connection:
             if not self.core.ended:
                 if self._woken > 1 and not read:
                     self._let_others_call()
-                self._worked_s = time.monotonic()
-                woken: list[Waiter | None] = []
-                while self._readers:
-                    woken.append(self._readers.pop())
-                finished = wire.exchange(read=read or bool(woken))
+                readers = [self._readers.pop() for _ in range(len(self._readers))] if self._readers else []
+                finished = wire.exchange(read=read or bool(readers))
                 if read:
                     self._woken = len(finished)
-                woken += [call.waiter for call in finished]
-                if self._sleeper is not None and (wire.unsent or self._sleeper in woken):
+                for waiter in readers:
+                    wake(waiter)
+                for call in finished:
+                    if call.waiter is not me and call.waiter is not None:
+                        wake(call.waiter)
+                        if call.waiter is self._sleeper:
+                            self._ring()
+                if wire.unsent:
                     self._ring()
-                for waiter in woken:
-                    if waiter is not me and waiter is not None:
-                        wake(waiter)
             del roles[_WORKER]
             if self.core.ended or not (wire.jobs or self._readers):
                 return True

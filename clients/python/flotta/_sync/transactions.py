@@ -61,7 +61,7 @@ def until_known(
     cluster, ids = calls.cluster, calls.ids
     if writes and ids is not None:
         request.ctx.request_id = ids.new()
-    add_trace(request.ctx)
+    add_trace(request)
     safe = not writes or ids is not None
     while True:
         response = cluster.exchange(method, request, attempts, changes=writes, safe=safe)

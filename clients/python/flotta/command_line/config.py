@@ -14,6 +14,7 @@ replaces all keys that begin with `tls_`. Paths in the file are relative to its 
 
 from __future__ import annotations
 
+import os
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path

@@ -125,6 +125,8 @@ class Core:
     def to_send(self, now_s: float) -> bytes:
         """Bytes for the server, with the calls that it takes now. Empty: there is nothing more."""
         http2 = self.http2
+        if self._pipeline.cancelled:  # first, because they make room
+            self._pipeline.write_cancelled()
         while self._queue.lanes and not self.is_retired and (call := self._queue.first()):
             if self._pipelines and call.number > 1 and self._pipeline.takes(call, now_s):  # 1 is the probe
                 if not self._pipeline.write(self._queue, now_s):
@@ -135,8 +137,9 @@ class Core:
                 if self._kind is not Kind.SHORT:
                     self._refuse_waiting("the connection is full")
                 break
-        for call in list(self._sending) if self._sending else ():
-            self._pull(call)
+        if self._sending:
+            for call in list(self._sending):
+                self._pull(call)
         return http2.to_send() if http2.has_bytes else b""
 
     def received(self, data: bytes, now_s: float) -> None:

@@ -54,7 +54,7 @@ class Pipeline:
         self._finished = finished
         self._current: _Leg | None = None  # has greeted
         self._next: _Leg | None = None
-        self._cancelled: list[int] = []  # of the current stream
+        self.cancelled: list[int] = []  # of the current stream
         self._authorization: Metadata | None = None
         self._previous: tuple[Metadata, float] = ((), -math.inf)  # token and time of the last call that went alone
         self._not_before_s = -math.inf
@@ -76,7 +76,7 @@ class Pipeline:
     def write(self, queue: CallQueue, now_s: float) -> bool:
         """Send one frame with the first calls of the queue. False: they have to wait."""
         leg = self._current
-        if leg is None or leg.stream.unsent or self._cancelled or len(self.open) >= leg.calls_max:
+        if leg is None or leg.stream.unsent or self.cancelled or len(self.open) >= leg.calls_max:
             return False
         frame, size, room = RequestFrame(), 0, leg.calls_max - len(self.open)
         add = frame.requests.add
@@ -99,13 +99,15 @@ class Pipeline:
     def cancel(self, call: Call) -> None:
         """On a replaced stream nothing can be sent, so there the call runs to its end."""
         if self.open.pop(call.number, None) and self._current is not None and call.stream is self._current.stream:
-            self._cancelled.append(call.number)
+            self.cancelled.append(call.number)
+
+    def write_cancelled(self) -> None:
+        if (leg := self._current) is not None and not leg.stream.unsent:
+            cancelled, self.cancelled = self.cancelled, []
+            self._write(leg, RequestFrame(cancelled=cancelled))
 
     def tick(self, now_s: float) -> None:
         leg = self._current
-        if leg is not None and self._cancelled and not leg.stream.unsent:
-            cancelled, self._cancelled = self._cancelled, []
-            self._write(leg, RequestFrame(cancelled=cancelled))
         if leg is not None and now_s - leg.opened_s > STREAM_S:
             self._replace(None)
             if self._next is None:
@@ -159,7 +161,7 @@ class Pipeline:
             self._replace(None)
 
     def _replace(self, successor: _Leg | None) -> None:
-        leg, self._current, self._cancelled = self._current, successor, []
+        leg, self._current, self.cancelled = self._current, successor, []
         if leg is not None:
             self._http2.close(leg.stream)
 

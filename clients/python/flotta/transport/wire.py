@@ -20,13 +20,13 @@ from contextlib import suppress
 
 from flotta.interruptions import is_from_signal_handler
 from flotta.transport.calls import Call
-from flotta.transport.core import TICK_S, Core
+from flotta.transport.core import Core
 
 CLOSED_BY_PEER = "Socket closed"  # the words that `tls_hint` looks for
 _READ_BYTES = 64 << 10  # above 128 KiB the C library asks the kernel for memory each time, which takes 18 µs
 _TLS_RECORD_BYTES = 16 << 10  # a shorter read has probably emptied the socket
 _READS_MAX = 16  # in one exchange
-_IDLE_S = 0.01  # after a longer pause the connection may have ended unnoticed
+_TICK_S = 0.01  # so often the core ticks, after a read: the connection may have ended unnoticed
 Job = Callable[[Call, float], None]
 _open: weakref.WeakSet[Wire] = weakref.WeakSet()
 
@@ -38,12 +38,12 @@ class Wire:
         self.socket = sock
         self.core = core
         self.jobs: deque[tuple[Job, Call]] = deque()
-        self.unsent = memoryview(b"")
+        self.unsent: bytes | memoryview = b""
         self.process = os.getpid()
         self.sockets = [sock]  # all that are closed with it
         sock.setblocking(False)
         self._try_later: tuple[type[OSError], ...] = (BlockingIOError, *try_later)
-        self._read_s = time.monotonic()
+        self.ticked_s = time.monotonic()
         # For programs that close nothing. This runs before the socket's own warning; `__del__` could run after it.
         weakref.finalize(self, _close_all, self.sockets).atexit = False
         _open.add(self)
@@ -56,13 +56,17 @@ class Wire:
     def exchange(self, *, read: bool) -> list[Call]:
         """Read if asked to, do the jobs, and write. Returns the calls that have news."""
         core, now_s, jobs = self.core, time.monotonic(), self.jobs
-        is_stale = now_s - self._read_s > (_IDLE_S if core.is_idle else TICK_S)
-        if read or is_stale:
-            self._read(now_s, _TLS_RECORD_BYTES * (not is_stale))
+        if now_s - self.ticked_s > _TICK_S:
+            self.ticked_s = now_s
+            self._read(now_s, 0)
+            core.tick(now_s)
+        elif read:
+            self._read(now_s, _TLS_RECORD_BYTES)
         while jobs:
             job, call = jobs.popleft()
             job(call, now_s)
-        core.tick(now_s)
+        if core.is_retired:
+            core.tick(now_s)
         while not core.ended and (unsent := self.unsent or core.to_send(now_s)):
             try:
                 sent = self.socket.send(unsent)
@@ -73,9 +77,10 @@ class Wire:
                 self._read(now_s, 0)  # replies may have come before the end
                 core.end(reason)
                 break
-            self.unsent = memoryview(unsent)[sent:]
-            if self.unsent:
+            if sent < len(unsent):
+                self.unsent = memoryview(unsent)[sent:]
                 break
+            self.unsent = b""
         finished = core.finished.copy()
         core.finished.clear()
         return finished
@@ -106,7 +111,7 @@ class Wire:
         _close_all(self.sockets)
 
     def _read(self, now_s: float, more_after_bytes: int) -> None:
-        core, self._read_s = self.core, now_s
+        core = self.core
         for _ in range(_READS_MAX):
             try:
                 data = self.socket.recv(_READ_BYTES)
