@@ -33,6 +33,15 @@ class Proxy:
     process: subprocess.Popen[bytes]
     log: Path
 
+    async def health_checks(self, servers: int) -> list[str]:
+        """HAProxy's verdict on the first health check of each server."""
+
+        async def verdicts() -> list[str]:
+            logged = re.findall(r"Health check for server \S+ (\w+)", self.log.read_text())
+            return logged if len(logged) >= servers else []
+
+        return list(await until(verdicts, "HAProxy checks each gateway"))
+
     async def reload(self) -> None:
         """Returns once the old worker has begun to drain its connections."""
         before = self.log.read_text().count(DRAINING_LOG[self.program])
@@ -85,6 +94,7 @@ def _start(program: str, settings: str, folder: Path) -> subprocess.Popen[bytes]
         main = "daemon off; pid nginx.pid; error_log stderr notice;"
         options = ["-e", "stderr", "-p", str(folder), "-c", str(file), "-g", main]
     else:
+        settings = settings.replace("defaults\n", "defaults\n    option log-health-checks\n")
         options = ["-W", "-f", str(file)]
     file.write_text(settings)
     with (folder / "proxy.log").open("ab") as log:

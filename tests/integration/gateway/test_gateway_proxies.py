@@ -70,6 +70,11 @@ async def test_the_largest_value_passes(proxy: Proxy) -> None:
     assert entry is not None and entry.value == value
 
 
+@pytest.mark.parametrize("proxy", ["haproxy"], indirect=True)
+async def test_gateways_pass_the_health_checks(proxy: Proxy) -> None:
+    assert await proxy.health_checks(servers=2) == ["succeeded", "succeeded"]
+
+
 async def test_calls_a_watch_and_a_lock_survive_reloads(proxy: Proxy) -> None:
     prefix = f"{proxy.program}:"
     written: list[bytes] = []
