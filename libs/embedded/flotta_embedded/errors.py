@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any
 
-from flotta_replica.errors import CommandError, MachineError, UnknownCommandError
+from flotta_replica.errors import CommandError, MachineError, UnknownCommandError, reduce_error
 
 __all__ = [
     "CannotStart",
@@ -35,6 +35,9 @@ class Rejection:
 
 class DatabaseError(Exception):
     """The base of an embedded database's own errors, except `CommandError` and `MachineError`."""
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return reduce_error(self)
 
 
 class CannotStart(DatabaseError):

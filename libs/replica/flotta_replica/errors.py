@@ -16,6 +16,11 @@ class UnknownCommandError(MachineError):
     differ."""
 
 
+def reduce_error(error: Exception) -> tuple[Any, ...]:
+    """A `__reduce__` that works whatever `__init__` takes. By default, unpickling calls `__init__` with `args`."""
+    return Exception.__new__, (type(error), *error.args), error.__dict__
+
+
 class CommandError(Exception):
     """Raise it in a command to undo its changes and refuse. The caller gets `code`, `message` and `detail`."""
 
@@ -26,6 +31,9 @@ class CommandError(Exception):
         self.code = code
         self.message = message
         self.detail = detail
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return reduce_error(self)
 
 
 def sentence(error: BaseException) -> str:

@@ -23,6 +23,7 @@ import threading
 import time
 import weakref
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 
 from flotta.threads import Waiter, new_waiter, start_thread, wake
@@ -127,7 +128,8 @@ class Connection:
     def _poll(self, me: Waiter, is_ready: Callable[[], bool], timeout_s: float) -> None:
         self._sleeper = me  # before the checks, so that whatever happens after them rings the bell
         if not is_ready() and not self.core.ended and self._wire.wait(timeout_s, self._bell):
-            self._bell.recv(4096)
+            with suppress(BlockingIOError):  # readiness is only a hint
+                self._bell.recv(4096)
         self._sleeper = None
         if not self._work(me, read=True):
             self._readers.append(me)

@@ -89,6 +89,7 @@ class Pipeline:
             added = add(number=call.number, method=call.path, timeout_ms=timeout_ms, message=call.message)
             for name, value in call.metadata:
                 added.metadata.add(name=name, value=value.encode())
+                size += len(name) + len(value)
             self.open[call.number] = call
             size += len(call.message) + _CALL_OVERHEAD_BYTES
             room -= 1

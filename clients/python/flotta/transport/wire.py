@@ -20,7 +20,7 @@ from contextlib import suppress
 
 from flotta.interruptions import is_from_signal_handler
 from flotta.transport.calls import Call
-from flotta.transport.core import Core
+from flotta.transport.core import TICK_S, Core
 
 CLOSED_BY_PEER = "Socket closed"  # the words that `tls_hint` looks for
 _READ_BYTES = 64 << 10  # above 128 KiB the C library asks the kernel for memory each time, which takes 18 µs
@@ -56,7 +56,7 @@ class Wire:
     def exchange(self, *, read: bool) -> list[Call]:
         """Read if asked to, do the jobs, and write. Returns the calls that have news."""
         core, now_s, jobs = self.core, time.monotonic(), self.jobs
-        is_stale = now_s - self._read_s > _IDLE_S and core.is_idle
+        is_stale = now_s - self._read_s > (_IDLE_S if core.is_idle else TICK_S)
         if read or is_stale:
             self._read(now_s, _TLS_RECORD_BYTES * (not is_stale))
         while jobs:
@@ -84,7 +84,12 @@ class Wire:
         """Block until `exchange` has something to do, or `other` can be read. Returns whether it can."""
         if not hasattr(select, "poll"):  # Windows and eventlet
             reads = [self.socket, other] if other else [self.socket]
-            return other in select.select(reads, [self.socket] if self.unsent else [], [], timeout_s)[0]
+            try:
+                return other in select.select(reads, [self.socket] if self.unsent else [], [], timeout_s)[0]
+            except OSError:
+                if self.process == os.getpid():
+                    raise
+                return False  # a forked child has inherited this greenlet, and closed its sockets
         poll = select.poll()
         poll.register(self.socket, select.POLLIN | select.POLLOUT if self.unsent else select.POLLIN)
         if other is not None:
