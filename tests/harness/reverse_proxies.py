@@ -7,8 +7,8 @@ import os
 import re
 import signal
 import subprocess
-from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import asynccontextmanager, closing, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -83,6 +83,39 @@ async def running_proxy(
             os.killpg(process.pid, signal.SIGKILL)  # with its workers
         process.wait()
         print(proxy.log.read_text())
+
+
+@asynccontextmanager
+async def losing_relay(gateway_port: int, marker: bytes, is_done: Callable[[], Awaitable[bool]]) -> AsyncIterator[int]:
+    """The port of a TCP relay that acts like a gateway that crashes before it replies. It forwards the first request
+    that contains `marker`, withholds the reply, and closes the connection once `is_done`."""
+    is_armed = True
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        nonlocal is_armed
+        replies, requests = await asyncio.open_connection("127.0.0.1", gateway_port)
+
+        async def forward_replies() -> None:
+            with suppress(OSError):
+                while data := await replies.read(1 << 16):
+                    writer.write(data)
+
+        replying = asyncio.create_task(forward_replies())
+        with closing(writer), closing(requests), suppress(OSError):
+            try:
+                while data := await reader.read(1 << 16):
+                    requests.write(data)
+                    if is_armed and marker in data:
+                        is_armed = False
+                        replying.cancel()
+                        await until(is_done, "the gateway runs the request")
+                        break
+            finally:
+                replying.cancel()
+
+    port = free_port()
+    async with await asyncio.start_server(serve, "127.0.0.1", port):
+        yield port
 
 
 def _start(program: str, settings: str, folder: Path) -> subprocess.Popen[bytes]:

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import random
+import re
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 
 import pytest
 from flotta import AsyncClient, primatomic
 from process_cluster import ProcessCluster
-from reverse_proxies import Proxy, documented_settings, running_proxy
+from reverse_proxies import Proxy, documented_settings, losing_relay, running_proxy
 
 pytestmark = pytest.mark.system
 
@@ -118,6 +119,29 @@ async def test_calls_a_watch_and_a_lock_survive_reloads(proxy: Proxy) -> None:
         assert await waiting > held.token
         await put()
         assert [(await anext(changes)).rows for _ in written] == [[(key, b"x")] for key in written]
+
+
+@pytest.mark.parametrize("program", ["nginx", "haproxy"])
+async def test_a_swap_whose_reply_is_lost_behind_the_proxy_is_not_retried(
+    program: str, gateway_ports: list[int], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A retry would return False for a swap that has happened. HAProxy invites one with REFUSED_STREAM."""
+    monkeypatch.setenv("FLOTTA_PIPELINE", "0")
+    settings = re.sub(r" check port .*", "", documented_settings(program))  # the relay has no HTTP port
+    async with primatomic.AsyncClient(f"127.0.0.1:{gateway_ports[0]}", timeout_ms=TIMEOUT_MS) as direct:
+
+        async def is_swapped() -> bool:
+            return await direct.get_key("app", "lost") == b"swapped"
+
+        async with (
+            losing_relay(gateway_ports[0], b"swapped", is_swapped) as port,
+            running_proxy(program, settings, [port, port], tmp_path) as proxy,
+            primatomic.AsyncClient(proxy.address, timeout_ms=TIMEOUT_MS) as client,
+        ):
+            await client.put_key("app", "lost", b"old")
+            with pytest.raises(primatomic.DeadlineExceeded, match="no answer"):
+                await client.compare_and_swap("app", "lost", b"old", b"swapped")
+        assert await is_swapped()
 
 
 async def test_small_calls_may_add_up_to_more_than_the_default_body_size(default_nginx: Proxy) -> None:
