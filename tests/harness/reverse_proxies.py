@@ -7,8 +7,8 @@ import os
 import re
 import signal
 import subprocess
-from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import asynccontextmanager, closing, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -32,6 +32,15 @@ class Proxy:
     address: str
     process: subprocess.Popen[bytes]
     log: Path
+
+    async def health_checks(self, servers: int) -> list[str]:
+        """HAProxy's verdict on the first health check of each server."""
+
+        async def verdicts() -> list[str]:
+            logged = re.findall(r"Health check for server \S+ (\w+)", self.log.read_text())
+            return logged if len(logged) >= servers else []
+
+        return list(await until(verdicts, "HAProxy checks each gateway"))
 
     async def reload(self) -> None:
         """Returns once the old worker has begun to drain its connections."""
@@ -76,6 +85,39 @@ async def running_proxy(
         print(proxy.log.read_text())
 
 
+@asynccontextmanager
+async def losing_relay(gateway_port: int, marker: bytes, is_done: Callable[[], Awaitable[bool]]) -> AsyncIterator[int]:
+    """The port of a TCP relay that acts like a gateway that crashes before it replies. It forwards the first request
+    that contains `marker`, withholds the reply, and closes the connection once `is_done`."""
+    is_armed = True
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        nonlocal is_armed
+        replies, requests = await asyncio.open_connection("127.0.0.1", gateway_port)
+
+        async def forward_replies() -> None:
+            with suppress(OSError):
+                while data := await replies.read(1 << 16):
+                    writer.write(data)
+
+        replying = asyncio.create_task(forward_replies())
+        with closing(writer), closing(requests), suppress(OSError):
+            try:
+                while data := await reader.read(1 << 16):
+                    requests.write(data)
+                    if is_armed and marker in data:
+                        is_armed = False
+                        replying.cancel()
+                        await until(is_done, "the gateway runs the request")
+                        break
+            finally:
+                replying.cancel()
+
+    port = free_port()
+    async with await asyncio.start_server(serve, "127.0.0.1", port):
+        yield port
+
+
 def _start(program: str, settings: str, folder: Path) -> subprocess.Popen[bytes]:
     file = folder / "proxy.conf"
     if program == "nginx":  # the paths that are compiled in belong to the system's nginx
@@ -85,6 +127,7 @@ def _start(program: str, settings: str, folder: Path) -> subprocess.Popen[bytes]
         main = "daemon off; pid nginx.pid; error_log stderr notice;"
         options = ["-e", "stderr", "-p", str(folder), "-c", str(file), "-g", main]
     else:
+        settings = settings.replace("defaults\n", "defaults\n    option log-health-checks\n")
         options = ["-W", "-f", str(file)]
     file.write_text(settings)
     with (folder / "proxy.log").open("ab") as log:
