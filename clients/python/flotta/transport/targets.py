@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import NamedTuple
-from urllib.parse import SplitResult, urlsplit
+from urllib.parse import SplitResult, unquote, urlsplit
 
 PROXY_VARIABLE = "FLOTTA_USE_PROXY"
 _DEFAULT_PORT = 443  # gRPC's, for its own forms of targets and for proxies
@@ -27,7 +28,7 @@ class Target(NamedTuple):
 
 def target_of(address: str) -> Target:
     """For `host:port`, and gRPC's forms `dns:`, `ipv4:`, `ipv6:` and `unix:`. ValueError if it is malformed."""
-    scheme, _, rest = address.partition(":")
+    scheme, _, rest = unquote(address).partition(":")  # gRPC's forms are URIs
     if scheme == "unix":
         path = rest.removeprefix("//")
         if not path or (rest.startswith("//") and not path.startswith("/")):
@@ -37,12 +38,11 @@ def target_of(address: str) -> Target:
         if rest.startswith("//") and not rest.startswith("///"):
             raise ValueError('a name server cannot be chosen; write "dns:///host:port"')
         address = rest.lstrip("/")
-    if address.count(":") > 1 and not address.startswith("["):
-        return Target(address, _DEFAULT_PORT)
     host, colon, port = address.rpartition(":")
-    if not colon or address.endswith("]"):
+    if not colon or address.endswith("]") or (":" in host and not host.startswith("[")):
         host, port = address, str(_DEFAULT_PORT)
-    if not (host and address.isprintable() and port.isascii() and port.isdecimal() and 0 < int(port) < 65_536):
+    is_host = host.strip("[]") and host.isprintable() and " " not in host
+    if not (is_host and port.isascii() and port.isdecimal() and 0 < int(port) < 65_536):
         raise ValueError('write "host:port"')
     return Target(host.strip("[]"), int(port))
 
@@ -55,10 +55,11 @@ def proxy_for(target: Target, environment: Mapping[str, str]) -> SplitResult | N
     exempt = environment.get("no_grpc_proxy", environment.get("no_proxy", ""))
     if any(_matches(target.host.lower(), entry.strip().lower()) for entry in exempt.split(",") if entry.strip()):
         return None
-    proxy = urlsplit(url if "//" in url else f"http://{url}")
-    if proxy.scheme != "http" or not proxy.hostname:
-        raise ValueError("the proxy of the environment must have the form http://host:port")
-    return proxy if proxy.port else proxy._replace(netloc=f"{proxy.netloc.rstrip(':')}:{_DEFAULT_PORT}")
+    with suppress(ValueError):  # its message may quote the password
+        proxy = urlsplit(url if "//" in url else f"http://{url}")
+        if proxy.scheme == "http" and proxy.hostname:
+            return proxy if proxy.port else proxy._replace(netloc=f"{proxy.netloc.rstrip(':')}:{_DEFAULT_PORT}")
+    raise ValueError("the proxy of the environment must have the form http://host:port")
 
 
 def _matches(host: str, entry: str) -> bool:
