@@ -12,7 +12,8 @@ from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
 from flotta_runtime import connection_check
 from flotta_runtime.rpc.server import channel
 
-NOBODY = "http://127.0.0.1:1"
+from scripts.free_ports import free_address
+
 NO_NAME = f"{'a' * 64}.invalid:7000"  # too long for a question to a name server
 
 
@@ -65,9 +66,8 @@ async def test_the_client_connects_where_a_handshake_takes_long(far):
         assert await client.get("k") is None
 
 
+@pytest.mark.usefixtures("behind_a_web_proxy")
 async def test_a_proxy_for_the_web_is_not_used(gateway, monkeypatch):
-    for name in ("http_proxy", "https_proxy", "grpc_proxy"):
-        monkeypatch.setenv(name, NOBODY)
     reached = channel(gateway.address)
     assert (await KvGatewayStub(reached.grpc).Get(GetRequest(key=b"k"), timeout=20)).status.code == Status.NOT_FOUND
     await reached.close()
@@ -80,9 +80,10 @@ async def test_a_proxy_for_the_web_is_not_used(gateway, monkeypatch):
 
 
 @pytest.mark.parametrize("kind", [AsyncClient, Client])
-@pytest.mark.parametrize("nobody", [NO_NAME, "127.0.0.1:1"])
+@pytest.mark.parametrize("nobody", ["unknown name", "closed port"])
 async def test_where_nobody_is_reached_nothing_was_sent_and_the_next_gateway_is_asked(gateway, kind, nobody):
     """Also of writes that must not be sent twice."""
+    nobody = NO_NAME if nobody == "unknown name" else free_address()
 
     async def put(*addresses, timeout_ms):
         client = kind(*addresses, idempotent_writes=False, timeout_ms=timeout_ms)

@@ -1,0 +1,191 @@
+"""How both clients reach a server: kinds of targets, names with several addresses, CONNECT proxies, and TLS names."""
+
+import asyncio
+import base64
+import select
+import socket
+import ssl
+from contextlib import ExitStack, contextmanager
+
+import pytest
+from both_clients import ByTasks, ByThreads, one
+from certificates import Authority
+from flotta import AsyncClient, UnavailableError
+from flotta.transport import dial
+from flotta_proto.kvdb.gateway_pb2 import PutResponse, Status
+from http2_peer import listening, serving
+from loop_thread import LoopThread
+
+both = pytest.mark.parametrize("kind", [ByTasks, ByThreads], ids=["tasks", "threads"])
+
+
+def stored(peer, stream):
+    peer.reply(stream, PutResponse(status=Status(code=Status.OK), version=7).SerializeToString())
+
+
+def put(kind, address, **named):
+    """A write that is retried only if it was not sent."""
+    with kind(address, idempotent_writes=False, timeout_ms=30_000, **named) as client:
+        return one(client, lambda client: client.put("k", "v"))
+
+
+def authorities(peers):
+    return [stream.headers[":authority"] for peer in peers for stream in peer.singles]
+
+
+def port_of(address):
+    return int(address.rpartition(":")[2])
+
+
+@pytest.fixture
+def names(monkeypatch):
+    """The resolver knows only these names, and 127.0.0.1. Each has a list of ports on 127.0.0.1."""
+    known = {}
+
+    def resolve(host, port, **_):
+        if host != b"127.0.0.1" and host.decode() not in known:
+            raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+        ports = known.get(host.decode(), [port])
+        return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", ("127.0.0.1", port)) for port in ports]
+
+    monkeypatch.setattr(socket, "getaddrinfo", resolve)
+    return known
+
+
+@pytest.fixture
+def refusing():
+    with socket.socket() as held:
+        held.bind(("127.0.0.1", 0))
+        yield held.getsockname()[1]
+
+
+@both
+@pytest.mark.parametrize("scheme", ["dns:///", "ipv4:", "ipv6:", "unix://"])
+def test_each_kind_of_target_is_reached(kind, scheme, tmp_path):
+    family, place = {
+        "ipv6:": (socket.AF_INET6, ("::1", 0)),
+        "unix://": (socket.AF_UNIX, str(tmp_path / "s")),
+    }.get(scheme, (socket.AF_INET, ("127.0.0.1", 0)))
+    with serving(stored, listener=socket.create_server(place, family=family)) as (address, peers):
+        assert put(kind, scheme + address) == 7
+    assert authorities(peers) == ["localhost" if scheme == "unix://" else address]
+
+
+@both
+@pytest.mark.parametrize("first", ["refuses", "is silent", "closes"])
+def test_the_next_address_of_a_name_is_tried(kind, first, names, refusing, monkeypatch):
+    monkeypatch.setattr(dial, "CONNECT_S", 600)  # the call must not depend on this timeout
+    monkeypatch.setattr(dial, "STAGGER_S", 0.01 if first == "is silent" else 600)
+    with socket.create_server(("127.0.0.1", 0)) as silent, listening(id) as closing, serving(stored) as (good, peers):
+        bad = {"refuses": refusing, "is silent": silent.getsockname()[1], "closes": port_of(closing)}[first]
+        names["db.test"] = [bad, port_of(good)]
+        assert put(kind, "db.test:7000") == 7
+    assert authorities(peers) == ["db.test:7000"]
+
+
+@pytest.mark.usefixtures("three_attempts")
+def test_the_error_names_the_address_that_got_furthest(names, refusing):
+    def http1(connection):
+        connection.sendall(b"HTTP/1.1 400 Bad Request\r\n\r\n")
+        while connection.recv(1_000):
+            pass
+
+    with listening(http1) as address, pytest.raises(UnavailableError, match="speaks HTTP/1"):
+        names["db.test"] = [refusing, port_of(address), refusing]
+        put(ByThreads, "db.test:7000")
+    with pytest.raises(UnavailableError, match=r"the name other\.test cannot be resolved: Name or service not known"):
+        put(ByThreads, "other.test:7000")
+
+
+@contextmanager
+def connect_proxy(monkeypatch, upstream, user="", answer=b"HTTP/1.1 200 OK\r\nVia: test\r\n\r\n"):
+    """The environment's proxy, which tunnels to `upstream` whatever is asked. Yields the requests' lines."""
+    requests = []
+
+    def serve(client):
+        with client.makefile("rb", buffering=0) as lines:
+            requests.append([line.decode().strip() for line in iter(lambda: lines.readline().strip(), b"")])
+        client.sendall(answer)
+        if b" 200 " in answer:
+            with socket.socket() as server:
+                server.connect(("127.0.0.1", port_of(upstream)))
+                while data := (source := select.select([client, server], [], [])[0][0]).recv(1 << 16):
+                    (server if source is client else client).sendall(data)
+
+    with listening(serve) as address:
+        monkeypatch.setenv("FLOTTA_USE_PROXY", "1")
+        monkeypatch.setenv("grpc_proxy", f"http://{user}{address}")
+        monkeypatch.setenv("no_grpc_proxy", "exempt.test")
+        yield requests
+
+
+@both
+@pytest.mark.parametrize(("user", "secret"), [("", None), ("me:p%40ss@", b"me:p@ss"), ("me@", b"me:")])
+@pytest.mark.usefixtures("names")
+def test_a_proxy_resolves_the_name_and_gets_its_own_credentials(kind, user, secret, monkeypatch):
+    with serving(stored) as (address, peers), connect_proxy(monkeypatch, address, user) as requests:
+        assert put(kind, "db.test:7000", token="token") == 7
+    credentials = [f"Proxy-Authorization: Basic {base64.b64encode(secret).decode()}"] if secret else []
+    assert requests == [["CONNECT db.test:7000 HTTP/1.1", "Host: db.test:7000", *credentials]]
+    assert authorities(peers) == ["db.test:7000"]
+
+
+def test_an_exempt_host_is_reached_directly(names, monkeypatch):
+    with serving(stored) as (address, _), connect_proxy(monkeypatch, address) as requests:
+        names["db.exempt.test"] = [port_of(address)]
+        assert put(ByThreads, "db.exempt.test:7000") == 7
+    assert requests == []
+
+
+@pytest.mark.usefixtures("three_attempts", "names")
+@pytest.mark.parametrize(
+    ("answer", "words"),
+    [(b"HTTP/1.1 407 Who\r\n\r\n", "it answered CONNECT with 'HTTP/1.1 407 Who'"), (b"", "it did not answer CONNECT")],
+)
+def test_a_proxy_that_refuses_is_named_and_leaves_no_doubt(answer, words, monkeypatch):
+    with connect_proxy(monkeypatch, "", "me:secret@", answer), pytest.raises(UnavailableError) as error:
+        put(ByThreads, "db.test:7000")
+    assert str(error.value).endswith(f"through the proxy: {words}")
+    assert "secret" not in str(error.value)
+
+
+@both
+@pytest.mark.parametrize(("server_name", "is_proxied"), [(None, False), ("cert.test", False), ("cert.test", True)])
+def test_tls_server_name_is_also_the_authority(kind, server_name, is_proxied, names, tmp_path, monkeypatch):
+    """Proxies route by both, and refuse a request where they differ."""
+    authority, indicated = Authority(tmp_path), []
+    pair = authority.sign("gateway", f"DNS:{server_name or 'db.test'}")
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(pair.cert, pair.key)
+    context.set_alpn_protocols(["h2"])
+    context.sni_callback = lambda _socket, name, _context: indicated.append(name)
+    with serving(stored, tls=context) as (address, peers), ExitStack() as stack:
+        if is_proxied:
+            stack.enter_context(connect_proxy(monkeypatch, address))
+        else:
+            names["db.test"] = [port_of(address)]
+        assert put(kind, "db.test:7000", tls=authority.files(None, server_name=server_name)) == 7
+    assert (indicated, authorities(peers)) == ([server_name or "db.test"], [server_name or "db.test:7000"])
+    assert peers[0].singles[0].headers[":scheme"] == "https"
+
+
+class LoopWithoutReaders(asyncio.SelectorEventLoop):
+    """Like the default loop of Windows."""
+
+    def add_reader(self, *_):
+        raise NotImplementedError
+
+    add_writer = remove_reader = remove_writer = add_reader
+
+
+def test_an_event_loop_without_add_reader_works(monkeypatch):
+    monkeypatch.setattr("flotta._async.connection.TICK_S", 600)  # no timer reads in the poller's place
+
+    async def use(address):
+        async with AsyncClient(address, timeout_ms=600_000) as client:
+            versions = await asyncio.gather(*(client.put("k", bytes(size)) for size in (1, 1, 1, 1_000_000)))
+        await asyncio.get_running_loop().shutdown_default_executor()
+        return versions
+
+    with serving(stored) as (address, _), LoopThread(LoopWithoutReaders) as loop:
+        assert loop.run(use(address)) == [7] * 4

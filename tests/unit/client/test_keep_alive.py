@@ -1,0 +1,131 @@
+"""When a connection is given up: unanswered pings, unanswered calls, and idleness. The clock is the test's."""
+
+import socket
+from types import SimpleNamespace
+
+import pytest
+from flotta.transport import wire
+from flotta.transport.calls import Kind
+from flotta.transport.core import TICK_S
+from flotta.transport.status import Code
+from http2_peer import Wired
+
+
+@pytest.mark.parametrize("kind", list(Kind))
+def test_a_silent_server_gets_a_ping_after_10_s_and_is_given_up_after_15_s(kind):
+    wired = Wired(kind)
+    call, _ = wired.start(timeout_s=60)
+    begun_s, sent_s = wired.now_s, []
+    while not wired.core.ended and wired.now_s < begun_s + 60:
+        wired.now_s += TICK_S
+        if data := wired.output():
+            wired.peer.receive(data)
+            sent_s.append(wired.now_s - begun_s)
+    assert (sent_s, wired.peer.pings, wired.now_s - begun_s) == ([10], 1, 15)
+    failure = wired.core.abandon(call, wired.now_s)
+    assert (str(failure), failure.was_sent) == ("UNAVAILABLE: the server does not answer", True)
+
+
+def test_a_quiet_stream_lives_as_long_as_pings_are_answered():
+    wired = Wired(Kind.STREAM)
+    wired.start()
+    wired.wait(100)
+    assert wired.peer.pings == 10
+    assert wired.core.is_usable()
+
+
+def test_a_program_that_was_busy_reads_the_answer_to_its_ping_before_it_gives_up(monkeypatch):
+    """An event loop is blocked just after the ping has left, and its next step is a new call."""
+    wired = Wired()
+    wired.start(timeout_s=60)
+    monkeypatch.setattr(wire, "time", SimpleNamespace(monotonic=lambda: wired.now_s))
+    near, far = socket.socketpair()
+    with near, far:
+        connection = wire.Wire(near, wired.core)
+        wired.now_s += 10
+        connection.exchange(read=True)
+        wired.peer.receive(far.recv(1_000))
+        far.sendall(wired.peer.to_send())
+        wired.now_s += 6
+        connection.exchange(read=False)
+    assert (wired.peer.pings, wired.core.ended) == (1, "")
+
+
+@pytest.mark.parametrize(("idle_s", "is_used"), [(29, True), (31, False)])
+def test_a_connection_takes_no_call_after_30_idle_seconds(idle_s, is_used):
+    """A NAT may have forgotten it. The call is refused as not sent, so any write may go elsewhere."""
+    wired = Wired()
+    wired.now_s += idle_s
+    call = wired.submit()
+    wired.settle()
+    assert (len(wired.peer.singles), not wired.core.ended) == (is_used, is_used)
+    assert is_used or not call.failure.was_sent
+
+
+def test_an_idle_connection_sends_no_pings_and_ends():
+    wired = Wired()
+    wired.wait(31)
+    assert wired.core.ended and not wired.peer.pings
+
+
+def test_the_time_of_a_long_call_is_not_idle_time():
+    wired = Wired(Kind.ALONE)
+    wired.start(timeout_s=100)
+    wired.wait(40)
+    wired.peer.echo_all()
+    wired.wait(29)
+    assert wired.core.is_usable()
+
+
+def test_a_timeout_retires_the_connection_although_a_proxy_answers_pings():
+    wired = Wired(Kind.ALONE)
+    (first, _), (second, stream) = wired.start(), wired.start()
+    wired.wait(10)
+    assert wired.peer.pings == 1
+    failure = wired.give_up(first)
+    assert (failure.code, failure.was_sent, failure.others_answered) == (Code.DEADLINE_EXCEEDED, True, False)
+    assert wired.core.is_unresponsive and not wired.core.is_usable()
+    wired.peer.reply(stream, b"late")
+    wired.settle()
+    assert second.reply == b"late"
+    assert wired.core.ended
+
+
+def test_short_timeouts_add_up_until_the_connection_is_retired():
+    wired, usable = Wired(), []
+    for _ in range(3):
+        call = wired.submit()
+        wired.settle()
+        wired.now_s += 0.08
+        wired.give_up(call)
+        usable.append(wired.core.is_usable())
+    assert usable == [True, True, False]
+
+
+@pytest.mark.parametrize(("answered_ago_s", "is_alive"), [(0.5, True), (2, False)])
+def test_a_recent_answer_to_another_call_proves_the_gateway(answered_ago_s, is_alive):
+    wired = Wired(Kind.ALONE)
+    (slow, _), (_, stream) = wired.start(), wired.start()
+    wired.wait(3)
+    wired.peer.reply(stream, b"")
+    wired.settle()
+    wired.wait(answered_ago_s)
+    assert (wired.give_up(slow).others_answered, wired.core.is_usable()) == (is_alive, is_alive)
+
+
+def test_an_answer_from_before_the_call_proves_nothing():
+    wired = Wired(Kind.ALONE)
+    call, _ = wired.start()
+    wired.now_s += 0.3
+    assert not wired.give_up(call).others_answered
+
+
+def test_a_retired_connection_ends_when_its_last_call_is_abandoned():
+    wired = Wired()
+    call, _ = wired.start()
+    wired.core.is_retired = True
+    wired.settle()
+    assert not wired.core.ended
+    wired.give_up(call)
+    wired.settle()
+    assert wired.core.ended
