@@ -331,22 +331,21 @@ def test_an_interrupted_lock_is_released_or_lapses_and_other_locks_are_renewed(m
 
     def block():
         with client.lock("app", "jobs") as held:
-            assert held.is_held
+            entered.append(held.is_held)
 
-    lines, lapsed = EachLine(interrupt), []
+    lines = EachLine(interrupt)
     for _ in lines:
         with LockCluster() as client:
+            entered = []
             lines.survives(block)
             heartbeat = client._here()
             until(lambda: not heartbeat.held(), lines.place)  # noqa: B023
             until(lambda: all(work.is_done() for work in heartbeat._ending.values()))  # noqa: B023
-            lapsed += [lines.place] if client.granted else []
+            assert entered == [True] or not client.granted, lines.place  # only an exit may leave it to its timeout
             with client.lock("app", "other") as other:
                 begun_s = other._lease.confirmed_s
                 until(lambda: other._lease.confirmed_s > begun_s, lines.place)  # noqa: B023
     assert {"locks.py", "lock_heartbeat.py", "lock_lease.py"} <= lines.files()
-    print(lapsed)
-    assert 0 < len(lapsed) < len(lines.tried) / 8, "only the first lines of the exit leave the lock to its timeout"
 
 
 async def test_a_cancellation_keeps_its_message(gateway):
