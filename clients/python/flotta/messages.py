@@ -207,6 +207,7 @@ def scan_request(
     if high and low > high:
         raise errors.InvalidArgumentError("start comes after end; a range has its smaller key first, in reverse too")
     request = ScanRequest(prefix=arguments.data("prefix", prefix), start=low, end=high, reverse=bool(reverse))
+    add_trace(request)
     set_reading(request.options, consistency, max_staleness_ms)
     return request
 

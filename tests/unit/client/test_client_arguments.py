@@ -8,6 +8,7 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import flotta
+import grpc
 import pytest
 from flotta import (
     AsyncClient,

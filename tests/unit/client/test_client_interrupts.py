@@ -8,6 +8,7 @@ import signal
 import sys
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -161,22 +162,18 @@ def test_an_interrupted_first_call_leaves_a_client_that_works(gateway):
 
 
 def test_a_call_that_cannot_be_retried_is_in_doubt_if_an_interrupt_drops_its_connection(gateway, monkeypatch):
-    with Client(gateway.address, timeout_ms=TIMEOUT_MS, idempotent_writes=False) as client:
-        gateway.script, outcomes = ["hang"], []
-        other = threading.Thread(
-            target=lambda: outcomes.append(pytest.raises(OutcomeUnknownError, client.put, "k", "v"))
-        )
-        other.start()
+    with Client(gateway.address, timeout_ms=TIMEOUT_MS, idempotent_writes=False) as client, ThreadPoolExecutor(1) as pool:
+        gateway.script = ["hang"]
+        other = pool.submit(client.put, "k", "v")
         until(lambda: gateway.seen)
-        (pool,) = client._calls.cluster._channels._pools.values()
-        core, main = pool.connections[0].core, threading.get_ident()
-        tick = core.tick
-        monkeypatch.setattr(core, "tick", lambda now_s: interrupt() if threading.get_ident() == main else tick(now_s))
+        (opened,) = client._calls.cluster._channels._pools.values()
+        core, main = opened.connections[0].core, threading.get_ident()
+        submit = core.submit
+        monkeypatch.setattr(core, "submit", lambda *job: interrupt() if threading.get_ident() == main else submit(*job))
         with pytest.raises(TimeLimit):
-            while True:
-                client.get("k")
-        other.join(60)
-        assert "another call was interrupted" in str(outcomes[0].value)
+            client.get("k")
+        with pytest.raises(OutcomeUnknownError, match="another call was interrupted"):
+            other.result(60)
         assert [request.key for request in gateway.seen if hasattr(request, "value")] == [b"k"]
 
 

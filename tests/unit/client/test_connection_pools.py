@@ -25,10 +25,6 @@ def stored(peer, stream):
     peer.reply(stream, PutResponse(status=Status(code=Status.OK), version=7).SerializeToString())
 
 
-def refuse(peer, stream):
-    peer.reset(stream, ErrorCodes.REFUSED_STREAM)
-
-
 def go_away(peer, stream):
     peer.go_away(stream.number - 2)
 
@@ -60,7 +56,7 @@ def put_after(kind, faults, *, idempotent=False):
 @both
 @pytest.mark.parametrize(
     ("faults", "attempts"),
-    [([refuse], [2]), ([refuse] * 5, [6]), ([go_away], [1, 1]), ([go_away_in_two_steps], [1, 1])],
+    [([go_away], [1, 1]), ([go_away] * 5, [1] * 6), ([go_away_in_two_steps], [1, 1])],
 )
 def test_a_write_that_the_server_never_began_is_retried_without_a_request_id(kind, faults, attempts):
     assert put_after(kind, faults) == (7, attempts)
@@ -69,7 +65,7 @@ def test_a_write_that_the_server_never_began_is_retried_without_a_request_id(kin
 @both
 @pytest.mark.parametrize(
     "fault",
-    [reset(ErrorCodes.NO_ERROR), reset(ErrorCodes.CANCEL), reset(ErrorCodes.INTERNAL_ERROR), http(502), http(504)],
+    [reset(ErrorCodes.NO_ERROR), reset(ErrorCodes.CANCEL), reset(ErrorCodes.REFUSED_STREAM), reset(ErrorCodes.INTERNAL_ERROR), http(502), http(504)],
 )
 def test_after_other_resets_and_bad_gateways_only_a_write_with_a_request_id_is_retried(kind, fault):
     result, attempts = put_after(kind, [fault])

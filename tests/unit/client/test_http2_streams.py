@@ -280,14 +280,15 @@ def test_an_early_status_stops_the_upload():
 
 
 @pytest.mark.parametrize("has_responded", [False, True])
-def test_only_a_refused_stream_without_a_response_was_not_sent(wired, has_responded):
+def test_every_reset_leaves_its_call_in_doubt(wired, has_responded):
+    """Also REFUSED_STREAM, which HAProxy sends for calls that a gateway has run."""
     for code in [*ErrorCodes, 999]:
         call, stream = wired.start()
         if has_responded:
             wired.peer.respond(stream)
         wired.peer.reset(stream, code)
         assert wired.settle() == [call]
-        assert outcome(call) == (Code.UNAVAILABLE, has_responded or code != ErrorCodes.REFUSED_STREAM), code
+        assert outcome(call) == (Code.UNAVAILABLE, True), code
     assert wired.core.is_usable()
 
 

@@ -13,11 +13,6 @@ from flotta.live_rows import LiveRows
 ROWS = 20_000
 
 
-class Rows(LiveRows[bytes]):
-    def _restart(self) -> None:
-        raise AssertionError("these tests do not fork")
-
-
 class CountedKey(bytes):
     """Counts how often keys are compared by order."""
 
@@ -51,7 +46,7 @@ def comparisons(
 
 
 def test_changes_of_a_large_copy_compare_few_keys() -> None:
-    copy = Rows(AS_BYTES)
+    copy = LiveRows(AS_BYTES)
     assert comparisons(copy, rows=[(key(number), b"x") for number in range(ROWS)]) == 0
     comparisons(copy, cleared=[(key(0), key(2))])  # builds the index
     search = ROWS.bit_length() + 2
@@ -79,7 +74,7 @@ def test_a_copy_equals_a_dict_that_gets_the_same_changes(seed: int, monkeypatch:
     monkeypatch.setattr(sorted_keys, "CHUNK_KEYS", 2)
     draw = random.Random(seed)
     keys = [b"", *(b"{%02d}%d" % divmod(number, 3) for number in range(90))]
-    copy, expected = Rows(AS_BYTES), dict[bytes, bytes]()
+    copy, expected = LiveRows(AS_BYTES), dict[bytes, bytes]()
     for revision in range(1, 400):
         if draw.random() < 0.02:  # as after a CompactedError
             expected = dict.fromkeys(draw.sample(keys, 40), b"reloaded")

@@ -28,7 +28,7 @@ from flotta.messages import Request, Response, item_of, response_of
 from flotta.resending import is_forgotten, is_repeatable
 from flotta.rpc_failures import is_lost, is_overload, is_refusal, is_unanswered, not_reached, raise_transport
 from flotta.token_file import TokenFile
-from flotta.tracing import trace_headers
+from flotta.tracing import add_trace, trace_headers
 from flotta.transport.calls import Call, Kind, Metadata
 from flotta.transport.methods import HEALTH, Method, service
 from flotta.transport.pipeline import CALL_BYTES_MAX
@@ -115,9 +115,11 @@ class Gateways:
         so a lost answer leaves the outcome in doubt. `safe`: the message may then be sent again, if its requests may.
         `waits`: the gateway may hold the call for minutes.
         """
+        if (trace := trace_headers()) and hasattr(message, "ctx"):
+            add_trace(message)
         data = message if isinstance(message, bytes) else message.SerializeToString()
         kind = Kind.ALONE if waits or len(data) > CALL_BYTES_MAX else Kind.SHORT
-        lane, metadata = "" if table == DEFAULT_TABLE else table, metadata + trace_headers()
+        lane, metadata = "" if table == DEFAULT_TABLE else table, metadata + trace
         check_age = partial(_check_age, requests, attempts)
         while True:
             if len(self._addresses) > 1 and self._channels.must_leave(self._addresses[self._current]):

@@ -24,7 +24,6 @@ from flotta.errors import AlreadyExistsError, FlottaError, InvalidArgumentError
 from flotta.messages import raise_unless_ok, scan_request
 from flotta.models import Data, Delete, Duration
 from flotta.resending import raise_in_doubt, renewed_id
-from flotta.tracing import add_trace
 from flotta.transport.methods import Method, service
 
 _COMMIT = service(pb, "Transactions", "transactions")["Commit"]
@@ -61,7 +60,6 @@ def until_known(
     cluster, ids = calls.cluster, calls.ids
     if writes and ids is not None:
         request.ctx.request_id = ids.new()
-    add_trace(request)
     safe = not writes or ids is not None
     while True:
         response = cluster.exchange(method, request, attempts, changes=writes, safe=safe)

@@ -6,7 +6,7 @@ needs 40 µs for the frames of one request and its reply.
 Invariants:
 - Never more is sent than the flow-control windows allow, and streams with large messages take turns.
 - A stream whose messages nobody takes holds at most one window and one message, and delays no other stream.
-- A stream's status says "not sent" only if the server has declared that it never began the stream.
+- A stream's status says "not sent" only if a GOAWAY has declared that the server never began the stream.
 """
 
 from __future__ import annotations
@@ -246,7 +246,7 @@ class Http2:
         elif isinstance(event, events.ConnectionTerminated):
             self.is_leaving = True
             for later in [later for later in self.streams.values() if later.number > (event.last_stream_id or 0)]:
-                self.end(later, _refused(later, "the server closes the connection"))
+                self.end(later, (not_sent if later.headers is None else lost)("the server closes the connection"))
                 changed.append(later)
         elif stream is not None:
             changed.append(stream)
@@ -255,9 +255,8 @@ class Http2:
                 stream.headers = stream.headers or headers
                 if status := _status_in(headers):
                     self.end(stream, status)
-            elif isinstance(event, events.StreamReset) and event.error_code == ErrorCodes.REFUSED_STREAM:
-                self.end(stream, _refused(stream, "the server refused the stream"))
             elif isinstance(event, events.StreamEnded | events.StreamReset):
+                # Also for REFUSED_STREAM: HAProxy sends it when it has lost a gateway that has the request.
                 self.end(stream, lost("the server ended the stream without a status"))
 
     def _take_settings(self) -> None:
@@ -280,10 +279,6 @@ def _header(size: int, kind: int, number: int) -> bytes:
 
 def _window_update(number: int, size: int) -> bytes:
     return _header(4, _WINDOW_UPDATE, number) + size.to_bytes(4, "big")
-
-
-def _refused(stream: Stream, details: str) -> RpcError:
-    return not_sent(details) if stream.headers is None else lost(details)
 
 
 def _status_in(headers: dict[str, str]) -> RpcError | None:

@@ -1,7 +1,8 @@
 """The pipeline of a connection (`flotta/pipeline.proto`): many short calls on one stream. Pure.
 
 Proxies take the stream for one request: nginx limits it to 1 MiB, and Traefik to 60 s. So it is replaced before that.
-Its successor is opened when half of either is used up, and a replaced stream still delivers its replies.
+Its successor is opened when half of either is used up, and a replaced stream still delivers its replies. It is also
+replaced when it stalls: Traefik reports a lost gateway only once the client has finished the stream.
 
 Invariants:
 - No call is sent on a stream before the gateway has greeted, and never more are open than it accepts.
@@ -25,6 +26,7 @@ PIPELINE = "/flotta.pipeline.v1.Pipeline/Open"
 CALL_BYTES_MAX = 64 << 10  # a longer message would delay the short ones behind it
 STREAM_BYTES = 800 << 10  # a stream of this length takes no further frame
 STREAM_S = 25.0
+STALL_S = 2.0  # without any reply
 GREETING_S = 1.0  # calls wait this long for a stream
 SOON_S = 1.0  # a stream is opened for a call that follows another one with its token within this time
 PAUSE_S = 5.0  # without a pipeline, after one that was refused or cut
@@ -41,6 +43,7 @@ class _Leg:
     stream: Stream
     opened_s: float
     written_bytes: int = 0
+    stalls_s: float = math.inf  # unless a reply comes first
     calls_max: int = 0  # until the gateway has greeted
 
 
@@ -93,6 +96,8 @@ class Pipeline:
             self.open[call.number] = call
             size += len(call.message) + _CALL_OVERHEAD_BYTES
             room -= 1
+        if leg.stalls_s == math.inf:
+            leg.stalls_s = now_s + STALL_S
         self._write(leg, frame)
         return True
 
@@ -108,7 +113,7 @@ class Pipeline:
 
     def tick(self, now_s: float) -> None:
         leg = self._current
-        if leg is not None and now_s - leg.opened_s > STREAM_S:
+        if leg is not None and (now_s - leg.opened_s > STREAM_S or (now_s > leg.stalls_s and self.open)):
             self._replace(None)
             if self._next is None:
                 self._authorization = None
@@ -139,6 +144,8 @@ class Pipeline:
                     call.reply = reply.message
                 self.open.pop(call.number, None)
                 self._finished.append(call)
+        if self._current is not None and stream is self._current.stream:
+            self._current.stalls_s = now_s + STALL_S if self.open else math.inf
         if stream.status is not None:
             self._fail(stream, stream.status, now_s)
 
