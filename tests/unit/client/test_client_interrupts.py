@@ -162,7 +162,10 @@ def test_an_interrupted_first_call_leaves_a_client_that_works(gateway):
 
 
 def test_a_call_that_cannot_be_retried_is_in_doubt_if_an_interrupt_drops_its_connection(gateway, monkeypatch):
-    with Client(gateway.address, timeout_ms=TIMEOUT_MS, idempotent_writes=False) as client, ThreadPoolExecutor(1) as pool:
+    with (
+        Client(gateway.address, timeout_ms=TIMEOUT_MS, idempotent_writes=False) as client,
+        ThreadPoolExecutor(1) as pool,
+    ):
         gateway.script = ["hang"]
         other = pool.submit(client.put, "k", "v")
         until(lambda: gateway.seen)

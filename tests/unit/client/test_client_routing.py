@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from flotta.outgoing import FRAME_BYTES_MAX, UNSENT_BYTES_MAX, Outgoing
+from flotta._async.node_stream import FRAME_BYTES_MAX, next_frame
 from flotta.routing import Item, Lost, NotSent, Step, item_of, settle
 from flotta.write_ids import REMEMBERED_MS
 from flotta_cluster.errors import KvCode
@@ -161,44 +161,18 @@ def test_a_refusal_says_at_which_revision(code: int) -> None:
 
 
 def test_small_requests_share_a_frame_and_large_ones_go_alone() -> None:
-    outgoing = Outgoing(range(10))
-    assert outgoing.take() is None
-    small = {number: Operation(kind=PUT, value=b"x" * 1_000) for number in range(3)}
-    large = {9: Operation(kind=PUT, value=b"x" * (2 * FRAME_BYTES_MAX))}
-    for requests in (small, large, small):
-        outgoing.add(requests)
-    frames = []
-    while (frame := outgoing.take()) is not None:
-        frames.append([request.call for request in OperationFrame.FromString(frame).operations])
-    assert frames == [[0, 1, 2], [9], [0, 1, 2]]
+    sizes = (1_000, 1_000, 2 * FRAME_BYTES_MAX, 1_000, 1_000)
+    unsent = {number: Operation(kind=PUT, value=bytes(size)) for number, size in enumerate(sizes)}
+    frames = [OperationFrame.FromString(frame) for frame in iter(lambda: next_frame(unsent), None)]
+    assert [[request.call for request in frame.operations] for frame in frames] == [[0, 1], [2], [3, 4]]
 
 
-def test_only_so_much_waits_and_there_is_room_again_afterwards() -> None:
-    outgoing = Outgoing({1})
-    half = {1: Operation(kind=PUT, value=b"x" * (UNSENT_BYTES_MAX // 2 + 1))}
-    assert outgoing.has_room(half)
-    outgoing.add(half)
-    assert not outgoing.has_room(half)
-    assert outgoing.take() is not None
-    assert outgoing.has_room(half)
-
-
-def test_what_is_lost_before_it_is_sent_takes_no_number_of_another_operation() -> None:
+def test_a_request_that_waits_for_two_nodes_has_the_number_of_each_stream() -> None:
     """A node stalls, so that a request is sent to another one and has that stream's number when the first goes on.
     Under it another request may wait here, which would get the answer."""
-    awaited = {1, 2}
-    here, elsewhere = Outgoing(awaited), Outgoing({2})
-    lost, other = item_of(pb.GetRequest(key=b"lost")), item_of(pb.GetRequest(key=b"other"))
-    here.add({1: lost.node_request, 2: other.node_request})
-    awaited.remove(1)
-    settle(lost, "a:1", Lost("no answer within 1.5 s"), ROUTE)
-    elsewhere.add({2: lost.node_request})
-    sent = [OperationFrame.FromString(frame).operations for frame in (elsewhere.take(), here.take())]
-    assert [[(request.call, request.key) for request in requests] for requests in sent] == [
-        [(2, b"lost")],
-        [(2, b"other")],
-    ]
-    assert here.take() is None
+    request = item_of(pb.GetRequest(key=b"k")).node_request
+    frames = [OperationFrame.FromString(next_frame({number: request})) for number in (1, 2)]
+    assert [frame.operations[0].call for frame in frames] == [1, 2] and request.call == 0
 
 
 def test_an_attempt_without_time_says_nothing_new() -> None:

@@ -65,7 +65,14 @@ def test_a_write_that_the_server_never_began_is_retried_without_a_request_id(kin
 @both
 @pytest.mark.parametrize(
     "fault",
-    [reset(ErrorCodes.NO_ERROR), reset(ErrorCodes.CANCEL), reset(ErrorCodes.REFUSED_STREAM), reset(ErrorCodes.INTERNAL_ERROR), http(502), http(504)],
+    [
+        reset(ErrorCodes.NO_ERROR),
+        reset(ErrorCodes.CANCEL),
+        reset(ErrorCodes.REFUSED_STREAM),
+        reset(ErrorCodes.INTERNAL_ERROR),
+        http(502),
+        http(504),
+    ],
 )
 def test_after_other_resets_and_bad_gateways_only_a_write_with_a_request_id_is_retried(kind, fault):
     result, attempts = put_after(kind, [fault])

@@ -1,6 +1,5 @@
 """How both clients reach a server: kinds of targets, names with several addresses, CONNECT proxies, and TLS names."""
 
-import asyncio
 import base64
 import select
 import socket
@@ -10,11 +9,10 @@ from contextlib import ExitStack, contextmanager
 import pytest
 from both_clients import ByTasks, ByThreads, one
 from certificates import Authority
-from flotta import AsyncClient, UnavailableError
+from flotta import UnavailableError
 from flotta.transport import dial
 from flotta_proto.kvdb.gateway_pb2 import PutResponse, Status
 from http2_peer import listening, serving
-from loop_thread import LoopThread
 
 both = pytest.mark.parametrize("kind", [ByTasks, ByThreads], ids=["tasks", "threads"])
 
@@ -167,25 +165,3 @@ def test_tls_server_name_is_also_the_authority(kind, server_name, is_proxied, na
         assert put(kind, "db.test:7000", tls=authority.files(None, server_name=server_name)) == 7
     assert (indicated, authorities(peers)) == ([server_name or "db.test"], [server_name or "db.test:7000"])
     assert peers[0].singles[0].headers[":scheme"] == "https"
-
-
-class LoopWithoutReaders(asyncio.SelectorEventLoop):
-    """Like the default loop of Windows."""
-
-    def add_reader(self, *_):
-        raise NotImplementedError
-
-    add_writer = remove_reader = remove_writer = add_reader
-
-
-def test_an_event_loop_without_add_reader_works(monkeypatch):
-    monkeypatch.setattr("flotta._async.connection.TICK_S", 600)  # no timer reads in the poller's place
-
-    async def use(address):
-        async with AsyncClient(address, timeout_ms=600_000) as client:
-            versions = await asyncio.gather(*(client.put("k", bytes(size)) for size in (1, 1, 1, 1_000_000)))
-        await asyncio.get_running_loop().shutdown_default_executor()
-        return versions
-
-    with serving(stored) as (address, _), LoopThread(LoopWithoutReaders) as loop:
-        assert loop.run(use(address)) == [7] * 4

@@ -3,7 +3,7 @@
 import random
 
 import pytest
-from flotta.transport.pipeline import CALL_BYTES_MAX, GREETING_S, PAUSE_S, SOON_S, UNKNOWN_PAUSE_S
+from flotta.transport.pipeline import CALL_BYTES_MAX, GREETING_S, PAUSE_S, SOON_S, STALL_S, UNKNOWN_PAUSE_S
 from flotta.transport.status import Code
 from flotta_proto.flotta.pipeline_pb2 import Header, Reply, ReplyFrame, RequestFrame
 from h2.errors import ErrorCodes
@@ -174,6 +174,17 @@ def test_when_the_stream_ends_written_calls_are_in_doubt_and_queued_ones_are_not
     wired.peer.echo_all()
     wired.settle()
     assert not queued.failure.was_sent if how == "goaway" else queued.reply == b"m"
+
+
+def test_a_stream_without_replies_is_finished_and_still_delivers_them(wired):
+    """Traefik reports a lost gateway only then."""
+    slow = wired.submit()
+    wired.settle()
+    wired.wait(STALL_S - 1)
+    assert not slow.stream.is_closing
+    wired.wait(2)
+    assert slow.stream.is_closing and not slow.is_done()
+    assert say(wired, Reply(number=slow.number, message=b"late")) == [slow] and slow.reply == b"late"
 
 
 def test_a_frame_that_cannot_be_parsed_ends_the_connection(wired):

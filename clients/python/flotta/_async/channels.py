@@ -14,6 +14,7 @@ import math
 import time
 import weakref
 from collections.abc import Callable
+from copy import copy
 from dataclasses import dataclass, field
 from functools import partial
 
@@ -40,7 +41,6 @@ _LOG = logging.getLogger("flotta")
 @dataclass
 class _Dialing:
     done: Event = field(default_factory=Event)
-    failure: str = ""
     valid_until_s: float = math.inf
 
 
@@ -48,6 +48,7 @@ class _Dialing:
 class _Pool:
     connections: list[AsyncConnection] = field(default_factory=list)
     dialing: _Dialing | None = None
+    failure: RpcError | None = None  # of the last attempt, which says more than that a newer one has not ended yet
 
 
 class AsyncChannels:
@@ -79,15 +80,15 @@ class AsyncChannels:
                 before_sending()
             try:
                 await connection.call(call)
-                return call
-            except RpcError as error:
-                if error.was_sent or error.code is not Code.UNAVAILABLE or resends == RESENDS_MAX:
-                    raise
-                call, resends = call.again(), resends + 1
-            finally:
-                if connection.core.is_unresponsive:  # what has silenced it has probably silenced the others
-                    connection.core.is_unresponsive = False
-                    self._retire(lambda key: key in ((address, Kind.SHORT), (address, Kind.ALONE)))
+                if call.reply is not None:
+                    return call
+            except BaseException:
+                self._give_up(connection, call)
+                raise
+            failure = self._give_up(connection, call)
+            if failure.was_sent or failure.code is not Code.UNAVAILABLE or resends == RESENDS_MAX:
+                raise failure
+            call, resends = call.again(), resends + 1
 
     async def stream(self, address: str, call: Call, reach_s: float) -> AsyncStream:
         """Begin a call with many replies. Connecting may take `reach_s`."""
@@ -120,6 +121,13 @@ class AsyncChannels:
             return False
         return attempts.has_time_for_attempt()
 
+    def _give_up(self, connection: AsyncConnection, call: Call) -> RpcError:
+        failure = call.failure or connection.cancel(call)
+        if connection.core.is_unresponsive:  # what has silenced it has probably silenced the others
+            connection.core.is_unresponsive = False
+            self._retire(Kind.SHORT, Kind.ALONE)
+        return failure
+
     def _usable(self, address: str, kind: Kind) -> AsyncConnection | None:
         if self.tls is not None:
             self._refresh_files(self.tls)
@@ -143,31 +151,31 @@ class AsyncChannels:
                 dial(address, self.tls, kind, from_any_thread(partial(self._adopt, pool, kind, dialing)))
                 pool.dialing = dialing  # only now, so that an interrupt leaves none that never ends
             if not self._closed.is_set() and not await dialing.done.wait(end_s - time.monotonic()):
-                raise not_sent(f"no answer within {max(0.0, timeout_s):.1f} s")
-            if dialing.failure:
-                raise not_sent(dialing.failure)
+                raise copy(pool.failure) or not_sent(f"no answer within {max(0.0, timeout_s):.1f} s")
+            if failure := copy(pool.failure):
+                raise failure
         raise not_sent(CLOSED)
 
-    def _adopt(self, pool: _Pool, kind: Kind, dialing: _Dialing, result: Wire | str) -> None:
+    def _adopt(self, pool: _Pool, kind: Kind, dialing: _Dialing, result: Wire | RpcError) -> None:
         try:
-            if isinstance(result, str):
-                dialing.failure = result
+            if isinstance(result, RpcError):
+                pool.failure = result
                 return
-            connection = AsyncConnection(result, kind)
+            connection, pool.failure = AsyncConnection(result, kind), None
             pool.connections.append(connection)
             for ended in [other for other in pool.connections.copy() if other.core.ended]:
                 pool.connections.remove(ended)
             if self.are_closed:
                 connection.close(CLOSED)
         except OSError as error:  # no descriptor is left
-            dialing.failure = str(error)
+            pool.failure = not_sent(str(error))
         finally:
-            dialing.valid_until_s = time.monotonic() + REDIAL_S if dialing.failure else 0.0
+            dialing.valid_until_s = time.monotonic() + REDIAL_S if pool.failure else 0.0
             dialing.done.set()
 
-    def _retire(self, is_meant: Callable[[tuple[str, Kind]], bool]) -> None:
-        for key, pool in list(self._pools.items()):
-            for connection in pool.connections.copy() if is_meant(key) else ():
+    def _retire(self, *kinds: Kind) -> None:
+        for (_, kind), pool in list(self._pools.items()):
+            for connection in pool.connections.copy() if kind in kinds else ():
                 connection.retire()
 
     def _refresh_files(self, tls: Tls) -> None:
@@ -181,7 +189,7 @@ class AsyncChannels:
         except TlsError as error:
             _LOG.error("the replaced TLS files cannot be used; the old ones stay in force: %s", error)
         if (generation := tls.generation) != self._generation:  # another client may have refreshed the same files
-            self._retire(lambda _: True)
+            self._retire(*Kind)
             self._generation = generation
 
 
@@ -206,7 +214,7 @@ class AsyncStream:
         call, core = self._call, self._connection.core
         if not self._is_ready():
             if call.stream is not None and core.http2.owes_window(call.stream):
-                self._connection.post(core.resume, call)
+                self.flush()
             await self._connection.wait(call, self._is_ready, time.monotonic() + timeout_s)
         failure = call.failure or (lost(core.ended or "the call was cancelled") if self._has_ended() else None)
         if call.stream is not None and call.stream.messages:  # after `failure`: messages come before the end
@@ -225,10 +233,9 @@ class AsyncStream:
         self.advance()
         return message
 
-    def send(self, add: Callable[[], object]) -> None:
-        """Send what the call's `source` returns after `add`. Both run in one thread at a time."""
-        resume = self._connection.core.resume
-        self._connection.post(lambda call, now_s: (add(), resume(call, now_s))[1], self._call)
+    def flush(self) -> None:
+        """Send what the call's `source` returns."""
+        self._connection.post(self._connection.core.resume, self._call)
 
     def cancel(self) -> None:
         """End the call. A read that waits then ends, too."""

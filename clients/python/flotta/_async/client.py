@@ -4,8 +4,8 @@ By default each put, delete and transaction carries a request id, so it is never
 `flotta.resending` has the rules. With `idempotent_writes=False` only writes with a `request_id` of the caller have one.
 A write without an id is never sent again once it may have been done.
 
-Invariant: a call waits for the cluster no longer than its timeout, which applies to each page of a scan or count. An
-error about a certificate may take two seconds more, and `next` of a watch has a rule of its own.
+Invariant: a call waits for the cluster no longer than its timeout, which applies to each page of a scan or count.
+`next` of a watch has a rule of its own.
 """
 
 from __future__ import annotations

@@ -23,16 +23,13 @@ from collections.abc import Callable
 
 from flotta.transport.calls import Call, Kind
 from flotta.transport.core import TICK_S
-from flotta.transport.wire import Job, Wire
-
-_POLL_S = 0.05  # for loops that cannot watch sockets
+from flotta.transport.wire import Driver, Job, Wire
 
 
-class AsyncConnection:
+class AsyncConnection(Driver):
     def __init__(self, wire: Wire, kind: Kind) -> None:
-        self.core = wire.core
+        super().__init__(wire)
         self.is_usable = wire.core.is_usable
-        self._wire = wire
         self._loop = asyncio.get_running_loop()
         self._deadlines: dict[Call, float] = {}  # of all that are awaited
         self._is_flushing = False
@@ -40,17 +37,12 @@ class AsyncConnection:
         self._is_writing = False  # the loop watches for room in the socket
         self._timer: asyncio.TimerHandle | None = None
         self._timer_s = math.inf
-        try:
-            self._loop.add_reader(wire.socket.fileno(), _on_ready, weakref.ref(self))
-            self._is_watched = True
-        except NotImplementedError:  # the default loop of Windows
-            self._is_watched = False
-            _poll_in_thread(weakref.ref(self))
-        self._forgotten = weakref.finalize(self, _forget, self._loop, wire, self._is_watched)
+        self._loop.add_reader(wire.socket.fileno(), _on_ready, weakref.ref(self))
+        self._forgotten = weakref.finalize(self, _forget, self._loop, wire)
         self._forgotten.atexit = False
 
-    async def call(self, call: Call) -> bytes:
-        """The reply. Raises RpcError if there is none."""
+    async def call(self, call: Call) -> None:
+        """Return when the call is done, the connection has ended, or the time is over."""
         try:
             call.waiter = self._loop.create_future()
             self._deadlines[call] = call.deadline_s
@@ -58,18 +50,8 @@ class AsyncConnection:
                 self._set_timer(call.deadline_s)
             self.post(self.core.submit, call)
             await call.waiter
-            del self._deadlines[call]
-        except BaseException:
+        finally:
             self._deadlines.pop(call, None)
-            self.cancel(call)
-            raise
-        if call.reply is not None:
-            return call.reply
-        if call.failure is not None:
-            raise call.failure
-        failure = self.core.abandon(call, time.monotonic())
-        self.post(self.core.forget, call)
-        raise failure
 
     async def wait(self, call: Call, is_ready: Callable[[], bool], until_s: float) -> None:
         """Return when a stream is ready, the connection has ended, or the time is over."""
@@ -88,31 +70,15 @@ class AsyncConnection:
                 return
 
     def post(self, job: Job, call: Call) -> None:
-        """Have a job done, in this turn of the loop or the next."""
         self._wire.jobs.append((job, call))
         if self._is_lone or (call.kind is not Kind.SHORT and call.stream is None):  # `is_usable` must count it
             self._is_lone = False
-            self._work()
+            self.work()
         elif not self._is_flushing and not self._loop.is_closed():
-            self._loop.call_soon(self._work)
+            self._loop.call_soon(self.work)
             self._is_flushing = True
 
-    def cancel(self, call: Call) -> None:
-        if not call.is_done():
-            self.core.abandon(call, time.monotonic())
-        self.post(self.core.forget, call)
-
-    def retire(self) -> None:
-        """Take no new calls, and end after the last one."""
-        self.core.is_retired = True
-        self._work()
-
-    def close(self, reason: str) -> None:
-        """End now; calls that wait fail."""
-        self.core.end(reason)
-        self._work()
-
-    def _work(self, read: bool = False) -> None:
+    def work(self, read: bool = False) -> None:
         core, wire = self.core, self._wire
         try:
             self._is_flushing = False
@@ -122,7 +88,7 @@ class AsyncConnection:
                     self._is_lone = len(finished) == 1 and core.is_idle
                 for call in finished:
                     _wake(call)
-                if self._is_watched and self._is_writing != bool(wire.unsent):
+                if self._is_writing != bool(wire.unsent):
                     self._watch_for_room()
                 if self._timer is None and not core.is_idle:
                     self._set_timer(math.inf)
@@ -150,7 +116,7 @@ class AsyncConnection:
     def _on_timer(self) -> None:
         """Wake the calls whose time is over."""
         self._timer, self._timer_s = None, math.inf
-        self._work(read=True)
+        self.work(read=True)
         now_s, next_s = time.monotonic(), math.inf
         for call, deadline_s in self._deadlines.items():
             if deadline_s <= now_s:
@@ -167,7 +133,7 @@ class AsyncConnection:
         if self._timer is not None:
             self._timer.cancel()
         self._forgotten.detach()
-        _close(self._loop, self._wire, self._is_watched)
+        _close(self._loop, self._wire)
 
 
 def _wake(call: Call) -> None:
@@ -177,30 +143,20 @@ def _wake(call: Call) -> None:
 
 def _on_ready(reference: weakref.ref[AsyncConnection]) -> None:
     if (connection := reference()) is not None:
-        connection._work(read=True)
+        connection.work(read=True)
 
 
-def _poll_in_thread(reference: weakref.ref[AsyncConnection], waited: asyncio.Future[bool] | None = None) -> None:
-    if waited is not None and (waited.cancelled() or waited.exception()):  # the socket was closed meanwhile
-        return
-    if waited is not None:
-        _on_ready(reference)
-    if (connection := reference()) is not None and not connection.core.ended:
-        waiting = connection._loop.run_in_executor(None, connection._wire.wait, _POLL_S)
-        waiting.add_done_callback(lambda done: _poll_in_thread(reference, done))
-
-
-def _close(loop: asyncio.AbstractEventLoop, wire: Wire, is_watched: bool) -> None:
-    if is_watched and wire.socket.fileno() >= 0 and wire.process == os.getpid():
+def _close(loop: asyncio.AbstractEventLoop, wire: Wire) -> None:
+    if wire.socket.fileno() >= 0 and wire.process == os.getpid():
         loop.remove_reader(wire.socket.fileno())
         loop.remove_writer(wire.socket.fileno())
     wire.close()
 
 
-def _forget(loop: asyncio.AbstractEventLoop, wire: Wire, is_watched: bool) -> None:
+def _forget(loop: asyncio.AbstractEventLoop, wire: Wire) -> None:
     """Close the socket of a connection that was garbage-collected, in whichever thread that happened."""
     try:
         if wire.process == os.getpid():
-            loop.call_soon_threadsafe(_close, loop, wire, is_watched)
+            loop.call_soon_threadsafe(_close, loop, wire)
     except RuntimeError:  # the loop is closed
         wire.close()

@@ -19,7 +19,6 @@ from flotta_runtime.security.tls import Tls
 from google.protobuf.message import Message
 
 from flotta._async.channels import CLOSED, AsyncChannels, AsyncStream
-from flotta._async.primitives import certificate_trouble
 from flotta.arguments import Token, shown
 from flotta.attempts import Attempts
 from flotta.errors import FlottaError, InternalError, OutcomeUnknownError, UnavailableError
@@ -107,12 +106,13 @@ class AsyncGateways:
         changes: bool = False,
         safe: bool = True,
         waits: bool = False,
+        outlasts_overload: bool = False,
     ) -> Any:
         """The answer to a message, from the first gateway that gives one.
 
         `requests`: the requests about keys in the message. `changes`: the message changes something besides those keys,
         so a lost answer leaves the outcome in doubt. `safe`: the message may then be sent again, if its requests may.
-        `waits`: the gateway may hold the call for minutes.
+        `waits`: the gateway may hold the call for minutes. `outlasts_overload`: it is retried after such a refusal.
         """
         if (trace := trace_headers()) and hasattr(message, "ctx"):
             add_trace(message)
@@ -130,7 +130,10 @@ class AsyncGateways:
                 # Connecting to each gateway gets a part of the time, so that the last one has its turn. A gateway that
                 # is reached, and then does not answer, may use up the rest.
                 call = await self._channels.call(address, call, 1 / len(self._addresses), check_age)
-                return method.parse(call.reply or b"")
+                reply = method.parse(call.reply or b"")
+                if len(self._addresses) > 1 and _may_be_cut_off(reply):
+                    self._turn_from(current)
+                return reply
             except RpcError as error:
                 if self._may_know_token_soon(error) and await self.rest(attempts):
                     continue  # nothing was done
@@ -142,11 +145,11 @@ class AsyncGateways:
                 if is_lost(error) and not error.was_sent:
                     if await self.rest(attempts):
                         continue
-                    raise await self._not_reached(address, error, attempts.in_doubt) from None
+                    raise self._not_reached(address, error, attempts.in_doubt) from None
                 if not error.was_sent and not attempts.in_doubt:
                     raise UnavailableError(f"the gateway at {address} took no request in time") from error
                 if not (safe and all(map(is_repeatable, requests)) and is_lost(error)):
-                    if attempts.in_doubt and is_overload(error) and await self.rest(attempts):
+                    if (attempts.in_doubt or outlasts_overload) and is_overload(error) and await self.rest(attempts):
                         continue  # only an answer ends the doubt
                     raise_transport(error, address, later=method.feature, in_doubt=attempts.in_doubt, changes=changes)
                 writes = any(not isinstance(request, pb.GetRequest) for request in requests)
@@ -164,7 +167,7 @@ class AsyncGateways:
             except RpcError as error:
                 self.turn_from(address)
                 if not await self.rest(attempts):
-                    raise await self._not_reached(address, error, False) from None
+                    raise self._not_reached(address, error, False) from None
 
     def turn_from(self, address: str) -> None:
         """Use the next gateway, unless another call has turned from this one already."""
@@ -175,11 +178,10 @@ class AsyncGateways:
         """The part of the time that each gateway gets."""
         return attempts.left_s() / len(self._addresses)
 
-    async def _not_reached(self, address: str, error: RpcError, in_doubt: bool) -> FlottaError:
+    def _not_reached(self, address: str, error: RpcError, in_doubt: bool) -> FlottaError:
         if self._channels.are_closed:
             return (OutcomeUnknownError if in_doubt else UnavailableError)(CLOSED)
-        certificate = await certificate_trouble(self._channels.tls, address, error.details)
-        return not_reached(address, error.details, certificate, in_doubt, self._channels.tls)
+        return not_reached(address, error.details, error.certificate, in_doubt, self._channels.tls)
 
     def _may_know_token_soon(self, error: RpcError) -> bool:
         is_refused = error.code is Code.UNAUTHENTICATED
@@ -187,6 +189,13 @@ class AsyncGateways:
 
     def _turn_from(self, current: int) -> None:
         self._current = (current + 1) % len(self._addresses)
+
+
+def _may_be_cut_off(reply: Any) -> bool:
+    """Whether the gateway got no answer from storage. If the shard itself is down, failing over is harmless."""
+    if isinstance(reply, kv_pb2.BatchResponse):
+        return any(_may_be_cut_off(response_of(result)) for result in reply.results)
+    return hasattr(reply, "status") and reply.status.code in (pb.Status.UNAVAILABLE, pb.Status.TIMEOUT)
 
 
 def _check_age(requests: Sequence[Request], attempts: Attempts) -> None:

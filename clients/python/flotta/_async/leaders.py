@@ -29,7 +29,7 @@ from flotta_runtime.security.tls import Tls
 from flotta._async.channels import CLOSED, AsyncChannels
 from flotta._async.map_watch import AsyncMapWatch
 from flotta._async.node_stream import AsyncNodeStream
-from flotta._async.primitives import Lock, certificate_trouble, run_all
+from flotta._async.primitives import Lock, run_all
 from flotta.attempts import Attempts
 from flotta.errors import CertificateError, InvalidArgumentError, UnavailableError
 from flotta.messages import Request, Response
@@ -134,10 +134,9 @@ class AsyncLeaders:
         if not (await self.map.known.wait(attempts.left_s()) and self.map.current.version):
             if self.map.mixed:
                 raise InvalidArgumentError(self.map.mixed)
-            reason = self.map.trouble
-            if certificate := await certificate_trouble(self._channels.tls, self.map.troubled, reason):
-                raise CertificateError(f"there is no shard map: {certificate}")
-            raise UnavailableError(f"there is no shard map: {reason}")
+            if self.map.certificate:
+                raise CertificateError(f"there is no shard map: {self.map.certificate}")
+            raise UnavailableError(f"there is no shard map: {self.map.trouble}")
 
     async def _send_once(self, table: TableRoutes, items: Sequence[Item], attempts: Attempts) -> Sequence[Item]:
         """Send each item once. Returns the items to send again after a pause."""

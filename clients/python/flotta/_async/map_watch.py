@@ -73,7 +73,7 @@ class AsyncMapWatch:
         self.known = Event()  # set when there is a map, or when there will be none
         self.current = ShardMap()
         self.trouble = "no coordinator has answered yet"  # why there is no map; means nothing once there is one
-        self.troubled = ""  # the coordinator that `trouble` is about
+        self.certificate = ""  # the certificate problem behind `trouble`, if one is known
 
     async def start(self) -> None:
         """Follow the map in the background."""
@@ -128,7 +128,7 @@ class AsyncMapWatch:
         asked_s, failures = time.monotonic(), list[tuple[str, str]]()
         self._named.clear()
         answers = await run_all([partial(self._cluster_of, address, failures) for address in self._coordinators])
-        self.troubled, self.trouble = failures[0] if failures else ("", "")
+        self.certificate, self.trouble = failures[0] if failures else ("", "")
         clusters = {address: one for address, one in zip(self._coordinators, answers, strict=True) if one}
         self.mixed = mixed_clusters_reason(clusters)
         if self.mixed:
@@ -153,7 +153,7 @@ class AsyncMapWatch:
                 return str(leader.cluster_id)
             answer = await self._request(address, "GetShardMap", pb.GetShardMapRequest())  # earlier release
         except RpcError as error:
-            failures.append((address, _words(address, error)))
+            failures.append((error.certificate, _words(address, error)))
             return "" if is_unanswered(error) else None
         return str(answer.state.cluster_id) or None
 
@@ -183,7 +183,7 @@ class AsyncMapWatch:
                 self._take(self.current.with_state(answer.state))
             self.trouble = f"the coordinator at {address} has none yet: the cluster is empty"
         except RpcError as error:
-            self.troubled = address
+            self.certificate = error.certificate
             self.trouble = _words(address, error)
             self._log_refusal(address, error)
             return error.trailers.get("x-leader-hint", "")
@@ -224,7 +224,7 @@ class AsyncMapWatch:
                 else:
                     self._take(following)
         except RpcError as error:
-            self.troubled = address
+            self.certificate = error.certificate
             if error.code is Code.UNIMPLEMENTED:
                 self.trouble = f"what listens at {address} is not a coordinator"
             else:

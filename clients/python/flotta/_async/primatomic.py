@@ -10,7 +10,7 @@ import math
 import os
 import secrets
 from functools import partial
-from typing import TYPE_CHECKING, Any, Self, cast
+from typing import TYPE_CHECKING, Any, Self
 
 from flotta_cluster.namespaces import table_of_namespace
 from flotta_proto.kvdb.gateway_pb2 import PutRequest, RequestContext, WriteOptions
@@ -28,7 +28,7 @@ from flotta._async.locks import FIRST_WAIT_MS, AsyncLocks
 from flotta.addresses import GATEWAY_PORT, AddressError, parse
 from flotta.arguments import Token, tls_of, token_of
 from flotta.attempts import Attempts
-from flotta.errors import FlottaError, RateLimitedError
+from flotta.errors import FlottaError
 from flotta.local_cluster import Named, named_in
 from flotta.models import Data, Duration
 from flotta.primatomic_arguments import checked
@@ -205,18 +205,10 @@ class AsyncClient(AsyncLocks):
             once = WriteOptions(require_idempotency=True)
             writes = (PutRequest(ctx=RequestContext(request_id=request_id), options=once),)
         try:
-            while True:
-                gateways = cast("AsyncGateways", self._connections.here())
-                try:
-                    return await gateways.exchange(
-                        *(methods[method], request, attempts, writes),
-                        metadata=metadata,
-                        changes=changes,
-                        safe=safe,
-                        waits=wait_ms > FIRST_WAIT_MS,
-                    )
-                except RateLimitedError:
-                    if not await gateways.rest(attempts):
-                        raise
+            how: dict[str, Any] = {"metadata": metadata, "changes": changes, "safe": safe, "outlasts_overload": True}
+            cluster = self._connections.here()
+            return await cluster.exchange(
+                methods[method], request, attempts, writes, waits=wait_ms > FIRST_WAIT_MS, **how
+            )
         except FlottaError as error:
             raise primatomic_error(error) from error

@@ -15,8 +15,6 @@ import os
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from typing import Any, TypeVar
 
-from flotta_runtime.security.tls import Tls
-
 from flotta.errors import InvalidArgumentError
 from flotta.threads import start_thread
 
@@ -24,7 +22,6 @@ _LOG = logging.getLogger("flotta")
 G = TypeVar("G")
 T = TypeVar("T")
 Lock = asyncio.Lock
-_CERTIFICATE_S = 5.0
 
 
 def current_owner() -> object:
@@ -56,25 +53,6 @@ def from_any_thread(function: Callable[..., None]) -> Callable[..., None]:
 def run_in_thread(work: Callable[[], Coroutine[Any, Any, object]]) -> bool:
     """Run `work` in a new daemon thread, with an event loop of its own. False: no thread can be had."""
     return start_thread(lambda: asyncio.run(work()))
-
-
-async def certificate_trouble(tls: Tls | None, address: str, details: str) -> str:
-    """Which certificate is the reason why `address` is not reached; empty if none is known to be."""
-    if not details or tls is None:
-        return ""
-    from flotta_runtime.security.certificate_problems import certificate_problem  # few programs need it
-
-    # Not `to_thread`: its executor refuses work once the main thread has ended.
-    done, found = Event(), [""]
-
-    def take(problem: str) -> None:
-        found.append(problem)
-        done.set()
-
-    finish = from_any_thread(take)
-    if start_thread(lambda: finish(certificate_problem(tls, address, details))):
-        await done.wait(_CERTIFICATE_S)
-    return found[-1]
 
 
 def cancellations() -> int:

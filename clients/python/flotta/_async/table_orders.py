@@ -21,7 +21,7 @@ from google.protobuf.message import Message
 from flotta import arguments
 from flotta._async.calls import AsyncCalls
 from flotta.attempts import Attempts
-from flotta.errors import NoTableError, OutcomeUnknownError, RateLimitedError, UnavailableError
+from flotta.errors import NoTableError, OutcomeUnknownError, UnavailableError
 from flotta.models import Duration, TableInfo
 from flotta.transport.methods import service
 
@@ -101,13 +101,8 @@ async def _list(calls: AsyncCalls, request: pb.ListTablesRequest, attempts: Atte
 
 async def _ask(calls: AsyncCalls, method: str, request: Message, attempts: Attempts) -> Any:
     """The gateway's answer. While the cluster is overloaded the request is sent again."""
-    cluster = calls.cluster
-    while True:
-        try:
-            return await cluster.exchange(_TABLES[method], request, attempts, changes=method != "List")
-        except RateLimitedError:
-            if not await cluster.rest(attempts):
-                raise
+    changes = method != "List"
+    return await calls.cluster.exchange(_TABLES[method], request, attempts, changes=changes, outlasts_overload=True)
 
 
 def info_of(table: pb.Table) -> TableInfo:

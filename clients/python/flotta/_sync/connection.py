@@ -29,7 +29,7 @@ from functools import partial
 from flotta.threads import Waiter, new_waiter, start_thread, wake
 from flotta.transport.calls import Call, Kind
 from flotta.transport.core import TICK_S
-from flotta.transport.wire import Job, Wire
+from flotta.transport.wire import Driver, Job, Wire
 
 _WORKER, _POLLER = 0, 1
 _NAP_S = 0.05  # a thread without a role reads by itself after this time, and then less and less often
@@ -39,10 +39,9 @@ _YIELDS_MAX = 3  # how often a worker lets other threads add calls first
 _YIELD_S = 0.001  # it stops yielding after this time
 
 
-class Connection:
+class Connection(Driver):
     def __init__(self, wire: Wire, kind: Kind) -> None:
-        self.core = wire.core
-        self._wire = wire
+        super().__init__(wire)
         self._bell, self._bell_push = pair = socket.socketpair()  # wakes the poller
         wire.sockets += pair
         for sock in pair:
@@ -62,45 +61,21 @@ class Connection:
             return False
         return self.core.is_usable()
 
-    def call(self, call: Call) -> bytes:
-        """The reply. Raises RpcError if there is none."""
-        try:
-            self._wire.jobs.append((self.core.submit, call))
-            self._run(call, call.is_done, call.deadline_s)
-        except BaseException:
-            self.cancel(call)
-            raise
-        if call.reply is not None:
-            return call.reply
-        if call.failure is not None:
-            raise call.failure
-        failure = self.core.abandon(call, time.monotonic())
-        self.post(self.core.forget, call)
-        raise failure
+    def call(self, call: Call) -> None:
+        """Return when the call is done, the connection has ended, or the time is over."""
+        self._wire.jobs.append((self.core.submit, call))
+        self._run(call, call.is_done, call.deadline_s)
 
     def wait(self, call: Call, is_ready: Callable[[], bool], until_s: float) -> None:
         """Return when a stream is ready, the connection has ended, or the time is over."""
         self._run(call, is_ready, until_s, read=True)
 
     def post(self, job: Job, call: Call) -> None:
-        """Have the worker do a job, without waiting for it."""
         self._wire.jobs.append((job, call))
         self._run(None)
 
-    def cancel(self, call: Call) -> None:
-        if not call.is_done():
-            self.core.abandon(call, time.monotonic())
-        self.post(self.core.forget, call)
-
-    def retire(self) -> None:
-        """Take no new calls, and end after the last one."""
-        self.core.is_retired = True
-        self._run(None)
-
-    def close(self, reason: str) -> None:
-        """End now; calls that wait fail."""
-        self.core.end(reason)
-        self._run(None)
+    def work(self) -> None:
+        self._run(None, read=True)
 
     def _run(
         self, call: Call | None, is_ready: Callable[[], bool] = bool, until_s: float = 0.0, *, read: bool = False
@@ -203,6 +178,6 @@ class Connection:
 def _keep(reference: weakref.ref[Connection]) -> None:
     """Answer the server's pings while the program is busy and reads none of its streams."""
     while (connection := reference()) and not connection.core.ended and connection._wire.process == os.getpid():
-        connection._run(None, read=True)
+        connection.work()
         del connection
         time.sleep(_KEEPER_S)

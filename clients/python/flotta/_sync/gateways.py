@@ -20,7 +20,6 @@ from flotta_runtime.security.tls import Tls
 from google.protobuf.message import Message
 
 from flotta._sync.channels import CLOSED, Channels, Stream
-from flotta._sync.primitives import certificate_trouble
 from flotta.arguments import Token, shown
 from flotta.attempts import Attempts
 from flotta.errors import FlottaError, InternalError, OutcomeUnknownError, UnavailableError
@@ -108,12 +107,13 @@ class Gateways:
         changes: bool = False,
         safe: bool = True,
         waits: bool = False,
+        outlasts_overload: bool = False,
     ) -> Any:
         """The answer to a message, from the first gateway that gives one.
 
         `requests`: the requests about keys in the message. `changes`: the message changes something besides those keys,
         so a lost answer leaves the outcome in doubt. `safe`: the message may then be sent again, if its requests may.
-        `waits`: the gateway may hold the call for minutes.
+        `waits`: the gateway may hold the call for minutes. `outlasts_overload`: it is retried after such a refusal.
         """
         if (trace := trace_headers()) and hasattr(message, "ctx"):
             add_trace(message)
@@ -131,7 +131,10 @@ class Gateways:
                 # Connecting to each gateway gets a part of the time, so that the last one has its turn. A gateway that
                 # is reached, and then does not answer, may use up the rest.
                 call = self._channels.call(address, call, 1 / len(self._addresses), check_age)
-                return method.parse(call.reply or b"")
+                reply = method.parse(call.reply or b"")
+                if len(self._addresses) > 1 and _may_be_cut_off(reply):
+                    self._turn_from(current)
+                return reply
             except RpcError as error:
                 if self._may_know_token_soon(error) and self.rest(attempts):
                     continue  # nothing was done
@@ -147,7 +150,7 @@ class Gateways:
                 if not error.was_sent and not attempts.in_doubt:
                     raise UnavailableError(f"the gateway at {address} took no request in time") from error
                 if not (safe and all(map(is_repeatable, requests)) and is_lost(error)):
-                    if attempts.in_doubt and is_overload(error) and self.rest(attempts):
+                    if (attempts.in_doubt or outlasts_overload) and is_overload(error) and self.rest(attempts):
                         continue  # only an answer ends the doubt
                     raise_transport(error, address, later=method.feature, in_doubt=attempts.in_doubt, changes=changes)
                 writes = any(not isinstance(request, pb.GetRequest) for request in requests)
@@ -179,8 +182,7 @@ class Gateways:
     def _not_reached(self, address: str, error: RpcError, in_doubt: bool) -> FlottaError:
         if self._channels.are_closed:
             return (OutcomeUnknownError if in_doubt else UnavailableError)(CLOSED)
-        certificate = certificate_trouble(self._channels.tls, address, error.details)
-        return not_reached(address, error.details, certificate, in_doubt, self._channels.tls)
+        return not_reached(address, error.details, error.certificate, in_doubt, self._channels.tls)
 
     def _may_know_token_soon(self, error: RpcError) -> bool:
         is_refused = error.code is Code.UNAUTHENTICATED
@@ -188,6 +190,13 @@ class Gateways:
 
     def _turn_from(self, current: int) -> None:
         self._current = (current + 1) % len(self._addresses)
+
+
+def _may_be_cut_off(reply: Any) -> bool:
+    """Whether the gateway got no answer from storage. If the shard itself is down, failing over is harmless."""
+    if isinstance(reply, kv_pb2.BatchResponse):
+        return any(_may_be_cut_off(response_of(result)) for result in reply.results)
+    return hasattr(reply, "status") and reply.status.code in (pb.Status.UNAVAILABLE, pb.Status.TIMEOUT)
 
 
 def _check_age(requests: Sequence[Request], attempts: Attempts) -> None:

@@ -30,7 +30,7 @@ from flotta_runtime.security.tls import Tls
 from flotta._sync.channels import CLOSED, Channels
 from flotta._sync.map_watch import MapWatch
 from flotta._sync.node_stream import NodeStream
-from flotta._sync.primitives import Lock, certificate_trouble, run_all
+from flotta._sync.primitives import Lock, run_all
 from flotta.attempts import Attempts
 from flotta.errors import CertificateError, InvalidArgumentError, UnavailableError
 from flotta.messages import Request, Response
@@ -135,10 +135,9 @@ class Leaders:
         if not (self.map.known.wait(attempts.left_s()) and self.map.current.version):
             if self.map.mixed:
                 raise InvalidArgumentError(self.map.mixed)
-            reason = self.map.trouble
-            if certificate := certificate_trouble(self._channels.tls, self.map.troubled, reason):
-                raise CertificateError(f"there is no shard map: {certificate}")
-            raise UnavailableError(f"there is no shard map: {reason}")
+            if self.map.certificate:
+                raise CertificateError(f"there is no shard map: {self.map.certificate}")
+            raise UnavailableError(f"there is no shard map: {self.map.trouble}")
 
     def _send_once(self, table: TableRoutes, items: Sequence[Item], attempts: Attempts) -> Sequence[Item]:
         """Send each item once. Returns the items to send again after a pause."""

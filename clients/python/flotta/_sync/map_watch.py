@@ -74,7 +74,7 @@ class MapWatch:
         self.known = Event()  # set when there is a map, or when there will be none
         self.current = ShardMap()
         self.trouble = "no coordinator has answered yet"  # why there is no map; means nothing once there is one
-        self.troubled = ""  # the coordinator that `trouble` is about
+        self.certificate = ""  # the certificate problem behind `trouble`, if one is known
 
     def start(self) -> None:
         """Follow the map in the background."""
@@ -129,7 +129,7 @@ class MapWatch:
         asked_s, failures = time.monotonic(), list[tuple[str, str]]()
         self._named.clear()
         answers = run_all([partial(self._cluster_of, address, failures) for address in self._coordinators])
-        self.troubled, self.trouble = failures[0] if failures else ("", "")
+        self.certificate, self.trouble = failures[0] if failures else ("", "")
         clusters = {address: one for address, one in zip(self._coordinators, answers, strict=True) if one}
         self.mixed = mixed_clusters_reason(clusters)
         if self.mixed:
@@ -154,7 +154,7 @@ class MapWatch:
                 return str(leader.cluster_id)
             answer = self._request(address, "GetShardMap", pb.GetShardMapRequest())  # earlier release
         except RpcError as error:
-            failures.append((address, _words(address, error)))
+            failures.append((error.certificate, _words(address, error)))
             return "" if is_unanswered(error) else None
         return str(answer.state.cluster_id) or None
 
@@ -184,7 +184,7 @@ class MapWatch:
                 self._take(self.current.with_state(answer.state))
             self.trouble = f"the coordinator at {address} has none yet: the cluster is empty"
         except RpcError as error:
-            self.troubled = address
+            self.certificate = error.certificate
             self.trouble = _words(address, error)
             self._log_refusal(address, error)
             return error.trailers.get("x-leader-hint", "")
@@ -225,7 +225,7 @@ class MapWatch:
                 else:
                     self._take(following)
         except RpcError as error:
-            self.troubled = address
+            self.certificate = error.certificate
             if error.code is Code.UNIMPLEMENTED:
                 self.trouble = f"what listens at {address} is not a coordinator"
             else:

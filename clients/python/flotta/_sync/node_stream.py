@@ -16,11 +16,10 @@ from collections.abc import Sequence
 from functools import partial
 
 from flotta_proto.flotta import storage_pb2
-from flotta_proto.flotta.storage_pb2 import Operation, Reply
+from flotta_proto.flotta.storage_pb2 import Operation, OperationFrame, Reply
 
 from flotta._sync.channels import Channels, Stream
 from flotta._sync.primitives import Background, Event
-from flotta.outgoing import Outgoing
 from flotta.routing import Lost, NotSent, Outcome
 from flotta.transport.calls import Call, Kind, Metadata
 from flotta.transport.dial import CONNECT_S
@@ -30,6 +29,20 @@ from flotta.transport.status import Code, RpcError
 _EXECUTE = service(storage_pb2, "Shards")["Execute"]
 GREETING = "x-flotta-accepted"
 GREETING_TIMEOUT_S = 1.5
+FRAME_BYTES_MAX = 1 << 20  # a larger request gets a frame of its own
+
+
+def next_frame(unsent: dict[int, Operation]) -> bytes | None:
+    """Take the first requests. One may also be on its way to another node, so numbers are set only in the frame."""
+    frame, total = OperationFrame(), 0
+    for number, request in unsent.copy().items():
+        total += request.ByteSize()
+        if frame.operations and total > FRAME_BYTES_MAX:
+            break
+        if unsent.pop(number, None) is not None:
+            frame.operations.append(request)
+            frame.operations[-1].call = number
+    return frame.SerializeToString() if frame.operations else None
 
 
 class _PendingReplies:
@@ -50,7 +63,7 @@ class NodeStream:
 
     def __init__(self, channels: Channels, address: str, metadata: Metadata) -> None:
         self._waiting: dict[int, tuple[_PendingReplies, int]] = {}
-        self._outgoing = Outgoing(self._waiting)
+        self._unsent: dict[int, Operation] = {}  # a caller that gives up removes its own
         self._stream: Stream | None = None
         self._numbers = itertools.count(1)
         self._greeted = Event()
@@ -77,18 +90,18 @@ class NodeStream:
             return [NotSent(self.ended or "the node is stopping")] * len(requests)
         pending = _PendingReplies(len(requests))
         numbered = {next(self._numbers): request for request in requests}
-        if not self._outgoing.has_room(numbered):
-            return [NotSent("too much waits to be sent to it")] * len(requests)
         try:
             for position, number in enumerate(numbered):
                 self._waiting[number] = (pending, position)
-            self._stream.send(partial(self._outgoing.add, numbered))
+            self._unsent.update(numbered)
+            self._stream.flush()
             if self.ended:  # `_wake_all` may have run before these requests were registered
                 pending.done.set()
             pending.done.wait(max(0.0, deadline_s - time.monotonic()))
         finally:
             for number in numbered:
                 self._waiting.pop(number, None)
+                self._unsent.pop(number, None)
         lost = Lost(self.ended or f"no answer within {timeout_s:.1f} s")
         return [lost if reply is None else reply for reply in pending.replies]
 
@@ -99,7 +112,7 @@ class NodeStream:
     def _read(self, channels: Channels, address: str, metadata: Metadata) -> None:
         ended = "the stream was closed"
         call = Call(Kind.STREAM, _EXECUTE.path, b"", math.inf, metadata)
-        call.source = self._outgoing.take
+        call.source = partial(next_frame, self._unsent)
         try:
             stream = self._stream = channels.stream(address, call, CONNECT_S)
             if GREETING in stream.headers():

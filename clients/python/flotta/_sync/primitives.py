@@ -15,8 +15,6 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TypeVar
 
-from flotta_runtime.security.tls import Tls
-
 from flotta.errors import InvalidArgumentError
 from flotta.threads import Event as Event
 from flotta.threads import start_thread
@@ -42,15 +40,6 @@ def is_gone(owner: object) -> bool:
 
 def from_any_thread(function: Callable[..., None]) -> Callable[..., None]:
     return function
-
-
-def certificate_trouble(tls: Tls | None, address: str, details: str) -> str:
-    """Which certificate is the reason why `address` is not reached; empty if none is known to be."""
-    if not details or tls is None:
-        return ""
-    from flotta_runtime.security.certificate_problems import certificate_problem as found  # few programs need it
-
-    return found(tls, address, details)
 
 
 def cancellations() -> int:

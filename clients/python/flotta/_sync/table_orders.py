@@ -22,7 +22,7 @@ from google.protobuf.message import Message
 from flotta import arguments
 from flotta._sync.calls import Calls
 from flotta.attempts import Attempts
-from flotta.errors import NoTableError, OutcomeUnknownError, RateLimitedError, UnavailableError
+from flotta.errors import NoTableError, OutcomeUnknownError, UnavailableError
 from flotta.models import Duration, TableInfo
 from flotta.transport.methods import service
 
@@ -102,13 +102,8 @@ def _list(calls: Calls, request: pb.ListTablesRequest, attempts: Attempts) -> pb
 
 def _ask(calls: Calls, method: str, request: Message, attempts: Attempts) -> Any:
     """The gateway's answer. While the cluster is overloaded the request is sent again."""
-    cluster = calls.cluster
-    while True:
-        try:
-            return cluster.exchange(_TABLES[method], request, attempts, changes=method != "List")
-        except RateLimitedError:
-            if not cluster.rest(attempts):
-                raise
+    changes = method != "List"
+    return calls.cluster.exchange(_TABLES[method], request, attempts, changes=changes, outlasts_overload=True)
 
 
 def info_of(table: pb.Table) -> TableInfo:

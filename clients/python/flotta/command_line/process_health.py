@@ -5,46 +5,48 @@ from __future__ import annotations
 import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from functools import partial
 
 from flotta_cluster import process_questions
-from flotta_cluster.process_questions import Answer
+from flotta_cluster.process_questions import Answer, Reason
 from flotta_cluster.processes import CoordinatorAnswer, GatewayAnswer
 from flotta_runtime.security.tls import Tls
 
 from flotta._async.channels import AsyncChannels
-from flotta._async.primitives import certificate_trouble
 from flotta.transport.calls import Call, Kind
 from flotta.transport.status import Code, RpcError
 
 
 async def ask_gateway(address: str, timeout_s: float, tls: Tls | None) -> GatewayAnswer:
-    async with _calls_to(address, tls) as call:
-        return await process_questions.ask_gateway(call, address, timeout_s, partial(certificate_trouble, tls, address))
+    async with _calls_to(address, tls) as (call, reason):
+        return await process_questions.ask_gateway(call, address, timeout_s, reason)
 
 
 async def ask_coordinator(address: str, timeout_s: float, tls: Tls | None) -> CoordinatorAnswer:
     """Everything that the coordinator reports, with the whole map."""
-    async with _calls_to(address, tls) as call:
-        reason = partial(certificate_trouble, tls, address)
+    async with _calls_to(address, tls) as (call, reason):
         return await process_questions.ask_coordinator(call, address, timeout_s, reason)
 
 
 @asynccontextmanager
-async def _calls_to(address: str, tls: Tls | None) -> AsyncIterator[process_questions.Call]:
+async def _calls_to(address: str, tls: Tls | None) -> AsyncIterator[tuple[process_questions.Call, Reason]]:
+    certificates: dict[str, str] = {}  # by the details of a failure
     channels = AsyncChannels(tls)
 
     async def call(path: str, request: bytes, timeout_s: float) -> Answer:
         try:
             done = await channels.call(address, Call(Kind.ALONE, path, request, time.monotonic() + timeout_s))
         except RpcError as error:
+            certificates[error.details] = error.certificate
             is_silent = not error.was_sent and error.details.startswith("no answer within")
             return Answer(
                 (Code.DEADLINE_EXCEEDED if is_silent else error.code).name, error.details, b"", error.trailers
             )
         return Answer(Code.OK.name, "", done.reply or b"", done.trailers)
 
+    async def reason(details: str) -> str:
+        return certificates.get(details, "")
+
     try:
-        yield call
+        yield call, reason
     finally:
         await channels.close()

@@ -120,6 +120,7 @@ class Core:
             self._pinged_s = now_s
             self.http2.ping()
         elif self._pinged_s and now_s - self._pinged_s >= PING_TIMEOUT_S:
+            self.is_unresponsive = True
             self.end("the server does not answer")
 
     def to_send(self, now_s: float) -> bytes:

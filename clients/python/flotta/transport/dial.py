@@ -24,7 +24,7 @@ from flotta.threads import Event, start_thread
 from flotta.transport.calls import Call, Kind
 from flotta.transport.core import Core
 from flotta.transport.methods import HEALTH
-from flotta.transport.status import Code
+from flotta.transport.status import Code, RpcError, not_sent
 from flotta.transport.targets import proxy_for, target_of
 from flotta.transport.wire import Wire, describe
 
@@ -34,15 +34,15 @@ STAGGER_S = 0.25
 _PROXY_ANSWER_BYTES_MAX = 16 << 10
 
 
-def dial(address: str, tls: Tls | None, kind: Kind, deliver: Callable[[Wire | str], None]) -> None:
-    """`deliver` is called once, in any thread, with the connection or with the reason why there is none."""
+def dial(address: str, tls: Tls | None, kind: Kind, deliver: Callable[[Wire | RpcError], None]) -> None:
+    """`deliver` is called once, in any thread, with the connection or with the error."""
     run = _Dial(address, tls if tls is not None and tls.dials else None, kind, deliver).run
     if not start_thread(run):
         run()
 
 
 class _Dial:
-    def __init__(self, address: str, tls: Tls | None, kind: Kind, deliver: Callable[[Wire | str], None]) -> None:
+    def __init__(self, address: str, tls: Tls | None, kind: Kind, deliver: Callable[[Wire | RpcError], None]) -> None:
         self._address = address
         self._tls = tls
         self._kind = kind
@@ -57,7 +57,7 @@ class _Dial:
             self._proxy = proxy_for(self._target, os.environ)
             self._places = self._resolve()
         except (OSError, ValueError) as error:
-            self._finish(describe(error))
+            self._finish(not_sent(describe(error)))
         for place in self._places:
             ended = Event()
             attempt = partial(self._attempt, *place, ended)
@@ -94,7 +94,7 @@ class _Dial:
             reason = f"no answer within {CONNECT_S:.1f} s" if is_late else describe(error)
             self._failures.append((is_connected, reason if self._proxy is None else f"through the proxy: {reason}"))
             if len(self._failures) == len(self._places):
-                self._finish(max(self._failures)[1])
+                self._finish(self._failure(max(self._failures)[1]))
         finally:
             for sock in opened:
                 sock.close()
@@ -120,7 +120,15 @@ class _Dial:
         _probe(wire)
         return wire
 
-    def _finish(self, result: Wire | str) -> bool:
+    def _failure(self, reason: str) -> RpcError:
+        failure = not_sent(reason)
+        if self._tls is not None:
+            from flotta_runtime.security.certificate_problems import certificate_problem  # few programs need it
+
+            failure.certificate = certificate_problem(self._tls, self._target.authority, reason)
+        return failure
+
+    def _finish(self, result: Wire | RpcError) -> bool:
         """False: another attempt was first."""
         try:
             deliver = self._deliver.pop()

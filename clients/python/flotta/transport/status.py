@@ -32,17 +32,20 @@ class Code(IntEnum):
 
 class RpcError(Exception):
     """`was_sent`: a server may have the request; otherwise it may always be retried. `others_answered`: the server has
-    answered other requests meanwhile, so there is no reason to fail over."""
+    answered other requests meanwhile, so there is no reason to fail over. `certificate`: the certificate problem that
+    prevents a connection, if one is known."""
+
+    others_answered = False
+    certificate = ""
 
     def __init__(
         self, code: Code, details: str, trailers: Mapping[str, str] | None = None, was_sent: bool = True
     ) -> None:
-        super().__init__(code, details)
+        super().__init__(code, details)  # for copies and pickles, which get the rest from `__dict__`
         self.code = code
         self.details = details or code.name
         self.trailers = trailers or {}
         self.was_sent = was_sent
-        self.others_answered = False
 
     def __str__(self) -> str:
         return f"{self.code.name}: {self.details}"

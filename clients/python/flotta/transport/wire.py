@@ -14,6 +14,7 @@ import select
 import socket
 import time
 import weakref
+from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
@@ -21,6 +22,7 @@ from contextlib import suppress
 from flotta.interruptions import is_from_signal_handler
 from flotta.transport.calls import Call
 from flotta.transport.core import Core
+from flotta.transport.status import RpcError
 
 CLOSED_BY_PEER = "Socket closed"  # the words that `tls_hint` looks for
 _READ_BYTES = 64 << 10  # above 128 KiB the C library asks the kernel for memory each time, which takes 18 µs
@@ -87,7 +89,7 @@ class Wire:
 
     def wait(self, timeout_s: float, other: socket.socket | None = None) -> bool:
         """Block until `exchange` has something to do, or `other` can be read. Returns whether it can."""
-        if not hasattr(select, "poll"):  # Windows and eventlet
+        if not hasattr(select, "poll"):  # eventlet removes it
             reads = [self.socket, other] if other else [self.socket]
             try:
                 return other in select.select(reads, [self.socket] if self.unsent else [], [], timeout_s)[0]
@@ -128,6 +130,38 @@ class Wire:
                 return
 
 
+class Driver(ABC):
+    """What the connections of threads and of tasks have in common."""
+
+    def __init__(self, wire: Wire) -> None:
+        self.core = wire.core
+        self._wire = wire
+
+    @abstractmethod
+    def post(self, job: Job, call: Call) -> None:
+        """Have a job done soon, without waiting for it."""
+
+    @abstractmethod
+    def work(self) -> None:
+        """Do what is due."""
+
+    def cancel(self, call: Call) -> RpcError:
+        """Give a call up. Returns its failure."""
+        failure = call.failure or self.core.abandon(call, time.monotonic())
+        self.post(self.core.forget, call)
+        return failure
+
+    def retire(self) -> None:
+        """Take no new calls, and end after the last one."""
+        self.core.is_retired = True
+        self.work()
+
+    def close(self, reason: str) -> None:
+        """End now; calls that wait fail."""
+        self.core.end(reason)
+        self.work()
+
+
 def describe(error: Exception) -> str:
     """Why a connection failed. A TLS alert or an early end is how a server refuses a certificate."""
     text = str(getattr(error, "strerror", None) or error)
@@ -151,5 +185,4 @@ def _close_in_child() -> None:
         wire.close()
 
 
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_close_in_child)
+os.register_at_fork(after_in_child=_close_in_child)
