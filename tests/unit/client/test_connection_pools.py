@@ -82,8 +82,8 @@ def test_after_other_resets_and_bad_gateways_only_a_write_with_a_request_id_is_r
 
 @pytest.mark.usefixtures("three_attempts")
 def test_refusals_leave_no_doubt_and_remove_none():
-    assert type(put_after(ByThreads, [refuse] * 100)[0]) is flotta.UnavailableError
-    result, _ = put_after(ByThreads, [reset(ErrorCodes.CANCEL), *[refuse] * 100], idempotent=True)
+    assert type(put_after(ByThreads, [go_away] * 100)[0]) is flotta.UnavailableError
+    result, _ = put_after(ByThreads, [reset(ErrorCodes.CANCEL), *[go_away] * 100], idempotent=True)
     assert type(result) is flotta.OutcomeUnknownError
 
 

@@ -30,7 +30,7 @@ _STOP_TIMEOUT_S = 5.0
 
 def current_caller() -> object:
     """The running thread; with gevent, the greenlet."""
-    return threading.get_ident()
+    return threading.current_thread()
 
 
 def is_gone(owner: object) -> bool:

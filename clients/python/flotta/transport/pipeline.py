@@ -115,7 +115,7 @@ class Pipeline:
         leg = self._current
         if leg is not None and (now_s - leg.opened_s > STREAM_S or (now_s > leg.stalls_s and self.open)):
             self._replace(None)
-            if self._next is None:
+            if self._next is None and not self.open:  # a lone call after a pause need not wait for a greeting
                 self._authorization = None
         if self._next is not None and now_s - self._next.opened_s > GREETING_S:
             self._stop(now_s + PAUSE_S)
