@@ -77,8 +77,6 @@ class FakePipeline(PipelineServicer):
             await context.abort(self.refusal, "as the test wants it")
         stream = _Stream(self, context)
         self.streams.append(stream)
-        # If the client leaves during a `yield`, `finally` runs only when the generator is garbage-collected.
-        context.add_done_callback(lambda _: self._forget(stream))
         try:
             yield ReplyFrame(requests_max=self.requests_max)
             reading = asyncio.create_task(stream.read(requests))
@@ -89,10 +87,6 @@ class FakePipeline(PipelineServicer):
                 reading.result()  # what was wrong with the client's frames
             reading.cancel()
         finally:
-            self._forget(stream)
-
-    def _forget(self, stream: _Stream) -> None:
-        if stream in self.streams:
             self.streams.remove(stream)
             stream.stop()
 

@@ -12,6 +12,7 @@ import os
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from datetime import timedelta
+from importlib import import_module
 from numbers import Integral, Real
 from typing import Any, TypeVar, cast
 
@@ -81,6 +82,9 @@ def table(given: str) -> str:
 def tls_of(files: TlsFiles | None) -> Tls | None:
     if files is not None and not isinstance(files, TlsFiles):
         raise InvalidArgumentError(f"tls is of type {type(files).__name__}; write TlsFiles(ca_file='ca.pem')")
+    if files:  # now, because a process that is forked during an import gets half a module
+        import_module("encodings.idna")
+        import_module("flotta_runtime.security.certificate_problems")
     try:
         return client_tls(files)
     except TlsError as error:

@@ -11,9 +11,9 @@ from concurrent.futures import ThreadPoolExecutor
 import flotta
 import pytest
 from flotta import Call, Client
+from flotta._sync.functions import _FUNCTIONS
 from flotta_cluster.values import value_of
 from flotta_proto.flotta import txn_pb2 as pb
-from flotta_proto.flotta.txn_pb2_grpc import FunctionsStub
 from flotta_runtime.errors import StartupError
 from flotta_storage.calls.functions import load
 from loop_thread import LoopThread
@@ -108,7 +108,7 @@ def test_a_repeat_is_answered_as_the_first_time(client: Client) -> None:
     cluster = shop._calls.cluster
 
     def sent():
-        return cluster.exchange(FunctionsStub, "Call", request, shop._calls.attempts(None), changes=True)
+        return cluster.exchange(_FUNCTIONS["Call"], request, shop._calls.attempts(None), changes=True)
 
     answers = [sent(), sent()]
     assert answers[0].result == answers[1].result and answers[0].result.WhichOneof("value") == "map"

@@ -5,11 +5,13 @@ import sys
 import textwrap
 
 import pytest
+from certificates import Authority
 from fake_cluster import FakeCluster
 from fake_gateway import FakeGateway
 from fake_node import TOKEN
 from fake_pipeline import FakePipeline
 from fake_watches import FakeWatches
+from flotta_runtime.security.tls import Tls
 from loop_thread import LoopThread
 
 pytestmark = pytest.mark.slow(1)
@@ -183,6 +185,37 @@ def test_an_asyncio_client_and_its_live_copy_work_in_a_child(gateway):
     """
     run(program, gateway.address)
     assert len(gateway.watches.seen) == 2
+
+
+def test_children_connect_while_the_parent_shakes_hands_and_its_key_file_is_gone(tmp_path):
+    program = """
+        from flotta import TlsFiles
+        files = TlsFiles(ca_file=sys.argv[2], cert_file=sys.argv[3], key_file=sys.argv[4])
+        client = Client(sys.argv[1], timeout_ms=30_000, tls=files)
+        os.remove(sys.argv[4])
+        import logging; logging.disable()
+        stop = False
+
+        def reconnect():
+            while not stop:
+                with client:
+                    client.get("k")
+
+        thread = threading.Thread(target=reconnect)
+        thread.start()
+        for _ in range(8):
+            in_child(lambda: client.__enter__().get("k"))
+        stop = True
+        thread.join()
+    """
+    authority = Authority(tmp_path)
+    files = authority.files(authority.sign("client"))
+    with LoopThread() as loop:
+        gateway = loop.run(FakeGateway(tls=Tls(authority.files(authority.sign("gateway"), mutual=True))).start())
+        try:
+            run(program, gateway.address, *map(str, (files.ca_file, files.cert_file, files.key_file)))
+        finally:
+            loop.run(gateway.kill())
 
 
 def test_a_smart_client_works_in_a_child():

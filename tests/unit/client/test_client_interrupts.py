@@ -230,6 +230,35 @@ def test_other_threads_continue_while_a_handler_holds_up_the_thread_that_reads(g
     assert answers == [None]
 
 
+def test_a_call_takes_another_connection_while_a_handler_holds_up_the_thread_that_writes(gateway, monkeypatch):
+    monkeypatch.setattr("flotta._sync.connection._STALLED_S", 0.05)
+    with (
+        Client(gateway.address, timeout_ms=TIMEOUT_MS, idempotent_writes=False) as client,
+        ThreadPoolExecutor() as pool,
+    ):
+        client.get("k")
+        (opened,) = client._calls.cluster._channels._pools.values()
+        core = opened.connections[0].core
+
+        def handler(*job):
+            monkeypatch.undo()
+            monkeypatch.setattr("flotta._sync.connection._STALLED_S", 0.05)
+            assert pool.submit(client.put, "k", "v").result(60) == 1
+            core.submit(*job)
+
+        monkeypatch.setattr(core, "submit", handler)
+        assert client.get("k").value == b"v"
+    assert gateway.version == 1
+
+
+async def test_a_watch_whose_waits_are_all_cancelled_leaves_a_silent_gateway(gateway, monkeypatch):
+    monkeypatch.setattr("flotta._async.watches.SILENT_S", 0.1)
+    async with AsyncClient(gateway.address, timeout_ms=TIMEOUT_MS) as client, client.watch() as changes:
+        while len(gateway.watches.seen) < 2:
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(anext(changes), 0.02)
+
+
 async def write_changes(watches, first):
     """Three changes, usually in one message. Returns their keys."""
     for number in range(first, first + 3):

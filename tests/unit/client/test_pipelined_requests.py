@@ -200,7 +200,7 @@ def test_a_gateway_that_leaves_finishes_its_requests_while_new_ones_go_elsewhere
         assert one(client, put("last")) == len(other.seen)
         stream.release(reply_of_77(number))
         assert slow() == [77]
-        until(lambda: not leaving.pipeline.streams)
+        until(lambda: stream not in leaving.pipeline.streams)
 
 
 def test_a_gateway_that_does_not_know_the_stream_is_asked_in_single_calls(kind, gateway):

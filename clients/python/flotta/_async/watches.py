@@ -51,7 +51,6 @@ class AsyncWatch:
         self._opened_s = 0.0
         self._has_heard = False  # whether the gateway has sent a message on this connection
         self._heard_s = time.monotonic()  # when the last message came
-        self._waited_s = 0.0  # for the next message, in reads that ended without one
         self._next_search_s = 0.0  # no gateway is looked for before this time
         self._is_searching = False  # and the log says so
         self._closed = Event()
@@ -147,6 +146,10 @@ class AsyncWatch:
     def _is_over(self) -> bool:
         return self._closed.is_set() or (self._gateways is not None and self._gateways.are_closed)
 
+    def _silent_s(self) -> float:
+        """Also counts while the program is busy: then the gateway's messages are waiting when it reads again."""
+        return time.monotonic() - max(self._opened_s, self._heard_s)
+
     async def _receive(self, until_s: float) -> None:
         """Take the next message, at another gateway if need be. Returns without one if the watch or its client is
         closed, or if none comes until then."""
@@ -156,7 +159,7 @@ class AsyncWatch:
             raise UnavailableError("this watch belongs to the process from which this one was forked: make another one")
         while not self._is_over():
             if self._messages is not None:
-                if await self._read(min(SILENT_S - self._waited_s, max(until_s - time.monotonic(), 0))) is None:
+                if await self._read(max(0.0, min(SILENT_S - self._silent_s(), until_s - time.monotonic()))) is None:
                     return
                 if time.monotonic() - self._opened_s < PAUSE_S:
                     self._next_search_s = time.monotonic() + PAUSE_S
@@ -186,7 +189,7 @@ class AsyncWatch:
         trouble: FlottaError | None = None
         while True:
             address, messages = await gateways.open_stream(_WATCH, request, search)
-            self._opened_s, self._has_heard, self._waited_s = time.monotonic(), False, 0.0
+            self._opened_s, self._has_heard = time.monotonic(), False
             self._address, self._messages = address, messages
             found = await self._read(gateways.share_s(attempts))
             if found is None:
@@ -208,16 +211,17 @@ class AsyncWatch:
             if self._is_over():
                 return UnavailableError("the watch is closed")
             trouble = passing_trouble(error, address, has_answered=self._has_heard)
+            if self._has_heard or not error.was_sent:  # perhaps only a proxy's doing, so this gateway gets another try
+                return trouble
         else:
             if message is not None:
-                self._has_heard, self._heard_s, self._waited_s = True, time.monotonic(), 0.0
+                self._has_heard, self._heard_s = True, time.monotonic()
                 self._progress.take(_WATCH.parse(message), message)
                 messages.advance()
                 return None
-            self._waited_s += timeout_s
-            if self._has_heard and self._waited_s < SILENT_S:
+            if self._has_heard and self._silent_s() < SILENT_S:
                 return None
-            trouble = UnavailableError(f"the gateway at {address} said nothing for {self._waited_s:.1f} s")
+            trouble = UnavailableError(f"the gateway at {address} said nothing for {self._silent_s():.1f} s")
         self._drop()
         cast("AsyncGateways", self._gateways).turn_from(address)
         return trouble

@@ -32,6 +32,7 @@ from flotta.transport.wire import Wire
 
 TLS_CHECK_S = 1.0
 CONNECTIONS_MAX = 256  # in one pool
+DIAL_S = 30.0  # afterwards another attempt to connect begins, as when a resolver hangs
 REDIAL_S = 0.02  # for this long, a failed attempt to connect also answers other callers
 RESENDS_MAX = 3  # of a call that connections refuse, before its caller hears of it
 CLOSED = "the client is closed"
@@ -42,7 +43,7 @@ _LOG = logging.getLogger("flotta")
 @dataclass
 class _Dialing:
     done: Event = field(default_factory=Event)
-    valid_until_s: float = math.inf
+    valid_until_s: float = field(default_factory=lambda: time.monotonic() + DIAL_S)
 
 
 @dataclass

@@ -33,7 +33,7 @@ from flotta.transport.wire import Driver, Job, Wire
 
 _WORKER, _POLLER = 0, 1
 _NAP_S = 0.05  # a thread without a role reads by itself after this time, and then less and less often
-_STALLED_S = 2.0  # a role that makes no progress for this long was left behind, or is under a slow signal handler
+_STALLED_S = 1.0  # a role that makes no progress for this long was left behind, or is under a slow signal handler
 _KEEPER_S = 1.0
 _YIELDS_MAX = 3  # how often a worker lets other threads add calls first
 _YIELD_S = 0.001  # it stops yielding after this time
@@ -94,7 +94,8 @@ class Connection(Driver):
                 elif not me.acquire(timeout=min(left_s, nap_s)):
                     nap_s = min(2 * nap_s, TICK_S)
                     self._work(me, read=True)
-                    self._retire_if_stalled(self._polled_s, _POLLER)
+                if now_s - min(self._polled_s, self._wire.ticked_s) > _STALLED_S and not self._survives_stall(call):
+                    break
             self._leave(me)
         except BaseException:
             self._leave(me)
@@ -110,7 +111,6 @@ class Connection(Driver):
             self._readers.append(me)
             if not self._work(me, read=True):
                 me.acquire(timeout=min(timeout_s, _NAP_S))
-                self._retire_if_stalled(self._wire.ticked_s, _WORKER)
 
     def _work(self, me: Waiter, *, read: bool) -> bool:
         """Be the worker. False: another thread is, and will do the jobs."""
@@ -147,9 +147,10 @@ class Connection(Driver):
                 return
             time.sleep(0)
 
-    def _retire_if_stalled(self, progressed_s: float, role: int) -> None:
-        if role in self._roles and time.monotonic() - progressed_s > _STALLED_S:
-            self.core.is_retired = True
+    def _survives_stall(self, call: Call | None) -> bool:
+        """Send later calls elsewhere. False: this one can still go there, too."""
+        self.core.is_retired = True
+        return call is None or call.kind is Kind.STREAM or call.stream is not None
 
     def _leave(self, me: Waiter) -> None:
         """Give up all roles, from any state. May be interrupted, and then called again."""

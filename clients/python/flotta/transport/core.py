@@ -81,8 +81,8 @@ class Core:
         """
         call.is_abandoned = True
         was_sent = call.stream is not None
-        if self.ended:
-            return RpcError(Code.UNAVAILABLE, self.ended, was_sent=was_sent)
+        if self.ended or (self.is_retired and not was_sent and now_s < call.deadline_s):
+            return RpcError(Code.UNAVAILABLE, self.ended or "the connection was replaced", was_sent=was_sent)
         failure = RpcError(Code.DEADLINE_EXCEEDED, "Deadline Exceeded", was_sent=was_sent)
         failure.others_answered = 0 < call.number <= self._asked_then and now_s - self._answered_s < _RECENTLY_S
         if self._owed_s and now_s - self._owed_s >= UNANSWERED_S and not failure.others_answered:
@@ -161,7 +161,8 @@ class Core:
             self._answered_s, self._asked_then = now_s, self._asked
             self._owed_s = 0.0 if self._kind is Kind.STREAM or self.is_idle else now_s
         if self.http2.is_leaving or self._pipeline.is_leaving:
-            self.is_retired = self.is_leaving = True
+            # A GOAWAY is no reason to fail over: proxies send it routinely.
+            self.is_leaving, self.is_retired = self._pipeline.is_leaving, True
 
     def _start(self, call: Call, now_s: float) -> None:
         self._queue.remove(call)

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import os
 import socket
+import threading
 import time
 from binascii import b2a_base64
 from collections.abc import Callable
@@ -32,6 +33,8 @@ PIPELINE_VARIABLE = "FLOTTA_PIPELINE"
 CONNECT_S = 5.0  # for each step with each address
 STAGGER_S = 0.25
 _PROXY_ANSWER_BYTES_MAX = 16 << 10
+_no_fork = threading.RLock()
+"""Held for each step of a handshake: a child that is forked inside OpenSSL finds that library's locks taken."""
 
 
 def dial(address: str, tls: Tls | None, kind: Kind, deliver: Callable[[Wire | RpcError], None]) -> None:
@@ -103,22 +106,35 @@ class _Dial:
     def _greet(self, opened: list[socket.socket]) -> Wire:
         """Everything after TCP. `opened` has the socket, and gets its TLS wrapper."""
         authority = self._target.authority
-        try_later: tuple[type[OSError], ...] = ()
         if self._proxy is not None:
             _tunnel(opened[0], self._proxy, authority)
-        if self._tls is not None:
-            import ssl  # megabytes that programs without TLS do not need
-
-            name = self._tls.files.server_name
-            opened.append(self._tls.client_context().wrap_socket(opened[0], server_hostname=name or self._target.host))
-            if opened[-1].selected_alpn_protocol() != "h2":  # type: ignore[attr-defined]
-                raise ValueError("it speaks HTTP/1 over TLS")
-            authority, try_later = name or authority, (ssl.SSLWantReadError, ssl.SSLWantWriteError)
+        authority = (self._tls and self._tls.files.server_name) or authority
         pipelines = os.environ.get(PIPELINE_VARIABLE) != "0"
         core = Core(authority, self._kind, time.monotonic(), is_secure=self._tls is not None, pipelines=pipelines)
-        wire = Wire(opened[-1], core, try_later)
+        wire = Wire(opened[0], core) if self._tls is None else self._secure(opened, self._tls, core)
         _probe(wire)
         return wire
+
+    def _secure(self, opened: list[socket.socket], tls: Tls, core: Core) -> Wire:
+        import ssl  # megabytes that programs without TLS do not need
+
+        name, end_s = tls.files.server_name or self._target.host, time.monotonic() + CONNECT_S
+        opened[0].setblocking(False)
+        with _no_fork:
+            sock = tls.client_context().wrap_socket(opened[0], server_hostname=name, do_handshake_on_connect=False)
+        opened.append(sock)
+        wire = Wire(sock, core, (ssl.SSLWantReadError, ssl.SSLWantWriteError))
+        while (left_s := end_s - time.monotonic()) > 0:
+            try:
+                with _no_fork:
+                    sock.do_handshake()
+            except (ssl.SSLWantReadError, ssl.SSLWantWriteError):
+                wire.wait(min(left_s, STAGGER_S))  # only for reading, since a new socket is rarely full
+                continue
+            if sock.selected_alpn_protocol() != "h2":
+                raise ValueError("it speaks HTTP/1 over TLS")
+            return wire
+        raise TimeoutError
 
     def _failure(self, reason: str) -> RpcError:
         failure = not_sent(reason)
@@ -163,10 +179,14 @@ def _probe(wire: Wire) -> None:
         if (left_s := probe.deadline_s - time.monotonic()) <= 0:
             raise TimeoutError
         wire.wait(left_s)
-        wire.exchange(read=True)
+        with _no_fork:
+            wire.exchange(read=True)
     if probe.failure is not None and probe.failure.code is Code.DEADLINE_EXCEEDED:
         raise TimeoutError
     if probe.failure is not None and probe.failure.code is Code.UNAVAILABLE:
         raise ValueError(probe.failure.details)
     if not wire.core.is_usable():
         raise ValueError(wire.core.ended or "the server takes no calls")
+
+
+os.register_at_fork(before=_no_fork.acquire, after_in_parent=_no_fork.release, after_in_child=_no_fork.release)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import suppress
+from ipaddress import ip_address, ip_network
 from typing import NamedTuple
 from urllib.parse import SplitResult, unquote, urlsplit
 
@@ -63,8 +64,6 @@ def proxy_for(target: Target, environment: Mapping[str, str]) -> SplitResult | N
 
 
 def _matches(host: str, entry: str) -> bool:
-    from ipaddress import ip_address, ip_network
-
     try:
         return ip_address(host) in ip_network(entry, strict=False)
     except ValueError:  # one of them is a name

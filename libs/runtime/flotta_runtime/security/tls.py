@@ -7,8 +7,7 @@ Invariants:
 - Only checked content comes into force: certificates and keys can be parsed, and belong together.
 - A replacement that fails the check changes nothing. It is reported once, after a second check, because certificate and
   key are rarely replaced at the same moment.
-- Existing connections stay as they are. New ones use the content in force, except those of older grpcio channels and of
-  `client_context`.
+- Existing connections stay as they are. New ones use the content in force, except those of older grpcio channels.
 """
 
 from __future__ import annotations
@@ -42,10 +41,11 @@ class TlsContent:
 
 @dataclass(frozen=True, slots=True)
 class CheckedTls:
-    """Checked content, and the context for an asyncio server made from the same bytes."""
+    """Checked content, and the contexts for an asyncio server and for HTTP/2 clients, made from the same bytes."""
 
     content: TlsContent
     context: ssl.SSLContext | None
+    client_context: ssl.SSLContext | None
 
 
 def load(files: TlsFiles) -> CheckedTls:
@@ -61,9 +61,10 @@ def load(files: TlsFiles) -> CheckedTls:
     content = _read(files)
     for _ in range(_READS_MAX):
         context = _check(files, content)  # reads the files itself, so their content is compared again
+        client_context = _client_context(files, content) if content.ca else None
         again = _read(files)
         if again == content:
-            return CheckedTls(content, context)
+            return CheckedTls(content, context, client_context)
         content = again
     raise TlsError("the TLS files change all the time; replace them once, and start again")
 
@@ -144,21 +145,27 @@ class Tls:
         return made
 
     def client_context(self) -> ssl.SSLContext:
-        """For an HTTP/2 connection that trusts `tls_ca_file` and presents our certificate, if there is one. Reads our
-        certificate and key again, and raises TlsError if they cannot be used now."""
-        import ssl
-
-        from flotta_runtime.security.ssl_contexts import client_ssl_context
-
-        context = client_ssl_context(self.content.ca)
-        context.minimum_version = ssl.TLSVersion.TLSv1_2
-        context.set_alpn_protocols(["h2"])
-        if self.files.cert_file is not None:
-            try:
-                context.load_cert_chain(self.files.cert_file, self.files.key_file)
-            except OSError as error:
-                raise TlsError(f"tls_cert_file {self.files.cert_file} cannot be used now: {error}") from error
+        """For an HTTP/2 connection that trusts `tls_ca_file` and presents our certificate, if there is one. It reads no
+        file, so it also works after the files were removed or privileges were dropped."""
+        if (context := self._loaded.client_context) is None:
+            raise TlsError("tls_ca_file is missing: connections use TLS only with an authority to trust")
         return context
+
+
+def _client_context(files: TlsFiles, content: TlsContent) -> ssl.SSLContext:
+    import ssl
+
+    from flotta_runtime.security.ssl_contexts import client_ssl_context
+
+    context = client_ssl_context(content.ca)
+    context.minimum_version = ssl.TLSVersion.TLSv1_2
+    context.set_alpn_protocols(["h2"])
+    if files.cert_file is not None:
+        try:
+            context.load_cert_chain(files.cert_file, files.key_file)
+        except OSError as error:
+            raise TlsError(f"tls_cert_file {files.cert_file} cannot be used now: {error}") from error
+    return context
 
 
 def client_tls(files: TlsFiles | None) -> Tls | None:
