@@ -83,8 +83,8 @@ def tls_of(files: TlsFiles | None) -> Tls | None:
     if files is not None and not isinstance(files, TlsFiles):
         raise InvalidArgumentError(f"tls is of type {type(files).__name__}; write TlsFiles(ca_file='ca.pem')")
     if files:  # now, because a process that is forked during an import gets half a module
-        import_module("encodings.idna")
-        import_module("flotta_runtime.security.certificate_problems")
+        for module in ("encodings.idna", "flotta.transport.tls_layer", "flotta_runtime.security.certificate_problems"):
+            import_module(module)
     try:
         return client_tls(files)
     except TlsError as error:

@@ -233,6 +233,20 @@ def test_a_smart_client_works_in_a_child():
             loop.run(cluster.stop())
 
 
+def test_a_program_with_the_default_action_for_sigpipe_survives_a_broken_connection(gateway):
+    program = """
+        import socket
+        signal.signal(signal.SIGPIPE, signal.SIG_DFL)
+        client = Client(sys.argv[1], timeout_ms=30_000)
+        client.put("k", "v")
+        (pool,) = client._calls.cluster._channels._pools.values()
+        pool.connections[0]._wire.ticked_s += 60  # it writes before it notices
+        pool.connections[0]._wire.socket.shutdown(socket.SHUT_WR)
+        assert client.get("k").value == b"v"
+    """
+    run(program, gateway.address)
+
+
 def test_calls_work_after_the_main_thread_has_ended_and_at_exit(gateway):
     program = """
         import atexit

@@ -129,3 +129,14 @@ def test_a_retired_connection_ends_when_its_last_call_is_abandoned():
     wired.give_up(call)
     wired.settle()
     assert wired.core.ended
+
+
+def test_a_cancelled_wait_for_a_lock_does_not_count_as_silence():
+    wired = Wired(Kind.WAITING)
+    (cancelled, _), (expired, _) = wired.start(timeout_s=300), wired.start(timeout_s=8)
+    wired.wait(7)
+    wired.give_up(cancelled)
+    assert wired.core.is_usable()
+    wired.wait(2)
+    wired.give_up(expired)
+    assert not wired.core.is_usable()

@@ -118,7 +118,7 @@ class Gateways:
         if (trace := trace_headers()) and hasattr(message, "ctx"):
             add_trace(message)
         data = message if isinstance(message, bytes) else message.SerializeToString()
-        kind = Kind.ALONE if waits or len(data) > CALL_BYTES_MAX else Kind.SHORT
+        kind = Kind.WAITING if waits else Kind.ALONE if len(data) > CALL_BYTES_MAX else Kind.SHORT
         lane, metadata = "" if table == DEFAULT_TABLE else table, metadata + trace
         check_age = partial(_check_age, requests, attempts)
         while True:

@@ -25,7 +25,8 @@ class Kind(IntEnum):
 
     SHORT = 0  # one request and one reply, on a pipeline if there is one
     ALONE = 1  # the same as a gRPC call of its own
-    STREAM = 2  # many replies
+    WAITING = 2  # the same, and the server may be silent for minutes
+    STREAM = 3  # many replies
 
 
 class Call:

@@ -85,6 +85,8 @@ class Core:
             return RpcError(Code.UNAVAILABLE, self.ended or "the connection was replaced", was_sent=was_sent)
         failure = RpcError(Code.DEADLINE_EXCEEDED, "Deadline Exceeded", was_sent=was_sent)
         failure.others_answered = 0 < call.number <= self._asked_then and now_s - self._answered_s < _RECENTLY_S
+        if self._kind is Kind.WAITING and now_s < call.deadline_s:
+            return failure
         if self._owed_s and now_s - self._owed_s >= UNANSWERED_S and not failure.others_answered:
             self.is_retired = self.is_unresponsive = True
         return failure

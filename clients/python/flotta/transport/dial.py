@@ -11,10 +11,10 @@ from __future__ import annotations
 
 import os
 import socket
-import threading
 import time
 from binascii import b2a_base64
 from collections.abc import Callable
+from contextlib import ExitStack
 from functools import partial
 from typing import Any
 from urllib.parse import SplitResult, unquote_to_bytes
@@ -27,14 +27,12 @@ from flotta.transport.core import Core
 from flotta.transport.methods import HEALTH
 from flotta.transport.status import Code, RpcError, not_sent
 from flotta.transport.targets import proxy_for, target_of
-from flotta.transport.wire import Wire, describe
+from flotta.transport.wire import NO_SIGPIPE, Wire, describe
 
 PIPELINE_VARIABLE = "FLOTTA_PIPELINE"
 CONNECT_S = 5.0  # for each step with each address
 STAGGER_S = 0.25
 _PROXY_ANSWER_BYTES_MAX = 16 << 10
-_no_fork = threading.RLock()
-"""Held for each step of a handshake: a child that is forked inside OpenSSL finds that library's locks taken."""
 
 
 def dial(address: str, tls: Tls | None, kind: Kind, deliver: Callable[[Wire | RpcError], None]) -> None:
@@ -81,17 +79,16 @@ class _Dial:
         return [(family, place) for family, _, _, _, place in places]
 
     def _attempt(self, family: int, place: Any, ended: Event) -> None:
-        opened: list[socket.socket] = []
-        is_connected = False
+        is_connected, unused = False, ExitStack()
         try:
-            opened.append(sock := socket.socket(family, socket.SOCK_STREAM))
+            sock = unused.enter_context(socket.socket(family, socket.SOCK_STREAM))
             sock.settimeout(CONNECT_S)
             sock.connect(place)
             is_connected = True
             if not self._target.path:
                 sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            if self._finish(self._greet(opened)):
-                opened.clear()
+            if self._finish(self._greet(sock)):
+                unused.pop_all()
         except Exception as error:  # the callers get it as the reason
             is_late = isinstance(error, TimeoutError)
             reason = f"no answer within {CONNECT_S:.1f} s" if is_late else describe(error)
@@ -99,42 +96,23 @@ class _Dial:
             if len(self._failures) == len(self._places):
                 self._finish(self._failure(max(self._failures)[1]))
         finally:
-            for sock in opened:
-                sock.close()
+            unused.close()
             ended.set()
 
-    def _greet(self, opened: list[socket.socket]) -> Wire:
-        """Everything after TCP. `opened` has the socket, and gets its TLS wrapper."""
-        authority = self._target.authority
+    def _greet(self, sock: socket.socket) -> Wire:
+        """Everything after TCP."""
+        authority, layer = self._target.authority, None
         if self._proxy is not None:
-            _tunnel(opened[0], self._proxy, authority)
-        authority = (self._tls and self._tls.files.server_name) or authority
+            _tunnel(sock, self._proxy, authority)
+        if self._tls is not None:
+            from flotta.transport.tls_layer import TlsLayer  # megabytes that programs without TLS do not need
+
+            layer = TlsLayer(sock, self._tls.client_context(), self._tls.files.server_name or self._target.host)
+            authority = self._tls.files.server_name or authority
         pipelines = os.environ.get(PIPELINE_VARIABLE) != "0"
-        core = Core(authority, self._kind, time.monotonic(), is_secure=self._tls is not None, pipelines=pipelines)
-        wire = Wire(opened[0], core) if self._tls is None else self._secure(opened, self._tls, core)
-        _probe(wire)
+        core = Core(authority, self._kind, time.monotonic(), is_secure=layer is not None, pipelines=pipelines)
+        _probe(wire := Wire(sock, core, layer))
         return wire
-
-    def _secure(self, opened: list[socket.socket], tls: Tls, core: Core) -> Wire:
-        import ssl  # megabytes that programs without TLS do not need
-
-        name, end_s = tls.files.server_name or self._target.host, time.monotonic() + CONNECT_S
-        opened[0].setblocking(False)
-        with _no_fork:
-            sock = tls.client_context().wrap_socket(opened[0], server_hostname=name, do_handshake_on_connect=False)
-        opened.append(sock)
-        wire = Wire(sock, core, (ssl.SSLWantReadError, ssl.SSLWantWriteError))
-        while (left_s := end_s - time.monotonic()) > 0:
-            try:
-                with _no_fork:
-                    sock.do_handshake()
-            except (ssl.SSLWantReadError, ssl.SSLWantWriteError):
-                wire.wait(min(left_s, STAGGER_S))  # only for reading, since a new socket is rarely full
-                continue
-            if sock.selected_alpn_protocol() != "h2":
-                raise ValueError("it speaks HTTP/1 over TLS")
-            return wire
-        raise TimeoutError
 
     def _failure(self, reason: str) -> RpcError:
         failure = not_sent(reason)
@@ -159,7 +137,7 @@ def _tunnel(sock: socket.socket, proxy: SplitResult, authority: str) -> None:
     if proxy.username is not None:
         secret = unquote_to_bytes(f"{proxy.username}:{proxy.password or ''}")
         request += b"Proxy-Authorization: Basic %b\r\n" % b2a_base64(secret, newline=False)
-    sock.sendall(request + b"\r\n")
+    sock.sendall(request + b"\r\n", NO_SIGPIPE)
     answer = b""
     while not answer.endswith(b"\r\n\r\n"):  # byte by byte: the server's first frames may follow at once
         if not (byte := sock.recv(1)) or len(answer) > _PROXY_ANSWER_BYTES_MAX:
@@ -179,14 +157,10 @@ def _probe(wire: Wire) -> None:
         if (left_s := probe.deadline_s - time.monotonic()) <= 0:
             raise TimeoutError
         wire.wait(left_s)
-        with _no_fork:
-            wire.exchange(read=True)
+        wire.exchange(read=True)
     if probe.failure is not None and probe.failure.code is Code.DEADLINE_EXCEEDED:
         raise TimeoutError
     if probe.failure is not None and probe.failure.code is Code.UNAVAILABLE:
         raise ValueError(probe.failure.details)
     if not wire.core.is_usable():
         raise ValueError(wire.core.ended or "the server takes no calls")
-
-
-os.register_at_fork(before=_no_fork.acquire, after_in_parent=_no_fork.release, after_in_child=_no_fork.release)

@@ -18,15 +18,19 @@ from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
+from typing import TYPE_CHECKING
 
 from flotta.interruptions import is_from_signal_handler
 from flotta.transport.calls import Call
 from flotta.transport.core import Core
 from flotta.transport.status import RpcError
 
+if TYPE_CHECKING:
+    from flotta.transport.tls_layer import TlsLayer
+
 CLOSED_BY_PEER = "Socket closed"  # the words that `tls_hint` looks for
+NO_SIGPIPE = getattr(socket, "MSG_NOSIGNAL", 0)  # programs may have restored the default, which kills them
 _READ_BYTES = 64 << 10  # above 128 KiB the C library asks the kernel for memory each time, which takes 18 µs
-_TLS_RECORD_BYTES = 16 << 10  # a shorter read has probably emptied the socket
 _READS_MAX = 16  # in one exchange
 _TICK_S = 0.01  # so often the core ticks, after a read: the connection may have ended unnoticed
 Job = Callable[[Call, float], None]
@@ -34,9 +38,9 @@ _open: weakref.WeakSet[Wire] = weakref.WeakSet()
 
 
 class Wire:
-    """`sock` is connected. `try_later`: its errors that only mean that it would block."""
+    """`sock` is connected."""
 
-    def __init__(self, sock: socket.socket, core: Core, try_later: tuple[type[OSError], ...] = ()) -> None:
+    def __init__(self, sock: socket.socket, core: Core, tls: TlsLayer | None = None) -> None:
         self.socket = sock
         self.core = core
         self.jobs: deque[tuple[Job, Call]] = deque()
@@ -44,7 +48,7 @@ class Wire:
         self.process = os.getpid()
         self.sockets = [sock]  # all that are closed with it
         sock.setblocking(False)
-        self._try_later: tuple[type[OSError], ...] = (BlockingIOError, *try_later)
+        self._tls = tls
         self.ticked_s = time.monotonic()
         # For programs that close nothing. This runs before the socket's own warning; `__del__` could run after it.
         weakref.finalize(self, _close_all, self.sockets).atexit = False
@@ -63,16 +67,16 @@ class Wire:
             self._read(now_s, 0)
             core.tick(now_s)
         elif read:
-            self._read(now_s, _TLS_RECORD_BYTES)
+            self._read(now_s, _READ_BYTES)
         while jobs:
             job, call = jobs.popleft()
             job(call, now_s)
         if core.is_retired:
             core.tick(now_s)
-        while not core.ended and (unsent := self.unsent or core.to_send(now_s)):
+        while not core.ended and (unsent := self.unsent or self._output(now_s)):
             try:
-                sent = self.socket.send(unsent)
-            except self._try_later:
+                sent = self.socket.send(unsent, NO_SIGPIPE)
+            except BlockingIOError:
                 sent = 0
             except OSError as error:
                 reason = _reason(error)
@@ -112,20 +116,24 @@ class Wire:
                 self.socket.shutdown(socket.SHUT_RDWR)  # a child that was forked without Python's hooks has a copy
         _close_all(self.sockets)
 
+    def _output(self, now_s: float) -> bytes:
+        return self.core.to_send(now_s) if self._tls is None else self._tls.encrypt(self.core.to_send(now_s))
+
     def _read(self, now_s: float, more_after_bytes: int) -> None:
         core = self.core
         for _ in range(_READS_MAX):
             try:
                 data = self.socket.recv(_READ_BYTES)
-            except self._try_later:
+                for plain in self._tls.decrypt(data) if self._tls is not None and data else (data,):
+                    if not plain:
+                        core.end(CLOSED_BY_PEER)
+                    elif not core.ended:
+                        core.received(plain, now_s)
+            except BlockingIOError:
                 return
             except OSError as error:
                 core.end(_reason(error))
                 return
-            if data:
-                core.received(data, now_s)
-            else:
-                core.end(CLOSED_BY_PEER)
             if core.ended or len(data) < more_after_bytes:
                 return
 
