@@ -359,3 +359,15 @@ def test_no_frame_raises_an_exception(frames):
         wired.deliver(len(body).to_bytes(3, "big") + bytes([kind, flags]) + number.to_bytes(4, "big") + body)
         wired.submit()
         wired.output()
+
+
+@pytest.mark.parametrize("size", [1, 119, 120, 121, 247, 248, 249, 16_504, 40_000])
+def test_tokens_of_any_length_arrive_and_are_never_logged(caplog, size):
+    """With "Bearer ", the sizes are around the steps of HPACK's integers."""
+    wired, token = Wired(Kind.ALONE), "s" * size
+    wired.submit(token=token)
+    with caplog.at_level("DEBUG"):
+        sent = wired.output()
+    assert not [record for record in caplog.records if record.name.startswith("hpack")]
+    wired.peer.receive(sent)
+    assert wired.peer.singles[-1].headers["authorization"] == f"Bearer {token}"

@@ -12,7 +12,7 @@ Invariants:
 from __future__ import annotations
 
 from collections import deque
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 from urllib.parse import unquote
 
 from flotta_cluster.request_limits import MESSAGE_BYTES_MAX
@@ -22,6 +22,7 @@ from h2.connection import H2Connection
 from h2.errors import ErrorCodes
 from h2.exceptions import ProtocolError
 from h2.settings import SettingCodes, Settings
+from hpack import Encoder
 from hyperframe.frame import Frame, GoAwayFrame
 
 from flotta.transport.status import Code, RpcError, lost, not_sent, too_long
@@ -89,6 +90,7 @@ class Http2:
             SettingCodes.MAX_FRAME_SIZE: _FRAME_BYTES_MAX,
         }
         self._h2.local_settings = Settings(client=True, initial_values=settings)
+        self._h2.encoder = _LiteralEncoder()
         self._h2.max_inbound_frame_size = _FRAME_BYTES_MAX
         self._h2.initiate_connection()
         self._frames = [self._h2.data_to_send(), _window_update(0, _CONNECTION_WINDOW_BYTES - _INITIAL_WINDOW_BYTES)]
@@ -290,6 +292,24 @@ def _status_in(headers: dict[str, str]) -> RpcError | None:
     if status == "413":
         return RpcError(Code.RESOURCE_EXHAUSTED, "it is larger than a proxy allows (HTTP status 413)")
     return None if status == "200" else RpcError(_OF_PROXIES.get(status, Code.UNKNOWN), f"HTTP status {status}")
+
+
+class _LiteralEncoder(Encoder):
+    """Writes headers as never-indexed literals (RFC 7541, section 6.2.3). hpack's own would log tokens at DEBUG."""
+
+    def encode(self, headers: Any, huffman: bool = True) -> bytes:
+        block = bytearray(b"\x20")  # a dynamic table of size 0, which suits every server's setting
+        for header in headers:
+            block.append(0x10)
+            for text in header:
+                data = text.encode() if isinstance(text, str) else text
+                block.append(min(len(data), 127))
+                rest = len(data) - 127
+                while rest >= 0:  # section 5.1
+                    block.append(rest & 127 | (128 if rest > 127 else 0))
+                    rest = rest >> 7 or -1
+                block += data
+        return bytes(block)
 
 
 class _Connection(H2Connection):
