@@ -51,13 +51,16 @@ SDK = Reference(
     intro="""Every public name of the package `flotta`. [Python SDK](sdk.md) explains them with examples.
 
 `AsyncClient`, `AsyncTable`, `AsyncScan`, `AsyncSession`, `AsyncSnapshot`, `AsyncTransaction`, `AsyncWatch`,
-`AsyncLive` and `AsyncHeldLock` have the same members as the classes without `Async`. Their calls are awaited, and their
-iterators and contexts are asynchronous.""",
+`AsyncConditional`, `AsyncLive` and `AsyncHeldLock` have the same members as the classes without `Async`. Their calls are
+awaited, and their iterators and contexts are asynchronous.""",
     modules=("flotta", "flotta.primatomic"),
     first=("Client", "Table", "Transaction", "Scan", "Session", "Snapshot", "Watch", "Change", "Live", "Entry"),
     hidden=frozenset({"TlsFiles.signature", "HeldLock.left_s"}),
     given=frozenset(
         {
+            "Conditional",
+            "Codec",
+            "Outcome",
             "HeldLock",
             "LockInfo",
             "Table",
@@ -116,7 +119,9 @@ def _sections(reference: Reference, module: Any, prefix: str, level: str) -> Ite
     told_by = getattr(module, reference.told_by, None) if reference.told_by else None
     for name, one in classes.items():
         yield from _class(reference, one, prefix + name, set(classes.values()) - {one}, told_by, level)
-    if aliases := [name for name in names if not inspect.isclass(found[name])]:
+    for name in [name for name in names if inspect.isfunction(found[name])]:
+        yield f"{level} {prefix}{name}\n\n{_code(_signature(name, found[name]))}\n{_text(found[name])}\n"
+    if aliases := [name for name in names if not inspect.isclass(found[name]) and not inspect.isfunction(found[name])]:
         yield f"{level} {prefix}Types\n"
         yield _table(("name", "type", "meaning"), [_alias(module, name) for name in aliases])
     yield f"{level} {prefix}Errors\n"

@@ -18,6 +18,7 @@ from flotta.changes import Change
 from flotta.errors import (
     AlreadyExistsError,
     CompactedError,
+    DecodeError,
     FlottaError,
     InternalError,
     InvalidArgumentError,
@@ -39,14 +40,18 @@ from flotta.models import (
     Entry,
     Get,
     Guarantee,
+    Outcome,
     Page,
     Put,
     Request,
     TableInfo,
 )
+from flotta.urls import split_url
+from flotta.values import Codec
 
 if TYPE_CHECKING:
     from flotta._async.client import AsyncClient
+    from flotta._async.conditional import AsyncConditional
     from flotta._async.live import AsyncLive
     from flotta._async.scans import AsyncScan
     from flotta._async.sessions import AsyncSession
@@ -55,6 +60,7 @@ if TYPE_CHECKING:
     from flotta._async.transact import AsyncTransaction
     from flotta._async.watches import AsyncWatch
     from flotta._sync.client import Client
+    from flotta._sync.conditional import Conditional
     from flotta._sync.live import Live
     from flotta._sync.scans import Scan
     from flotta._sync.sessions import Session
@@ -68,6 +74,7 @@ if TYPE_CHECKING:
 __all__ = [
     "AlreadyExistsError",
     "AsyncClient",
+    "AsyncConditional",
     "AsyncLive",
     "AsyncScan",
     "AsyncSession",
@@ -78,9 +85,12 @@ __all__ = [
     "Call",
     "Change",
     "Client",
+    "Codec",
     "CompactedError",
+    "Conditional",
     "Consistency",
     "Data",
+    "DecodeError",
     "Delete",
     "Duration",
     "Entry",
@@ -91,6 +101,7 @@ __all__ = [
     "InvalidArgumentError",
     "Live",
     "NoTableError",
+    "Outcome",
     "OutcomeUnknownError",
     "Page",
     "PayloadTooLargeError",
@@ -109,11 +120,13 @@ __all__ = [
     "UnavailableError",
     "VersionMismatchError",
     "Watch",
+    "split_url",
 ]
 
 
 _MODULES = {
     "Client": "client",
+    "Conditional": "conditional",
     "Live": "live",
     "Scan": "scans",
     "Session": "sessions",

@@ -23,6 +23,8 @@ def parse(text: object, port: int) -> tuple[str, ...]:
     """The addresses in a text, each with a port. AddressError if one is wrong, or if there is none."""
     if not isinstance(text, str):
         raise AddressError(f'{text!r} is not an address; write "host:port"')
+    if "@" in text and not text.startswith("unix:"):  # so the message must not show it
+        raise AddressError("an address has no token; only the first argument of a Client, and FLOTTA_URL, take a URL")
     parts = [part.strip() for part in text.strip().removeprefix(SCHEME).rstrip("/").split(",")]
     found = tuple(_one(part.removeprefix(SCHEME), port) for part in parts if part)
     if not found:

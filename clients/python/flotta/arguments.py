@@ -16,7 +16,7 @@ from importlib import import_module
 from numbers import Integral, Real
 from typing import Any, TypeVar, cast
 
-from flotta_cluster.request_limits import TTL_MS_MAX, VALUE_BYTES_MAX
+from flotta_cluster.request_limits import KEY_BYTES_MAX, TTL_MS_MAX, VALUE_BYTES_MAX
 from flotta_runtime.config.texts import expanded, secret_in, trimmed
 from flotta_runtime.security.tls import Tls, TlsError, TlsFiles, client_tls
 
@@ -41,6 +41,8 @@ def data(name: str, given: object) -> bytes:
     if isinstance(given, _BYTES):
         return bytes(given)
     empty = '; write "" if it is to be empty' if given is None else ""
+    if given is not None and name.startswith(("value", "the value")):
+        empty = f"; a typed table stores other values: client.table(name, {type(given).__name__})"
     raise InvalidArgumentError(f"{name} is {_shown(given)}; it must be str or bytes{empty}")
 
 
@@ -162,12 +164,22 @@ def invocations(given: Iterable[Call]) -> tuple[Call, ...]:
     return found
 
 
-def entries(given: Mapping[Any, Data]) -> dict[bytes, bytes]:
+def keys(given: Iterable[Data]) -> list[bytes]:
+    if isinstance(given, Data) or not isinstance(given, Iterable):
+        raise InvalidArgumentError(f"keys is {_shown(given)}; it must be a list of keys")
+    found = [data(f"keys[{place}]", key) for place, key in enumerate(given)]
+    for place, key in enumerate(found):  # before the first batch, so that a bad key changes nothing
+        if not 0 < len(key) <= KEY_BYTES_MAX:
+            raise InvalidArgumentError(f"keys[{place}] is {len(key)} bytes long; it must have 1 to {KEY_BYTES_MAX}")
+    return found
+
+
+def entries(given: Mapping[Any, Any], encode: Callable[[object, object], bytes] | None = None) -> dict[bytes, bytes]:
     if not isinstance(given, Mapping):
         raise InvalidArgumentError(f"entries is {_shown(given)}; it must be a dict of keys and values")
     found: dict[bytes, bytes] = {}
     for key, one in given.items():
-        found[one_key(key)] = value(one, f"the value of {key!r:.80}")
+        found[one_key(key)] = value(one, f"the value of {key!r:.80}") if encode is None else encode(key, one)
     return found
 
 
@@ -176,9 +188,9 @@ def function(given: object) -> None:
         raise InvalidArgumentError(f"function is {_shown(given)}; it must be one that takes a transaction")
 
 
-def callback(name: str, given: object) -> Callable[[], object]:
+def callback(name: str, given: object, form: str = "without arguments") -> Callable[[], object]:
     if not callable(given) or inspect.iscoroutinefunction(given):
-        raise InvalidArgumentError(f"{name} is {_shown(given)}; it must be an ordinary function without arguments")
+        raise InvalidArgumentError(f"{name} is {_shown(given)}; it must be an ordinary function {form}")
     return given
 
 

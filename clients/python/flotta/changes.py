@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import MutableMapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
+from typing import TYPE_CHECKING, Any, Generic
 
 from flotta_cluster.hashing import shard_index, tag_of
 
-from flotta.models import Entry
+from flotta.models import Entry, V
+
+if TYPE_CHECKING:
+    from flotta.values import Values
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Change:
+class Change(Generic[V]):
     """What one write changed among the watched keys of a shard, unless `revision` is 0: a put, a whole transaction,
     functions that were called at the same time, or the keys that expired together. First the ranges in `cleared` were
     deleted, then `rows` were written."""
@@ -22,7 +26,7 @@ class Change:
     were told, and all come anew."""
     time_ms: int
     """When it happened, in milliseconds since 1970 by the time of the shard; 0 if `revision` is 0."""
-    rows: list[tuple[bytes, bytes | None]]
+    rows: list[tuple[bytes, V | None]]
     """Each key with its new value; None: the key was deleted, or has expired."""
     cleared: list[tuple[bytes, bytes | None]]
     """Deleted ranges, low <= key < high; None: to the end. Only the keys of this shard were deleted."""
@@ -35,7 +39,7 @@ class Change:
     _times: Sequence[tuple[int, int, int, int]] = field(default=(), repr=False, compare=False)
 
     @property
-    def entries(self) -> list[Entry]:
+    def entries(self) -> list[Entry[V]]:
         """The rows that were written, with their versions and times, as `get` returns them. Deleted keys are only in
         `rows` and `cleared`."""
         return [
@@ -43,6 +47,13 @@ class Change:
             for (key, value), times in zip(self.rows, self._times, strict=True)
             if value is not None
         ]
+
+    def _decoded(self: Change, values: Values | None) -> Change[Any]:
+        if values is None:
+            return self
+        return replace(
+            self, rows=[(key, data if data is None else values.decode(key, data)) for key, data in self.rows]
+        )
 
     def clears(self, key: bytes) -> bool:
         """Whether `key` is in a deleted range, and belongs to this shard."""
@@ -53,7 +64,7 @@ class Change:
             return True
         return shard_index(tag_of(key) if self._has_tags else key, self.shard_count) == self.shard_index
 
-    def update(self, copy: MutableMapping[bytes, bytes]) -> None:
+    def update(self, copy: MutableMapping[bytes, V]) -> None:
         """Make the same change to `copy`, a dict of keys and values."""
         if self.cleared:
             for key in [key for key in copy if self.clears(key)]:

@@ -7,6 +7,11 @@ A missing key is no error: `get` and `delete` return None for it.
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from flotta.changes import Change
+
 
 class FlottaError(Exception):
     """Base class of all errors of this client. `shard_id` is set if the answer named a shard."""
@@ -39,6 +44,16 @@ class AlreadyExistsError(FlottaError):
 class VersionMismatchError(FlottaError):
     """The key does not have the version that `if_version` demands. If there is no such key, only a put raises this: a
     delete returns None."""
+
+
+class DecodeError(FlottaError):
+    """The stored value of `key` does not fit the type of the table. From a watch, `change` has the change in bytes, and
+    the watch continues after it. Preview."""
+
+    def __init__(self, message: str, *, key: bytes = b"") -> None:
+        super().__init__(message)
+        self.key = key
+        self.change: Change | None = None
 
 
 class PermissionDeniedError(FlottaError):

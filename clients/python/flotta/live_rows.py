@@ -10,13 +10,14 @@ import threading
 from collections.abc import Callable, ItemsView, Iterator, KeysView, Mapping, ValuesView
 from dataclasses import dataclass
 from itertools import chain
-from typing import Generic, TypeVar, overload
+from typing import Any, Generic, TypeVar, overload
 
 from flotta.arguments import data
 from flotta.changes import Change
 from flotta.errors import FlottaError
-from flotta.models import Data
+from flotta.models import Data, V
 from flotta.sorted_keys import SortedKeys
+from flotta.values import Values
 
 Key = TypeVar("Key", bound=str | bytes)
 Default = TypeVar("Default")
@@ -31,11 +32,12 @@ class RowForm(Generic[Key]):
     end: bytes = b""
 
 
-class LiveRows(Mapping[Key, bytes]):
+class LiveRows(Mapping[Key, V]):
     """Each read sees one state, with whole transactions. Keys may be given as str or bytes."""
 
-    def __init__(self, form: RowForm[Key]) -> None:
+    def __init__(self, form: RowForm[Key], values: Values | None = None) -> None:
         self._form = form
+        self._values = values  # each read decodes, so that a reader cannot change what others see
         self._rows: dict[bytes, bytes] = {}
         self._index: SortedKeys | None = None  # the keys of `_rows`, from the first range deletion on; not for readers
         self._writing = threading.RLock()  # a signal handler may read while its own thread has the lock
@@ -43,29 +45,32 @@ class LiveRows(Mapping[Key, bytes]):
         self._is_torn = False  # a change is half applied; only a forked child can see that
         self._process = os.getpid()  # keeps the rows up to date
 
-    def __getitem__(self, key: Data) -> bytes:
+    def __getitem__(self, key: Data) -> V:
         value = self.get(key)
         if value is None:
             raise KeyError(key)
         return value
 
     @overload
-    def get(self, key: Data, /) -> bytes | None: ...
+    def get(self, key: Data, /) -> V | None: ...
 
     @overload
-    def get(self, key: Data, default: bytes, /) -> bytes: ...
+    def get(self, key: Data, default: V, /) -> V: ...
 
     @overload
-    def get(self, key: Data, default: Default, /) -> bytes | Default: ...
+    def get(self, key: Data, default: Default, /) -> V | Default: ...
 
-    def get(self, key: Data, default: Default | None = None, /) -> bytes | Default | None:
+    def get(self, key: Data, default: Default | None = None, /) -> V | Default | None:
         """The value of a key, or `default` if there is no such key."""
         name, rows = data("key", key), self._current()
         with self._writing:  # a change first deletes ranges, and then writes some of their keys again
-            return rows.get(name, default)
+            value: Any = rows.get(name)
+        return default if value is None else value if self._values is None else self._values.decode(name, value)
 
     def __contains__(self, key: object) -> bool:
-        return isinstance(key, Data) and self.get(key) is not None
+        rows = self._current()
+        with self._writing:
+            return isinstance(key, Data) and data("key", key) in rows
 
     def __len__(self) -> int:
         rows = self._current()
@@ -73,22 +78,28 @@ class LiveRows(Mapping[Key, bytes]):
             return len(rows)
 
     def __iter__(self) -> Iterator[Key]:
-        return iter(self.copy())
+        return iter(self._stored())
 
     def keys(self) -> KeysView[Key]:
         """The keys of this moment."""
-        return self.copy().keys()
+        return self._stored().keys()
 
-    def values(self) -> ValuesView[bytes]:
+    def values(self) -> ValuesView[V]:
         """The values of this moment."""
         return self.copy().values()
 
-    def items(self) -> ItemsView[Key, bytes]:
+    def items(self) -> ItemsView[Key, V]:
         """The keys and values of this moment."""
         return self.copy().items()
 
-    def copy(self) -> dict[Key, bytes]:
+    def copy(self) -> dict[Key, V]:
         """A dict of all rows of this moment, which later changes leave alone."""
+        rows: dict[Key, Any] = self._stored()
+        if (values := self._values) is None:
+            return rows
+        return {key: values.decode(data("key", key), value) for key, value in rows.items()}
+
+    def _stored(self) -> dict[Key, bytes]:
         rows = self._current()
         with self._writing:
             found = rows.copy()
@@ -98,7 +109,7 @@ class LiveRows(Mapping[Key, bytes]):
     def __repr__(self) -> str:
         if self._failure is not None:
             return f"<{type(self).__name__}: {self._failure}>"
-        return f"{type(self).__name__}({self.copy()!r})"
+        return f"{type(self).__name__}({self._stored()!r})"
 
     def _restart(self) -> None:
         """Called in a forked process, until `_process` names it. Subclasses keep the rows up to date there."""

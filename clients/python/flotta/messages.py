@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
+from typing import TYPE_CHECKING, Any
 
 from flotta_proto.flotta import kv_pb2
 from flotta_proto.flotta.kv_pb2 import ScanRequest, ScanResponse
@@ -14,6 +15,9 @@ from flotta.models import Consistency, Data, Duration, Entry, Get, Guarantee, Pa
 from flotta.models import Request as Operation
 from flotta.tracing import add_trace
 from flotta.write_ids import WriteIds
+
+if TYPE_CHECKING:
+    from flotta.values import Values
 
 PAGE_ROWS = 1_000
 PAGE_ROWS_MAX = 10_000  # what a gateway takes unless it is set otherwise
@@ -154,7 +158,12 @@ def response_of(result: kv_pb2.BatchResult) -> Response:
     return response
 
 
-def entry_of(response: pb.GetResponse) -> Entry | None:
+def entry_in(kv: pb.KeyValue, values: Values | None, guarantee: Guarantee = Guarantee.UNKNOWN) -> Entry[Any]:
+    value = kv.value if values is None else values.decode(kv.key, kv.value)
+    return Entry(kv.key, value, kv.version, kv.create_time_ms, kv.update_time_ms, kv.expire_time_ms, guarantee)
+
+
+def entry_of(response: pb.GetResponse, values: Values | None = None) -> Entry[Any] | None:
     """The entry that a get found; None if there is none."""
     status = response.status
     if status.code != pb.Status.OK:
@@ -164,7 +173,7 @@ def entry_of(response: pb.GetResponse) -> Entry | None:
     kv = response.kv
     return Entry(
         kv.key,
-        kv.value,
+        kv.value if values is None else values.decode(kv.key, kv.value),
         kv.version,
         kv.create_time_ms,
         kv.update_time_ms,
@@ -219,14 +228,11 @@ def sizes(limit: int, page_size: int) -> tuple[int, int]:
     )
 
 
-def page_of(response: ScanResponse) -> Page:
+def page_of(response: ScanResponse, values: Values | None = None) -> Page[Any]:
     """The page in a response. The guarantee of its entries is the weakest of all shards that were read."""
     raise_unless_ok(response.status)
     weakest = max((shard.guarantee for shard in response.shards), default=0)
     guarantee = GUARANTEES.get(weakest, Guarantee.UNKNOWN)
-    entries = tuple(
-        Entry(kv.key, kv.value, kv.version, kv.create_time_ms, kv.update_time_ms, kv.expire_time_ms, guarantee)
-        for kv in response.entries
-    )
+    entries = tuple(entry_in(kv, values, guarantee) for kv in response.entries)
     revisions = {shard.shard_id: shard.revision for shard in response.shards}
     return Page(entries, response.next_page_token, revisions)

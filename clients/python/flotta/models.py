@@ -6,12 +6,16 @@ import enum
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import timedelta
-from typing import Any
+from typing import Any, Generic
+
+from typing_extensions import TypeVar
 
 Data = str | bytes | bytearray | memoryview
 """Keys and values; a `str` is taken as UTF-8."""
 Duration = float | timedelta
 """A number of milliseconds, or a timedelta."""
+V = TypeVar("V", default=bytes)
+"""The type of a table's values."""
 
 
 class Consistency(enum.IntEnum):
@@ -39,15 +43,15 @@ class Guarantee(enum.IntEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Entry:
-    """A key with its value. `value` is empty if only metadata was read.
+class Entry(Generic[V]):
+    """A key with its value. If only metadata was read, `value` is empty, or None in a typed table.
 
     `guarantee`, `shard_id` and `revision` tell how a `get` read the entry. Comparisons ignore them. Entries of a scan
     have only `guarantee`; `Page.revisions` has the revisions.
     """
 
     key: bytes
-    value: bytes
+    value: V
     version: int
     create_time_ms: int
     update_time_ms: int
@@ -60,14 +64,29 @@ class Entry:
 
 
 @dataclass(frozen=True, slots=True)
-class Page:
+class Page(Generic[V]):
     """Some entries of a scan, in key order."""
 
-    entries: tuple[Entry, ...]
+    entries: tuple[Entry[V], ...]
     token: bytes
     """Where the next page begins; empty if there is none."""
     revisions: Mapping[str, int] = field(default_factory=dict, compare=False)
     """The revision of each shard at the time when this page read it."""
+
+
+@dataclass(frozen=True, slots=True)
+class Outcome:
+    """What a conditional commit has done. It is true if the conditions held. Preview."""
+
+    succeeded: bool
+    """Whether all conditions held."""
+    results: list[Any]
+    """The result of each step of the branch that was done."""
+    version: int
+    """The version of all keys that it wrote."""
+
+    def __bool__(self) -> bool:
+        return self.succeeded
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,7 +152,7 @@ class Put(AnyRequest):
     """A write in a batch. The fields are the arguments of `AsyncClient.put`."""
 
     key: Data
-    value: Data
+    value: Any
     ttl_ms: Duration = 0
     if_version: int | None = None
     if_absent: bool = False

@@ -84,6 +84,10 @@ class WatchProgress:
         origin = pb.Position(cluster_id=cluster_id, table_id=table_id).SerializeToString()
         return origin + b"".join([known[shard][1] for shard in revisions])  # protobuf merges the parts
 
+    def position(self) -> tuple[str, dict[_Shard, int]]:
+        """The table's id, and the revision of each shard. Call this when all changes that came were given out."""
+        return self._batch.after.table_id, self._batch.after.revisions.copy()
+
     def request(self) -> pb.WatchRequest:
         """The request for everything that is still to be told. Call this when all changes that came were given out."""
         batch = self._batch

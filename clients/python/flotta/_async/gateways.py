@@ -45,6 +45,8 @@ class AsyncGateways:
         self._token = token
         self._channels = AsyncChannels(tls)
         self._current = 0
+        self.queues: dict[Any, Any] = {}  # of `turns`
+        self.expiries: dict[object, int] = {}  # of `update`
 
     async def close(self) -> None:
         """Close the connections, and cancel the calls that wait."""

@@ -58,6 +58,8 @@ class AsyncLeaders:
         self._channels = AsyncChannels(tls)
         self._streams: dict[str, AsyncNodeStream] = {}
         self._opening = Lock()
+        self.queues: dict[Any, Any] = {}  # as for gateways; they stay empty
+        self.expiries: dict[object, int] = {}
         self.map = AsyncMapWatch(coordinators, self._channels)
 
     async def close(self) -> None:

@@ -7,7 +7,7 @@ has to be requested.
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from typing import Any
+from typing import Any, Generic
 
 from flotta_proto.flotta.kv_pb2 import ScanRequest, ScanResponse
 
@@ -15,7 +15,7 @@ from flotta import arguments
 from flotta._async.calls import AsyncCalls
 from flotta.attempts import Attempts
 from flotta.messages import PAGE_ROWS, page_of, raise_unless_ok
-from flotta.models import Duration, Entry, Page
+from flotta.models import Duration, Entry, Page, V
 
 
 class AsyncPager:
@@ -24,6 +24,7 @@ class AsyncPager:
 
     def __init__(self, calls: AsyncCalls, timeout_ms: Duration | None = None, attempts: Attempts | None = None) -> None:
         self._calls = calls
+        self.decoder = calls.decoder
         self._attempts = attempts
         self._timeout_ms = timeout_ms if timeout_ms is None else arguments.timeout_ms(timeout_ms)
 
@@ -46,7 +47,7 @@ class AsyncPager:
         return await self._calls.cluster.scan(self._calls.table, request, attempts)
 
 
-class AsyncScan:
+class AsyncScan(Generic[V]):
     """A scan, as `AsyncClient.scan` returns it. Iterate over it for entries, or over `pages()` for pages. Each
     iteration begins anew."""
 
@@ -56,12 +57,12 @@ class AsyncScan:
         self._rows_max = rows_max  # 0: all
         self._page_rows = page_rows  # 0: as many as the gateway likes
 
-    async def __aiter__(self) -> AsyncIterator[Entry]:
+    async def __aiter__(self) -> AsyncIterator[Entry[V]]:
         async for page in self.pages():
             for entry in page.entries:
                 yield entry
 
-    async def pages(self) -> AsyncIterator[Page]:
+    async def pages(self) -> AsyncIterator[Page[V]]:
         """The pages that have entries; the last page may have none.
 
         `token` of a page tells where the next one begins. To continue there later, give it to another `scan` of the
@@ -74,7 +75,7 @@ class AsyncScan:
             request.limit = self._page_rows
             if self._rows_max:
                 request.limit = min(left, self._page_rows or PAGE_ROWS)
-            page = page_of(await self._pager.ask(request))
+            page = page_of(await self._pager.ask(request), self._pager.decoder(request.keys_only))
             if page.entries or not page.token:
                 yield page
             left -= len(page.entries)

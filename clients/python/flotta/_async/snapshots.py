@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from functools import partial
-from typing import Any
+from typing import Any, Generic, Self
 
 from flotta_proto.flotta import txn_pb2 as pb
 from flotta_proto.flotta.kv_pb2 import ScanRequest
@@ -15,7 +15,7 @@ from flotta._async.scans import AsyncPager, AsyncScan
 from flotta.attempts import Attempts
 from flotta.errors import FlottaError
 from flotta.messages import raise_unless_ok, scan_request, sizes
-from flotta.models import Data, Duration, Entry
+from flotta.models import Data, Duration, Entry, V
 from flotta.transport.methods import service
 
 _SNAPSHOTS = service(pb, "Snapshots", "snapshots")
@@ -31,7 +31,7 @@ class _AsyncSnapshotPager(AsyncPager):
         return await self._calls.cluster.exchange(_SNAPSHOTS["Scan"], scan, attempts)
 
 
-class AsyncSnapshot:
+class AsyncSnapshot(Generic[V]):
     """The table as it was when you entered the snapshot. `snapshot` returns it, and says when it ends.
 
     Each shard of the table is seen at a moment of its own. Example: while you enter the snapshot, a program writes a
@@ -46,7 +46,7 @@ class AsyncSnapshot:
         self._snapshot = pb.Snapshot()
         self._process = os.getpid()
 
-    async def __aenter__(self) -> AsyncSnapshot:
+    async def __aenter__(self) -> Self:
         attempts = self._calls.attempts(self._timeout_ms)
         request = pb.OpenRequest(table=self._calls.table)
         send = partial(self._calls.cluster.exchange, _SNAPSHOTS["Open"], request, attempts)
@@ -65,7 +65,7 @@ class AsyncSnapshot:
         except FlottaError:
             return  # the cluster deletes unused snapshots by itself
 
-    async def get(self, key: Data, *, timeout_ms: Duration | None = None) -> Entry | None:
+    async def get(self, key: Data, *, timeout_ms: Duration | None = None) -> Entry[V] | None:
         """The entry that the snapshot has under `key`, or None."""
         name = arguments.data("key", key)
         async for entry in self.scan(start=name, end=name + b"\x00", limit=1, timeout_ms=timeout_ms):
@@ -83,7 +83,7 @@ class AsyncSnapshot:
         keys_only: bool = False,
         page_size: int = 0,
         timeout_ms: Duration | None = None,
-    ) -> AsyncScan:
+    ) -> AsyncScan[V]:
         """The entries of the snapshot; the arguments are as in the table's `scan`."""
         limit, page_size = sizes(limit, page_size)
         request = scan_request(prefix, start, end, reverse=reverse)

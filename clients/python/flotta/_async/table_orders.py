@@ -21,7 +21,7 @@ from google.protobuf.message import Message
 from flotta import arguments
 from flotta._async.calls import AsyncCalls
 from flotta.attempts import Attempts
-from flotta.errors import NoTableError, OutcomeUnknownError, UnavailableError
+from flotta.errors import AlreadyExistsError, NoTableError, OutcomeUnknownError, UnavailableError
 from flotta.models import Duration, TableInfo
 from flotta.transport.methods import service
 
@@ -51,6 +51,23 @@ async def drop(calls: AsyncCalls, name: str, timeout_ms: Duration | None) -> Non
     table = await _found(calls, pb.ListTablesRequest(name=arguments.table(name)), attempts)
     with contextlib.suppress(NoTableError):  # the table was there, so an attempt without an answer has dropped it
         await _ask(calls, "Drop", pb.DropTableRequest(name=name, table_id=table.table_id), attempts)
+
+
+async def ensure(
+    calls: AsyncCalls, name: str, shards: int, replicas: int | None, tags: bool, timeout_ms: Duration | None
+) -> TableInfo:
+    """The table, created if it is missing. It is looked up first, because creating needs another permission."""
+    attempts, request = calls.attempts(timeout_ms), pb.ListTablesRequest(name=arguments.table(name))
+    try:
+        table = await _found(calls, request, attempts)
+    except NoTableError:
+        try:
+            table = (await create(calls, name, shards, replicas, tags, attempts.left_s() * 1000)).table
+        except AlreadyExistsError:  # another process was faster
+            table = await _found(calls, request, attempts)
+    if tags and not has_tags(table.table_id):
+        raise AlreadyExistsError(f"table {name} exists, and has no tags")
+    return info_of(table)
 
 
 async def set_options(

@@ -9,9 +9,10 @@ from flotta._async.scans import AsyncPager, AsyncScan
 from flotta._async.sessions import AsyncKeyCalls, AsyncSession
 from flotta.arguments import data, flag
 from flotta.messages import scan_request, sizes
-from flotta.models import Call, Consistency, Data, Duration
+from flotta.models import Call, Consistency, Data, Duration, V
 
 if TYPE_CHECKING:
+    from flotta._async.conditional import AsyncConditional
     from flotta._async.live import AsyncLive
     from flotta._async.snapshots import AsyncSnapshot
     from flotta._async.transact import AsyncTransaction
@@ -20,10 +21,10 @@ if TYPE_CHECKING:
 R = TypeVar("R")
 
 
-class AsyncTable(AsyncKeyCalls):
+class AsyncTable(AsyncKeyCalls[V]):
     """A table, as `AsyncClient.table` returns it. It uses the connections of its client, and ends with it."""
 
-    def session(self) -> AsyncSession:
+    def session(self) -> AsyncSession[V]:
         """A session: its reads may be answered by any replica, and still see everything that the session has written
         and read."""
         return AsyncSession(self._calls.in_session())
@@ -42,11 +43,11 @@ class AsyncTable(AsyncKeyCalls):
         page_size: int = 0,
         token: bytes = b"",
         timeout_ms: Duration | None = None,
-    ) -> AsyncScan:
+    ) -> AsyncScan[V]:
         """The entries whose keys begin with `prefix` and lie in [start, end), in key order.
 
-        `reverse`: the greatest key first. `limit`: at most this many entries; 0: all. `keys_only`: entries with empty
-        values.
+        `reverse`: the greatest key first. `limit`: at most this many entries; 0: all. `keys_only`: entries without
+        their values.
 
         Entries are fetched in pages while you iterate. `page_size` is the most entries of a page; 0: the gateway
         decides. Within a page, each shard is read at one moment; different shards and pages are read at different
@@ -74,7 +75,7 @@ class AsyncTable(AsyncKeyCalls):
         request.count_only = True
         return await self._pager(timeout_ms).count(request)
 
-    def snapshot(self, *, timeout_ms: Duration | None = None) -> AsyncSnapshot:
+    def snapshot(self, *, timeout_ms: Duration | None = None) -> AsyncSnapshot[V]:
         """The table at one point in time. Use it as `async with table.snapshot() as view`, and read from `view`.
 
         Later writes do not show in it. A snapshot ends after an hour, after a minute without a read, and when a storage
@@ -93,7 +94,7 @@ class AsyncTable(AsyncKeyCalls):
         after: bytes | None = None,
         present: bool = False,
         timeout_ms: Duration | None = None,
-    ) -> AsyncWatch:
+    ) -> AsyncWatch[V]:
         """The changes of the keys that begin with `prefix`, as they happen. Use it as `async with table.watch() as
         changes`, and iterate over `changes`.
 
@@ -115,7 +116,7 @@ class AsyncTable(AsyncKeyCalls):
         progress = WatchProgress(self._calls.table, begins, after=token, present=flag("present", present))
         return AsyncWatch(self._calls, progress, timeout_ms)
 
-    async def live(self, prefix: Data = b"", *, timeout_ms: Duration | None = None) -> AsyncLive[bytes]:
+    async def live(self, prefix: Data = b"", *, timeout_ms: Duration | None = None) -> AsyncLive[bytes, V]:
         """A read-only dict of the keys that begin with `prefix`, which follows the table. It has all rows from
         the start; UnavailableError if that takes longer than `timeout_ms`, by default 30 seconds.
 
@@ -127,7 +128,7 @@ class AsyncTable(AsyncKeyCalls):
         return await live.follow(self._calls, data("prefix", prefix), live.AS_BYTES, timeout_ms)
 
     async def transact(
-        self, function: Callable[[AsyncTransaction], Awaitable[R]], *, timeout_ms: Duration | None = None
+        self, function: Callable[[AsyncTransaction[V]], Awaitable[R]], *, timeout_ms: Duration | None = None
     ) -> R:
         """Run `function` with a transaction, and commit its writes atomically. Returns its result.
 
@@ -143,6 +144,33 @@ class AsyncTable(AsyncKeyCalls):
         from flotta._async import transact  # most programs have none
 
         return await transact.transact(self._calls, function, timeout_ms)
+
+    async def update(
+        self,
+        key: Data,
+        function: Callable[[V], V | Data],
+        *,
+        default: V | None = None,
+        ttl_ms: Duration | None = None,
+        timeout_ms: Duration | None = None,
+    ) -> V | None:
+        """Replace the value of `key` by what `function` returns for it, atomically. Returns the new value. Preview.
+
+        `function` is an ordinary function, and runs again if others change the key meanwhile. If there is no such key,
+        it gets a copy of `default`; without one nothing is written, and None is returned. The key keeps its TTL, within
+        a few milliseconds, unless `ttl_ms` gives it another.
+        """
+        from flotta._async import updates
+
+        updated: V | None = await updates.update(self._calls, key, function, default, ttl_ms, timeout_ms)
+        return updated
+
+    def conditional(self) -> AsyncConditional[V]:
+        """A builder for a commit with conditions, which needs no read before it:
+        `table.conditional().if_exists("n").increment("n").commit()`. Preview."""
+        from flotta._async.conditional import AsyncConditional
+
+        return AsyncConditional(self._calls)
 
     async def call(self, function: str, *arguments: Any, key: Data = b"", timeout_ms: Duration | None = None) -> Any:
         """Run a function that is registered on the storage nodes, next to the data. Returns its result.
@@ -169,7 +197,7 @@ class AsyncTable(AsyncKeyCalls):
 
     async def put_many(
         self,
-        entries: Mapping[Any, Data],  # keys are Data; `Mapping[Data, …]` would refuse a dict whose keys are all str
+        entries: Mapping[Any, V | Data],  # keys are Data; `Mapping[Data, …]` would refuse a dict whose keys are all str
         *,
         ttl_ms: Duration = 0,
         if_absent: bool = False,
@@ -177,8 +205,9 @@ class AsyncTable(AsyncKeyCalls):
     ) -> None:
         """Store many values atomically. `if_absent`: write only if none of the keys exists, else AlreadyExistsError.
 
-        In a table with several shards, this is true of each shard alone: after an error, the values of other shards may
-        be stored. One call takes 16 MiB and 10,000 values, or 5,000 with `if_absent`.
+        In a table with several shards, this is true of each shard alone. They are written in parallel, and after an
+        error the values of other shards may be stored. One call takes 16 MiB and 10,000 values, or 5,000 with
+        `if_absent`.
         """
         from flotta._async import transactions
 

@@ -13,9 +13,10 @@ from __future__ import annotations
 import copy
 import sys
 import threading
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import contextmanager, nullcontext
-from typing import TypeVar
+from dataclasses import replace
+from typing import Any, Generic, TypeVar
 
 from flotta_cluster.ranges import bounds_of
 from flotta_cluster.row_digest import digest_of_rows
@@ -27,6 +28,7 @@ from flotta._async import transactions
 from flotta._async.calls import AsyncCalls
 from flotta._async.primitives import cancellations, returned_by
 from flotta._async.scans import AsyncPager, AsyncScan
+from flotta._async.turns import AsyncTurn
 from flotta.attempts import Attempts
 from flotta.errors import (
     FlottaError,
@@ -37,8 +39,8 @@ from flotta.errors import (
     UnavailableError,
 )
 from flotta.interruptions import is_interruption
-from flotta.messages import get_request, raise_unless_ok, scan_request, sizes
-from flotta.models import Consistency, Data, Duration, Entry
+from flotta.messages import entry_in, get_request, raise_unless_ok, scan_request, sizes
+from flotta.models import Consistency, Data, Duration, Entry, Get, V
 
 R = TypeVar("R")
 CONFLICTS_AT_ONCE = 3  # conflicts after which a function runs again without a pause
@@ -47,11 +49,14 @@ _IN_DOUBT = "what the function wrote may have been committed"
 _CLUSTER_FAILURES = (UnavailableError, OutcomeUnknownError, RateLimitedError, InternalError)
 
 
-class AsyncTransaction:
+class AsyncTransaction(Generic[V]):
     """Reads and writes of a function that `transact` runs. Writes are kept back until the function has returned."""
 
-    def __init__(self, calls: AsyncCalls, attempts: Attempts) -> None:
-        self._calls = calls
+    def __init__(self, calls: AsyncCalls, attempts: Attempts, turn: AsyncTurn) -> None:
+        self._calls = calls.of_table(calls.table)  # reads stay bytes, so that a change to a value changes no later read
+        self._encode, self._values = calls.encode, calls.values
+        self._turn = turn
+        self._passed_on: Entry | None = None  # the key of the turn after the commit
         self._attempts = attempts
         self._lock = threading.RLock()  # for all below; never held during a request
         self._read: dict[bytes, Entry | None] = {}
@@ -60,22 +65,50 @@ class AsyncTransaction:
         self._closed_by = ""  # once this is set, the reads and writes above no longer change
         self._committed: bool | FlottaError | None = None  # None: no commit has begun; False: there was a conflict
 
-    async def get(self, key: Data) -> Entry | None:
+    async def get(self, key: Data) -> Entry[V] | None:
         """The entry under `key`, or None. An entry that this transaction has written has version 0."""
-        name = arguments.data("key", key)
+        return (await self._get_all([arguments.data("key", key)]))[0]
+
+    async def get_many(self, keys: Iterable[Data]) -> list[Entry[V] | None]:
+        """The entry or None for each key, in their order. Preview."""
+        return await self._get_all(arguments.keys(keys))
+
+    async def _get_all(self, keys: list[bytes]) -> list[Entry[V] | None]:
+        if keys and not self._read:
+            await self._take_turn(keys[0])
         with self._open():
-            if name in self._written:
-                return _entry_of(self._written[name])
-            if name in self._read:
-                return self._read[name]
-        with _nothing_written():
-            entry = await self._calls.get(get_request(name), self._new_attempts().left_s() * 1000)
+            found = {key: _entry_of(self._written[key]) for key in keys if key in self._written}
+            missing = [key for key in dict.fromkeys(keys) if key not in found and key not in self._read]
+        with nothing_written():
+            if len(missing) == 1:
+                entries = [await self._calls.get(get_request(missing[0]), self._left_ms())]
+            else:
+                entries = await self._calls.each([Get(key) for key in missing], self._left_ms)
         with self._open():
-            return self._read.setdefault(name, entry)  # concurrent reads of a key all return the first answer
+            for key, entry in zip(missing, entries, strict=True):
+                self._read.setdefault(key, entry)  # concurrent reads of a key all return the first answer
+            stored = [found[key] if key in found else self._read[key] for key in keys]
+        return [None if entry is None else self._decoded(entry) for entry in stored]
+
+    async def _take_turn(self, key: bytes) -> None:
+        """Wait if transactions of this process queue at the key, and take over what the last one has committed."""
+        turn, place = self._turn, (self._calls.table, key)
+        await turn.take(place, self._attempts.deadline_s, only_if_queued=True)
+        if turn.place == place:
+            entry, turn.queue.entry = turn.queue.entry, None
+            if entry is not None:
+                with self._open():
+                    self._read.setdefault(key, entry)
+
+    def _decoded(self, entry: Entry) -> Entry[Any]:
+        return entry if self._values is None else replace(entry, value=self._values.decode(entry.key, entry.value))
+
+    def _left_ms(self) -> float:
+        return self._new_attempts().left_s() * 1000
 
     async def scan(
         self, prefix: Data = b"", *, start: Data = b"", end: Data = b"", limit: int = 0, reverse: bool = False
-    ) -> list[Entry]:
+    ) -> list[Entry[V]]:
         """The entries whose keys begin with `prefix` and lie in [start, end), in key order. The writes that this
         transaction made before the call are included."""
         limit, _ = sizes(limit, 0)
@@ -87,8 +120,8 @@ class AsyncTransaction:
             return []
         pager = AsyncPager(self._calls, attempts=self._new_attempts())
         rows_max = limit + len(written) if limit else 0  # rows that this transaction has deleted do not count
-        with _nothing_written():
-            pages = AsyncScan(pager, request, rows_max, 0).pages()
+        with nothing_written():
+            pages = AsyncScan[bytes](pager, request, rows_max, 0).pages()
             stored = [entry async for page in pages for entry in page.entries]
         if rows_max and len(stored) == rows_max:
             low, high = (stored[-1].key, high) if reverse else (low, stored[-1].key + b"\x00")
@@ -98,20 +131,21 @@ class AsyncTransaction:
         merged: dict[bytes, Entry | None] = {entry.key: entry for entry in stored}
         merged.update((key, _entry_of(step)) for key, step in written.items() if _is_within(key, low, high))
         ordered = [entry for key in sorted(merged, reverse=reverse) if (entry := merged[key]) is not None]
-        return ordered[:limit] if limit else ordered
+        return [self._decoded(entry) for entry in (ordered[:limit] if limit else ordered)]
 
-    def put(self, key: Data, value: Data, *, ttl_ms: Duration = 0) -> None:
+    def put(self, key: Data, value: V | Data, *, ttl_ms: Duration = 0) -> None:
         """Store `value` under `key` when the transaction commits."""
         name, ttl = arguments.data("key", key), arguments.ttl_ms(ttl_ms)
-        step = pb.Step(put=pb.PutStep(key=name, value=arguments.value(value), ttl_ms=ttl))
-        with self._open():
-            self._written[name] = step
+        self._write(name, pb.Step(put=pb.PutStep(key=name, value=self._encode(name, value), ttl_ms=ttl)))
 
     def delete(self, key: Data) -> None:
         """Delete `key` when the transaction commits."""
         name = arguments.data("key", key)
+        self._write(name, pb.Step(delete=pb.DeleteStep(key=name)))
+
+    def _write(self, key: bytes, step: pb.Step) -> None:
         with self._open():
-            self._written[name] = pb.Step(delete=pb.DeleteStep(key=name))
+            self._written[key] = step
 
     async def commit(self, *, write: bool = True) -> bool:
         """Commit now, and end the transaction. Functions need not call this: `transact` commits when they return.
@@ -141,7 +175,7 @@ class AsyncTransaction:
             raise UnavailableError("nothing was done: the time was up before the transaction could commit")
         return copy.copy(self._attempts)
 
-    async def _run(self, function: Callable[[AsyncTransaction], Awaitable[R]]) -> R:
+    async def _run(self, function: Callable[[AsyncTransaction[Any]], Awaitable[R]]) -> R:
         """The result of the function. Reads that are still in flight afterwards raise an error."""
         try:
             return arguments.finished(await returned_by(function, self), self)
@@ -173,7 +207,7 @@ class AsyncTransaction:
         if not txn.compares:
             return True
         attempts = self._new_attempts()
-        with _nothing_written():
+        with nothing_written():
             try:
                 response = await transactions.answer_to(self._calls, txn, attempts)
             except UnavailableError as unreached:
@@ -214,12 +248,19 @@ class AsyncTransaction:
     async def _send(self, txn: pb.Txn) -> bool:
         if not txn.compares and not txn.success:
             return True
-        with nullcontext() if txn.success else _nothing_written():
-            return (await transactions.commit(self._calls, txn, self._new_attempts())).succeeded
+        step = self._written.get(self._turn.place[1]) if self._turn.place is not None and txn.success else None
+        passes_on = step is not None and step.HasField("put") and len(txn.compares) + len(txn.success) < STEPS_MAX
+        if step is not None and passes_on:
+            txn.success.add(get=pb.GetStep(key=step.put.key, keys_only=True))
+        with nullcontext() if txn.success else nothing_written():
+            response = await transactions.commit(self._calls, txn, self._new_attempts())
+        if step is not None and passes_on and response.succeeded and response.results[-1].rows:
+            self._passed_on = replace(entry_in(response.results[-1].rows[0], None), value=step.put.value)
+        return response.succeeded
 
 
 @contextmanager
-def _nothing_written() -> Iterator[None]:
+def nothing_written() -> Iterator[None]:
     """For reads: a read without an answer leaves no doubt about writes."""
     try:
         yield
@@ -238,26 +279,33 @@ def _entry_of(step: pb.Step) -> Entry | None:
 
 
 async def transact(
-    calls: AsyncCalls, function: Callable[[AsyncTransaction], Awaitable[R]], timeout_ms: Duration | None
+    calls: AsyncCalls, function: Callable[[AsyncTransaction[Any]], Awaitable[R]], timeout_ms: Duration | None
 ) -> R:
     """The result of the run that was committed."""
     arguments.function(function)
     attempts = calls.attempts(timeout_ms)
-    handled = sys.exception()
-    conflicts = 0
-    while True:
-        transaction, cancellations_before = AsyncTransaction(calls, attempts), cancellations()
-        try:
-            result = await transaction._run(function)
-        except _CLUSTER_FAILURES:
-            raise
-        except Exception as error:
-            is_cancelled = cancellations() > cancellations_before
-            if is_interruption(error, handled, is_cancelled=is_cancelled) or await transaction._confirm_error(error):
+    handled, turn = sys.exception(), AsyncTurn(calls.cluster.queues)
+    conflicts, transaction = 0, None
+    try:
+        while True:
+            transaction, cancellations_before = AsyncTransaction[Any](calls, attempts, turn), cancellations()
+            try:
+                result = await transaction._run(function)
+            except _CLUSTER_FAILURES:
                 raise
-        else:
-            if await transaction._confirm_result():
-                return result
-        conflicts += 1
-        if conflicts > CONFLICTS_AT_ONCE and not await calls.cluster.rest(attempts):
-            raise UnavailableError(f"nothing was done: others changed what was read, {conflicts} times in a row")
+            except Exception as error:
+                is_cancelled = cancellations() > cancellations_before
+                if is_interruption(error, handled, is_cancelled=is_cancelled) or await transaction._confirm_error(
+                    error
+                ):
+                    raise
+            else:
+                if await transaction._confirm_result():
+                    return result
+            conflicts += 1
+            if conflicts > CONFLICTS_AT_ONCE and not await calls.cluster.rest(attempts):
+                raise UnavailableError(f"nothing was done: others changed what was read, {conflicts} times in a row")
+            for key in list(transaction._read)[:1]:
+                await turn.take((calls.table, key), attempts.deadline_s, only_if_queued=False)
+    finally:
+        turn.leave(None if transaction is None else transaction._passed_on)

@@ -5,6 +5,7 @@ All keys and ranges of a transaction must be in one shard. The cluster refuses a
 
 from __future__ import annotations
 
+import copy
 from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Any
@@ -17,17 +18,19 @@ from flotta_proto.kvdb.gateway_pb2 import Status
 
 from flotta import arguments
 from flotta._async.calls import AsyncCalls
+from flotta._async.primitives import run_all
 from flotta._async.scans import AsyncPager, AsyncScan
 from flotta.attempts import Attempts
-from flotta.errors import AlreadyExistsError, FlottaError, InvalidArgumentError
+from flotta.errors import AlreadyExistsError, FlottaError, InvalidArgumentError, OutcomeUnknownError
 from flotta.messages import raise_unless_ok, scan_request
 from flotta.models import Data, Delete, Duration
 from flotta.resending import raise_in_doubt, renewed_id
 from flotta.transport.methods import Method, service
 
-_COMMIT = service(pb, "Transactions", "transactions")["Commit"]
+COMMIT = service(pb, "Transactions", "transactions")["Commit"]
 _CLEAR = service(pb, "Ranges", "deletions of whole ranges")["Clear"]
 
+SHARDS_AT_ONCE = 16
 PIECE_ROWS = 500
 TXN_ROWS_MAX = 10_000
 
@@ -43,7 +46,7 @@ async def answer_to(calls: AsyncCalls, txn: pb.Txn, attempts: Attempts) -> pb.Co
     """The cluster's answer, a refusal included."""
     writes = any(step.WhichOneof("step") != "get" for step in (*txn.success, *txn.failure))
     request = pb.CommitRequest(table=calls.table, txn=txn)
-    response: pb.CommitResponse = await until_known(calls, _COMMIT, request, attempts, writes=writes)
+    response: pb.CommitResponse = await until_known(calls, COMMIT, request, attempts, writes=writes)
     return response
 
 
@@ -92,35 +95,42 @@ async def touch(calls: AsyncCalls, key: Data, ttl_ms: Duration, timeout_ms: Dura
 
 
 async def put_many(
-    calls: AsyncCalls, entries: Mapping[Any, Data], ttl_ms: Duration, if_absent: bool, timeout_ms: Duration | None
+    calls: AsyncCalls, entries: Mapping[Any, Any], ttl_ms: Duration, if_absent: bool, timeout_ms: Duration | None
 ) -> None:
     """Store the entries of each shard atomically. The client does not know the shards: a refusal tells their number."""
     ttl = arguments.ttl_ms(ttl_ms)
-    values = arguments.entries(entries)
+    values = arguments.entries(entries, None if calls.values is None else calls.encode)
     most, when = (STEPS_MAX // 2, " with if_absent") if if_absent else (STEPS_MAX, "")
     if len(values) > most:
         raise InvalidArgumentError(f"entries has {len(values)} keys; the limit is {most}{when}")
     attempts = calls.attempts(timeout_ms)
-    groups = [list(values)] if values else []
-    while groups:
-        keys = groups.pop()
+
+    async def write(keys: list[bytes]) -> list[list[bytes]] | FlottaError:
+        """The keys by shard, if they are in several."""
         puts = [pb.Step(put=pb.PutStep(key=key, value=values[key], ttl_ms=ttl)) for key in keys]
         absent = [pb.Compare(key=key, relation=pb.Compare.NOT_EQUAL) for key in keys] if if_absent else []
-        response = await answer_to(calls, pb.Txn(compares=absent, success=puts), attempts)
-        count = response.shard_count
-        if response.status.code == Status.INVALID_ARGUMENT and count > 1 and len(keys) > 1:
-            table_id = table_of(response.status.shard_id)
-            by_shard: dict[int, list[bytes]] = {}
-            for key in keys:
-                by_shard.setdefault(table_key_hash(table_id, key) % count, []).append(key)
-            if len(by_shard) > 1:
-                groups += by_shard.values()
-                continue
-        raise_unless_ok(response.status)
+        try:
+            response = await answer_to(calls, pb.Txn(compares=absent, success=puts), copy.copy(attempts))
+            count, shard_id = response.shard_count, response.status.shard_id
+            if response.status.code == Status.INVALID_ARGUMENT and count > 1 and len(keys) > 1:
+                by_shard: dict[int, list[bytes]] = {}
+                for key in keys:
+                    by_shard.setdefault(table_key_hash(table_of(shard_id), key) % count, []).append(key)
+                if len(by_shard) > 1:
+                    return list(by_shard.values())
+            raise_unless_ok(response.status)
+        except FlottaError as error:
+            return error
         if not response.succeeded:
-            raise AlreadyExistsError(
-                "if_absent was set, and at least one of the keys exists", shard_id=response.status.shard_id
-            )
+            return AlreadyExistsError("if_absent was set, and at least one of the keys exists", shard_id=shard_id)
+        return []
+
+    groups = [list(values)] if values else []
+    while groups:
+        outcomes = await run_all([partial(write, keys) for keys in groups[:SHARDS_AT_ONCE]])
+        if errors := [outcome for outcome in outcomes if isinstance(outcome, FlottaError)]:
+            raise max(errors, key=lambda error: isinstance(error, OutcomeUnknownError))  # doubt must not be hidden
+        groups = groups[SHARDS_AT_ONCE:] + [keys for split in outcomes if isinstance(split, list) for keys in split]
 
 
 async def delete_range(calls: AsyncCalls, prefix: Data, start: Data, end: Data, timeout_ms: Duration | None) -> int:
@@ -131,7 +141,7 @@ async def delete_range(calls: AsyncCalls, prefix: Data, start: Data, end: Data, 
         return 0
     attempts = calls.attempts(timeout_ms)
     request.keys_only = True
-    scan = AsyncScan(AsyncPager(calls, attempts=attempts), request, 0, PIECE_ROWS)
+    scan: AsyncScan = AsyncScan(AsyncPager(calls, attempts=attempts), request, 0, PIECE_ROWS)
     rows = 0
     async for _ in scan.pages():
         rows += PIECE_ROWS

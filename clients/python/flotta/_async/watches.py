@@ -13,7 +13,7 @@ import logging
 import math
 import os
 import time
-from typing import Self, cast
+from typing import Any, Generic, Self, cast
 
 from flotta_proto.flotta import watch_pb2
 
@@ -24,8 +24,8 @@ from flotta._async.gateways import AsyncGateways
 from flotta._async.primitives import Event
 from flotta.attempts import Attempts
 from flotta.changes import Change
-from flotta.errors import FlottaError, InvalidArgumentError, RateLimitedError, UnavailableError
-from flotta.models import Duration
+from flotta.errors import DecodeError, FlottaError, InvalidArgumentError, RateLimitedError, UnavailableError
+from flotta.models import Duration, V
 from flotta.rpc_failures import passing_trouble
 from flotta.transport.methods import service
 from flotta.transport.status import RpcError
@@ -38,7 +38,7 @@ _WATCH = service(watch_pb2, "Watches", "watches")["Watch"]
 _LOG = logging.getLogger("flotta")
 
 
-class AsyncWatch:
+class AsyncWatch(Generic[V]):
     """A watch, as `AsyncTable.watch` returns it. It begins when you enter it. Iterate over it for changes."""
 
     def __init__(self, calls: AsyncCalls, progress: WatchProgress, timeout_ms: Duration | None = None) -> None:
@@ -75,17 +75,19 @@ class AsyncWatch:
     def __aiter__(self) -> Self:
         return self
 
-    async def __anext__(self) -> Change:
+    async def __anext__(self) -> Change[V]:
         given = self._given()
         try:
             if (change := await self._next(math.inf)) is not None:
                 return change
+        except DecodeError:
+            raise  # it has the change
         except BaseException:
             self._progress.given, self._is_awaited = given, False
             raise
         raise StopAsyncIteration
 
-    async def next(self, timeout_ms: Duration | None = None) -> Change | None:
+    async def next(self, timeout_ms: Duration | None = None) -> Change[V] | None:
         """The next change; None if none comes within `timeout_ms`. Without `timeout_ms` this waits for ever. `token`
         may have moved on meanwhile.
 
@@ -96,6 +98,8 @@ class AsyncWatch:
         try:
             if (change := await self._next(time.monotonic() + wait_s)) is not None or not self._is_over():
                 return change
+        except DecodeError:
+            raise  # it has the change
         except BaseException:
             self._progress.given, self._is_awaited = given, False
             raise
@@ -108,12 +112,22 @@ class AsyncWatch:
             raise InvalidArgumentError("another loop already waits for changes of this watch: give each loop its own")
         return self._progress.given
 
-    async def _next(self, until_s: float) -> Change | None:
+    async def _next(self, until_s: float) -> Change[Any] | None:
         self._is_awaited, change = True, None
         while not self._is_over() and (change := self._progress.next()) is None and time.monotonic() < until_s:
             await self._receive(until_s)
         self._is_awaited = False
-        return change
+        if change is None:
+            return None
+        try:
+            return change._decoded(self._calls.values)
+        except DecodeError as error:
+            error.change = change
+            raise
+
+    def __repr__(self) -> str:
+        state = "closed" if self._is_over() else f"at {self._address}" if self._address else "not entered"
+        return f"<{type(self).__name__} of {self._progress.table!r}, {state}>"
 
     @property
     def has_all_rows(self) -> bool:

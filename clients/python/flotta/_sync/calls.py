@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from dataclasses import replace
 from typing import Any, cast
 
 from flotta_cluster.hashing import DEFAULT_TABLE
@@ -12,17 +13,20 @@ from flotta_proto.kvdb import gateway_pb2 as pb
 from flotta import arguments
 from flotta._sync.connections import Cluster, Connections
 from flotta.attempts import Attempts
-from flotta.errors import FlottaError, OutcomeUnknownError
+from flotta.errors import FlottaError, OutcomeUnknownError, PayloadTooLargeError
 from flotta.messages import Request, Response, answer_to, entry_of, request_of, requests_of, version_of
 from flotta.models import AnyRequest, Delete, Duration, Entry, Get, Put
 from flotta.resending import raise_in_doubt, renewed_id
 from flotta.session_revisions import SessionRevisions
+from flotta.values import UNREAD, Values
 from flotta.write_ids import WriteIds
+
+BATCH_ITEMS = 1_000  # what a gateway takes by default
 
 
 class Calls:
     """The requests of a client or a session to one table. `ids` is None if the client gives writes no request ids,
-    `session` if there is no session."""
+    `session` if there is no session, `values` if the values are bytes."""
 
     def __init__(
         self,
@@ -31,11 +35,13 @@ class Calls:
         ids: WriteIds | None,
         session: SessionRevisions | None = None,
         table: str = DEFAULT_TABLE,
+        values: Values | None = None,
     ) -> None:
         self.connections = connections
         self.table = table
         self.timeout_ms = arguments.timeout_ms(timeout_ms)
         self.ids = ids
+        self.values = values
         self._session = session
 
     @property
@@ -45,19 +51,26 @@ class Calls:
 
     def in_session(self) -> Calls:
         """Requests to the same table in a new session."""
-        return Calls(self.connections, self.timeout_ms, self.ids, SessionRevisions(), self.table)
+        return Calls(self.connections, self.timeout_ms, self.ids, SessionRevisions(), self.table, self.values)
 
-    def of_table(self, name: str) -> Calls:
+    def of_table(self, name: str, values: Values | None = None) -> Calls:
         """Requests to another table, outside of the session."""
-        return Calls(self.connections, self.timeout_ms, self.ids, table=name)
+        return Calls(self.connections, self.timeout_ms, self.ids, table=name, values=values)
+
+    def encode(self, key: object, value: object) -> bytes:
+        return arguments.value(value) if self.values is None else self.values.encode(key, value)
+
+    def decoder(self, is_without_values: bool) -> Values | None:
+        return UNREAD if is_without_values and self.values is not None else self.values
 
     def attempts(self, timeout_ms: Duration | None) -> Attempts:
         """The attempts of a call that begins now. None: the timeout of the client."""
         return Attempts(self.timeout_ms if timeout_ms is None else arguments.timeout_ms(timeout_ms))
 
-    def get(self, request: pb.GetRequest, timeout_ms: Duration | None) -> Entry | None:
+    def get(self, request: pb.GetRequest, timeout_ms: Duration | None) -> Entry[Any] | None:
         """The entry that a read found."""
-        return entry_of(cast("pb.GetResponse", self._call(request, "", timeout_ms)))
+        response = cast("pb.GetResponse", self._call(request, "", timeout_ms))
+        return entry_of(response, self.values and self.decoder(request.head_only))
 
     def write(self, write: Put | Delete, timeout_ms: Duration | None) -> int | None:
         """The version that a write made."""
@@ -66,9 +79,13 @@ class Calls:
 
     def batch(
         self, operations: Iterable[AnyRequest], timeout_ms: Duration | None
-    ) -> list[Entry | int | FlottaError | None]:
+    ) -> list[Entry[Any] | int | FlottaError | None]:
         """A result or an error for each request. `send_all` says when this raises."""
         given = arguments.several(operations)
+        if self.values is not None:
+            given = tuple(
+                replace(one, value=self.encode(one.key, one.value)) if isinstance(one, Put) else one for one in given
+            )
         requests = requests_of(given, self.ids)
         if self._session is not None:
             self._session.prepare(requests)
@@ -83,15 +100,31 @@ class Calls:
                 self._forget(part)
                 raise
 
-        def settle(position: int, response: Response) -> tuple[Entry | int | FlottaError | None, bool]:
+        def settle(position: int, response: Response) -> tuple[Entry[Any] | int | FlottaError | None, bool]:
             operation = given[position]
             own_id = "" if isinstance(operation, Get) else operation.request_id
-            result = _result_of(answer_to(operation, response), in_doubt=attempts.in_doubt)
+            values = self.decoder(isinstance(operation, Get) and operation.head_only)
+            result = _result_of(answer_to(operation, response), values, in_doubt=attempts.in_doubt)
             return result, self._must_resend(own_id, requests[position], response, attempts)
 
         results = self.send_all(len(requests), send, settle, attempts)
         if attempts.in_doubt:
             self._forget(requests)
+        return results
+
+    def each(self, operations: Sequence[AnyRequest], timeout_ms: Callable[[], Duration | None]) -> list[Any]:
+        """The results of any number of gets or deletes, in several batches. The first error is raised."""
+        results: list[Any] = []
+        size = BATCH_ITEMS
+        while len(results) < len(operations):
+            answered = self.batch(operations[len(results) : len(results) + size], timeout_ms())
+            count = next((at for at, result in enumerate(answered) if isinstance(result, FlottaError)), len(answered))
+            results += answered[:count]
+            size = min(BATCH_ITEMS, 2 * size)
+            if count < len(answered):
+                if not isinstance(error := answered[count], PayloadTooLargeError) or len(answered) == 1:
+                    raise cast("FlottaError", error)
+                size = max(1, count)  # the response had no room for more values
         return results
 
     def send_all(
@@ -188,11 +221,11 @@ class Calls:
         return self._session is not None and self._session.is_ahead(request, response)
 
 
-def _result_of(response: Response, *, in_doubt: bool) -> Entry | int | FlottaError | None:
+def _result_of(response: Response, values: Values | None, *, in_doubt: bool) -> Entry[Any] | int | FlottaError | None:
     """The result that the request would have outside of a batch; errors are returned, not raised."""
     try:
         if isinstance(response, pb.GetResponse):
-            return entry_of(response)
+            return entry_of(response, values)
         if in_doubt:
             raise_in_doubt(response)
         return version_of(response)

@@ -14,7 +14,7 @@ from __future__ import annotations
 import os
 from collections.abc import Sequence
 from functools import partial
-from typing import Self
+from typing import Any, Self, TypeVar, overload
 
 from flotta_runtime.security.tls import TlsFiles
 
@@ -28,6 +28,8 @@ from flotta.arguments import Token, secret, tls_of, token_of
 from flotta.errors import InvalidArgumentError
 from flotta.local_cluster import Named, named_in
 from flotta.models import Duration, TableInfo
+from flotta.urls import URL_VARIABLE, Url, is_url, parse_url
+from flotta.values import Codec, values_of
 from flotta.write_ids import WriteIds
 
 
@@ -39,19 +41,27 @@ class _NoGateway(str):
     """The address in a smart client, which shows no token of a credential."""
 
 
+class _Unset(int):
+    """A default timeout, which a URL may replace."""
+
+
+T = TypeVar("T")
+_TIMEOUT_MS = _Unset(5_000)
 _GATEWAY = _Unnamed("localhost:7000")
 _COORDINATOR = _Unnamed("localhost:9001")
 TABLE_TIMEOUT_MS = 30_000  # the shards of a new table have to elect their leaders first
 
 
-class Client(Table):
+class Client(Table[bytes]):
     """A connection to a cluster through its gateways. `smart` makes one that needs no gateway.
 
     Use it as `with Client("host:7000") as client`.
 
-    An address is `host` or `host:port`. Without an address, the client uses FLOTTA_GATEWAY. If that is not set, it uses
-    the cluster that `flotta dev` runs in the directory FLOTTA_DATA. If neither is set, it uses localhost:7000. With
-    several addresses, it talks to one gateway, and turns to the next one when that one does not answer.
+    An address is `host` or `host:port`. With several addresses, the client talks to one gateway, and fails over to the
+    next when that one does not answer. The first may also be a URL (preview), over which other arguments win:
+    `flottas://TOKEN@a:7000,b:7000?ca=ca.pem&timeout_ms=500`. Without an address, the client uses the first that is set
+    of FLOTTA_URL, FLOTTA_GATEWAY, and the cluster that `flotta dev` runs in the directory FLOTTA_DATA; otherwise
+    localhost:7000.
 
     `timeout_ms` is the longest time of a call that has no timeout of its own.
 
@@ -71,16 +81,19 @@ class Client(Table):
         self,
         address: str = _GATEWAY,
         *more: str,
-        timeout_ms: Duration = 5_000,
+        timeout_ms: Duration = _TIMEOUT_MS,
         idempotent_writes: bool = True,
         tls: TlsFiles | None = None,
         token: Token | None = None,
     ) -> None:
-        gateways, found = _addresses(address, more, "gateway", GATEWAY_PORT)
+        url, variable = _url_in(address)
+        gateways, found = _addresses(url.hosts or address, more, "gateway", GATEWAY_PORT, variable)
+        found, token = url.tls or found, url.token if token is None else token
+        timeout_ms = url.timeout_ms or timeout_ms if isinstance(timeout_ms, _Unset) else timeout_ms
         files = tls_of(found if tls is None else tls)
         shown = token_of("" if isinstance(address, _NoGateway) else token)
         ids = WriteIds() if idempotent_writes else None
-        connections = Connections(partial(Gateways, gateways, files, shown))
+        connections = Connections(partial(Gateways, gateways, files, shown), gateways)
         super().__init__(Calls(connections, timeout_ms, ids))
 
     @classmethod
@@ -105,7 +118,7 @@ class Client(Table):
         made = cls(_NoGateway("localhost"))
         coordinators, found = _addresses(coordinator, more, "coordinators", COORDINATOR_PORT)
         token, files = secret("internal_token", internal_token), tls_of(found if tls is None else tls)
-        connections = Connections(partial(Leaders, coordinators, token, files))
+        connections = Connections(partial(Leaders, coordinators, token, files), coordinators)
         made._calls = Calls(connections, timeout_ms, WriteIds() if idempotent_writes else None)
         return made
 
@@ -127,10 +140,30 @@ class Client(Table):
         self._calls.cluster.ping(self._calls.attempts(None))
         return True
 
-    def table(self, name: str) -> Table:
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} at {self._calls.connections.addresses}>"
+
+    @overload
+    def table(self, name: str) -> Table[bytes]: ...
+
+    @overload
+    def table(self, name: str, values: type[T]) -> Table[T]: ...
+
+    @overload
+    def table(self, name: str, values: Codec[T]) -> Table[T]: ...
+
+    @overload
+    def table(self, name: str, values: Any) -> Table[Any]: ...
+
+    def table(self, name: str, values: Any = bytes) -> Table[Any]:
         """The table called `name`, with the same calls for its keys. Nothing is sent yet. If there is no such table,
-        those calls raise NoTableError."""
-        return Table(self._calls.of_table(arguments.table(name)))
+        those calls raise NoTableError.
+
+        `values` (preview) is the type of its values, or a `Codec`. `str` is stored as UTF-8, and all other types as
+        JSON: dataclasses, pydantic models, `int`, `dict`, `list[Order]`. A stored value that does not fit raises
+        DecodeError.
+        """
+        return Table(self._calls.of_table(arguments.table(name), values_of(values)))
 
     def create_table(
         self,
@@ -139,6 +172,7 @@ class Client(Table):
         shards: int = 1,
         replicas: int | None = None,
         tags: bool = False,
+        exist_ok: bool = False,
         timeout_ms: Duration = TABLE_TIMEOUT_MS,
     ) -> TableInfo:
         """Create a table, and return once it can be used. AlreadyExistsError if there is one with that name.
@@ -149,9 +183,14 @@ class Client(Table):
 
         `tags`: the part of a key between the first `{` and the next `}` decides its shard. Example: `{ann}:name` and
         `{ann}:age` are always in the same shard, so one transaction can change both. This cannot be changed later.
+
+        `exist_ok` (preview): return the table if it exists, which needs only the permission to read it. Its shards and
+        replicas may differ from those given; if it lacks the `tags` that are asked for, AlreadyExistsError.
         """
         from flotta._sync import table_orders  # most programs manage no tables
 
+        if arguments.flag("exist_ok", exist_ok):
+            return table_orders.ensure(self._calls, name, shards, replicas, tags, timeout_ms)
         made = table_orders.create(self._calls, name, shards, replicas, tags, timeout_ms)
         return table_orders.info_of(made.table)
 
@@ -189,9 +228,25 @@ class Client(Table):
         return [table_orders.info_of(one) for one in table_orders.listed(self._calls, timeout_ms)]
 
 
-def _addresses(first: str, more: Sequence[str], kind: str, port: int) -> tuple[tuple[str, ...], TlsFiles | None]:
+def _url_in(address: str) -> tuple[Url, str]:
+    """The URL that was given, or without an address that of the environment; and the variable that it is from."""
+    variable = URL_VARIABLE if isinstance(address, _Unnamed) and os.environ.get(URL_VARIABLE, "").strip() else ""
+    if not variable and not is_url(address):
+        return Url(), ""
+    try:
+        url = parse_url(os.environ[variable] if variable else address)
+        if url.table:
+            raise InvalidArgumentError("the URL has a path; a client takes none: name the table in `client.table`")
+    except InvalidArgumentError as error:
+        raise InvalidArgumentError(f"{variable}: {error}" if variable else str(error)) from None
+    return url, variable
+
+
+def _addresses(
+    first: str, more: Sequence[str], kind: str, port: int, variable: str = ""
+) -> tuple[tuple[str, ...], TlsFiles | None]:
     """The addresses to use, and the TLS files that a local cluster has written down for them."""
-    named = named_in(os.environ, kind) if isinstance(first, _Unnamed) else Named()
+    named = named_in(os.environ, kind) if isinstance(first, _Unnamed) else Named(variable)
     try:
         return tuple(address for one in (named.addresses or first, *more) for address in parse(one, port)), named.tls
     except AddressError as error:

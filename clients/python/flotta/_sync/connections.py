@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import os
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, TypeAlias
 
 from flotta._sync.channels import CLOSED
@@ -28,8 +28,9 @@ _copies: dict[bytes, tuple[Callable[[], object], dict[object, Cluster]]] = {}  #
 class Connections:
     """`make` makes the connections for an owner that has none yet."""
 
-    def __init__(self, make: Callable[[], Cluster]) -> None:
+    def __init__(self, make: Callable[[], Cluster], addresses: Sequence[str] = ()) -> None:
         self._make = make
+        self.addresses = ",".join(addresses)  # to show them
         self._identity = os.urandom(16)  # shared by its copies
         self._by_owner: dict[object, Cluster] = {}
         self._closed = False

@@ -46,6 +46,8 @@ class Gateways:
         self._token = token
         self._channels = Channels(tls)
         self._current = 0
+        self.queues: dict[Any, Any] = {}  # of `turns`
+        self.expiries: dict[object, int] = {}  # of `update`
 
     def close(self) -> None:
         """Close the connections, and cancel the calls that wait."""

@@ -59,6 +59,8 @@ class Leaders:
         self._channels = Channels(tls)
         self._streams: dict[str, NodeStream] = {}
         self._opening = Lock()
+        self.queues: dict[Any, Any] = {}  # as for gateways; they stay empty
+        self.expiries: dict[object, int] = {}
         self.map = MapWatch(coordinators, self._channels)
 
     def close(self) -> None:

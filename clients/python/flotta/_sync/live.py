@@ -19,9 +19,11 @@ import threading
 import time
 from collections.abc import Callable
 from functools import partial
-from typing import Self, cast
+from typing import Any, Self, cast
 
+from flotta_cluster.hashing import table_key_hash
 from flotta_cluster.namespace_rows import HIDDEN_START
+from flotta_cluster.ranges import after_prefix
 
 from flotta import arguments, threads
 from flotta._sync.calls import Calls
@@ -29,9 +31,10 @@ from flotta._sync.channels import CLOSED
 from flotta._sync.gateways import Gateways
 from flotta._sync.primitives import Background, Event, from_any_thread, run_in_thread
 from flotta._sync.watches import PAUSE_S, Watch
-from flotta.errors import CompactedError, FlottaError, RateLimitedError, UnavailableError
+from flotta.changes import Change
+from flotta.errors import CompactedError, FlottaError, InvalidArgumentError, RateLimitedError, UnavailableError
 from flotta.live_rows import Key, LiveRows, RowForm
-from flotta.models import Duration
+from flotta.models import Data, Duration, V
 from flotta.primatomic_errors import namespace_error
 from flotta.watch_progress import WatchProgress
 
@@ -46,7 +49,7 @@ AS_TEXT: RowForm[str] = RowForm(lambda key: key.decode(), namespace_error, end=H
 """For namespaces, whose tables also have the rows of locks and regions."""
 
 
-class Live(LiveRows[Key]):
+class Live(LiveRows[Key, V]):
     """A read-only dict that follows a table, as `Table.live` returns it. Reading it sends nothing.
 
     Any thread may read it. In a forked process, the first read waits until the copy follows the table there. It ends
@@ -54,8 +57,12 @@ class Live(LiveRows[Key]):
     """
 
     def __init__(self, calls: Calls, prefix: bytes, form: RowForm[Key]) -> None:
-        super().__init__(form)
-        self._calls = calls
+        super().__init__(form, calls.values)
+        self._calls = calls.of_table(calls.table)
+        self._callbacks: list[Callable[[Change[V]], object]] = []
+        self._waiters: list[Callable[[], None]] = []  # are woken at each change
+        self._applied: dict[tuple[int, int], int] = {}  # the revision of each shard that readers see
+        self._table_id = ""
         self._prefix = prefix
         self._watch: Watch | None = None
         self._followed: Watch | None = None  # the watch whose rows readers see; `_watch` may be a newer one
@@ -91,6 +98,48 @@ class Live(LiveRows[Key]):
             self._restart()
         return 0 if self._followed is None else int((time.monotonic() - self._followed._heard_s) * 1000)
 
+    def wait_for(self, version: int, key: Data | None = None, *, timeout_ms: Duration | None = None) -> None:
+        """Return once the copy has the write of one of its keys that made `version`, so that a program reads
+        what it has written. UnavailableError if that takes longer than `timeout_ms`, by default the client's.
+        Each shard counts its own versions, so a table with several shards also needs the `key`. Preview."""
+        attempts, wanted = self._calls.attempts(timeout_ms), arguments.size("version", version)
+        while True:
+            self._current()
+            moved = Event()
+            self._waiters.append(wake := from_any_thread(moved.set))
+            try:
+                shards = self._applied.copy()
+                if key is None and len(shards) > 1:
+                    raise InvalidArgumentError(f"key is missing: the table has {len(shards)} shards")
+                if key is not None and not arguments.data("key", key).startswith(self._prefix):
+                    raise InvalidArgumentError("key does not begin with the prefix of this copy")
+                place = 0 if key is None else table_key_hash(self._table_id, arguments.data("key", key))
+                if any(place % count == index and at >= wanted for (index, count), at in shards.items()):
+                    return
+                if attempts.is_over():
+                    raise self._form.error(UnavailableError(f"the copy did not reach version {wanted} in time"))
+                moved.wait(min(attempts.left_s(), PAUSE_S))
+            finally:
+                self._waiters.remove(wake)
+
+    def on_change(self, callback: Callable[[Change[V]], object]) -> Callable[[Change[V]], object]:
+        """Call `callback` with each later change, once the copy shows it. Returns `callback`, so it can decorate one.
+
+        It runs in the copy's thread or task, which waits for it. Its exceptions are logged. After the copy has read all
+        rows again, it gets one change that clears the prefix and has all rows. Preview."""
+        arguments.callback("callback", callback, "that takes a change")
+        self._callbacks.append(callback)
+        return callback
+
+    def _announce(self, change: Change) -> None:
+        for wake in self._waiters.copy():
+            wake()
+        for callback in self._callbacks.copy():
+            try:
+                callback(change._decoded(self._values))
+            except Exception:
+                _LOG.exception("on_change of a live copy of table %s failed", self._calls.table)
+
     def _start(self, timeout_ms: Duration | None) -> None:
         """Return once all rows are here."""
         timeout_s = arguments.timeout_ms(START_TIMEOUT_MS if timeout_ms is None else timeout_ms) / 1000
@@ -119,7 +168,7 @@ class Live(LiveRows[Key]):
         stop = from_any_thread(self._interrupt)
         if self._stops.setdefault(os.getpid(), stop) is not stop:
             return
-        self._writing, self._closed, self._watch = threading.RLock(), Event(), None
+        self._writing, self._closed, self._watch, self._waiters = threading.RLock(), Event(), None, []
         if self._is_torn:
             self._refuse(UnavailableError("this copy was forked during a change, and no gateway has answered since"))
         self._calls.connections.on_close.append(stop)
@@ -181,14 +230,21 @@ class Live(LiveRows[Key]):
             else:
                 return
             self._replace(fresh)
-            self._followed = self._watch
+            self._followed, (self._table_id, self._applied) = self._watch, progress.position()
+            rows: list[tuple[bytes, bytes | None]] = list(fresh.items()) if self._callbacks else []
+            everything = [(self._prefix, after_prefix(self._prefix) or None)]
+            self._announce(
+                Change(revision=0, time_ms=0, rows=rows, cleared=everything, _times=[(0, 0, 0, 0)] * len(rows))
+            )
             on_known()
             for change in changes:
                 self._apply(change)
+                self._applied[change.shard_index, change.shard_count] = change.revision
+                self._announce(change)
 
 
-def follow(calls: Calls, prefix: bytes, form: RowForm[Key], timeout_ms: Duration | None) -> Live[Key]:
+def follow(calls: Calls, prefix: bytes, form: RowForm[Key], timeout_ms: Duration | None) -> Live[Key, Any]:
     """A copy that has all rows."""
-    made = Live(calls, prefix, form)
+    made: Live[Key, Any] = Live(calls, prefix, form)
     made._start(timeout_ms)
     return made

@@ -8,7 +8,7 @@ has to be requested.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, Generic
 
 from flotta_proto.flotta.kv_pb2 import ScanRequest, ScanResponse
 
@@ -16,7 +16,7 @@ from flotta import arguments
 from flotta._sync.calls import Calls
 from flotta.attempts import Attempts
 from flotta.messages import PAGE_ROWS, page_of, raise_unless_ok
-from flotta.models import Duration, Entry, Page
+from flotta.models import Duration, Entry, Page, V
 
 
 class Pager:
@@ -25,6 +25,7 @@ class Pager:
 
     def __init__(self, calls: Calls, timeout_ms: Duration | None = None, attempts: Attempts | None = None) -> None:
         self._calls = calls
+        self.decoder = calls.decoder
         self._attempts = attempts
         self._timeout_ms = timeout_ms if timeout_ms is None else arguments.timeout_ms(timeout_ms)
 
@@ -47,7 +48,7 @@ class Pager:
         return self._calls.cluster.scan(self._calls.table, request, attempts)
 
 
-class Scan:
+class Scan(Generic[V]):
     """A scan, as `Client.scan` returns it. Iterate over it for entries, or over `pages()` for pages. Each
     iteration begins anew."""
 
@@ -57,12 +58,12 @@ class Scan:
         self._rows_max = rows_max  # 0: all
         self._page_rows = page_rows  # 0: as many as the gateway likes
 
-    def __iter__(self) -> Iterator[Entry]:
+    def __iter__(self) -> Iterator[Entry[V]]:
         for page in self.pages():
             for entry in page.entries:
                 yield entry
 
-    def pages(self) -> Iterator[Page]:
+    def pages(self) -> Iterator[Page[V]]:
         """The pages that have entries; the last page may have none.
 
         `token` of a page tells where the next one begins. To continue there later, give it to another `scan` of the
@@ -75,7 +76,7 @@ class Scan:
             request.limit = self._page_rows
             if self._rows_max:
                 request.limit = min(left, self._page_rows or PAGE_ROWS)
-            page = page_of(self._pager.ask(request))
+            page = page_of(self._pager.ask(request), self._pager.decoder(request.keys_only))
             if page.entries or not page.token:
                 yield page
             left -= len(page.entries)

@@ -4,19 +4,25 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Self
+from contextlib import suppress
+from typing import Generic, Self
 
+from flotta import arguments
 from flotta._sync.calls import Calls
-from flotta.errors import FlottaError
+from flotta.errors import FlottaError, OutcomeUnknownError, UnavailableError, VersionMismatchError
 from flotta.messages import get_request
-from flotta.models import AnyRequest, Consistency, Data, Delete, Duration, Entry, Put
+from flotta.models import AnyRequest, Consistency, Data, Delete, Duration, Entry, Get, Put, V
 
 
-class KeyCalls:
+class KeyCalls(Generic[V]):
     """The calls for keys that tables and sessions have in common."""
 
     def __init__(self, calls: Calls) -> None:
         self._calls = calls
+
+    def __repr__(self) -> str:
+        values = "" if self._calls.values is None else f" of {self._calls.values.name}"
+        return f"<{type(self).__name__} {self._calls.table!r}{values} at {self._calls.connections.addresses}>"
 
     def get(
         self,
@@ -26,7 +32,7 @@ class KeyCalls:
         max_staleness_ms: Duration = 0,
         head_only: bool = False,
         timeout_ms: Duration | None = None,
-    ) -> Entry | None:
+    ) -> Entry[V] | None:
         """The entry under `key`, or None if there is none.
 
         `consistency`: a STRONG read sees every write that was acknowledged before it. An EVENTUAL read may be answered
@@ -38,7 +44,7 @@ class KeyCalls:
     def put(
         self,
         key: Data,
-        value: Data,
+        value: V | Data,
         *,
         ttl_ms: Duration = 0,
         if_version: int | None = None,
@@ -55,7 +61,8 @@ class KeyCalls:
         `request_id`: an id of your own for this write. Another process that sends the same write with the same id
         within ten minutes gets the same answer, and the write is done once.
         """
-        request = Put(key, value, ttl_ms, if_version, if_absent, request_id)
+        data = value if self._calls.values is None else self._calls.encode(key, value)
+        request = Put(key, data, ttl_ms, if_version, if_absent, request_id)
         return self._calls.write(request, timeout_ms) or 0
 
     def delete(
@@ -64,9 +71,38 @@ class KeyCalls:
         """Delete `key`. Returns the version of the deletion, or None if there was no such key."""
         return self._calls.write(Delete(key, if_version, request_id), timeout_ms)
 
+    def get_many(
+        self, keys: Iterable[Data], *, consistency: Consistency = Consistency.STRONG, timeout_ms: Duration | None = None
+    ) -> list[Entry[V] | None]:
+        """The entry or None for each key, in their order. The keys are not read at one moment. They are sent in batches
+        of 1,000, and `timeout_ms` applies to each batch. Preview."""
+        return self._calls.each([Get(key, consistency) for key in arguments.keys(keys)], lambda: timeout_ms)
+
+    def delete_many(self, keys: Iterable[Data], *, timeout_ms: Duration | None = None) -> int:
+        """Delete any number of keys, in batches as `get_many` reads them. Returns how many existed. It is not atomic:
+        after an error some may be deleted. Preview."""
+        versions = self._calls.each([Delete(key) for key in arguments.keys(keys)], lambda: timeout_ms)
+        return sum(version is not None for version in versions)
+
+    def pop(self, key: Data, *, timeout_ms: Duration | None = None) -> Entry[V] | None:
+        """Delete `key` and return its entry, or None if there is none. Of several callers exactly one gets it. A value
+        that cannot be decoded is not deleted. Preview."""
+        attempts = self._calls.attempts(timeout_ms)
+        while not attempts.is_over():
+            try:
+                entry = self._calls.get(get_request(key), attempts.left_s() * 1000)
+            except OutcomeUnknownError as error:
+                raise UnavailableError(f"nothing was done: {error}") from error
+            if entry is None:
+                return None
+            with suppress(VersionMismatchError):
+                if self._calls.write(Delete(key, entry.version), attempts.left_s() * 1000) is not None:
+                    return entry
+        raise UnavailableError("nothing was done: others changed the key until the time was up")
+
     def batch(
         self, operations: Iterable[AnyRequest], *, timeout_ms: Duration | None = None
-    ) -> list[Entry | int | FlottaError | None]:
+    ) -> list[Entry[V] | int | FlottaError | None]:
         """Carry out many requests at once. Returns a result for each, in their order.
 
         A result is what `get`, `put` or `delete` would return, or the error that it would raise. Each request succeeds
@@ -85,7 +121,7 @@ class KeyCalls:
         return self._calls.batch(operations, timeout_ms)
 
 
-class Session(KeyCalls):
+class Session(KeyCalls[V]):
     """A session, as `Client.session` returns it.
 
     Its `get` is EVENTUAL by default, so any replica may answer it. An answer is never older than what the session has
@@ -107,7 +143,7 @@ class Session(KeyCalls):
         max_staleness_ms: Duration = 0,
         head_only: bool = False,
         timeout_ms: Duration | None = None,
-    ) -> Entry | None:
+    ) -> Entry[V] | None:
         """Read a key, as `Client.get` does. The read is STRONG if the session has neither read nor written in that
         shard yet."""
         return self._calls.get(get_request(key, consistency, max_staleness_ms, head_only), timeout_ms)

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import os
 from functools import partial
-from typing import Any
+from typing import Any, Generic, Self
 
 from flotta_proto.flotta import txn_pb2 as pb
 from flotta_proto.flotta.kv_pb2 import ScanRequest
@@ -16,7 +16,7 @@ from flotta._sync.scans import Pager, Scan
 from flotta.attempts import Attempts
 from flotta.errors import FlottaError
 from flotta.messages import raise_unless_ok, scan_request, sizes
-from flotta.models import Data, Duration, Entry
+from flotta.models import Data, Duration, Entry, V
 from flotta.transport.methods import service
 
 _SNAPSHOTS = service(pb, "Snapshots", "snapshots")
@@ -32,7 +32,7 @@ class _AsyncSnapshotPager(Pager):
         return self._calls.cluster.exchange(_SNAPSHOTS["Scan"], scan, attempts)
 
 
-class Snapshot:
+class Snapshot(Generic[V]):
     """The table as it was when you entered the snapshot. `snapshot` returns it, and says when it ends.
 
     Each shard of the table is seen at a moment of its own. Example: while you enter the snapshot, a program writes a
@@ -47,7 +47,7 @@ class Snapshot:
         self._snapshot = pb.Snapshot()
         self._process = os.getpid()
 
-    def __enter__(self) -> Snapshot:
+    def __enter__(self) -> Self:
         attempts = self._calls.attempts(self._timeout_ms)
         request = pb.OpenRequest(table=self._calls.table)
         send = partial(self._calls.cluster.exchange, _SNAPSHOTS["Open"], request, attempts)
@@ -66,7 +66,7 @@ class Snapshot:
         except FlottaError:
             return  # the cluster deletes unused snapshots by itself
 
-    def get(self, key: Data, *, timeout_ms: Duration | None = None) -> Entry | None:
+    def get(self, key: Data, *, timeout_ms: Duration | None = None) -> Entry[V] | None:
         """The entry that the snapshot has under `key`, or None."""
         name = arguments.data("key", key)
         for entry in self.scan(start=name, end=name + b"\x00", limit=1, timeout_ms=timeout_ms):
@@ -84,7 +84,7 @@ class Snapshot:
         keys_only: bool = False,
         page_size: int = 0,
         timeout_ms: Duration | None = None,
-    ) -> Scan:
+    ) -> Scan[V]:
         """The entries of the snapshot; the arguments are as in the table's `scan`."""
         limit, page_size = sizes(limit, page_size)
         request = scan_request(prefix, start, end, reverse=reverse)

@@ -14,7 +14,7 @@ import logging
 import math
 import os
 import time
-from typing import Self, cast
+from typing import Any, Generic, Self, cast
 
 from flotta_proto.flotta import watch_pb2
 
@@ -25,8 +25,8 @@ from flotta._sync.gateways import Gateways
 from flotta._sync.primitives import Event
 from flotta.attempts import Attempts
 from flotta.changes import Change
-from flotta.errors import FlottaError, InvalidArgumentError, RateLimitedError, UnavailableError
-from flotta.models import Duration
+from flotta.errors import DecodeError, FlottaError, InvalidArgumentError, RateLimitedError, UnavailableError
+from flotta.models import Duration, V
 from flotta.rpc_failures import passing_trouble
 from flotta.transport.methods import service
 from flotta.transport.status import RpcError
@@ -39,7 +39,7 @@ _WATCH = service(watch_pb2, "Watches", "watches")["Watch"]
 _LOG = logging.getLogger("flotta")
 
 
-class Watch:
+class Watch(Generic[V]):
     """A watch, as `Table.watch` returns it. It begins when you enter it. Iterate over it for changes."""
 
     def __init__(self, calls: Calls, progress: WatchProgress, timeout_ms: Duration | None = None) -> None:
@@ -76,17 +76,19 @@ class Watch:
     def __iter__(self) -> Self:
         return self
 
-    def __next__(self) -> Change:
+    def __next__(self) -> Change[V]:
         given = self._given()
         try:
             if (change := self._next(math.inf)) is not None:
                 return change
+        except DecodeError:
+            raise  # it has the change
         except BaseException:
             self._progress.given, self._is_awaited = given, False
             raise
         raise StopIteration
 
-    def next(self, timeout_ms: Duration | None = None) -> Change | None:
+    def next(self, timeout_ms: Duration | None = None) -> Change[V] | None:
         """The next change; None if none comes within `timeout_ms`. Without `timeout_ms` this waits for ever. `token`
         may have moved on meanwhile.
 
@@ -97,6 +99,8 @@ class Watch:
         try:
             if (change := self._next(time.monotonic() + wait_s)) is not None or not self._is_over():
                 return change
+        except DecodeError:
+            raise  # it has the change
         except BaseException:
             self._progress.given, self._is_awaited = given, False
             raise
@@ -109,12 +113,22 @@ class Watch:
             raise InvalidArgumentError("another loop already waits for changes of this watch: give each loop its own")
         return self._progress.given
 
-    def _next(self, until_s: float) -> Change | None:
+    def _next(self, until_s: float) -> Change[Any] | None:
         self._is_awaited, change = True, None
         while not self._is_over() and (change := self._progress.next()) is None and time.monotonic() < until_s:
             self._receive(until_s)
         self._is_awaited = False
-        return change
+        if change is None:
+            return None
+        try:
+            return change._decoded(self._calls.values)
+        except DecodeError as error:
+            error.change = change
+            raise
+
+    def __repr__(self) -> str:
+        state = "closed" if self._is_over() else f"at {self._address}" if self._address else "not entered"
+        return f"<{type(self).__name__} of {self._progress.table!r}, {state}>"
 
     @property
     def has_all_rows(self) -> bool:
