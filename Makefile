@@ -24,7 +24,7 @@ COLLECT := $(PYTHON) -m pytest --collect-only --quiet --quiet
 	mixed-releases sim sim-cluster sim-locks sim-embedded sim-planted sim-cluster-planted sim-locks-planted bank \
 	bank-mirrored bank-embedded self-care overload fuzz bench-tools bench bench-full soak profile k6-gateway-bench \
 	k6-admin-bench ghz-gateway-bench vegeta-admin-bench docs site console-pictures release help sim-archive \
-	sim-archive-planted
+	sim-archive-planted sim-sdk sim-sdk-planted
 
 ##@ Every day
 
@@ -158,6 +158,9 @@ sim-cluster: build ## SEEDS=n: that many fresh seeds of whole clusters; SEED=k: 
 sim-locks: build ## SEEDS=n: that many fresh seeds of the SDK's lock client; SEED=k: replay one exactly
 	$(PYTHON) tests/simulation/run.py --locks $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),50))
 
+sim-sdk: build ## SEEDS=n: that many fresh seeds of the SDK on faulty networks; SEED=k: replay one exactly
+	$(PYTHON) tests/simulation/run.py --sdk $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),50))
+
 sim-archive: build ## SEEDS=n: that many fresh seeds of archivers and restores; SEED=k: replay one exactly
 	$(PYTHON) tests/simulation/run.py --archive $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),50))
 
@@ -173,6 +176,9 @@ sim-cluster-planted: build ## the same for the simulator of whole clusters
 
 sim-locks-planted: build ## the same for the simulator of lock clients
 	$(PYTHON) tests/simulation/planted.py --locks
+
+sim-sdk-planted: build ## the same for the simulator of the SDK on faulty networks
+	$(PYTHON) tests/simulation/planted.py --sdk
 
 sim-archive-planted: build ## the same for the simulator of archives
 	$(PYTHON) tests/simulation/planted.py --archive

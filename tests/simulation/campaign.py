@@ -1,7 +1,7 @@
 """Many seeds in a row, and the demand that everything which can happen did.
 
 A campaign that found nothing because nothing happened is a failure too: the counts of all seeds are added up, and
-each of what its simulator demands must be there. The simulators run shards, clusters, lock clients, or archivers.
+each of what its simulator demands must be there. The simulators run shards, clusters, the SDK, or archivers.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from archive_world import run_archive
 from cluster_profile import ClusterProfile, draw_cluster
 from cluster_world import run_cluster
 from lock_world import run_locks
+from sdk_world import run_sdk
 from shard_catch_up import CatchUpWorld, is_catch_up
 from shard_world import RunResult, run_seed, run_world
 from sim.profile import draw_profile
@@ -137,6 +138,34 @@ LOCKS = Simulator(
         "moves_cancelled": "cancelled moves",
     },
     (),
+)
+SDK = Simulator(
+    "sim-sdk",
+    HERE / "sdk_corpus.txt",
+    run_sdk,
+    {
+        "pipelined_calls": "pipelined calls",
+        "single_calls": "single calls",
+        "calls_cancelled": "cancelled calls",
+        "calls_lost": "failed calls",
+        "unknown_that_happened": "unanswered puts done",
+        "changes_watched": "changes watched",
+        "stale_copies_seen": "stale live copies",
+        "locks_acquired": "locks acquired",
+        "connections_forgotten": "NAT losses",
+        "idle_connections_forgotten": "NAT timeouts",
+        "connections_reset": "resets within data",
+        "short_sends": "full sockets",
+        "windows_full": "full windows",
+        "streams_above_goaway": "streams above GOAWAY",
+        "streams_refused": "refused streams",
+        "streams_cut": "streams cut by proxies",
+        "pings_for_the_dead": "hangs behind proxies",
+        "gateways_cut_off": "gateways cut off",
+        "gateways_stopped": "graceful stops",
+        "gateways_crashed": "crashes",
+    },
+    ("pipelines", "pipelines_unknown", "goaways", "gateways_frozen", "idle_periods"),
 )
 ARCHIVE = Simulator(
     "sim-archive",

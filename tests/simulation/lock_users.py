@@ -19,7 +19,7 @@ from dataclasses import dataclass
 from flotta.primatomic import AsyncClient, AsyncHeldLock, FailedPrecondition, PrimatomicError
 from flotta_embedded.testing.checkers import SafetyViolation
 from flotta_embedded.testing.world import World
-from lock_sdk import ClientProcess
+from sdk_process import ClientProcess
 
 TTLS_MS = (None, None, 600, 2_000, 6_000, 30_000)
 TIMEOUTS_MS = (0, 300, 1_500, 4_000, 15_000)
@@ -74,11 +74,14 @@ class LockChecks:
 class LockUser:
     """One client, shared by the tasks of a process. Each method is one round of a task."""
 
-    def __init__(self, process: ClientProcess, gateways: str, checks: LockChecks) -> None:
+    def __init__(
+        self, process: ClientProcess, gateways: str, checks: LockChecks, ttls_ms: tuple[int | None, ...] = TTLS_MS
+    ) -> None:
         self.process = process
         self.client = AsyncClient(gateways)
         self._gateways = gateways
         self._checks = checks
+        self._ttls_ms = ttls_ms
         self._rng = process.rng
         self._transcript = checks.world.transcript
 
@@ -88,7 +91,7 @@ class LockUser:
     async def hold(self, namespace: str, key: str, work_s: float) -> None:
         """Work under a lock for up to `work_s`. Some rounds are cancelled at a random moment."""
         rng, holder = self._rng, self._holder(namespace)
-        ttl_ms, timeout_ms = rng.choice(TTLS_MS), rng.choice(TIMEOUTS_MS)
+        ttl_ms, timeout_ms = rng.choice(self._ttls_ms), rng.choice(TIMEOUTS_MS)
         lock = self.client.lock(namespace, key, ttl_ms=ttl_ms, timeout_ms=timeout_ms, on_lost=holder.on_lost)
         cancel_s = rng.choice((0.02, 2)) * rng.random() if rng.random() < 0.1 else None
         with suppress(PrimatomicError, TimeoutError):

@@ -23,15 +23,17 @@ from flotta_embedded.testing.muted_logs import muted_logs
 from flotta_proto.flotta.tables_pb2 import SetTableOptionsRequest
 from flotta_proto.flotta.tables_pb2_grpc import TablesStub
 from flotta_storage.clocks.clock_filter import LEAP_MS
-from lock_sdk import LOSSES, NO_HEARTBEATS, ClientProcess, simulated_sdk
+from lock_sdk import LOSSES, NO_HEARTBEATS, Faults, LossyFront
 from lock_users import SHARED, LockChecks, LockUser
+from sdk_process import ClientProcess, simulated_sdk
+from sdk_tcp import PathProfile
 from shard_world import RunResult
 
 NAMESPACES = MOVING, STAYING = "moving", "staying"
 TABLE = f"ns/{MOVING}"
 WORK_S = {"long": 16.0, "short": 0.5}  # by lock
 ABANDONED = "abandoned"
-FIRST_PROCESS, PROCESSES = 3_001, 3
+PROCESSES = 3
 RUN_MS = 40_000
 FREE_MS = 25_000  # for a client's silence, and then the wait of a new keeper
 RECOVERY_US = 5 * US_PER_S  # after a fault, until calls that it has hit are over
@@ -45,8 +47,9 @@ class LockWorld:
         self._calm = CalmCluster(cluster)
         self._world = cluster.world
         self._rng = stream(self._world.seed, "locks/faults")
-        self._processes = [ClientProcess(cluster.wires, FIRST_PROCESS + number) for number in range(PROCESSES)]
-        cluster.dead_loops += [process.loop for process in self._processes]  # buried with the cluster
+        self._faults: Faults = {}
+        self._fronts = [LossyFront(gateway, self._faults) for gateway in cluster.gateways]
+        self._processes = [ClientProcess(cluster, number, self._fronts, PathProfile()) for number in range(PROCESSES)]
         self._checks = LockChecks(self._world)
         self._move = self._rng.choice(("", "", "planned", "cancelled"))
         self._site: CalmSite | None = None
@@ -57,13 +60,14 @@ class LockWorld:
         cluster.operator.stop()
         cluster.scans.stop()
         cluster.settle(idle=False)
-        with simulated_sdk(cluster.wires, self._processes):
+        with simulated_sdk(cluster, self._processes):
             gateways = [gateway.address for gateway in cluster.gateways]
             self._finish([self._processes[0].loop.create_task(self._create(gateways[0]))])
             addresses = [",".join(self._rng.sample(gateways, len(gateways))) for _ in self._processes]
             if self._move == "planned":
                 self._site = CalmSite(self._calm, TABLE, nodes=3)
-                addresses[-1] = self._site.world.gateways[0].address
+                self._fronts.append(LossyFront(self._site.world.gateways[0], self._faults))
+                addresses[-1] = self._fronts[-1].address
             users = [LockUser(*both, self._checks) for both in zip(self._processes, addresses, strict=True)]
             tasks = [task for user in users for task in self._start(user)]
             tasks += [self._calm.begin(self._disturb()), self._calm.begin(self._move_namespace())]
@@ -155,9 +159,9 @@ class LockWorld:
     async def _with_faults(self, name: str, process: ClientProcess, faults: tuple[str, ...], for_s: float) -> None:
         namespaces = self._rng.choice((NAMESPACES, (MOVING,), (STAYING,)))
         self._note(name, [process], namespaces, for_s)
-        process.faults = dict.fromkeys(namespaces, faults)
+        self._faults[process] = dict.fromkeys(namespaces, faults)
         await asyncio.sleep(for_s)
-        process.faults = {}
+        self._faults[process] = {}
 
     async def _crash(self, process: ClientProcess, for_s: float) -> None:
         node = self._rng.choice([*self._cluster.gateways, *self._cluster.storages])
@@ -166,9 +170,9 @@ class LockWorld:
         scheduler.after(0, partial(node.crash, power=self._rng.random() < 0.5, why="a fault"))
         scheduler.after(int(for_s * US_PER_S) + US_PER_MS, node.start)
         if self._rng.random() < 0.5:  # a new keeper must wait for a holder that it does not hear
-            process.faults = dict.fromkeys(NAMESPACES, ("request lost",))
+            self._faults[process] = dict.fromkeys(NAMESPACES, ("request lost",))
         await asyncio.sleep(for_s + 1)
-        process.faults = {}
+        self._faults[process] = {}
 
     async def _move_namespace(self) -> None:
         if not self._move:
@@ -177,7 +181,7 @@ class LockWorld:
         if self._site is not None:
             self._note("moves_planned", self._processes[:-1], (MOVING,), FOREVER_US / US_PER_S)
             if self._rng.random() < 0.5:
-                self._rng.choice(self._processes[:-1]).faults = {MOVING: ("request lost",)}
+                self._faults[self._rng.choice(self._processes[:-1])] = {MOVING: ("request lost",)}
             await self._site.promote(TABLE)
             while not self._site.is_promoted(TABLE):  # noqa: ASYNC110 - nothing signals it
                 await asyncio.sleep(0.1)

@@ -25,6 +25,7 @@ ROOT = HERE.parents[1]
 PATCHES = HERE / "planted"
 CLUSTER_PATCHES = HERE / "planted_cluster"
 LOCK_PATCHES = HERE / "planted_locks"
+SDK_PATCHES = HERE / "planted_sdk"
 ARCHIVE_PATCHES = HERE / "planted_archive"
 PARTS = ("libs", "services", "clients/python", "native", "tests/harness", "tests/simulation")
 PACKAGES = (
@@ -166,12 +167,15 @@ def main() -> int:
     parser.add_argument("--folder", type=Path, default=ROOT / "build/planted", help="where to work")
     parser.add_argument("--cluster", action="store_true", help="the bugs for the simulator of whole clusters")
     parser.add_argument("--locks", action="store_true", help="the bugs for the simulator of lock clients")
+    parser.add_argument("--sdk", action="store_true", help="the bugs for the simulator of the SDK's transport")
     parser.add_argument("--archive", action="store_true", help="the bugs for the simulator of archives")
     options = parser.parse_args()
     base = options.base if options.base is not None else int(time.time() * 1_000) % (1 << 40)
     folder, flags = (CLUSTER_PATCHES, ["--cluster"]) if options.cluster else (PATCHES, [])
     if options.locks:
         folder, flags = LOCK_PATCHES, ["--locks"]
+    if options.sdk:
+        folder, flags = SDK_PATCHES, ["--sdk"]
     if options.archive:
         folder, flags = ARCHIVE_PATCHES, ["--archive"]
     patches = sorted(read_patches(options.names, folder), key=lambda patch: patch.native)

@@ -1,6 +1,6 @@
 """The simulators' command line: `make sim SEEDS=n` runs fresh seeds, `make sim SEED=k` replays one and prints it all;
 `make sim-cluster` (here `--cluster`) does the same with whole clusters, `make sim-locks` (`--locks`) with the SDK's
-lock client, and `make sim-archive` (`--archive`) with the archiver.
+lock client, `make sim-sdk` (`--sdk`) with its transport, and `make sim-archive` (`--archive`) with the archiver.
 
 A replay runs the seed twice, the second time in silence, and fails if the two transcripts differ; `--once` does not.
 """
@@ -14,7 +14,7 @@ import time
 from pathlib import Path
 
 sys.path.append(str(Path(__file__).parents[1] / "harness"))
-from campaign import ARCHIVE, CLUSTER, LOCKS, SHARDS, Simulator, fresh_seeds, read_corpus, run_campaign
+from campaign import ARCHIVE, CLUSTER, LOCKS, SDK, SHARDS, Simulator, fresh_seeds, read_corpus, run_campaign
 from cluster_profile import draw_site
 
 SEED_SPACE = 1 << 40
@@ -45,12 +45,14 @@ def main() -> int:
     parser.add_argument("--once", action="store_true", help="with --seed: not a second time, to compare")
     parser.add_argument("--cluster", action="store_true", help="whole clusters instead of bare shards")
     parser.add_argument("--locks", action="store_true", help="the SDK's lock client against a cluster")
+    parser.add_argument("--sdk", action="store_true", help="the SDK against faulty networks, proxies and gateways")
     parser.add_argument("--archive", action="store_true", help="archivers and restores of a cluster")
     parser.add_argument("--mirrored", action="store_true", help="only seeds with a second cluster, with --cluster")
     options = parser.parse_args()
     gc.freeze()  # the modules live to the end
     gc.set_threshold(50_000, 20, 20)
-    simulator = ARCHIVE if options.archive else LOCKS if options.locks else CLUSTER if options.cluster else SHARDS
+    simulators = {"cluster": CLUSTER, "locks": LOCKS, "sdk": SDK, "archive": ARCHIVE}
+    simulator = next((simulator for flag, simulator in simulators.items() if getattr(options, flag)), SHARDS)
     if options.seed is not None:
         return replay(simulator, options.seed, quiet=options.quiet, once=options.once)
     base = options.base if options.base is not None else int(time.time() * 1_000) % SEED_SPACE
