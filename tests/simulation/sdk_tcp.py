@@ -65,7 +65,7 @@ class Tcp:
 
     # --- the socket
 
-    def send(self, data: bytes) -> int:
+    def send(self, data: bytes, flags: int = 0) -> int:
         if self._is_reset:
             raise BrokenPipeError(errno.EPIPE, "Broken pipe")
         if not self.is_writable:
