@@ -148,7 +148,7 @@ def test_a_gateway_that_stops_answers_open_calls_and_gets_no_more(wired, how):
         wired.peer.go_away(stream.number)
     assert wired.settle() == [queued]
     assert not queued.failure.was_sent
-    assert wired.core.is_leaving and not wired.core.is_usable()
+    assert wired.core.is_leaving == (how == "leaving") and not wired.core.is_usable()
     wired.peer.echo(written.number)
     assert wired.settle() == [written]
     assert written.reply == b"1"

@@ -173,7 +173,8 @@ class Driver(ABC):
 def describe(error: Exception) -> str:
     """Why a connection failed. A TLS alert or an early end is how a server refuses a certificate."""
     text = str(getattr(error, "strerror", None) or error)
-    return f"{CLOSED_BY_PEER}: {text}" if any(word in text for word in ("ALERT", "EOF", "Broken pipe")) else text
+    is_refusal = CLOSED_BY_PEER not in text and any(word in text for word in ("ALERT", "EOF", "Broken pipe"))
+    return f"{CLOSED_BY_PEER}: {text}" if is_refusal else text
 
 
 def _reason(error: OSError) -> str:
