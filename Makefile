@@ -24,7 +24,7 @@ COLLECT := $(PYTHON) -m pytest --collect-only --quiet --quiet
 	mixed-releases sim sim-cluster sim-locks sim-embedded sim-planted sim-cluster-planted sim-locks-planted bank \
 	bank-mirrored bank-embedded self-care overload fuzz bench-tools bench bench-full soak profile k6-gateway-bench \
 	k6-admin-bench ghz-gateway-bench vegeta-admin-bench docs site console-pictures release help sim-archive \
-	sim-archive-planted sim-sdk sim-sdk-planted
+	sim-archive-planted sim-sdk sim-sdk-planted test-frameworks
 
 ##@ Every day
 
@@ -140,6 +140,9 @@ compose-test: container-engine wheels ## the docker-compose cluster, on a real e
 
 installing: build ## the documented ways to install Flotta elsewhere, compiling included (minutes); INTO=python3.13: for that one
 	COMPILE=1 INTO=$(INTO) $(PYTHON) -m pytest -q tests/e2e/test_installing.py
+
+test-frameworks: build ## the frameworks' own tests against flotta.contrib (minutes); ONLY=django: one of them; INTO=python3.13: with that Python
+	$(PYTHON) scripts/test_frameworks.py --only "$(ONLY)" --python "$(INTO)"
 
 kvdb-sequences: build ## replay KvDB's own scripts and load tools, request by request; TRANSPORT=grpcio: over grpcio
 	FLOTTA_TEST_TRANSPORT=$(TRANSPORT) $(PYTHON) -m pytest -q -s tests/e2e/test_kvdb_sequences.py

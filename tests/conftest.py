@@ -18,6 +18,7 @@ from flotta_runtime.logging import configure
 from hypothesis.internal.conjecture import providers
 
 pytest_plugins = ["cpu_times", "system_marker"]
+collect_ignore = ["frameworks"]  # `make test-frameworks` runs them, in other virtual environments
 MEMORY, MEMORY_BYTES_MIN = "/dev/shm", 4 << 30
 
 for name, the_same in (("same", True), ("fresh", False)):

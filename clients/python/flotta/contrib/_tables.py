@@ -1,0 +1,82 @@
+"""The table that an adapter's URL names: shared clients, creation on demand, and keys of any length.
+
+Invariants: nothing is sent before the first call, and no message or repr contains the token.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Awaitable, Callable
+from functools import cache, cached_property
+from typing import TypeVar
+
+import flotta
+from flotta import InvalidArgumentError, NoTableError, split_url
+
+R = TypeVar("R")
+KEY_BYTES_MAX = 1024
+CREATE_TIMEOUT_MS = 10_000  # a new table has to elect its leaders, which an adapter's short timeout does not allow for
+
+
+class SharedTable:
+    """Get one from `shared_table`. Threads, event loops and forked processes may share it."""
+
+    def __init__(self, url: str, timeout_ms: int, tags: bool) -> None:
+        self._url, self.name = split_url(url)
+        if not self.name:
+            raise InvalidArgumentError("the URL has no path; it must name a table, as in flotta://localhost:7000/name")
+        options = self._url.partition("?")[2]
+        if "timeout_ms=" not in options:
+            self._url += f"{'&' if '?' in self._url else '?'}timeout_ms={timeout_ms}"
+        self._tags = tags
+        self.client = flotta.Client(self._url)
+        self.table = self.client.table(self.name)
+
+    @cached_property
+    def async_client(self) -> flotta.AsyncClient:
+        return flotta.AsyncClient(self._url)
+
+    def run(self, call: Callable[[flotta.Table[bytes]], R]) -> R:
+        """Return `call(table)`. If the table is missing, create it and run `call` again.
+
+        Trying first costs no request while the table exists, needs no permission to create it, and survives a drop.
+        """
+        try:
+            return call(self.table)
+        except NoTableError:
+            self.client.create_table(self.name, tags=self._tags, exist_ok=True, timeout_ms=CREATE_TIMEOUT_MS)
+        self.table.get("ready", timeout_ms=CREATE_TIMEOUT_MS)  # another process may still be creating it
+        return call(self.table)
+
+    async def arun(self, call: Callable[[flotta.AsyncTable[bytes]], Awaitable[R]]) -> R:
+        """`run` for asyncio."""
+        table = self.async_client.table(self.name)
+        try:
+            return await call(table)
+        except NoTableError:
+            await self.async_client.create_table(
+                self.name, tags=self._tags, exist_ok=True, timeout_ms=CREATE_TIMEOUT_MS
+            )
+        await table.get("ready", timeout_ms=CREATE_TIMEOUT_MS)
+        return await call(table)
+
+    def __repr__(self) -> str:
+        return f"<table {self.name!r} of {self.client!r}>"
+
+
+@cache
+def shared_table(url: str, *, timeout_ms: int = 5_000, tags: bool = False) -> SharedTable:
+    """One object for each URL, since frameworks make an adapter for each thread or request.
+
+    `timeout_ms` applies unless the URL has its own. A table that has to be created gets one shard, and `tags`.
+    """
+    return SharedTable(url, timeout_ms, tags)
+
+
+def fit_key(key: str | bytes, bytes_max: int = KEY_BYTES_MAX) -> bytes:
+    """`key` as bytes. A longer one keeps its beginning, so that scans by prefix find it, and ends with its hash."""
+    data = key.encode(errors="surrogatepass") if isinstance(key, str) else key
+    if len(data) <= bytes_max:
+        return data
+    suffix = b"\xff" + hashlib.sha256(data).hexdigest().encode()  # no text has 0xff, so no short key equals the result
+    return data[: bytes_max - len(suffix)] + suffix
