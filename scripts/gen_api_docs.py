@@ -165,7 +165,7 @@ def _members(one: type, others: set[type]) -> list[tuple[str, Any]]:
     a section are left out."""
     found: dict[str, Any] = {}
     for place in reversed(one.__mro__):
-        is_told = any(issubclass(one, other) and issubclass(other, place) for other in others)
+        is_told = any(other in one.__mro__ and place in other.__mro__ for other in others)
         if is_told or place is object or not place.__module__.startswith("flotta"):
             continue
         for name, value in vars(place).items():
