@@ -243,3 +243,13 @@ def test_an_idle_watch_survives_a_leader_that_vanishes_at_the_end_of_a_long_poll
         assert watch.now_s() - watch.heard_s[-1] <= 10
         put(cluster, b"a", b"1")
         assert watch.next() == [{b"a": b"1"}]
+
+
+def test_a_watch_outlasts_a_shard_that_has_lost_its_quorum():
+    """No gateway would accept it again, so the changes of its other shards would wait, too."""
+    with small_cluster(nodes=3) as cluster:
+        watch = Watch(cluster)
+        cluster.world.world.network.split([node.number for node in cluster.world.storages[:2]])
+        cluster.wait(70_000)
+        assert watch.error is None
+        assert watch.now_s() - watch.heard_s[-1] <= 10

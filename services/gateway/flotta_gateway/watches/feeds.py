@@ -8,6 +8,7 @@ only a few of these requests run at a time.
 
 After a request has failed, the feed cannot know whether the shard has changed. It retries with probes, which the shard
 answers at once. If the shard stays silent for `SILENT_MS_MAX`, the watches end, so that clients try another gateway.
+They continue if the shard has lost its quorum: it cannot change then, and no other gateway would accept them.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ from flotta_cluster.namespaces import is_of_namespace
 from flotta_cluster.retry import Failure, pause_ms
 from flotta_proto.flotta.storage_pb2 import ShardChanges
 from flotta_proto.flotta.watch_pb2 import Change
+from flotta_proto.kvdb.coordinator_pb2 import DEAD
 from flotta_runtime.clock import Clock
 from flotta_runtime.logging import get_logger
 
@@ -232,14 +234,27 @@ class Feed(Generic[W]):
             text = f"no replica of {failure.shard_id or 'a shard'} can tell its changes: {failure.message}"
             self._ask_another(request, request.address or failure.address, Unavailable(text))
             return
-        if self._clock.monotonic_ms() - self._heard_ms >= SILENT_MS_MAX:
+        self._maps.refresh_soon()
+        if is_down := self._is_down():
+            self._heard_ms = self._clock.monotonic_ms()
+        elif self._clock.monotonic_ms() - self._heard_ms >= SILENT_MS_MAX:
             shard = failure.shard_id or f"a shard of table {self.table.name!r}"
             text = f"this gateway has had no answer from {shard} for {SILENT_MS_MAX // 1000} s ({failure.message})"
             self._end_all(Unavailable(f"{text}: resume at another gateway, from your last position"))
             return
-        self.is_failing = True
+        self.is_failing = not is_down
         request.failures += 1
         self._send_after(request, pause_ms(request.failures, 0.5))
+
+    def _is_down(self) -> bool:
+        """Whether a fresh map shows that the shard has lost its quorum."""
+        current = self._maps.current
+        routes = self.table.routes_in(current)
+        route = None if routes is None else current.route_at(routes, self.residue[0])
+        if route is None or self._clock.monotonic_ms() - self._maps.asked_ms >= SILENT_MS_MAX:
+            return False
+        dead = {node.address for node in current.nodes.values() if node.status == DEAD}
+        return 2 * len(dead.intersection(route.replicas)) >= len(route.replicas) > 0
 
     def _ask_another(self, request: _FeedRequest[W], address: str, why: ServiceError) -> None:
         """`address` cannot tell these changes. If no other replica can, the watchers that need them end, with `why`
