@@ -1,0 +1,252 @@
+"""A checkpoint saver for LangGraph (preview). docs/langgraph.md shows its use.
+
+    c/{thread}/namespace/checkpoint/             a whole checkpoint with its metadata
+    w/{thread}/namespace/checkpoint/task/index/  a pending write
+
+The thread is the tag, so the writes of a task commit atomically. Long parts of a key are hashed. So each value begins
+with a line of JSON that has the names in full, followed by the serializer's bytes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
+from itertools import islice
+from typing import TYPE_CHECKING, Any
+from urllib.parse import quote
+
+from langgraph.checkpoint.base import WRITES_IDX_MAP, BaseCheckpointSaver, CheckpointTuple, get_checkpoint_metadata
+
+from flotta import AsyncTable, AsyncTransaction, Entry, InvalidArgumentError, Table, Transaction
+from flotta.contrib._tables import fit_key, shared_table
+
+if TYPE_CHECKING:
+    from langchain_core.runnables import RunnableConfig as Config
+    from langgraph.checkpoint.base import ChannelVersions, Checkpoint, CheckpointMetadata
+    from langgraph.checkpoint.serde.base import SerializerProtocol
+
+__all__ = ["Saver"]
+
+PART_BYTES_MAX = 240  # a key has four such parts
+PAGE_SIZE = 100
+Filter = dict[str, Any] | None
+Writes = Sequence[tuple[str, Any]]
+
+
+class Saver(BaseCheckpointSaver[int]):
+    """Stores checkpoints in the table that the path of `url` names. It serves blocking and asyncio graphs."""
+
+    def __init__(self, url: str, *, serde: SerializerProtocol | None = None) -> None:
+        super().__init__(serde=serde)
+        self._table = shared_table(url, timeout_ms=10_000, tags=True)  # a run should outlast a failover
+
+    def put(
+        self, config: Config, checkpoint: Checkpoint, metadata: CheckpointMetadata, new_versions: ChannelVersions
+    ) -> Config:
+        place, value = self._checkpoint_row(config, checkpoint, metadata)
+        self._table.run(lambda table: table.put(_key("c", *place), value))
+        return _config(*place)
+
+    async def aput(
+        self, config: Config, checkpoint: Checkpoint, metadata: CheckpointMetadata, new_versions: ChannelVersions
+    ) -> Config:
+        place, value = self._checkpoint_row(config, checkpoint, metadata)
+        await self._table.arun(lambda table: table.put(_key("c", *place), value))
+        return _config(*place)
+
+    def put_writes(self, config: Config, writes: Writes, task_id: str, task_path: str = "") -> None:
+        rows, first_wins = self._write_rows(config, writes, task_id, task_path)
+        self._table.run(lambda table: table.transact(lambda t: _put_except(t, rows, t.get_many(first_wins))))
+
+    async def aput_writes(self, config: Config, writes: Writes, task_id: str, task_path: str = "") -> None:
+        rows, first_wins = self._write_rows(config, writes, task_id, task_path)
+
+        async def store(t: AsyncTransaction[bytes]) -> None:
+            _put_except(t, rows, await t.get_many(first_wins))
+
+        await self._table.arun(lambda table: table.transact(store))
+
+    def get_tuple(self, config: Config) -> CheckpointTuple | None:
+        return next(self.list(_config(*_place(config)), limit=1), None)
+
+    async def aget_tuple(self, config: Config) -> CheckpointTuple | None:
+        return next(iter([saved async for saved in self.alist(_config(*_place(config)), limit=1)]), None)
+
+    def list(
+        self, config: Config | None, *, filter: Filter = None, before: Config | None = None, limit: int | None = None
+    ) -> Iterator[CheckpointTuple]:
+        def read(table: Table[bytes]) -> Sequence[CheckpointTuple]:
+            rows = table.scan(**_scan_options(config, filter, before, limit))
+            matches = (saved for row in rows if (saved := self._match(row, config, filter, before)))
+            return [self._with_writes(saved, table.scan(_writes_key(saved))) for saved in islice(matches, limit)]
+
+        yield from self._table.run(read)
+
+    async def alist(
+        self, config: Config | None, *, filter: Filter = None, before: Config | None = None, limit: int | None = None
+    ) -> AsyncIterator[CheckpointTuple]:
+        async def read(table: AsyncTable[bytes]) -> Sequence[CheckpointTuple]:
+            matches = []
+            async for row in table.scan(**_scan_options(config, filter, before, limit)):
+                if saved := self._match(row, config, filter, before):
+                    matches.append(self._with_writes(saved, [write async for write in table.scan(_writes_key(saved))]))
+                    if len(matches) == limit:
+                        break
+            return matches
+
+        for saved in () if limit == 0 else await self._table.arun(read):
+            yield saved
+
+    def delete_thread(self, thread_id: str) -> None:
+        self._delete(thread_id)
+
+    def copy_thread(self, source_thread_id: str, target_thread_id: str) -> None:
+        def copy(table: Table[bytes]) -> None:
+            for kind in "wc":  # no checkpoint appears before its writes
+                source, target = _key(kind, source_thread_id), _key(kind, target_thread_id)
+                for row in table.scan(source):
+                    head, data = _split(row.value)
+                    head["place"][0] = str(target_thread_id)
+                    table.put(target + row.key.removeprefix(source), _join(head, data))
+
+        self._table.run(copy)
+
+    def delete_for_runs(self, run_ids: Sequence[str]) -> None:
+        """Reads all checkpoints of the table."""
+        runs = set(map(str, run_ids)) - {""}
+        for head in self._table.run(lambda table: [_split(row.value)[0] for row in table.scan("c/")]) if runs else ():
+            if head["run"] in runs:
+                self._delete(*head["place"])
+
+    def prune(self, thread_ids: Sequence[str], *, strategy: str = "keep_latest") -> None:
+        if strategy not in ("keep_latest", "delete"):
+            raise InvalidArgumentError(f"strategy is {strategy!r}; it must be 'keep_latest' or 'delete'")
+        for thread in thread_ids:
+            for place in [(thread,)] if strategy == "delete" else self._obsolete(thread):
+                self._delete(*place)
+
+    # Maintenance is rare, so it runs the blocking code in a thread.
+
+    async def adelete_thread(self, thread_id: str) -> None:
+        await asyncio.to_thread(self.delete_thread, thread_id)
+
+    async def acopy_thread(self, source_thread_id: str, target_thread_id: str) -> None:
+        await asyncio.to_thread(self.copy_thread, source_thread_id, target_thread_id)
+
+    async def adelete_for_runs(self, run_ids: Sequence[str]) -> None:
+        await asyncio.to_thread(self.delete_for_runs, run_ids)
+
+    async def aprune(self, thread_ids: Sequence[str], *, strategy: str = "keep_latest") -> None:
+        await asyncio.to_thread(self.prune, thread_ids, strategy=strategy)
+
+    def _obsolete(self, thread: str) -> Iterable[tuple[str, ...]]:
+        """All but each namespace's latest checkpoint, and the ancestors from which it rebuilds a `DeltaChannel`."""
+        history = {_place(saved.config): saved for saved in self.list({"configurable": {"thread_id": thread}})}
+        for namespace in {place[1] for place in history}:
+            places = [place for place in history if place[1] == namespace]
+            counters = (history[place].metadata.get("counters_since_delta_snapshot", {}) for place in places)
+            deltas = {channel for counter in counters for channel in counter}
+            kept: CheckpointTuple | None = history.pop(places[0])
+            while kept and kept.parent_config and (deltas := deltas - kept.checkpoint["channel_values"].keys()):
+                kept = history.pop(_place(kept.parent_config), None)
+        return history
+
+    def _delete(self, *place: str) -> None:
+        """Checkpoints go first, so that none is ever seen without its writes."""
+        self._table.run(lambda table: [table.delete_range(_key(kind, *place), count=False) for kind in "cw"])
+
+    def _checkpoint_row(
+        self, config: Config, checkpoint: Checkpoint, metadata: CheckpointMetadata
+    ) -> tuple[tuple[str, str, str], bytes]:
+        thread, namespace, parent = _place(config)
+        place, metadata = (thread, namespace, checkpoint["id"]), get_checkpoint_metadata(config, metadata)
+        return place, self._dump(
+            [checkpoint, metadata], place=place, parent=parent, run=str(metadata.get("run_id", ""))
+        )
+
+    def _write_rows(
+        self, config: Config, writes: Writes, task: str, path: str
+    ) -> tuple[dict[bytes, bytes], Sequence[bytes]]:
+        """The rows, and the keys that keep a value they already have: all but errors, interrupts and the like."""
+        rows, first_wins, place = {}, [], _place(config)
+        for position, (channel, value) in enumerate(writes):
+            index = WRITES_IDX_MAP.get(channel, position)
+            key = _key("w", *place, task, index)
+            rows[key] = self._dump(value, place=place, order=[path, task, index], channel=channel)
+            if index >= 0:
+                first_wins.append(key)
+        return rows, first_wins
+
+    def _match(
+        self, row: Entry[bytes], config: Config | None, filter: Filter, before: Config | None
+    ) -> CheckpointTuple | None:
+        head, data = _split(row.value)
+        thread, namespace, checkpoint_id = head["place"]
+        if _id(config) not in ("", checkpoint_id) or "" < _id(before) <= checkpoint_id:
+            return None
+        checkpoint, metadata = self.serde.loads_typed((head["type"], data))
+        if any(metadata.get(name) != value for name, value in (filter or {}).items()):
+            return None
+        parent = _config(thread, namespace, head["parent"]) if head["parent"] else None
+        return CheckpointTuple(_config(thread, namespace, checkpoint_id), checkpoint, metadata, parent)
+
+    def _with_writes(self, saved: CheckpointTuple, rows: Iterable[Entry[bytes]]) -> CheckpointTuple:
+        ordered = sorted((_split(row.value) for row in rows), key=lambda write: write[0]["order"])
+        load = self.serde.loads_typed
+        writes = [(head["order"][1], head["channel"], load((head["type"], data))) for head, data in ordered]
+        return saved._replace(pending_writes=writes)
+
+    def _dump(self, value: object, **head: object) -> bytes:
+        head["type"], data = self.serde.dumps_typed(value)
+        return _join(head, data)
+
+
+def _put_except(
+    t: Transaction[bytes] | AsyncTransaction[bytes], rows: dict[bytes, bytes], stored: Iterable[Entry[bytes] | None]
+) -> None:
+    for key in rows.keys() - {entry.key for entry in stored if entry is not None}:
+        t.put(key, rows[key])
+
+
+def _scan_options(config: Config | None, filter: Filter, before: Config | None, limit: int | None) -> dict[str, Any]:
+    """The narrowest scan that has all matches, newest first within each namespace."""
+    given, prefix, end = config.get("configurable", {}) if config else {}, b"c/", b""
+    if config and given.get("thread_id") is not None:
+        thread, namespace, checkpoint_id = _place(config)
+        prefix = _key("c", thread)
+        if given.get("checkpoint_ns") is not None:
+            prefix = _key("c", thread, namespace, checkpoint_id) if checkpoint_id else _key("c", thread, namespace)
+            end = _key("c", thread, namespace, _id(before)) if _id(before) else b""
+    page_size = min(limit, PAGE_SIZE) if limit and not filter else PAGE_SIZE
+    return {"prefix": prefix, "end": end, "reverse": True, "page_size": page_size}
+
+
+def _key(kind: str, *parts: object) -> bytes:
+    thread, *rest = (fit_key(quote(str(part), safe=":|"), PART_BYTES_MAX) for part in parts)
+    return b"/".join([kind.encode(), b"{%s}" % thread, *rest, b""])
+
+
+def _writes_key(saved: CheckpointTuple) -> bytes:
+    return _key("w", *_place(saved.config))
+
+
+def _id(config: Config | None) -> str:
+    return str((config or {}).get("configurable", {}).get("checkpoint_id") or "")
+
+
+def _place(config: Config) -> tuple[str, str, str]:
+    return str(config["configurable"]["thread_id"]), config["configurable"].get("checkpoint_ns") or "", _id(config)
+
+
+def _config(thread: str, namespace: str, checkpoint_id: str) -> Config:
+    return {"configurable": {"thread_id": thread, "checkpoint_ns": namespace, "checkpoint_id": checkpoint_id}}
+
+
+def _join(head: dict[str, Any], data: bytes) -> bytes:
+    return json.dumps(head).encode() + b"\n" + data
+
+
+def _split(value: bytes) -> tuple[dict[str, Any], bytes]:
+    head, _, data = value.partition(b"\n")
+    return json.loads(head), data

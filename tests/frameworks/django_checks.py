@@ -1,0 +1,79 @@
+"""The examples of docs/django.md, and what Django's own tests do not cover: django_checks.py URL. CI runs it too."""
+
+import asyncio
+import socket
+import sys
+import unittest
+import warnings
+from concurrent.futures import ThreadPoolExecutor
+
+import pages
+from django.conf import settings
+from django.core.cache import CacheKeyWarning, cache
+from django.test import override_settings
+from flotta import Client, InvalidArgumentError, UnavailableError
+from flotta.contrib import django as adapter
+from flotta.contrib.django import Cache, SessionStore
+
+URL = sys.argv.pop(1)
+
+
+class Checks(unittest.TestCase):
+    def test_the_examples_print_what_the_page_says(self) -> None:
+        pages.run_examples("django.md", URL)
+
+    def test_increments_are_atomic_and_keep_the_ttl(self) -> None:
+        async def add_ten() -> None:
+            await asyncio.gather(*(cache.aincr("count") for _ in range(10)))
+
+        cache.set("count", 0, timeout=3600)
+        with Client(URL) as client, ThreadPoolExecutor(4) as pool:
+            before = client.table("cache").get(":1:count")
+            list(pool.map(lambda _: cache.incr("count"), range(20)))
+            asyncio.run(add_ten())
+            after = client.table("cache").get(":1:count")
+        self.assertEqual((after.value, after.expire_time_ms), (b"30", before.expire_time_ms))
+
+    def test_numbers_that_the_cluster_cannot_add(self) -> None:
+        for start, delta in [(2**63 - 1, 1), (2**70, 1), (1, 2**70), (1.5, 1), (1, 0.5), (True, 1)]:
+            cache.set("number", start)
+            self.assertIs(type(cache.get("number")), type(start))
+            self.assertEqual([cache.incr("number", delta), cache.get("number")], [start + delta] * 2)
+        self.assertRaises(ValueError, cache.incr, "missing", 0.5)
+
+    def test_long_keys_stay_apart(self) -> None:
+        values = {"é" * 2000 + "a": 1, "é" * 2000 + "b": 2}
+        with warnings.catch_warnings(action="ignore", category=CacheKeyWarning):
+            cache.set_many(values)
+            self.assertEqual(cache.get_many(values), values)
+
+    def test_a_dropped_table_is_created_again_by_racing_callers(self) -> None:
+        racing = Cache(f"{URL}/racing?timeout_ms=30000", {})
+        racing.set("winner", "earlier")
+        with Client(URL) as client, ThreadPoolExecutor(4) as pool:
+            client.drop_table("racing")
+            self.assertEqual(sum(pool.map(lambda number: racing.add("winner", number), range(4))), 1)
+
+    def test_a_url_needs_a_path(self) -> None:
+        with self.assertRaisesRegex(InvalidArgumentError, "must name a table") as caught:
+            Cache(URL.replace("://", "://secret@"), {})
+        self.assertNotIn("secret", str(caught.exception))
+
+    def test_a_session_outlives_an_outage(self) -> None:
+        with socket.socket() as refusing:
+            refusing.bind(("127.0.0.1", 0))
+            location = f"flotta://secret@127.0.0.1:{refusing.getsockname()[1]}/sessions?timeout_ms=50"
+            with override_settings(CACHES={"sessions": {**settings.CACHES["sessions"], "LOCATION": location}}):
+                session = SessionStore("a" * 32)
+                with self.assertRaises(UnavailableError) as caught:
+                    session.load()
+                self.assertEqual(session.session_key, "a" * 32)
+                self.assertNotIn("secret", f"{caught.exception!r} {vars(session._cache)}")
+
+
+if __name__ == "__main__":
+    adapter.TIMEOUT_MS = 30_000  # a busy machine must not fail the test
+    documented: dict[str, object] = {}
+    exec(pages.blocks("django.md", "python", URL), {}, documented)
+    settings.configure(SECRET_KEY="for tests", **documented)
+    unittest.main()

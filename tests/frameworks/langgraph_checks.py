@@ -1,0 +1,71 @@
+"""The examples of docs/langgraph.md, and what the conformance suite does not cover: langgraph_checks.py URL.
+
+CI runs it too.
+"""
+
+import sys
+import unittest
+from typing import Annotated, TypedDict
+
+import pages
+from flotta.contrib.langgraph import Saver
+from langgraph.channels.delta import DeltaChannel
+from langgraph.checkpoint.base import empty_checkpoint
+from langgraph.graph import START, StateGraph
+
+URL = sys.argv.pop(1)
+saver = Saver(f"{URL}/checkpoints")
+
+
+def extend(items: list[int], writes: list[list[int]]) -> list[int]:
+    return [*items, *(item for write in writes for item in write)]
+
+
+class Numbers(TypedDict):
+    items: Annotated[list[int], DeltaChannel(extend, snapshot_frequency=3)]
+
+
+def config_of(thread: str, namespace: str = "") -> dict:
+    return {"configurable": {"thread_id": thread, "checkpoint_ns": namespace}}
+
+
+class Checks(unittest.TestCase):
+    def test_the_examples_print_what_the_page_says(self) -> None:
+        pages.run_examples("langgraph.md", URL)
+
+    def test_pruning_and_copying_keep_what_a_delta_channel_needs(self) -> None:
+        builder = StateGraph(Numbers).add_node("idle", lambda state: {}).add_edge(START, "idle")
+        graph, thread = builder.compile(checkpointer=saver), config_of("deltas")
+        for number in range(5):
+            graph.invoke({"items": [number]}, thread)
+        before = len(list(saver.list(thread)))
+        saver.prune(["deltas"])
+        saver.copy_thread("deltas", "copy")
+        self.assertIn(len(list(saver.list(thread))), range(2, before))
+        for name in ("deltas", "copy"):
+            self.assertEqual(graph.get_state(config_of(name)).values, {"items": [0, 1, 2, 3, 4]})
+
+    def test_threads_with_any_names_stay_apart(self) -> None:
+        threads, namespace = ["a", "a}/b", "a/", "", "é" * 2000 + "1", "é" * 2000 + "2"], "deep|" * 500
+        for thread in threads:
+            saver.put(config_of(thread, namespace), empty_checkpoint(), {}, {})
+        for thread in threads:
+            (saved,) = saver.list({"configurable": {"thread_id": thread}})
+            self.assertEqual(saved.config["configurable"]["thread_id"], thread)
+            self.assertEqual(saver.get_tuple(config_of(thread, namespace)), saved)
+            saver.delete_thread(thread)
+
+    def test_writes_are_ordered_by_path_and_only_special_ones_are_replaced(self) -> None:
+        config = saver.put(config_of("writes"), empty_checkpoint(), {}, {})
+        for attempt in (1, 2):
+            saver.put_writes(config, [("__error__", attempt)], "a", "second")
+            saver.put_writes(config, [("n", attempt * index) for index in range(12)], "b", "first")
+        expected = [*(("b", "n", index) for index in range(12)), ("a", "__error__", 2)]
+        self.assertEqual(saver.get_tuple(config).pending_writes, expected)
+
+    def test_the_token_is_not_shown(self) -> None:
+        self.assertNotIn("secret", repr(vars(Saver(URL.replace("://", "://secret@") + "/checkpoints"))))
+
+
+if __name__ == "__main__":
+    unittest.main()

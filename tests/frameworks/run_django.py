@@ -1,0 +1,33 @@
+"""Django's tests of cache backends and sessions, Flotta's own checks, and two workers during failovers."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+
+from django_failover import sessions_survive
+
+from scripts.test_frameworks import MODULES, Counts, Environment
+
+NO_EVICTION = "tests MAX_ENTRIES, which is optional: Django leaves it out for Redis and Memcached too"
+LEFT_OUT = {"test_cull": NO_EVICTION, "test_zero_cull": NO_EVICTION, "test_cull_delete_when_store_empty": NO_EVICTION}
+
+
+def requirements(python: tuple[int, int]) -> list[str]:
+    return ["django==6.1.4" if python >= (3, 12) else "django==5.2.20"]
+
+
+def run(environment: Environment) -> Iterator[Counts]:
+    (django,) = requirements(environment.version)
+    tests, report = environment.source(django) / "tests", environment.folder / "report.json"
+    report.unlink(missing_ok=True)
+    with environment.dev() as url:
+        environment.call(MODULES / "django_suites.py", url, tests, report, *LEFT_OUT)
+        yield from (Counts(f"{django} {suite}", **counts) for suite, counts in json.loads(report.read_text()).items())
+        failed = environment.call(MODULES / "django_checks.py", url) != 0
+        yield Counts(f"{django} Flotta's own checks", int(not failed), int(failed))
+    with tempfile.TemporaryDirectory() as folder:
+        yield Counts(f"{django} {asyncio.run(sessions_survive(environment, Path(folder)))}", 1)

@@ -1,0 +1,28 @@
+"""LangGraph's conformance suite, of which nothing is left out; Flotta's own checks; a run that changes processes."""
+
+from __future__ import annotations
+
+import json
+import signal
+from collections.abc import Iterator
+
+from scripts.test_frameworks import MODULES, Counts, Environment
+
+
+def requirements(python: tuple[int, int]) -> list[str]:
+    return ["langgraph==1.3.6", "langgraph-checkpoint==4.4.2", "langgraph-checkpoint-conformance==0.0.2"]
+
+
+def run(environment: Environment) -> Iterator[Counts]:
+    report = environment.folder / "report.json"
+    report.unlink(missing_ok=True)
+    with environment.dev() as url:
+        environment.call(MODULES / "langgraph_suites.py", url, report)
+        yield from (Counts(suite, **counts) for suite, counts in json.loads(report.read_text()).items())
+        failed = environment.call(MODULES / "langgraph_checks.py", url) != 0
+        yield Counts("langgraph, Flotta's own checks", int(not failed), int(failed))
+        statuses = [environment.call(MODULES / "langgraph_resume.py", url, step) for step in ("start", "resume")]
+        failed = statuses != [-signal.SIGKILL, 0]
+        yield Counts(
+            "langgraph, a graph interrupted in one process and resumed in another", int(not failed), int(failed)
+        )
