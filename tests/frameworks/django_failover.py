@@ -76,7 +76,8 @@ async def sessions_survive(environment: Environment, folder: Path) -> str:
                     tasks.create_task(user.browse(stop))
                 await all_progress()
                 print(f"failed requests while both workers created the table: {failures.total()}")
-                shard = (await anext(aiter(client.table("sessions").scan()))).shard_id
+                table = client.table("sessions")
+                shard = (await table.get((await anext(aiter(table.scan()))).key)).shard_id
 
                 async def leader() -> str:
                     return (await cluster.shards())[shard]["leader"]
