@@ -1,0 +1,244 @@
+"""A result backend and a beat scheduler for Celery (preview).
+
+Invariants: a part of a chord counts once, however often it is delivered. A beat sends a task only after its
+compare-and-swap on the entry's last run has succeeded, so several beats need no leader.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import logging
+import math
+import re
+import time
+from collections.abc import Callable, Collection, Generator, Iterable, Iterator
+from contextlib import ExitStack, closing, suppress
+from datetime import datetime
+from typing import Any
+
+from celery import beat, exceptions, maybe_signature, states
+from celery.backends.base import KeyValueStoreBackend
+from celery.result import GroupResult, allow_join_result
+from celery.utils.functional import _regen
+
+import flotta
+from flotta.contrib._tables import SharedTable, fit_key, shared_table
+
+logger = logging.getLogger(__name__)
+TIMEOUT_MS = 10_000  # outlasts a fail-over: a result that is not stored leaves its caller waiting
+CLAIM_TTL_MS = 60_000  # if the worker that completes a chord dies, a redelivered part may take over after this time
+RETRY_S = 1.0
+Hook = Callable[..., object] | None
+
+
+def _table(url: str) -> SharedTable:
+    # Celery's own reports mask a password but not a user name, so `flotta://:TOKEN@…` is accepted too.
+    return shared_table(url.replace("://:", "://", 1), timeout_ms=TIMEOUT_MS, tags=True)
+
+
+def _masked(url: str) -> str:
+    return re.sub(r"://.*@", "://**@", url, flags=re.DOTALL)
+
+
+def _ttl_ms(seconds: float | None) -> int:
+    return math.ceil((seconds or 0) * 1000)
+
+
+class Backend(KeyValueStoreBackend):  # type: ignore[misc]
+    """Stores results and chords in the table that the URL names: `result_backend = "flotta://host:7000/celery"`."""
+
+    supports_autoexpire = supports_native_join = supports_result_compression = True
+
+    def __init__(self, app: Any, url: str | None = None, **options: Any) -> None:
+        super().__init__(app=app, url=url, **options)
+        self._table = _table(url or "")
+
+    def __reduce__(self, args: tuple[Any, ...] = (), kwargs: dict[str, Any] | None = None) -> Any:
+        return super().__reduce__(args, {**(kwargs or {}), "url": self.url, "expires": self.expires})
+
+    def as_uri(self, include_password: bool = False) -> str:
+        return str(self.url) if include_password else _masked(self.url)
+
+    def exception_safe_to_retry(self, exc: Exception) -> bool:
+        return isinstance(exc, flotta.UnavailableError | flotta.OutcomeUnknownError | flotta.RateLimitedError)
+
+    def get(self, key: bytes) -> bytes | None:
+        return self.mget([key])[0]
+
+    def mget(self, keys: Collection[bytes]) -> list[bytes | None]:
+        entries = self._table.run(lambda table: table.get_many(map(fit_key, keys)))
+        return [None if entry is None else entry.value for entry in entries]
+
+    def set(self, key: bytes, value: str | bytes) -> None:
+        self._table.run(lambda table: table.put(fit_key(key), value, ttl_ms=_ttl_ms(self.expires)))
+
+    def delete(self, key: bytes) -> None:
+        self._table.run(lambda table: table.delete(fit_key(key)))
+
+    def wait_for(
+        self, task_id: str, timeout: float | None = None, interval: float = 0.5, on_interval: Hook = None, **_: Any
+    ) -> Any:
+        with closing(self._wakeups([task_id], timeout, interval, on_interval)) as wakeups:
+            metas = (self.get_task_meta(task_id) for _ in wakeups)
+            return next(meta for meta in metas if meta["status"] in states.READY_STATES)
+
+    def get_many(
+        self,
+        task_ids: Iterable[str],
+        timeout: float | None = None,
+        interval: float | None = 0.5,
+        on_interval: Hook = None,
+        max_iterations: int | None = None,
+        **options: Any,
+    ) -> Iterator[tuple[str, Any]]:
+        pending = set(task_ids)
+        with closing(self._wakeups(pending, timeout, interval, on_interval)) as wakeups:
+            for iteration, _ in enumerate(wakeups, 1):
+                # Celery removes the ids that it yields from the set.
+                yield from super().get_many(pending, interval=0, max_iterations=1, **options)
+                if not pending or iteration == max_iterations:
+                    return
+
+    def _wakeups(
+        self, pending: Collection[str], timeout: float | None, interval: float | None, on_interval: Hook
+    ) -> Generator[None, None, None]:
+        """Yields whenever the results should be read: at first, when a watched one changes, and after each interval.
+
+        It watches one pending task at a time, since a watch of all would deliver every result in the table.
+        """
+        deadline, watched = time.monotonic() + (math.inf if timeout is None else timeout), None
+        with ExitStack() as stack:
+            while True:
+                yield
+                if on_interval:
+                    on_interval()
+                if (left_s := deadline - time.monotonic()) <= 0:
+                    raise exceptions.TimeoutError("The operation timed out.")
+                wait_s = min(left_s, interval or 0.5)
+                try:
+                    if watched not in pending:
+                        stack.close()
+                        watched = next(iter(pending))
+                        changes = stack.enter_context(self._table.table.watch(fit_key(self.get_key_for_task(watched))))
+                    else:
+                        changes.next(timeout_ms=wait_s * 1000)
+                except flotta.FlottaError:  # such as the limit of watches; a lasting fault also fails the next read
+                    watched = None
+                    time.sleep(wait_s)
+
+    def _chord(self, group_id: str) -> tuple[str, int]:
+        """The prefix of a chord's rows, whose tag keeps them in one shard, and their TTL."""
+        tag = hashlib.sha256(self.get_key_for_chord(group_id)).hexdigest()[:32]
+        return f"celery-chord-{{{tag}}}-", _ttl_ms(getattr(self, "chord_expires", self.expires))
+
+    def apply_chord(self, header_result_args: tuple[str, Any], body: Any, **_: Any) -> None:
+        group_id, results = header_result_args
+        # The parts alone do not show how groups were nested. A lazy header must not be consumed here.
+        if not isinstance(results, _regen) and any(isinstance(result, GroupResult) for result in results):
+            self.save_group(group_id, self.app.GroupResult(group_id, results))
+
+    def set_chord_size(self, group_id: str, chord_size: int) -> None:
+        chord, ttl_ms = self._chord(group_id)
+        self._table.run(lambda table: table.put(chord + "size", str(chord_size), ttl_ms=ttl_ms))
+
+    def add_to_chord(self, group_id: str, result: Any) -> None:
+        chord, ttl_ms = self._chord(group_id)
+        added = chord + "added"
+        self._table.run(lambda table: table.conditional().increment(added).touch(added, ttl_ms=ttl_ms).commit())
+
+    def on_chord_part_return(self, request: Any, state: str, result: Any, **_: Any) -> None:
+        if not request.id or not request.group:
+            return
+        chord, ttl_ms = self._chord(request.group)
+        index = "last" if request.group_index is None else f"{request.group_index:012}"
+        part = fit_key(f"{chord}part-{index}-{request.id}")
+        value = self.encode([request.id, state, self.encode_result(result, state)])
+        commit = self._table.table.conditional().if_absent(part).put(part, value, ttl_ms=ttl_ms)
+        counters = [chord + name for name in ("size", "added", "returned")]
+        commit.increment(chord + "returned")
+        for key in counters:
+            commit.touch(key, ttl_ms=ttl_ms)
+        commit.get(counters[0]).get(counters[1]).get(counters[2])
+        commit.otherwise().get(counters[0]).get(counters[1]).get(counters[2])
+        entries = self._table.run(lambda _: commit.commit()).results[-3:]
+        size, added, returned = (int(entry.value) if entry else 0 for entry in entries)
+        if not size or returned != size + added:
+            return
+        claim = self._table.table.conditional().if_exists(chord + "size").if_absent(chord + "claim")
+        if claim.put(chord + "claim", b"", ttl_ms=CLAIM_TTL_MS).commit().succeeded:
+            self._send_body(request, chord, returned)
+            self._table.table.delete_range(chord, count=False)
+
+    def _send_body(self, request: Any, chord: str, size: int) -> None:
+        body = maybe_signature(request.chord, app=self.app)
+        try:
+            body.delay(self._header_results(request.group, chord, size))
+        except Exception as error:
+            logger.exception("Chord %r raised: %r", request.group, error)
+            if not isinstance(error, exceptions.ChordError):
+                error = exceptions.ChordError(f"Join error: {error!r}")
+            self.chord_error_from_stack(body, error)
+
+    def _header_results(self, group_id: str, chord: str, size: int) -> Any:
+        if (header := self.restore_group(group_id)) is not None:
+            with allow_join_result():
+                return header.join_native(timeout=self.app.conf.result_chord_join_timeout)
+        parts = [self.decode(entry.value) for entry in self._table.table.scan(chord + "part-")]
+        if len(parts) != size:
+            raise exceptions.ChordError(f"{size - len(parts)} of the header's {size} results have expired")
+        for task_id, state, value in parts:
+            if state in states.PROPAGATE_STATES:
+                cause = self.exception_to_python(value)
+                raise exceptions.ChordError(f"Dependency {task_id} raised {cause!r}") from cause
+        return [value for _, _, value in parts]
+
+
+class Scheduler(beat.Scheduler):  # type: ignore[misc]
+    """Runs `beat_schedule`, and keeps each entry's last run in the table of `beat_dburi`, or else of `result_backend`.
+    Any number of beats may run it: each due task is sent at most once."""
+
+    def __init__(self, app: Any, *arguments: Any, **options: Any) -> None:
+        self._url = str(app.conf.get("beat_dburi") or app.conf.result_backend)
+        if not self._url.startswith(("flotta://", "flottas://")):
+            raise exceptions.ImproperlyConfigured("set beat_dburi to a URL such as flotta://localhost:7000/celery")
+        self._table = _table(self._url)
+        super().__init__(app, *arguments, **options)
+
+    @property
+    def info(self) -> str:
+        return f"    . db -> {_masked(self._url)}"
+
+    def tick(self) -> float:
+        """Sends what is due, and returns the seconds to sleep. Celery's heap of next runs is not used, since other
+        beats change their order."""
+        entries = {fit_key(f"celery-beat-{name}"): entry for name, entry in self.schedule.items()}
+        try:
+            rows = self._table.run(lambda table: table.get_many(entries))
+            delays = [self._send_if_due(key, entries[key], row) for key, row in zip(entries, rows, strict=True)]
+        except flotta.FlottaError as error:
+            logger.error("beat: cannot read or record the last runs, retrying in %g s: %s", RETRY_S, error)
+            return RETRY_S
+        return float(min([self.max_interval, *delays]))
+
+    def _send_if_due(self, key: bytes, entry: Any, row: flotta.Entry[bytes] | None) -> float:
+        try:
+            if row is not None:
+                last_run_s, entry.total_run_count = json.loads(row.value)
+                entry.last_run_at = datetime.fromtimestamp(last_run_s, entry.default_now().tzinfo)
+            is_due, delay_s = self.is_due(entry)
+        except Exception:  # one broken entry must not stop the others
+            logger.exception("beat: cannot calculate the next run of %r", entry.name)
+            return math.inf
+        if row is not None and not is_due:
+            return math.inf if delay_s is None else float(delay_s)
+        producer = self.producer  # waits for the broker before the run is claimed
+        # A new entry is recorded before it is due, so that restarts do not postpone its first run.
+        claimed = next(entry) if is_due else entry
+        value = json.dumps([claimed.last_run_at.timestamp(), claimed.total_run_count])
+        with suppress(flotta.VersionMismatchError, flotta.AlreadyExistsError):  # another beat was first
+            self._table.table.put(key, value, if_version=row.version if row else 0)
+            if is_due:
+                self.schedule[entry.name] = claimed
+                self.apply_entry(claimed, producer=producer)
+        return 0

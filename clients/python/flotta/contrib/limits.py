@@ -1,0 +1,198 @@
+"""Storage for the rate limiters of `limits` (preview). Importing this module registers the URL schemes.
+
+Fixed and sliding windows are counters, which never conflict. A moving window is one row with the time and cost of each
+hit, changed in a transaction. Every row has a TTL.
+"""
+
+from __future__ import annotations
+
+import math
+import struct
+import time
+
+from limits import storage
+from limits.aio import storage as aio
+from limits.storage.base import TimestampedSlidingWindow
+
+import flotta
+from flotta.contrib._tables import fit_key, shared_table
+
+TIMEOUT_MS = 500  # a limiter is on the path of every request
+PREFIX = "limits:"
+_HIT = struct.Struct("<dq")  # seconds since 1970, cost
+Row = flotta.Entry[bytes] | None
+
+
+def _counter_key(key: str) -> bytes:
+    return fit_key(f"{PREFIX}count:{key}")
+
+
+def _hits_key(key: str) -> bytes:
+    return fit_key(f"{PREFIX}hits:{key}")
+
+
+def _window_keys(key: str, expiry: int, now: float) -> list[bytes]:
+    """The counters of the previous and the current window."""
+    return [_counter_key(name) for name in TimestampedSlidingWindow.sliding_window_keys(key, expiry, now)]
+
+
+def _count(row: Row) -> int:
+    return int(row.value) if row else 0
+
+
+def _expiry(row: Row) -> float:
+    return row.expire_time_ms / 1000 if row else time.time()
+
+
+def _hits(row: Row, expiry: int) -> list[tuple[float, int]]:
+    start = time.time() - expiry
+    return [hit for hit in _HIT.iter_unpack(row.value if row else b"") if hit[0] > start]
+
+
+def _moving_window(hits: list[tuple[float, int]]) -> tuple[float, int]:
+    return min((at for at, _ in hits), default=time.time()), sum(cost for _, cost in hits)
+
+
+def _with_hit(row: Row, limit: int, expiry: int, amount: int) -> bytes:
+    """The value of a moving window with one more hit; empty if that exceeds the limit."""
+    hits = [*_hits(row, expiry), (time.time(), amount)]
+    return b"" if _moving_window(hits)[1] > limit else b"".join(_HIT.pack(*hit) for hit in hits)
+
+
+def _sliding_window(rows: list[Row], expiry: int, now: float) -> tuple[int, float, int, float]:
+    previous, current = map(_count, rows)
+    left_s = expiry - now % expiry
+    return previous, left_s if previous else 0.0, current, left_s + expiry
+
+
+def _allowance(rows: list[Row], limit: int, expiry: int, now: float) -> int:
+    """What the current window may count, beside the weighted count of the previous one."""
+    previous, left_s, _, _ = _sliding_window(rows, expiry, now)
+    return limit - math.floor(previous * left_s / expiry)
+
+
+class Storage(
+    storage.Storage, storage.MovingWindowSupport, storage.SlidingWindowCounterSupport, TimestampedSlidingWindow
+):
+    """Keeps the windows in the table that the URL names: `storage_from_string("flotta://host:7000/limits")`."""
+
+    STORAGE_SCHEME = ["flotta", "flottas"]  # noqa: RUF012
+    base_exceptions = flotta.FlottaError
+
+    def __init__(self, uri: str, wrap_exceptions: bool = False) -> None:
+        super().__init__(uri, wrap_exceptions)
+        self._run = shared_table(uri, timeout_ms=TIMEOUT_MS).run
+
+    def incr(self, key: str, expiry: int, amount: int = 1) -> int:
+        return self._run(lambda table: table.increment(_counter_key(key), amount, ttl_ms=expiry * 1000))
+
+    def get(self, key: str) -> int:
+        return _count(self._run(lambda table: table.get(_counter_key(key))))
+
+    def get_expiry(self, key: str) -> float:
+        return _expiry(self._run(lambda table: table.get(_counter_key(key))))
+
+    def check(self) -> bool:
+        try:
+            self._run(lambda table: table.get(PREFIX))
+        except flotta.FlottaError:
+            return False
+        return True
+
+    def reset(self) -> int | None:
+        return self._run(lambda table: table.delete_range(PREFIX))
+
+    def clear(self, key: str) -> None:
+        self._run(lambda table: table.delete_many([_counter_key(key), _hits_key(key)]))
+
+    def acquire_entry(self, key: str, limit: int, expiry: int, amount: int = 1) -> bool:
+        def acquire(t: flotta.Transaction[bytes]) -> bool:
+            if value := _with_hit(t.get(_hits_key(key)), limit, expiry, amount):
+                t.put(_hits_key(key), value, ttl_ms=expiry * 1000)
+            return bool(value)
+
+        return self._run(lambda table: table.transact(acquire))
+
+    def get_moving_window(self, key: str, limit: int, expiry: int) -> tuple[float, int]:
+        return _moving_window(_hits(self._run(lambda table: table.get(_hits_key(key))), expiry))
+
+    def acquire_sliding_window_entry(self, key: str, limit: int, expiry: int, amount: int = 1) -> bool:
+        keys = _window_keys(key, expiry, now := time.time())
+        rows = self._run(lambda table: table.get_many(keys))
+        allowance = _allowance(rows, limit, expiry, now)
+        if _count(rows[1]) + amount > allowance:
+            return False
+        if self._run(lambda table: table.increment(keys[1], amount, ttl_ms=expiry * 2000)) <= allowance:
+            return True
+        # Others took the rest meanwhile, and a refused hit must not weigh on the next window.
+        self._run(lambda table: table.conditional().if_exists(keys[1]).increment(keys[1], -amount).commit())
+        return False
+
+    def get_sliding_window(self, key: str, expiry: int) -> tuple[int, float, int, float]:
+        keys = _window_keys(key, expiry, now := time.time())
+        return _sliding_window(self._run(lambda table: table.get_many(keys)), expiry, now)
+
+    def clear_sliding_window(self, key: str, expiry: int) -> None:
+        self._run(lambda table: table.delete_many(_window_keys(key, expiry, time.time())))
+
+
+class AsyncStorage(aio.Storage, aio.MovingWindowSupport, aio.SlidingWindowCounterSupport, TimestampedSlidingWindow):
+    """`Storage` for asyncio, with the same rows: `storage_from_string("async+flotta://host:7000/limits")`."""
+
+    STORAGE_SCHEME = ["async+flotta", "async+flottas"]  # noqa: RUF012
+    base_exceptions = flotta.FlottaError
+
+    def __init__(self, uri: str, wrap_exceptions: bool = False) -> None:
+        super().__init__(uri, wrap_exceptions)
+        self._run = shared_table(uri.removeprefix("async+"), timeout_ms=TIMEOUT_MS).arun
+
+    async def incr(self, key: str, expiry: int, amount: int = 1) -> int:
+        return await self._run(lambda table: table.increment(_counter_key(key), amount, ttl_ms=expiry * 1000))
+
+    async def get(self, key: str) -> int:
+        return _count(await self._run(lambda table: table.get(_counter_key(key))))
+
+    async def get_expiry(self, key: str) -> float:
+        return _expiry(await self._run(lambda table: table.get(_counter_key(key))))
+
+    async def check(self) -> bool:
+        try:
+            await self._run(lambda table: table.get(PREFIX))
+        except flotta.FlottaError:
+            return False
+        return True
+
+    async def reset(self) -> int | None:
+        return await self._run(lambda table: table.delete_range(PREFIX))
+
+    async def clear(self, key: str) -> None:
+        await self._run(lambda table: table.delete_many([_counter_key(key), _hits_key(key)]))
+
+    async def acquire_entry(self, key: str, limit: int, expiry: int, amount: int = 1) -> bool:
+        async def acquire(t: flotta.AsyncTransaction[bytes]) -> bool:
+            if value := _with_hit(await t.get(_hits_key(key)), limit, expiry, amount):
+                t.put(_hits_key(key), value, ttl_ms=expiry * 1000)
+            return bool(value)
+
+        return await self._run(lambda table: table.transact(acquire))
+
+    async def get_moving_window(self, key: str, limit: int, expiry: int) -> tuple[float, int]:
+        return _moving_window(_hits(await self._run(lambda table: table.get(_hits_key(key))), expiry))
+
+    async def acquire_sliding_window_entry(self, key: str, limit: int, expiry: int, amount: int = 1) -> bool:
+        keys = _window_keys(key, expiry, now := time.time())
+        rows = await self._run(lambda table: table.get_many(keys))
+        allowance = _allowance(rows, limit, expiry, now)
+        if _count(rows[1]) + amount > allowance:
+            return False
+        if await self._run(lambda table: table.increment(keys[1], amount, ttl_ms=expiry * 2000)) <= allowance:
+            return True
+        await self._run(lambda table: table.conditional().if_exists(keys[1]).increment(keys[1], -amount).commit())
+        return False
+
+    async def get_sliding_window(self, key: str, expiry: int) -> tuple[int, float, int, float]:
+        keys = _window_keys(key, expiry, now := time.time())
+        return _sliding_window(await self._run(lambda table: table.get_many(keys)), expiry, now)
+
+    async def clear_sliding_window(self, key: str, expiry: int) -> None:
+        await self._run(lambda table: table.delete_many(_window_keys(key, expiry, time.time())))

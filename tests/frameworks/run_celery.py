@@ -1,0 +1,66 @@
+"""Celery's integration tests of tasks and canvases, with Flotta as the backend and Redis as the broker; then three
+beats during fail-overs. CELERY_BACKEND=redis runs the integration tests with Redis as the backend, for comparison."""
+
+from __future__ import annotations
+
+import copy
+import os
+import shutil
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from typing import TYPE_CHECKING
+
+from redis_process import redis_server
+
+from scripts.test_frameworks import Counts
+
+if TYPE_CHECKING:
+    from scripts.test_frameworks import Environment
+
+CELERY = "celery==5.7.0"
+SHARES = 5
+LEFT_OUT = {
+    "test_chord::test_redis_subscribed_channels_leak": "counts the Redis backend's subscriptions",
+    "test_chord::test_chord_on_error": "reads the Redis backend's sorted set from Redis",
+}
+
+
+def requirements(python: tuple[int, int]) -> list[str]:
+    tools = ["pytest==9.2.0", "pytest-rerunfailures==16.7", "pytest-timeout==2.4.0"]
+    return [CELERY, "kombu==5.7.0", "billiard==4.3.2", "redis==8.2.1", *tools]
+
+
+def run(environment: Environment) -> Iterator[Counts]:
+    yield integration_tests(environment)
+
+
+def integration_tests(environment: Environment) -> Counts:
+    source = environment.source(CELERY)
+    with_redis = os.environ.get("CELERY_BACKEND") == "redis"
+    left_out = {} if with_redis else LEFT_OUT
+
+    def run_share(share: int) -> Counts:
+        own = copy.copy(environment)
+        own.folder = environment.folder / f"share-{share}"
+        # Away from the source's `celery` folder, so that the installed package is tested.
+        shutil.copytree(source / "t", own.folder / "t", dirs_exist_ok=True)
+        shutil.copy(source / "pyproject.toml", own.folder)
+        with redis_server() as port:
+            broker = f"redis://127.0.0.1:{port}"
+            return own.pytest(
+                "",
+                *("-c", "pyproject.toml", "-p", "celery.contrib.pytest", "-p", "celery_plugin"),
+                *("-v", "--tb=short", "--show-capture=no"),
+                *("t/integration/test_canvas.py", "t/integration/test_tasks.py"),
+                TEST_BROKER=broker,
+                TEST_BACKEND=broker if with_redis else f"redislike+{url}/celery",
+                REDIS_HOST="127.0.0.1",
+                REDIS_PORT=str(port),
+                SHARE=f"{share}/{SHARES}",
+                LEFT_OUT=" ".join(left_out),
+            )
+
+    with environment.dev() as url, ThreadPoolExecutor(SHARES) as pool:
+        shares = list(pool.map(run_share, range(SHARES)))
+    totals = (sum(getattr(counts, field) for counts in shares) for field in ("passed", "failed", "skipped"))
+    return Counts("celery: test_canvas.py, test_tasks.py", *totals, left_out=len(left_out))
