@@ -47,6 +47,12 @@ def split_url(url: str) -> tuple[str, str]:
     return parts["origin"] + parts["query"], table
 
 
+def client_url(text: str) -> Url:
+    if (url := parse_url(text)).table:
+        raise InvalidArgumentError("the URL has a path; a client takes none, and names a table in its calls")
+    return url
+
+
 def parse_url(url: str) -> Url:
     parts = _parts(url)
     options: dict[str, str] = {}

@@ -27,7 +27,7 @@ from flotta.arguments import Token, secret, tls_of, token_of
 from flotta.errors import InvalidArgumentError
 from flotta.local_cluster import Named, named_in
 from flotta.models import Duration, TableInfo
-from flotta.urls import URL_VARIABLE, Url, is_url, parse_url
+from flotta.urls import URL_VARIABLE, Url, client_url, is_url
 from flotta.values import Codec, values_of
 from flotta.write_ids import WriteIds
 
@@ -233,12 +233,9 @@ def _url_in(address: str) -> tuple[Url, str]:
     if not variable and not is_url(address):
         return Url(), ""
     try:
-        url = parse_url(os.environ[variable] if variable else address)
-        if url.table:
-            raise InvalidArgumentError("the URL has a path; a client takes none: name the table in `client.table`")
+        return client_url(os.environ[variable] if variable else address), variable
     except InvalidArgumentError as error:
         raise InvalidArgumentError(f"{variable}: {error}" if variable else str(error)) from None
-    return url, variable
 
 
 def _addresses(

@@ -21,9 +21,12 @@ from flotta_runtime.config.texts import secret_in, trimmed
 from flotta_runtime.security.loopback import is_loopback
 from flotta_runtime.security.tls_files import NO_TLS, TlsFiles
 
+from flotta import urls
 from flotta.addresses import COORDINATOR_PORT, GATEWAY_PORT, GRPC_TARGETS, AddressError, parse
+from flotta.arguments import secret
 from flotta.command_line import config as files
 from flotta.command_line.config import Config, EndpointError, home_known
+from flotta.errors import InvalidArgumentError
 from flotta.local_cluster import DATA_VARIABLE, ENDPOINT_FILE, LocalClusterError, data_dir, look, no_cluster
 
 ADMIN_KEY_FILE = "admin-api-key"
@@ -85,11 +88,14 @@ def find(flags: Flags, environ: Mapping[str, str] = os.environ, needs: Sequence[
     path, is_named = directory / ENDPOINT_FILE, bool(environ.get(DATA_VARIABLE))
     written = {} if local.missing else local.addresses  # a stopped cluster's ports may belong to another cluster now
 
+    url = urls.Url() if flags.gateway else _url_in(environ)
+
     def first(name: str, flag: str | None, default: str) -> tuple[str, str]:
         """The first text that there is, and its source; empty if there is none."""
         variable = f"FLOTTA_{name.upper()}"
         candidates = (
             (flag, f"--{name}"),
+            (url.hosts if name == "gateway" else "", urls.URL_VARIABLE),
             (environ.get(variable), variable),
             (config.get(name), str(config.path)),
             (written.get(name), str(path)),
@@ -104,7 +110,7 @@ def find(flags: Flags, environ: Mapping[str, str] = os.environ, needs: Sequence[
     gateway, gateway_from = first("gateway", flags.gateway, ",".join(GATEWAY_DEFAULT))
     coordinators, coordinators_from = first("coordinators", flags.coordinators, ",".join(COORDINATORS_DEFAULT))
     admin, admin_from = first("admin", flags.admin, ADMIN_DEFAULT)
-    tls = _at_home(flags.tls) if flags.tls else _configured_tls(config)
+    tls = _at_home(flags.tls) if flags.tls else url.tls or _configured_tls(config)
     if not tls and "tls_ca" in written and gateway_from == str(path):
         tls = TlsFiles(ca_file=Path(written["tls_ca"]))
     if not is_named:
@@ -118,9 +124,17 @@ def find(flags: Flags, environ: Mapping[str, str] = os.environ, needs: Sequence[
         tls,
         parse_url(admin, admin_from) if admin else "",
         admin_from,
-        _secret(environ, config, "token", ("FLOTTA_TOKEN",)),
+        _secret(environ, config, "token", ("FLOTTA_TOKEN",)) if url.token is None else url.token,
         lambda: _admin_key(flags, environ, config, local_dir),
     )
+
+
+def _url_in(environ: Mapping[str, str]) -> urls.Url:
+    try:
+        url = urls.client_url(text) if (text := environ.get(urls.URL_VARIABLE, "").strip()) else urls.Url()
+        return url if url.token is None else url._replace(token=secret("token", url.token))
+    except InvalidArgumentError as error:
+        raise EndpointError(f"{urls.URL_VARIABLE}: {error}") from None
 
 
 def _stay_here(path: Path, written: Mapping[str, str], sources: Mapping[str, str]) -> None:

@@ -1,0 +1,109 @@
+"""A small shop, as docs/tutorial.md builds it. Start `flotta dev`, then `uvicorn --workers 2 shop:app`."""
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime
+from typing import Annotated
+
+from fastapi import Body, Depends, FastAPI, HTTPException, Request
+from flotta import AlreadyExistsError, AsyncClient, LockTimeoutError
+
+
+@dataclass
+class Product:
+    name: str
+    cents: int
+
+
+@dataclass
+class Order:
+    items: dict[str, int]
+    cents: int
+    placed: datetime
+    receipt: str | None = None
+
+
+class Shop:
+    def __init__(self, client: AsyncClient) -> None:
+        self.client = client
+        self.products = client.table("products", Product)
+        self.orders = client.table("orders", Order)
+        self.reports = client.table("reports", int)
+
+
+@asynccontextmanager
+async def lifespan(app: FastAPI) -> AsyncIterator[None]:
+    async with AsyncClient() as client:
+        for name in ("products", "orders", "reports"):
+            await client.create_table(name, exist_ok=True)
+        app.state.shop = Shop(client)
+        yield
+
+
+def shop_of(request: Request) -> Shop:
+    shop: Shop = request.app.state.shop
+    return shop
+
+
+app = FastAPI(lifespan=lifespan)
+TheShop = Annotated[Shop, Depends(shop_of)]
+
+
+@app.put("/products/{sku}")
+async def save_product(sku: str, product: Product, shop: TheShop) -> None:
+    await shop.products.put(sku, product)
+
+
+@app.get("/products")
+async def list_products(shop: TheShop) -> dict[str, Product]:
+    return {entry.key.decode(): entry.value async for entry in shop.products.scan(limit=100)}
+
+
+@app.put("/orders/{order_id}")
+async def place_order(order_id: str, items: Annotated[dict[str, int], Body()], shop: TheShop) -> Order:
+    cents = 0
+    for (sku, count), product in zip(items.items(), await shop.products.get_many(items), strict=True):
+        if product is None or count < 1:
+            raise HTTPException(422, f"{count} of {sku} cannot be ordered")
+        cents += count * product.value.cents
+    order = Order(items, cents, datetime.now(UTC))
+    try:
+        await shop.orders.put(order_id, order, if_absent=True)
+    except AlreadyExistsError:
+        order = await order_of(order_id, shop)
+        if order.items != items:
+            raise HTTPException(409, "another order has this id") from None
+    return order
+
+
+async def order_of(order_id: str, shop: Shop) -> Order:
+    entry = await shop.orders.get(order_id)
+    if entry is None:
+        raise HTTPException(404, "there is no such order")
+    return entry.value
+
+
+async def charge(cents: int, idempotency_key: str) -> str:
+    """Stands for a payment provider, which charges once for each key. Returns a receipt."""
+    return f"receipt-{idempotency_key}"
+
+
+@app.post("/orders/{order_id}/payment")
+async def pay(order_id: str, shop: TheShop) -> Order | None:
+    order = await order_of(order_id, shop)
+    if order.receipt is not None:
+        return order
+    receipt = await charge(order.cents, idempotency_key=order_id)
+    return await shop.orders.update(order_id, lambda old: replace(old, receipt=receipt))
+
+
+@app.post("/reports/revenue")
+async def report_revenue(shop: TheShop) -> int:
+    try:
+        async with shop.client.lock("revenue-report", timeout_ms=0):
+            cents = sum([entry.value.cents async for entry in shop.orders.scan() if entry.value.receipt])
+            await shop.reports.put("revenue", cents)
+    except LockTimeoutError:
+        raise HTTPException(409, "another worker is making the report") from None
+    return cents

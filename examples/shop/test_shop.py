@@ -1,0 +1,36 @@
+"""The shop's tests. `pytest` starts a server for them."""
+
+from unittest.mock import AsyncMock
+
+import pytest
+import shop
+from fastapi.testclient import TestClient
+
+
+@pytest.fixture
+def web(flotta_client):
+    with TestClient(shop.app) as web:
+        web.put("/products/pear", json={"name": "Pear", "cents": 40})
+        yield web
+
+
+def test_an_order_is_paid_once(web, flotta_client, monkeypatch):
+    monkeypatch.setattr(shop, "charge", charge := AsyncMock(return_value="r-1"))
+    assert web.put("/orders/7", json={"pear": 3}).json()["cents"] == 120
+    assert web.post("/orders/7/payment").json() == web.post("/orders/7/payment").json()
+    assert charge.await_count == 1
+    assert flotta_client.table("orders", shop.Order).get("7").value.receipt == "r-1"
+    assert web.post("/reports/revenue").json() == 120
+
+
+def test_a_retry_places_no_second_order(web):
+    first = web.put("/orders/7", json={"pear": 1}).json()
+    assert web.put("/orders/7", json={"pear": 1}).json() == first
+    assert web.put("/orders/7", json={"pear": 2}).status_code == 409
+    assert web.put("/orders/8", json={"fig": 1}).status_code == 422
+
+
+def test_only_one_worker_makes_the_report(web, flotta_client):
+    with flotta_client.lock("revenue-report"):
+        assert web.post("/reports/revenue").status_code == 409
+    assert web.post("/reports/revenue").json() == 0

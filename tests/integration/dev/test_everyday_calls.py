@@ -1,0 +1,234 @@
+"""Typed tables, `get_many`, `pop`, `update`, conditional commits and waiting for a live copy, on a real server."""
+
+import asyncio
+import itertools
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, field, replace
+
+import pytest
+from dev_process import dev
+from flotta import (
+    AlreadyExistsError,
+    AsyncClient,
+    Client,
+    DecodeError,
+    Get,
+    InvalidArgumentError,
+    PayloadTooLargeError,
+    Put,
+    UnavailableError,
+)
+from flotta._sync import transactions
+
+NAMES = (f"table-{number}" for number in itertools.count())
+
+
+@dataclass
+class Order:
+    total: int
+    notes: list[str] = field(default_factory=list)
+
+
+@pytest.fixture(scope="module")
+def address(tmp_path_factory):
+    with dev(tmp_path_factory.mktemp("dev") / "data", "--shards", "4") as run:
+        run.announced()
+        yield run.endpoints()["gateway"]
+
+
+@pytest.fixture
+def client(address):
+    with Client(address, timeout_ms=60_000) as client:
+        yield client
+
+
+@pytest.fixture
+def name(client):
+    return client.create_table(next(NAMES)).name
+
+
+def at_once(count, work):
+    with ThreadPoolExecutor(count) as pool:
+        return list(pool.map(work, range(count)))
+
+
+def values(entries):
+    return [entry and entry.value for entry in entries]
+
+
+def test_every_kind_of_read_decodes(client, name):
+    orders = client.table(name, Order)
+    with orders.watch() as changes, orders.live() as copy:
+        orders.put_many({"a": Order(1)})
+        version, entry, head = orders.batch([Put("b", Order(2)), Get("b"), Get("b", head_only=True)])
+        assert (entry.value, head.value, orders.get("a", head_only=True).value) == (Order(2), None, None)
+        assert next(changes).rows == [(b"a", Order(1))] and values(next(changes).entries) == [Order(2)]
+        copy.wait_for(version)
+        copy["a"].notes.append("only mine")
+        assert copy.copy() == {b"a": Order(1), b"b": Order(2)}
+    both = [Order(1), Order(2)]
+    with orders.snapshot() as view, orders.session() as session:
+        assert values(view.scan()) == values(orders.scan()) == values(session.get_many(["a", "b"])) == both
+    assert values(orders.scan(keys_only=True)) == [None, None]
+
+    def change(t):
+        t.get("a").value.notes.append("not written")
+        t.put("c", Order(3))
+        return values(t.scan()), values(t.get_many(["c", "x", "a", "b", "a"]))
+
+    assert orders.transact(change) == ([*both, Order(3)], [Order(3), None, Order(1), Order(2), Order(1)])
+    assert orders.delete_range() == 3
+
+
+def test_a_value_that_does_not_fit_blocks_no_other_and_is_not_lost(client, name):
+    orders, raw = client.table(name, Order), client.table(name)
+    with orders.watch() as changes, orders.live() as copy:
+        raw.put("bad", "{}")
+        copy.wait_for(orders.put("good", Order(1)))
+        with pytest.raises(DecodeError) as raised:
+            next(changes)
+        assert raised.value.change.rows == [(b"bad", b"{}")] and next(changes).rows == [(b"good", Order(1))]
+        assert copy["good"] == Order(1) and "bad" in copy and list(copy) == [b"bad", b"good"]
+        for read in (copy.get, orders.get, orders.pop, lambda key: orders.update(key, replace), orders.scan):
+            with pytest.raises(DecodeError, match="b'bad' does not fit Order: total: Field required"):
+                list(read("bad"))
+    assert type(orders.batch([Get("bad")])[0]) is DecodeError
+    assert raw.get("bad").value == b"{}"
+    assert type(orders.conditional().delete("bad", previous=True).commit().results[0]) is DecodeError
+
+
+def test_any_number_of_keys_in_several_shards(client):
+    keys = [f"many:{number}" for number in range(2_100)]
+    client.put_many({key: key for key in keys[::2]})
+    assert values(client.get_many(iter(keys))) == [None if at % 2 else key.encode() for at, key in enumerate(keys)]
+    with pytest.raises(InvalidArgumentError, match=r"keys\[2100\] is 0 bytes long"):
+        client.delete_many([*keys, ""])
+    with pytest.raises(InvalidArgumentError, match="it must be a list of keys"):
+        client.delete_many("many:0")
+    assert (client.delete_many(keys), client.count("many:"), client.get_many([])) == (1_050, 0, [])
+
+
+def test_values_that_exceed_one_response(client, name):
+    table, large = client.table(name), bytes(9 << 20)
+    table.put("a", large)
+    assert values(table.get_many(["a", "x", "a"])) == [large, None, large]
+    assert table.pop("a").value == large
+
+
+def test_put_many_writes_its_shards_at_the_same_time(client, monkeypatch):
+    answer_to, together = transactions.answer_to, threading.Barrier(4, timeout=60)
+
+    def meeting(calls, txn, attempts):
+        if len(txn.success) < 40:
+            together.wait()
+        return answer_to(calls, txn, attempts)
+
+    monkeypatch.setattr(transactions, "answer_to", meeting)
+    client.put_many({f"wide:{number}": "v" for number in range(40)})
+    assert client.count("wide:") == 40
+
+
+def test_each_entry_is_popped_by_one_caller(client, name):
+    table = client.table(name, int)
+    table.put_many({f"{number}": number + 1 for number in range(10)})
+    popped = at_once(8, lambda _: values(table.pop(f"{number}") for number in range(10)))
+    assert sorted(filter(None, itertools.chain(*popped))) == list(range(1, 11))
+
+
+def test_update_keeps_the_ttl_and_needs_a_default_to_create(client, name):
+    counts = client.table(name, int)
+    assert counts.update("n", lambda old: old + 1) is None and counts.get("n") is None
+    assert counts.update("n", lambda old: old + 1, default=0, ttl_ms=3_600_000) == 1
+    first = counts.get("n")
+    assert counts.update("n", lambda old: old + 1) == 2 and counts.increment("n") == 3
+    last = counts.get("n")
+    assert (
+        last.expire_time_ms - last.update_time_ms <= 3_600_000 and last.expire_time_ms >= first.expire_time_ms - 60_000
+    )
+    counts.update("n", int, ttl_ms=0)
+    assert counts.get("n").expire_time_ms == 0
+
+
+def test_threads_and_tasks_take_turns_at_a_hot_key(client, address, name):
+    counts, runs = client.table(name, int), []
+
+    def add(old):
+        runs.append(old)
+        return old + 1
+
+    def work(number):
+        for _ in range(5):
+            if number % 2:
+                counts.update("n", add)
+            else:
+                counts.transact(lambda t: t.put("n", add(t.get("n").value)))
+
+    async def tasks():
+        async with AsyncClient(address, timeout_ms=60_000) as other:
+            await asyncio.gather(*(other.table(name, int).update("n", add) for _ in range(160)))
+
+    counts.put("n", 0)
+    at_once(32, work)
+    asyncio.run(tasks())
+    assert counts.get("n").value == 320
+    assert len(runs) <= 2 * 320 + 32, "without turns, nearly every run conflicts with all others"
+    assert not client._calls.cluster.queues
+
+
+def test_what_a_turn_passes_on_is_checked_against_other_processes(address, name):
+    clients = [Client(address, timeout_ms=60_000) for _ in range(2)]
+    at_once(8, lambda at: [clients[at % 2].table(name, int).update("n", lambda n: n + 1, default=0) for _ in range(10)])
+    assert clients[0].table(name, int).get("n").value == 80
+    for client in clients:
+        client.close()
+
+
+def test_a_conditional_commit_does_one_branch(client, name):
+    table = client.table(name, int)
+    version = table.put("a", 1)
+
+    def holds(condition):
+        return bool(condition(table.conditional()).put("branch", 1).otherwise().put("branch", 0).commit())
+
+    assert holds(lambda c: c.if_exists("a").if_absent("b").if_empty("c").if_version("a", version).if_value("a", 1))
+    assert holds(lambda c: c.if_version("a", 0, ">").if_value("a", 2, "<").if_version("b", 0))
+    for broken in (lambda c: c.if_absent("a"), lambda c: c.if_empty("a"), lambda c: c.if_value("b", 1, "!=")):
+        assert not holds(broken) and table.get("branch").value == 0
+    steps = table.conditional().put("a", 5, previous=True).increment("a", 2).get("a").touch("a", ttl_ms=60_000)
+    outcome = steps.scan("a").count().delete("none").delete_range("b").count(start="z", end="z").commit()
+    old, total, new, touched, scanned, *counts = outcome.results
+    assert (old.value, total, new.value, touched, values(scanned), counts) == (1, 7, 7, True, [7], [2, False, 1, 0])
+    assert table.get("a").version == outcome.version
+    with pytest.raises(InvalidArgumentError, match="must come first"):
+        steps.if_exists("a")
+
+
+def test_a_scan_in_a_conditional_commit_is_never_cut_silently(client, name):
+    table = client.table(name)
+    table.put_many({key: bytes(600_000) for key in "abc"})
+    whole, first = table.conditional().scan().scan(limit=1).commit().results
+    assert type(whole) is PayloadTooLargeError and len(first) == 1
+
+
+def test_a_live_copy_reports_changes_and_waits_for_the_right_shard(client, caplog):
+    with client.live("live:") as copy:
+        seen, reported = [], threading.Semaphore(0)
+        copy.on_change(lambda _: 1 / 0)
+        copy.on_change(lambda change: (seen.append(copy[change.rows[0][0]]), reported.release()))
+        for number in range(8):
+            key = f"live:{number}"
+            copy.wait_for(version := client.put(key, key), key)
+            assert copy[key] == key.encode() and reported.acquire(timeout=60)
+        assert len(seen) == 8 == caplog.text.count("ZeroDivisionError")
+        with pytest.raises(InvalidArgumentError, match="key is missing: the table has 4 shards"):
+            copy.wait_for(version)
+        with pytest.raises(UnavailableError, match="did not reach"):
+            copy.wait_for(version + 1_000, key, timeout_ms=20)
+
+
+def test_several_callers_create_one_table(client):
+    name = next(NAMES)
+    assert len({made.table_id for made in at_once(4, lambda _: client.create_table(name, exist_ok=True))}) == 1
+    with pytest.raises(AlreadyExistsError, match="has no tags"):
+        client.create_table(name, tags=True, exist_ok=True)

@@ -1,0 +1,119 @@
+"""Values of typed tables come back as they were, or are refused with their key and without their content."""
+
+import enum
+import math
+import pickle
+import signal
+import uuid
+from dataclasses import dataclass, field
+from datetime import UTC, date, datetime, timedelta
+from decimal import Decimal
+
+import pydantic
+import pytest
+from flotta import DecodeError, InvalidArgumentError
+from flotta.values import Values
+
+
+class Colour(enum.Enum):
+    RED = "red"
+
+
+@dataclass
+class Line:
+    price: Decimal
+    photo: bytes
+
+
+@dataclass
+class Order:
+    total: int
+    lines: list[Line] = field(default_factory=list)
+    extras: tuple[datetime, date, timedelta, uuid.UUID, Colour, float, frozenset[int]] | None = None
+
+
+class User(pydantic.BaseModel):
+    user_name: str = pydantic.Field(alias="userName")
+    password: pydantic.SecretStr | None = None
+
+
+EXTRAS = (datetime.now(UTC), date.min, timedelta(microseconds=1), uuid.uuid4(), Colour.RED, -math.inf, frozenset({1}))
+
+
+@pytest.mark.parametrize(
+    ("kind", "value"),
+    [
+        (Order, Order(2**70, [Line(Decimal("0.10"), bytes(range(256)))], EXTRAS)),
+        (User, User(userName="**********")),
+        (dict, {"a": [1, None, {"b": 0.1}]}),
+        (dict[int, datetime], {1: datetime(2026, 1, 1)}),  # noqa: DTZ001
+        (list[Order], []),
+        (Order | User, User(userName="ann")),
+        (bool, False),
+        (str, ""),
+        (int, 0),
+    ],
+)
+def test_round_trip(kind, value):
+    values = pickle.loads(pickle.dumps(Values(kind)))
+    again = values.decode(b"k", values.encode("k", value))
+    assert (again, type(again)) == (value, type(value))
+
+
+def test_text_and_numbers_are_stored_plainly():
+    assert (Values(str).encode("k", "ä"), Values(int).encode("k", -5)) == ("ä".encode(), b"-5")
+
+
+@pytest.mark.parametrize(
+    ("kind", "value", "words"),
+    [
+        (Order, Order("hunter2"), "total must be int"),
+        (Order, {"total": "hunter2"}, "is of type dict, and does not fit Order"),
+        (Order, None, "is None"),
+        (User, User(userName="ann", password="hunter2"), "masks its secrets"),
+        (dict, {"hunter2": object()}, "does not fit dict"),
+        (int, "hunter2", "does not fit int"),
+        (int, 1.5, "does not fit int"),
+        (str, b"hunter2", "does not fit str"),
+    ],
+)
+def test_a_value_that_would_not_come_back_is_refused(kind, value, words):
+    with pytest.raises(InvalidArgumentError, match=f"the value of 'k' .*{words}") as raised:
+        Values(kind).encode("k", value)
+    assert "hunter2" not in str(raised.value)
+
+
+@pytest.mark.parametrize("kind", [Order, User, dict, int, str])
+@pytest.mark.parametrize("data", [b"\xffhunter2", pickle.dumps("hunter2")])
+def test_a_stored_value_that_does_not_fit_names_its_key(kind, data):
+    with pytest.raises(DecodeError, match="the stored value of b'k' does not fit") as raised:
+        Values(kind).decode(b"k", data)
+    assert pickle.loads(pickle.dumps(raised.value)).key == b"k" and "hunter2" not in str(raised.value)
+
+
+def test_a_type_without_a_json_form_is_refused_when_the_table_is_made():
+    for kind in (type("Plain", (), {}), "Order", 5):
+        with pytest.raises(InvalidArgumentError, match=r"codec|encode and decode"):
+            Values(kind)
+
+
+def test_a_time_limit_inside_a_codec_is_not_taken_for_a_bad_value():
+    class Limit(Exception):
+        pass
+
+    class Slow:
+        def encode(self, _):
+            signal.raise_signal(signal.SIGUSR1)
+
+        decode = encode
+
+    def handler(number, frame):
+        raise Limit
+
+    before = signal.signal(signal.SIGUSR1, handler)
+    try:
+        for convert in (Values(Slow()).encode, Values(Slow()).decode):
+            with pytest.raises(Limit):
+                convert(b"k", b"v")
+    finally:
+        signal.signal(signal.SIGUSR1, before)
