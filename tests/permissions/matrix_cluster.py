@@ -15,6 +15,7 @@ import grpc.aio
 import httpx
 from flotta_admin import callers as admin_callers
 from flotta_cluster.hashing import shard_name
+from flotta_cluster.namespaces import LOCK_NAMESPACE
 from flotta_coordinator.core.state import OUTSIDE, ClusterState, Operation, OperationKind, OperationStatus
 from flotta_gateway.app import Gateway
 from flotta_gateway.app import start as start_gateway
@@ -142,6 +143,7 @@ class MatrixCluster:
     async def populate(self) -> None:
         await self.whole.create(1, 1)
         await self.call("Namespaces/Create", name=NAMESPACE)
+        await self.call("Namespaces/CreateForLocks")  # otherwise the first caller creates it, even a refused one
         for name in CREDENTIALS:
             await self.call("Access/Create", name=name, digest=digest_of(CALLERS[name].secret))
         await self.call("v1.Tables/Create", name=OPEN_TABLE)
@@ -152,7 +154,7 @@ class MatrixCluster:
             await self._grant(f"{right}-closed", right, scope="ALL_TABLES")
             await self._grant(f"cluster-{right}", right, scope="CLUSTER")
         await self.call("v1.Tables/Create", name=TABLE)
-        for table in ("default", TABLE, f"ns/{NAMESPACE}"):
+        for table in ("default", TABLE, f"ns/{NAMESPACE}", f"ns/{LOCK_NAMESPACE}"):
             await self.protect(table)
             await self.execute(table, kind="PUT", key=ROW, value=VALUE)
         self._own_tables = set(self.state.tables)
@@ -309,7 +311,10 @@ class MatrixCluster:
         """Remove what a request has left that would change later by itself, or would be compared again and again."""
         while self.locks:
             caller, rw, lock = self.locks.pop()
-            if (await self.call(f"Describe{rw}Lock", caller=caller, **lock)).holders:
+            if lock["namespace"] == LOCK_NAMESPACE:
+                await self.call("/CreateLock", caller=caller, **lock)  # a refused call has made none to describe
+                await self.call("ForceReleaseLock", caller=caller, **lock)
+            elif (await self.call(f"Describe{rw}Lock", caller=caller, **lock)).holders:
                 await self.call(f"/Release{rw}Lock", caller=caller, **lock)
         await self.settle()
         for operation in self._running():

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from flotta_cluster.namespace_rows import HELD_BOUNDS
+from flotta_cluster.namespaces import LOCK_NAMESPACE
 from flotta_proto.flotta import locks_pb2, storage_pb2, txn_pb2
 from flotta_runtime.armada_rows import Packer
 from matrix_cluster import IDLE_STEPS, NAMESPACE, NOT_HERE, OPEN_TABLE, ROW, SECRET, TABLE, VALUE, MatrixCluster
@@ -200,6 +201,10 @@ async def _held_lock(cluster: MatrixCluster, caller: str, rw: str = "", *, held:
 
 async def _primatomic(cluster: MatrixCluster, service: str, method: str, caller: str) -> Fields | GrpcRequest:
     new = {"namespace": NAMESPACE, "key": cluster.unique()}
+    if method == "AcquireTransientLock":
+        new["namespace"] = LOCK_NAMESPACE
+        cluster.locks.append((caller, "", new))
+        return new
     if service.endswith("LockService"):
         if method.startswith("Create"):
             return new

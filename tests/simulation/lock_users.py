@@ -15,8 +15,11 @@ from collections import Counter
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 
+import flotta
 from flotta.primatomic import AsyncClient, AsyncHeldLock, FailedPrecondition, PrimatomicError
+from flotta_cluster.namespaces import LOCK_NAMESPACE
 from flotta_embedded.testing.checkers import SafetyViolation
 from flotta_embedded.testing.world import World
 from lock_sdk import ClientProcess
@@ -77,6 +80,7 @@ class LockUser:
     def __init__(self, process: ClientProcess, gateways: str, checks: LockChecks) -> None:
         self.process = process
         self.client = AsyncClient(gateways)
+        self._sdk_client = flotta.AsyncClient(gateways)
         self._gateways = gateways
         self._checks = checks
         self._rng = process.rng
@@ -89,12 +93,15 @@ class LockUser:
         """Work under a lock for up to `work_s`. Some rounds are cancelled at a random moment."""
         rng, holder = self._rng, self._holder(namespace)
         ttl_ms, timeout_ms = rng.choice(TTLS_MS), rng.choice(TIMEOUTS_MS)
-        lock = self.client.lock(namespace, key, ttl_ms=ttl_ms, timeout_ms=timeout_ms, on_lost=holder.on_lost)
+        is_transient = namespace == LOCK_NAMESPACE
+        take = self._sdk_client.lock if is_transient else partial(self.client.lock, namespace)
+        lock = take(key, ttl_ms=ttl_ms, timeout_ms=timeout_ms, on_lost=holder.on_lost)
         cancel_s = rng.choice((0.02, 2)) * rng.random() if rng.random() < 0.1 else None
-        with suppress(PrimatomicError, TimeoutError):
+        with suppress(PrimatomicError, flotta.FlottaError, TimeoutError):
             async with asyncio.timeout(cancel_s), lock as held:
                 self._transcript.note(self.process.name, f"has {namespace}/{key}, {held.token}, ttl_ms {ttl_ms}")
-                await self._work(holder, held, work_s)
+                self._transcript.count("transient_locks_acquired", is_transient)
+                await self._work(holder, held._held if isinstance(held, flotta.AsyncHeldLock) else held, work_s)
 
     async def _work(self, holder: Holder, held: AsyncHeldLock, work_s: float) -> None:
         checks, lock = self._checks, (held.namespace, held.key)

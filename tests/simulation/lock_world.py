@@ -17,6 +17,7 @@ from calm_cluster import CalmCluster, calm
 from calm_site import CalmSite
 from cluster_world import Cluster, run_to_result
 from flotta.primatomic import AsyncClient
+from flotta_cluster.namespaces import LOCK_NAMESPACE
 from flotta_embedded.testing.checkers import LivenessViolation
 from flotta_embedded.testing.clock import US_PER_MS, US_PER_S, stream
 from flotta_embedded.testing.muted_logs import muted_logs
@@ -27,7 +28,7 @@ from lock_sdk import LOSSES, NO_HEARTBEATS, ClientProcess, simulated_sdk
 from lock_users import SHARED, LockChecks, LockUser
 from shard_world import RunResult
 
-NAMESPACES = MOVING, STAYING = "moving", "staying"
+NAMESPACES = MOVING, STAYING = LOCK_NAMESPACE, "staying"
 TABLE = f"ns/{MOVING}"
 WORK_S = {"long": 16.0, "short": 0.5}  # by lock
 ABANDONED = "abandoned"

@@ -14,4 +14,4 @@ CORPUS = [seed for seed, _ in read_corpus(LOCKS.corpus)]
 def test_a_holder_learns_of_its_loss_before_another_client_gets_the_lock(seeds: list[int], event: str) -> None:
     campaign = run_campaign(LOCKS, seeds, print)
     assert not campaign.failures(), campaign.summary()
-    assert campaign.counts[event], campaign.summary()
+    assert campaign.counts[event] and campaign.counts["transient_locks_acquired"], campaign.summary()

@@ -21,6 +21,8 @@ from flotta.errors import (
     FlottaError,
     InternalError,
     InvalidArgumentError,
+    LockLostError,
+    LockTimeoutError,
     NoTableError,
     OutcomeUnknownError,
     PayloadTooLargeError,
@@ -47,6 +49,7 @@ from flotta.models import (
 
 if TYPE_CHECKING:
     from flotta._async.client import AsyncClient
+    from flotta._async.client_locks import AsyncHeldLock
     from flotta._async.live import AsyncLive
     from flotta._async.scans import AsyncScan
     from flotta._async.sessions import AsyncSession
@@ -55,6 +58,7 @@ if TYPE_CHECKING:
     from flotta._async.transact import AsyncTransaction
     from flotta._async.watches import AsyncWatch
     from flotta._sync.client import Client
+    from flotta._sync.client_locks import HeldLock
     from flotta._sync.live import Live
     from flotta._sync.scans import Scan
     from flotta._sync.sessions import Session
@@ -68,6 +72,7 @@ if TYPE_CHECKING:
 __all__ = [
     "AlreadyExistsError",
     "AsyncClient",
+    "AsyncHeldLock",
     "AsyncLive",
     "AsyncScan",
     "AsyncSession",
@@ -87,9 +92,12 @@ __all__ = [
     "FlottaError",
     "Get",
     "Guarantee",
+    "HeldLock",
     "InternalError",
     "InvalidArgumentError",
     "Live",
+    "LockLostError",
+    "LockTimeoutError",
     "NoTableError",
     "OutcomeUnknownError",
     "Page",
@@ -114,6 +122,7 @@ __all__ = [
 
 _MODULES = {
     "Client": "client",
+    "HeldLock": "client_locks",
     "Live": "live",
     "Scan": "scans",
     "Session": "sessions",

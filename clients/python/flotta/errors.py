@@ -75,6 +75,14 @@ class OutcomeUnknownError(FlottaError):
     """No answer came in time. A write may have been done, or may still be done. A read was just not answered."""
 
 
+class LockTimeoutError(FlottaError):
+    """`lock` did not get the lock in time, so its block did not run."""
+
+
+class LockLostError(FlottaError):
+    """The block of `lock` has run, but the lock was lost before its end. Another client may have held it meanwhile."""
+
+
 class InternalError(FlottaError):
     """Something in the cluster is broken. Its logs say more."""
 

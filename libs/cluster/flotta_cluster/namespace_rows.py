@@ -13,6 +13,8 @@ HIDDEN_START: Final = b"\xff"
 LOCK_COUNTER_KEY: Final = HIDDEN_START + b"k"
 """The row that names the newest log entry about locks. An entry that changes locks fails unless the one before it is
 named here."""
+RETIRED_KEY: Final = HIDDEN_START + b"j"
+"""One row for all transient locks that were deleted: their greatest token, and their last releases."""
 NAME_BYTES_MAX: Final = 1_000
 PIECE_BYTES: Final = 4096
 """Size of the pieces in which a region is stored."""
@@ -28,7 +30,7 @@ _TOKEN_BYTES: Final = 8
 HELD_BOUNDS: Final = (_HELD, HIDDEN_START + b"i")
 """Range of the rows of all valid tokens."""
 LOCK_BOUNDS: Final = (_HELD, HIDDEN_START + b"m")
-"""Range of all rows about locks: the valid tokens, the counter, and the locks themselves."""
+"""Range of all rows about locks: the valid tokens, the retired locks, the counter, and the locks themselves."""
 
 
 def lock_key(name: str, *, read_write: bool) -> bytes:

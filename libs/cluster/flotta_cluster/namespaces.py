@@ -12,6 +12,8 @@ from typing import Final
 
 from flotta_cluster.table_names import table_name_fault
 
+LOCK_NAMESPACE: Final = "flotta-locks"
+"""The namespace of the SDK's `client.lock`. Gateways create it on first use."""
 _PREFIX: Final = "ns/"
 _RESTORE: Final = "restore-{}"
 _OF_RESTORE: Final = re.compile(r"restore-\d+", re.ASCII)

@@ -16,7 +16,7 @@ from typing import Final
 
 from flotta_consensus.identity import DataDirectory
 
-LEVEL: Final = 14
+LEVEL: Final = 15
 """The level of this release. Each level added these commands:
 
 | level | coordinators | storage nodes |
@@ -34,6 +34,7 @@ LEVEL: Final = 14
 | 12 | `commit_mirror`, `cancel_mirror`, `drop_mirror`, fields of `promote_mirror` and `set_table_options` | |
 | 13 | the field `author` of all commands | |
 | 14 | `limit_mirror`, fields of `create_mirror` and `copy_mirror` | `kv.term`, `kv.import_ids` |
+| 15 | the field `shared` of `create_namespace` | no command; leaders delete the rows of transient locks |
 """
 
 NOT_HEARD: Final = -1

@@ -1,9 +1,11 @@
-"""Locks of Primatomic's client against a real cluster: what threads, connections and closed clients do to them."""
+"""Locks of Primatomic's client, and `client.lock`, against a real cluster: what threads, connections and closed clients
+do to them."""
 
 from __future__ import annotations
 
 import asyncio
 import os
+import pickle
 import socket
 import subprocess
 import sys
@@ -13,10 +15,13 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import flotta
 import grpc
 import pytest
 from dev_process import dev
 from flotta import primatomic
+from flotta._sync import client_locks
+from flotta_cluster.namespaces import LOCK_NAMESPACE
 from flotta_proto.primatomic.locks_pb2 import AcquireLockRequest, ReleaseLockRequest
 from flotta_proto.primatomic.locks_pb2_grpc import LockServiceStub
 
@@ -245,3 +250,130 @@ def test_greenlets_that_wait_let_the_holder_go_on(gateway: str, imported: str) -
     command = [sys.executable, "-W", "ignore", "-c", program, gateway]  # gevent warns of a late patch
     done = subprocess.run(command, capture_output=True, text=True, timeout=60)
     assert (done.stdout, done.stderr, done.returncode) == ("15\n", "", 0)
+
+
+# --- `client.lock`
+
+
+@pytest.fixture
+def sdk(gateway: str) -> Iterator[flotta.Client]:
+    with flotta.Client(gateway, timeout_ms=30_000) as client:
+        yield client
+
+
+def test_client_lock_excludes_threads_and_leaves_nothing(sdk: flotta.Client, client: primatomic.Client) -> None:
+    tokens: list[int] = []
+
+    def count() -> None:
+        for _ in range(3):
+            with sdk.lock("counting") as held:
+                tokens.append(held.token)
+                before = sdk.get("count")
+                sdk.put("count", str(int(before.value) + 1 if before else 1))
+
+    threads = [threading.Thread(target=count) for _ in range(4)]
+    for thread in threads:
+        thread.start()
+    for thread in threads:
+        thread.join()
+    entry = sdk.get("count")
+    assert entry is not None and entry.value == b"12" and tokens == sorted(set(tokens))
+    with pytest.raises(primatomic.NotFound):
+        client.describe_lock(LOCK_NAMESPACE, "counting")
+
+
+def test_client_lock_reports_its_loss(sdk: flotta.Client, client: primatomic.Client) -> None:
+    lost = threading.Event()
+    with pytest.raises(flotta.LockLostError, match="'lost'"), sdk.lock("lost", ttl_ms=2_000, on_lost=lost.set) as held:
+        client.force_release_lock(LOCK_NAMESPACE, "lost")
+        assert lost.wait(30) and not held.is_held
+    with pytest.raises(flotta.LockLostError), sdk.lock("lost"):  # before any heartbeat
+        client.force_release_lock(LOCK_NAMESPACE, "lost")
+    with pytest.raises(KeyError) as raised, sdk.lock("lost"):
+        client.force_release_lock(LOCK_NAMESPACE, "lost")
+        raise KeyError
+    assert "was lost" in raised.value.__notes__[0]
+
+
+def test_closing_a_client_releases_client_lock(sdk: flotta.Client, gateway: str) -> None:
+    closing, lost = flotta.Client(gateway, timeout_ms=30_000), threading.Event()
+    with pytest.raises(flotta.LockLostError), closing.lock("closed", on_lost=lost.set):
+        closing.close()
+        with sdk.lock("closed", timeout_ms=0) as held:
+            assert lost.is_set() and held.is_held
+
+
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+def test_copies_and_children_do_not_inherit_client_lock(sdk: flotta.Client) -> None:
+    block = sdk.lock("copied")
+    with block as held:
+        with pickle.loads(pickle.dumps(sdk)) as copy, pytest.raises(flotta.LockTimeoutError):
+            copy.lock("copied", timeout_ms=0).__enter__()
+        if not (child := os.fork()):
+            try:
+                block.__exit__(None, None, None)
+                sdk.close()
+                os._exit(0)
+            finally:
+                os._exit(1)
+        assert os.waitpid(child, 0)[1] == 0 and held.is_held
+
+
+def test_client_lock_is_not_renewed_after_an_interrupt_has_skipped_its_exit(sdk: flotta.Client) -> None:
+    block = sdk.lock("interrupted", ttl_ms=1_000)
+    exit_of_statement = block.__exit__  # as `with` looks it up
+    first = block.__enter__()
+    del exit_of_statement
+    with sdk.lock("interrupted", timeout_ms=30_000) as second:
+        assert second.token > first.token and not first.is_held
+
+
+def test_a_cancelled_task_gives_up_client_lock(gateway: str) -> None:
+    async def run() -> None:
+        async with flotta.AsyncClient(gateway, timeout_ms=30_000) as client:
+            entered = asyncio.Event()
+
+            async def hold() -> None:
+                async with client.lock("cancelled"):
+                    entered.set()
+                    await asyncio.Event().wait()
+
+            holder = asyncio.create_task(hold())
+            await entered.wait()
+            with pytest.raises(flotta.LockTimeoutError, match="'cancelled' was not available within 20 ms"):
+                await client.lock("cancelled", timeout_ms=20).__aenter__()
+            holder.cancel()
+            await asyncio.wait([holder])
+            async with client.lock("cancelled", timeout_ms=0) as held:
+                assert isinstance(held, flotta.AsyncHeldLock) and held.is_held
+            assert not held.is_held
+
+    asyncio.run(run())
+
+
+def test_client_lock_says_what_is_wrong(sdk: flotta.Client, gateway: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    wrong: list[dict[str, Any]] = [{"name": ""}, {"name": "x" * 1_001}, {"name": 7}, {"ttl_ms": -1}, {"on_lost": 1}]
+    for given in (*wrong, {"timeout_ms": "1"}):
+        with pytest.raises(flotta.InvalidArgumentError, match=f"^{next(iter(given))}"):
+            sdk.lock(**{"name": "valid", **given})
+    with (
+        flotta.Client.smart(gateway, internal_token="unused") as smart,
+        pytest.raises(flotta.InvalidArgumentError, match="a smart client has only"),
+    ):
+        smart.lock("smart").__enter__()
+    known = client_locks._HOLDERS["AcquireTransientLock"]  # an older gateway does not know the path
+    monkeypatch.setitem(client_locks._HOLDERS, "AcquireTransientLock", known._replace(path=f"{known.path}Unknown"))
+    with pytest.raises(flotta.InvalidArgumentError, match=r"knows no client\.lock; upgrade it"):
+        sdk.lock("older").__enter__()
+
+
+def test_only_client_lock_loads_the_modules_for_locks() -> None:
+    program = """
+import sys, flotta
+client = flotta.Client("localhost:1")
+client.close()
+assert not [name for name in sys.modules if name.startswith("flotta.") and ("lock" in name or "primatomic" in name)]
+client.lock("unsent")
+assert "flotta._sync.locks" in sys.modules
+"""
+    subprocess.run([sys.executable, "-c", program], check=True, timeout=60)

@@ -11,9 +11,9 @@ Invariant: a call waits for the cluster no longer than its timeout, which applie
 from __future__ import annotations
 
 import os
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Self
+from typing import TYPE_CHECKING, Self
 
 from flotta_runtime.security.tls import TlsFiles
 
@@ -28,6 +28,9 @@ from flotta.errors import InvalidArgumentError
 from flotta.local_cluster import Named, named_in
 from flotta.models import Duration, TableInfo
 from flotta.write_ids import WriteIds
+
+if TYPE_CHECKING:
+    from flotta._async.client_locks import AsyncClientLocks, AsyncLockBlock
 
 
 class _Unnamed(str):
@@ -65,6 +68,8 @@ class AsyncClient(AsyncTable):
     uses FLOTTA_TOKEN, or the file that FLOTTA_TOKEN_FILE names. Calls that the credential does not allow raise
     PermissionDeniedError.
     """
+
+    _locks: AsyncClientLocks | None = None  # until the first `lock`
 
     def __init__(
         self,
@@ -117,7 +122,10 @@ class AsyncClient(AsyncTable):
 
     async def close(self) -> None:
         """Close the connections of this event loop or process. Calls that wait on them fail, and later calls raise
-        UnavailableError until the client is entered again. Other event loops or processes keep their connections."""
+        UnavailableError until the client is entered again. Other event loops or processes keep their connections.
+        Locks that this event loop or process holds are released first."""
+        if self._locks is not None:
+            await self._locks._release_all()
         await self._calls.connections.close()
 
     async def ping(self) -> bool:
@@ -130,6 +138,26 @@ class AsyncClient(AsyncTable):
         """The table called `name`, with the same calls for its keys. Nothing is sent yet. If there is no such table,
         those calls raise NoTableError."""
         return AsyncTable(self._calls.of_table(arguments.table(name)))
+
+    def lock(
+        self,
+        name: str,
+        *,
+        timeout_ms: Duration | None = None,
+        ttl_ms: Duration | None = None,
+        on_lost: Callable[[], object] | None = None,
+    ) -> AsyncLockBlock:
+        """Hold a lock for a block: `async with client.lock("nightly-report") as held`. Preview.
+
+        LockTimeoutError if it is not available within `timeout_ms`; None waits without a limit, 0 not at all. The lock
+        is renewed during the block. If the program stops renewing it, others get it after 10 s, or after `ttl_ms` if
+        that is less. `on_lost` is called once, without arguments, if the client finds that others may have the lock.
+        The end of the block raises LockLostError if the lock was lost. Locks are not reentrant.
+        """
+        from flotta._async.client_locks import AsyncClientLocks  # most programs take no locks
+
+        locks = self._locks or vars(self).setdefault("_locks", AsyncClientLocks(self._calls))  # threads may race here
+        return locks.block(name, timeout_ms, ttl_ms, on_lost)
 
     async def create_table(
         self,

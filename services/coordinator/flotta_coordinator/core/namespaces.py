@@ -6,6 +6,8 @@ may neither read nor write.
 
 from __future__ import annotations
 
+from typing import Final
+
 from flotta_cluster.namespaces import namespace_name_fault, table_of_namespace
 from flotta_cluster.rights import ALL_TABLES, CLUSTER, Right
 
@@ -16,6 +18,9 @@ from flotta_coordinator.core.results import Applied, CommandRefused, RejectCode
 from flotta_coordinator.core.state import Table
 from flotta_coordinator.core.table_grants import give
 from flotta_coordinator.core.table_transitions import check_free, check_not_mirrored, check_room, create
+
+SHARED_LEVEL: Final = 15
+"""The first release level that knows `CreateNamespace.shared`, and transient locks."""
 
 
 def create_namespace(draft: Draft, command: CreateNamespace) -> Applied:
@@ -33,9 +38,10 @@ def create_namespace(draft: Draft, command: CreateNamespace) -> Applied:
         return max(owner.right_on(scope), anonymous.right_on(scope))
 
     right = right_on(known.table_id) if known is not None else Right.NONE
-    if right >= Right.WRITE:
+    if right >= Right.WRITE or (command.shared and known is not None):
         return draft.finish(f"there is a namespace {command.name}")
-    if right < Right.READ and right_on(CLUSTER) < Right.WRITE and right_on(ALL_TABLES) < Right.ADMIN:
+    may_create = command.shared or right_on(CLUSTER) >= Right.WRITE or right_on(ALL_TABLES) >= Right.ADMIN
+    if right < Right.READ and not may_create:
         text = f"namespace: {owner.name} needs the right to write on the cluster, or admin on all tables, to create one"
         raise CommandRefused(RejectCode.PERMISSION_DENIED, "namespace", text)
     if known is not None:

@@ -194,9 +194,10 @@ class LockKeeper:
             if self._gateways.given_up(gateway, claim_id):
                 self._drop([claim_id], now_ms, time_ms)
             return LockAnswer()
-        lock = table.find(name)
+        lock = self._lock_of(request)
         if lock is None:
-            return LockAnswer(code=LockAnswer.NO_LOCK)
+            is_repeat = what == "release" and table.was_released(name, request.release.id)  # of a retired lock
+            return LockAnswer(code=LockAnswer.DONE if is_repeat else LockAnswer.NO_LOCK)
         if what == "acquire":
             return self._acquire(lock, request, gateway, now_ms, time_ms)
         if what == "release":
@@ -210,6 +211,10 @@ class LockKeeper:
             waiting=len(lock.waiting),
             sessions=[claim.session for claim in islice(lock.holders.values(), SHOWN_MAX)],
         )
+
+    def _lock_of(self, request: LockRequest) -> Lock | None:
+        name = Name(request.lock, request.read_write)
+        return self._table.find_or_open(name) if request.acquire.transient else self._table.find(name)
 
     def _acquire(self, lock: Lock, request: LockRequest, gateway: LockGateway, now_ms: int, time_ms: int) -> LockAnswer:
         wanted = request.acquire
@@ -264,7 +269,7 @@ class LockKeeper:
 
     def _wait_again(self, request: LockRequest, gateway: LockGateway, turn: _Turn, now_ms: int, time_ms: int) -> None:
         """Renew a claim that has waited at another leader, or that has its lock and was not told."""
-        lock = self._table.find(Name(request.lock, request.read_write))
+        lock = self._lock_of(request)
         code = LockAnswer.NO_LOCK
         if lock is not None:
             code = self._acquire(lock, request, gateway, now_ms, time_ms).code

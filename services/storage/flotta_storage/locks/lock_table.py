@@ -8,6 +8,9 @@ Invariants: the tokens of a lock only grow (`fencing_token.py`). `changes` has e
 anybody is told. Waiting claims are not stored: the gateways name them to the next leader, each with its place in the
 queue. A lock in use is in memory; any other is read from its row when it is needed.
 
+A *transient* lock has a row only while it is held. Then it is *retired*: its row is deleted, and one row that all
+retired locks share keeps the greatest of their tokens. Each new lock starts from that token.
+
 Times are monotonic, except for `time_ms`, the shard's time.
 """
 
@@ -16,6 +19,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
+from functools import cached_property
 from heapq import heapify, heappop, heappush
 from itertools import count
 from typing import Final, NamedTuple
@@ -67,6 +71,7 @@ class Lock:
     name: Name
     ttl_ms: int = 0  # the `ttl_ms` of claims that are made without one
     token: int = 0  # the newest grant's token
+    transient: bool = False
     releases: deque[str] = field(default_factory=lambda: deque(maxlen=RELEASES_STORED_MAX))  # ids, as stored
     holders: dict[str, Claim] = field(default_factory=dict)
     waiting: dict[str, Claim] = field(default_factory=dict)
@@ -135,16 +140,26 @@ class LockTable:
             if row is None:
                 return None
             stored = StoredLock.FromString(row)
-            lock = self._locks[name] = Lock(name, stored.ttl_ms, stored.token)
+            lock = self._locks[name] = Lock(name, stored.ttl_ms, stored.token, stored.transient)
             lock.releases.extend(stored.releases)
         return lock
 
     def create(self, name: Name, ttl_ms: int) -> Lock:
-        """The lock, which is made if there is none. One that exists keeps its `ttl_ms`."""
+        """The lock, which is made if there is none. One that exists keeps its `ttl_ms`; a transient one becomes
+        permanent."""
+        lock = self.find_or_open(name)
+        if lock.transient:
+            lock.transient, lock.ttl_ms = False, ttl_ms
+            self._store(lock)
+        return lock
+
+    def find_or_open(self, name: Name) -> Lock:
+        """The lock, or a new transient one, which is stored with its first grant."""
         lock = self.find(name)
         if lock is None:
-            lock = self._locks[name] = Lock(name, ttl_ms)
-            self._store(lock)
+            lock = self._locks[name] = Lock(name, transient=True)
+        if lock.transient:  # also if it was found: a row is still read while its deletion is in the log
+            lock.token = max(lock.token, self._retired.token)
         return lock
 
     def acquire(
@@ -167,6 +182,7 @@ class LockTable:
             if session in lock.sessions:
                 return LockAnswer.CLAIMED, None
             if len(self.claims) >= CLAIMS_MAX:
+                self._retire_if_free(lock)
                 return LockAnswer.TOO_MANY, None
             claim = Claim(claim_id, session, lock, reads and lock.name.read_write, ttl_ms or lock.ttl_ms)
             if lock.first() is None and now_ms >= lock.rests_ms and lock.is_open_to(claim):
@@ -190,7 +206,7 @@ class LockTable:
         remembered. If the claim still waited, nothing is remembered, and the repeat returns NOT_HELD."""
         claim = self.claims.get(claim_id) if claim_id else lock.sessions.get(session)
         is_its = claim is not None and claim.lock is lock and claim.session == session
-        if self._is_released(lock, release_id) and not (claim_id and is_its):
+        if (release_id in lock.releases or self.was_released(lock.name, release_id)) and not (claim_id and is_its):
             return LockAnswer.DONE  # by an earlier attempt of this request
         if claim is None or not is_its or not (claim_id or claim.token):
             return LockAnswer.NOT_HELD
@@ -204,7 +220,7 @@ class LockTable:
         earlier = self._releases.get((lock.name, release_id))
         if earlier is not None:
             return earlier.holders
-        if release_id in lock.releases:
+        if release_id in lock.releases or (lock.transient and release_id in self._retired.releases):
             return 1
         holders = list(lock.holders.values())
         for claim in holders:
@@ -213,9 +229,9 @@ class LockTable:
         self._grant_to_waiting(lock, now_ms, time_ms)
         return len(holders)
 
-    def _is_released(self, lock: Lock, release_id: str) -> bool:
-        """Whether an earlier attempt of this request has released the lock."""
-        return release_id in lock.releases or (lock.name, release_id) in self._releases
+    def was_released(self, name: Name, release_id: str) -> bool:
+        """Whether an earlier attempt of this request has released the lock, as far as is known without its row."""
+        return (name, release_id) in self._releases or release_id in self._retired.releases
 
     def _note_release(self, lock: Lock, release_id: str, now_ms: int, holders: int = 1) -> None:
         """Remember a release for its repeats. The next leader knows only the stored ones: those of this turn, which
@@ -300,12 +316,11 @@ class LockTable:
 
     def _grant_to_waiting(self, lock: Lock, now_ms: int, time_ms: int) -> None:
         """Give the lock to the claims that have waited longest."""
-        if now_ms < lock.rests_ms:
-            return
-        while (claim := lock.first()) is not None and lock.is_open_to(claim):
+        while now_ms >= lock.rests_ms and (claim := lock.first()) is not None and lock.is_open_to(claim):
             del lock.waiting[claim.claim_id]
             self._grant(claim, now_ms, time_ms)
             self.granted.append(claim)
+        self._retire_if_free(lock)
 
     def _grant(self, claim: Claim, now_ms: int, time_ms: int) -> None:
         lock = claim.lock
@@ -336,8 +351,29 @@ class LockTable:
             lock.tidy()
 
     def _store(self, lock: Lock) -> None:
-        stored = StoredLock(ttl_ms=lock.ttl_ms, token=lock.token, releases=lock.releases)
+        stored = StoredLock(ttl_ms=lock.ttl_ms, token=lock.token, releases=lock.releases, transient=lock.transient)
         self.changes[_lock_row(lock)] = stored.SerializeToString()
+
+    # --- transient locks
+
+    @cached_property
+    def _retired(self) -> StoredLock:
+        return StoredLock.FromString(self._read(namespace_rows.RETIRED_KEY) or b"")
+
+    def _retire_if_free(self, lock: Lock) -> None:
+        if not lock.transient or lock.holders:
+            return
+        if not lock.waiting and not lock.rests_ms:
+            del self._locks[lock.name]
+        retired = self._retired
+        retired.token = max(retired.token, lock.token)
+        retired.releases.extend(lock.releases)
+        lock.releases.clear()
+        del retired.releases[:-RELEASES_STORED_MAX]
+        self.changes[namespace_rows.RETIRED_KEY] = retired.SerializeToString()
+        # Any prefix of the changes may be committed alone, so the row goes after its token and its holders.
+        self.changes.pop(_lock_row(lock), None)
+        self.changes[_lock_row(lock)] = None
 
 
 def _lock_row(lock: Lock) -> bytes:

@@ -36,6 +36,7 @@ class CreateNamespace(ClusterCommand):
     owner: str  # a credential; "": none, so the rights for all tables apply
     replication_factor: int = codec.later(REPLICAS_DEFAULT)
     avoid: tuple[str, ...] = codec.later(())
+    shared: bool = codec.later(False)  # the cluster creates it for itself, without an owner: this needs no permission
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from flotta_cluster.errors import InvalidArgument, NotFound, PayloadTooLarge, PreconditionFailed, RateLimited
 from flotta_cluster.namespace_rows import held_key
+from flotta_cluster.namespaces import LOCK_NAMESPACE
 from flotta_cluster.request_checks import check_size, check_ttl
 from flotta_cluster.rights import Right
 from flotta_proto.flotta.locks_pb2 import LockAnswer, LockRequest
@@ -23,6 +24,7 @@ from flotta_gateway.face_context import FaceContext
 from flotta_gateway.faces.primatomic.headers import request_id_of
 from flotta_gateway.faces.primatomic.lock_broker import LockBroker, has_moved
 from flotta_gateway.faces.primatomic.lock_clients import LockClient, LockClients, public_name
+from flotta_gateway.faces.primatomic.lock_namespace import lock_namespace
 from flotta_gateway.faces.primatomic.namespace_access import checked_key, checked_name, namespace_table
 from flotta_gateway.faces.primatomic.rows import NamespaceRows
 from flotta_gateway.node_call import RequestFailed
@@ -101,14 +103,17 @@ class LockService(LockServiceServicer):
             held_by=map(public_name, found.sessions),
         )
 
-    async def _acquire(self, request: Any, context: Any, *, read_write: bool) -> pb.AcquireLockResponse:
+    async def acquire(
+        self, request: Any, context: Any, *, read_write: bool, transient: bool = False
+    ) -> pb.AcquireLockResponse:
         wait_ms = request.timeout_ms if request.HasField("timeout_ms") else None  # None: no limit; 0: do not wait
         if self._brokers.waiting >= WAITING_MAX:
             text = f"{WAITING_MAX} clients of this gateway are waiting for locks already"
             raise RateLimited(text, retry_after_ms=FULL_RETRY_AFTER_MS)
         check_ttl("ttl_ms", request.ttl_ms)
         async with namespace_table(self._gateway, context, request.namespace) as table:
-            acquire = LockRequest.Acquire(reads=read_write and not request.write, ttl_ms=request.ttl_ms)
+            reads = read_write and not request.write
+            acquire = LockRequest.Acquire(reads=reads, ttl_ms=request.ttl_ms, transient=transient)
             acquisition = LockRequest(lock=checked_name(request.key), read_write=read_write, acquire=acquire)
             broker, client = self._brokers.get(table), self._brokers.client(context)
             self._brokers.waiting += 1
@@ -161,8 +166,8 @@ class LockService(LockServiceServicer):
     CreateRWLock = partialmethod(_create, read_write=True)
     DescribeLock = partialmethod(_describe, read_write=False)
     DescribeRWLock = partialmethod(_describe, read_write=True)
-    AcquireLock = partialmethod(_acquire, read_write=False)
-    AcquireRWLock = partialmethod(_acquire, read_write=True)
+    AcquireLock = partialmethod(acquire, read_write=False)
+    AcquireRWLock = partialmethod(acquire, read_write=True)
     ReleaseLock = partialmethod(_release, read_write=False)
     ReleaseRWLock = partialmethod(_release, read_write=True)
 
@@ -172,6 +177,15 @@ class HolderService(HolderServiceServicer):
         self._gateway = gateway
         self._brokers = brokers
         self._rows = rows
+        self._locks = LockService(gateway, brokers)
+
+    async def AcquireTransientLock(self, request: pb.AcquireLockRequest, context: Any) -> pb.AcquireLockResponse:
+        if request.namespace != LOCK_NAMESPACE:
+            raise InvalidArgument(f"namespace must be {LOCK_NAMESPACE!r}")
+        checked_name(request.key)
+        check_ttl("ttl_ms", request.ttl_ms)
+        async with lock_namespace(self._gateway, context):
+            return await self._locks.acquire(request, context, read_write=False, transient=True)
 
     async def KeepAlive(self, request: pb.KeepAliveRequest, context: Any) -> pb.KeepAliveResponse:
         if len(request.held) > HELD_MAX:
