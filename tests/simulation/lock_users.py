@@ -22,7 +22,7 @@ from flotta.primatomic import AsyncClient, AsyncHeldLock, FailedPrecondition, Pr
 from flotta_cluster.namespaces import LOCK_NAMESPACE
 from flotta_embedded.testing.checkers import SafetyViolation
 from flotta_embedded.testing.world import World
-from lock_sdk import ClientProcess
+from sdk_process import ClientProcess
 
 TTLS_MS = (None, None, 600, 2_000, 6_000, 30_000)
 TIMEOUTS_MS = (0, 300, 1_500, 4_000, 15_000)
@@ -77,12 +77,15 @@ class LockChecks:
 class LockUser:
     """One client, shared by the tasks of a process. Each method is one round of a task."""
 
-    def __init__(self, process: ClientProcess, gateways: str, checks: LockChecks) -> None:
+    def __init__(
+        self, process: ClientProcess, gateways: str, checks: LockChecks, ttls_ms: tuple[int | None, ...] = TTLS_MS
+    ) -> None:
         self.process = process
         self.client = AsyncClient(gateways)
         self._sdk_client = flotta.AsyncClient(gateways)
         self._gateways = gateways
         self._checks = checks
+        self._ttls_ms = ttls_ms
         self._rng = process.rng
         self._transcript = checks.world.transcript
 
@@ -92,7 +95,7 @@ class LockUser:
     async def hold(self, namespace: str, key: str, work_s: float) -> None:
         """Work under a lock for up to `work_s`. Some rounds are cancelled at a random moment."""
         rng, holder = self._rng, self._holder(namespace)
-        ttl_ms, timeout_ms = rng.choice(TTLS_MS), rng.choice(TIMEOUTS_MS)
+        ttl_ms, timeout_ms = rng.choice(self._ttls_ms), rng.choice(TIMEOUTS_MS)
         is_transient = namespace == LOCK_NAMESPACE
         take = self._sdk_client.lock if is_transient else partial(self.client.lock, namespace)
         lock = take(key, ttl_ms=ttl_ms, timeout_ms=timeout_ms, on_lost=holder.on_lost)

@@ -18,6 +18,7 @@ from flotta.changes import Change
 from flotta.errors import (
     AlreadyExistsError,
     CompactedError,
+    DecodeError,
     FlottaError,
     InternalError,
     InvalidArgumentError,
@@ -41,15 +42,19 @@ from flotta.models import (
     Entry,
     Get,
     Guarantee,
+    Outcome,
     Page,
     Put,
     Request,
     TableInfo,
 )
+from flotta.urls import split_url
+from flotta.values import Codec
 
 if TYPE_CHECKING:
     from flotta._async.client import AsyncClient
     from flotta._async.client_locks import AsyncHeldLock
+    from flotta._async.conditional import AsyncConditional
     from flotta._async.live import AsyncLive
     from flotta._async.scans import AsyncScan
     from flotta._async.sessions import AsyncSession
@@ -59,6 +64,7 @@ if TYPE_CHECKING:
     from flotta._async.watches import AsyncWatch
     from flotta._sync.client import Client
     from flotta._sync.client_locks import HeldLock
+    from flotta._sync.conditional import Conditional
     from flotta._sync.live import Live
     from flotta._sync.scans import Scan
     from flotta._sync.sessions import Session
@@ -72,6 +78,7 @@ if TYPE_CHECKING:
 __all__ = [
     "AlreadyExistsError",
     "AsyncClient",
+    "AsyncConditional",
     "AsyncHeldLock",
     "AsyncLive",
     "AsyncScan",
@@ -83,9 +90,12 @@ __all__ = [
     "Call",
     "Change",
     "Client",
+    "Codec",
     "CompactedError",
+    "Conditional",
     "Consistency",
     "Data",
+    "DecodeError",
     "Delete",
     "Duration",
     "Entry",
@@ -99,6 +109,7 @@ __all__ = [
     "LockLostError",
     "LockTimeoutError",
     "NoTableError",
+    "Outcome",
     "OutcomeUnknownError",
     "Page",
     "PayloadTooLargeError",
@@ -117,11 +128,13 @@ __all__ = [
     "UnavailableError",
     "VersionMismatchError",
     "Watch",
+    "split_url",
 ]
 
 
 _MODULES = {
     "Client": "client",
+    "Conditional": "conditional",
     "HeldLock": "client_locks",
     "Live": "live",
     "Scan": "scans",
