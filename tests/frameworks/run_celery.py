@@ -3,6 +3,7 @@ beats during fail-overs. CELERY_BACKEND=redis runs the integration tests with Re
 
 from __future__ import annotations
 
+import asyncio
 import copy
 import os
 import shutil
@@ -10,6 +11,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING
 
+import beats_in_failovers
 from redis_process import redis_server
 
 from scripts.test_frameworks import Counts
@@ -22,6 +24,8 @@ SHARES = 5
 LEFT_OUT = {
     "test_chord::test_redis_subscribed_channels_leak": "counts the Redis backend's subscriptions",
     "test_chord::test_chord_on_error": "reads the Redis backend's sorted set from Redis",
+    "test_task_redis_result_backend::test_asyncresult_forget_cancels_subscription": "expects a Redis subscription",
+    "test_task_redis_result_backend::test_asyncresult_get_cancels_subscription": "expects a Redis subscription",
 }
 
 
@@ -32,6 +36,9 @@ def requirements(python: tuple[int, int]) -> list[str]:
 
 def run(environment: Environment) -> Iterator[Counts]:
     yield integration_tests(environment)
+    with redis_server() as port:
+        asyncio.run(beats_in_failovers.check(environment, port))
+    yield Counts("celery: three beats in fail-overs", passed=1)
 
 
 def integration_tests(environment: Environment) -> Counts:

@@ -1,0 +1,159 @@
+"""The adapters for Celery and limits, on one server. `make test-frameworks` runs the frameworks' own suites."""
+
+from __future__ import annotations
+
+import doctest
+import pickle
+import re
+import subprocess
+import sys
+import time
+import uuid
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from datetime import timedelta
+from pathlib import Path
+from unittest import mock
+
+import celery
+import flotta
+import limits
+import pytest
+from celery.app.task import Context
+from dev_process import Dev, dev
+from flotta.contrib.celery import Scheduler
+from flotta.contrib.limits import Storage
+
+from scripts.free_ports import free_address
+
+DOCS = Path(__file__).resolve().parents[3] / "docs"
+LONG = "k" * 2_000
+PATIENT = "?timeout_ms=30000"
+WITH_A_WORKER = """
+import doctest, sys, tasks
+from celery.contrib.testing.worker import start_worker
+tasks.app.conf.broker_transport_options = {"polling_interval": 0.02}
+with start_worker(tasks.app, perform_ping_check=False):
+    results = doctest.testfile("examples.txt", module_relative=False)
+sys.exit(results.failed or not results.attempted)
+"""
+
+
+@pytest.fixture(scope="module")
+def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Dev]:
+    with dev(tmp_path_factory.mktemp("contrib"), "--shards", "1") as run:
+        run.announced()
+        yield run
+
+
+@pytest.fixture(scope="module")
+def gateway(server: Dev) -> str:
+    return server.endpoints()["gateway"]
+
+
+def examples(page: str, language: str, gateway: str) -> str:
+    blocks = re.findall(rf"^```{language}\n(.*?)^```", (DOCS / page).read_text(), re.MULTILINE | re.DOTALL)
+    return re.sub(r"localhost:7000(/\w+)", rf"{gateway}\1{PATIENT}", "\n".join(blocks))
+
+
+def application(url: str, **settings: object) -> celery.Celery:
+    app = celery.Celery(broker="memory://", backend=url, set_as_current=False)
+    app.conf.update(settings)
+    return app
+
+
+def test_the_examples_of_the_celery_page(gateway: str, tmp_path: Path) -> None:
+    module = examples("celery.md", "python", gateway).replace("redis://localhost:6379", "memory://")
+    (tmp_path / "tasks.py").write_text(module)
+    (tmp_path / "examples.txt").write_text(examples("celery.md", "pycon", gateway))
+    subprocess.run([sys.executable, "-c", WITH_A_WORKER], cwd=tmp_path, check=True, timeout=100)
+
+
+def test_a_result_wakes_its_waiter_without_polling(gateway: str) -> None:
+    backend = application(f"flotta://{gateway}/celery{PATIENT}").backend
+    with pytest.raises(celery.exceptions.TimeoutError):
+        backend.wait_for(LONG, timeout=0)
+    rounds = []
+
+    def store_once_watched() -> None:
+        rounds.append(None)
+        if len(rounds) == 2:
+            backend.mark_as_done(LONG, 7)
+
+    assert backend.wait_for(LONG, interval=3_600, on_interval=store_once_watched)["result"] == 7
+    backend.forget(LONG)
+    assert backend.get_state(LONG) == "PENDING"
+
+
+def test_a_chord_counts_a_redelivered_part_once_and_keeps_the_order(gateway: str) -> None:
+    with flotta.Client(gateway, timeout_ms=30_000) as client:
+        client.create_table("sharded", shards=2, tags=True)
+        backend, group = application(f"flotta://{gateway}/sharded{PATIENT}").backend, str(uuid.uuid4())
+        backend.set_chord_size(group, 3)
+        with mock.patch.object(celery.canvas.Signature, "delay") as send_body:
+            for index in (2, 2, 0, 2, 1, 1):
+                request = Context(id=f"{LONG}{-index}", group=group, group_index=index, chord=celery.signature("body"))
+                backend.on_chord_part_return(request, "SUCCESS", index)
+        send_body.assert_called_once_with([0, 1, 2])
+        assert all(entry.expire_time_ms for entry in client.table("sharded").scan())
+
+
+def test_one_of_several_beats_sends_a_due_task(gateway: str) -> None:
+    def beat(hours_later: float) -> Scheduler:
+        app = application(f"flotta://{gateway}/beat{PATIENT}", beat_schedule={LONG: {"task": "t", "schedule": 3_600}})
+        real_now = app.now
+        app.now = lambda: real_now() + timedelta(hours=hours_later)
+        return Scheduler(app)
+
+    # Each round has new beats, as after a restart. Those of the first one also race to create the table.
+    for hours_later, sends in ((0, 0), (0.6, 0), (1.2, 1), (1.3, 0), (9, 1)):
+        beats = [beat(hours_later) for _ in range(3)]
+        with mock.patch.object(Scheduler, "send_task") as send, ThreadPoolExecutor(3) as pool:
+            list(pool.map(Scheduler.tick, beats))
+        assert send.call_count == sends
+
+
+def test_the_examples_of_the_rate_limits_page(gateway: str) -> None:
+    test = doctest.DocTestParser().get_doctest(examples("rate-limits.md", "pycon", gateway), {}, "page", "page", 0)
+    assert test.examples
+    assert doctest.DocTestRunner().run(test).failed == 0
+
+
+@pytest.mark.parametrize("strategy", limits.strategies.STRATEGIES)
+def test_concurrent_hits_get_exactly_the_limit(gateway: str, strategy: str) -> None:
+    limiter = limits.strategies.STRATEGIES[strategy](Storage(f"flotta://{gateway}/limits{PATIENT}"))
+    limit = limits.parse("5/year")
+    with ThreadPoolExecutor(8) as pool:
+        assert sum(pool.map(lambda _: limiter.hit(limit, LONG), range(16))) == 5
+    assert limiter.get_window_stats(limit, LONG).remaining == 0
+    assert limiter.hit(limit, LONG + "other")
+    limiter.clear(limit, LONG)
+    assert limiter.get_window_stats(limit, LONG).remaining == 5
+
+
+def test_a_cluster_that_is_down_fails_calls_and_shows_no_token(caplog: pytest.LogCaptureFixture) -> None:
+    hosts = f"{free_address()},{free_address()}"
+    storage = Storage(f"flotta://s3cret@{hosts}/limits", wrap_exceptions=True)
+    with pytest.raises(limits.errors.StorageError) as failure:
+        storage.incr("key", 1)
+    assert isinstance(failure.value.storage_error, flotta.UnavailableError)
+    app = application(f"flotta://:s3cret@{hosts}/celery?timeout_ms=50", beat_schedule={"a": {"schedule": 1}})
+    scheduler = Scheduler(app)
+    assert scheduler.tick() > 0
+    assert pickle.loads(pickle.dumps(app.backend)).url == app.backend.url
+    shown = [failure.value.storage_error, vars(storage), app.backend, app.backend.as_uri(), scheduler.info, caplog.text]
+    assert "s3cret" not in repr(shown) + app.conf.humanize()
+
+
+def test_a_credential_needs_only_its_existing_table(server: Dev, gateway: str) -> None:
+    with flotta.Client(gateway, timeout_ms=30_000) as client:
+        client.create_table("granted")
+    token = server.cli("credential", "create", "worker").stdout.decode().strip()
+    assert server.cli("credential", "grant", "worker", "write", "--table", "granted").returncode == 0
+    assert server.cli("credential", "revoke", "anonymous", "--table", "granted").returncode == 0
+    while Storage(f"flotta://{gateway}/granted{PATIENT}").check():  # until the gateway has the new permissions
+        time.sleep(0.05)
+    assert Storage(f"flotta://{token}@{gateway}/granted{PATIENT}").incr("key", 60) == 1
+    backend = application(f"flotta://:{token}@{gateway}/granted{PATIENT}").backend
+    backend.mark_as_done("task", 1)
+    assert backend.get_result("task") == 1
