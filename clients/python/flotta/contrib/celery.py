@@ -64,7 +64,8 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
         return isinstance(exc, flotta.UnavailableError | flotta.OutcomeUnknownError | flotta.RateLimitedError)
 
     def get(self, key: bytes) -> bytes | None:
-        return self.mget([key])[0]
+        entry = self._table.run(lambda table: table.get(fit_key(key)))
+        return None if entry is None else entry.value
 
     def mget(self, keys: Collection[bytes]) -> list[bytes | None]:
         entries = self._table.run(lambda table: table.get_many(map(fit_key, keys)))
@@ -81,7 +82,10 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
     ) -> Any:
         with closing(self._wakeups([task_id], timeout, interval, on_interval)) as wakeups:
             metas = (self.get_task_meta(task_id) for _ in wakeups)
-            return next(meta for meta in metas if meta["status"] in states.READY_STATES)
+            meta = next(meta for meta in metas if meta["status"] in states.READY_STATES)
+        if on_interval and meta["status"] in states.PROPAGATE_STATES:
+            on_interval()  # raises the error of a failed parent, which says more than the ChordError that it caused
+        return meta
 
     def get_many(
         self,
