@@ -22,6 +22,8 @@ from flotta.errors import (
     FlottaError,
     InternalError,
     InvalidArgumentError,
+    LockLostError,
+    LockTimeoutError,
     NoTableError,
     OutcomeUnknownError,
     PayloadTooLargeError,
@@ -51,6 +53,7 @@ from flotta.values import Codec
 
 if TYPE_CHECKING:
     from flotta._async.client import AsyncClient
+    from flotta._async.client_locks import AsyncHeldLock
     from flotta._async.conditional import AsyncConditional
     from flotta._async.live import AsyncLive
     from flotta._async.scans import AsyncScan
@@ -60,6 +63,7 @@ if TYPE_CHECKING:
     from flotta._async.transact import AsyncTransaction
     from flotta._async.watches import AsyncWatch
     from flotta._sync.client import Client
+    from flotta._sync.client_locks import HeldLock
     from flotta._sync.conditional import Conditional
     from flotta._sync.live import Live
     from flotta._sync.scans import Scan
@@ -75,6 +79,7 @@ __all__ = [
     "AlreadyExistsError",
     "AsyncClient",
     "AsyncConditional",
+    "AsyncHeldLock",
     "AsyncLive",
     "AsyncScan",
     "AsyncSession",
@@ -97,9 +102,12 @@ __all__ = [
     "FlottaError",
     "Get",
     "Guarantee",
+    "HeldLock",
     "InternalError",
     "InvalidArgumentError",
     "Live",
+    "LockLostError",
+    "LockTimeoutError",
     "NoTableError",
     "Outcome",
     "OutcomeUnknownError",
@@ -127,6 +135,7 @@ __all__ = [
 _MODULES = {
     "Client": "client",
     "Conditional": "conditional",
+    "HeldLock": "client_locks",
     "Live": "live",
     "Scan": "scans",
     "Session": "sessions",

@@ -12,9 +12,9 @@ Invariant: a call waits for the cluster no longer than its timeout, which applie
 from __future__ import annotations
 
 import os
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any, Self, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Self, TypeVar, overload
 
 from flotta_runtime.security.tls import TlsFiles
 
@@ -28,9 +28,12 @@ from flotta.arguments import Token, secret, tls_of, token_of
 from flotta.errors import InvalidArgumentError
 from flotta.local_cluster import Named, named_in
 from flotta.models import Duration, TableInfo
-from flotta.urls import URL_VARIABLE, Url, is_url, parse_url
+from flotta.urls import URL_VARIABLE, Url, client_url, is_url
 from flotta.values import Codec, values_of
 from flotta.write_ids import WriteIds
+
+if TYPE_CHECKING:
+    from flotta._sync.client_locks import ClientLocks, LockBlock
 
 
 class _Unnamed(str):
@@ -76,6 +79,8 @@ class Client(Table[bytes]):
     uses FLOTTA_TOKEN, or the file that FLOTTA_TOKEN_FILE names. Calls that the credential does not allow raise
     PermissionDeniedError.
     """
+
+    _locks: ClientLocks | None = None  # until the first `lock`
 
     def __init__(
         self,
@@ -131,7 +136,10 @@ class Client(Table[bytes]):
 
     def close(self) -> None:
         """Close the connections of this event loop or process. Calls that wait on them fail, and later calls raise
-        UnavailableError until the client is entered again. Other event loops or processes keep their connections."""
+        UnavailableError until the client is entered again. Other event loops or processes keep their connections.
+        Locks that this event loop or process holds are released first."""
+        if self._locks is not None:
+            self._locks._release_all()
         self._calls.connections.close()
 
     def ping(self) -> bool:
@@ -164,6 +172,26 @@ class Client(Table[bytes]):
         DecodeError.
         """
         return Table(self._calls.of_table(arguments.table(name), values_of(values)))
+
+    def lock(
+        self,
+        name: str,
+        *,
+        timeout_ms: Duration | None = None,
+        ttl_ms: Duration | None = None,
+        on_lost: Callable[[], object] | None = None,
+    ) -> LockBlock:
+        """Hold a lock for a block: `with client.lock("nightly-report") as held`. Preview.
+
+        LockTimeoutError if it is not available within `timeout_ms`; None waits without a limit, 0 not at all. The lock
+        is renewed during the block. If the program stops renewing it, others get it after 10 s, or after `ttl_ms` if
+        that is less. `on_lost` is called once, without arguments, if the client finds that others may have the lock.
+        The end of the block raises LockLostError if the lock was lost. Locks are not reentrant.
+        """
+        from flotta._sync.client_locks import ClientLocks  # most programs take no locks
+
+        locks = self._locks or vars(self).setdefault("_locks", ClientLocks(self._calls))  # threads may race here
+        return locks.block(name, timeout_ms, ttl_ms, on_lost)
 
     def create_table(
         self,
@@ -234,12 +262,9 @@ def _url_in(address: str) -> tuple[Url, str]:
     if not variable and not is_url(address):
         return Url(), ""
     try:
-        url = parse_url(os.environ[variable] if variable else address)
-        if url.table:
-            raise InvalidArgumentError("the URL has a path; a client takes none: name the table in `client.table`")
+        return client_url(os.environ[variable] if variable else address), variable
     except InvalidArgumentError as error:
         raise InvalidArgumentError(f"{variable}: {error}" if variable else str(error)) from None
-    return url, variable
 
 
 def _addresses(
