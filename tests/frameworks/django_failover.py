@@ -80,7 +80,8 @@ async def sessions_survive(environment: Environment, folder: Path) -> str:
                 shard = (await table.get((await anext(aiter(table.scan()))).key)).shard_id
 
                 async def leader() -> str:
-                    return (await cluster.shards())[shard]["leader"]
+                    status, body = await cluster.admin("GET", f"/admin/shards/{shard}")
+                    return body["leader"] if status == 200 else ""
 
                 for _ in range(KILLS):
                     victim = await until(leader, "the shard has a leader")
