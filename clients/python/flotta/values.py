@@ -41,8 +41,8 @@ class Values:
             self._encode, self._decode = str.encode, bytes.decode
         elif kind is int:  # digits, as `increment` writes them
             self._encode, self._decode = lambda value: b"%d" % operator.index(value), int
-        elif isinstance(kind, str | bytes):
-            raise InvalidArgumentError("values is a text; it must be a type, or an object with encode and decode")
+        elif isinstance(kind, str | bytes | list | dict | set):
+            raise InvalidArgumentError("values must be a type such as list[Order], or an object with encode and decode")
         elif not isinstance(kind, type) and hasattr(kind, "encode") and hasattr(kind, "decode"):
             self._encode, self._decode, self.name = kind.encode, kind.decode, type(kind).__name__
         else:

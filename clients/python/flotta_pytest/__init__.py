@@ -20,7 +20,10 @@ if TYPE_CHECKING:
 START_S = 120.0
 STOP_S = 30.0
 TIMEOUT_MS = 30_000  # test machines are often busy
-_OTHER_CLUSTERS = ("FLOTTA_GATEWAY", "FLOTTA_COORDINATORS", "FLOTTA_ADMIN", "FLOTTA_TOKEN", "FLOTTA_TOKEN_FILE")
+_OTHER_CLUSTERS = (
+    *("FLOTTA_COORDINATORS", "FLOTTA_ADMIN", "FLOTTA_DATA", "FLOTTA_TOKEN", "FLOTTA_TOKEN_FILE"),
+    *("PRIMATOMIC_ENDPOINT", "PRIMATOMIC_TOKEN"),
+)
 
 
 @pytest.fixture(scope="session")
@@ -64,7 +67,8 @@ def flotta_client(flotta_url: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[
 
     for name in _OTHER_CLUSTERS:
         monkeypatch.delenv(name, raising=False)
-    monkeypatch.setenv("FLOTTA_URL", flotta_url)
+    for name in ("FLOTTA_URL", "FLOTTA_GATEWAY"):  # Primatomic's client reads only the second
+        monkeypatch.setenv(name, flotta_url)
     with Client(flotta_url, timeout_ms=TIMEOUT_MS) as client:
         for table in client.tables():
             if table.name != "default":

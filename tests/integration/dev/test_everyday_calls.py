@@ -2,6 +2,7 @@
 
 import asyncio
 import itertools
+import math
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
@@ -19,7 +20,7 @@ from flotta import (
     Put,
     UnavailableError,
 )
-from flotta._sync import transactions
+from flotta._sync import transactions, turns
 
 NAMES = (f"table-{number}" for number in itertools.count())
 
@@ -232,3 +233,11 @@ def test_several_callers_create_one_table(client):
     assert len({made.table_id for made in at_once(4, lambda _: client.create_table(name, exist_ok=True))}) == 1
     with pytest.raises(AlreadyExistsError, match="has no tags"):
         client.create_table(name, tags=True, exist_ok=True)
+
+
+def test_a_caller_that_never_leaves_its_turn_loses_it(client, name, monkeypatch):
+    monkeypatch.setattr(turns, "WAIT_S_MAX", 0.01)
+    queues = client._calls.cluster.queues
+    at_once(1, lambda _: turns.Turn(queues).take((name, b"n"), math.inf, only_if_queued=False))
+    assert client.table(name, int).update("n", lambda old: old + 1, default=0) == 1
+    assert not queues

@@ -92,7 +92,7 @@ def test_a_stored_value_that_does_not_fit_names_its_key(kind, data):
 
 
 def test_a_type_without_a_json_form_is_refused_when_the_table_is_made():
-    for kind in (type("Plain", (), {}), "Order", 5):
+    for kind in (type("Plain", (), {}), "Order", 5, [Order]):
         with pytest.raises(InvalidArgumentError, match=r"codec|encode and decode"):
             Values(kind)
 

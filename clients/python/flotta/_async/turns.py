@@ -1,7 +1,7 @@
 """Lets the transactions of one process take turns at a key on which they conflict.
 
 A queue exists only from a conflict until its last caller has left, so other transactions never wait. Turns are only an
-optimisation: every commit still checks its reads, and a caller that has waited too long continues without its turn.
+optimisation: every commit still checks its reads, and a caller that keeps its turn for too long loses it.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ import time
 from flotta._async.primitives import Event, current_caller
 from flotta.models import Entry
 
-WAIT_S_MAX = 2.0  # without any progress of the queue: its head may be waiting for this very caller
+WAIT_S_MAX = 2.0  # for one turn: its caller may be waiting for a later one, or have been interrupted in `leave`
 Place = tuple[str, bytes]
 """Table and key."""
 
@@ -20,7 +20,14 @@ class Queue:
     def __init__(self) -> None:
         self.callers: dict[Event, object] = {}  # the first one has the turn
         self.entry: Entry | None = None  # as the last caller has committed it, so that the next one need not read
-        self.moved_s = time.monotonic()
+        self.moved_s = time.monotonic()  # when the turn began
+
+    def remove(self, caller: Event, entry: Entry | None) -> None:
+        if list(self.callers)[:1] == [caller]:
+            self.entry, self.moved_s = entry, time.monotonic()
+        self.callers.pop(caller, None)
+        for following in list(self.callers)[:1]:
+            following.set()
 
 
 class AsyncTurn:
@@ -39,20 +46,20 @@ class AsyncTurn:
         if caller in list(queue.callers.values()):  # a transaction inside another, or in a signal handler
             return
         self.place, self.queue = place, queue
+        if not queue.callers:
+            queue.moved_s = time.monotonic()
         queue.callers[self._mine] = caller
-        while list(queue.callers)[0] is not self._mine and not self._mine.is_set():  # noqa: RUF015
-            left_s = min(until_s, queue.moved_s + WAIT_S_MAX) - time.monotonic()
-            if left_s <= 0:
-                break
-            await self._mine.wait(left_s)
-        queue.moved_s = time.monotonic()
+        while (head := list(queue.callers)[:1]) != [self._mine] and self._mine in queue.callers:
+            if (now_s := time.monotonic()) >= until_s:
+                return
+            if now_s - queue.moved_s >= WAIT_S_MAX:
+                queue.remove(head[0], None)
+            else:
+                await self._mine.wait(min(until_s, queue.moved_s + WAIT_S_MAX) - now_s)
 
     def leave(self, entry: Entry | None) -> None:
         """`entry`: the key as this caller has committed it, if that is known."""
-        queue = self.queue
-        if self.place is not None and queue.callers.pop(self._mine, None) is not None:
-            queue.entry = entry
-            for following in list(queue.callers)[:1]:
-                following.set()
-            if not queue.callers and self._queues.get(self.place) is queue:
+        if self.place is not None:
+            self.queue.remove(self._mine, entry)
+            if not self.queue.callers and self._queues.get(self.place) is self.queue:
                 self._queues.pop(self.place, None)
