@@ -51,8 +51,8 @@ SDK = Reference(
     intro="""Every public name of the package `flotta`. [Python SDK](sdk.md) explains them with examples.
 
 `AsyncClient`, `AsyncTable`, `AsyncScan`, `AsyncSession`, `AsyncSnapshot`, `AsyncTransaction`, `AsyncWatch`,
-`AsyncConditional`, `AsyncLive` and `AsyncHeldLock` have the same members as the classes without `Async`. Their calls are
-awaited, and their iterators and contexts are asynchronous.""",
+`AsyncConditional`, `AsyncLive` and `AsyncHeldLock` have the same members as the classes without `Async`.
+Their calls are awaited, and their iterators and contexts are asynchronous.""",
     modules=("flotta", "flotta.primatomic"),
     first=("Client", "Table", "Transaction", "Scan", "Session", "Snapshot", "Watch", "Change", "Live", "Entry"),
     hidden=frozenset({"TlsFiles.signature", "HeldLock.left_s"}),
