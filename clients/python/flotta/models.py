@@ -76,7 +76,7 @@ class Page(Generic[V]):
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """What a conditional commit has done. It is true if the conditions held. Preview."""
+    """The result of a conditional commit. It is true if the conditions held. Preview."""
 
     succeeded: bool
     """Whether all conditions held."""

@@ -23,7 +23,7 @@ _URL = re.compile(
 
 
 class Url(NamedTuple):
-    """What the URL does not say is None, or empty."""
+    """Parts that the URL lacks are None, or empty."""
 
     hosts: str = ""
     token: str | None = None

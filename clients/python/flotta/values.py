@@ -78,7 +78,7 @@ class Values:
 
 class _Unread(Values):
     def __init__(self) -> None:
-        """It only decodes."""
+        """Needs no codec."""
 
     def decode(self, key: bytes, data: bytes) -> None:
         return None

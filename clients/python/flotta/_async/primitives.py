@@ -1,4 +1,4 @@
-"""What the client needs from asyncio: locks, events and background tasks.
+"""Locks, events and background tasks for the asyncio client.
 
 `flotta._sync.primitives` has the same names for threads. Both are written by hand, as is `connection`. All other
 modules of `flotta._sync` are generated from those here.

@@ -1,4 +1,4 @@
-"""What the client needs from threads: locks, events and background threads.
+"""Locks, events and background threads for the blocking client.
 
 `flotta._async.primitives` has the same names for asyncio. Both are written by hand, as is `connection`. All other
 modules here are generated from those of `flotta._async`.

@@ -63,7 +63,7 @@ class Pipeline:
         self._not_before_s = -math.inf
 
     def takes(self, call: Call, now_s: float) -> bool:
-        """Whether the call is to go on the pipeline, now or after a greeting."""
+        """Whether the call travels on the pipeline, now or after a greeting."""
         if call.authorization != self._authorization:
             (authorization, sent_s), self._previous = self._previous, (call.authorization, now_s)
             if authorization != call.authorization or now_s - sent_s > SOON_S or now_s < self._not_before_s:

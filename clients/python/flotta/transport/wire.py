@@ -55,7 +55,7 @@ class Wire:
         _open.add(self)
 
     def __del__(self) -> None:
-        """At the interpreter's exit, when finalizers no longer run. Until then, `atexit` functions may make calls."""
+        """For the interpreter's exit: `atexit` functions may still make calls, and finalizers do not run later."""
         for sock in self.sockets:
             sock.close()
 
@@ -139,7 +139,7 @@ class Wire:
 
 
 class Driver(ABC):
-    """What the connections of threads and of tasks have in common."""
+    """Base class of the connections for threads and for tasks."""
 
     def __init__(self, wire: Wire) -> None:
         self.core = wire.core
