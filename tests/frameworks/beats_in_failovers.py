@@ -15,7 +15,6 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-import flotta
 from process_cluster import ProcessCluster, running, until
 
 if TYPE_CHECKING:
@@ -52,10 +51,11 @@ async def check(environment: Environment, redis_port: int) -> None:
                 beats = [_start_beat(stack, environment, variables) for _ in range(3)]
                 await two_more_ticks()
                 for before_s in KILLS_BEFORE_TICK_S:
-                    leader = await until(lambda: _leader(cluster), "the table has a leader and three replicas")
+                    leader = await until(lambda: _leader(cluster), "the table has a leader")
                     await asyncio.sleep(-(time.time() + before_s) % PERIOD_S)
                     cluster.kill(leader)
                     await two_more_ticks()
+                    await until(lambda old=leader: _leader(cluster, old), "the map shows another leader")
                     await cluster.command("start", leader)
                     await two_more_ticks()
                 assert [beat.poll() for beat in beats] == [None] * 3, "a beat has exited"
@@ -67,15 +67,13 @@ async def check(environment: Environment, redis_port: int) -> None:
 
 
 def _start_beat(stack: ExitStack, environment: Environment, variables: dict[str, str]) -> subprocess.Popen[bytes]:
-    command = [str(environment.python), "-m", "celery", "--app", "beat_app", "beat", "--scheduler", "flotta"]
+    command = [str(environment.python), "-m", "celery", "-q", "-A", "beat_app", "beat", "--scheduler", "flotta"]
     process = stack.enter_context(subprocess.Popen(command, env=variables, cwd=environment.folder))
     stack.callback(process.kill)
     return process
 
 
-async def _leader(cluster: ProcessCluster) -> str | None:
-    async with flotta.AsyncClient(cluster.gateway_address()) as client:
-        entry = await client.table("beat").get("celery-beat-tick")
-    assert entry is not None
-    shard = (await cluster.shards())[entry.shard_id]
-    return shard["leader"] if len(shard["replicas"]) == 3 else None
+async def _leader(cluster: ProcessCluster, other_than: str = "") -> str | None:
+    status, table = await cluster.admin("GET", "/admin/tables/beat")
+    leader = table["shards"][0]["leader"] if status == 200 else None
+    return None if leader == other_than else leader

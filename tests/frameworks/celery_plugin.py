@@ -10,7 +10,7 @@ backends.BACKEND_ALIASES["redislike"] = "flotta.contrib.celery:Backend"
 
 
 @pytest.hookimpl(trylast=True)
-def pytest_collection_modifyitems(config, items):
+def pytest_collection_modifyitems(items):
     """Keeps this process's share of the tests. They mostly wait, so several processes run them."""
     share, shares = map(int, os.environ["SHARE"].split("/"))
     left_out = set(os.environ["LEFT_OUT"].split())

@@ -7,9 +7,12 @@ import asyncio
 import copy
 import os
 import shutil
+from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 from typing import TYPE_CHECKING
+from xml.etree import ElementTree
 
 import beats_in_failovers
 from redis_process import redis_server
@@ -24,9 +27,12 @@ SHARES = 5
 LEFT_OUT = {
     "test_chord::test_redis_subscribed_channels_leak": "counts the Redis backend's subscriptions",
     "test_chord::test_chord_on_error": "reads the Redis backend's sorted set from Redis",
+    "test_chord::test_error_propagates_from_chord": "fails with Redis too, and is marked so for `redis://` URLs",
     "test_task_redis_result_backend::test_asyncresult_forget_cancels_subscription": "expects a Redis subscription",
     "test_task_redis_result_backend::test_asyncresult_get_cancels_subscription": "expects a Redis subscription",
 }
+# These give 50 tasks two seconds, so they do not run beside the others.
+ALONE = "test_mutable_errback_called_by_chord_from_group_fail_multiple_on_body_failure"
 
 
 def requirements(python: tuple[int, int]) -> list[str]:
@@ -46,28 +52,42 @@ def integration_tests(environment: Environment) -> Counts:
     with_redis = os.environ.get("CELERY_BACKEND") == "redis"
     left_out = {} if with_redis else LEFT_OUT
 
-    def run_share(share: int) -> Counts:
+    def run_share(share: int, shares: int, selection: str) -> list[str]:
         own = copy.copy(environment)
-        own.folder = environment.folder / f"share-{share}"
+        own.folder = environment.folder / f"share-{share + 1}-of-{shares}"
         # Away from the source's `celery` folder, so that the installed package is tested.
         shutil.copytree(source / "t", own.folder / "t", dirs_exist_ok=True)
         shutil.copy(source / "pyproject.toml", own.folder)
         with redis_server() as port:
             broker = f"redis://127.0.0.1:{port}"
-            return own.pytest(
+            counts = own.pytest(
                 "",
-                *("-c", "pyproject.toml", "-p", "celery.contrib.pytest", "-p", "celery_plugin"),
-                *("-v", "--tb=short", "--show-capture=no"),
+                *("-c", "pyproject.toml", "-p", "celery.contrib.pytest", "-p", "celery_plugin", "-k", selection),
+                *("-q", "-rfER", "--tb=short", "--show-capture=no", "--disable-warnings"),
                 *("t/integration/test_canvas.py", "t/integration/test_tasks.py"),
                 TEST_BROKER=broker,
                 TEST_BACKEND=broker if with_redis else f"redislike+{url}/celery",
                 REDIS_HOST="127.0.0.1",
                 REDIS_PORT=str(port),
-                SHARE=f"{share}/{SHARES}",
+                WORKER_LOGLEVEL="INFO",  # two tests read the worker's log
+                SHARE=f"{share}/{shares}",
                 LEFT_OUT=" ".join(left_out),
             )
+        outcomes = _outcomes(own.folder / "report.xml")
+        return [*outcomes, "failed"] if counts.failed and "failed" not in outcomes else outcomes  # pytest itself failed
 
     with environment.dev() as url, ThreadPoolExecutor(SHARES) as pool:
-        shares = list(pool.map(run_share, range(SHARES)))
-    totals = (sum(getattr(counts, field) for counts in shares) for field in ("passed", "failed", "skipped"))
-    return Counts("celery: test_canvas.py, test_tasks.py", *totals, left_out=len(left_out))
+        totals = Counter(run_share(0, 1, ALONE))
+        for outcomes in pool.map(lambda share: run_share(share, SHARES, f"not {ALONE}"), range(SHARES)):
+            totals.update(outcomes)
+    return Counts("celery: tasks and canvases", totals["passed"], totals["failed"], totals["skipped"], len(left_out))
+
+
+def _outcomes(report: Path) -> list[str]:
+    """One for each test. The report's own totals also count subtests and reruns."""
+    outcomes = {}
+    for case in ElementTree.parse(report).iter("testcase"):
+        tags = {child.tag for child in case}
+        outcome = "failed" if tags & {"failure", "error"} else "skipped" if "skipped" in tags else "passed"
+        outcomes[case.get("classname"), case.get("name")] = outcome
+    return list(outcomes.values())

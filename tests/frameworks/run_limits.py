@@ -14,6 +14,11 @@ if TYPE_CHECKING:
 
 LIMITS = "limits==5.8.0"
 FILES = ("test_storage", "test_strategy", "aio/test_storage", "aio/test_strategy", "integration/test_concurrency")
+SETTINGS = """[pytest]
+asyncio_mode = auto
+asyncio_default_fixture_loop_scope = function
+filterwarnings = ignore::pytest.PytestUnknownMarkWarning
+"""
 
 
 def requirements(python: tuple[int, int]) -> list[str]:
@@ -24,8 +29,7 @@ def requirements(python: tuple[int, int]) -> list[str]:
 def run(environment: Environment) -> Iterator[Counts]:
     # Away from the source's `limits` folder, so that the installed package is tested.
     shutil.copytree(environment.source(LIMITS) / "tests", environment.folder / "tests", dirs_exist_ok=True)
-    settings = "[pytest]\nasyncio_mode = auto\nfilterwarnings = ignore::pytest.PytestUnknownMarkWarning\n"
-    (environment.folder / "pytest.ini").write_text(settings)
+    (environment.folder / "pytest.ini").write_text(SETTINGS)
     with environment.dev() as url:
         yield environment.pytest(
             "limits: storages, strategies, concurrency",

@@ -19,7 +19,7 @@ from typing import Any
 
 from celery import beat, exceptions, maybe_signature, states
 from celery.backends.base import KeyValueStoreBackend
-from celery.result import GroupResult, allow_join_result
+from celery.result import GroupResult, allow_join_result, result_from_tuple
 from celery.utils.functional import _regen
 
 import flotta
@@ -140,7 +140,9 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
         group_id, results = header_result_args
         # The parts alone do not show how groups were nested. A lazy header must not be consumed here.
         if not isinstance(results, _regen) and any(isinstance(result, GroupResult) for result in results):
-            self.save_group(group_id, self.app.GroupResult(group_id, results))
+            chord, ttl_ms = self._chord(group_id)
+            header = self.encode(self.app.GroupResult(group_id, results).as_tuple())
+            self._table.run(lambda table: table.put(chord + "header", header, ttl_ms=ttl_ms))
 
     def set_chord_size(self, group_id: str, chord_size: int) -> None:
         chord, ttl_ms = self._chord(group_id)
@@ -159,12 +161,12 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
         part = fit_key(f"{chord}part-{index}-{request.id}")
         value = self.encode([request.id, state, self.encode_result(result, state)])
         commit = self._table.table.conditional().if_absent(part).put(part, value, ttl_ms=ttl_ms)
-        counters = [chord + name for name in ("size", "added", "returned")]
         commit.increment(chord + "returned")
-        for key in counters:
-            commit.touch(key, ttl_ms=ttl_ms)
-        commit.get(counters[0]).get(counters[1]).get(counters[2])
-        commit.otherwise().get(counters[0]).get(counters[1]).get(counters[2])
+        for name in ("header", "size", "added", "returned"):
+            commit.touch(chord + name, ttl_ms=ttl_ms)
+        commit.get(chord + "size").get(chord + "added").get(chord + "returned")
+        # A redelivered part may still have to complete the chord, if its first worker died after this commit.
+        commit.otherwise().get(chord + "size").get(chord + "added").get(chord + "returned")
         entries = self._table.run(lambda _: commit.commit()).results[-3:]
         size, added, returned = (int(entry.value) if entry else 0 for entry in entries)
         if not size or returned != size + added:
@@ -177,15 +179,16 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
     def _send_body(self, request: Any, chord: str, size: int) -> None:
         body = maybe_signature(request.chord, app=self.app)
         try:
-            body.delay(self._header_results(request.group, chord, size))
+            body.delay(self._header_results(chord, size))
         except Exception as error:
             logger.exception("Chord %r raised: %r", request.group, error)
             if not isinstance(error, exceptions.ChordError):
                 error = exceptions.ChordError(f"Join error: {error!r}")
             self.chord_error_from_stack(body, error)
 
-    def _header_results(self, group_id: str, chord: str, size: int) -> Any:
-        if (header := self.restore_group(group_id)) is not None:
+    def _header_results(self, chord: str, size: int) -> Any:
+        if (row := self._table.table.get(chord + "header")) is not None:
+            header = result_from_tuple(self.decode(row.value), self.app)
             with allow_join_result():
                 return header.join_native(timeout=self.app.conf.result_chord_join_timeout)
         parts = [self.decode(entry.value) for entry in self._table.table.scan(chord + "part-")]
