@@ -9,7 +9,7 @@ from celery.app import backends
 backends.BACKEND_ALIASES["redislike"] = "flotta.contrib.celery:Backend"
 
 
-@pytest.hookimpl(trylast=True)
+@pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items):
     """Keeps this process's share of the tests. They mostly wait, so several processes run them."""
     share, shares = map(int, os.environ["SHARE"].split("/"))
