@@ -31,8 +31,8 @@ LEFT_OUT = {
     "test_task_redis_result_backend::test_asyncresult_forget_cancels_subscription": "expects a Redis subscription",
     "test_task_redis_result_backend::test_asyncresult_get_cancels_subscription": "expects a Redis subscription",
 }
-# These give 50 tasks two seconds, so they do not run beside the others.
-ALONE = "test_mutable_errback_called_by_chord_from_group_fail_multiple_on_body_failure"
+# These give 50 tasks two seconds, or the worker's log 10 ms, so they do not run beside the others.
+ALONE = "(test_mutable_errback_called_by_chord_from_group_fail_multiple_on_body_failure or test_trace_log_arguments)"
 
 
 def requirements(python: tuple[int, int]) -> list[str]:
