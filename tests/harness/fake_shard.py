@@ -84,6 +84,7 @@ class _Connection:
     def __init__(self, send: Callable[[Any], Any], rest: Callable[[Any], Any]) -> None:
         self._send = send
         self.rest = rest
+        self.queues: dict[Any, Any] = {}
 
     def here(self) -> _Connection:
         return self

@@ -14,7 +14,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
 from typing import Any
 
-from flotta.transport.calls import Call, Kind, Metadata
+from flotta.transport.calls import Kind, Metadata, Rpc
 from flotta.transport.core import TICK_S, Core
 from flotta.transport.methods import HEALTH
 from flotta.transport.pipeline import PIPELINE
@@ -183,22 +183,22 @@ class Wired:
         self.kind = kind
         self.core = Core("db.example:7000", kind, self.now_s, is_secure=False, pipelines=True)
         self.peer = peer or Peer()
-        self.core.submit(probe := Call(Kind.ALONE, HEALTH.path, b"", self.now_s + 5), self.now_s)
+        self.core.submit(probe := Rpc(Kind.ALONE, HEALTH.path, b"", self.now_s + 5), self.now_s)
         assert self.settle() == [probe]
 
-    def submit(self, message: bytes = b"m", *, token: str = "t", timeout_s: float = 5, **named: Any) -> Call:
+    def submit(self, message: bytes = b"m", *, token: str = "t", timeout_s: float = 5, **named: Any) -> Rpc:
         authorization = (("authorization", f"Bearer {token}"),)
-        call = Call(self.kind, METHOD, message, self.now_s + timeout_s, authorization, **named)
+        call = Rpc(self.kind, METHOD, message, self.now_s + timeout_s, authorization, **named)
         self.core.submit(call, self.now_s)
         return call
 
-    def start(self, message: bytes = b"m", **named: Any) -> tuple[Call, PeerStream]:
+    def start(self, message: bytes = b"m", **named: Any) -> tuple[Rpc, PeerStream]:
         """A call that has a stream of its own."""
         call, count = self.submit(message, **named), len(self.peer.singles)
         self.settle()
         return call, self.peer.singles[count]
 
-    def give_up(self, call: Call) -> RpcError:
+    def give_up(self, call: Rpc) -> RpcError:
         failure = self.core.abandon(call, self.now_s)
         self.core.forget(call, self.now_s)
         return failure
@@ -214,7 +214,7 @@ class Wired:
             if not self.core.ended:
                 self.core.received(data[begin : begin + chunk_bytes], self.now_s)
 
-    def settle(self) -> list[Call]:
+    def settle(self) -> list[Rpc]:
         """Move bytes until both sides are silent. Returns the calls with news."""
         self.deliver()
         while True:

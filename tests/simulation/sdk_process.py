@@ -17,7 +17,7 @@ from unittest.mock import patch
 from cluster_world import Cluster
 from flotta import attempts, write_ids
 from flotta._async import channels, lock_heartbeat
-from flotta.transport.calls import Call, Kind
+from flotta.transport.calls import Kind, Rpc
 from flotta.transport.core import Core
 from flotta.transport.dial import CONNECT_S
 from flotta.transport.methods import HEALTH
@@ -101,7 +101,7 @@ class ClientProcess(Outsider):
         loop.sockets[descriptor], tcp.on_ready = tcp, partial(loop.poll, descriptor)
         next(front for front in self._fronts if front.address == address).accept(tcp, self)
         wire = Wire(tcp, Core(address, kind, loop.time(), is_secure=False, pipelines=True))
-        probe = Call(Kind.ALONE, HEALTH.path, b"", loop.time() + CONNECT_S)
+        probe = Rpc(Kind.ALONE, HEALTH.path, b"", loop.time() + CONNECT_S)
         wire.jobs.append((wire.core.submit, probe))
         wire.exchange(read=False)
         readable = asyncio.Event()

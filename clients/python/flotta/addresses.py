@@ -6,6 +6,8 @@ own kinds, such as `dns:///host:port`, are left as they are, but end at a comma,
 
 from __future__ import annotations
 
+import re
+
 from flotta.transport.targets import target_of
 
 GATEWAY_PORT = 7000
@@ -16,7 +18,10 @@ _UNSUPPORTED = ("unix-abstract:", "vsock:", "xds:")
 
 
 class AddressError(ValueError):
-    """The message says which address is wrong, and how to write it."""
+    """The message says which address is wrong, and how to write it. Long words are left out: they may be tokens."""
+
+    def __init__(self, message: str) -> None:
+        super().__init__(re.sub(r"[\w-]{32,}", "…", message))
 
 
 def parse(text: object, port: int) -> tuple[str, ...]:

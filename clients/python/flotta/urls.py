@@ -38,7 +38,7 @@ def is_url(address: object) -> bool:
         return False
     text = address.strip().lower()
     has_path = text.startswith("flotta://") and "/" in text.replace("flotta://", "").rstrip("/")
-    return text.startswith("flottas:") or "@" in text or "?" in text or has_path
+    return text.startswith("flottas:") or "@" in text or "?" in text or "%40" in text or has_path
 
 
 def split_url(url: str) -> tuple[str, str]:
@@ -67,6 +67,8 @@ def parse_url(url: str) -> Url:
     timeout = options.pop("timeout_ms", None)
     if timeout is not None and not (re.fullmatch(r"[0-9]{1,12}", timeout) and int(timeout)):
         raise InvalidArgumentError("the URL's option timeout_ms must be a whole number above 0")
+    if re.search("^:|[,@]|://", parts["token"] or "") or "%40" in parts["hosts"]:
+        raise InvalidArgumentError("the URL's token must stand once, alone, before one `@` and all hosts")
     if not parts["hosts"]:
         raise InvalidArgumentError("the URL has no host")
     tls = None

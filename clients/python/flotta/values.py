@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import operator
 import re
-from collections.abc import Callable
-from functools import lru_cache
+from collections.abc import Callable, Mapping
+from dataclasses import fields, is_dataclass
+from datetime import datetime
+from functools import lru_cache, partial
 from typing import Any, Protocol, TypeVar
 
 from flotta import arguments
@@ -13,8 +15,8 @@ from flotta.errors import DecodeError, InvalidArgumentError
 from flotta.interruptions import is_interruption
 
 T = TypeVar("T")
+_CLASS = "its class"
 _PROBLEMS_MAX = 3  # in one message
-_MASKED = b'"**********"'  # what pydantic writes for a secret
 
 
 class Codec(Protocol[T]):
@@ -37,6 +39,7 @@ class Values:
         self.name = kind.__name__ if isinstance(kind, type) else repr(kind)
         self._encode: Callable[[Any], Any]
         self._decode: Callable[[bytes], Any]
+        self.is_ordered = kind is str  # whether its bytes sort as its values do
         if kind is str:
             self._encode, self._decode = str.encode, bytes.decode
         elif kind is int:  # digits, as `increment` writes them
@@ -45,8 +48,9 @@ class Values:
             raise InvalidArgumentError("values must be a type such as list[Order], or an object with encode and decode")
         elif not isinstance(kind, type) and hasattr(kind, "encode") and hasattr(kind, "decode"):
             self._encode, self._decode, self.name = kind.encode, kind.decode, type(kind).__name__
+            self.is_ordered = True  # its author knows
         else:
-            self._encode, self._decode = _json_of(kind)
+            self._encode, self._decode = _json_of(_Type(kind))
 
     def __reduce__(self) -> tuple[type[Values], tuple[Any]]:
         return Values, (self.kind,)
@@ -93,10 +97,24 @@ def values_of(kind: Any) -> Values | None:
     return None if kind is bytes else Values(kind)
 
 
+class _Type:
+    """A key of the cache. `A | B` equals `B | A`, but reads differently, and `Annotated` may have no hash."""
+
+    def __init__(self, kind: Any) -> None:
+        self.kind, self._name = kind, repr(kind)
+
+    def __hash__(self) -> int:
+        return hash(self._name)
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, _Type) and (self._name, self.kind) == (other._name, other.kind)
+
+
 @lru_cache(maxsize=256)  # a schema takes milliseconds to build, and programs call `table` for each request
-def _json_of(kind: Any) -> tuple[Callable[[Any], bytes], Callable[[bytes], Any]]:
+def _json_of(key: _Type) -> tuple[Callable[[Any], bytes], Callable[[bytes], Any]]:
     import pydantic  # takes longer than the rest of the SDK
 
+    kind = key.kind
     # Models keep their own settings. The union passes these on to dataclasses, for which an adapter takes none.
     config = pydantic.ConfigDict(ser_json_bytes="base64", val_json_bytes="base64", ser_json_inf_nan="constants")
     try:
@@ -104,16 +122,36 @@ def _json_of(kind: Any) -> tuple[Callable[[Any], bytes], Callable[[bytes], Any]]
         adapter.validate_python(None)  # raises if the type refers to one that is not defined
     except (pydantic.PydanticUserError, TypeError) as error:
         raise InvalidArgumentError(f"values of {kind!r} cannot be stored as JSON; give a codec: {error}") from error
-    decode = adapter.validator.validate_json
+    decode = partial(adapter.validator.validate_json, by_name=True)
 
     def encode(value: Any) -> bytes:
-        data = adapter.dump_json(value, by_alias=True, round_trip=True, warnings="error")
-        again = decode(data)  # what cannot be read is not stored
-        if _MASKED in data and again != value:
-            raise TypeError("pydantic masks its secrets; give them a serializer")
+        data = adapter.dump_json(value, by_alias=False, round_trip=True, warnings="error")
+        if (again := decode(data)) != value and (where := _first_change(value, again, "the value")):
+            raise TypeError(f"{where} would not come back as it is")
         return data
 
     return encode, decode
+
+
+def _first_change(before: Any, after: Any, path: str) -> str:
+    """Where a round trip has changed a value; empty if it has not. A tuple may become a list."""
+    parts: list[dict[Any, Any]] = []
+    for value in (before, after):
+        if is_dataclass(value) and not isinstance(value, type):
+            parts.append({_CLASS: type(value)} | {field.name: getattr(value, field.name) for field in fields(value)})
+        elif hasattr(value, "model_fields_set"):
+            parts.append({_CLASS: type(value)} | dict(value))
+        elif isinstance(value, Mapping | list | tuple):
+            parts.append(dict(value if isinstance(value, Mapping) else enumerate(value)))
+        elif isinstance(value, datetime) and value.tzinfo is not None:  # in a repeated hour, other zones never equal it
+            parts.append({"time": value.timestamp()})
+    if len(parts) < 2:
+        return "" if before == after or (before != before and after != after) else path  # NaN
+    if parts[0].keys() != parts[1].keys():
+        return path
+    is_named = _CLASS in parts[0]  # keys of dicts are data, which messages do not show
+    changes = (_first_change(part, parts[1][name], f"{name}" if is_named else path) for name, part in parts[0].items())
+    return next(filter(None, changes), "")
 
 
 def _problem(error: Exception) -> str:
@@ -123,4 +161,6 @@ def _problem(error: Exception) -> str:
         return "; ".join(f"{'.'.join(map(str, one['loc'])) or 'the value'}: {one['msg']}" for one in found)
     if fields := re.findall(r"Expected `([^`]*)`[^[]*\[field_name='(\w+)'", str(error)):
         return "; ".join(f"{field} must be {kind}" for kind, field in fields[:_PROBLEMS_MAX])
+    if type(error).__name__ == "PydanticSerializationError":
+        return "it has another type, or a part without a JSON form"
     return str(error) if type(error) is TypeError else type(error).__name__

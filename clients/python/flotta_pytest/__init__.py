@@ -20,6 +20,13 @@ if TYPE_CHECKING:
 START_S = 120.0
 STOP_S = 30.0
 TIMEOUT_MS = 30_000  # test machines are often busy
+_SERVER = """
+import os, signal, threading
+from flotta.cli import main
+threading.Thread(target=lambda: (os.read(0, 1), os.kill(os.getpid(), signal.SIGTERM)), daemon=True).start()
+main()
+"""
+"""The command line, which stops when its input ends: pytest may be killed before it cleans up."""
 _OTHER_CLUSTERS = (
     *("FLOTTA_COORDINATORS", "FLOTTA_ADMIN", "FLOTTA_DATA", "FLOTTA_TOKEN", "FLOTTA_TOKEN_FILE"),
     *("PRIMATOMIC_ENDPOINT", "PRIMATOMIC_TOKEN"),
@@ -43,8 +50,8 @@ def flotta_url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     if functions := os.environ.get("FLOTTA_STORAGE_FUNCTIONS"):
         environment["FLOTTA_STORAGE_FUNCTIONS"] = functions
     with log_path.open("w") as log:
-        command = [sys.executable, "-m", "flotta", "dev", "--data", str(data), *ports]
-        server = subprocess.Popen(command, env=environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+        command = [sys.executable, "-c", _SERVER, "dev", "--data", str(data), *ports]
+        server = subprocess.Popen(command, env=environment, stdin=subprocess.PIPE, stdout=log, stderr=log)
     try:
         end_s = time.monotonic() + START_S
         while "gateway" not in (addresses := look(data).addresses):
@@ -53,9 +60,8 @@ def flotta_url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
             time.sleep(0.02)
         yield f"flotta://{addresses['gateway']}"
     finally:
-        server.terminate()
         try:
-            server.wait(STOP_S)
+            server.communicate(timeout=STOP_S)
         finally:
             server.kill()
 

@@ -44,7 +44,7 @@ WHOLE_MAP = pb.GetShardMapRequest(all_tables=True, tags=True)
 M = TypeVar("M", bound=Message)
 
 
-class Answer(NamedTuple):
+class RpcAnswer(NamedTuple):
     """The outcome of a unary RPC."""
 
     code: str  # the name of the gRPC status; "OK" on success
@@ -53,7 +53,7 @@ class Answer(NamedTuple):
     trailers: Mapping[str, str]
 
 
-Call = Callable[[str, bytes, float], Awaitable[Answer]]
+Call = Callable[[str, bytes, float], Awaitable[RpcAnswer]]
 """(method path, request, timeout in seconds) → the outcome. A failed RPC does not raise."""
 Reason = Callable[[str], Awaitable[str]]
 """(the details of a failed RPC) → the certificate problem that explains it; empty: none is known."""
@@ -97,7 +97,7 @@ async def ask_coordinator(
     return CoordinatorAnswer(peer, health.not_ready, leader.notices, shard_map, nodes, notes, gateways, cluster_id)
 
 
-def _decoded(answer: Answer, response: type[M]) -> M | None:
+def _decoded(answer: RpcAnswer, response: type[M]) -> M | None:
     try:
         return response.FromString(answer.message) if answer.code == "OK" else None
     except DecodeError:
@@ -122,7 +122,7 @@ async def _health(call: Call, service: str, timeout_s: float) -> Health:
     )
 
 
-def _state_after(failure: Answer) -> str:
+def _state_after(failure: RpcAnswer) -> str:
     if failure.code == "UNAVAILABLE":
         return UNREACHABLE
     if failure.code == "DEADLINE_EXCEEDED":

@@ -6,6 +6,7 @@ import math
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
+from types import SimpleNamespace
 
 import pytest
 from dev_process import dev
@@ -193,7 +194,7 @@ def test_a_conditional_commit_does_one_branch(client, name):
         return bool(condition(table.conditional()).put("branch", 1).otherwise().put("branch", 0).commit())
 
     assert holds(lambda c: c.if_exists("a").if_absent("b").if_empty("c").if_version("a", version).if_value("a", 1))
-    assert holds(lambda c: c.if_version("a", 0, ">").if_value("a", 2, "<").if_version("b", 0))
+    assert holds(lambda c: c.if_version("a", 0, ">").if_value("a", 2, "!=").if_version("b", 0))
     for broken in (lambda c: c.if_absent("a"), lambda c: c.if_empty("a"), lambda c: c.if_value("b", 1, "!=")):
         assert not holds(broken) and table.get("branch").value == 0
     steps = table.conditional().put("a", 5, previous=True).increment("a", 2).get("a").touch("a", ttl_ms=60_000)
@@ -201,6 +202,9 @@ def test_a_conditional_commit_does_one_branch(client, name):
     old, total, new, touched, scanned, *counts = outcome.results
     assert (old.value, total, new.value, touched, values(scanned), counts) == (1, 7, 7, True, [7], [2, False, 1, 0])
     assert table.get("a").version == outcome.version
+    with pytest.raises(InvalidArgumentError, match="values of int do not sort"):
+        table.conditional().if_value("a", 10, "<")
+    assert client.table(name, str).conditional().if_value("a", "8", "<").commit()
     with pytest.raises(InvalidArgumentError, match="must come first"):
         steps.if_exists("a")
 
@@ -236,8 +240,43 @@ def test_several_callers_create_one_table(client):
 
 
 def test_a_caller_that_never_leaves_its_turn_loses_it(client, name, monkeypatch):
+    def write(t):
+        t.put("n", str(t.get("n")))
+
     monkeypatch.setattr(turns, "WAIT_S_MAX", 0.01)
     queues = client._calls.cluster.queues
-    at_once(1, lambda _: turns.Turn(queues).take((name, b"n"), math.inf, only_if_queued=False))
-    assert client.table(name, int).update("n", lambda old: old + 1, default=0) == 1
+    at_once(1, lambda _: turns.Turn(queues, write).take((name, b"n"), math.inf, only_if_queued=False))
+    client.table(name).transact(write)
     assert not queues
+
+
+def test_turns_are_taken_at_the_key_that_conflicts_and_only_by_its_writers(client, name):
+    table, queues, seen = client.table(name, int), client._calls.cluster.queues, []
+    table.put_many({"config": 0, "own": 0, "hot": 0})
+
+    def work(t):
+        seen.append(list(queues))
+        t.get("config"), t.put("own", t.get("own").value + 1), t.put("hot", t.get("hot").value + 1)
+        if len(seen) < 4:
+            table.increment("config" if len(seen) == 1 else "hot")
+        else:
+            at_once(1, lambda _: table.transact(lambda reader: reader.get("hot")))
+            assert len(queues[name, b"hot"].callers) == 1, "a reader has waited, and taken the turn away"
+
+    table.transact(work)
+    assert seen == [[], [], [], [(name, b"hot")]] and not queues
+
+
+def test_a_slow_answer_about_the_time_does_not_shorten_a_ttl(client, name, monkeypatch):
+    table, until_known, ahead_s = client.table(name, int), transactions.until_known, [0.0]
+    table.put("n", 1, ttl_ms=3_600_000)
+
+    def slow(*arguments, **options):
+        ahead_s[0] += 7_200
+        return until_known(*arguments, **options)
+
+    monkeypatch.setattr(transactions, "until_known", slow)
+    monkeypatch.setattr("flotta._sync.updates.time", SimpleNamespace(monotonic=lambda: ahead_s[0]))
+    table.update("n", lambda old: old + 1)
+    entry = table.get("n")
+    assert entry.expire_time_ms - entry.update_time_ms > 3_000_000

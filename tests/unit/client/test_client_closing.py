@@ -13,7 +13,7 @@ from fake_cluster import FakeCluster, wait_until
 from fake_node import TOKEN
 from flotta import AsyncClient, Client, Get, Put
 from flotta._async import channels
-from flotta.transport.calls import Call, Kind
+from flotta.transport.calls import Kind, Rpc
 from flotta_proto.kvdb import gateway_pb2 as gw
 from grpc import StatusCode
 
@@ -163,7 +163,7 @@ async def test_connections_that_were_replaced_end_with_the_client(gateway, monke
     gateway.script = ["hang", "hang"]
     calls = []
     for tls.generation in (0, 1):
-        call = Call(Kind.ALONE, "/kvdb.gateway.KvGateway/Get", b"", time.monotonic() + 60)
+        call = Rpc(Kind.ALONE, "/kvdb.gateway.KvGateway/Get", b"", time.monotonic() + 60)
         calls.append(asyncio.create_task(opened.call(gateway.address, call)))
         await wait_until(lambda: len(gateway.seen) == len(calls))
     assert len(gateway.peers) == 2 and not calls[0].done()

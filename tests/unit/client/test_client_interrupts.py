@@ -33,6 +33,12 @@ def interrupt():
     raise TimeLimit
 
 
+def contained(work):
+    """An exception from a tracer at the end of an `except` block leaves that block's exception as the one being
+    handled. A generator has that state for itself, so later tests do not inherit it."""
+    return next(work() for _ in range(1))
+
+
 class EachLine:
     """Runs `action` at one line of the SDK in each round, until a round has met no line that was not tried.
 
@@ -77,7 +83,7 @@ class EachLine:
         was_struck = self.place is not None
         try:
             with self.armed():
-                result = work()
+                result = contained(work)
         except TimeLimit:
             return None
         assert was_struck or self.place is None, f"swallowed at {self.place}"
@@ -325,7 +331,7 @@ def test_an_exception_at_each_line_in_an_event_loop_corrupts_nothing(gateway, lo
             task = own.create_task((call if what == "call" else watch)(number))
             try:
                 with lines.armed():
-                    own.run_until_complete(asyncio.wait([task], timeout=20))
+                    contained(lambda: own.run_until_complete(asyncio.wait([task], timeout=20)))  # noqa: B023
             except KeyboardInterrupt:
                 own.run_until_complete(asyncio.wait([task], timeout=20))
             assert task.done(), lines.place

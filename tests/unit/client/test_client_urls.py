@@ -26,7 +26,7 @@ def settings_of(client):
     ("text", "url"),
     [
         ("flotta://a,b:1/", Url("a,b:1")),
-        (" FLOTTA://t%3Fo/k@en@[::1]:1/my%20table?timeout_ms=5\n", Url("[::1]:1", "t?o/k@en", "my table", None, 5)),
+        (" FLOTTA://t%3Fo/k%40en@[::1]:1/my%20table?timeout_ms=5\n", Url("[::1]:1", "t?o/k@en", "my table", None, 5)),
         ("flottas://a?ca=/a@b/ca.pem&server_name=db", Url("a", tls=TlsFiles(ca_file="/a@b/ca.pem", server_name="db"))),
         ("flottas://@a?ca=c&cert=d&key=e", Url("a", "", tls=TlsFiles(ca_file="c", cert_file="d", key_file="e"))),
     ],
@@ -42,6 +42,9 @@ def test_parts(text, url):
         ("{}@a:7000", "scheme"),
         ("flotta:/{}@a", "scheme"),
         ("flotta://{}@", "no host"),
+        ("flotta://{0}@a,flotta://{0}@b", "must stand once"),
+        ("flotta://:{}@a", "must stand once"),
+        ("flotta://{}%40a", "must stand once"),
         ("flotta://{}@a:x", "'a:x' is not an address"),
         ("flotta://{}@a/table", "has a path"),
         ("flotta://a/{}", "has a path"),
@@ -63,6 +66,11 @@ def test_a_malformed_url_names_its_part_and_not_its_token(text, words, monkeypat
         Client()
     for raised in (given, named):
         assert SECRET not in "".join(traceback.format_exception(raised.value))
+
+
+def test_a_token_that_is_taken_for_a_host_is_not_shown():
+    with pytest.raises(InvalidArgumentError, match="'…:a:1' is ambiguous"):
+        Client(f"flotta://{SECRET * 8}:a:1")
 
 
 def test_a_url_is_refused_where_only_addresses_belong(monkeypatch):

@@ -10,7 +10,7 @@ import pytest
 from both_clients import ByTasks, ByThreads, one
 from flotta._async import channels as async_channels
 from flotta._sync import channels as sync_channels
-from flotta.transport.calls import Call, Kind
+from flotta.transport.calls import Kind, Rpc
 from flotta.transport.status import Code, RpcError
 from flotta_proto.kvdb.gateway_pb2 import PutResponse, Status
 from h2.errors import ErrorCodes
@@ -130,7 +130,7 @@ async def test_connections_have_a_limit_and_a_cancelled_stream_frees_its_place(i
         return result if is_blocking else await result
 
     async def open_stream():
-        stream = await done(channels.stream(address, Call(Kind.STREAM, METHOD, b"", math.inf), 30))
+        stream = await done(channels.stream(address, Rpc(Kind.STREAM, METHOD, b"", math.inf), 30))
         assert await done(stream.read()) == b"news"
         return stream
 
@@ -149,7 +149,7 @@ async def test_connections_have_a_limit_and_a_cancelled_stream_frees_its_place(i
 def test_a_call_on_a_connection_that_another_thread_has_just_closed_was_not_sent():
     channels = sync_channels.Channels(None)
     with serving(stored) as (address, peers), pytest.raises(RpcError, match="the client is closed") as error:
-        channels.call(address, Call(Kind.SHORT, METHOD, b"", time.monotonic() + 30), before_sending=channels.close)
+        channels.call(address, Rpc(Kind.SHORT, METHOD, b"", time.monotonic() + 30), before_sending=channels.close)
     assert (error.value.code, error.value.was_sent, peers[0].singles) == (Code.UNAVAILABLE, False, [])
 
 

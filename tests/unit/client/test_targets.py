@@ -3,7 +3,7 @@
 import pytest
 from flotta import Client, InvalidArgumentError
 from flotta.addresses import parse
-from flotta.transport.targets import Target, proxy_for, target_of
+from flotta.transport.targets import DialTarget, proxy_for, target_of
 
 
 @pytest.mark.parametrize(
@@ -31,7 +31,7 @@ from flotta.transport.targets import Target, proxy_for, target_of
     ],
 )
 def test_an_address_means_what_it_means_to_grpc(text, targets):
-    assert [target_of(address) for address in parse(text, 7000)] == [Target(*target) for target in targets]
+    assert [target_of(address) for address in parse(text, 7000)] == [DialTarget(*target) for target in targets]
 
 
 @pytest.mark.parametrize(

@@ -8,6 +8,8 @@ import uuid
 from dataclasses import dataclass, field
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
+from typing import Annotated
+from zoneinfo import ZoneInfo
 
 import pydantic
 import pytest
@@ -37,6 +39,11 @@ class User(pydantic.BaseModel):
     password: pydantic.SecretStr | None = None
 
 
+class Flags(pydantic.BaseModel):
+    is_paid: bool = pydantic.Field(False, serialization_alias="isPaid")
+    hidden: str = pydantic.Field("", exclude=True)
+
+
 EXTRAS = (datetime.now(UTC), date.min, timedelta(microseconds=1), uuid.uuid4(), Colour.RED, -math.inf, frozenset({1}))
 
 
@@ -49,6 +56,8 @@ EXTRAS = (datetime.now(UTC), date.min, timedelta(microseconds=1), uuid.uuid4(), 
         (dict[int, datetime], {1: datetime(2026, 1, 1)}),  # noqa: DTZ001
         (list[Order], []),
         (Order | User, User(userName="ann")),
+        (Flags, Flags(is_paid=True)),
+        (Annotated[int, {"no": "hash"}], 1),
         (bool, False),
         (str, ""),
         (int, 0),
@@ -58,6 +67,12 @@ def test_round_trip(kind, value):
     values = pickle.loads(pickle.dumps(Values(kind)))
     again = values.decode(b"k", values.encode("k", value))
     assert (again, type(again)) == (value, type(value))
+
+
+def test_values_that_only_compare_as_different_are_stored():
+    repeated_hour = datetime(2026, 10, 25, 2, 30, tzinfo=ZoneInfo("Europe/Oslo"), fold=1)
+    assert Values(datetime).encode("k", repeated_hour) == b'"2026-10-25T02:30:00+01:00"'
+    assert Values(dict).encode("k", {"a": (math.nan, 1)}) == b'{"a":[NaN,1]}'
 
 
 def test_text_and_numbers_are_stored_plainly():
@@ -70,7 +85,11 @@ def test_text_and_numbers_are_stored_plainly():
         (Order, Order("hunter2"), "total must be int"),
         (Order, {"total": "hunter2"}, "is of type dict, and does not fit Order"),
         (Order, None, "is None"),
-        (User, User(userName="ann", password="hunter2"), "masks its secrets"),
+        (User, User(userName="ann", password="hunter2"), "password would not come back"),
+        (Flags, Flags(hidden="hunter2"), "hidden would not come back"),
+        (Order, type("Special", (Order,), {})(1), "its class would not come back"),
+        (dict, {"hunter2": date.min}, "the value would not come back"),
+        (dict, {1: 2}, "the value would not come back"),
         (dict, {"hunter2": object()}, "does not fit dict"),
         (int, "hunter2", "does not fit int"),
         (int, 1.5, "does not fit int"),

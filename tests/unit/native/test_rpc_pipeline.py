@@ -13,7 +13,7 @@ import grpc
 import pytest
 from flotta._async.channels import AsyncChannels
 from flotta._sync.channels import Channels
-from flotta.transport.calls import Call, Kind
+from flotta.transport.calls import Kind, Rpc
 from flotta_proto.flotta.pipeline_pb2 import Header, ReplyFrame, Request, RequestFrame
 from rpc_harness import METHODS, PATIENCE_S, STREAM, UNARY, Served, channel_to, served, until
 
@@ -235,8 +235,8 @@ def test_nothing_is_sent_on_a_stream_that_ended_while_nobody_read() -> None:
             stats = running.server.stats()
             return (stats.keepalive_timeouts, stats.connections) == (count, 0)
 
-        def request() -> Call:
-            return Call(Kind.SHORT, UNARY, b"echo", time.monotonic() + PATIENCE_S)
+        def request() -> Rpc:
+            return Rpc(Kind.SHORT, UNARY, b"echo", time.monotonic() + PATIENCE_S)
 
         async def call_twice() -> None:
             channels = AsyncChannels(None)

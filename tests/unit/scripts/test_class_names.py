@@ -10,7 +10,10 @@ ROOT = Path(__file__).resolve().parents[3]
 FOLDERS = ("libs", "services", "clients")
 GENERATED = ("flotta_proto", "_sync")
 SHARED_NAMES = {
-    "AsyncClient": "`flotta` and `flotta.primatomic` are public, and each calls its client so",
+    "AsyncClient AsyncHeldLock": "`flotta` and `flotta.primatomic` are public, and each has a client and locks",
+    "AsyncWatch": "the SDK and the embedded database both have watches",
+    "Backend Scheduler": "Celery's settings name such classes so",
+    "Event": "the blocking SDK is generated from the asyncio one, so their primitives have the same names",
     "AlreadyExists InvalidArgument NotFound OutOfRange PermissionDenied Unavailable": (
         "gRPC's status codes name the errors of services, and the public errors of `flotta.primatomic` and "
         "`flotta_embedded`"

@@ -24,7 +24,7 @@ from flotta_runtime.security.tls import Tls, TlsError
 from flotta._async.connection import AsyncConnection
 from flotta._async.primitives import Event, from_any_thread
 from flotta.attempts import Attempts
-from flotta.transport.calls import Call, Kind
+from flotta.transport.calls import Kind, Rpc
 from flotta.transport.dial import dial
 from flotta.transport.status import Code, RpcError, lost, not_sent, too_long
 from flotta.transport.wire import Wire
@@ -67,8 +67,8 @@ class AsyncChannels:
         return self._closed.is_set()
 
     async def call(
-        self, address: str, call: Call, share: float = 1.0, before_sending: Callable[[], None] | None = None
-    ) -> Call:
+        self, address: str, call: Rpc, share: float = 1.0, before_sending: Callable[[], None] | None = None
+    ) -> Rpc:
         """The attempt that has a reply. `share`: the part of the call's time that connecting may take."""
         if len(call.message) > MESSAGE_BYTES_MAX:
             raise too_long(len(call.message), MESSAGE_BYTES_MAX)
@@ -91,7 +91,7 @@ class AsyncChannels:
                 raise failure
             call, resends = call.again(), resends + 1
 
-    async def stream(self, address: str, call: Call, reach_s: float) -> AsyncStream:
+    async def stream(self, address: str, call: Rpc, reach_s: float) -> AsyncStream:
         """Begin a call with many replies. Connecting may take `reach_s`."""
         connection = self._usable(address, call.kind) or await self._connect(address, call.kind, reach_s)
         stream = AsyncStream(connection, call)
@@ -122,7 +122,7 @@ class AsyncChannels:
             return False
         return attempts.has_time_for_attempt()
 
-    def _give_up(self, connection: AsyncConnection, call: Call) -> RpcError:
+    def _give_up(self, connection: AsyncConnection, call: Rpc) -> RpcError:
         failure = call.failure or connection.cancel(call)
         if connection.core.is_unresponsive:  # what has silenced it has probably silenced the others
             connection.core.is_unresponsive = False
@@ -197,7 +197,7 @@ class AsyncChannels:
 class AsyncStream:
     """A call with many replies, for one reader. Its end raises RpcError, also with the code OK."""
 
-    def __init__(self, connection: AsyncConnection, call: Call) -> None:
+    def __init__(self, connection: AsyncConnection, call: Rpc) -> None:
         self._connection = connection
         self._call = call
         weakref.finalize(self, setattr, call, "is_abandoned", True).atexit = False

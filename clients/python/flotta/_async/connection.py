@@ -21,17 +21,17 @@ import time
 import weakref
 from collections.abc import Callable
 
-from flotta.transport.calls import Call, Kind
+from flotta.transport.calls import Kind, Rpc
 from flotta.transport.core import TICK_S
-from flotta.transport.wire import Driver, Job, Wire
+from flotta.transport.wire import BaseConnection, Job, Wire
 
 
-class AsyncConnection(Driver):
+class AsyncConnection(BaseConnection):
     def __init__(self, wire: Wire, kind: Kind) -> None:
         super().__init__(wire)
         self.is_usable = wire.core.is_usable
         self._loop = asyncio.get_running_loop()
-        self._deadlines: dict[Call, float] = {}  # of all that are awaited
+        self._deadlines: dict[Rpc, float] = {}  # of all that are awaited
         self._is_flushing = False
         self._is_lone = False  # the last call was alone when its reply came, so the next one is likely to be
         self._is_writing = False  # the loop watches for room in the socket
@@ -41,7 +41,7 @@ class AsyncConnection(Driver):
         self._forgotten = weakref.finalize(self, _forget, self._loop, wire)
         self._forgotten.atexit = False
 
-    async def call(self, call: Call) -> None:
+    async def call(self, call: Rpc) -> None:
         """Return when the call is done, the connection has ended, or the time is over."""
         try:
             call.waiter = self._loop.create_future()
@@ -53,7 +53,7 @@ class AsyncConnection(Driver):
         finally:
             self._deadlines.pop(call, None)
 
-    async def wait(self, call: Call, is_ready: Callable[[], bool], until_s: float) -> None:
+    async def wait(self, call: Rpc, is_ready: Callable[[], bool], until_s: float) -> None:
         """Return when a stream is ready, the connection has ended, or the time is over."""
         while not is_ready() and not self.core.ended:
             left_s = until_s - time.monotonic()
@@ -69,7 +69,7 @@ class AsyncConnection(Driver):
             if time.monotonic() >= until_s:
                 return
 
-    def post(self, job: Job, call: Call) -> None:
+    def post(self, job: Job, call: Rpc) -> None:
         self._wire.jobs.append((job, call))
         if self._is_lone or (call.kind is not Kind.SHORT and call.stream is None):  # `is_usable` must count it
             self._is_lone = False
@@ -136,7 +136,7 @@ class AsyncConnection(Driver):
         _close(self._loop, self._wire)
 
 
-def _wake(call: Call) -> None:
+def _wake(call: Rpc) -> None:
     if call.waiter is not None and not call.waiter.done():
         call.waiter.set_result(None)
 

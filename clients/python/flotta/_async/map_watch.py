@@ -30,7 +30,7 @@ from flotta._async.channels import CLOSED, AsyncChannels, AsyncStream
 from flotta._async.primitives import Background, Event, Lock, run_all
 from flotta.attempts import Attempts
 from flotta.rpc_failures import is_unanswered
-from flotta.transport.calls import Call, Kind, Metadata
+from flotta.transport.calls import Kind, Metadata, Rpc
 from flotta.transport.dial import CONNECT_S
 from flotta.transport.methods import service
 from flotta.transport.status import Code, RpcError
@@ -159,7 +159,7 @@ class AsyncMapWatch:
 
     async def _request(self, address: str, name: str, request: Message, metadata: Metadata = ()) -> Any:
         method = _COORDINATOR[name]
-        call = Call(Kind.ALONE, method.path, request.SerializeToString(), time.monotonic() + FETCH_TIMEOUT_S, metadata)
+        call = Rpc(Kind.ALONE, method.path, request.SerializeToString(), time.monotonic() + FETCH_TIMEOUT_S, metadata)
         return method.parse((await self._channels.call(address, call)).reply or b"")
 
     def _log_refusal(self, address: str, error: RpcError) -> None:
@@ -213,7 +213,7 @@ class AsyncMapWatch:
         request = pb.WatchShardMapRequest(from_version=self.current.version, all_tables=True, tags=True)
         metadata = (*RECORDS_METADATA, *cluster_metadata(self.current.cluster_id))
         method = _COORDINATOR["WatchShardMap"]
-        call = Call(Kind.STREAM, method.path, request.SerializeToString(), math.inf, metadata)
+        call = Rpc(Kind.STREAM, method.path, request.SerializeToString(), math.inf, metadata)
         try:
             stream = self._call = await self._channels.stream(address, call, CONNECT_S)
             while not self._stopping.is_set():

@@ -20,7 +20,7 @@ from flotta_proto.flotta.storage_pb2 import Operation, OperationFrame, Reply
 from flotta._async.channels import AsyncChannels, AsyncStream
 from flotta._async.primitives import Background, Event
 from flotta.routing import Lost, NotSent, Outcome
-from flotta.transport.calls import Call, Kind, Metadata
+from flotta.transport.calls import Kind, Metadata, Rpc
 from flotta.transport.dial import CONNECT_S
 from flotta.transport.methods import service
 from flotta.transport.status import Code, RpcError
@@ -110,7 +110,7 @@ class AsyncNodeStream:
 
     async def _read(self, channels: AsyncChannels, address: str, metadata: Metadata) -> None:
         ended = "the stream was closed"
-        call = Call(Kind.STREAM, _EXECUTE.path, b"", math.inf, metadata)
+        call = Rpc(Kind.STREAM, _EXECUTE.path, b"", math.inf, metadata)
         call.source = partial(next_frame, self._unsent)
         try:
             stream = self._stream = await channels.stream(address, call, CONNECT_S)

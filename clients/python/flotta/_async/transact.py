@@ -74,8 +74,9 @@ class AsyncTransaction(Generic[V]):
         return await self._get_all(arguments.keys(keys))
 
     async def _get_all(self, keys: list[bytes]) -> list[Entry[V] | None]:
-        if keys and not self._read:
-            await self._take_turn(keys[0])
+        for key in keys if self._calls.cluster.queues else ():
+            if key not in self._read:
+                await self._take_turn(key)
         with self._open():
             found = {key: _entry_of(self._written[key]) for key in keys if key in self._written}
             missing = [key for key in dict.fromkeys(keys) if key not in found and key not in self._read]
@@ -99,6 +100,16 @@ class AsyncTransaction(Generic[V]):
             if entry is not None:
                 with self._open():
                     self._read.setdefault(key, entry)
+
+    def _contended(self, before: dict[bytes, Entry | None]) -> list[bytes]:
+        """Keys that this run has read and written, and that probably caused its conflict. With several reads, that
+        shows only by comparison with those of the run `before`."""
+        keys = [key for key in self._read if key in self._written]
+        return (
+            keys
+            if len(self._read) == 1
+            else [key for key in keys if before.get(key, self._read[key]) != self._read[key]]
+        )
 
     def _decoded(self, entry: Entry) -> Entry[Any]:
         return entry if self._values is None else replace(entry, value=self._values.decode(entry.key, entry.value))
@@ -284,11 +295,12 @@ async def transact(
     """The result of the run that was committed."""
     arguments.function(function)
     attempts = calls.attempts(timeout_ms)
-    handled, turn = sys.exception(), AsyncTurn(calls.cluster.queues)
-    conflicts, transaction = 0, None
+    handled, turn = sys.exception(), AsyncTurn(calls.cluster.queues, function)
+    conflicts, transaction = 0, AsyncTransaction[Any](calls, attempts, turn)
     try:
         while True:
-            transaction, cancellations_before = AsyncTransaction[Any](calls, attempts, turn), cancellations()
+            before, cancellations_before = transaction._read, cancellations()
+            transaction = AsyncTransaction(calls, attempts, turn) if conflicts else transaction
             try:
                 result = await transaction._run(function)
             except _CLUSTER_FAILURES:
@@ -305,7 +317,7 @@ async def transact(
             conflicts += 1
             if conflicts > CONFLICTS_AT_ONCE and not await calls.cluster.rest(attempts):
                 raise UnavailableError(f"nothing was done: others changed what was read, {conflicts} times in a row")
-            for key in list(transaction._read)[:1]:
+            for key in transaction._contended(before)[:1]:
                 await turn.take((calls.table, key), attempts.deadline_s, only_if_queued=False)
     finally:
-        turn.leave(None if transaction is None else transaction._passed_on)
+        turn.leave(transaction._passed_on, transaction._written)

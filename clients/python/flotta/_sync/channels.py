@@ -25,7 +25,7 @@ from flotta_runtime.security.tls import Tls, TlsError
 from flotta._sync.connection import Connection
 from flotta._sync.primitives import Event, from_any_thread
 from flotta.attempts import Attempts
-from flotta.transport.calls import Call, Kind
+from flotta.transport.calls import Kind, Rpc
 from flotta.transport.dial import dial
 from flotta.transport.status import Code, RpcError, lost, not_sent, too_long
 from flotta.transport.wire import Wire
@@ -68,8 +68,8 @@ class Channels:
         return self._closed.is_set()
 
     def call(
-        self, address: str, call: Call, share: float = 1.0, before_sending: Callable[[], None] | None = None
-    ) -> Call:
+        self, address: str, call: Rpc, share: float = 1.0, before_sending: Callable[[], None] | None = None
+    ) -> Rpc:
         """The attempt that has a reply. `share`: the part of the call's time that connecting may take."""
         if len(call.message) > MESSAGE_BYTES_MAX:
             raise too_long(len(call.message), MESSAGE_BYTES_MAX)
@@ -92,7 +92,7 @@ class Channels:
                 raise failure
             call, resends = call.again(), resends + 1
 
-    def stream(self, address: str, call: Call, reach_s: float) -> Stream:
+    def stream(self, address: str, call: Rpc, reach_s: float) -> Stream:
         """Begin a call with many replies. Connecting may take `reach_s`."""
         connection = self._usable(address, call.kind) or self._connect(address, call.kind, reach_s)
         stream = Stream(connection, call)
@@ -123,7 +123,7 @@ class Channels:
             return False
         return attempts.has_time_for_attempt()
 
-    def _give_up(self, connection: Connection, call: Call) -> RpcError:
+    def _give_up(self, connection: Connection, call: Rpc) -> RpcError:
         failure = call.failure or connection.cancel(call)
         if connection.core.is_unresponsive:  # what has silenced it has probably silenced the others
             connection.core.is_unresponsive = False
@@ -198,7 +198,7 @@ class Channels:
 class Stream:
     """A call with many replies, for one reader. Its end raises RpcError, also with the code OK."""
 
-    def __init__(self, connection: Connection, call: Call) -> None:
+    def __init__(self, connection: Connection, call: Rpc) -> None:
         self._connection = connection
         self._call = call
         weakref.finalize(self, setattr, call, "is_abandoned", True).atexit = False

@@ -49,7 +49,12 @@ class Conditional(Generic[V]):
         return self._require(relation, key=arguments.one_key(key), target=pb.Compare.VERSION, version=given)
 
     def if_value(self, key: Data, value: V | Data, relation: Relation = "==") -> Self:
-        """The key must exist, and its stored bytes must have this relation to those of `value`."""
+        """The key must exist, and its stored bytes must have this relation to those of `value`. Numbers and JSON do
+        not sort by their bytes, so they take only `==` and `!=`."""
+        if relation in ("<", ">") and (values := self._calls.values) is not None and not values.is_ordered:
+            raise InvalidArgumentError(
+                f"relation {relation} compares bytes, by which values of {values.name} do not sort"
+            )
         data = self._calls.encode(key, value)
         return self._require(relation, key=arguments.one_key(key), target=pb.Compare.VALUE, value=data)
 

@@ -27,9 +27,9 @@ from contextlib import suppress
 from functools import partial
 
 from flotta.threads import Waiter, new_waiter, start_thread, wake
-from flotta.transport.calls import Call, Kind
+from flotta.transport.calls import Kind, Rpc
 from flotta.transport.core import TICK_S
-from flotta.transport.wire import Driver, Job, Wire
+from flotta.transport.wire import BaseConnection, Job, Wire
 
 _WORKER, _POLLER = 0, 1
 _NAP_S = 0.05  # a thread without a role reads by itself after this time, and then less and less often
@@ -39,7 +39,7 @@ _YIELDS_MAX = 3  # how often a worker lets other threads add calls first
 _YIELD_S = 0.001  # it stops yielding after this time
 
 
-class Connection(Driver):
+class Connection(BaseConnection):
     def __init__(self, wire: Wire, kind: Kind) -> None:
         super().__init__(wire)
         self._bell, self._bell_push = pair = socket.socketpair()  # wakes the poller
@@ -61,16 +61,16 @@ class Connection(Driver):
             return False
         return self.core.is_usable()
 
-    def call(self, call: Call) -> None:
+    def call(self, call: Rpc) -> None:
         """Return when the call is done, the connection has ended, or the time is over."""
         self._wire.jobs.append((self.core.submit, call))
         self._run(call, call.is_done, call.deadline_s)
 
-    def wait(self, call: Call, is_ready: Callable[[], bool], until_s: float) -> None:
+    def wait(self, call: Rpc, is_ready: Callable[[], bool], until_s: float) -> None:
         """Return when a stream is ready, the connection has ended, or the time is over."""
         self._run(call, is_ready, until_s, read=True)
 
-    def post(self, job: Job, call: Call) -> None:
+    def post(self, job: Job, call: Rpc) -> None:
         self._wire.jobs.append((job, call))
         self._run(None)
 
@@ -78,7 +78,7 @@ class Connection(Driver):
         self._run(None, read=True)
 
     def _run(
-        self, call: Call | None, is_ready: Callable[[], bool] = bool, until_s: float = 0.0, *, read: bool = False
+        self, call: Rpc | None, is_ready: Callable[[], bool] = bool, until_s: float = 0.0, *, read: bool = False
     ) -> None:
         me = new_waiter()
         try:
@@ -147,7 +147,7 @@ class Connection(Driver):
                 return
             time.sleep(0)
 
-    def _survives_stall(self, call: Call | None) -> bool:
+    def _survives_stall(self, call: Rpc | None) -> bool:
         """Send later calls elsewhere. False: this one can still go there, too."""
         self.core.is_retired = True
         return call is None or call.kind is Kind.STREAM or call.stream is not None

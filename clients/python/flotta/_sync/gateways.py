@@ -28,7 +28,7 @@ from flotta.resending import is_forgotten, is_repeatable
 from flotta.rpc_failures import is_lost, is_overload, is_refusal, is_unanswered, not_reached, raise_transport
 from flotta.token_file import TokenFile
 from flotta.tracing import add_trace, trace_headers
-from flotta.transport.calls import Call, Kind, Metadata
+from flotta.transport.calls import Kind, Metadata, Rpc
 from flotta.transport.methods import HEALTH, Method, service
 from flotta.transport.pipeline import CALL_BYTES_MAX
 from flotta.transport.status import Code, RpcError
@@ -128,7 +128,7 @@ class Gateways:
                 self._turn_from(self._current)
             current = self._current
             address = self._addresses[current]
-            call = Call(kind, method.path, data, attempts.deadline_s, shown(self._token), metadata, lane)
+            call = Rpc(kind, method.path, data, attempts.deadline_s, shown(self._token), metadata, lane)
             try:
                 # Connecting to each gateway gets a part of the time, so that the last one has its turn. A gateway that
                 # is reached, and then does not answer, may use up the rest.
@@ -164,7 +164,7 @@ class Gateways:
         """The answers to a message that has many, from the first gateway that is reached, and its address."""
         while True:
             address = self._addresses[self._current]
-            call = Call(Kind.STREAM, method.path, message.SerializeToString(), math.inf, shown(self._token))
+            call = Rpc(Kind.STREAM, method.path, message.SerializeToString(), math.inf, shown(self._token))
             try:
                 return address, self._channels.stream(address, call, self.share_s(attempts))
             except RpcError as error:

@@ -31,7 +31,7 @@ from flotta._sync.channels import CLOSED, Channels, Stream
 from flotta._sync.primitives import Background, Event, Lock, run_all
 from flotta.attempts import Attempts
 from flotta.rpc_failures import is_unanswered
-from flotta.transport.calls import Call, Kind, Metadata
+from flotta.transport.calls import Kind, Metadata, Rpc
 from flotta.transport.dial import CONNECT_S
 from flotta.transport.methods import service
 from flotta.transport.status import Code, RpcError
@@ -160,7 +160,7 @@ class MapWatch:
 
     def _request(self, address: str, name: str, request: Message, metadata: Metadata = ()) -> Any:
         method = _COORDINATOR[name]
-        call = Call(Kind.ALONE, method.path, request.SerializeToString(), time.monotonic() + FETCH_TIMEOUT_S, metadata)
+        call = Rpc(Kind.ALONE, method.path, request.SerializeToString(), time.monotonic() + FETCH_TIMEOUT_S, metadata)
         return method.parse((self._channels.call(address, call)).reply or b"")
 
     def _log_refusal(self, address: str, error: RpcError) -> None:
@@ -214,7 +214,7 @@ class MapWatch:
         request = pb.WatchShardMapRequest(from_version=self.current.version, all_tables=True, tags=True)
         metadata = (*RECORDS_METADATA, *cluster_metadata(self.current.cluster_id))
         method = _COORDINATOR["WatchShardMap"]
-        call = Call(Kind.STREAM, method.path, request.SerializeToString(), math.inf, metadata)
+        call = Rpc(Kind.STREAM, method.path, request.SerializeToString(), math.inf, metadata)
         try:
             stream = self._call = self._channels.stream(address, call, CONNECT_S)
             while not self._stopping.is_set():

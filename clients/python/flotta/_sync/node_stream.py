@@ -21,7 +21,7 @@ from flotta_proto.flotta.storage_pb2 import Operation, OperationFrame, Reply
 from flotta._sync.channels import Channels, Stream
 from flotta._sync.primitives import Background, Event
 from flotta.routing import Lost, NotSent, Outcome
-from flotta.transport.calls import Call, Kind, Metadata
+from flotta.transport.calls import Kind, Metadata, Rpc
 from flotta.transport.dial import CONNECT_S
 from flotta.transport.methods import service
 from flotta.transport.status import Code, RpcError
@@ -111,7 +111,7 @@ class NodeStream:
 
     def _read(self, channels: Channels, address: str, metadata: Metadata) -> None:
         ended = "the stream was closed"
-        call = Call(Kind.STREAM, _EXECUTE.path, b"", math.inf, metadata)
+        call = Rpc(Kind.STREAM, _EXECUTE.path, b"", math.inf, metadata)
         call.source = partial(next_frame, self._unsent)
         try:
             stream = self._stream = channels.stream(address, call, CONNECT_S)

@@ -75,8 +75,9 @@ class Transaction(Generic[V]):
         return self._get_all(arguments.keys(keys))
 
     def _get_all(self, keys: list[bytes]) -> list[Entry[V] | None]:
-        if keys and not self._read:
-            self._take_turn(keys[0])
+        for key in keys if self._calls.cluster.queues else ():
+            if key not in self._read:
+                self._take_turn(key)
         with self._open():
             found = {key: _entry_of(self._written[key]) for key in keys if key in self._written}
             missing = [key for key in dict.fromkeys(keys) if key not in found and key not in self._read]
@@ -100,6 +101,16 @@ class Transaction(Generic[V]):
             if entry is not None:
                 with self._open():
                     self._read.setdefault(key, entry)
+
+    def _contended(self, before: dict[bytes, Entry | None]) -> list[bytes]:
+        """Keys that this run has read and written, and that probably caused its conflict. With several reads, that
+        shows only by comparison with those of the run `before`."""
+        keys = [key for key in self._read if key in self._written]
+        return (
+            keys
+            if len(self._read) == 1
+            else [key for key in keys if before.get(key, self._read[key]) != self._read[key]]
+        )
 
     def _decoded(self, entry: Entry) -> Entry[Any]:
         return entry if self._values is None else replace(entry, value=self._values.decode(entry.key, entry.value))
@@ -283,11 +294,12 @@ def transact(calls: Calls, function: Callable[[Transaction[Any]], R], timeout_ms
     """The result of the run that was committed."""
     arguments.function(function)
     attempts = calls.attempts(timeout_ms)
-    handled, turn = sys.exception(), Turn(calls.cluster.queues)
-    conflicts, transaction = 0, None
+    handled, turn = sys.exception(), Turn(calls.cluster.queues, function)
+    conflicts, transaction = 0, Transaction[Any](calls, attempts, turn)
     try:
         while True:
-            transaction, cancellations_before = Transaction[Any](calls, attempts, turn), cancellations()
+            before, cancellations_before = transaction._read, cancellations()
+            transaction = Transaction(calls, attempts, turn) if conflicts else transaction
             try:
                 result = transaction._run(function)
             except _CLUSTER_FAILURES:
@@ -302,7 +314,7 @@ def transact(calls: Calls, function: Callable[[Transaction[Any]], R], timeout_ms
             conflicts += 1
             if conflicts > CONFLICTS_AT_ONCE and not calls.cluster.rest(attempts):
                 raise UnavailableError(f"nothing was done: others changed what was read, {conflicts} times in a row")
-            for key in list(transaction._read)[:1]:
+            for key in transaction._contended(before)[:1]:
                 turn.take((calls.table, key), attempts.deadline_s, only_if_queued=False)
     finally:
-        turn.leave(None if transaction is None else transaction._passed_on)
+        turn.leave(transaction._passed_on, transaction._written)

@@ -25,6 +25,7 @@ from flotta.models import Data, Duration
 
 REMEMBERED_KEYS = 1_000
 DRIFT_MS_MAX = 50
+PROBES_MAX = 2
 
 
 def update(
@@ -69,9 +70,11 @@ def _shard_time_ms(calls: Calls, t: Transaction[Any], key: bytes) -> int:
     request = pb.CommitRequest(
         table=calls.table, txn=pb.Txn(success=[pb.Step(get=pb.GetStep(key=key, keys_only=True))])
     )
-    request.ctx.request_id = os.urandom(12).hex()
-    sent_s = time.monotonic()
-    with nothing_written():
-        response = transactions.until_known(calls, transactions.COMMIT, request, t._new_attempts(), writes=False)
-    raise_unless_ok(response.status)
-    return int(response.time_ms) + round((time.monotonic() - sent_s) * 1000)
+    for _ in range(PROBES_MAX):  # after a slow answer it is not known when the shard looked at its clock
+        request.ctx.request_id, sent_s = os.urandom(12).hex(), time.monotonic()
+        with nothing_written():
+            response = transactions.until_known(calls, transactions.COMMIT, request, t._new_attempts(), writes=False)
+        raise_unless_ok(response.status)
+        if (took_ms := round((time.monotonic() - sent_s) * 1000)) <= DRIFT_MS_MAX:
+            break
+    return int(response.time_ms) + min(took_ms, DRIFT_MS_MAX)

@@ -7,12 +7,12 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 from flotta_cluster import process_questions
-from flotta_cluster.process_questions import Answer, Reason
+from flotta_cluster.process_questions import Reason, RpcAnswer
 from flotta_cluster.processes import CoordinatorAnswer, GatewayAnswer
 from flotta_runtime.security.tls import Tls
 
 from flotta._async.channels import AsyncChannels
-from flotta.transport.calls import Call, Kind
+from flotta.transport.calls import Kind, Rpc
 from flotta.transport.status import Code, RpcError
 
 
@@ -32,16 +32,16 @@ async def _calls_to(address: str, tls: Tls | None) -> AsyncIterator[tuple[proces
     certificates: dict[str, str] = {}  # by the details of a failure
     channels = AsyncChannels(tls)
 
-    async def call(path: str, request: bytes, timeout_s: float) -> Answer:
+    async def call(path: str, request: bytes, timeout_s: float) -> RpcAnswer:
         try:
-            done = await channels.call(address, Call(Kind.ALONE, path, request, time.monotonic() + timeout_s))
+            done = await channels.call(address, Rpc(Kind.ALONE, path, request, time.monotonic() + timeout_s))
         except RpcError as error:
             certificates[error.details] = error.certificate
             is_silent = not error.was_sent and error.details.startswith("no answer within")
-            return Answer(
+            return RpcAnswer(
                 (Code.DEADLINE_EXCEEDED if is_silent else error.code).name, error.details, b"", error.trailers
             )
-        return Answer(Code.OK.name, "", done.reply or b"", done.trailers)
+        return RpcAnswer(Code.OK.name, "", done.reply or b"", done.trailers)
 
     async def reason(details: str) -> str:
         return certificates.get(details, "")

@@ -29,7 +29,7 @@ class Kind(IntEnum):
     STREAM = 3  # many replies
 
 
-class Call:
+class Rpc:
     """One attempt of a call. `authorization` is the metadata that a pipeline sends once for all its calls."""
 
     number = 0  # unique on its connection
@@ -63,31 +63,31 @@ class Call:
     def is_done(self) -> bool:
         return self.reply is not None or self.failure is not None
 
-    def again(self) -> Call:
+    def again(self) -> Rpc:
         """The next attempt."""
-        return Call(self.kind, self.path, self.message, self.deadline_s, self.authorization, self.metadata, self.lane)
+        return Rpc(self.kind, self.path, self.message, self.deadline_s, self.authorization, self.metadata, self.lane)
 
 
 class CallQueue:
     """Bounded by its callers: each waits for its call, and removes it at the deadline."""
 
     def __init__(self) -> None:
-        self.lanes: OrderedDict[str, OrderedDict[Call, None]] = OrderedDict()  # none is empty
+        self.lanes: OrderedDict[str, OrderedDict[Rpc, None]] = OrderedDict()  # none is empty
 
-    def add(self, call: Call) -> None:
+    def add(self, call: Rpc) -> None:
         lane = self.lanes.get(call.lane)
         if lane is None:
             lane = self.lanes[call.lane] = OrderedDict()
         lane[call] = None
 
-    def first(self) -> Call | None:
+    def first(self) -> Rpc | None:
         """The call whose turn it is."""
         for lane in self.lanes.values():
             for call in lane:
                 return call
         return None
 
-    def remove(self, call: Call) -> None:
+    def remove(self, call: Rpc) -> None:
         """Its lane goes to the back."""
         lane = self.lanes.get(call.lane)
         if lane is not None and call in lane:

@@ -14,9 +14,9 @@ from __future__ import annotations
 from google.protobuf.message import DecodeError
 from h2.exceptions import ProtocolError
 
-from flotta.transport.calls import Call, CallQueue, Kind
+from flotta.transport.calls import CallQueue, Kind, Rpc
 from flotta.transport.http2 import Http2, Stream
-from flotta.transport.pipeline import PIPELINE, Pipeline
+from flotta.transport.pipeline import PIPELINE, CallPipeline
 from flotta.transport.status import Code, RpcError, lost, not_sent
 
 TICK_S = 0.5  # while the connection is not idle, `tick` must be called about this often
@@ -36,7 +36,7 @@ class Core:
     def __init__(self, authority: str, kind: Kind, now_s: float, *, is_secure: bool, pipelines: bool) -> None:
         window_bytes = _STREAM_WINDOW_BYTES if kind is Kind.STREAM else _CALL_WINDOW_BYTES
         self.http2 = Http2(authority, window_bytes, is_secure=is_secure)
-        self.finished: list[Call] = []  # have their outcome, or news on their stream; the owner empties the list
+        self.finished: list[Rpc] = []  # have their outcome, or news on their stream; the owner empties the list
         self.ended = ""  # the reason
         self.is_retired = False  # takes no new calls, and ends after its last one; any thread may set it
         self.is_leaving = False  # the same because the server stops
@@ -44,10 +44,10 @@ class Core:
         self.was_left = False  # the client has reacted to `is_leaving`
         self._kind = kind
         self._pipelines = pipelines and kind is Kind.SHORT
-        self._pipeline = Pipeline(self.http2, self.finished)
+        self._pipeline = CallPipeline(self.http2, self.finished)
         self._queue = CallQueue()
-        self._alone: dict[Stream, Call] = {}  # calls with a stream of their own
-        self._sending: dict[Call, None] = {}  # those whose `source` may have requests
+        self._alone: dict[Stream, Rpc] = {}  # calls with a stream of their own
+        self._sending: dict[Rpc, None] = {}  # those whose `source` may have requests
         self._asked = 0  # the number of the newest call
         self._asked_then = 0  # the same at the last answer
         self._answered_s = self._heard_s = self._used_s = now_s
@@ -66,14 +66,14 @@ class Core:
         """The owner then wakes all callers, which `abandon` their calls. Any thread."""
         self.ended = self.ended or reason
 
-    def submit(self, call: Call, now_s: float) -> None:
+    def submit(self, call: Rpc, now_s: float) -> None:
         if now_s - self._used_s > IDLE_S and self.is_idle:
             self.is_retired = True
         self._asked = call.number = self._asked + 1
         self._owed_s, self._used_s = self._owed_s or now_s, now_s
         self._queue.add(call)
 
-    def abandon(self, call: Call, now_s: float) -> RpcError:
+    def abandon(self, call: Rpc, now_s: float) -> RpcError:
         """The failure of a call whose time is over, or whose connection has ended. `forget` must follow. Any thread.
 
         The call is marked before `stream` is read, and senders set `stream` before they read the mark. So a call that
@@ -91,7 +91,7 @@ class Core:
             self.is_retired = self.is_unresponsive = True
         return failure
 
-    def forget(self, call: Call, now_s: float) -> None:
+    def forget(self, call: Rpc, now_s: float) -> None:
         """Remove an abandoned call, and cancel it at the server."""
         self._queue.remove(call)
         self._pipeline.cancel(call)
@@ -101,7 +101,7 @@ class Core:
         elif call.kind is Kind.STREAM:
             self.finished.append(call)  # its reader may be waiting
 
-    def resume(self, call: Call, now_s: float) -> None:
+    def resume(self, call: Rpc, now_s: float) -> None:
         """The owner of a stream has taken its messages, or has more to send."""
         if call.stream is not None and call.stream in self._alone:
             self.http2.acknowledge(call.stream)
@@ -166,7 +166,7 @@ class Core:
             # A GOAWAY is no reason to fail over: proxies send it routinely.
             self.is_leaving, self.is_retired = self._pipeline.is_leaving, True
 
-    def _start(self, call: Call, now_s: float) -> None:
+    def _start(self, call: Rpc, now_s: float) -> None:
         self._queue.remove(call)
         metadata = (*call.authorization, *call.metadata)
         if call.kind is not Kind.STREAM:
@@ -181,14 +181,14 @@ class Core:
             self.http2.write(stream, call.message)
             self.http2.close(stream)
 
-    def _pull(self, call: Call) -> None:
+    def _pull(self, call: Rpc) -> None:
         while call.source is not None and call.stream is not None and not call.stream.unsent:
             if (message := call.source()) is None:
                 del self._sending[call]
                 return
             self.http2.write(call.stream, message)
 
-    def _read(self, call: Call, stream: Stream) -> None:
+    def _read(self, call: Rpc, stream: Stream) -> None:
         if call.is_abandoned:  # also a stream that was garbage-collected
             self.http2.end(stream, _CANCELLED)
         if stream.status is not None:
@@ -199,7 +199,7 @@ class Core:
             call.parts = [stream.messages.pop()]
             stream.messages.clear()
 
-    def _finish(self, call: Call, stream: Stream, status: RpcError) -> None:
+    def _finish(self, call: Rpc, stream: Stream, status: RpcError) -> None:
         del self._alone[stream]
         self._sending.pop(call, None)
         call.trailers = status.trailers

@@ -22,7 +22,7 @@ from urllib.parse import SplitResult, unquote_to_bytes
 from flotta_runtime.security.tls import Tls
 
 from flotta.threads import Event, start_thread
-from flotta.transport.calls import Call, Kind
+from flotta.transport.calls import Kind, Rpc
 from flotta.transport.core import Core
 from flotta.transport.methods import HEALTH
 from flotta.transport.status import Code, RpcError, not_sent
@@ -150,7 +150,7 @@ def _tunnel(sock: socket.socket, proxy: SplitResult, authority: str) -> None:
 
 def _probe(wire: Wire) -> None:
     """Any answer but UNAVAILABLE proves that a server is there."""
-    probe = Call(Kind.ALONE, HEALTH.path, b"", time.monotonic() + CONNECT_S)
+    probe = Rpc(Kind.ALONE, HEALTH.path, b"", time.monotonic() + CONNECT_S)
     wire.jobs.append((wire.core.submit, probe))
     wire.exchange(read=False)
     while not probe.is_done() and not wire.core.ended:

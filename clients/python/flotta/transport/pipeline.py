@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from flotta_cluster.request_limits import MESSAGE_BYTES_MAX
 from flotta_proto.flotta.pipeline_pb2 import Reply, ReplyFrame, RequestFrame
 
-from flotta.transport.calls import Call, CallQueue, Metadata
+from flotta.transport.calls import CallQueue, Metadata, Rpc
 from flotta.transport.http2 import Http2, Stream
 from flotta.transport.status import Code, RpcError, lost, too_long
 
@@ -47,11 +47,11 @@ class _Leg:
     calls_max: int = 0  # until the gateway has greeted
 
 
-class Pipeline:
+class CallPipeline:
     """`finished` gets the calls that have their outcome."""
 
-    def __init__(self, http2: Http2, finished: list[Call]) -> None:
-        self.open: dict[int, Call] = {}
+    def __init__(self, http2: Http2, finished: list[Rpc]) -> None:
+        self.open: dict[int, Rpc] = {}
         self.is_leaving = False  # the gateway stops soon
         self._http2 = http2
         self._finished = finished
@@ -62,7 +62,7 @@ class Pipeline:
         self._previous: tuple[Metadata, float] = ((), -math.inf)  # token and time of the last call that went alone
         self._not_before_s = -math.inf
 
-    def takes(self, call: Call, now_s: float) -> bool:
+    def takes(self, call: Rpc, now_s: float) -> bool:
         """Whether the call travels on the pipeline, now or after a greeting."""
         if call.authorization != self._authorization:
             (authorization, sent_s), self._previous = self._previous, (call.authorization, now_s)
@@ -101,7 +101,7 @@ class Pipeline:
         self._write(leg, frame)
         return True
 
-    def cancel(self, call: Call) -> None:
+    def cancel(self, call: Rpc) -> None:
         """On a replaced stream nothing can be sent, so there the call runs to its end."""
         if self.open.pop(call.number, None) and self._current is not None and call.stream is self._current.stream:
             self.cancelled.append(call.number)
@@ -179,7 +179,7 @@ class Pipeline:
             self._http2.end(self._next.stream, _NOT_NEEDED)
         self._next, self._authorization, self._not_before_s = None, None, until_s
 
-    def _join(self, call: Call, reply: Reply) -> bool:
+    def _join(self, call: Rpc, reply: Reply) -> bool:
         """Add a part of a reply. True: the call has its outcome."""
         parts = call.parts = call.parts or []
         parts.append(reply.message)

@@ -12,7 +12,7 @@ PROXY_VARIABLE = "FLOTTA_USE_PROXY"
 _DEFAULT_PORT = 443  # gRPC's, for its own forms of targets and for proxies
 
 
-class Target(NamedTuple):
+class DialTarget(NamedTuple):
     """`path`: of a Unix socket; empty for TCP."""
 
     host: str
@@ -27,14 +27,14 @@ class Target(NamedTuple):
         return f"[{host}]:{self.port}" if ":" in host else f"{host}:{self.port}"
 
 
-def target_of(address: str) -> Target:
+def target_of(address: str) -> DialTarget:
     """For `host:port`, and gRPC's forms `dns:`, `ipv4:`, `ipv6:` and `unix:`. ValueError if it is malformed."""
     scheme, _, rest = unquote(address).partition(":")  # gRPC's forms are URIs
     if scheme == "unix":
         path = rest.removeprefix("//")
         if not path or (rest.startswith("//") and not path.startswith("/")):
             raise ValueError('write "unix:///absolute/path" or "unix:relative/path"')
-        return Target("localhost", 0, path)
+        return DialTarget("localhost", 0, path)
     if scheme in ("dns", "ipv4", "ipv6"):
         if rest.startswith("//") and not rest.startswith("///"):
             raise ValueError('a name server cannot be chosen; write "dns:///host:port"')
@@ -45,10 +45,10 @@ def target_of(address: str) -> Target:
     is_host = host.strip("[]") and host.isprintable() and " " not in host
     if not (is_host and port.isascii() and port.isdecimal() and 0 < int(port) < 65_536):
         raise ValueError('write "host:port"')
-    return Target(host.strip("[]"), int(port))
+    return DialTarget(host.strip("[]"), int(port))
 
 
-def proxy_for(target: Target, environment: Mapping[str, str]) -> SplitResult | None:
+def proxy_for(target: DialTarget, environment: Mapping[str, str]) -> SplitResult | None:
     """The proxy by gRPC's variables. Clusters are usually near, so they count only with FLOTTA_USE_PROXY=1."""
     url = environment.get("grpc_proxy", environment.get("https_proxy", environment.get("http_proxy", "")))
     if environment.get(PROXY_VARIABLE) != "1" or not url or target.path:

@@ -21,7 +21,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from flotta.interruptions import is_from_signal_handler
-from flotta.transport.calls import Call
+from flotta.transport.calls import Rpc
 from flotta.transport.core import Core
 from flotta.transport.status import RpcError
 
@@ -33,7 +33,7 @@ NO_SIGPIPE = getattr(socket, "MSG_NOSIGNAL", 0)  # programs may have restored th
 _READ_BYTES = 64 << 10  # above 128 KiB the C library asks the kernel for memory each time, which takes 18 µs
 _READS_MAX = 16  # in one exchange
 _TICK_S = 0.01  # so often the core ticks, after a read: the connection may have ended unnoticed
-Job = Callable[[Call, float], None]
+Job = Callable[[Rpc, float], None]
 _open: weakref.WeakSet[Wire] = weakref.WeakSet()
 
 
@@ -43,7 +43,7 @@ class Wire:
     def __init__(self, sock: socket.socket, core: Core, tls: TlsLayer | None = None) -> None:
         self.socket = sock
         self.core = core
-        self.jobs: deque[tuple[Job, Call]] = deque()
+        self.jobs: deque[tuple[Job, Rpc]] = deque()
         self.unsent: bytes | memoryview = b""
         self.process = os.getpid()
         self.sockets = [sock]  # all that are closed with it
@@ -59,7 +59,7 @@ class Wire:
         for sock in self.sockets:
             sock.close()
 
-    def exchange(self, *, read: bool) -> list[Call]:
+    def exchange(self, *, read: bool) -> list[Rpc]:
         """Read if asked to, do the jobs, and write. Returns the calls that have news."""
         core, now_s, jobs = self.core, time.monotonic(), self.jobs
         if now_s - self.ticked_s > _TICK_S:
@@ -138,7 +138,7 @@ class Wire:
                 return
 
 
-class Driver(ABC):
+class BaseConnection(ABC):
     """Base class of the connections for threads and for tasks."""
 
     def __init__(self, wire: Wire) -> None:
@@ -146,14 +146,14 @@ class Driver(ABC):
         self._wire = wire
 
     @abstractmethod
-    def post(self, job: Job, call: Call) -> None:
+    def post(self, job: Job, call: Rpc) -> None:
         """Have a job done soon, without waiting for it."""
 
     @abstractmethod
     def work(self) -> None:
         """Do what is due."""
 
-    def cancel(self, call: Call) -> RpcError:
+    def cancel(self, call: Rpc) -> RpcError:
         """Give a call up. Returns its failure."""
         failure = call.failure or self.core.abandon(call, time.monotonic())
         self.post(self.core.forget, call)

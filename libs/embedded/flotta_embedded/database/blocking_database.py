@@ -85,7 +85,7 @@ class Database:
         self._thread = threading.Thread(target=_serve, args=(self._loop,), name="database", daemon=True)
         self._thread.start()
         self._lock = threading.RLock()  # a signal handler may make a call during another one
-        self._calls: dict[asyncio.Task[Any], _Call[Any]] = {}
+        self._calls: dict[asyncio.Task[Any], _PendingCall[Any]] = {}
         self._has_ended = False
         try:
             self._run(self._database.start())
@@ -202,7 +202,7 @@ class Database:
         if is_in_command() or threading.get_ident() == self._thread.ident:
             work.close()
             raise RuntimeError("a command cannot call the database that runs it: read and write with its `txn`")
-        call = _Call(work, self._calls)
+        call = _PendingCall(work, self._calls)
         try:
             with self._lock:
                 if self._has_ended:
@@ -227,13 +227,13 @@ class Database:
         self._thread.join()
 
 
-class _Call(Generic[T]):
+class _PendingCall(Generic[T]):
     """A call from another thread; the methods run on the loop. The caller waits on a queue, not on a future: Ctrl-C can
     leave the lock of a future held, and the loop would then wait for it for ever."""
 
     result: T
 
-    def __init__(self, work: Coroutine[Any, Any, T], running: dict[asyncio.Task[Any], _Call[Any]]) -> None:
+    def __init__(self, work: Coroutine[Any, Any, T], running: dict[asyncio.Task[Any], _PendingCall[Any]]) -> None:
         self.finished: SimpleQueue[None] = SimpleQueue()
         self.errors: list[BaseException] = []
         self._work = work
@@ -264,7 +264,7 @@ class _Call(Generic[T]):
         self.finished.put(None)
 
 
-async def _stop_after(calls: dict[asyncio.Task[Any], _Call[Any]]) -> None:
+async def _stop_after(calls: dict[asyncio.Task[Any], _PendingCall[Any]]) -> None:
     """Finish or cancel the waiting calls before the loop stops. Otherwise their threads would wait for ever."""
     if calls:
         await asyncio.wait(calls, timeout=END_S)

@@ -142,7 +142,7 @@ class StatusReader:
         return await asyncio.to_thread(certificate_problem, self._tls, address, details)
 
 
-async def _call(channel: grpc.aio.Channel, method: str, request: bytes, timeout_s: float) -> questions.Answer:
+async def _call(channel: grpc.aio.Channel, method: str, request: bytes, timeout_s: float) -> questions.RpcAnswer:
     """A `questions.Call` on grpcio."""
     rpc: Any = channel.unary_unary(method)
     call = rpc(request, timeout=timeout_s)
@@ -151,7 +151,7 @@ async def _call(channel: grpc.aio.Channel, method: str, request: bytes, timeout_
     except grpc.aio.AioRpcError as error:
         code, details, message = error.code().name, error.details() or "", b""
     trailers = {name: value for name, value in await call.trailing_metadata() or () if isinstance(value, str)}
-    return questions.Answer(code, details, message, trailers)
+    return questions.RpcAnswer(code, details, message, trailers)
 
 
 async def _nothing() -> None:
