@@ -54,6 +54,11 @@ class Checks(unittest.TestCase):
             client.drop_table("racing")
             self.assertEqual(sum(pool.map(lambda number: racing.add("winner", number), range(4))), 1)
 
+    def test_settings_in_the_forms_of_other_backends(self) -> None:
+        listed = Cache([f"{URL}/cache?timeout_ms=30000"], {})
+        listed.set("for ever", 1, timeout=sys.maxsize)
+        assert listed.get("for ever") == 1
+
     def test_a_url_needs_a_path(self) -> None:
         with self.assertRaisesRegex(InvalidArgumentError, "must name a table") as caught:
             Cache(URL.replace("://", "://secret@"), {})

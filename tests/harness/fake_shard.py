@@ -70,12 +70,16 @@ class FakeShard:
 
     def _commit(self, request: CommitRequest) -> CommitResponse:
         succeeded = all(map(self._holds, request.txn.compares))
+        response = CommitResponse(status=_OK, succeeded=succeeded)
         for step in request.txn.success if succeeded else ():
-            if step.HasField("put"):
+            result = response.results.add()
+            if step.HasField("get"):
+                result.rows.extend(self._range(step.get.key, step.get.key + b"\0"))
+            elif step.HasField("put"):
                 self.write(step.put.key, step.put.value)
             else:
                 self.write(step.delete.key, None)
-        return CommitResponse(status=_OK, succeeded=succeeded)
+        return response
 
 
 class _Connection:

@@ -15,10 +15,10 @@ from flotta_coordinator.api import namespaces_service
 from flotta_embedded.testing.rpc import TOKEN
 from flotta_proto.flotta import access_pb2
 from flotta_proto.flotta.access_pb2_grpc import AccessStub
-from flotta_proto.flotta.tables_pb2 import DropTableRequest
-from flotta_proto.flotta.tables_pb2_grpc import TablesStub
-from flotta_proto.primatomic.locks_pb2 import AcquireLockRequest
-from flotta_proto.primatomic.locks_pb2_grpc import HolderServiceStub
+from flotta_proto.flotta.tables_pb2 import CreateNamespaceRequest, DropTableRequest
+from flotta_proto.flotta.tables_pb2_grpc import NamespacesStub, TablesStub
+from flotta_proto.primatomic.locks_pb2 import AcquireLockRequest, CreateLockRequest
+from flotta_proto.primatomic.locks_pb2_grpc import HolderServiceStub, LockServiceStub
 from flotta_runtime.security.credentials import digest_of
 from flotta_runtime.security.method_access import token_metadata
 from flotta_storage.core import keys
@@ -112,6 +112,17 @@ def test_the_grant_that_the_error_names_is_all_the_set_up_of_a_closed_cluster(cl
     grant("cron", table=TABLE, right="WRITE")
     assert cron.acquire() > 0
     assert Holder(cluster, "shop", "shop").acquire(timeout_ms=0) == 0, "credentials share the locks"
+
+
+def test_nobody_owns_the_namespace_or_makes_a_permanent_lock_in_it(cluster: CalmCluster) -> None:
+    holder = Holder(cluster, "holder")
+    with pytest.raises(grpc.aio.AioRpcError, match="reserved for client"):
+        stub = NamespacesStub(cluster.channel(cluster.world.coordinators[0].address))
+        cluster.run(stub.Create(CreateNamespaceRequest(name=LOCK_NAMESPACE), timeout=5, metadata=token_metadata(TOKEN)))
+    assert not exists(cluster) and holder.acquire() > 0
+    request = CreateLockRequest(namespace=LOCK_NAMESPACE, key="other", ttl_ms=1)
+    with pytest.raises(grpc.aio.AioRpcError, match="reserved for client"):
+        cluster.run(LockServiceStub(cluster.channel(holder.address)).CreateLock(request, timeout=5))
 
 
 def test_older_processes_are_named_for_an_upgrade(cluster: CalmCluster, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -48,7 +48,7 @@ class VersionMismatchError(FlottaError):
 
 class DecodeError(FlottaError):
     """The stored value of `key` does not fit the type of the table. From a watch, `change` has the change in bytes, and
-    the watch continues after it. Preview."""
+    the watch continues after it."""
 
     def __init__(self, message: str, *, key: bytes = b"") -> None:
         super().__init__(message)

@@ -76,7 +76,7 @@ class Page(Generic[V]):
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """The result of a conditional commit. It is true if the conditions held. Preview."""
+    """The result of a conditional commit. It is true if the conditions held."""
 
     succeeded: bool
     """Whether all conditions held."""

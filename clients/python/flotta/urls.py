@@ -17,8 +17,9 @@ URL_VARIABLE = "FLOTTA_URL"
 _TLS_OPTIONS = {"ca": "ca_file", "cert": "cert_file", "key": "key_file", "server_name": "server_name"}
 _OPTIONS = (*_TLS_OPTIONS, "timeout_ms")
 # The token reaches to the last `@` before the options, so that one with a `/` is not taken for a host and a path.
+# It may stand as a password, `:TOKEN@`, which tools such as Celery mask in their reports.
 _URL = re.compile(
-    r"(?P<origin>(?P<scheme>[^:@]*)://(?:(?P<token>[^?]*)@)?(?P<hosts>[^/?]*))/?(?P<path>[^?]*)(?P<query>.*)"
+    r"(?P<origin>(?P<scheme>[^:@]*)://(?::?(?P<token>[^?]*)@)?(?P<hosts>[^/?]*))/?(?P<path>[^?]*)(?P<query>.*)"
 )
 
 
@@ -42,7 +43,7 @@ def is_url(address: object) -> bool:
 
 
 def split_url(url: str) -> tuple[str, str]:
-    """The URL without its path, for a `Client`, and the table that the path names; empty if there is none. Preview."""
+    """The URL without its path, for a `Client`, and the table that the path names; empty if there is none."""
     table, parts = parse_url(url).table, _parts(url)
     return parts["origin"] + parts["query"], table
 
@@ -67,7 +68,7 @@ def parse_url(url: str) -> Url:
     timeout = options.pop("timeout_ms", None)
     if timeout is not None and not (re.fullmatch(r"[0-9]{1,12}", timeout) and int(timeout)):
         raise InvalidArgumentError("the URL's option timeout_ms must be a whole number above 0")
-    if re.search("^:|[,@]|://", parts["token"] or "") or "%40" in parts["hosts"]:
+    if re.search("[,@]|://", parts["token"] or "") or "%40" in parts["hosts"]:
         raise InvalidArgumentError("the URL's token must stand once, alone, before one `@` and all hosts")
     if not parts["hosts"]:
         raise InvalidArgumentError("the URL has no host")

@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import fields, is_dataclass
 from datetime import datetime
 from functools import lru_cache, partial
-from typing import Any, Protocol, TypeVar
+from typing import Annotated, Any, Protocol, TypeVar, get_origin
 
 from flotta import arguments
 from flotta.errors import DecodeError, InvalidArgumentError
@@ -20,7 +20,7 @@ _PROBLEMS_MAX = 3  # in one message
 
 
 class Codec(Protocol[T]):
-    """Any object with these two methods can be given to `Client.table` in place of a type. Preview."""
+    """Any object with these two methods can be given to `Client.table` in place of a type."""
 
     def encode(self, value: T, /) -> bytes:
         """The bytes to store. An exception becomes an InvalidArgumentError."""
@@ -113,12 +113,15 @@ class _Type:
 @lru_cache(maxsize=256)  # a schema takes milliseconds to build, and programs call `table` for each request
 def _json_of(key: _Type) -> tuple[Callable[[Any], bytes], Callable[[bytes], Any]]:
     import pydantic  # takes longer than the rest of the SDK
+    from typing_extensions import TypeAliasType
 
     kind = key.kind
+    alias: Any = TypeAliasType  # hides `Annotated` from Python 3.11's unions, which hash their members
+    member = alias("Value", kind) if get_origin(kind) is Annotated else kind
     # Models keep their own settings. The union passes these on to dataclasses, for which an adapter takes none.
     config = pydantic.ConfigDict(ser_json_bytes="base64", val_json_bytes="base64", ser_json_inf_nan="constants")
     try:
-        adapter: pydantic.TypeAdapter[Any] = pydantic.TypeAdapter(kind | None, config=config)
+        adapter: pydantic.TypeAdapter[Any] = pydantic.TypeAdapter(member | None, config=config)
         adapter.validate_python(None)  # raises if the type refers to one that is not defined
     except (pydantic.PydanticUserError, TypeError) as error:
         raise InvalidArgumentError(f"values of {kind!r} cannot be stored as JSON; give a codec: {error}") from error
@@ -139,7 +142,7 @@ def _first_change(before: Any, after: Any, path: str) -> str:
     for value in (before, after):
         if is_dataclass(value) and not isinstance(value, type):
             parts.append({_CLASS: type(value)} | {field.name: getattr(value, field.name) for field in fields(value)})
-        elif hasattr(value, "model_fields_set"):
+        elif hasattr(value, "model_fields_set") and not isinstance(value, type):
             parts.append({_CLASS: type(value)} | dict(value))
         elif isinstance(value, Mapping | list | tuple):
             parts.append(dict(value if isinstance(value, Mapping) else enumerate(value)))

@@ -1,4 +1,4 @@
-"""Fixtures for programs that use Flotta: one real server for the run, and clean data for each test. Preview.
+"""Fixtures for programs that use Flotta: one real server for the run, and clean data for each test.
 
 pytest loads this module in every project of the environment, so it is apart from `flotta` and imports it only on use.
 """

@@ -156,6 +156,17 @@ def test_an_order_continues_an_interrupted_restore() -> None:
         check_names(wanted_tables(both, RestoreOrder(["a"], {"a": "used"}), "b", [], state), state)
 
 
+def test_a_lock_that_was_taken_on_the_new_cluster_does_not_block_a_restore() -> None:
+    backup, locks = manifest(saved("a", "t1"), saved("ns/flotta-locks", "t2")), "ns/flotta-locks"
+
+    def names(ordered: RestoreOrder, state: kvdb.ClusterState) -> list[str]:
+        return [one.name for one in wanted_tables(backup, ordered, "b", [], state)]
+
+    assert names(RestoreOrder(), state_of()) == ["a", locks]
+    assert names(RestoreOrder(), state_of(locks)) == ["a"]
+    assert names(RestoreOrder([locks]), state_of(locks)) == [locks], "asked for by name, it is refused later"
+
+
 def test_the_outcome_names_closed_tables_and_unknown_rights() -> None:
     state = state_of("secrets", "my orders")
     ruled = {"anonymous": {"right": "none"}, "app": {"right": "write"}, "search": {"right": "none"}}

@@ -48,7 +48,9 @@ def refused(read, words):
 GREEN = {
     "threads": "",
     "gevent": "from gevent import monkey; monkey.patch_all()",
-    "eventlet": "import warnings; warnings.simplefilter('ignore'); import eventlet; eventlet.monkey_patch()",
+    # Its resolver imports whichever HTTP clients are installed, and `monkey_patch` prints errors about some of them.
+    "eventlet": "import os, warnings; os.environ['EVENTLET_NO_GREENDNS'] = 'yes'; warnings.simplefilter('ignore');"
+    " import eventlet; eventlet.monkey_patch()",
 }
 
 

@@ -26,6 +26,7 @@ def settings_of(client):
     ("text", "url"),
     [
         ("flotta://a,b:1/", Url("a,b:1")),
+        ("flotta://:token@a", Url("a", "token")),
         (" FLOTTA://t%3Fo/k%40en@[::1]:1/my%20table?timeout_ms=5\n", Url("[::1]:1", "t?o/k@en", "my table", None, 5)),
         ("flottas://a?ca=/a@b/ca.pem&server_name=db", Url("a", tls=TlsFiles(ca_file="/a@b/ca.pem", server_name="db"))),
         ("flottas://@a?ca=c&cert=d&key=e", Url("a", "", tls=TlsFiles(ca_file="c", cert_file="d", key_file="e"))),
@@ -43,7 +44,6 @@ def test_parts(text, url):
         ("flotta:/{}@a", "scheme"),
         ("flotta://{}@", "no host"),
         ("flotta://{0}@a,flotta://{0}@b", "must stand once"),
-        ("flotta://:{}@a", "must stand once"),
         ("flotta://{}%40a", "must stand once"),
         ("flotta://{}@a:x", "'a:x' is not an address"),
         ("flotta://{}@a/table", "has a path"),

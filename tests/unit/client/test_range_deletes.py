@@ -21,6 +21,7 @@ class Cluster:
 
     def __init__(self) -> None:
         self.deadlines_s: list[float] = []
+        self.queues = {}
 
     def here(self) -> Cluster:
         return self

@@ -60,7 +60,7 @@ class AsyncClient(AsyncTable[bytes]):
     Use it as `async with AsyncClient("host:7000") as client`.
 
     An address is `host` or `host:port`. With several addresses, the client talks to one gateway, and fails over to the
-    next when that one does not answer. The first may also be a URL (preview), over which other arguments win:
+    next when that one does not answer. The first may also be a URL, over which other arguments win:
     `flottas://TOKEN@a:7000,b:7000?ca=ca.pem&timeout_ms=500`. Without an address, the client uses the first that is set
     of FLOTTA_URL, FLOTTA_GATEWAY, and the cluster that `flotta dev` runs in the directory FLOTTA_DATA; otherwise
     localhost:7000.
@@ -166,7 +166,7 @@ class AsyncClient(AsyncTable[bytes]):
         """The table called `name`, with the same calls for its keys. Nothing is sent yet. If there is no such table,
         those calls raise NoTableError.
 
-        `values` (preview) is the type of its values, or a `Codec`. `str` is stored as UTF-8, and all other types as
+        `values` is the type of its values, or a `Codec`. `str` is stored as UTF-8, and all other types as
         JSON: dataclasses, pydantic models, `int`, `dict`, `list[Order]`. A stored value that does not fit raises
         DecodeError.
         """
@@ -180,7 +180,7 @@ class AsyncClient(AsyncTable[bytes]):
         ttl_ms: Duration | None = None,
         on_lost: Callable[[], object] | None = None,
     ) -> AsyncLockBlock:
-        """Hold a lock for a block: `async with client.lock("nightly-report") as held`. Preview.
+        """Hold a lock for a block: `async with client.lock("nightly-report") as held`.
 
         LockTimeoutError if it is not available within `timeout_ms`; None waits without a limit, 0 not at all. The lock
         is renewed during the block. If the program stops renewing it, others get it after 10 s, or after `ttl_ms` if
@@ -211,7 +211,7 @@ class AsyncClient(AsyncTable[bytes]):
         `tags`: the part of a key between the first `{` and the next `}` decides its shard. Example: `{ann}:name` and
         `{ann}:age` are always in the same shard, so one transaction can change both. This cannot be changed later.
 
-        `exist_ok` (preview): return the table if it exists, which needs only the permission to read it. Its shards and
+        `exist_ok`: return the table if it exists, which needs only the permission to read it. Its shards and
         replicas may differ from those given; if it lacks the `tags` that are asked for, AlreadyExistsError.
         """
         from flotta._async import table_orders  # most programs manage no tables

@@ -22,7 +22,7 @@ _Reader = Callable[[pb.StepResult], Any]
 
 class AsyncConditional(Generic[V]):
     """A conditional commit, as `Table.conditional` returns it. Each method adds a condition or a step, and returns the
-    builder. Each step adds one item to the `results` of the outcome. All keys must be in one shard. Preview."""
+    builder. Each step adds one item to the `results` of the outcome. All keys must be in one shard."""
 
     def __init__(self, calls: AsyncCalls) -> None:
         self._calls = calls

@@ -154,7 +154,7 @@ class AsyncTable(AsyncKeyCalls[V]):
         ttl_ms: Duration | None = None,
         timeout_ms: Duration | None = None,
     ) -> V | None:
-        """Replace the value of `key` by what `function` returns for it, atomically. Returns the new value. Preview.
+        """Replace the value of `key` by what `function` returns for it, atomically. Returns the new value.
 
         `function` is an ordinary function, and runs again if others change the key meanwhile. If there is no such key,
         it gets a copy of `default`; without one nothing is written, and None is returned. The key keeps its TTL, within
@@ -167,7 +167,7 @@ class AsyncTable(AsyncKeyCalls[V]):
 
     def conditional(self) -> AsyncConditional[V]:
         """A builder for a commit with conditions, which needs no read before it:
-        `table.conditional().if_exists("n").increment("n").commit()`. Preview."""
+        `table.conditional().if_exists("n").increment("n").commit()`."""
         from flotta._async.conditional import AsyncConditional
 
         return AsyncConditional(self._calls)

@@ -70,7 +70,7 @@ class AsyncTransaction(Generic[V]):
         return (await self._get_all([arguments.data("key", key)]))[0]
 
     async def get_many(self, keys: Iterable[Data]) -> list[Entry[V] | None]:
-        """The entry or None for each key, in their order. Preview."""
+        """The entry or None for each key, in their order."""
         return await self._get_all(arguments.keys(keys))
 
     async def _get_all(self, keys: list[bytes]) -> list[Entry[V] | None]:

@@ -101,7 +101,7 @@ class Live(LiveRows[Key, V]):
     def wait_for(self, version: int, key: Data | None = None, *, timeout_ms: Duration | None = None) -> None:
         """Return once the copy has the write of one of its keys that made `version`, so that a program reads
         what it has written. UnavailableError if that takes longer than `timeout_ms`, by default the client's.
-        Each shard counts its own versions, so a table with several shards also needs the `key`. Preview."""
+        Each shard counts its own versions, so a table with several shards also needs the `key`."""
         attempts, wanted = self._calls.attempts(timeout_ms), arguments.size("version", version)
         while True:
             self._current()
@@ -126,7 +126,7 @@ class Live(LiveRows[Key, V]):
         """Call `callback` with each later change, once the copy shows it. Returns `callback`, so it can decorate one.
 
         It runs in the copy's thread or task, which waits for it. Its exceptions are logged. After the copy has read all
-        rows again, it gets one change that clears the prefix and has all rows. Preview."""
+        rows again, it gets one change that clears the prefix and has all rows."""
         arguments.callback("callback", callback, "that takes a change")
         self._callbacks.append(callback)
         return callback

@@ -75,18 +75,18 @@ class KeyCalls(Generic[V]):
         self, keys: Iterable[Data], *, consistency: Consistency = Consistency.STRONG, timeout_ms: Duration | None = None
     ) -> list[Entry[V] | None]:
         """The entry or None for each key, in their order. The keys are not read at one moment. They are sent in batches
-        of 1,000, and `timeout_ms` applies to each batch. Preview."""
+        of 1,000, and `timeout_ms` applies to each batch."""
         return self._calls.each([Get(key, consistency) for key in arguments.keys(keys)], lambda: timeout_ms)
 
     def delete_many(self, keys: Iterable[Data], *, timeout_ms: Duration | None = None) -> int:
         """Delete any number of keys, in batches as `get_many` reads them. Returns how many existed. It is not atomic:
-        after an error some may be deleted. Preview."""
+        after an error some may be deleted."""
         versions = self._calls.each([Delete(key) for key in arguments.keys(keys)], lambda: timeout_ms)
         return sum(version is not None for version in versions)
 
     def pop(self, key: Data, *, timeout_ms: Duration | None = None) -> Entry[V] | None:
         """Delete `key` and return its entry, or None if there is none. Of several callers exactly one gets it. A value
-        that cannot be decoded is not deleted. Preview."""
+        that cannot be decoded is not deleted."""
         attempts = self._calls.attempts(timeout_ms)
         while not attempts.is_over():
             try:

@@ -71,7 +71,7 @@ class Transaction(Generic[V]):
         return (self._get_all([arguments.data("key", key)]))[0]
 
     def get_many(self, keys: Iterable[Data]) -> list[Entry[V] | None]:
-        """The entry or None for each key, in their order. Preview."""
+        """The entry or None for each key, in their order."""
         return self._get_all(arguments.keys(keys))
 
     def _get_all(self, keys: list[bytes]) -> list[Entry[V] | None]:

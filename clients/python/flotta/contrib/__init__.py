@@ -1,1 +1,1 @@
-"""Adapters for other frameworks (preview). Each module imports its framework, and uses only the SDK's public calls."""
+"""Adapters for other frameworks. Each module imports its framework, and uses only the SDK's public calls."""

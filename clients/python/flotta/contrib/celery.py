@@ -1,4 +1,4 @@
-"""A result backend and a beat scheduler for Celery (preview).
+"""A result backend and a beat scheduler for Celery.
 
 Invariants: a part of a chord counts once, however often it is delivered. A beat sends a task only after its
 compare-and-swap on the entry's last run has succeeded, so several beats need no leader.
@@ -33,8 +33,7 @@ Hook = Callable[..., object] | None
 
 
 def _table(url: str) -> SharedTable:
-    # Celery's own reports mask a password but not a user name, so `flotta://:TOKEN@…` is accepted too.
-    return shared_table(url.replace("://:", "://", 1), timeout_ms=TIMEOUT_MS, tags=True)
+    return shared_table(url, timeout_ms=TIMEOUT_MS, tags=True)
 
 
 def _masked(url: str) -> str:

@@ -1,4 +1,4 @@
-"""A cache backend and a session engine for Django (preview). docs/django.md has the settings.
+"""A cache backend and a session engine for Django. docs/django.md has the settings.
 
 Integers are stored as digits, so that the cluster can add to them. All other values are pickled, as Django's cache API
 requires.
@@ -17,22 +17,26 @@ from asgiref.sync import sync_to_async
 from django.contrib.sessions.backends import cache as cache_sessions
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
 
-from flotta import AlreadyExistsError, FlottaError, PreconditionFailedError, Table
+from flotta import AlreadyExistsError, FlottaError, InvalidArgumentError, PreconditionFailedError, Table
 from flotta.contrib._tables import fit_key, shared_table
 
 __all__ = ["Cache", "SessionStore"]
 
 TIMEOUT_MS = 500
 KEYS_PER_WRITE = 1_000  # few enough for the short timeout
+_TTL_S_MAX = 4 * 10**9  # 126 years, which is within the limit of a TTL
 _INT64 = range(-(2**63), 2**63)
 
 
 class Cache(BaseCache):  # type: ignore[misc]  # Django has no type hints
     """`LOCATION` is a URL whose path is the table. `close` does nothing, since all threads share one client."""
 
-    def __init__(self, location: str, params: dict[str, Any]) -> None:
+    def __init__(self, location: str | list[str], params: dict[str, Any]) -> None:
         super().__init__(params)
-        self._run = shared_table(location, timeout_ms=TIMEOUT_MS).run
+        urls = [location] if isinstance(location, str) else location
+        if len(urls) != 1:
+            raise InvalidArgumentError("LOCATION must be one URL; list gateways in it: flotta://a:7000,b:7000/cache")
+        self._run = shared_table(urls[0], timeout_ms=TIMEOUT_MS).run
 
     def get(self, key: Any, default: Any = None, version: int | None = None) -> Any:
         name = self._key(key, version)
@@ -129,7 +133,7 @@ class Cache(BaseCache):  # type: ignore[misc]  # Django has no type hints
     def _ttl_ms(self, timeout: Any) -> int | None:
         """None if the value expires at once. Django writes that as 0, which to Flotta means never."""
         seconds = self.default_timeout if timeout is DEFAULT_TIMEOUT else timeout
-        return 0 if seconds is None else math.ceil(seconds * 1000) if seconds > 0 else None
+        return 0 if seconds is None else math.ceil(min(seconds, _TTL_S_MAX) * 1000) if seconds > 0 else None
 
 
 class SessionStore(cache_sessions.SessionStore):  # type: ignore[misc]

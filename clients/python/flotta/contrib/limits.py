@@ -1,4 +1,4 @@
-"""Storage for the rate limiters of `limits` (preview). Importing this module registers the URL schemes.
+"""Storage for the rate limiters of `limits`. Importing this module registers the URL schemes.
 
 Fixed and sliding windows are counters, which never conflict. A moving window is one row with the time and cost of each
 hit, changed in a transaction. Every row has a TTL.

@@ -15,11 +15,13 @@ from flotta_backup.format.manifest import Manifest
 from flotta_backup.restore_plan import RestoreOrder, Target, targets
 from flotta_cluster.errors import AlreadyExists, InvalidArgument, PreconditionFailed
 from flotta_cluster.hashing import DEFAULT_TABLE
+from flotta_cluster.namespaces import LOCK_NAMESPACE, table_of_namespace
 from flotta_cluster.table_records import tables_of
 from flotta_proto.flotta.operator_pb2 import ListUnfinishedResponse
 from flotta_proto.kvdb.coordinator_pb2 import ClusterState, TableRecord
 
 Unfinished = Sequence[ListUnfinishedResponse.Table]
+_LOCK_TABLE = table_of_namespace(LOCK_NAMESPACE)
 
 
 def wanted_tables(
@@ -33,6 +35,8 @@ def wanted_tables(
         left = [Target(saved[one.saved_name], one.name, 0, 0) for one in ours]
         return [_gone_on_with(one, ordered, there[one.name], alone=len(left) == 1) for one in left]
     known, wanted = {one.name: one for one in unfinished}, targets(manifest, ordered)
+    if ordered.tables is None and len(wanted) > 1 and _LOCK_TABLE in there.keys() - known.keys():
+        wanted = [one for one in wanted if one.name != _LOCK_TABLE]  # any client.lock creates it, and it holds no data
     found = []
     for one in wanted:
         begun = known.get(one.name)

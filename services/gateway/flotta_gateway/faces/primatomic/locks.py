@@ -85,6 +85,8 @@ class LockService(LockServiceServicer):
 
     async def _create(self, request: pb.CreateLockRequest, context: Any, *, read_write: bool) -> pb.CreateLockResponse:
         check_ttl("ttl_ms", request.ttl_ms)
+        if request.namespace == LOCK_NAMESPACE:  # a permanent lock would impose its TTL on client.lock for ever
+            raise InvalidArgument(f"namespace: {LOCK_NAMESPACE!r} is reserved for client.lock")
         await self._ask(request, context, read_write=read_write, create=LockRequest.Create(ttl_ms=request.ttl_ms))
         return pb.CreateLockResponse(key=request.key, namespace=request.namespace, status=_OK)
 
