@@ -25,6 +25,7 @@ COMMANDS = {
     "profile": Command("bench.request_path.profiles", "where a loaded cluster spends its CPU time (make profile)"),
     "request-path": Command("bench.request_path.stages", "CPU time of each stage of a request, in one process"),
     "links": Command("bench.request_path.links", "round trips over a native link and over a gRPC stream"),
+    "typed-values": Command("bench.clients.typed_values", "CPU time of a typed get, compared with a plain one"),
     "many-tables": Command("bench.cluster.many_tables", "the time to create a table, and the cost of idle tables"),
     "table-lifecycle": Command("bench.cluster.table_lifecycle", "create, back up, drop and restore many tables"),
     "console": Command("bench.cluster.console", "load time and size of the console's first page for a large cluster"),
