@@ -89,7 +89,7 @@ def test_the_first_command_of_the_readme_serves_its_lines_of_python(tmp_path: Pa
     (command,), (program,) = (
         re.findall(rf"^```{kind}\n(.*?)^```", page, re.MULTILINE | re.DOTALL) for kind in ("sh", "pycon")
     )
-    assert program.count(">>> ") == 4
+    assert "Order(total=30, paid=False)" in program
     (tmp_path / "program").write_text(program)
     environ = {name: value for name, value in os.environ.items() if not name.startswith(("FLOTTA_", "KVDB_", "MAKE"))}
     environ |= {

@@ -56,8 +56,8 @@ class Checks(unittest.TestCase):
 
     def test_settings_in_the_forms_of_other_backends(self) -> None:
         listed = Cache([f"{URL}/cache?timeout_ms=30000"], {})
-        listed.set("for ever", 1, timeout=sys.maxsize)
-        assert listed.get("for ever") == 1
+        listed.set("lasting", 1, timeout=sys.maxsize)
+        assert listed.get("lasting") == 1
 
     def test_a_url_needs_a_path(self) -> None:
         with self.assertRaisesRegex(InvalidArgumentError, "must name a table") as caught:

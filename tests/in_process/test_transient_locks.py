@@ -17,8 +17,8 @@ from flotta_proto.flotta import access_pb2
 from flotta_proto.flotta.access_pb2_grpc import AccessStub
 from flotta_proto.flotta.tables_pb2 import CreateNamespaceRequest, DropTableRequest
 from flotta_proto.flotta.tables_pb2_grpc import NamespacesStub, TablesStub
-from flotta_proto.primatomic.locks_pb2 import AcquireLockRequest, CreateLockRequest
-from flotta_proto.primatomic.locks_pb2_grpc import HolderServiceStub, LockServiceStub
+from flotta_proto.primatomic.locks_pb2 import AcquireLockRequest
+from flotta_proto.primatomic.locks_pb2_grpc import HolderServiceStub
 from flotta_runtime.security.credentials import digest_of
 from flotta_runtime.security.method_access import token_metadata
 from flotta_storage.core import keys
@@ -114,15 +114,16 @@ def test_the_grant_that_the_error_names_is_all_the_set_up_of_a_closed_cluster(cl
     assert Holder(cluster, "shop", "shop").acquire(timeout_ms=0) == 0, "credentials share the locks"
 
 
-def test_nobody_owns_the_namespace_or_makes_a_permanent_lock_in_it(cluster: CalmCluster) -> None:
-    holder = Holder(cluster, "holder")
-    with pytest.raises(grpc.aio.AioRpcError, match="reserved for client"):
-        stub = NamespacesStub(cluster.channel(cluster.world.coordinators[0].address))
-        cluster.run(stub.Create(CreateNamespaceRequest(name=LOCK_NAMESPACE), timeout=5, metadata=token_metadata(TOKEN)))
-    assert not exists(cluster) and holder.acquire() > 0
-    request = CreateLockRequest(namespace=LOCK_NAMESPACE, key="other", ttl_ms=1)
-    with pytest.raises(grpc.aio.AioRpcError, match="reserved for client"):
-        cluster.run(LockServiceStub(cluster.channel(holder.address)).CreateLock(request, timeout=5))
+def test_a_credential_that_creates_the_namespace_does_not_own_it(cluster: CalmCluster) -> None:
+    def call(stub: Any, method: str, request: Any) -> None:
+        bound = getattr(stub(cluster.channel(cluster.world.coordinators[0].address)), method)
+        cluster.run(bound(request, timeout=30, metadata=token_metadata(TOKEN)))
+
+    call(AccessStub, "Create", access_pb2.CreateRequest(name="first", digest=digest_of("first")))
+    call(AccessStub, "Grant", access_pb2.GrantRequest(name="first", grant={"scope": "CLUSTER", "right": "WRITE"}))
+    call(NamespacesStub, "Create", CreateNamespaceRequest(name=LOCK_NAMESPACE, owner="first"))
+    cluster.wait(1_000)
+    assert exists(cluster) and Holder(cluster, "anonymous").acquire() > 0, "an owner would shut others out"
 
 
 def test_older_processes_are_named_for_an_upgrade(cluster: CalmCluster, monkeypatch: pytest.MonkeyPatch) -> None:

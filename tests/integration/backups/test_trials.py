@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import signal
 from pathlib import Path
@@ -68,11 +69,14 @@ async def test_a_backup_is_restored_where_nobody_else_can_read_it_and_then_kept(
         await flotta(cluster, "credential", "create", "app")
         await flotta(cluster, "credential", "revoke", "anonymous", "--table", "closed")
         await cluster.client.batch([Put(f"k{n}", f"value {n}", ttl_ms=86_400_000 * (n % 2)) for n in range(50)])
-        await cluster.client.put("expires", "before the trial", ttl_ms=1_000)
+        await cluster.client.put("expires", "before the trial", ttl_ms=10_000)
         for n in range(30):
             await cluster.client.table("with-tags").put(f"{{{n % 5}}}:{n}", b"\xff" * n)
         done = await flotta(cluster, "backup", "monday", "--wait")
         assert done["status"] == "DONE", done
+        async with asyncio.timeout(60):
+            while await cluster.client.get("expires"):
+                await asyncio.sleep(0.2)
         found = await flotta(cluster, "check", str(backups / "monday"), "--restore")
         assert found["problems"] == [] and checked
         counts = {one["table"]: (one["rows"], one["all_rows"]) for one in found["tables"]}

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from flotta_cluster.errors import InvalidArgument
 from flotta_cluster.namespaces import LOCK_NAMESPACE, table_of_namespace
 from flotta_proto.flotta import tables_pb2 as pb
 from flotta_proto.flotta import tables_pb2_grpc
@@ -32,8 +31,8 @@ class NamespacesService(tables_pb2_grpc.NamespacesServicer):
 
     @at_leader()
     async def Create(self, request: pb.CreateNamespaceRequest, context: Context) -> pb.CreateTableResponse:
-        if request.name == LOCK_NAMESPACE:  # its owner would control everybody's locks
-            raise InvalidArgument(f"namespace: {LOCK_NAMESPACE!r} is reserved for client.lock")
+        if request.name == LOCK_NAMESPACE:  # an owner would control everybody's locks
+            return await self._create(LOCK_NAMESPACE, "", context, shared=True)
         return await self._create(request.name, request.owner, context, shared=False)
 
     @at_leader()

@@ -26,13 +26,18 @@ TABLE: Final = table_of_namespace(LOCK_NAMESPACE)
 POLL_S: Final = 0.01
 
 
-@asynccontextmanager
-async def lock_namespace(gateway: FaceContext, context: Any) -> AsyncIterator[None]:
-    """The context of an acquisition: the namespace exists, and the caller may write to it."""
+def authenticate(gateway: FaceContext, context: Any) -> None:
+    """Refuses strangers. A credential without any permission passes."""
     PRESENTED.set(authorization_of(context.invocation_metadata()))
     caller = gateway.permissions.caller()
     if caller.name == ANONYMOUS or caller.services is not None:
         caller.require_any()
+
+
+@asynccontextmanager
+async def lock_namespace(gateway: FaceContext, context: Any) -> AsyncIterator[None]:
+    """The context of an acquisition, after `authenticate`: the namespace exists, and the caller may write to it."""
+    caller = gateway.permissions.caller()
     table_id = _table_id(gateway) or await _create(gateway, gateway.deadline_ms(context))
     if not gateway.permissions.may(Right.WRITE, table_id):
         grant = f"flotta credential grant {shlex.quote(caller.name)} write --table {TABLE}"

@@ -24,7 +24,7 @@ from flotta_gateway.face_context import FaceContext
 from flotta_gateway.faces.primatomic.headers import request_id_of
 from flotta_gateway.faces.primatomic.lock_broker import LockBroker, has_moved
 from flotta_gateway.faces.primatomic.lock_clients import LockClient, LockClients, public_name
-from flotta_gateway.faces.primatomic.lock_namespace import lock_namespace
+from flotta_gateway.faces.primatomic.lock_namespace import authenticate, lock_namespace
 from flotta_gateway.faces.primatomic.namespace_access import checked_key, checked_name, namespace_table
 from flotta_gateway.faces.primatomic.rows import NamespaceRows
 from flotta_gateway.node_call import RequestFailed
@@ -85,8 +85,6 @@ class LockService(LockServiceServicer):
 
     async def _create(self, request: pb.CreateLockRequest, context: Any, *, read_write: bool) -> pb.CreateLockResponse:
         check_ttl("ttl_ms", request.ttl_ms)
-        if request.namespace == LOCK_NAMESPACE:  # a permanent lock would impose its TTL on client.lock for ever
-            raise InvalidArgument(f"namespace: {LOCK_NAMESPACE!r} is reserved for client.lock")
         await self._ask(request, context, read_write=read_write, create=LockRequest.Create(ttl_ms=request.ttl_ms))
         return pb.CreateLockResponse(key=request.key, namespace=request.namespace, status=_OK)
 
@@ -182,6 +180,7 @@ class HolderService(HolderServiceServicer):
         self._locks = LockService(gateway, brokers)
 
     async def AcquireTransientLock(self, request: pb.AcquireLockRequest, context: Any) -> pb.AcquireLockResponse:
+        authenticate(self._gateway, context)
         if request.namespace != LOCK_NAMESPACE:
             raise InvalidArgument(f"namespace must be {LOCK_NAMESPACE!r}")
         checked_name(request.key)
