@@ -75,7 +75,7 @@ async def test_a_backup_is_restored_where_nobody_else_can_read_it_and_then_kept(
         done = await flotta(cluster, "backup", "monday", "--wait")
         assert done["status"] == "DONE", done
         async with asyncio.timeout(60):
-            while await cluster.client.get("expires"):
+            while await cluster.client.get("expires"):  # noqa: ASYNC110 - nothing signals an expiry
                 await asyncio.sleep(0.2)
         found = await flotta(cluster, "check", str(backups / "monday"), "--restore")
         assert found["problems"] == [] and checked

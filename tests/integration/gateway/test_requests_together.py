@@ -80,8 +80,8 @@ async def by_threads(address, prefix):
 
 @pytest.mark.parametrize("calls", [by_tasks, by_threads])
 async def test_random_traffic_is_answered_alike_both_ways(tmp_path, monkeypatch, calls):
-    frames, write = [], pipeline.Pipeline.write
-    monkeypatch.setattr(pipeline.Pipeline, "write", lambda *arguments: write(*arguments) and not frames.append(1))
+    frames, write = [], pipeline.CallPipeline.write
+    monkeypatch.setattr(pipeline.CallPipeline, "write", lambda *arguments: write(*arguments) and not frames.append(1))
     monkeypatch.setattr(pipeline, "GREETING_S", 60)
     monkeypatch.setattr(pipeline, "STREAM_BYTES", 20_000)  # the stream is replaced many times
     async with running(tmp_path, nodes=1, backup_dir=None) as cluster:

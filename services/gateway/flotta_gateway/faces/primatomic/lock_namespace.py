@@ -27,7 +27,7 @@ POLL_S: Final = 0.01
 
 
 def authenticate(gateway: FaceContext, context: Any) -> None:
-    """Refuses strangers. A credential without any permission passes."""
+    """Refuses unknown callers. A credential without any permission passes."""
     PRESENTED.set(authorization_of(context.invocation_metadata()))
     caller = gateway.permissions.caller()
     if caller.name == ANONYMOUS or caller.services is not None:
