@@ -158,7 +158,7 @@ def check_oldest_dependencies(place: Place, wheel: Path, data: Path) -> None:
     assert place.run("python", "-W", "error", "-c", SDK_PROGRAM) == "b'one'\n[(b'oldest', b'two')]\n"
     assert place.run("flotta", "get", "oldest") == "two\n"
     assert "oldest" in place.run("flotta", "scan", "--prefix", "old")
-    assert "replication factor" in place.run("flotta", "status")
+    assert "replication factor" in " ".join(place.run("flotta", "status").split())  # the line may be wrapped
     assert "may-restart" in place.run("flotta", "--help")
 
 
