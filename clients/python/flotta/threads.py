@@ -25,8 +25,9 @@ def new_waiter() -> Waiter:
 
 def wake(waiter: Waiter) -> None:
     try:
-        waiter.release()
-    except RuntimeError as error:  # it was woken already
+        if waiter.locked():  # the check of an error below costs more than a whole call
+            waiter.release()
+    except RuntimeError as error:  # another thread was faster
         if is_from_signal_handler(error):
             raise
 

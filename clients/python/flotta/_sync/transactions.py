@@ -60,22 +60,18 @@ def until_known(
     writes: bool,
 ) -> Any:
     """Send a request until its outcome is known, as far as time and `flotta.resending` allow."""
-    cluster, ids = calls.cluster, calls.ids
+    ids = calls.ids
     if writes and ids is not None:
         request.ctx.request_id = ids.new()
     safe = not writes or ids is not None
-    while True:
-        response = cluster.exchange(method, request, attempts, changes=writes, safe=safe)
-        if response.status.code == Status.RATE_LIMITED:
-            attempts.pause_at_least(response.status.retry_after_ms)
-            if cluster.rest(attempts):
-                continue
-        elif ids is not None and renewed_id(ids, request, response, attempts):
-            continue
-        if attempts.in_doubt and writes:
-            raise_in_doubt(response)
-        attempts.in_doubt = False  # the next request of the same call begins anew
-        return response
+    send = partial(calls.cluster.exchange, method, request, attempts, changes=writes, safe=safe)
+    response = calls.past_overload(send, attempts)
+    while ids is not None and renewed_id(ids, request, response, attempts):
+        response = calls.past_overload(send, attempts)
+    if attempts.in_doubt and writes:
+        raise_in_doubt(response)
+    attempts.in_doubt = False  # the next request of the same call is another one
+    return response
 
 
 def increment(calls: Calls, key: Data, by: int, ttl_ms: Duration, timeout_ms: Duration | None) -> int:
