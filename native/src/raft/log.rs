@@ -40,6 +40,7 @@ const SEGMENTS_SPARED: usize = 2;
 /// Rewritten entries take at most about 1 / `REWRITE_SHARE` of a new segment.
 const REWRITE_SHARE: u64 = 4;
 const WIPE_BYTES: usize = 1 << 20;
+const PAGE_BYTES: u64 = 4096;
 
 #[cfg_attr(feature = "python", pyo3::pyclass(frozen, get_all, module = "flotta_native"))]
 #[derive(Debug, Default, Clone, Copy)]
@@ -223,7 +224,14 @@ impl Log {
         let failed = |what: &str, error: io::Error| {
             Fatal::disk(&format!("{what} {}", files.describe(&segment::name(number))), &error)
         };
+        // A write that ends inside an uncached page makes the kernel read that page from the disk first. So the
+        // zeros after the frame are written again, up to the end of their page.
+        let length = self.buffer.len();
+        let end = self.offset + length as u64;
+        let zeros = end.next_multiple_of(PAGE_BYTES).min(self.header.capacity).saturating_sub(end);
+        self.buffer.resize(length + zeros as usize, 0);
         self.file.write_at(self.offset, &self.buffer).map_err(|error| failed("writing", error))?;
+        self.buffer.truncate(length);
         self.failpoints.pass(points::AFTER_APPEND)?;
         self.failpoints.pass(points::BEFORE_SYNC)?;
         self.sync_times.begin();
