@@ -24,7 +24,7 @@ COLLECT := $(PYTHON) -m pytest --collect-only --quiet --quiet
 	mixed-releases sim sim-cluster sim-locks sim-embedded sim-planted sim-cluster-planted sim-locks-planted bank \
 	bank-mirrored bank-embedded self-care overload fuzz bench-tools bench bench-full soak profile k6-gateway-bench \
 	k6-admin-bench ghz-gateway-bench vegeta-admin-bench docs site console-pictures release help sim-archive \
-	sim-archive-planted sim-sdk sim-sdk-planted test-frameworks
+	sim-archive-planted sim-sdk sim-sdk-planted test-frameworks kubernetes-test alerts-test
 
 ##@ Every day
 
@@ -199,6 +199,12 @@ bank-embedded: build ## MINUTES=5: transfers in an embedded database whose proce
 
 self-care: build ## real clusters under load lose, gain and drain nodes, and have wrong clocks (needs faketime); TRANSPORT=grpcio: over grpcio
 	FLOTTA_TEST_TRANSPORT=$(TRANSPORT) $(PYTHON) -m pytest -q -s tests/e2e/test_self_care.py tests/e2e/test_wrong_clocks.py
+
+kubernetes-test: build ## the Helm chart on a real kubelet, under a writer (needs root and micromamba); ARGS=--help: single steps
+	$(PYTHON) tests/kubernetes/run.py $(ARGS)
+
+alerts-test: build ## outages of a real cluster under a real Prometheus, and the alerts that fire; ARGS=--help: single outages
+	$(PYTHON) tests/alerts/run.py $(ARGS)
 
 overload: build-release ## attacks of every kind on a gateway, beside a quiet client: a table
 	$(PYTHON) tests/robustness/overload.py

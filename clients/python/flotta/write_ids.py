@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import os
 import re
+from collections.abc import Iterator
 
 from flotta_proto.flotta.txn_pb2 import CallResponse, CommitResponse
 from flotta_proto.kvdb import gateway_pb2 as pb
@@ -29,9 +30,10 @@ class WriteIds:
         self._known: tuple[int, str] | None = None
         """The cluster's clock minus ours, in ms, and its source: "t", any response; "s", a shard that refused an id.
         Ids contain this letter, or "s" before the first response. Shards ignore it."""
+        self._random: tuple[object, Iterator[str]] = None, iter(())
 
     def __reduce__(self) -> tuple[type[WriteIds], tuple[()]]:
-        """Clocks differ between machines, so a pickled client learns the time anew."""
+        """Clocks differ between machines, so a pickled client learns the time again."""
         return WriteIds, ()
 
     def new(self) -> str:
@@ -40,7 +42,12 @@ class WriteIds:
         else:
             ahead_ms, kind = self._known
             now_ms = self._clock.elapsed_ms() + ahead_ms
-        return f"flotta:{now_ms}:{kind}{os.urandom(12).hex()}"
+        # `urandom` releases the GIL, which costs a thread switch, so one read serves several ids. It counts only in
+        # this process and for 16 ms, so neither a fork nor a restored snapshot of a machine repeats an id.
+        (read_for, parts), now = self._random, (os.getpid(), now_ms >> 4)
+        while read_for != now or not (part := next(parts, "")):
+            read_for, parts = self._random = now, iter(os.urandom(12 * 32).hex(" ", 12).split())
+        return f"flotta:{now_ms}:{kind}{part}"
 
     def heard(self, response: pb.PutResponse | pb.DeleteResponse | CommitResponse | CallResponse) -> None:
         """Learn the cluster's time from a response. After a shard has refused an id for its time, the time of that

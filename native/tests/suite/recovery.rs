@@ -33,6 +33,16 @@ fn last_after(frames: &[(usize, usize)], cut: usize) -> u64 {
 }
 
 #[test]
+fn a_frame_is_written_up_to_the_end_of_its_page_and_no_further() {
+    let disk = SimDisk::new(1);
+    let mut host = lone(&disk, &[]);
+    assert!(disk.flip_bit(SEGMENT, 4095) && disk.flip_bit(SEGMENT, 4096));
+    put(&mut host, GROUP, 1, b"short").unwrap();
+    let content = disk.content(SEGMENT).unwrap();
+    assert!(content[4095] == 0 && content[4096] != 0);
+}
+
+#[test]
 fn a_tail_torn_at_any_byte_is_cut_off_and_the_log_goes_on() {
     let (content, frames) = small_log();
     let end = frames.last().unwrap().1;

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import copy
+import os
 from collections.abc import AsyncIterator
 
 import flotta
@@ -97,6 +99,21 @@ def test_what_a_shard_asked_for_is_kept_while_the_clusters_time_is_far_from_it()
     assert parts(write_ids) == (NOON_MS + HOUR_MS, "s")
     write_ids.heard(answer(NOON_MS + HOUR_MS - 10_000))
     assert parts(write_ids) == (NOON_MS + HOUR_MS - 10_000, "t")
+
+
+@pytest.mark.parametrize("twin", ["forked", "restored from a snapshot"])
+def test_a_copy_of_a_process_repeats_no_id(twin, monkeypatch) -> None:
+    clock = ManualClock(NOON_MS)
+    first, second = WriteIds(clock), WriteIds(clock)
+    made = [first.new()]
+    second._random = copy.deepcopy(first._random)
+    made += [first.new() for _ in range(100)]
+    if twin == "forked":
+        monkeypatch.setattr(os, "getpid", lambda: -1)
+    else:
+        clock.advance(16)
+    made += [second.new() for _ in range(100)]
+    assert len({request_id[-24:] for request_id in made}) == 201
 
 
 class Dozing(ManualClock):
