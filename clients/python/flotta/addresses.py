@@ -15,6 +15,7 @@ COORDINATOR_PORT = 9001
 SCHEME = "flotta://"
 GRPC_TARGETS = ("dns:", "ipv4:", "ipv6:", "unix:")
 _UNSUPPORTED = ("unix-abstract:", "vsock:", "xds:")
+_HOST_AND_PORT = re.compile(r"(\[[^/]*\]|[^/:\]]+)(?::([0-9]{1,99}))?")
 
 
 class AddressError(ValueError):
@@ -49,24 +50,11 @@ def _one(text: str, port: int) -> str:
         except ValueError as error:
             raise AddressError(f"{text!r} is not an address; {error}") from error
         return text
-    wrong = AddressError(f'{text!r} is not an address; write "host:port"')
     if len(text.split()) > 1:
         raise AddressError(f'{text!r} is not an address; write "host:port", and commas between several')
-    if "/" in text or any(letter.isspace() or not letter.isprintable() for letter in text):
-        raise wrong
-    bracket = text.rfind("]") + 1  # the end of an IPv6 address
-    host, colon, digits = (text[:bracket], text[bracket : bracket + 1], text[bracket + 1 :]) if bracket else _cut(text)
-    if bracket and not text.startswith("["):
-        raise wrong
-    if ":" in host and not bracket:
+    match = _HOST_AND_PORT.fullmatch(text) if text.isprintable() else None
+    if text.count(":") > 1 and text.isprintable() and "/" not in text and "]" not in text:
         raise AddressError(f'{text!r} is ambiguous; write "[{text}]:{port}"')
-    if not colon and host and not digits:
-        return f"{host}:{port}"
-    if colon != ":" or not host or not (digits.isascii() and digits.isdecimal() and 0 < int(digits) < 65_536):
-        raise wrong
-    return f"{host}:{int(digits)}"
-
-
-def _cut(text: str) -> tuple[str, str, str]:
-    host, colon, digits = text.rpartition(":")
-    return (host, colon, digits) if colon else (text, "", "")
+    if match is None or not 0 < int(match[2] or port) < 65_536:
+        raise AddressError(f'{text!r} is not an address; write "host:port"')
+    return f"{match[1]}:{int(match[2] or port)}"

@@ -142,14 +142,6 @@ def answer_to(operation: Operation, response: Response) -> Response:
     return response
 
 
-def item_of(request: Request) -> kv_pb2.BatchItem:
-    if isinstance(request, pb.GetRequest):
-        return kv_pb2.BatchItem(get=request)
-    if isinstance(request, pb.PutRequest):
-        return kv_pb2.BatchItem(put=request)
-    return kv_pb2.BatchItem(delete=request)
-
-
 def response_of(result: kv_pb2.BatchResult) -> Response:
     name = result.WhichOneof("response")
     if name is None:
@@ -158,9 +150,11 @@ def response_of(result: kv_pb2.BatchResult) -> Response:
     return response
 
 
-def entry_in(kv: pb.KeyValue, values: Values | None, guarantee: Guarantee = Guarantee.UNKNOWN) -> Entry[Any]:
-    value = kv.value if values is None else values.decode(kv.key, kv.value)
-    return Entry(kv.key, value, kv.version, kv.create_time_ms, kv.update_time_ms, kv.expire_time_ms, guarantee)
+def entry_in(
+    kv: pb.KeyValue, values: Values | None, guarantee: Guarantee = Guarantee.UNKNOWN, shard: str = "", at: int = 0
+) -> Entry[Any]:
+    key, value = kv.key, kv.value if values is None else values.decode(kv.key, kv.value)
+    return Entry(key, value, kv.version, kv.create_time_ms, kv.update_time_ms, kv.expire_time_ms, guarantee, shard, at)
 
 
 def entry_of(response: pb.GetResponse, values: Values | None = None) -> Entry[Any] | None:
@@ -170,18 +164,8 @@ def entry_of(response: pb.GetResponse, values: Values | None = None) -> Entry[An
         if status.code == pb.Status.NOT_FOUND:
             return None
         raise_unless_ok(status)
-    kv = response.kv
-    return Entry(
-        kv.key,
-        kv.value if values is None else values.decode(kv.key, kv.value),
-        kv.version,
-        kv.create_time_ms,
-        kv.update_time_ms,
-        kv.expire_time_ms,
-        GUARANTEES.get(response.guarantee) or Guarantee.UNKNOWN,
-        status.shard_id,
-        response.revision,
-    )
+    guarantee = GUARANTEES.get(response.guarantee) or Guarantee.UNKNOWN
+    return entry_in(response.kv, values, guarantee, status.shard_id, response.revision)
 
 
 def version_of(response: pb.PutResponse | pb.DeleteResponse) -> int | None:

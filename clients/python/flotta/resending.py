@@ -21,14 +21,15 @@ UnavailableError (`raise_in_doubt`).
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 
 from flotta_proto.flotta.txn_pb2 import CallRequest, CallResponse, CommitRequest, CommitResponse
 from flotta_proto.kvdb import gateway_pb2 as pb
 
 from flotta import errors
 from flotta.attempts import Attempts
-from flotta.messages import ERRORS, Request, Response
+from flotta.messages import ERRORS, Request
 from flotta.write_ids import REMEMBERED_MS, TIMED, WriteIds
 
 _PROVE_NOTHING = (
@@ -49,11 +50,6 @@ def is_forgotten(requests: Iterable[Request], age_ms: int) -> bool:
     if age_ms < REMEMBERED_MS:
         return False
     return any(not isinstance(one, pb.GetRequest) and not TIMED.match(one.ctx.request_id) for one in requests)
-
-
-def is_untimely(response: Response) -> bool:
-    """Whether a shard refused a write only for the time in its request id."""
-    return not isinstance(response, pb.GetResponse) and response.untimely
 
 
 def renewed_id(
@@ -78,3 +74,12 @@ def raise_in_doubt(response: pb.PutResponse | pb.DeleteResponse | CommitResponse
     status = response.status
     if response.untimely or status.code == pb.Status.RATE_LIMITED or ERRORS.get(status.code) in _PROVE_NOTHING:
         raise errors.OutcomeUnknownError(f"an earlier attempt may have been carried out; {status.message}")
+
+
+@contextmanager
+def nothing_written(words: str = "nothing was done") -> Iterator[None]:
+    """For reads: a read without an answer leaves no doubt about writes."""
+    try:
+        yield
+    except errors.OutcomeUnknownError as error:
+        raise errors.UnavailableError(f"{words}: {error}", shard_id=error.shard_id) from error

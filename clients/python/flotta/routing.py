@@ -5,9 +5,7 @@ These are pure decisions, by the rules that gateways use (`flotta_cluster.retry`
 
 from __future__ import annotations
 
-import enum
 import sys
-from dataclasses import dataclass
 from typing import cast
 
 from flotta_cluster import replies, retry
@@ -22,6 +20,7 @@ from flotta_proto.kvdb.gateway_pb2 import Status
 
 from flotta.messages import Request, Response
 from flotta.resending import is_forgotten, is_repeatable
+from flotta.transport.status import Code, RpcError
 
 _LIMITS = RequestLimits()
 _ENDLESS_MS = 1e12  # `Attempts` limits the time
@@ -32,29 +31,8 @@ _RESPONSES: dict[type[Request], type[Response]] = {
 }
 
 
-@dataclass(frozen=True, slots=True)
-class NotSent:
-    """The request was certainly not sent. `out_of_time`: only because there was hardly any time, which says nothing
-    about the node."""
-
-    reason: str
-    out_of_time: bool = False
-
-
-@dataclass(frozen=True, slots=True)
-class Lost:
-    """The request may have been sent, and no answer came."""
-
-    reason: str
-
-
-Outcome = Reply | NotSent | Lost
-
-
-class Step(enum.Enum):
-    ANSWER = "answer"
-    AT_ONCE = "at once"  # send to `Item.hint`
-    LATER = "later"  # pause, then send to `Item.hint` if the map has not changed, else by the newest map
+Outcome = Reply | RpcError
+"""DEADLINE_EXCEEDED and not sent: there was hardly any time, which says nothing about the node."""
 
 
 class Item:
@@ -62,6 +40,9 @@ class Item:
 
     def __init__(self, request: Request, node_request: Operation) -> None:
         self.request = request
+        self.key = request.key
+        self.write = not isinstance(request, pb.GetRequest)
+        self.safe = is_repeatable(request)
         self.node_request = node_request
         self.history = retry.NO_ATTEMPTS
         self.hint = ""  # the address to try next, instead of the one in the map
@@ -69,19 +50,6 @@ class Item:
         self.sent_ms = 0  # when the first attempt in doubt began, or the last one if none is in doubt
         self.last: Failure | None = None
         self.response: Response | None = None
-
-    @property
-    def key(self) -> bytes:
-        return self.request.key
-
-    @property
-    def write(self) -> bool:
-        return not isinstance(self.request, pb.GetRequest)
-
-    @property
-    def safe(self) -> bool:
-        """Whether the request may be sent again after an attempt in doubt."""
-        return is_repeatable(self.request)
 
     def begin(self, now_ms: int) -> bool:
         """Begin an attempt. False: the cluster may have forgotten an earlier one, and the request was answered
@@ -93,11 +61,10 @@ class Item:
         self.out_of_time()
         return False
 
-    def answer(self, failure: Failure) -> Step:
+    def answer(self, failure: Failure) -> None:
         """Answer with a failure. If an earlier attempt may have been carried out, the answer says so."""
         failure = retry.final_answer(self.history, failure).failure
         self.response = replies.failure_message(_RESPONSES[type(self.request)], failure)
-        return Step.ANSWER
 
     def out_of_time(self) -> None:
         """Answer with the last failure."""
@@ -136,12 +103,13 @@ def item_of(request: Request) -> Item:
         return item
 
 
-def settle(item: Item, address: str, outcome: Outcome, route: Route) -> Step:
-    """Take note of the outcome of an attempt at `address`, and decide the next step."""
+def settle(item: Item, address: str, outcome: Outcome, route: Route) -> bool:
+    """Record the outcome of an attempt at `address`. Unless that answers the item, it is sent again, to its `hint` if
+    it has one. True: only after a pause."""
     item.hint, item.route = "", route
     if isinstance(outcome, Reply) and outcome.code == Status.OK:
         item.response = _done(item, outcome, route)
-        return Step.ANSWER
+        return False
     failure = _failure(outcome, address, route)
     decision = retry.decide(
         item.history,
@@ -154,21 +122,20 @@ def settle(item: Item, address: str, outcome: Outcome, route: Route) -> Step:
         attempts_max=sys.maxsize,
     )
     if isinstance(decision, retry.FinalAnswer):
-        return item.answer(decision.failure)
+        item.answer(decision.failure)
+        return False
     item.history = decision.history
-    if item.last is None or not (isinstance(outcome, NotSent) and outcome.out_of_time):
+    if item.last is None or outcome.code is not Code.DEADLINE_EXCEEDED:
         item.last = failure
     item.hint = decision.to or decision.hint
-    return Step.LATER if decision.delay_ms else Step.AT_ONCE
+    return bool(decision.delay_ms)
 
 
 def _failure(outcome: Outcome, address: str, route: Route) -> Failure:
-    if isinstance(outcome, NotSent):
-        message = f"{address}: {outcome.reason}"
-        return Failure(Fate.NOT_SENT, KvCode.UNAVAILABLE, message, address, route.shard_id)
-    if isinstance(outcome, Lost):
-        return Failure(Fate.LOST, KvCode.TIMEOUT, f"{address}: {outcome.reason}", address, route.shard_id)
-    return retry.failure_of_reply(outcome, address, route.shard_count)
+    if isinstance(outcome, Reply):
+        return retry.failure_of_reply(outcome, address, route.shard_count)
+    fate, code = (Fate.LOST, KvCode.TIMEOUT) if outcome.was_sent else (Fate.NOT_SENT, KvCode.UNAVAILABLE)
+    return Failure(fate, code, f"{address}: {outcome.details}", address, route.shard_id)
 
 
 def _done(item: Item, reply: Reply, route: Route) -> Response:

@@ -12,16 +12,10 @@ from flotta_runtime.security.tls import Tls, tls_hint
 from flotta import errors
 from flotta.transport.status import Code, RpcError
 
-_LOST = (Code.UNAVAILABLE, Code.CANCELLED)
-_NO_ANSWER = (*_LOST, Code.DEADLINE_EXCEEDED)
-_PERHAPS_PASSING = (
-    *(Code.PERMISSION_DENIED, Code.UNAUTHENTICATED),
-    *(Code.INTERNAL, Code.UNKNOWN),
-)
-_PROVE_NOTHING = (
-    *(Code.PERMISSION_DENIED, Code.UNAUTHENTICATED),
-    *(Code.RESOURCE_EXHAUSTED, Code.UNIMPLEMENTED),
-)
+LOST = (Code.UNAVAILABLE, Code.CANCELLED)  # the connection, or the server calls itself unavailable: a retry may succeed
+UNANSWERED = (*LOST, Code.DEADLINE_EXCEEDED)  # another server may answer
+_PERHAPS_PASSING = (Code.PERMISSION_DENIED, Code.UNAUTHENTICATED, Code.INTERNAL, Code.UNKNOWN)
+_PROVE_NOTHING = (Code.PERMISSION_DENIED, Code.UNAUTHENTICATED, Code.RESOURCE_EXHAUSTED, Code.UNIMPLEMENTED)
 """Refusals of a gateway that say nothing about an earlier attempt. With most others, the cluster has looked at the
 request, and it recognises repeats."""
 _ARGUMENTS = {"items": "operations", "num_shards": "shards", "replication_factor": "replicas", "table": "name"}
@@ -49,17 +43,6 @@ _REFUSED: dict[Code, type[errors.FlottaError]] = {
 }
 """The SDK's responses about keys have a status field, so its NOT_FOUND is always about a table. In Primatomic's client
 NOT_FOUND is about a key, lock or region, and `primatomic_errors` translates it."""
-
-
-def is_lost(error: RpcError) -> bool:
-    """Whether the connection was lost, or the gateway calls itself unavailable. Another attempt may succeed."""
-    return error.code in _LOST
-
-
-def is_unanswered(error: RpcError) -> bool:
-    """Whether the connection was lost, the deadline passed, or the process calls itself unavailable. Another one may
-    answer."""
-    return error.code in _NO_ANSWER
 
 
 def not_reached(address: str, reason: str, certificate: str, in_doubt: bool, tls: Tls | None) -> errors.FlottaError:
@@ -108,7 +91,7 @@ def raise_transport(
         details = "the time for the call is over; `flotta status` says whether a quorum is lost"
     if is_refusal(error) and not in_doubt and not changes:
         raise errors.UnavailableError(f"the gateway at {address} cannot serve this now: {details}") from error
-    if code in _NO_ANSWER:
+    if code in UNANSWERED:
         raise errors.OutcomeUnknownError(f"no answer from the gateway at {address}: {details}") from error
     if code in _REFUSED:
         too_large = error.trailers.get("x-flotta-error", "") == "PAYLOAD_TOO_LARGE"
@@ -134,6 +117,6 @@ def passing_trouble(error: RpcError, address: str, *, has_answered: bool) -> err
         raise errors.CompactedError(details) from error
     if is_overload(error):
         return errors.RateLimitedError(details)
-    if code in _NO_ANSWER or code is Code.OK or (has_answered and code in _PERHAPS_PASSING):
+    if code in UNANSWERED or code is Code.OK or (has_answered and code in _PERHAPS_PASSING):
         return errors.UnavailableError(f"the gateway at {address} ended the watch: {details}")
     raise_transport(error, address, later="watches")

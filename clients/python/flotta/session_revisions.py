@@ -97,7 +97,5 @@ class SessionRevisions:
 
 def make_strong(request: pb.GetRequest) -> None:
     """Replace all read options by a STRONG read."""
-    head_only, key = request.head_only, request.key
-    request.Clear()
-    request.key, request.head_only = key, head_only
+    request.options.Clear()
     request.options.consistency = pb.STRONG

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import enum
+
 import pytest
+from flotta import routing
 from flotta._async.node_stream import FRAME_BYTES_MAX, next_frame
-from flotta.routing import Item, Lost, NotSent, Step, item_of, settle
+from flotta.routing import Item, item_of
+from flotta.transport.status import Code, RpcError, lost, not_sent
 from flotta.write_ids import REMEMBERED_MS
 from flotta_cluster.errors import KvCode
 from flotta_cluster.retry import AttemptHistory, Failure, Fate
@@ -14,6 +18,15 @@ from flotta_proto.kvdb import gateway_pb2 as pb
 from flotta_proto.kvdb.gateway_pb2 import Status
 
 ROUTE = Route("shard-1", 4, "a:1", ("a:1", "b:2", "c:3"))
+
+
+Step = enum.Enum("Step", "ANSWER AT_ONCE LATER")
+
+
+def settle(item: Item, *outcome) -> Step:
+    must_pause = routing.settle(item, *outcome)
+    assert not (must_pause and item.response is not None)
+    return Step.ANSWER if item.response is not None else Step.LATER if must_pause else Step.AT_ONCE
 
 
 def read() -> Item:
@@ -36,15 +49,15 @@ def answered(item: Item) -> int:
 
 def test_what_was_not_sent_is_tried_with_every_replica_before_a_pause() -> None:
     item = write(safe=False)
-    steps = [(settle(item, address, NotSent("refused"), ROUTE), item.hint) for address in ("a:1", "b:2", "c:3")]
+    steps = [(settle(item, address, not_sent("refused"), ROUTE), item.hint) for address in ("a:1", "b:2", "c:3")]
     assert steps == [(Step.AT_ONCE, "b:2"), (Step.AT_ONCE, "c:3"), (Step.LATER, "")]
     assert not item.history.tried
     item.out_of_time()
     assert answered(item) == Status.UNAVAILABLE
 
 
-@pytest.mark.parametrize("outcome", [Lost("the stream broke"), told(Status.TIMEOUT)])
-def test_a_lost_request_is_sent_again_only_when_that_is_safe(outcome: Lost | Reply) -> None:
+@pytest.mark.parametrize("outcome", [lost("the stream broke"), told(Status.TIMEOUT)])
+def test_a_lost_request_is_sent_again_only_when_that_is_safe(outcome: RpcError | Reply) -> None:
     assert settle(read(), "a:1", outcome, ROUTE) is Step.LATER
     assert settle(write(safe=True), "a:1", outcome, ROUTE) is Step.LATER
     unsafe = write(safe=False)
@@ -55,16 +68,16 @@ def test_a_lost_request_is_sent_again_only_when_that_is_safe(outcome: Lost | Rep
 @pytest.mark.parametrize("code", [Status.UNAVAILABLE, Status.NOT_LEADER, Status.SHARD_MOVED, Status.RATE_LIMITED])
 def test_doubt_about_a_write_stays(code: int) -> None:
     item = write(safe=True)
-    settle(item, "a:1", Lost("the stream broke"), ROUTE)
+    settle(item, "a:1", lost("the stream broke"), ROUTE)
     if settle(item, "a:1", told(code), ROUTE) is Step.LATER:
         item.out_of_time()
     assert answered(item) == Status.TIMEOUT
     known = write(safe=True)
-    settle(known, "a:1", Lost("the stream broke"), ROUTE)
+    settle(known, "a:1", lost("the stream broke"), ROUTE)
     settle(known, "a:1", told(Status.VERSION_MISMATCH), ROUTE)
     assert answered(known) == Status.VERSION_MISMATCH
     reading = read()
-    settle(reading, "a:1", Lost("the stream broke"), ROUTE)
+    settle(reading, "a:1", lost("the stream broke"), ROUTE)
     reading.last = Failure(Fate.REPLIED, KvCode(code), "why")
     reading.out_of_time()
     assert answered(reading) == code
@@ -73,7 +86,7 @@ def test_doubt_about_a_write_stays(code: int) -> None:
 def test_a_write_in_doubt_waits_out_an_overload() -> None:
     """A leader dies with a write, and the next one has too much to do at first."""
     item = write(safe=True)
-    assert settle(item, "a:1", Lost("the stream broke"), ROUTE) is Step.LATER
+    assert settle(item, "a:1", lost("the stream broke"), ROUTE) is Step.LATER
     assert settle(item, "b:2", told(Status.RATE_LIMITED, retry_after_ms=20), ROUTE) is Step.LATER
     assert item.last is not None and item.last.retry_after_ms == 20
     assert settle(item, "b:2", told(Status.OK), ROUTE) is Step.ANSWER
@@ -86,7 +99,7 @@ def test_a_write_in_doubt_waits_out_an_overload() -> None:
 def test_a_write_in_doubt_is_not_sent_again_once_its_id_may_be_forgotten() -> None:
     item = write(safe=True)
     assert item.begin(1_000) and item.begin(2_000)
-    settle(item, "a:1", Lost("the stream broke"), ROUTE)
+    settle(item, "a:1", lost("the stream broke"), ROUTE)
     assert item.begin(2_000 + REMEMBERED_MS - 1)
     assert not item.begin(2_000 + REMEMBERED_MS)
     assert answered(item) == Status.TIMEOUT
@@ -99,7 +112,7 @@ def test_an_untimely_id_is_told_unless_an_attempt_is_in_doubt() -> None:
     assert isinstance(item.response, pb.PutResponse)
     assert (answered(item), item.response.untimely, item.response.time_ms) == (Status.INVALID_ARGUMENT, True, 77)
     doubtful = write(safe=True)
-    settle(doubtful, "a:1", Lost("the stream broke"), ROUTE)
+    settle(doubtful, "a:1", lost("the stream broke"), ROUTE)
     settle(doubtful, "a:1", refusal, ROUTE)
     assert isinstance(doubtful.response, pb.PutResponse)
     assert (answered(doubtful), doubtful.response.untimely) == (Status.TIMEOUT, False)
@@ -177,9 +190,9 @@ def test_a_request_that_waits_for_two_nodes_has_the_number_of_each_stream() -> N
 
 def test_an_attempt_without_time_says_nothing_new() -> None:
     item = read()
-    assert settle(item, "a:1", NotSent("UNAUTHENTICATED: no"), ROUTE) is not Step.ANSWER
-    settle(item, "b:2", NotSent("no greeting within 0.0 s", out_of_time=True), ROUTE)
+    assert settle(item, "a:1", not_sent("UNAUTHENTICATED: no"), ROUTE) is not Step.ANSWER
+    settle(item, "b:2", RpcError(Code.DEADLINE_EXCEEDED, "no greeting within 0.0 s", was_sent=False), ROUTE)
     assert item.last is not None and item.last.message == "a:1: UNAUTHENTICATED: no"
     fresh = read()
-    settle(fresh, "b:2", NotSent("no greeting within 0.1 s", out_of_time=True), ROUTE)
+    settle(fresh, "b:2", RpcError(Code.DEADLINE_EXCEEDED, "no greeting within 0.1 s", was_sent=False), ROUTE)
     assert fresh.last is not None and fresh.last.message == "b:2: no greeting within 0.1 s"

@@ -71,19 +71,15 @@ async def invoke_many(calls: AsyncCalls, given: Iterable[Call], timeout_ms: Dura
         if response.status.code == Status.PAYLOAD_TOO_LARGE:
             done.add(position)
             return OutcomeUnknownError(_NO_ROOM, shard_id=response.status.shard_id), ids is not None
-        result = _result_of(response, in_doubt=attempts.in_doubt or position in done)
+        try:
+            if attempts.in_doubt or position in done:
+                raise_in_doubt(response)
+            raise_unless_ok(response.status)
+            result = python_of(response.result)
+        except FlottaError as error:
+            result = error
         if ids is None or position in done:
             return result, False
         return result, renewed_id(ids, requests[position], response, attempts)
 
     return await calls.send_all(len(requests), send, settle, attempts)
-
-
-def _result_of(response: pb.CallResponse, *, in_doubt: bool) -> Any:
-    try:
-        if in_doubt:
-            raise_in_doubt(response)
-        raise_unless_ok(response.status)
-    except FlottaError as error:
-        return error
-    return python_of(response.result)

@@ -18,7 +18,7 @@ import threading
 import time
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Self, cast
+from typing import Self, cast
 
 from flotta_cluster.hashing import table_key_hash
 from flotta_cluster.namespace_rows import HIDDEN_START
@@ -139,7 +139,7 @@ class AsyncLive(LiveRows[Key, V]):
             except Exception:
                 _LOG.exception("on_change of a live copy of table %s failed", self._calls.table)
 
-    async def _start(self, timeout_ms: Duration | None) -> None:
+    async def _start(self, timeout_ms: Duration | None) -> Self:
         """Return once all rows are here."""
         timeout_s = arguments.timeout_ms(START_TIMEOUT_MS if timeout_ms is None else timeout_ms) / 1000
         try:
@@ -148,6 +148,7 @@ class AsyncLive(LiveRows[Key, V]):
                 text = f"the rows did not come within {timeout_s:g} s"
                 raise UnavailableError(f"{text}: {self._trouble}" if self._trouble else text)
             self._current()  # raises the error that has ended it
+            return self
         except BaseException:
             self._interrupt()
             await self.close()
@@ -240,12 +241,3 @@ class AsyncLive(LiveRows[Key, V]):
                 self._apply(change)
                 self._applied[change.shard_index, change.shard_count] = change.revision
                 self._announce(change)
-
-
-async def follow(
-    calls: AsyncCalls, prefix: bytes, form: RowForm[Key], timeout_ms: Duration | None
-) -> AsyncLive[Key, Any]:
-    """A copy that has all rows."""
-    made: AsyncLive[Key, Any] = AsyncLive(calls, prefix, form)
-    await made._start(timeout_ms)
-    return made

@@ -123,7 +123,7 @@ class AsyncClient(AsyncLocks):
         table = table_of_namespace(given["namespace"])
         try:
             calls = AsyncCalls(self._connections, self._timeout_ms, None, table=table)
-            return await live.follow(calls, (given["prefix"] or "").encode(), live.AS_TEXT, timeout_ms)
+            return await live.AsyncLive[str](calls, (given["prefix"] or "").encode(), live.AS_TEXT)._start(timeout_ms)
         except FlottaError as error:
             raise primatomic_error(error) from error
 

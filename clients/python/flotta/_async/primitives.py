@@ -22,16 +22,12 @@ _LOG = logging.getLogger("flotta")
 G = TypeVar("G")
 T = TypeVar("T")
 Lock = asyncio.Lock
+current_caller = asyncio.current_task
 
 
 def current_owner() -> object:
     """The process and its event loop. All connections that are made now belong to them."""
     return os.getpid(), asyncio.get_running_loop()
-
-
-def current_caller() -> object:
-    """The running task."""
-    return asyncio.current_task()
 
 
 def is_gone(owner: object) -> bool:

@@ -8,9 +8,10 @@ from typing import Generic, Self
 
 from flotta import arguments
 from flotta._async.calls import AsyncCalls
-from flotta.errors import FlottaError, OutcomeUnknownError, UnavailableError, VersionMismatchError
+from flotta.errors import FlottaError, UnavailableError, VersionMismatchError
 from flotta.messages import get_request
 from flotta.models import AnyRequest, Consistency, Data, Delete, Duration, Entry, Get, Put, V
+from flotta.resending import nothing_written
 
 
 class AsyncKeyCalls(Generic[V]):
@@ -88,10 +89,8 @@ class AsyncKeyCalls(Generic[V]):
         that cannot be decoded is not deleted."""
         attempts = self._calls.attempts(timeout_ms)
         while not attempts.is_over():
-            try:
+            with nothing_written():
                 entry = await self._calls.get(get_request(key), attempts.left_s() * 1000)
-            except OutcomeUnknownError as error:
-                raise UnavailableError(f"nothing was done: {error}") from error
             if entry is None:
                 return None
             with suppress(VersionMismatchError):

@@ -21,8 +21,9 @@ from google.protobuf.message import Message
 from flotta import arguments
 from flotta._async.calls import AsyncCalls
 from flotta.attempts import Attempts
-from flotta.errors import AlreadyExistsError, NoTableError, OutcomeUnknownError, UnavailableError
+from flotta.errors import AlreadyExistsError, NoTableError
 from flotta.models import Duration, TableInfo
+from flotta.resending import nothing_written
 from flotta.transport.methods import service
 
 _TABLES = service(pb, "Tables", "tables")
@@ -96,24 +97,19 @@ async def described(calls: AsyncCalls, name: str, timeout_ms: Duration | None) -
 
 async def listed(calls: AsyncCalls, timeout_ms: Duration | None) -> Sequence[pb.Table]:
     """The tables that the client may read, ordered by name."""
-    return (await _list(calls, pb.ListTablesRequest(), calls.attempts(timeout_ms))).tables
+    return await _list(calls, pb.ListTablesRequest(), calls.attempts(timeout_ms))
 
 
 async def _found(calls: AsyncCalls, request: pb.ListTablesRequest, attempts: Attempts) -> pb.Table:
     """The table that a request names. An empty name would list all tables."""
-    response = await _list(calls, request, attempts)
-    if not request.name or not response.tables:
+    if not (tables := await _list(calls, request, attempts)) or not request.name:
         raise NoTableError(f"there is no table {request.name!r}")
-    return response.tables[0]
+    return tables[0]
 
 
-async def _list(calls: AsyncCalls, request: pb.ListTablesRequest, attempts: Attempts) -> pb.ListTablesResponse:
-    """A list changes nothing, so without an answer nothing is in doubt."""
-    try:
-        response: pb.ListTablesResponse = await _ask(calls, "List", request, attempts)
-    except OutcomeUnknownError as error:
-        raise UnavailableError(f"the tables cannot be listed: {error}") from error
-    return response
+async def _list(calls: AsyncCalls, request: pb.ListTablesRequest, attempts: Attempts) -> Sequence[pb.Table]:
+    with nothing_written("the tables cannot be listed"):
+        return list((await _ask(calls, "List", request, attempts)).tables)
 
 
 async def _ask(calls: AsyncCalls, method: str, request: Message, attempts: Attempts) -> Any:

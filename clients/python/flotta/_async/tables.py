@@ -58,7 +58,7 @@ class AsyncTable(AsyncKeyCalls[V]):
             prefix, start, end, reverse=reverse, consistency=consistency, max_staleness_ms=max_staleness_ms
         )
         request.keys_only, request.page_token = bool(keys_only), data("token", token)
-        return AsyncScan(self._pager(timeout_ms), request, limit, page_size)
+        return AsyncScan(AsyncPager(self._calls, timeout_ms), request, limit, page_size)
 
     async def count(
         self,
@@ -73,7 +73,7 @@ class AsyncTable(AsyncKeyCalls[V]):
         """The number of keys that `scan` would return for the same range. `timeout_ms` applies to each page."""
         request = scan_request(prefix, start, end, consistency=consistency, max_staleness_ms=max_staleness_ms)
         request.count_only = True
-        return await self._pager(timeout_ms).count(request)
+        return await AsyncPager(self._calls, timeout_ms).count(request)
 
     def snapshot(self, *, timeout_ms: Duration | None = None) -> AsyncSnapshot[V]:
         """The table at one point in time. Use it as `async with table.snapshot() as view`, and read from `view`.
@@ -125,7 +125,7 @@ class AsyncTable(AsyncKeyCalls[V]):
         """
         from flotta._async import live
 
-        return await live.follow(self._calls, data("prefix", prefix), live.AS_BYTES, timeout_ms)
+        return await live.AsyncLive[bytes, V](self._calls, data("prefix", prefix), live.AS_BYTES)._start(timeout_ms)
 
     async def transact(
         self, function: Callable[[AsyncTransaction[V]], Awaitable[R]], *, timeout_ms: Duration | None = None
@@ -286,6 +286,3 @@ class AsyncTable(AsyncKeyCalls[V]):
             await transactions.clear_range(self._calls, prefix, start, end, timeout_ms)
             return None
         return await transactions.delete_range(self._calls, prefix, start, end, timeout_ms)
-
-    def _pager(self, timeout_ms: Duration | None) -> AsyncPager:
-        return AsyncPager(self._calls, timeout_ms)

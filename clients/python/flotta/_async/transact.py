@@ -41,6 +41,7 @@ from flotta.errors import (
 from flotta.interruptions import is_interruption
 from flotta.messages import entry_in, get_request, raise_unless_ok, scan_request, sizes
 from flotta.models import Consistency, Data, Duration, Entry, Get, V
+from flotta.resending import nothing_written
 
 R = TypeVar("R")
 CONFLICTS_AT_ONCE = 3  # conflicts after which a function runs again without a pause
@@ -105,11 +106,7 @@ class AsyncTransaction(Generic[V]):
         """Keys that this run has read and written, and that probably caused its conflict. With several reads, that
         shows only by comparison with those of the run `before`."""
         keys = [key for key in self._read if key in self._written]
-        return (
-            keys
-            if len(self._read) == 1
-            else [key for key in keys if before.get(key, self._read[key]) != self._read[key]]
-        )
+        return [key for key in keys if len(self._read) == 1 or before.get(key, self._read[key]) != self._read[key]]
 
     def _decoded(self, entry: Entry) -> Entry[Any]:
         return entry if self._values is None else replace(entry, value=self._values.decode(entry.key, entry.value))
@@ -208,15 +205,13 @@ class AsyncTransaction(Generic[V]):
         if self._committed is not None:
             return self._committed is not False
         try:
-            return await self._check_reads(error)
+            txn = self._txn(write=False)
+            return not txn.compares or await self._check_reads(txn, error)
         except FlottaError as failure:
             failure.add_note(f"{_NOT_WRITTEN}; the function raised {type(error).__name__}, perhaps on outdated rows")
             raise failure from error
 
-    async def _check_reads(self, error: Exception) -> bool:
-        txn = self._txn(write=False)
-        if not txn.compares:
-            return True
+    async def _check_reads(self, txn: pb.Txn, error: Exception) -> bool:
         attempts = self._new_attempts()
         with nothing_written():
             try:
@@ -270,23 +265,12 @@ class AsyncTransaction(Generic[V]):
         return response.succeeded
 
 
-@contextmanager
-def nothing_written() -> Iterator[None]:
-    """For reads: a read without an answer leaves no doubt about writes."""
-    try:
-        yield
-    except OutcomeUnknownError as error:
-        raise UnavailableError(f"nothing was done: {error}", shard_id=error.shard_id) from error
-
-
 def _is_within(key: bytes, low: bytes, high: bytes) -> bool:
     return low <= key and (not high or key < high)
 
 
 def _entry_of(step: pb.Step) -> Entry | None:
-    if not step.HasField("put"):
-        return None
-    return Entry(step.put.key, step.put.value, 0, 0, 0, 0)
+    return Entry(step.put.key, step.put.value, 0, 0, 0, 0) if step.HasField("put") else None
 
 
 async def transact(
@@ -306,10 +290,8 @@ async def transact(
             except _CLUSTER_FAILURES:
                 raise
             except Exception as error:
-                is_cancelled = cancellations() > cancellations_before
-                if is_interruption(error, handled, is_cancelled=is_cancelled) or await transaction._confirm_error(
-                    error
-                ):
+                must_stop = is_interruption(error, handled, is_cancelled=cancellations() > cancellations_before)
+                if must_stop or await transaction._confirm_error(error):
                     raise
             else:
                 if await transaction._confirm_result():

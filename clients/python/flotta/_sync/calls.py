@@ -102,9 +102,17 @@ class Calls:
 
         def settle(position: int, response: Response) -> tuple[Entry[Any] | int | FlottaError | None, bool]:
             operation = given[position]
-            own_id = "" if isinstance(operation, Get) else operation.request_id
-            values = self.decoder(isinstance(operation, Get) and operation.head_only)
-            result = _result_of(answer_to(operation, response), values, in_doubt=attempts.in_doubt)
+            own_id, answer = "" if isinstance(operation, Get) else operation.request_id, answer_to(operation, response)
+            result: Entry[Any] | int | FlottaError | None
+            try:
+                if isinstance(answer, pb.GetResponse):
+                    result = entry_of(answer, self.decoder(cast("Get", operation).head_only))
+                else:
+                    if attempts.in_doubt:
+                        raise_in_doubt(answer)
+                    result = version_of(answer)
+            except FlottaError as error:
+                result = error
             return result, self._must_resend(own_id, requests[position], response, attempts)
 
         results = self.send_all(len(requests), send, settle, attempts)
@@ -219,15 +227,3 @@ class Calls:
             elif renewed_id(self.ids, cast("pb.PutRequest", request), response, attempts):
                 return True
         return self._session is not None and self._session.is_ahead(request, response)
-
-
-def _result_of(response: Response, values: Values | None, *, in_doubt: bool) -> Entry[Any] | int | FlottaError | None:
-    """The result that the request would have outside of a batch; errors are returned, not raised."""
-    try:
-        if isinstance(response, pb.GetResponse):
-            return entry_of(response, values)
-        if in_doubt:
-            raise_in_doubt(response)
-        return version_of(response)
-    except FlottaError as error:
-        return error

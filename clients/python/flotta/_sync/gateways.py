@@ -10,7 +10,8 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 from functools import partial
-from typing import Any
+from itertools import pairwise
+from typing import Any, cast
 
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.health_call import ASK, SERVING
@@ -23,9 +24,9 @@ from flotta._sync.channels import CLOSED, Channels, Stream
 from flotta.arguments import Token, shown
 from flotta.attempts import Attempts
 from flotta.errors import FlottaError, InternalError, OutcomeUnknownError, UnavailableError
-from flotta.messages import Request, Response, item_of, response_of
+from flotta.messages import Request, Response, response_of
 from flotta.resending import is_forgotten, is_repeatable
-from flotta.rpc_failures import is_lost, is_overload, is_refusal, is_unanswered, not_reached, raise_transport
+from flotta.rpc_failures import LOST, UNANSWERED, is_overload, is_refusal, not_reached, raise_transport
 from flotta.token_file import TokenFile
 from flotta.tracing import add_trace, trace_headers
 from flotta.transport.calls import Kind, Metadata, Rpc
@@ -45,27 +46,20 @@ class Gateways:
         self._addresses = tuple(addresses)
         self._token = token
         self._channels = Channels(tls)
-        self._current = 0
+        self.rest, self.close = self._channels.rest, self._channels.close
+        self._address, self._successors = addresses[0], dict(pairwise([*dict.fromkeys(addresses), addresses[0]]))
         self.queues: dict[Any, Any] = {}  # of `turns`
         self.expiries: dict[object, int] = {}  # of `update`
-
-    def close(self) -> None:
-        """Close the connections, and cancel the calls that wait."""
-        self._channels.close()
 
     @property
     def are_closed(self) -> bool:
         return self._channels.are_closed
 
-    def rest(self, attempts: Attempts) -> bool:
-        """Pause between two attempts. False: there is no time for another one, or the client is closed."""
-        return self._channels.rest(attempts)
-
     def ping(self, attempts: Attempts) -> None:
         """Return once a gateway says that it serves."""
         while self.exchange(HEALTH, ASK, attempts) != SERVING:
             if not self.rest(attempts):
-                raise UnavailableError(f"the gateway at {self._addresses[self._current]} says that it does not serve")
+                raise UnavailableError(f"the gateway at {self._address} says that it does not serve")
 
     def call(self, table: str, request: Request, attempts: Attempts) -> Response:
         """The response to a request about one key."""
@@ -80,7 +74,7 @@ class Gateways:
 
     def call_many(self, table: str, requests: Sequence[Request], attempts: Attempts) -> list[Response]:
         """The response to each request of a batch, in their order."""
-        items = [item_of(request) for request in requests]
+        items = [kv_pb2.BatchItem(**{_METHODS[type(request)].lower(): request}) for request in requests]
         if table == DEFAULT_TABLE:
             answer = self.exchange(_DEFAULT_TABLE["Batch"], kv_pb2.BatchRequest(items=items), attempts, requests)
         else:
@@ -124,10 +118,9 @@ class Gateways:
         lane, metadata = "" if table == DEFAULT_TABLE else table, metadata + trace
         check_age = partial(_check_age, requests, attempts)
         while True:
-            if len(self._addresses) > 1 and self._channels.must_leave(self._addresses[self._current]):
-                self._turn_from(self._current)
-            current = self._current
-            address = self._addresses[current]
+            if len(self._addresses) > 1 and self._channels.must_leave(self._address):
+                self.turn_from(self._address)
+            address = self._address
             call = Rpc(kind, method.path, data, attempts.deadline_s, shown(self._token), metadata, lane)
             try:
                 # Connecting to each gateway gets a part of the time, so that the last one has its turn. A gateway that
@@ -135,23 +128,24 @@ class Gateways:
                 call = self._channels.call(address, call, 1 / len(self._addresses), check_age)
                 reply = method.parse(call.reply or b"")
                 if len(self._addresses) > 1 and _may_be_cut_off(reply):
-                    self._turn_from(current)
+                    self.turn_from(address)
                 return reply
             except RpcError as error:
-                if self._may_know_token_soon(error) and self.rest(attempts):
-                    continue  # nothing was done
-                if is_lost(error) and self._channels.are_closed:
+                is_refused = error.code is Code.UNAUTHENTICATED and isinstance(self._token, TokenFile)
+                if is_refused and cast("TokenFile", self._token).is_new() and self.rest(attempts):
+                    continue  # nothing was done, and the gateway may know the token soon
+                if error.code in LOST and self._channels.are_closed:
                     kind_of_error = OutcomeUnknownError if error.was_sent or attempts.in_doubt else UnavailableError
                     raise kind_of_error(CLOSED) from error
-                if is_unanswered(error) and not error.others_answered:
-                    self._turn_from(current)
-                if is_lost(error) and not error.was_sent:
+                if error.code in UNANSWERED and not error.others_answered:
+                    self.turn_from(address)
+                if error.code in LOST and not error.was_sent:
                     if self.rest(attempts):
                         continue
                     raise self._not_reached(address, error, attempts.in_doubt) from None
                 if not error.was_sent and not attempts.in_doubt:
                     raise UnavailableError(f"the gateway at {address} took no request in time") from error
-                if not (safe and all(map(is_repeatable, requests)) and is_lost(error)):
+                if not (safe and all(map(is_repeatable, requests)) and error.code in LOST):
                     if (attempts.in_doubt or outlasts_overload) and is_overload(error) and self.rest(attempts):
                         continue  # only an answer ends the doubt
                     raise_transport(error, address, later=method.feature, in_doubt=attempts.in_doubt, changes=changes)
@@ -163,7 +157,7 @@ class Gateways:
     def open_stream(self, method: Method, message: Message, attempts: Attempts) -> tuple[str, Stream]:
         """The answers to a message that has many, from the first gateway that is reached, and its address."""
         while True:
-            address = self._addresses[self._current]
+            address = self._address
             call = Rpc(Kind.STREAM, method.path, message.SerializeToString(), math.inf, shown(self._token))
             try:
                 return address, self._channels.stream(address, call, self.share_s(attempts))
@@ -174,8 +168,8 @@ class Gateways:
 
     def turn_from(self, address: str) -> None:
         """Use the next gateway, unless another call has turned from this one already."""
-        if self._addresses[self._current] == address:
-            self._turn_from(self._current)
+        if self._address == address:
+            self._address = self._successors[address]
 
     def share_s(self, attempts: Attempts) -> float:
         """The part of the time that each gateway gets."""
@@ -185,13 +179,6 @@ class Gateways:
         if self._channels.are_closed:
             return (OutcomeUnknownError if in_doubt else UnavailableError)(CLOSED)
         return not_reached(address, error.details, error.certificate, in_doubt, self._channels.tls)
-
-    def _may_know_token_soon(self, error: RpcError) -> bool:
-        is_refused = error.code is Code.UNAUTHENTICATED
-        return is_refused and isinstance(self._token, TokenFile) and self._token.is_new()
-
-    def _turn_from(self, current: int) -> None:
-        self._current = (current + 1) % len(self._addresses)
 
 
 def _may_be_cut_off(reply: Any) -> bool:

@@ -34,8 +34,8 @@ from flotta._sync.primitives import Lock, run_all
 from flotta.attempts import Attempts
 from flotta.errors import CertificateError, InvalidArgumentError, UnavailableError
 from flotta.messages import Request, Response
-from flotta.resending import is_untimely
-from flotta.routing import Item, NotSent, Outcome, Step, item_of, settle
+from flotta.routing import Item, Outcome, item_of, settle
+from flotta.transport.status import not_sent
 
 ATTEMPT_TIMEOUT_S = 1.5  # for a request that may be sent again
 TOKEN_HEADER = "x-kvdb-internal-token"
@@ -57,6 +57,7 @@ class Leaders:
     def __init__(self, coordinators: Sequence[str], internal_token: str, tls: Tls | None) -> None:
         self._metadata = ((TOKEN_HEADER, internal_token), CHECKS) if internal_token else ()
         self._channels = Channels(tls)
+        self.rest = self._channels.rest
         self._streams: dict[str, NodeStream] = {}
         self._opening = Lock()
         self.queues: dict[Any, Any] = {}  # as for gateways; they stay empty
@@ -71,14 +72,6 @@ class Leaders:
         for stream in streams.values():
             stream.stop()
 
-    def rest(self, attempts: Attempts) -> bool:
-        """Pause between two attempts. False: there is no time for another one, or the client is closed."""
-        return self._channels.rest(attempts)
-
-    def ping(self, attempts: Attempts) -> None:
-        """Return once there is a shard map."""
-        self._need_map(attempts)
-
     def call(self, table: str, request: Request, attempts: Attempts) -> Response:
         """The response to a request about one key."""
         return (self.call_many(table, [request], attempts))[0]
@@ -86,7 +79,7 @@ class Leaders:
     def call_many(self, table: str, requests: Sequence[Request], attempts: Attempts) -> list[Response]:
         """The response to each request of a batch, in their order."""
         began_s = time.monotonic()
-        self._need_map(attempts)
+        self.ping(attempts)
         items = [item_of(request) for request in requests]
         chains: dict[bytes, deque[Item]] = {}
         for item in items:
@@ -116,22 +109,17 @@ class Leaders:
                 item.out_of_time()
         return [item.response for item in items if item.response is not None]
 
-    def scan(self, *_: Any) -> NoReturn:
-        """Only gateways put pages together."""
-        self.exchange()
-
-    def open_stream(self, *_: Any) -> NoReturn:
-        """Only gateways serve watches."""
-        self.exchange()
-
     def exchange(self, *_: Any, **__: Any) -> NoReturn:
-        """Scans, transactions, functions, snapshots and tables are the work of gateways."""
+        """Scans, watches, transactions, functions, snapshots and tables are the work of gateways."""
         raise InvalidArgumentError(
             "a smart client has only get, put, delete and batch; use a client of a gateway for everything else: "
             'Client("host:7000")'
         )
 
-    def _need_map(self, attempts: Attempts) -> None:
+    scan = open_stream = exchange
+
+    def ping(self, attempts: Attempts) -> None:
+        """Return once there is a shard map."""
         with self._opening:
             self.map.start()
         if not (self.map.known.wait(attempts.left_s()) and self.map.current.version):
@@ -166,7 +154,7 @@ class Leaders:
         sending = [partial(self._ask, address, group, safe, attempts) for (address, safe), group in groups.items()]
         for (address, _), outcomes in zip(groups, run_all(sending), strict=True):
             for item, route, outcome in outcomes:
-                if settle(item, address, outcome, route) is Step.LATER:
+                if settle(item, address, outcome, route):
                     later.append(item)
         return later
 
@@ -176,7 +164,7 @@ class Leaders:
         timeout_s = min(attempts.left_s(), ATTEMPT_TIMEOUT_S) if safe else attempts.left_s()
         for item, _ in group:
             item.node_request.deadline_ms = max(1, int(timeout_s * 1000))
-        outcomes: Sequence[Outcome] = [NotSent(CLOSED)] * len(group)
+        outcomes: Sequence[Outcome] = [not_sent(CLOSED)] * len(group)
         if not self._channels.are_closed:
             stream = self._stream(address)
             outcomes = stream.ask([item.node_request for item, _ in group], timeout_s)
@@ -209,7 +197,7 @@ def _drop_answered(chain: deque[Item]) -> None:
     while chain and (response := chain[0].response) is not None:
         chain.popleft()
         code = response.status.code
-        soon = code == Status.RATE_LIMITED or is_untimely(response)
+        soon = code == Status.RATE_LIMITED or getattr(response, "untimely", False)
         if code in _DECIDED and not soon:
             continue
         follows = KvCode.RATE_LIMITED if soon else KvCode.UNAVAILABLE

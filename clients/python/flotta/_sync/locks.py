@@ -33,12 +33,7 @@ from flotta._sync.primitives import Background, current_caller, current_owner, i
 from flotta.interruptions import Block, watched_exit
 from flotta.models import Data, Duration, LockInfo
 from flotta.primatomic_arguments import checked
-from flotta.primatomic_errors import (
-    DeadlineExceeded,
-    FailedPrecondition,
-    PrimatomicError,
-    Unavailable,
-)
+from flotta.primatomic_errors import DeadlineExceeded, FailedPrecondition, PrimatomicError, Unavailable
 from flotta.transport.methods import service
 
 FIRST_WAIT_MS: Final = 1_000  # the first request waits only briefly, to notice soon if there is no cluster

@@ -19,6 +19,7 @@ import os
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
+from itertools import pairwise
 from typing import Any
 
 from flotta_cluster.cluster_ids import ClusterChoice, cluster_metadata, mixed_clusters_reason
@@ -30,7 +31,7 @@ from google.protobuf.message import Message
 from flotta._sync.channels import CLOSED, Channels, Stream
 from flotta._sync.primitives import Background, Event, Lock, run_all
 from flotta.attempts import Attempts
-from flotta.rpc_failures import is_unanswered
+from flotta.rpc_failures import UNANSWERED
 from flotta.transport.calls import Kind, Metadata, Rpc
 from flotta.transport.dial import CONNECT_S
 from flotta.transport.methods import service
@@ -111,11 +112,8 @@ class MapWatch:
                 return False
             asked: set[str] = set()
             queue = [self._preferred, *self._coordinators]
-            while queue and not self._stopping.is_set():
-                address = queue.pop(0)
-                if address in asked:
-                    continue
-                asked.add(address)
+            while (queue := [other for other in queue if other not in asked]) and not self._stopping.is_set():
+                asked.add(address := queue[0])
                 hint = self._ask(address)
                 if hint is None:
                     self._preferred, self._fetched_s = address, time.monotonic()
@@ -154,8 +152,8 @@ class MapWatch:
                 return str(leader.cluster_id)
             answer = self._request(address, "GetShardMap", pb.GetShardMapRequest())  # earlier release
         except RpcError as error:
-            failures.append((error.certificate, _words(address, error)))
-            return "" if is_unanswered(error) else None
+            failures.append((error.certificate, f"the coordinator at {address} says {error}"))
+            return "" if error.code in UNANSWERED else None
         return str(answer.state.cluster_id) or None
 
     def _request(self, address: str, name: str, request: Message, metadata: Metadata = ()) -> Any:
@@ -163,16 +161,16 @@ class MapWatch:
         call = Rpc(Kind.ALONE, method.path, request.SerializeToString(), time.monotonic() + FETCH_TIMEOUT_S, metadata)
         return method.parse((self._channels.call(address, call)).reply or b"")
 
-    def _log_refusal(self, address: str, error: RpcError) -> None:
-        """Log the coordinator if it refuses because it belongs to another cluster."""
-        if error.trailers.get("x-flotta-error", "") == OtherCluster.name:
-            self._log_other_cluster(address, error.details)
-
-    def _log_other_cluster(self, address: str, reason: str) -> None:
-        """Log a coordinator of another cluster, once."""
-        if address not in self._logged:
+    def _note_failure(self, address: str, error: RpcError | OtherClusterMapError, trouble: str) -> str:
+        """Returns the address of the leader, if the coordinator named one. One of another cluster is logged once."""
+        self.trouble, reason, hint = trouble, str(error), ""
+        if isinstance(error, RpcError):
+            self.certificate, hint = error.certificate, error.trailers.get("x-leader-hint", "")
+            reason = error.details if error.trailers.get("x-flotta-error") == OtherCluster.name else ""
+        if reason and address not in self._logged:
             self._logged.add(address)
             _LOG.error("the coordinator at %s is passed over: %s; correct the list", address, reason)
+        return hint
 
     def _ask(self, address: str) -> str | None:
         """Get the map from one coordinator. None: it answered. Otherwise the address of the leader, if it named one."""
@@ -184,20 +182,15 @@ class MapWatch:
                 self._take(self.current.with_state(answer.state))
             self.trouble = f"the coordinator at {address} has none yet: the cluster is empty"
         except RpcError as error:
-            self.certificate = error.certificate
-            self.trouble = _words(address, error)
-            self._log_refusal(address, error)
-            return error.trailers.get("x-leader-hint", "")
+            return self._note_failure(address, error, f"the coordinator at {address} says {error}")
         except OtherClusterMapError as error:
-            self.trouble = f"{address}: {error}"
-            self._log_other_cluster(address, str(error))
-            return ""
+            return self._note_failure(address, error, f"{address}: {error}")
         self.asked_s = asked_s
         return None
 
     def _follow(self) -> None:
         """Keep a watch open until `stop`, at one coordinator after the other."""
-        address = self._coordinators[0]
+        address, successors = self._coordinators[0], dict(pairwise(dict.fromkeys(self._coordinators)))
         attempts = Attempts(PATIENCE_MS)
         process = os.getpid()  # a forked child inherits greenlets
         while not self._stopping.is_set() and process == os.getpid():
@@ -206,7 +199,7 @@ class MapWatch:
             hint = self._watch(address) if self._is_decided else ""
             if self.current.version > version:
                 attempts = Attempts(PATIENCE_MS)
-            address = hint or self._after(address)
+            address = hint or successors.get(address, self._coordinators[0])
             self._stopping.wait(attempts.next_pause_s())
 
     def _watch(self, address: str) -> str:
@@ -224,16 +217,10 @@ class MapWatch:
                     self.fetch()
                 else:
                     self._take(following)
-        except RpcError as error:
-            self.certificate = error.certificate
-            if error.code is Code.UNIMPLEMENTED:
-                self.trouble = f"what listens at {address} is not a coordinator"
-            else:
-                self.trouble = f"the watch of {address} ended with {error}"
-            self._log_refusal(address, error)
-            return error.trailers.get("x-leader-hint", "")
-        except OtherClusterMapError as error:
-            self._log_other_cluster(address, str(error))
+        except (RpcError, OtherClusterMapError) as error:
+            if isinstance(error, RpcError) and error.code is Code.UNIMPLEMENTED:
+                return self._note_failure(address, error, f"what listens at {address} is not a coordinator")
+            return self._note_failure(address, error, f"the watch of {address} ended with {error}")
         finally:
             self._interrupt()
             self._call = None
@@ -246,13 +233,3 @@ class MapWatch:
             self.known.set()
             if self._on_change is not None:
                 self._on_change(before, following)
-
-    def _after(self, address: str) -> str:
-        """The next coordinator of the list, round and round."""
-        if address not in self._coordinators:
-            return self._coordinators[0]
-        return self._coordinators[(self._coordinators.index(address) + 1) % len(self._coordinators)]
-
-
-def _words(address: str, error: RpcError) -> str:
-    return f"the coordinator at {address} says {error}"

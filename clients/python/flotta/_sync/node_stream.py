@@ -3,7 +3,7 @@
 
 Invariants:
 - Nothing is sent before the node has greeted, so a stream that the node refuses leaves no request in doubt.
-- Each request gets one outcome: the node's reply, `NotSent` (certainly not done) or `Lost` (nobody knows).
+- Each request gets one outcome: the node's reply, or an error that says whether the node may have the request.
 - When the stream ends, all calls that wait on it are woken.
 """
 
@@ -12,7 +12,7 @@ from __future__ import annotations
 import itertools
 import math
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 
 from flotta_proto.flotta import storage_pb2
@@ -20,11 +20,11 @@ from flotta_proto.flotta.storage_pb2 import Operation, OperationFrame, Reply
 
 from flotta._sync.channels import Channels, Stream
 from flotta._sync.primitives import Background, Event
-from flotta.routing import Lost, NotSent, Outcome
+from flotta.routing import Outcome
 from flotta.transport.calls import Kind, Metadata, Rpc
 from flotta.transport.dial import CONNECT_S
 from flotta.transport.methods import service
-from flotta.transport.status import Code, RpcError
+from flotta.transport.status import Code, RpcError, lost, not_sent
 
 _EXECUTE = service(storage_pb2, "Shards")["Execute"]
 GREETING = "x-flotta-accepted"
@@ -45,24 +45,11 @@ def next_frame(unsent: dict[int, Operation]) -> bytes | None:
     return frame.SerializeToString() if frame.operations else None
 
 
-class _PendingReplies:
-    def __init__(self, count: int) -> None:
-        self.replies: list[Reply | None] = [None] * count
-        self.missing = count
-        self.done = Event()
-
-    def put(self, position: int, reply: Reply) -> None:
-        self.replies[position] = reply
-        self.missing -= 1
-        if not self.missing:
-            self.done.set()
-
-
 class NodeStream:
     """Begins to connect when it is made."""
 
     def __init__(self, channels: Channels, address: str, metadata: Metadata) -> None:
-        self._waiting: dict[int, tuple[_PendingReplies, int]] = {}
+        self._waiting: dict[int, Callable[[Reply | None], None]] = {}  # None: the stream has ended
         self._unsent: dict[int, Operation] = {}  # a caller that gives up removes its own
         self._stream: Stream | None = None
         self._numbers = itertools.count(1)
@@ -76,7 +63,7 @@ class NodeStream:
         return not (self.ended or self.leaving)
 
     def stop(self) -> None:
-        """End the stream; the outcome of requests that wait for a reply is `Lost`."""
+        """End the stream; the outcome of requests that wait for a reply is unknown."""
         self._background.stop()
 
     def ask(self, requests: Sequence[Operation], timeout_s: float) -> list[Outcome]:
@@ -84,26 +71,32 @@ class NodeStream:
         deadline_s = time.monotonic() + timeout_s
         greeting_s = min(timeout_s, GREETING_TIMEOUT_S)
         if not self._greeted.wait(greeting_s):
-            short = timeout_s < GREETING_TIMEOUT_S
-            return [NotSent(f"no greeting within {greeting_s:.1f} s", short)] * len(requests)
+            code = Code.DEADLINE_EXCEEDED if timeout_s < GREETING_TIMEOUT_S else Code.UNAVAILABLE
+            return [RpcError(code, f"no greeting within {greeting_s:.1f} s", was_sent=False)] * len(requests)
         if not self.usable or self._stream is None:
-            return [NotSent(self.ended or "the node is stopping")] * len(requests)
-        pending = _PendingReplies(len(requests))
+            return [not_sent(self.ended or "the node is stopping")] * len(requests)
         numbered = {next(self._numbers): request for request in requests}
+        replies: dict[int, Reply] = {}
+        done = Event()
+
+        def take(reply: Reply | None) -> None:
+            if reply is not None:
+                replies[reply.call] = reply
+            if reply is None or len(replies) == len(numbered):
+                done.set()
+
         try:
-            for position, number in enumerate(numbered):
-                self._waiting[number] = (pending, position)
+            self._waiting.update(dict.fromkeys(numbered, take))
             self._unsent.update(numbered)
             self._stream.flush()
-            if self.ended:  # `_wake_all` may have run before these requests were registered
-                pending.done.set()
-            pending.done.wait(max(0.0, deadline_s - time.monotonic()))
+            if not self.ended:  # its end may have woken the callers before these requests were registered
+                done.wait(max(0.0, deadline_s - time.monotonic()))
         finally:
             for number in numbered:
                 self._waiting.pop(number, None)
                 self._unsent.pop(number, None)
-        lost = Lost(self.ended or f"no answer within {timeout_s:.1f} s")
-        return [lost if reply is None else reply for reply in pending.replies]
+        failure = lost(self.ended or f"no answer within {timeout_s:.1f} s")
+        return [replies.get(number, failure) for number in numbered]
 
     def _cancel(self) -> None:
         if self._stream is not None:
@@ -121,9 +114,8 @@ class NodeStream:
                 frame = _EXECUTE.parse(stream.read())
                 self.leaving = self.leaving or frame.leaving
                 for reply in frame.replies:
-                    pending, position = self._waiting.pop(reply.call, (None, 0))
-                    if pending is not None:
-                        pending.put(position, reply)
+                    if take := self._waiting.pop(reply.call, None):
+                        take(reply)
         except RpcError as error:
             ended = str(error) if error.code else "the node ended the stream"
             if error.code is Code.UNAUTHENTICATED:
@@ -132,8 +124,5 @@ class NodeStream:
             self.ended = ended
             self._cancel()
             self._greeted.set()
-            self._wake_all()
-
-    def _wake_all(self) -> None:
-        for pending, _ in list(self._waiting.values()):
-            pending.done.set()
+            for take in list(self._waiting.values()):
+                take(None)

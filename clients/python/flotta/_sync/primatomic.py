@@ -124,7 +124,7 @@ class Client(Locks):
         table = table_of_namespace(given["namespace"])
         try:
             calls = Calls(self._connections, self._timeout_ms, None, table=table)
-            return live.follow(calls, (given["prefix"] or "").encode(), live.AS_TEXT, timeout_ms)
+            return live.Live[str](calls, (given["prefix"] or "").encode(), live.AS_TEXT)._start(timeout_ms)
         except FlottaError as error:
             raise primatomic_error(error) from error
 

@@ -22,8 +22,9 @@ from google.protobuf.message import Message
 from flotta import arguments
 from flotta._sync.calls import Calls
 from flotta.attempts import Attempts
-from flotta.errors import AlreadyExistsError, NoTableError, OutcomeUnknownError, UnavailableError
+from flotta.errors import AlreadyExistsError, NoTableError
 from flotta.models import Duration, TableInfo
+from flotta.resending import nothing_written
 from flotta.transport.methods import service
 
 _TABLES = service(pb, "Tables", "tables")
@@ -97,24 +98,19 @@ def described(calls: Calls, name: str, timeout_ms: Duration | None) -> pb.Table:
 
 def listed(calls: Calls, timeout_ms: Duration | None) -> Sequence[pb.Table]:
     """The tables that the client may read, ordered by name."""
-    return (_list(calls, pb.ListTablesRequest(), calls.attempts(timeout_ms))).tables
+    return _list(calls, pb.ListTablesRequest(), calls.attempts(timeout_ms))
 
 
 def _found(calls: Calls, request: pb.ListTablesRequest, attempts: Attempts) -> pb.Table:
     """The table that a request names. An empty name would list all tables."""
-    response = _list(calls, request, attempts)
-    if not request.name or not response.tables:
+    if not (tables := _list(calls, request, attempts)) or not request.name:
         raise NoTableError(f"there is no table {request.name!r}")
-    return response.tables[0]
+    return tables[0]
 
 
-def _list(calls: Calls, request: pb.ListTablesRequest, attempts: Attempts) -> pb.ListTablesResponse:
-    """A list changes nothing, so without an answer nothing is in doubt."""
-    try:
-        response: pb.ListTablesResponse = _ask(calls, "List", request, attempts)
-    except OutcomeUnknownError as error:
-        raise UnavailableError(f"the tables cannot be listed: {error}") from error
-    return response
+def _list(calls: Calls, request: pb.ListTablesRequest, attempts: Attempts) -> Sequence[pb.Table]:
+    with nothing_written("the tables cannot be listed"):
+        return list((_ask(calls, "List", request, attempts)).tables)
 
 
 def _ask(calls: Calls, method: str, request: Message, attempts: Attempts) -> Any:

@@ -59,7 +59,7 @@ class Table(KeyCalls[V]):
             prefix, start, end, reverse=reverse, consistency=consistency, max_staleness_ms=max_staleness_ms
         )
         request.keys_only, request.page_token = bool(keys_only), data("token", token)
-        return Scan(self._pager(timeout_ms), request, limit, page_size)
+        return Scan(Pager(self._calls, timeout_ms), request, limit, page_size)
 
     def count(
         self,
@@ -74,7 +74,7 @@ class Table(KeyCalls[V]):
         """The number of keys that `scan` would return for the same range. `timeout_ms` applies to each page."""
         request = scan_request(prefix, start, end, consistency=consistency, max_staleness_ms=max_staleness_ms)
         request.count_only = True
-        return self._pager(timeout_ms).count(request)
+        return Pager(self._calls, timeout_ms).count(request)
 
     def snapshot(self, *, timeout_ms: Duration | None = None) -> Snapshot[V]:
         """The table at one point in time. Use it as `with table.snapshot() as view`, and read from `view`.
@@ -126,7 +126,7 @@ class Table(KeyCalls[V]):
         """
         from flotta._sync import live
 
-        return live.follow(self._calls, data("prefix", prefix), live.AS_BYTES, timeout_ms)
+        return live.Live[bytes, V](self._calls, data("prefix", prefix), live.AS_BYTES)._start(timeout_ms)
 
     def transact(self, function: Callable[[Transaction[V]], R], *, timeout_ms: Duration | None = None) -> R:
         """Run `function` with a transaction, and commit its writes atomically. Returns its result.
@@ -283,6 +283,3 @@ class Table(KeyCalls[V]):
             transactions.clear_range(self._calls, prefix, start, end, timeout_ms)
             return None
         return transactions.delete_range(self._calls, prefix, start, end, timeout_ms)
-
-    def _pager(self, timeout_ms: Duration | None) -> Pager:
-        return Pager(self._calls, timeout_ms)

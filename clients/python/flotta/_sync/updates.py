@@ -19,9 +19,10 @@ from flotta_proto.flotta import txn_pb2 as pb
 from flotta import arguments
 from flotta._sync import transactions
 from flotta._sync.calls import Calls
-from flotta._sync.transact import Transaction, nothing_written, transact
+from flotta._sync.transact import Transaction, transact
 from flotta.messages import raise_unless_ok
 from flotta.models import Data, Duration
+from flotta.resending import nothing_written
 
 REMEMBERED_KEYS = 1_000
 DRIFT_MS_MAX = 50
