@@ -74,7 +74,7 @@ class Gateways:
 
     def call_many(self, table: str, requests: Sequence[Request], attempts: Attempts) -> list[Response]:
         """The response to each request of a batch, in their order."""
-        items = [kv_pb2.BatchItem(**{_METHODS[type(request)].lower(): request}) for request in requests]
+        items = [kv_pb2.BatchItem(**{_METHODS[type(one)].lower(): cast("Any", one)}) for one in requests]
         if table == DEFAULT_TABLE:
             answer = self.exchange(_DEFAULT_TABLE["Batch"], kv_pb2.BatchRequest(items=items), attempts, requests)
         else:
