@@ -144,7 +144,7 @@ def simulated_sdk(cluster: Cluster, processes: Sequence[ClientProcess]) -> Itera
             patch.multiple(SystemClock, elapsed_ms=lambda _: scheduler.now_ms, wall_ms=lambda _: world.wall_ms),
             patch.object(attempts, "_JITTER", rng),
             # Ids decide the length of compressed headers, and so the byte at which a connection is reset.
-            patch.object(write_ids, "os", SimpleNamespace(urandom=rng.randbytes)),
+            patch.object(write_ids, "os", SimpleNamespace(urandom=rng.randbytes, getpid=lambda: 1)),
             patch("secrets.token_hex", lambda size: rng.randbytes(size).hex()),
             patch.multiple(lock_heartbeat, gethostname=lambda: "simulated", os=SimpleNamespace(getpid=lambda: 1)),
         ):
