@@ -363,9 +363,11 @@ def chain_objection(cert_pem: bytes, ca_pem: bytes) -> str:
 @final
 class ServerTls:
     """The certificate of a server, in PEM form. With `client_ca_pem`, clients must show a certificate that one of these
-    has signed."""
+    has signed. `optional`: clients may also connect without TLS, and so without a certificate."""
 
-    def __new__(cls, cert_pem: bytes, key_pem: bytes, client_ca_pem: bytes | None = None) -> ServerTls:
+    def __new__(
+        cls, cert_pem: bytes, key_pem: bytes, client_ca_pem: bytes | None = None, *, optional: bool = False
+    ) -> ServerTls:
         """ValueError if a certificate or key cannot be used."""
     def replace(self, cert_pem: bytes, key_pem: bytes, client_ca_pem: bytes | None = None) -> None:
         """Use these for new connections. After a ValueError the old ones stay."""
@@ -670,10 +672,12 @@ class RpcServer:
         """(path, calls in each slot of TIME_BOUNDS_US, nanoseconds of all calls) for each unary method. The time is
         that from a call's headers until its answer is ready. Calls that their deadline or
         their client has ended count too, and refused ones do not."""
+    def plaintext_hosts(self) -> list[str]:
+        """Where TLS is optional: up to 64 hosts that had a connection without it at some time since the last call."""
     def notices(self) -> list[tuple[str, str, int]]:
         """(kind, address of the first client, count) for each kind of attack or fault since the last call:
-        accept_failed, calls_wait, frame_flood, reset_flood, tls_failed, too_big, too_many_calls,
-        too_many_connections, unfinished_request, unread_connection, unread_replies, unread_reply."""
+        accept_failed, calls_wait, frame_flood, reset_flood, tls_failed, tls_missing, tls_unexpected, too_big,
+        too_many_calls, too_many_connections, unfinished_request, unread_connection, unread_replies, unread_reply."""
 
 @final
 class SimDisk:

@@ -23,6 +23,12 @@ impl Peer {
     pub fn unix() -> Peer {
         Peer { address: "unix:".to_owned() }
     }
+
+    /// The address without its family and port.
+    pub fn host(&self) -> &str {
+        let with_port = self.address.split_once(':').map_or("", |(_, rest)| rest);
+        with_port.rsplit_once(':').map_or("a Unix socket", |(host, _)| host)
+    }
 }
 
 #[cfg(test)]

@@ -71,23 +71,27 @@ fn server_config(cert: &[u8], key: &[u8], client_ca: Option<&[u8]>) -> Result<Se
 }
 
 /// The certificate of a server, and the clients that it accepts.
-pub struct ServerTls(Mutex<Arc<ServerConfig>>);
+pub struct ServerTls {
+    config: Mutex<Arc<ServerConfig>>,
+    /// Whether clients may also connect without TLS, and so without a certificate.
+    pub is_optional: bool,
+}
 
 impl ServerTls {
     /// `client_ca`: clients need a certificate that one of these authorities has signed. Err: the faulty
     /// argument and its fault.
-    pub fn new(cert: &[u8], key: &[u8], client_ca: Option<&[u8]>) -> Result<ServerTls, String> {
-        Ok(ServerTls(Mutex::new(Arc::new(server_config(cert, key, client_ca)?))))
+    pub fn new(cert: &[u8], key: &[u8], client_ca: Option<&[u8]>, is_optional: bool) -> Result<ServerTls, String> {
+        Ok(ServerTls { config: Mutex::new(Arc::new(server_config(cert, key, client_ca)?)), is_optional })
     }
 
     pub fn replace(&self, cert: &[u8], key: &[u8], client_ca: Option<&[u8]>) -> Result<(), String> {
         let config = Arc::new(server_config(cert, key, client_ca)?);
-        *lock(&self.0) = config;
+        *lock(&self.config) = config;
         Ok(())
     }
 
     pub async fn accept<T: AsyncRead + AsyncWrite + Unpin>(&self, io: T) -> io::Result<server::TlsStream<T>> {
-        let config = lock(&self.0).clone();
+        let config = lock(&self.config).clone();
         TlsAcceptor::from(config).accept(io).await
     }
 }

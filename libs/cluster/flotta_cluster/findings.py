@@ -32,7 +32,11 @@ CERTIFICATE_IS_SHORT: Final = "certificate-is-short"
 MIRROR_STOPPED: Final = "mirror-stopped"
 MIRROR_LEFT_OUT: Final = "mirror-left-out"
 """A table of the source is not mirrored, for example because a table here has its name."""
-HARMLESS_KINDS: Final = frozenset({NODE_DRAINED, NODE_FLAPPING, RESTORE_RUNNING, CERTIFICATE_IS_SHORT, MIRROR_LEFT_OUT})
+PLAINTEXT_ACCEPTED: Final = "plaintext-accepted"
+"""A process with TLS also accepts connections without it, as its `tls_mode` says."""
+HARMLESS_KINDS: Final = frozenset(
+    {NODE_DRAINED, NODE_FLAPPING, RESTORE_RUNNING, CERTIFICATE_IS_SHORT, MIRROR_LEFT_OUT, PLAINTEXT_ACCEPTED}
+)
 """Kinds of notes and notices that require no action."""
 
 

@@ -19,6 +19,7 @@ import uvicorn
 from flotta_runtime.config.addresses import join_address, split_address
 from flotta_runtime.errors import StartupError
 from flotta_runtime.http_bounds import bounded_http
+from flotta_runtime.http_optional_tls import OptionalTlsAcceptor
 from flotta_runtime.listening import bind_all, close_all
 from flotta_runtime.logging import get_logger
 from flotta_runtime.metrics import CONTENT_TYPE, Metrics
@@ -35,10 +36,12 @@ STATUS_PATHS = ("/livez", "/readyz", "/metrics", "/healthz")
 
 
 class _Uvicorn(uvicorn.Server):
-    """uvicorn without its signal handling, which is in `run.py`."""
+    """uvicorn without its signal handling, which is in `run.py`. `optional_tls`: the port also accepts plaintext."""
 
-    def __init__(self, config: uvicorn.Config) -> None:
+    def __init__(self, config: uvicorn.Config, *, optional_tls: bool) -> None:
         super().__init__(config)
+        self._optional_tls = optional_tls
+        self._acceptor: OptionalTlsAcceptor | None = None
         self.ready = asyncio.Event()
         self.stop_asked = asyncio.Event()
 
@@ -47,8 +50,22 @@ class _Uvicorn(uvicorn.Server):
         yield
 
     async def startup(self, sockets: list[socket.socket] | None = None) -> None:
-        await super().startup(sockets)
+        if self._optional_tls and self.config.ssl is not None:
+            await super().startup([])
+            self._acceptor = OptionalTlsAcceptor(self._protocol, self.config.ssl, self.config.backlog)
+            self._acceptor.start(sockets or ())
+        else:
+            await super().startup(sockets)
         self.ready.set()
+
+    async def shutdown(self, sockets: list[socket.socket] | None = None) -> None:
+        if self._acceptor is not None:
+            await self._acceptor.close()
+        await super().shutdown(sockets)
+
+    def _protocol(self) -> asyncio.Protocol:
+        make: Callable[..., asyncio.Protocol] = self.config.http_protocol_class
+        return make(config=self.config, server_state=self.server_state, app_state=self.lifespan.state)
 
     async def main_loop(self) -> None:
         """Replaces uvicorn's loop: wakes once a second for the Date header, and at once when asked to stop."""
@@ -78,7 +95,7 @@ class HttpServer:
         self._sockets: list[socket.socket] = []
         self._server = _Uvicorn(
             uvicorn.Config(
-                app,
+                _recording_plaintext(app, tls) if tls is not None and tls.is_optional else app,
                 http=bounded_http(connections_max),
                 ws="none",
                 lifespan="off",
@@ -91,7 +108,8 @@ class HttpServer:
                 backlog=connections_max,
                 timeout_keep_alive=30,
                 timeout_graceful_shutdown=max(1, grace_ms // 1000),
-            )
+            ),
+            optional_tls=tls is not None and tls.is_optional,
         )
 
     async def start(self) -> int:
@@ -117,6 +135,15 @@ class HttpServer:
             await self._task
             self._task = None
         close_all(self._sockets)
+
+
+def _recording_plaintext(app: AsgiApp, tls: Tls) -> AsgiApp:
+    async def recording(scope: Scope, receive: Receive, send: Send) -> None:
+        if scope["scheme"] == "http" and scope["client"] is not None:
+            tls.plaintext_clients.record([scope["client"][0]])
+        await app(scope, receive, send)
+
+    return recording
 
 
 def status_app(metrics: Metrics, readiness: Readiness) -> AsgiApp:

@@ -255,6 +255,10 @@ impl RpcServer {
         self.server.call_times()
     }
 
+    fn plaintext_hosts(&self) -> Vec<String> {
+        self.server.plaintext_hosts.take()
+    }
+
     fn notices(&self) -> Vec<(&'static str, String, u64)> {
         let told = self.server.notices.take();
         told.into_iter().map(|notice| (notice.kind, notice.address, notice.count)).collect()

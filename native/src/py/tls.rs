@@ -14,9 +14,9 @@ pub struct ServerTls {
 #[pymethods]
 impl ServerTls {
     #[new]
-    #[pyo3(signature = (cert_pem, key_pem, client_ca_pem=None))]
-    fn new(cert_pem: &[u8], key_pem: &[u8], client_ca_pem: Option<&[u8]>) -> PyResult<Self> {
-        let made = tls::ServerTls::new(cert_pem, key_pem, client_ca_pem);
+    #[pyo3(signature = (cert_pem, key_pem, client_ca_pem=None, *, optional=false))]
+    fn new(cert_pem: &[u8], key_pem: &[u8], client_ca_pem: Option<&[u8]>, optional: bool) -> PyResult<Self> {
+        let made = tls::ServerTls::new(cert_pem, key_pem, client_ca_pem, optional);
         Ok(ServerTls { tls: Arc::new(made.map_err(PyValueError::new_err)?) })
     }
 

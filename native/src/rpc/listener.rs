@@ -6,7 +6,7 @@ use super::socket::{first_byte, twin, Socket};
 use crate::io::handle;
 use crate::link;
 use crate::peer::Peer;
-use crate::tls::ALPN_LINK;
+use crate::tls::{ServerTls, ALPN_LINK};
 use socket2::{Domain, Type};
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
@@ -18,10 +18,12 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{timeout_at, Instant};
 
 /// The first byte of a link without TLS. An HTTP/2 connection begins with another one.
 const LINK_FIRST_BYTE: u8 = b'F';
+/// The type of a handshake record (RFC 8446, section 5.1).
+const TLS_FIRST_BYTE: u8 = 0x16;
 const BACKLOG: i32 = 1_024;
 const PORTS_TRIED: u32 = 16;
 /// Pause after a failed accept. The usual cause is a lack of file descriptors.
@@ -204,19 +206,42 @@ fn take_in(server: &Arc<Server>, socket: Socket, peer: Peer) {
 }
 
 async fn serve(server: &Arc<Server>, socket: Socket, peer: Peer) {
-    // The server waits only this long for the first byte of a peer.
-    let patience = server.options.stall;
-    let Some(tls) = &server.tls else {
-        return match timeout(patience, first_byte(&socket)).await {
-            Ok(Ok(Some(LINK_FIRST_BYTE))) if server.links.is_some() => {
-                let twin = twin(&socket);
-                serve_link(server, socket, twin, peer).await;
-            }
-            Ok(Ok(Some(_))) => serve_grpc(server, socket, peer).await,
-            _ => server.counters.failed_handshakes.add(1),
-        };
+    // For the first byte of a peer, and its TLS handshake.
+    let deadline = Instant::now() + server.options.stall;
+    let Ok(Ok(Some(first))) = timeout_at(deadline, first_byte(&socket)).await else {
+        return server.counters.failed_handshakes.add(1);
     };
-    let Ok(Ok(stream)) = timeout(patience, tls.accept(socket)).await else {
+    match (&server.tls, first == TLS_FIRST_BYTE) {
+        (None, false) => serve_plaintext(server, socket, peer, first).await,
+        (Some(tls), true) => serve_tls(server, tls, socket, peer, deadline).await,
+        (Some(tls), false) if tls.is_optional => {
+            let _open = server.plaintext_hosts.open(&peer);
+            serve_plaintext(server, socket, peer, first).await;
+        }
+        // Both mismatches fail in the port's own protocol, whose answer shows the client what the port speaks.
+        (Some(tls), false) => {
+            server.notices.note("tls_missing", &peer.address);
+            server.counters.failed_handshakes.add(1);
+            let _ = timeout_at(deadline, tls.accept(socket)).await;
+        }
+        (None, true) => {
+            server.notices.note("tls_unexpected", &peer.address);
+            serve_grpc(server, socket, peer).await;
+        }
+    }
+}
+
+async fn serve_plaintext(server: &Arc<Server>, socket: Socket, peer: Peer, first: u8) {
+    if first == LINK_FIRST_BYTE && server.links.is_some() {
+        let twin = twin(&socket);
+        serve_link(server, socket, twin, peer).await;
+    } else {
+        serve_grpc(server, socket, peer).await;
+    }
+}
+
+async fn serve_tls(server: &Arc<Server>, tls: &ServerTls, socket: Socket, peer: Peer, deadline: Instant) {
+    let Ok(Ok(stream)) = timeout_at(deadline, tls.accept(socket)).await else {
         server.counters.failed_handshakes.add(1);
         server.notices.note("tls_failed", &peer.address);
         return;

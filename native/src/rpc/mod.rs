@@ -27,6 +27,7 @@ pub mod limits;
 pub mod listener;
 pub mod piped;
 pub mod pipeline;
+pub mod plaintext;
 pub mod reader;
 pub mod server;
 pub mod share;

@@ -13,6 +13,7 @@ use super::limits::{Options, Room};
 use super::listener::Listening;
 use super::pipeline;
 use super::reader::Reader;
+use super::plaintext::PlaintextHosts;
 use super::stats::{Counters, Notices};
 use super::status::{Status, RESOURCE_EXHAUSTED, UNIMPLEMENTED};
 use super::writer::{Outcome, Writer};
@@ -75,6 +76,7 @@ pub struct Server {
     pub listening: Listening,
     /// None: no port uses TLS.
     pub tls: Option<Arc<ServerTls>>,
+    pub plaintext_hosts: PlaintextHosts,
     /// The links, whose connections come to the same ports.
     pub links: Option<Arc<Hub>>,
     /// The router of plain requests, which answers many unary calls without Python.
@@ -123,6 +125,7 @@ impl Server {
             reply_bytes: Room::new(options.reply_bytes_max),
             listening: Listening::default(),
             tls,
+            plaintext_hosts: PlaintextHosts::default(),
             links,
             plain,
             timed: methods.iter().map(|(path, _)| (path.as_str().into(), Times::default())).collect(),

@@ -194,7 +194,7 @@ class AdminService:
         await self._list.close()
 
     def _notices(self) -> dict[str, str]:
-        found = self._certificates.notices()
+        found = self._certificates.notices() | exposure.plaintext_notices(self._tls)
         if self._archiver is not None and (problem := self._archiver.report.problem(SYSTEM_CLOCK.wall_ms())):
             found[ARCHIVE_FAILING] = problem
         elif self._keep_warning:

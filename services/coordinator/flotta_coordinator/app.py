@@ -280,6 +280,7 @@ class CoordinatorApp:
 
     def _own_notices(self, disk: DiskWatch) -> list[ReportedNotice]:
         texts = {"disk-filling": disk.filling(), LOG_SYNCS_SLOW: disk.slow(), **self._certificates.notices()}
+        texts |= exposure.plaintext_notices(self._tls)
         return [ReportedNotice(kind, f"{self.settings.node_id}: {text}") for kind, text in texts.items() if text]
 
     def _facts(self) -> Facts:

@@ -213,7 +213,8 @@ class Gateway:
 
     def _notices(self) -> list[NodeNotice]:
         """The problems of this gateway that `flotta status` shows."""
-        address, found = self._settings.advertised(self.port), self._certificates.notices()
+        address = self._settings.advertised(self.port)
+        found = self._certificates.notices() | exposure.plaintext_notices(self._tls)
         notices = [NodeNotice(kind=kind, text=f"gateway {address}: {text}") for kind, text in found.items()]
         if self.core.mirrors is not None:
             notices += [NodeNotice(kind=MIRROR_STOPPED, text=text) for text in self.core.mirrors.problems()]

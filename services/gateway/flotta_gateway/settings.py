@@ -216,6 +216,14 @@ class GatewaySettings(TracedSettings, SignedTokenSettings, MirrorSettings):
         self.check_source()
         return self
 
+    @model_validator(mode="after")
+    def _transport_fits_tls_mode(self) -> Self:
+        if self.transport == "grpcio" and self.tls_cert_file is not None and self.tls_mode != "require":
+            raise ValueError(
+                f"tls_mode {self.tls_mode} needs transport native: a port of grpcio cannot accept both TLS and plaintext"
+            )
+        return self
+
     def advertised(self, port: int) -> str:
         """The address by which clients reach the gateway. `port` is the one that its server got."""
         return self.advertise or _reached(self.listen, port)
@@ -224,7 +232,7 @@ class GatewaySettings(TracedSettings, SignedTokenSettings, MirrorSettings):
         """The URL of the gateway for clients of Armada; empty if they are not served."""
         if self.regatta_listen is None:
             return ""
-        scheme = "https" if self.tls_cert_file else "http"
+        scheme = "https" if self.tls_cert_file and self.tls_mode != "allow" else "http"
         return self.regatta_advertise.rstrip("/") or f"{scheme}://{_reached(self.regatta_listen, port)}"
 
 

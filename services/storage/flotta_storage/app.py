@@ -14,7 +14,7 @@ from collections.abc import Coroutine
 from functools import partial
 from typing import Any, TypeVar
 
-from flotta_cluster.findings import CERTIFICATE_IS_SHORT
+from flotta_cluster.findings import CERTIFICATE_IS_SHORT, PLAINTEXT_ACCEPTED
 from flotta_consensus import failpoints
 from flotta_consensus.identity import DataDirectory, IdentityError
 from flotta_consensus.link_transport import LINK_KEEPALIVE_MS, LinkTransport
@@ -240,6 +240,7 @@ class StorageNode:
     async def _serve(self, backend: Backend) -> None:
         for kind in (CERTIFICATE_ENDS, CERTIFICATE_IS_SHORT):
             backend.notices.add(kind, partial(self._certificates.notice, kind))
+        backend.notices.add(PLAINTEXT_ACCEPTED, lambda: "".join(exposure.plaintext_notices(self._tls).values()))
         await backend.run(self._supervisor)
         self._requests.telemetry.watch_backend(
             backend, self.replicas, self.model.table_name, armada=self._settings.regatta_metrics

@@ -26,7 +26,7 @@ from flotta_runtime.config.setting_types import (
 from flotta_runtime.config.texts import expanded, trimmed
 from flotta_runtime.errors import StartupError
 from flotta_runtime.logging import LogFormat, LogLevel
-from flotta_runtime.security.tls import Tls, TlsError, TlsFiles
+from flotta_runtime.security.tls import Tls, TlsError, TlsFiles, TlsMode
 
 HTTP_PORT_OFFSET = 10_000
 COORDINATORS: Any = Field(
@@ -62,11 +62,11 @@ class Settings(BaseModel):
 
 
 class TlsSettings(Settings):
-    """Settings of a service that can use TLS. `TlsFiles` has the same fields, and `Tls` checks them."""
+    """Settings of a service that can use TLS. `Tls` checks the files."""
 
     tls_cert_file: OptionalPath = Field(
         default=None,
-        description="PEM file with the certificate chain of this process. If set, the API accepts TLS only. The "
+        description="PEM file with the certificate chain of this process. If set, the API uses TLS. The "
         "process also shows the chain where it connects by TLS. New connections use a valid replacement.",
         json_schema_extra=env("FLOTTA_TLS_CERT_FILE"),
     )
@@ -91,11 +91,19 @@ class TlsSettings(Settings):
         description="Name that the certificates of other services must contain; unset: the host in their address.",
         json_schema_extra=env("FLOTTA_TLS_SERVER_NAME"),
     )
+    tls_mode: TlsMode = Field(
+        default="require",
+        description="To turn TLS on or off in a running cluster. `allow`: ports also accept plaintext, and connections "
+        "to other services use it. `prefer`: ports also accept plaintext. `require`: they do not.",
+        json_schema_extra=env("FLOTTA_TLS_MODE"),
+    )
 
     @model_validator(mode="after")
     def _tls_is_usable(self) -> Self:
         if files := self.tls_files():
             Tls(files)
+        elif self.tls_mode != "require":
+            raise ValueError(f"tls_cert_file is missing: tls_mode {self.tls_mode} has no effect without TLS files")
         return self
 
     def check_tls_both_ways(self) -> None:
@@ -116,7 +124,7 @@ class TlsSettings(Settings):
     def tls(self) -> Tls | None:
         """Reads the files. A service calls this once, and keeps the object, which follows replaced files."""
         try:
-            return Tls(files) if (files := self.tls_files()) else None
+            return Tls(files, self.tls_mode) if (files := self.tls_files()) else None
         except TlsError as error:
             raise StartupError(str(error)) from error
 

@@ -154,9 +154,11 @@ class NativePort:
         return self._server.stats().reply_bytes if self._server is not None else 0
 
     def _look(self) -> None:
-        """Logs attacks on the port, at most one line for each kind and period."""
+        """Logs attacks on the port, at most one line for each kind and period, and records its plaintext clients."""
         if self._server is not None:
             self._attacks.tell(self._server)
+            if self._tls is not None:
+                self._tls.plaintext_clients.record(self._server.plaintext_hosts())
             self._looking = asyncio.get_running_loop().call_later(_LOOK_MS / 1000, self._look)
 
     # --- arrived calls and events

@@ -347,9 +347,10 @@ def build_server(
     `method_access.py` checks who may call which method; a service without a rule raises ValueError. Handlers raise
     ServiceErrors and never abort. Above `calls_max` open calls the server answers RESOURCE_EXHAUSTED. `calls` are the
     metrics of another port of the process, to count both together. `on_fatal` gets an InvariantError (or another
-    non-Exception) of a handler; by default it ends the process. If `tls` has a certificate, the port accepts TLS only.
+    non-Exception) of a handler; by default it ends the process. If `tls` has a certificate, the port uses TLS.
 
     These apply to the native transport only:
+    - The mode of `tls` may let the port accept plaintext, too.
     - `request_bytes_max`: above this sum of open requests the server answers RESOURCE_EXHAUSTED.
     - `turn_services` serve their methods instead of the servicer that also has them.
     - `links` gets the native links that arrive on the same port.

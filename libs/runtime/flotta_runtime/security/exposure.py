@@ -7,6 +7,8 @@ there are no limits.
 
 from __future__ import annotations
 
+from flotta_cluster.findings import PLAINTEXT_ACCEPTED
+
 from flotta_runtime.config.addresses import split_address
 from flotta_runtime.logging import get_logger
 from flotta_runtime.security.loopback import is_loopback
@@ -18,6 +20,8 @@ def exposure_of(listen: str, tls: Tls | None, *, writes: str = "") -> str:
     the keys that callers without a token may write, such as `all keys`."""
     if is_loopback(split_address(listen)[0]):
         return ""
+    if tls is not None and tls.is_optional and tls.content.client_ca and writes:
+        return f"whoever reaches {listen} can read and write {writes}, without a certificate until tls_mode is require"
     encrypted = tls is not None and tls.serves
     if writes and not (tls is not None and encrypted and tls.content.client_ca):
         return (
@@ -32,12 +36,23 @@ def exposure_of(listen: str, tls: Tls | None, *, writes: str = "") -> str:
     return ""
 
 
+def plaintext_notices(tls: Tls | None) -> dict[str, str]:
+    """By kind of notice: that `tls_mode` lets the ports accept plaintext, and which hosts use that."""
+    if tls is None or not tls.is_optional:
+        return {}
+    return {PLAINTEXT_ACCEPTED: f"tls_mode {tls.mode} still accepts plaintext, {tls.plaintext_clients.summary()}"}
+
+
 def log_exposure(service: str, listen: str, tls: Tls | None, *, writes: str = "", http: str = "") -> str:
     """Logs the risks, and returns the one from `exposure_of`. `http`: the address that serves probes and metrics
     without TLS, if any."""
     log = get_logger("exposure", service=service)
     if found := exposure_of(listen, tls, writes=writes):
         log.warning("open to strangers", reason=found)
+    if tls is not None and tls.is_optional:
+        unchecked = ", and so without a client certificate" if tls.content.client_ca else ""
+        reason = f"tls_mode {tls.mode} accepts connections without TLS{unchecked}; the last step is tls_mode require"
+        log.warning("plaintext is still accepted", reason=reason)
     if http and tls is not None and tls.serves and not is_loopback(split_address(http)[0]):
         log.warning(
             "metrics without TLS", reason=f"whoever reaches {http} can read /metrics; set http_tls to change that"

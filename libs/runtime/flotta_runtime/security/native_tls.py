@@ -19,7 +19,7 @@ def server_tls(tls: Tls | None) -> flotta_native.ServerTls | None:
         return None
     content = tls.content
     try:
-        made = flotta_native.ServerTls(content.cert, content.key, content.client_ca or None)
+        made = flotta_native.ServerTls(content.cert, content.key, content.client_ca or None, optional=tls.is_optional)
     except ValueError as error:
         raise StartupError(f"tls_cert_file {tls.files.cert_file} cannot be used: {error}") from error
 

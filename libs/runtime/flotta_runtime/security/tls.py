@@ -16,13 +16,17 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from os import PathLike
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Literal
 
+from flotta_runtime.security.plaintext_clients import PlaintextClients
 from flotta_runtime.security.tls_files import TlsError as TlsError
 from flotta_runtime.security.tls_files import TlsFiles as TlsFiles
 
 if TYPE_CHECKING:
     import ssl
+
+TlsMode = Literal["allow", "prefer", "require"]
+"""The steps of turning TLS on in a running cluster. Processes that are at most one step apart reach each other."""
 
 _READS_MAX = 5
 # grpc's messages when the other side ends the connection after the handshake. Only grpc's log has the reason.
@@ -72,17 +76,19 @@ def load(files: TlsFiles) -> CheckedTls:
 class Tls:
     """The TLS of one process. Raises TlsError if its files cannot be used."""
 
-    def __init__(self, files: TlsFiles) -> None:
+    def __init__(self, files: TlsFiles, mode: TlsMode = "require") -> None:
         self.files = files
+        self.mode = mode
+        self.plaintext_clients = PlaintextClients()
         self._seen = files.signature()  # before the files are read, so that no replacement is missed
         self._loaded = load(files)
         self.generation = 0
         self._doubt = ""
         self._takers: list[Callable[[TlsContent], object]] = []
 
-    def __reduce__(self) -> tuple[type[Tls], tuple[TlsFiles]]:
+    def __reduce__(self) -> tuple[type[Tls], tuple[TlsFiles, TlsMode]]:
         """Another process that gets this object reads the files itself."""
-        return Tls, (self.files,)
+        return Tls, (self.files, self.mode)
 
     @property
     def content(self) -> TlsContent:
@@ -97,7 +103,12 @@ class Tls:
     @property
     def dials(self) -> bool:
         """Whether connections to other processes use TLS."""
-        return bool(self.content.ca)
+        return bool(self.content.ca) and self.mode != "allow"
+
+    @property
+    def is_optional(self) -> bool:
+        """Whether ports use TLS, but also accept connections without it."""
+        return self.serves and self.mode != "require"
 
     def on_change(self, take: Callable[[TlsContent], object]) -> None:
         """Call `take` with each new content before it comes into force. A ValueError refuses the content. Functions
@@ -187,8 +198,10 @@ def tls_hint(tls: Tls | None, details: str) -> str:
     """A possible reason why a connection failed during the TLS handshake, to add to grpc's message; often empty."""
     if not is_refusal(details):
         return ""
-    if tls is None or not tls.dials:
+    if tls is None or not tls.content.ca:
         return "; does it require TLS? (tls_ca_file is not set)"
+    if not tls.dials:
+        return "; does it require TLS? (tls_mode is allow)"
     if not tls.content.cert:
         return "; does it require a client certificate? (tls_cert_file is not set)"
     return "; does it use TLS, and trust the authority that signed our tls_cert_file?"
