@@ -80,7 +80,12 @@ pub struct ServerTls {
 impl ServerTls {
     /// `client_ca`: clients need a certificate that one of these authorities has signed. Err: the faulty
     /// argument and its fault.
-    pub fn new(cert: &[u8], key: &[u8], client_ca: Option<&[u8]>, is_optional: bool) -> Result<ServerTls, String> {
+    pub fn new(
+        cert: &[u8],
+        key: &[u8],
+        client_ca: Option<&[u8]>,
+        is_optional: bool,
+    ) -> Result<ServerTls, String> {
         Ok(ServerTls { config: Mutex::new(Arc::new(server_config(cert, key, client_ca)?)), is_optional })
     }
 

@@ -220,7 +220,7 @@ class GatewaySettings(TracedSettings, SignedTokenSettings, MirrorSettings):
     def _transport_fits_tls_mode(self) -> Self:
         if self.transport == "grpcio" and self.tls_cert_file is not None and self.tls_mode != "require":
             raise ValueError(
-                f"tls_mode {self.tls_mode} needs transport native: a port of grpcio cannot accept both TLS and plaintext"
+                f"tls_mode {self.tls_mode} needs transport native: a grpcio port cannot accept both TLS and plaintext"
             )
         return self
 
