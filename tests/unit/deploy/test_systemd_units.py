@@ -38,8 +38,11 @@ def test_the_page_installs_services_that_systemd_and_they_themselves_accept(tmp_
         mount -t overlay -o lowerdir=/etc,upperdir={tmp_path}/upper,workdir={tmp_path}/work none /etc
         mount -t tmpfs none /opt
         ln -s {shlex.quote(sys.prefix)} /opt/flotta
+        mkdir /etc/systemd/system/flotta-.service.d
+        printf '[Service]\\nUser=flotta\\n' >/etc/systemd/system/flotta-.service.d/common.conf  # of an earlier release
         {{ {commands()} }} >/dev/null
         cd /etc/systemd/system
+        find . -path './flotta-*/*' >&2  # a drop-in would also change an operator's own flotta-backup.service
         systemd-analyze verify ./flotta-*.service
         systemd-analyze security --offline=yes --threshold={EXPOSURE_MAX} ./flotta-*.service >/dev/null
         setpriv --reuid flotta --regid flotta --clear-groups cat /etc/flotta/* >/dev/null
@@ -59,6 +62,13 @@ def test_the_page_installs_services_that_systemd_and_they_themselves_accept(tmp_
         assert setting in done.stdout
 
 
+def test_the_units_differ_only_in_their_program_and_folder() -> None:
+    own = ("Description=", "ExecStart=", "StateDirectory=", "InaccessiblePaths=")
+    units = [(UNITS / f"flotta-{name}.service").read_text().splitlines() for name in SERVICES]
+    assert len({tuple(line for line in lines if not line.startswith(own)) for lines in units}) == 1
+    assert not [path for path in UNITS.iterdir() if path.is_dir()]  # drop-ins
+
+
 def test_each_service_may_write_where_its_settings_say() -> None:
     for name, setting in (("coordinator", "data_dir"), ("storage", "data_dir"), ("admin", "backup_dir")):
         (folder,) = re.findall(r"^StateDirectory=(.*)$", (UNITS / f"flotta-{name}.service").read_text(), re.MULTILINE)
@@ -71,5 +81,4 @@ def test_a_wrong_setting_ends_a_service_with_the_code_after_which_systemd_starts
     file.write_text((UNITS / "gateway.toml").read_text().replace("coordinators", "cordinators"))
     done = forks.run(forks.SERVICES, forks.EXECUTABLES["flotta-gateway"], ["--config", str(file)], os.environ)
     assert "unknown key 'cordinators'; did you mean 'coordinators'?" in done.errors
-    common = (UNITS / "flotta-.service.d" / "common.conf").read_text()
-    assert f"\nRestartPreventExitStatus={done.code}\n" in common
+    assert f"\nRestartPreventExitStatus={done.code}\n" in (UNITS / "flotta-gateway.service").read_text()
