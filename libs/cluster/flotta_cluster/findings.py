@@ -8,7 +8,7 @@ here, to `HARMLESS_KINDS`.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from flotta_proto.kvdb import coordinator_pb2 as pb
@@ -21,6 +21,8 @@ QUORUM_LOST: Final = "quorum-lost"
 REPLICAS_MISSING: Final = "replicas-missing"
 NO_SHARDS: Final = "no-shards"
 NODE_DRAINED: Final = "node-drained"
+NODE_CUT_OFF: Final = "node-cut-off"
+"""A node is DEAD for the coordinators, but its port answers."""
 NODE_FLAPPING: Final = "node-flapping"
 RESTORE_RUNNING: Final = "restore-running"
 RESTORE_INTERRUPTED: Final = "restore-interrupted"
@@ -55,16 +57,20 @@ def finding_of_notice(kind: str, subject: str, text: str) -> ClusterFinding:
 
 
 def judge(
-    state: pb.ClusterState, notes: Iterable[ClusterFinding] = (), shards: MapSurvey | None = None
+    state: pb.ClusterState,
+    notes: Iterable[ClusterFinding] = (),
+    shards: MapSurvey | None = None,
+    running: Collection[str] = (),
 ) -> tuple[ClusterFinding, ...]:
     """The findings from the shard map, from the notices in its node records, and from the coordinators' notes, each
-    once. `shards`: the survey of the map, if the caller has kept it; then `state` need not have the shards.
+    once. `shards`: the survey of the map, if the caller has kept it; then `state` need not have the shards. `running`:
+    nodes that are known to run, whatever the map says.
 
     The map shows in every release which shards have no quorum. A note about a lost quorum is therefore left out if the
     map shows the same.
     """
     shards = shards or survey(state)
-    without = tuple(_without_quorum(shards))
+    without = tuple(_without_quorum(shards, running))
     thin_tables = {shards.table_name(shard.shard_id) for shard in shards.thin}
     told = {(one.kind, one.subject) for one in without}
     standing = [_weighed(note, thin_tables) for note in notes if (note.kind, note.subject) not in told]
@@ -99,21 +105,30 @@ def _restoring(state: pb.ClusterState) -> set[str]:
     return others | ({DEFAULT_TABLE} if state.partitioning.options.restoring else set())
 
 
-def quorum_lost_text(table: str, shards: Sequence[str], dead: Sequence[str]) -> str:
+def quorum_lost_text(table: str, shards: Sequence[str], dead: Sequence[str], running: Collection[str] = ()) -> str:
+    advice = "start the nodes again with their data directories, or, if those are lost, see `flotta recover`"
+    if cut_off := [node_id for node_id in dead if node_id in running]:
+        advice = f"{_are(cut_off, 'still running')}, so restore the connection to the coordinators first"
     return (
         f"{count(len(shards), 'shard')} of {table} ({name_some(shards)}) lost the quorum, because {_are(dead, 'DEAD')}"
-        ": nothing can be written there, and nothing moved or mended; start the nodes again with their data "
-        "directories, or, if those are lost, see `flotta recover`"
+        f": nothing can be written there, and nothing moved or mended; {advice}"
     )
 
 
-def no_leader_finding(silent: Sequence[str], asked: int, *, data_is_served: bool | None) -> ClusterFinding:
+def no_leader_finding(
+    silent: Sequence[str], asked: int, *, data_is_served: bool | None, unknown: Sequence[str] = ()
+) -> ClusterFinding:
     """The finding when no coordinator returns the shard map. `silent`: the addresses that do not answer, of `asked`
-    ones. `data_is_served`: None if nobody is known who could tell."""
-    answering = asked - len(silent)
+    ones. `data_is_served`: None if nobody is known who could tell. `unknown`: further addresses, of coordinators that
+    cannot be asked but may be running. They are no evidence of a lost quorum."""
+    answering = asked - len(silent) - len(unknown)
     if answering > asked // 2:
         what = f"no coordinator leads, though {answering} of {asked} answer"
-        advice = "if that lasts for more than some seconds, see whether they reach each other"
+        advice = "if that lasts for more than some seconds, see whether they reach each other, and have the same TLS "
+        advice += "settings and internal token"
+    elif unknown:
+        what = f"no leading coordinator is found: {name_some(unknown)} may be running, but cannot be asked from here"
+        advice = "fix that first" + (f", and start {name_some(silent)} again" if silent else "")
     else:
         what = f"the coordinators lost their quorum: {answering} of {asked} {'answers' if answering == 1 else 'answer'}"
         advice = f"start {name_some(silent)} again, or, if their disks are lost, see `flotta recover coordinators`"
@@ -146,7 +161,7 @@ def _away(node: pb.NodeRecord, held: int) -> str:
     return f"node {node.node_id} is {status}{has}: look at its log, and start it again with its data directory"
 
 
-def _without_quorum(shards: MapSurvey) -> Iterator[ClusterFinding]:
+def _without_quorum(shards: MapSurvey, running: Collection[str]) -> Iterator[ClusterFinding]:
     """Yields one finding per table for shards without a quorum, and one for shards that may be without one."""
     tables: dict[str, dict[str, Quorum]] = {}
     for shard_id, quorum in shards.without_quorum.items():
@@ -155,7 +170,7 @@ def _without_quorum(shards: MapSurvey) -> Iterator[ClusterFinding]:
         lost = {shard_id: quorum for shard_id, quorum in found.items() if quorum.is_lost}
         if lost:
             dead = sorted({node_id for quorum in lost.values() for node_id in quorum.dead})
-            yield ClusterFinding(QUORUM_LOST, table, quorum_lost_text(table, list(lost), dead))
+            yield ClusterFinding(QUORUM_LOST, table, quorum_lost_text(table, list(lost), dead, running))
         doubtful = {shard_id: quorum for shard_id, quorum in found.items() if quorum.is_doubtful}
         if doubtful:
             silent = sorted({node_id for quorum in doubtful.values() for node_id in quorum.silent})

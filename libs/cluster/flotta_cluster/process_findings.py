@@ -6,7 +6,7 @@ are others.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -16,11 +16,11 @@ from flotta_cluster.cluster_ids import intended_cluster, mixed_clusters_reason
 from flotta_cluster.findings import CERTIFICATE_ENDS, ClusterFinding, finding_of_notice, judge, no_leader_finding
 from flotta_cluster.map_survey import MapSurvey
 from flotta_cluster.processes import (
-    NO_ANSWER,
     OTHER_SERVICE,
+    OTHER_TLS,
     SAID,
     UNKNOWN,
-    UNREACHABLE,
+    UNRESOLVED,
     CoordinatorAnswer,
     GatewayAnswer,
     Peer,
@@ -28,6 +28,7 @@ from flotta_cluster.processes import (
 
 CLUSTERS_MIXED = "clusters-mixed"
 """The kind of finding for addresses of two clusters."""
+TLS_ADVICE = "compare the TLS settings on both sides; a running cluster changes them in steps, with tls_mode"
 
 
 class AddressAdvice(NamedTuple):
@@ -90,18 +91,18 @@ def findings_of(
     advice: AddressAdvice,
     *,
     is_served: bool | None,
-    certificates: Iterable[ClusterFinding] = (),
+    certificates: Sequence[ClusterFinding] = (),
     shards: MapSurvey | None = None,
 ) -> tuple[ClusterFinding, ...]:
     """All findings about a cluster. `state`: the map with the nodes' notices; None: no coordinator tells it. With
     `shards`, it need not have the shards. `is_served`: whether some process says that it serves data; None: nobody
-    could be asked. `certificates`: findings about certificates."""
+    could be asked. `certificates`: findings about certificates, and about silent processes that run."""
     notes = _notes(told.answers, named)
     return (
         *([ClusterFinding(CLUSTERS_MIXED, "", told.mixed)] if told.mixed else ()),
         *_of_gateways(named),
         *_of_coordinators(told.answers, state, advice, is_served=is_served),
-        *(notes if state is None else judge(state, notes, shards)),
+        *(notes if state is None else judge(state, notes, shards, {one.subject for one in certificates})),
         *certificates,
         *_remarks(named, others, told.answers),
     )
@@ -163,11 +164,13 @@ def _of_coordinators(
     answers = [answer for answer in answers if answer.peer.state != OTHER_SERVICE]
     silent = [answer.peer for answer in answers if not answer.peer.up]
     if state is None and answers:
-        found = no_leader_finding([peer.address for peer in silent], len(answers), data_is_served=is_served)
+        down = [peer.address for peer in silent if peer.seems_down]
+        unknown = [peer.address for peer in silent if not peer.seems_down]
+        found = no_leader_finding(down, len(answers), data_is_served=is_served, unknown=unknown)
         are_some = len(silent) not in (0, len(answers))
         yield (found if are_some else found._replace(text=f"{found.text}; if there are others, {advice.add}"))
     for peer in silent:
-        if state is not None or peer.answers or peer.why:
+        if state is not None or not peer.seems_down:
             text = f"coordinator {peer.address}: {peer.state}{_advice(peer)}"
             yield ClusterFinding("coordinator-down", peer.address, text)
     for answer in answers:
@@ -192,6 +195,9 @@ def _remarks(
             yield ClusterFinding(
                 "gateway-down", peer.address, f"gateway {peer.address}: {peer.state}: {health.not_ready}"
             )
+        elif peer.state == OTHER_TLS:  # its clients may have other settings than the caller
+            text = f"gateway {peer.address} cannot be asked from here: it {peer.why}"
+            yield ClusterFinding("gateway-not-reached", peer.address, text, False)
         elif peer.why:
             text = f"gateway {peer.address}: {peer.state}{_advice(peer)}"
             yield ClusterFinding("gateway-down", peer.address, text)
@@ -211,6 +217,10 @@ def _remarks(
 
 
 def _advice(peer: Peer) -> str:
+    if peer.state == OTHER_TLS:
+        return f": it {peer.why}; {TLS_ADVICE}"
+    if peer.state == UNRESOLVED:
+        return "; correct the address or the DNS record, which on Kubernetes exists only while the pod does"
     if peer.why:
         return f": {peer.why}; replace it, and no restart is needed"
-    return "; start it again, or look at its log" if peer.state in (UNREACHABLE, NO_ANSWER) else ""
+    return "; start it again, or look at its log" if peer.seems_down else ""

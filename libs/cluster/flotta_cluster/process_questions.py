@@ -32,6 +32,7 @@ from flotta_cluster.processes import (
     UNREACHABLE,
     UNREADY,
     CoordinatorAnswer,
+    Diagnosis,
     GatewayAnswer,
     Health,
     Peer,
@@ -55,14 +56,14 @@ class RpcAnswer(NamedTuple):
 
 Call = Callable[[str, bytes, float], Awaitable[RpcAnswer]]
 """(method path, request, timeout in seconds) → the outcome. A failed RPC does not raise."""
-Reason = Callable[[str], Awaitable[str]]
-"""(the details of a failed RPC) → the certificate problem that explains it; empty: none is known."""
+Reason = Callable[[str], Awaitable[Diagnosis]]
+"""(the details of an RPC that failed as UNAVAILABLE) → why it failed."""
 
 
 async def ask_gateway(call: Call, address: str, timeout_s: float, reason: Reason) -> GatewayAnswer:
     health = await _health(call, GATEWAY_SERVICE, timeout_s)
-    why = await reason(health.details)
-    return GatewayAnswer(Peer(address, health.state, release=health.release, why=why), health)
+    state, why = await _diagnose(health.state, health.details, reason)
+    return GatewayAnswer(Peer(address, state, release=health.release, why=why), health)
 
 
 async def ask_coordinator(
@@ -83,7 +84,8 @@ async def ask_coordinator(
     if leader is None:
         if answer.code in ("OK", "UNIMPLEMENTED"):
             return CoordinatorAnswer(Peer(address, OTHER_SERVICE))
-        return CoordinatorAnswer(Peer(address, _state_after(answer), why=await reason(answer.details)))
+        state, why = await _diagnose(_state_after(answer), answer.details, reason)
+        return CoordinatorAnswer(Peer(address, state, why=why))
     state, node_id = ("leader", leader.leader_id) if leader.is_leader else ("follower", "")
     health, shard_map, nodes, notes, gateways = await asyncio.gather(
         _health(call, COORDINATOR_SERVICE, timeout_s),
@@ -95,6 +97,10 @@ async def ask_coordinator(
     peer = Peer(address, state, node_id, leader.term, leader.release or UNKNOWN)
     cluster_id = leader.cluster_id or (shard_map.state.cluster_id if shard_map is not None else "")
     return CoordinatorAnswer(peer, health.not_ready, leader.notices, shard_map, nodes, notes, gateways, cluster_id)
+
+
+async def _diagnose(state: str, details: str, reason: Reason) -> Diagnosis:
+    return await reason(details) if state == UNREACHABLE else Diagnosis(state)
 
 
 def _decoded(answer: RpcAnswer, response: type[M]) -> M | None:

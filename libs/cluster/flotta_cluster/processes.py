@@ -17,6 +17,10 @@ from flotta_proto.kvdb import coordinator_pb2 as pb
 
 UNREACHABLE = "unreachable"
 NO_ANSWER = "no answer"
+OTHER_TLS = "other TLS settings"
+"""The process runs, but its TLS settings do not fit those of the caller."""
+UNRESOLVED = "name not resolved"
+"""The host name has no address here, so nothing is known about the process."""
 UNREADY = "not ready"
 """The process answers, but cannot do its work."""
 SAID = "heard of"
@@ -36,7 +40,7 @@ class Peer:
     node_id: str = ""  # of a coordinator that leads; empty for all others
     term: int = 0
     release: str = ""  # empty if the process did not answer, or answered with an error
-    why: str = ""  # the certificate problem that makes the process unreachable; empty if none is known
+    why: str = ""  # as in `Diagnosis`
 
     @property
     def up(self) -> bool:
@@ -46,7 +50,19 @@ class Peer:
     @property
     def answers(self) -> bool:
         """Whether the process itself answered, whatever it said."""
-        return self.state not in (UNREACHABLE, NO_ANSWER, SAID)
+        return self.state not in (UNREACHABLE, NO_ANSWER, OTHER_TLS, UNRESOLVED, SAID)
+
+    @property
+    def seems_down(self) -> bool:
+        """Whether nothing answers at the address, and no other reason for that is known."""
+        return self.state in (UNREACHABLE, NO_ANSWER) and not self.why
+
+
+class Diagnosis(NamedTuple):
+    """Why a call has failed."""
+
+    state: str
+    why: str = ""  # with UNREACHABLE: the certificate whose dates are the reason, if any; with OTHER_TLS: what differs
 
 
 class Health(NamedTuple):

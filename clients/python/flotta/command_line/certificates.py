@@ -6,14 +6,15 @@ import time
 from collections.abc import Iterator, Sequence
 
 from flotta_cluster.findings import ClusterFinding
-from flotta_cluster.processes import Peer
+from flotta_cluster.processes import OTHER_TLS, Peer
 from flotta_runtime.security.certificate_warnings import used_certificates, warnings
 from flotta_runtime.security.tls import Tls
 
 
 def reasons(peers: Sequence[Peer]) -> str:
-    """The certificates that are the reason why processes are not reached, if there are any."""
-    return "; ".join(dict.fromkeys(peer.why for peer in peers if peer.why))
+    """The certificates or TLS settings that are the reason why processes are not reached, if there are any."""
+    texts = (f"{peer.address} {peer.why}" if peer.state == OTHER_TLS else peer.why for peer in peers if peer.why)
+    return "; ".join(dict.fromkeys(texts))
 
 
 def of_our_own(tls: Tls | None) -> Iterator[ClusterFinding]:

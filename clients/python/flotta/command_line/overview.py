@@ -15,7 +15,7 @@ from flotta_cluster.overview import Overview, node_rows, shard_row
 from flotta_cluster.process_findings import AddressAdvice, findings_of, gateway_peers, newest_map, told_by
 from flotta_cluster.processes import Peer
 from flotta_runtime.security.loopback import is_loopback
-from flotta_runtime.security.silent_certificates import of_silent_processes
+from flotta_runtime.security.silent_processes import of_silent_processes
 from flotta_runtime.security.tls import TlsFiles
 
 from flotta.addresses import GRPC_TARGETS
@@ -40,7 +40,7 @@ async def gather(
     has_token: bool = False,
 ) -> Overview:
     """Ask all named processes at once, then the other gateways that the coordinators know; without `gateways`, only the
-    coordinators. With TLS, look at the certificates of silent processes, too. `timeout_ms` limits each request, and a
+    coordinators. Probe the ports of silent processes, too. `timeout_ms` limits each request, and a
     process may get several, one after the other. `has_token`: commands here show the token of a credential."""
     timeout_s = timeout_ms / 1000
     loaded = tls_of(tls)

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 from flotta_cluster import process_questions
 from flotta_cluster.process_questions import Reason, RpcAnswer
-from flotta_cluster.processes import CoordinatorAnswer, GatewayAnswer
+from flotta_cluster.processes import UNREACHABLE, CoordinatorAnswer, Diagnosis, GatewayAnswer
+from flotta_runtime.security.port_probe import diagnose
 from flotta_runtime.security.tls import Tls
 
 from flotta._async.channels import AsyncChannels
@@ -43,8 +45,12 @@ async def _calls_to(address: str, tls: Tls | None) -> AsyncIterator[tuple[proces
             )
         return RpcAnswer(Code.OK.name, "", done.reply or b"", done.trailers)
 
-    async def reason(details: str) -> str:
-        return certificates.get(details, "")
+    async def reason(details: str) -> Diagnosis:
+        if certificate := certificates.get(details):
+            return Diagnosis(UNREACHABLE, certificate)
+        if "through the proxy" in details:  # the probe connects directly
+            return Diagnosis(UNREACHABLE)
+        return await asyncio.to_thread(diagnose, tls, address, details)
 
     try:
         yield call, reason

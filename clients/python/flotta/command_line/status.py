@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections import Counter
+from collections.abc import Sequence
 from dataclasses import asdict
 from typing import Annotated
 
@@ -12,6 +13,7 @@ from flotta_cluster.hashing import DEFAULT_TABLE, table_of
 from flotta_cluster.mirror_reports import summary
 from flotta_cluster.overview import Overview
 from flotta_cluster.process_findings import CLUSTERS_MIXED
+from flotta_cluster.processes import OTHER_TLS, Peer
 from rich.console import Console
 from rich.text import Text
 from typer import Option
@@ -30,6 +32,7 @@ Coordinators = Annotated[
     ),
 ]
 NO_MAP_HINT = "see `flotta status`; start a cluster with `flotta dev`, or name its coordinators with --coordinators"
+TLS_HINT = "compare --tls-ca, --tls-cert and --tls-key with the TLS settings of these processes"
 SHARDS_SHOWN_MAX = 24
 """If there are more shards, `status` shows only those without a leader or in a change, and no more than this number."""
 OnNode = Annotated[
@@ -62,8 +65,7 @@ def status(
     elif overview.reachable:
         _print(overview, console())
     if not overview.reachable:
-        if certificates := reasons((*overview.gateways, *overview.coordinators)):
-            fail(f"nobody can be reached: {certificates}", Exit.UNAVAILABLE, CERTIFICATE_HINT)
+        _fail_for_tls("nobody can be reached", (*overview.gateways, *overview.coordinators))
         fail(
             f"nobody answers at gateway {', '.join(where.gateway)} (from {where.gateway_from}) or coordinators "
             f"{', '.join(where.coordinators)} (from {where.coordinators_from})",
@@ -135,8 +137,7 @@ def _map(coordinators: str | None, timeout: str) -> Overview:
         if finding.kind == CLUSTERS_MIXED:
             fail(f"{where.coordinators_from}: {finding.text}", Exit.USAGE)
     if not found.has_map:
-        if certificates := reasons(found.coordinators):
-            fail(f"no coordinator can tell the map: {certificates}", Exit.UNAVAILABLE, CERTIFICATE_HINT)
+        _fail_for_tls("no coordinator can tell the map", found.coordinators)
         states = ", ".join(f"{peer.address} {peer.state}" for peer in found.coordinators)
         fail(
             f"no coordinator can tell the map (addresses from {where.coordinators_from}): {states}",
@@ -144,6 +145,13 @@ def _map(coordinators: str | None, timeout: str) -> Overview:
             NO_MAP_HINT,
         )
     return found
+
+
+def _fail_for_tls(what: str, peers: Sequence[Peer]) -> None:
+    """End the command if certificates or TLS settings explain why these processes are not reached."""
+    if text := reasons(peers):
+        is_mismatch = any(peer.state == OTHER_TLS for peer in peers)
+        fail(f"{what}: {text}", Exit.UNAVAILABLE, TLS_HINT if is_mismatch else CERTIFICATE_HINT)
 
 
 def _print(overview: Overview, out: Console) -> None:

@@ -34,7 +34,7 @@ def certificate_problem(tls: Tls | None, address: str, details: str) -> str:
 def outdated_certificate_at(address: str) -> str:
     """A sentence about the certificate of a process if its dates explain why the process does not answer. Empty if the
     certificate is valid, or if none is shown. May block for some seconds."""
-    shown = _shown_at(address)
+    shown = certificate_shown_at(address)
     reason = "" if shown is None else date_problem(shown, time.time())
     return f"the certificate of {address} {reason}" if reason else ""
 
@@ -47,7 +47,7 @@ def date_problem(one: Certificate, now_s: float) -> str:
 
 
 def _of_the_other(tls: Tls | None, address: str, details: str) -> str:
-    now_s, shown = time.time(), _shown_at(address)
+    now_s, shown = time.time(), certificate_shown_at(address)
     if shown is not None and (reason := date_problem(shown, now_s)):
         return f"the certificate of {address} {reason}"
     authorities = [] if tls is None else certificates_in(tls.content.ca)
@@ -73,7 +73,7 @@ def _first_outdated(authorities: Iterable[Certificate], now_s: float) -> str:
     return next((f"the certificate of the authority {one.name!r} {reason}" for one, reason in found if reason), "")
 
 
-def _shown_at(address: str) -> Certificate | None:
+def certificate_shown_at(address: str) -> Certificate | None:
     """The certificate that the other side shows, whoever signed it; None if it shows none."""
     host, _, port = address.rpartition(":")
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)

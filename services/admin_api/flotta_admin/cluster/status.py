@@ -17,7 +17,7 @@ from flotta_cluster import process_questions as questions
 from flotta_cluster.errors import ServiceError
 from flotta_cluster.overview import Overview
 from flotta_cluster.process_findings import told_by
-from flotta_cluster.processes import CoordinatorAnswer, GatewayAnswer
+from flotta_cluster.processes import CoordinatorAnswer, Diagnosis, GatewayAnswer
 from flotta_proto.flotta.cluster_pb2 import Decision, ListDecisionsRequest
 from flotta_proto.flotta.mirror_pb2 import ListMirrorsResponse
 from flotta_proto.flotta.operator_pb2 import Job, ListJobsRequest
@@ -25,8 +25,8 @@ from flotta_proto.kvdb import coordinator_pb2 as pb
 from flotta_runtime.clock import Clock
 from flotta_runtime.own_cluster import OwnCluster
 from flotta_runtime.rpc.server import Dial
-from flotta_runtime.security.certificate_problems import certificate_problem
-from flotta_runtime.security.silent_certificates import of_silent_processes
+from flotta_runtime.security.port_probe import diagnose
+from flotta_runtime.security.silent_processes import of_silent_processes
 from flotta_runtime.security.tls import Tls
 
 from flotta_admin.cluster.cluster_status import ProcessAnswers, overview_of
@@ -135,11 +135,8 @@ class StatusReader:
         except ServiceError:
             return None
 
-    async def _reason(self, address: str, details: str) -> str:
-        """The certificate that makes a process unreachable; empty if none is known to."""
-        if not details or self._tls is None:
-            return ""
-        return await asyncio.to_thread(certificate_problem, self._tls, address, details)
+    async def _reason(self, address: str, details: str) -> Diagnosis:
+        return await asyncio.to_thread(diagnose, self._tls, address, details)
 
 
 async def _call(channel: grpc.aio.Channel, method: str, request: bytes, timeout_s: float) -> questions.RpcAnswer:

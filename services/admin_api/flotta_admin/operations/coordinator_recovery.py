@@ -21,6 +21,8 @@ from flotta_cluster.grpc_errors import from_rpc_error
 from flotta_proto.flotta import roster_pb2 as pb
 from flotta_proto.flotta import roster_pb2_grpc
 from flotta_runtime.rpc.server import Channel, Dial
+from flotta_runtime.security.port_probe import probe_port
+from flotta_runtime.security.tls import Tls
 
 from flotta_admin.cluster.probe import NodeOrders
 from flotta_admin.models.coordinators import CoordinatorHolding, CoordinatorRecovery, CoordinatorReplacement
@@ -45,7 +47,8 @@ NOBODY_THERE = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED)
 class CoordinatorOrders:
     """Gives these orders. Each call has a connection of its own, since such calls are rare."""
 
-    def __init__(self, addresses: tuple[str, ...], dial: Dial, orders: NodeOrders) -> None:
+    def __init__(self, addresses: tuple[str, ...], dial: Dial, orders: NodeOrders, tls: Tls | None = None) -> None:
+        self._tls = tls
         self._addresses = addresses
         self._dial = dial
         self._orders = orders
@@ -141,6 +144,11 @@ class CoordinatorOrders:
         peers = {peer.node_id: peer.address for one in _surveys(asked).values() for peer in one.peers}
         asked |= await self._survey([address for address in peers.values() if address not in asked])
         surveys = _surveys(asked)
+        if not surveys and UNREADABLE in asked.values():
+            raise PreconditionFailed(
+                "no coordinator answers with the TLS settings and the internal token of the admin service: see "
+                "`flotta status`"
+            )
         if not surveys:
             raise PreconditionFailed("no coordinator answers: start at least one that has its data directory")
         return surveys, peers, {name: _state(name, surveys, asked.get(address)) for name, address in peers.items()}
@@ -154,7 +162,9 @@ class CoordinatorOrders:
                 try:
                     return await stub.Survey(request, timeout=ASK_TIMEOUT_S, metadata=channel.metadata)
                 except grpc.aio.AioRpcError as error:
-                    return SILENT if error.code() in NOBODY_THERE else UNREADABLE
+                    if error.code() not in NOBODY_THERE:
+                        return UNREADABLE
+            return UNREADABLE if (await asyncio.to_thread(probe_port, self._tls, address)).mismatch else SILENT
 
         return dict(zip(addresses, await asyncio.gather(*map(one, addresses)), strict=True))
 

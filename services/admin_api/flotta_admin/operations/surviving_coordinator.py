@@ -14,7 +14,8 @@ from flotta_proto.flotta.roster_pb2 import RosterSurvey
 
 READABLE = "answers"
 SILENT = "silent"
-UNREADABLE = "unreadable"  # something answers there, but not as a coordinator of this release with this token
+UNREADABLE = "unreadable"
+"""Something answers there, but not as a coordinator of this release with this token and these TLS settings."""
 
 
 def completeness(survey: RosterSurvey) -> tuple[int, ...]:

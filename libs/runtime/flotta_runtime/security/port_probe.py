@@ -1,0 +1,87 @@
+"""Finds out whether a gRPC port that cannot be used is down, or runs with other TLS settings than ours.
+
+The errors of gRPC libraries do not distinguish these, so the probe makes connections of its own. It sends the HTTP/2
+preface, and no request or token.
+"""
+
+from __future__ import annotations
+
+import socket
+import ssl
+from typing import Final, NamedTuple
+
+from flotta_cluster.processes import OTHER_TLS, UNREACHABLE, UNRESOLVED, Diagnosis
+
+from flotta_runtime.security.certificate_problems import LOOK_S, certificate_problem, certificate_shown_at
+from flotta_runtime.security.tls import Tls
+
+_SETTINGS: Final = b"\x04"  # the type of the first frame that an HTTP/2 server sends (RFC 9113, section 3.4)
+_PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + b"\0\0\0" + _SETTINGS + b"\0\0\0\0\0"
+_UNRESOLVED: Final = ("cannot be resolved", "errors resolving", "DNS resolution failed")  # the SDK's, and grpcio's
+
+
+class PortProbe(NamedTuple):
+    answers: bool = False  # with our TLS settings, or with others
+    mismatch: str = ""  # such as `answers without TLS`; empty if the settings fit, or nothing answers
+
+
+def diagnose(tls: Tls | None, address: str, details: str) -> Diagnosis:
+    """Why a call failed as UNAVAILABLE with these `details`. May block for some seconds."""
+    if any(words in details for words in _UNRESOLVED):
+        return Diagnosis(UNRESOLVED)
+    if tls is not None and (certificate := certificate_problem(tls, address, details)):
+        return Diagnosis(UNREACHABLE, certificate)
+    mismatch = probe_port(tls, address).mismatch
+    return Diagnosis(OTHER_TLS if mismatch else UNREACHABLE, mismatch)
+
+
+def probe_port(tls: Tls | None, address: str) -> PortProbe:
+    """May block for some seconds."""
+    host, _, port = address.rpartition(":")
+    if not port.isdecimal() or "/" in host:  # a target of gRPC, such as unix:/path
+        return PortProbe()
+    place = host.strip("[]"), int(port)
+    try:
+        if tls is not None and tls.dials:
+            return _probe_with_tls(tls, place)
+        if _answers_plaintext(place):
+            return PortProbe(True)
+    except (OSError, ValueError, OverflowError):  # no connection, no answer in time, or no valid address
+        return PortProbe()
+    return PortProbe() if certificate_shown_at(address) is None else PortProbe(True, "answers only with TLS")
+
+
+def _probe_with_tls(tls: Tls, place: tuple[str, int]) -> PortProbe:
+    name = tls.files.server_name or place[0]
+    try:
+        with (
+            socket.create_connection(place, LOOK_S) as plain,
+            tls.client_context().wrap_socket(plain, server_hostname=name) as secured,
+        ):
+            # With TLS 1.3 a server refuses our certificate only after the handshake, perhaps without an alert.
+            return PortProbe(True, "" if _greets(secured) else _refusal(tls))
+    except ssl.SSLCertVerificationError as error:
+        return PortProbe(True, f"answers with a certificate that is not trusted here ({error.verify_message})")
+    except (ssl.SSLError, ConnectionResetError) as error:
+        if "ALERT" in str(error):
+            return PortProbe(True, f"answers, but refuses the TLS handshake ({getattr(error, 'reason', error)})")
+    return PortProbe(True, "answers without TLS") if _answers_plaintext(place) else PortProbe()
+
+
+def _refusal(tls: Tls) -> str:
+    return f"answers, but {'does not accept our' if tls.content.cert else 'requires a'} client certificate"
+
+
+def _answers_plaintext(place: tuple[str, int]) -> bool:
+    with socket.create_connection(place, LOOK_S) as plain:
+        return _greets(plain)
+
+
+def _greets(connection: socket.socket) -> bool:
+    """Whether an HTTP/2 server answers. Raises TimeoutError if the other side stays silent."""
+    try:
+        connection.sendall(_PREFACE)
+        with connection.makefile("rb") as stream:
+            return stream.read(4)[3:] == _SETTINGS
+    except (ssl.SSLError, ConnectionError):
+        return False

@@ -1,0 +1,117 @@
+"""`flotta status` and the admin service distinguish a process that is down from one with other TLS settings, and advise
+no recovery while it runs."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import asynccontextmanager
+
+import pytest
+from admin_support import TOKEN, admin, client
+from certificates import Authority
+from flotta.command_line.overview import ADVICE, gather
+from flotta_cluster.process_findings import findings_of, told_by
+from flotta_cluster.processes import UNREACHABLE, UNRESOLVED, CoordinatorAnswer, Peer
+from flotta_proto.kvdb import coordinator_pb2 as pb
+from flotta_runtime.rpc.server import build_server
+from flotta_runtime.security.port_probe import PortProbe, diagnose, probe_port
+from flotta_runtime.security.tls import Tls
+from test_admin_status import fill
+
+from scripts.free_ports import free_address
+
+
+@pytest.fixture(scope="module")
+def files(tmp_path_factory):
+    authority, other = (Authority(tmp_path_factory.mktemp(name), name) for name in ("ours", "other"))
+    return {
+        None: None,
+        "ours": authority.files(authority.sign("process"), mutual=True),
+        "no certificate": authority.files(None),
+        "foreign certificate": authority.files(other.sign("client")),
+        "other CA": other.files(other.sign("process")),
+        "other name": authority.files(authority.sign("named", "DNS:db1")),
+    }
+
+
+@asynccontextmanager
+async def port(files, mode="require", transport="native"):
+    server = build_server([], listen=free_address(), token=TOKEN, transport=transport, tls=files and Tls(files, mode))
+    try:
+        yield f"127.0.0.1:{await server.start()}"
+    finally:
+        await server.stop(0)
+
+
+@pytest.mark.parametrize("transport", ["native", "grpcio"])
+@pytest.mark.parametrize(
+    ("server", "caller", "why"),
+    [
+        (None, "ours", "answers without TLS"),
+        ("ours", None, "answers only with TLS"),
+        ("ours", "no certificate", "answers, but requires a client certificate"),
+        ("ours", "foreign certificate", "answers, but does not accept our client certificate"),
+        ("other CA", "ours", "answers with a certificate that is not trusted here"),
+        ("other name", "ours", "not valid for '127.0.0.1'"),
+    ],
+)
+async def test_the_mismatch_is_named(files, server, caller, why, transport):
+    async with port(files[server], transport=transport) as address:
+        overview = await gather([address], [address, free_address(), free_address()], 10_000, files[caller])
+    assert [peer.state for peer in overview.coordinators] == ["other TLS settings", UNREACHABLE, UNREACHABLE]
+    gateway, summary, coordinator = overview.problems
+    assert why in gateway and why in coordinator
+    assert f"{address} may be running" in summary and "recover" not in summary and "lost" not in summary
+
+
+@pytest.mark.parametrize(
+    ("server", "mode", "caller"), [(None, "", None), ("ours", "require", "ours"), ("ours", "allow", None)]
+)
+async def test_fitting_settings_are_no_mismatch(files, server, mode, caller):
+    tls = files[caller] and Tls(files[caller])
+    async with port(files[server], mode) as address:
+        assert await asyncio.to_thread(probe_port, tls, address) == PortProbe(True, "")
+    assert await asyncio.to_thread(probe_port, tls, address) == PortProbe(False, "")
+
+
+async def test_the_admin_service_reports_it_and_refuses_a_recovery(files):
+    async with (
+        port(files["ours"]) as address,
+        admin((address,), request_timeout_ms=200) as service,
+        client(service) as api,
+    ):
+        problems = (await api.get("/admin/status")).json()["problems"]
+        refusal = await api.post("/admin/coordinators/recover", json={"dry_run": True})
+    assert "answers only with TLS" in problems[1] and "recover" not in "".join(problems)
+    assert "no coordinator answers with the TLS settings" in refusal.text
+
+
+@pytest.mark.parametrize(("server", "how"), [("ours", "answers only with TLS"), (None, "answers")])
+async def test_dead_nodes_that_run_are_not_to_be_recovered(cluster, files, server, how):
+    fill(cluster)
+    cluster.state.nodes["node-2"].status = pb.DEAD
+    async with port(files[server]) as address:
+        cluster.state.nodes["node-2"].address = address
+        problems = "\n".join((await gather([], cluster.addresses, 10_000)).problems)
+    assert f"node-2 sends no heartbeats, but a process at {address} {how}:" in problems
+    assert "node-2 is still running" in problems and "flotta recover" not in problems
+    assert "flotta recover" in "\n".join((await gather([], cluster.addresses, 10_000)).problems)
+
+
+@pytest.mark.parametrize(
+    "peer",
+    [
+        Peer("b:1", "UNAUTHENTICATED: the token is wrong"),
+        Peer("b:1", UNRESOLVED),
+        Peer("b:1", UNREACHABLE, why="the certificate of b:1 expired on 2020-01-01 00:00 UTC"),
+    ],
+)
+def test_other_failures_are_no_lost_quorum_either(peer):
+    answers = [CoordinatorAnswer(one) for one in (Peer("a:1", "follower"), peer, Peer("c:1", UNREACHABLE))]
+    summary, reason = findings_of(told_by(answers), None, (), (), ADVICE, is_served=True)
+    assert "b:1 may be running" in summary.text and "start c:1 again" in summary.text and "recover" not in summary.text
+    assert reason.text.startswith(f"coordinator b:1: {peer.state}")
+
+
+def test_a_name_without_an_address_is_recognised():
+    assert diagnose(None, "db1:9001", "the name db1 cannot be resolved: Name or service not known").state == UNRESOLVED
