@@ -4,6 +4,7 @@ wait."""
 from __future__ import annotations
 
 import hmac
+from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 from flotta_cluster.errors import ServiceError, Unavailable
@@ -37,10 +38,14 @@ class Callers:
     """`credentials`: None if only the admin key is accepted."""
 
     def __init__(self, api_key: str, credentials: Credentials | None, clock: Clock) -> None:
-        self._api_key = api_key.encode("utf-8")
+        self.use_keys([api_key])
         self._credentials = credentials
         self._clock = clock
         self._wrong_keys = RequestRates(WRONG_KEYS_PER_SECOND, WRONG_KEYS_AT_ONCE)
+
+    def use_keys(self, api_keys: Iterable[str]) -> None:
+        """Accept these admin keys from now on, and no others."""
+        self._api_keys = [key.encode("utf-8") for key in api_keys]
 
     async def find(self, host: str, api_key: bytes, authorization: str | None) -> Caller | RefusedCaller:
         """`host`: the caller's address. A given `api_key` counts alone."""
@@ -69,7 +74,7 @@ class Callers:
         now_ms = self._clock.monotonic_ms()
         if wait_ms := self._wrong_keys.wait_ms(host, now_ms):
             return RefusedCaller(429, "too_many_wrong_api_keys", -(-wait_ms // 1000))
-        if hmac.compare_digest(api_key, self._api_key):
+        if any(hmac.compare_digest(api_key, accepted) for accepted in self._api_keys):
             return THE_ADMIN_KEY
         found = RefusedCaller(401, "invalid_api_key") if authorization is None else await self.holder(authorization)
         if isinstance(found, RefusedCaller) and found.status == 401 and (api_key or self._checks_tokens()):

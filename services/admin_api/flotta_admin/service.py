@@ -45,6 +45,7 @@ from flotta_admin.cluster.probe import NodeOrders, NodeProbe
 from flotta_admin.cluster.status import StatusReader
 from flotta_admin.console.on_demand import ConsoleOnDemand
 from flotta_admin.context import Context
+from flotta_admin.key_files import AdminKeys
 from flotta_admin.operations.compactions import Compactions
 from flotta_admin.operations.coordinator_recovery import CoordinatorOrders
 from flotta_admin.operations.seals import Seals
@@ -110,7 +111,7 @@ class AdminService:
             self._copier,
             self._keys,
             self._compactions,
-            CoordinatorOrders(settings.coordinators, dial, self._orders),
+            CoordinatorOrders(settings.coordinators, dial, self._orders, self._tls),
             self.metrics,
             SYSTEM_CLOCK,
             lambda: self._readiness,
@@ -127,8 +128,10 @@ class AdminService:
         if self._signed is not None:
             self._signed.check_for(self._credentials)
         self._follow = partial(follow_credentials, self._credentials, settings.coordinators, dial)
-        callers = Callers(settings.key(), self._credentials, SYSTEM_CLOCK)
-        seals = Seals(settings.key(), settings.token(), SYSTEM_CLOCK)
+        self._callers = callers = Callers(settings.key(), self._credentials, SYSTEM_CLOCK)
+        self._seals = seals = Seals(settings.key(), settings.token(), SYSTEM_CLOCK)
+        self._admin_keys = AdminKeys(settings)
+        self._use_keys(self._admin_keys.accepted)
         self._codes = SignInCodes(seals, self._coordinators, SYSTEM_CLOCK)
         app = make_app(context, self._codes)
         self._console = ConsoleOnDemand(context, callers, seals, self._codes)
@@ -159,6 +162,7 @@ class AdminService:
             self._supervisor.spawn("tls files", follow_files(self._tls))
         if self._signed is not None:
             self._supervisor.spawn("signed tokens", self._signed.run())
+        self._supervisor.spawn("admin keys", self._admin_keys.follow(self._use_keys))
         self._supervisor.spawn("coordinators", self._list.run())
         self._supervisor.spawn("credentials", self._follow())
         self._supervisor.spawn("figures", self._figures.run(), critical=False)
@@ -192,6 +196,10 @@ class AdminService:
         await self._probe.close()
         await self._orders.close()
         await self._list.close()
+
+    def _use_keys(self, api_keys: frozenset[str]) -> None:
+        self._callers.use_keys(api_keys)
+        self._seals.use_keys(api_keys)
 
     def _notices(self) -> dict[str, str]:
         found = self._certificates.notices() | exposure.plaintext_notices(self._tls)

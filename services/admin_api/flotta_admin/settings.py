@@ -22,7 +22,7 @@ from flotta_runtime.config.setting_types import (
     env,
 )
 from flotta_runtime.config.settings import COORDINATORS, TokenSettings
-from flotta_runtime.config.texts import header_value
+from flotta_runtime.config.texts import header_value, read_text, trimmed
 from flotta_runtime.security.signed_tokens import SignedTokenSettings
 from pydantic import AfterValidator, Field, SecretStr, model_validator
 
@@ -83,7 +83,13 @@ class AdminSettings(TokenSettings, SignedTokenSettings, S3Settings):
         json_schema_extra=env("KVDB_ADMIN_SECURITY_API_KEY") | {"chosen": "required, here or as `api_key_file`"},
     )
     api_key_file: OptionalPath = Field(
-        default=None, description="File with the API key; used if `api_key` is unset or blank."
+        default=None,
+        description="File with the API key; used if `api_key` is unset or blank. It is read again every second.",
+    )
+    api_key_also_file: OptionalPath = Field(
+        default=None,
+        description="File with a second API key, to change the key without an outage. It is read again every second, "
+        "and may be missing or empty.",
     )
     allowed_ips: NetworkList = Field(
         default=("127.0.0.1/32", "::1/128", "172.16.0.0/12", "10.0.0.0/8", "192.168.0.0/16"),
@@ -136,12 +142,9 @@ class AdminSettings(TokenSettings, SignedTokenSettings, S3Settings):
     connections_max: int = Field(default=512, ge=8, le=65_536, description="Most HTTP connections at the same time.")
 
     @model_validator(mode="after")
-    def _key_can_be_sent(self) -> Self:
-        key = self.key()
-        try:
-            header_value(key)
-        except ValueError as error:
-            raise ValueError(f"api_key cannot be sent in a header: {error}") from error
+    def _keys_are_usable(self) -> Self:
+        self.key()
+        self.second_key()
         return self
 
     @model_validator(mode="after")
@@ -169,10 +172,32 @@ class AdminSettings(TokenSettings, SignedTokenSettings, S3Settings):
 
     def key(self) -> str:
         """The API key, never blank."""
-        return read_secret(
+        key = read_secret(
             self.api_key, "api_key", "KVDB_ADMIN_SECURITY_API_KEY",
             self.api_key_file, "api_key_file", "FLOTTA_ADMIN_API_KEY_FILE",
         )  # fmt: skip
+        return _for_header(key, "api_key")
+
+    def second_key(self) -> str:
+        """The key in `api_key_also_file`; empty if there is none."""
+        if self.api_key_also_file is None:
+            return ""
+        try:
+            key = trimmed(read_text(self.api_key_also_file))
+        except FileNotFoundError:
+            return ""
+        except (OSError, UnicodeDecodeError) as error:
+            reason = error.strerror if isinstance(error, OSError) else "it is not text"
+            raise ValueError(f"api_key_also_file {self.api_key_also_file} cannot be read: {reason}") from error
+        return _for_header(key, "the key in api_key_also_file")
 
     def networks(self) -> tuple[Network, ...]:
         return tuple(ipaddress.ip_network(value) for value in self.allowed_ips)
+
+
+def _for_header(key: str, name: str) -> str:
+    try:
+        header_value(key)
+    except ValueError as error:
+        raise ValueError(f"{name} cannot be sent in a header: {error}") from error
+    return key

@@ -36,7 +36,6 @@ class Pages:
     def __init__(self, seals: Seals, clock: Clock) -> None:
         self._seals = seals
         self._clock = clock
-        self._told = f"flotta_told_{seals.cluster}"
         self._templates = Environment(
             loader=PackageLoader("flotta_admin.console"),
             autoescape=True,
@@ -46,6 +45,10 @@ class Pages:
         )
         self._templates.filters.update(FILTERS)
         self._templates.globals.update(static=static, release=release())
+
+    @property
+    def _told(self) -> str:
+        return f"flotta_told_{self._seals.cluster}"
 
     def show(
         self, request: Request, viewer: Viewer | None, template: str, status: int = 200, **content: Any

@@ -46,7 +46,10 @@ class Sessions:
     def __init__(self, callers: Callers, seals: Seals) -> None:
         self._callers = callers
         self._seals = seals
-        self._cookie = f"flotta_console_{seals.cluster}"
+
+    @property
+    def _cookie(self) -> str:
+        return f"flotta_console_{self._seals.cluster}"
 
     async def find(self, request: Request) -> Viewer | RefusedCaller | None:
         """None: nobody has signed in. A refusal: the token does not count any more, or cannot be checked now."""

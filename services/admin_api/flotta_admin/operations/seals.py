@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hmac
 from base64 import b32encode, urlsafe_b64encode
+from collections.abc import Iterable
 from typing import Final, Literal
 
 from cryptography.fernet import Fernet, InvalidToken
@@ -15,13 +16,19 @@ Use = Literal["code", "notice", "session"]
 
 
 class Seals:
-    """All admin services with the same two secrets accept each other's texts."""
+    """All admin services with the same admin keys and internal token accept each other's texts."""
 
     def __init__(self, api_key: str, internal_token: str, clock: Clock) -> None:
-        # An API key can be short. Whoever has a sealed text could then find it by trying, but for the second secret.
-        self._secret = hmac.digest(internal_token.encode(), b"flotta console\0" + api_key.encode(), "sha256")
-        self._fernet = Fernet(urlsafe_b64encode(self._secret))
+        self._internal_token = internal_token
         self._clock = clock
+        self.use_keys([api_key])
+
+    def use_keys(self, api_keys: Iterable[str]) -> None:
+        """Texts that were sealed under another set of keys become invalid, so no session outlives its key."""
+        keys = "\n".join(sorted(api_keys)).encode()
+        # An API key can be short. Whoever has a sealed text could then find it by trying, but for the second secret.
+        self._secret = hmac.digest(self._internal_token.encode(), b"flotta console\0" + keys, "sha256")
+        self._fernet = Fernet(urlsafe_b64encode(self._secret))
         self.cluster = hmac.digest(self._secret, b"name", "sha256").hex()[:8]
         """Differs between clusters. Browsers send a cookie to all ports of a host, so names of cookies need it."""
 

@@ -1,0 +1,59 @@
+"""The admin key is changed without a restart, in the steps of docs/security.md."""
+
+from __future__ import annotations
+
+import pytest
+from admin_support import KEY, TOKEN, admin, client, sign_in, until
+from flotta_admin import key_files
+from flotta_admin.settings import AdminSettings
+
+NEW = "the new key"
+
+
+@pytest.fixture
+def paths(tmp_path):
+    (tmp_path / "key").write_text(KEY + "\n")
+    return {"api_key": None, "api_key_file": tmp_path / "key", "api_key_also_file": tmp_path / "new"}
+
+
+async def test_both_keys_work_during_the_change_and_sessions_end_with_the_old_one(cluster, paths, monkeypatch):
+    monkeypatch.setattr(key_files, "POLL_S", 0.01)
+    async with admin(cluster.addresses, **paths) as service, client(service) as web:
+
+        async def code(key):
+            return (await web.get("/admin/nodes", headers={"X-Admin-Api-Key": key})).status_code
+
+        assert (await code(KEY), await code(NEW), await code("")) == (200, 401, 401)
+        paths["api_key_also_file"].write_text(NEW + "\n")
+        await until(lambda: code(NEW), lambda status: status == 200)
+        assert await code(KEY) == 200
+        await sign_in(web)
+        assert (await web.get("/console/nodes")).status_code == 200
+
+        async with admin(cluster.addresses, **paths) as started_later, client(started_later) as other:
+            other.cookies = web.cookies
+            assert (await other.get("/console/nodes")).status_code == 200
+
+        paths["api_key_also_file"].replace(paths["api_key_file"])
+        await until(lambda: code(KEY), lambda status: status == 401)
+        assert await code(NEW) == 200
+        assert (await web.get("/console/nodes")).status_code == 303
+
+
+@pytest.mark.parametrize("content", [b"", b"two\nlines", b"\xff"])
+def test_an_unusable_file_keeps_its_key_and_the_other_file_still_counts(paths, content, capsys):
+    paths["api_key_also_file"].write_text(NEW)
+    keys = key_files.AdminKeys(AdminSettings(internal_token=TOKEN, **paths))
+    assert keys.accepted == {KEY, NEW}
+    paths["api_key_file"].write_bytes(content)
+    paths["api_key_also_file"].write_text("\n")
+    keys.refresh()
+    keys.refresh()
+    assert keys.accepted == {KEY}
+    assert "".join(capsys.readouterr()).count("api_key_file cannot be used") == 1
+
+
+def test_an_unusable_second_key_stops_the_start(paths):
+    paths["api_key_also_file"].write_text("two\nlines")
+    with pytest.raises(ValueError, match="api_key_also_file cannot be sent in a header: it has several lines"):
+        AdminSettings(internal_token=TOKEN, **paths)
