@@ -167,6 +167,8 @@ impl ClientTls {
             let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>());
             if cause == Some(&refused) {
                 no_links()
+            } else if cause == Some(&rustls::InvalidMessage::InvalidContentType.into()) {
+                io::Error::other("it answers without TLS")
             } else {
                 error
             }

@@ -82,7 +82,7 @@ async def test_tls_is_turned_on_process_by_process_and_no_call_fails(tmp_path: P
     files = authority.files(authority.sign("process", ends=365), mutual=True)
     allow, prefer, require = ROUNDS
     written = []
-    async with running(tmp_path / "cluster", shards=1) as cluster:
+    async with running(tmp_path / "cluster", coordinators=1, shards=1) as cluster:
         processes = len(cluster.members())
         cluster.environment |= {
             f"FLOTTA_{name.upper()}": str(path) for name, path in certificates.settings(files).items()

@@ -77,7 +77,7 @@ def judge(
     explained = {note.subject for note in standing if note.kind == REPLICAS_MISSING}
     thin = [shard for shard in shards.thin if shards.table_name(shard.shard_id) not in explained]
     return (
-        *_of_nodes(state, shards.held),
+        *_of_nodes(state, shards.held, running),
         *([_no_shards(state)] if shards.is_empty else []),
         *without,
         *_leaderless(shards.without_leader),
@@ -128,7 +128,7 @@ def no_leader_finding(
         advice += "settings and internal token"
     elif unknown:
         what = f"no leading coordinator is found: {name_some(unknown)} may be running, but cannot be asked from here"
-        advice = "fix that first" + (f", and start {name_some(silent)} again" if silent else "")
+        advice = "fix the connection to them first" + (f", and start {name_some(silent)} again" if silent else "")
     else:
         what = f"the coordinators lost their quorum: {answering} of {asked} {'answers' if answering == 1 else 'answer'}"
         advice = f"start {name_some(silent)} again, or, if their disks are lost, see `flotta recover coordinators`"
@@ -146,11 +146,12 @@ def _no_shards(state: pb.ClusterState) -> ClusterFinding:
     return ClusterFinding(NO_SHARDS, "", f"{what} POST /admin/config/shard-init")
 
 
-def _of_nodes(state: pb.ClusterState, held: Mapping[str, int]) -> Iterator[ClusterFinding]:
+def _of_nodes(state: pb.ClusterState, held: Mapping[str, int], running: Collection[str]) -> Iterator[ClusterFinding]:
     nodes = [state.nodes[name] for name in sorted(state.nodes)]
     for node in nodes:
         if node.status != pb.ALIVE:
-            yield ClusterFinding("node-away", node.node_id, _away(node, held.get(node.node_id, 0)))
+            advice = "" if node.node_id in running else ": look at its log, and start it again with its data directory"
+            yield ClusterFinding("node-away", node.node_id, _away(node, held.get(node.node_id, 0)) + advice)
     for node in nodes:
         yield from (finding_of_notice(notice.kind, node.node_id, notice.text) for notice in node.detail.notices)
 
@@ -158,7 +159,7 @@ def _of_nodes(state: pb.ClusterState, held: Mapping[str, int]) -> Iterator[Clust
 def _away(node: pb.NodeRecord, held: int) -> str:
     has = f", which has replicas of {held} shards" if held > 1 else ""
     status = pb.NodeStatus.Name(node.status)
-    return f"node {node.node_id} is {status}{has}: look at its log, and start it again with its data directory"
+    return f"node {node.node_id} is {status}{has}"
 
 
 def _without_quorum(shards: MapSurvey, running: Collection[str]) -> Iterator[ClusterFinding]:

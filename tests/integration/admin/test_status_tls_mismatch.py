@@ -10,10 +10,13 @@ import pytest
 from admin_support import TOKEN, admin, client
 from certificates import Authority
 from flotta.command_line.overview import ADVICE, gather
+from flotta_cluster.errors import Unavailable
 from flotta_cluster.process_findings import findings_of, told_by
 from flotta_cluster.processes import UNREACHABLE, UNRESOLVED, CoordinatorAnswer, Peer
 from flotta_proto.kvdb import coordinator_pb2 as pb
-from flotta_runtime.rpc.server import build_server
+from flotta_proto.kvdb.coordinator_pb2_grpc import CoordinatorStub
+from flotta_runtime.rpc.coordinator_link import CoordinatorLink
+from flotta_runtime.rpc.server import build_server, dialer
 from flotta_runtime.security.port_probe import PortProbe, diagnose, probe_port
 from flotta_runtime.security.tls import Tls
 from test_admin_status import fill
@@ -95,6 +98,7 @@ async def test_dead_nodes_that_run_are_not_to_be_recovered(cluster, files, serve
         problems = "\n".join((await gather([], cluster.addresses, 10_000)).problems)
     assert f"node-2 sends no heartbeats, but a process at {address} {how}:" in problems
     assert "node-2 is still running" in problems and "flotta recover" not in problems
+    assert "start it again" not in problems
     assert "flotta recover" in "\n".join((await gather([], cluster.addresses, 10_000)).problems)
 
 
@@ -111,6 +115,14 @@ def test_other_failures_are_no_lost_quorum_either(peer):
     summary, reason = findings_of(told_by(answers), None, (), (), ADVICE, is_served=True)
     assert "b:1 may be running" in summary.text and "start c:1 again" in summary.text and "recover" not in summary.text
     assert reason.text.startswith(f"coordinator b:1: {peer.state}")
+
+
+async def test_a_service_logs_that_its_coordinator_has_no_tls(files):
+    async with port(None) as address:
+        link = CoordinatorLink([address], dialer(TOKEN, Tls(files["ours"])))
+        with pytest.raises(Unavailable, match=r"it answers without TLS$"):
+            await link.call(CoordinatorStub, lambda stub: stub.ListNodes, pb.ListNodesRequest(), timeout_ms=30_000)
+        await link.close()
 
 
 def test_a_name_without_an_address_is_recognised():

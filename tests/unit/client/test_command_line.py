@@ -287,7 +287,7 @@ async def test_status_is_one_screen_of_what_is_wrong_and_what_to_do(flotta_cli: 
         ended = await flotta_cli("status", **where)
         assert (ended.exit_code, ended.stdout.splitlines()[-1]) == (0, "100 more shards: `flotta shards` lists them")
         cluster.coordinator.notices.append(cp.NodeNotice(kind="disk-filling", text="coordinator-1: the disk fills up"))
-        cluster.state.nodes["node-2"].status = cp.DEAD
+        cluster.state.nodes["node-2"].MergeFrom(cp.NodeRecord(status=cp.DEAD, address="127.0.0.1:1"))
         for number in (7, 8):
             cluster.state.shards[f"shard-{number}"].leader = ""
         ended = await flotta_cli("status", **where)

@@ -63,6 +63,14 @@ def test_links_over_tls_carry_everything_and_need_the_certificate_of_the_client(
         assert not server.hub.poll()
 
 
+def test_a_link_with_tls_says_that_the_server_has_none(authority: Authority) -> None:
+    server, client = End(), End()
+    with served(links=server.hub) as running:
+        link = client.hub.connect(running.address, "test", b"", timeout_ms=PATIENCE_MS, tls=client_tls(authority))
+        assert client.down(link).endswith("it answers without TLS")
+        assert [kind for kind, _, _ in running.server.notices()] == ["tls_unexpected"]
+
+
 def test_a_server_with_a_wrong_name_or_authority_is_not_spoken_to(authority: Authority, tmp_path: Path) -> None:
     pair = authority.sign("server")
     server, client = End(), End()

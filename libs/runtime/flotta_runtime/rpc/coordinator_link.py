@@ -97,7 +97,8 @@ class CoordinatorLink(CoordinatorChoice):
             for task in running:
                 task.cancel()
             await asyncio.gather(*running, return_exceptions=True)
-        raise Unavailable(f"no coordinator could serve the call: {last.message}")
+        hint = "; it answers without TLS" if "WRONG_VERSION_NUMBER" in last.message else ""  # BoringSSL's error
+        raise Unavailable(f"no coordinator could serve the call: {last.message}{hint}")
 
     async def close(self) -> None:
         self._stubs.clear()
