@@ -108,7 +108,7 @@ def _restoring(state: pb.ClusterState) -> set[str]:
 def quorum_lost_text(table: str, shards: Sequence[str], dead: Sequence[str], running: Collection[str] = ()) -> str:
     advice = "start the nodes again with their data directories, or, if those are lost, see `flotta recover`"
     if cut_off := [node_id for node_id in dead if node_id in running]:
-        advice = f"{_are(cut_off, 'still running')}, so restore the connection to the coordinators first"
+        advice = f"{_are(cut_off, 'still running')}, so first find out why the coordinators do not see that"
     return (
         f"{count(len(shards), 'shard')} of {table} ({name_some(shards)}) lost the quorum, because {_are(dead, 'DEAD')}"
         f": nothing can be written there, and nothing moved or mended; {advice}"

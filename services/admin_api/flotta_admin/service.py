@@ -45,9 +45,9 @@ from flotta_admin.cluster.probe import NodeOrders, NodeProbe
 from flotta_admin.cluster.status import StatusReader
 from flotta_admin.console.on_demand import ConsoleOnDemand
 from flotta_admin.context import Context
-from flotta_admin.key_files import AdminKeys
 from flotta_admin.operations.compactions import Compactions
 from flotta_admin.operations.coordinator_recovery import CoordinatorOrders
+from flotta_admin.operations.key_files import AdminKeys
 from flotta_admin.operations.seals import Seals
 from flotta_admin.operations.sign_in_codes import SignInCodes
 from flotta_admin.root_path import below

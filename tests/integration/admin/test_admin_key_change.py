@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 from admin_support import KEY, TOKEN, admin, client, sign_in, until
-from flotta_admin import key_files
+from flotta_admin.operations import key_files
 from flotta_admin.settings import AdminSettings
 
 NEW = "the new key"

@@ -96,7 +96,7 @@ async def test_dead_nodes_that_run_are_not_to_be_recovered(cluster, files, serve
     async with port(files[server]) as address:
         cluster.state.nodes["node-2"].address = address
         problems = "\n".join((await gather([], cluster.addresses, 10_000)).problems)
-    assert f"node-2 sends no heartbeats, but a process at {address} {how}:" in problems
+    assert f"node-2 is DEAD for the coordinators, but a process at {address} {how}:" in problems
     assert "node-2 is still running" in problems and "flotta recover" not in problems
     assert "start it again" not in problems
     assert "flotta recover" in "\n".join((await gather([], cluster.addresses, 10_000)).problems)

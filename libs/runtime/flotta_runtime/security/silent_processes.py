@@ -34,8 +34,8 @@ async def of_silent_processes(
             return ClusterFinding(CERTIFICATE_ENDS, name, f"{name} is silent: {reason}; replace its tls_cert_file")
         if name in dead and (probe := probe_port(tls, address)).answers:
             text = (
-                f"{name} sends no heartbeats, but a process at {address} {probe.mismatch or 'answers'}: check the "
-                "node's log, and compare its TLS settings and internal token with those of the coordinators"
+                f"{name} is DEAD for the coordinators, but a process at {address} {probe.mismatch or 'answers'}: check "
+                "the node's log, and compare its TLS settings and internal token with those of the coordinators"
             )
             return ClusterFinding(NODE_CUT_OFF, name, text)
         return None
