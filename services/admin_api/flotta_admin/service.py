@@ -77,7 +77,7 @@ class AdminService:
         )
         self._probe = NodeProbe(dialer(None, self._tls, own), settings.ping_timeout_ms)
         self._keys = KeyClient(self._coordinators, dialer(None, self._tls, own))
-        self._orders = NodeOrders(dial, settings.call_timeout_ms)
+        self._orders = NodeOrders(dial, settings.call_timeout_ms, self._tls)
         self._copier = Copier(self._coordinators, dial, SYSTEM_CLOCK, settings.backup_dir, settings)
         self._keep_warning = settings.archive_keep_warning()
         self._archiver: Archiver | None = None
@@ -202,7 +202,7 @@ class AdminService:
         self._seals.use_keys(api_keys)
 
     def _notices(self) -> dict[str, str]:
-        found = self._certificates.notices() | exposure.plaintext_notices(self._tls)
+        found = self._certificates.notices() | exposure.plaintext_notices(self._tls) | self._admin_keys.notices()
         if self._archiver is not None and (problem := self._archiver.report.problem(SYSTEM_CLOCK.wall_ms())):
             found[ARCHIVE_FAILING] = problem
         elif self._keep_warning:

@@ -47,10 +47,36 @@ def test_an_unusable_file_keeps_its_key_and_the_other_file_still_counts(paths, c
     assert keys.accepted == {KEY, NEW}
     paths["api_key_file"].write_bytes(content)
     paths["api_key_also_file"].write_text("\n")
-    keys.refresh()
-    keys.refresh()
+    for _ in range(3):
+        keys.refresh()
     assert keys.accepted == {KEY}
     assert "".join(capsys.readouterr()).count("api_key_file cannot be used") == 1
+
+
+@pytest.mark.parametrize("setting", ["api_key_file", "api_key_also_file"])
+@pytest.mark.parametrize("part", ["", "t"])
+def test_a_file_that_is_being_written_changes_nothing(paths, setting, part):
+    paths["api_key_also_file"].write_text(NEW)
+    keys = key_files.AdminKeys(AdminSettings(internal_token=TOKEN, **paths))
+    for content in (part, "third key"):
+        paths[setting].write_text(content)
+        keys.refresh()
+        assert (keys.accepted, keys.notices()) == ({KEY, NEW}, {})
+    keys.refresh()
+    assert "third key" in keys.accepted and len(keys.accepted) == 2
+
+
+async def test_a_key_file_that_cannot_be_used_is_a_notice_until_it_is_fixed(cluster, paths, monkeypatch):
+    monkeypatch.setattr(key_files, "POLL_S", 0.01)
+    async with admin(cluster.addresses, **paths) as service:
+
+        async def notice():
+            return service._notices().get("admin-key-unusable", "")
+
+        paths["api_key_file"].write_text("")
+        await until(notice, lambda text: "is empty. The previous key stays valid" in text)
+        paths["api_key_file"].write_text(NEW)
+        await until(notice, lambda text: not text)
 
 
 def test_an_unusable_second_key_stops_the_start(paths):

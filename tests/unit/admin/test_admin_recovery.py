@@ -102,10 +102,10 @@ class Coordinators:
 
 
 class Orders:
-    async def survey(self, address: str, shard_id: str) -> SurveyResponse | None:
+    async def survey_or_mismatch(self, address: str, shard_id: str) -> SurveyResponse | str:
         figures = {"term": 3, "last_term": 3, "last_index": 9, "applied_index": 9, "epoch": 1, "shard_count": 1}
         answer = SurveyResponse(replica_id=REPLICAS[3], group_id=1, voters=REPLICAS.values(), **figures)
-        return answer if address == "h:1" else None
+        return answer if address == "h:1" else ""
 
 
 async def test_another_node_at_the_address_of_a_lost_one_does_not_answer_for_it() -> None:

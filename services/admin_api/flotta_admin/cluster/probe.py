@@ -17,6 +17,8 @@ from flotta_proto.flotta import storage_pb2, storage_pb2_grpc
 from flotta_proto.kvdb import kvstore_pb2, kvstore_pb2_grpc
 from flotta_proto.kvdb.coordinator_pb2 import ClusterState
 from flotta_runtime.rpc.server import Channel, Dial
+from flotta_runtime.security.port_probe import probe_port
+from flotta_runtime.security.tls import Tls
 
 from flotta_admin.cluster.connections import ChannelPool
 
@@ -61,12 +63,26 @@ class NodeProbe(NodeCalls):
 
 
 class NodeOrders(NodeCalls):
-    """Sends storage nodes the requests that only their cluster may send."""
+    """Sends storage nodes the requests that only their cluster may send. `tls`: the one of `dial`."""
+
+    def __init__(self, dial: Dial, timeout_ms: int, tls: Tls | None = None) -> None:
+        super().__init__(dial, timeout_ms)
+        self._tls = tls
 
     async def survey(self, address: str, shard_id: str) -> storage_pb2.SurveyResponse | None:
         """The state of the node's replica of a shard, with `replica_id` 0 if it has none; None if the request fails."""
         answer = await self._ask(address, "Survey", storage_pb2.SurveyRequest(shard_id=shard_id))
         return None if isinstance(answer, grpc.aio.AioRpcError) else answer
+
+    async def survey_or_mismatch(self, address: str, shard_id: str) -> storage_pb2.SurveyResponse | str:
+        """Like `survey`. If the request fails: how the settings of the process there differ from ours, or an empty
+        string if no such process answers."""
+        answer = await self._ask(address, "Survey", storage_pb2.SurveyRequest(shard_id=shard_id))
+        if isinstance(answer, storage_pb2.SurveyResponse):
+            return answer
+        if answer.code() is grpc.StatusCode.UNAUTHENTICATED:
+            return "refuses our internal token"
+        return (await asyncio.to_thread(probe_port, self._tls, address)).mismatch
 
     async def caught_up(self, address: str, shard_ids: Sequence[str]) -> storage_pb2.CaughtUpResponse | str | None:
         """Which replicas of these shards lack entries, or why there is no answer; None from an earlier release, which

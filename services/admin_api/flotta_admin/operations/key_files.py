@@ -11,21 +11,29 @@ from flotta_runtime.logging import get_logger
 from flotta_admin.settings import AdminSettings
 
 POLL_S: Final = 1.0
+KEY_UNUSABLE: Final = "admin-key-unusable"
 
 
 class AdminKeys:
-    """`accepted` has one key or two. A file that cannot be used changes nothing about its own key."""
+    """`accepted` has one key or two. A file that cannot be used changes nothing about its own key. Keys change only
+    after two equal reads in a row, so a file that is being written does not make a part of a key valid."""
 
     def __init__(self, settings: AdminSettings) -> None:
         # In this order, a key whose file is moved over the first one between the two reads is not missed.
         self._readers = {"api_key_also_file": settings.second_key, "api_key_file": settings.key}
         self._keys = {setting: read() for setting, read in self._readers.items()}
-        self._errors: dict[str, str] = {}  # by setting, to log each once
+        self._errors: dict[str, str] = {}  # by setting
+        self._last_read = (self._keys, self._errors)
         self._log = get_logger("admin", service="admin")
 
     @property
     def accepted(self) -> frozenset[str]:
         return frozenset(filter(None, self._keys.values()))
+
+    def notices(self) -> dict[str, str]:
+        """By kind of notice. An operator who has replaced a leaked key must learn that it is still valid."""
+        reasons = "; ".join(self._errors.values())
+        return {KEY_UNUSABLE: f"{reasons}. The previous key stays valid; fix this before a restart"} if reasons else {}
 
     async def follow(self, on_change: Callable[[frozenset[str]], None]) -> None:
         while True:
@@ -37,11 +45,14 @@ class AdminKeys:
                 self._log.info("admin keys changed", accepted=len(self.accepted))
 
     def refresh(self) -> None:
+        keys, errors = dict(self._keys), {}
         for setting, read in self._readers.items():
             try:
-                self._keys[setting] = read()
-                self._errors.pop(setting, None)
+                keys[setting] = read()
             except ValueError as error:
-                if self._errors.get(setting) != str(error):
-                    self._errors[setting] = str(error)
-                    self._log.error(f"{setting} cannot be used; its previous key stays valid", reason=str(error))
+                errors[setting] = str(error)
+        if (keys, errors) == self._last_read:
+            for setting, reason in errors.items() - self._errors.items():
+                self._log.error(f"{setting} cannot be used; its previous key stays valid", reason=reason)
+            self._keys, self._errors = keys, errors
+        self._last_read = (keys, errors)

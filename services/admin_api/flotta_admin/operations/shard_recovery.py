@@ -1,7 +1,7 @@
 """Lets a shard that lost its quorum for good go on from its best surviving replica.
 
 Every node that is not DEAD is asked for a replica, and so are DEAD members of the shard: a node that answers is not
-lost.
+lost, even if it has other TLS settings or another internal token.
 """
 
 from __future__ import annotations
@@ -32,7 +32,15 @@ async def recover(coordinators: CoordinatorClient, orders: NodeOrders, shard_id:
     placed = {replica.node_id for replica in (*shard.detail.members, *shard.detail.targets)}
     dead = {node_id for node_id, node in state.nodes.items() if node.status == coordinator_pb2.DEAD}
     asked = sorted(node_id for node_id in joined(state) if node_id in placed or node_id not in dead)
-    answers = await asyncio.gather(*(orders.survey(state.nodes[node_id].address, shard_id) for node_id in asked))
+    addresses = [state.nodes[node_id].address for node_id in asked]
+    answers = await asyncio.gather(*(orders.survey_or_mismatch(address, shard_id) for address in addresses))
+    for node_id, address, answer in zip(asked, addresses, answers, strict=True):
+        if node_id in placed and isinstance(answer, str) and answer:
+            raise PreconditionFailed(
+                f"shard_id: {node_id} may still have its replica: a process at {address} {answer}. Correct its "
+                "settings, or stop it if it is not that node",
+                shard_id=shard_id,
+            )
     survivors = [
         SurvivingReplica(
             node_id,
@@ -41,7 +49,7 @@ async def recover(coordinators: CoordinatorClient, orders: NodeOrders, shard_id:
             given_up=answer.replica_id & _SEQUENCE_MASK < shard.detail.replica_floor,
         )
         for node_id, answer in zip(asked, answers, strict=True)
-        if answer is not None and _is_of(state.nodes[node_id], answer, shard.detail)
+        if not isinstance(answer, str) and _is_of(state.nodes[node_id], answer, shard.detail)
     ]
     choice = choose_replica(shard_id, survivors, dead)
     if isinstance(choice, str):
