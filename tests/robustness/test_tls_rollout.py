@@ -11,6 +11,9 @@ import certificates
 import pytest
 from flotta import AsyncClient
 from flotta.command_line.overview import gather
+from flotta_proto.regatta.regatta_pb2 import MemberListRequest
+from flotta_proto.regatta.regatta_pb2_grpc import ClusterStub
+from flotta_runtime.rpc.server import channel
 from flotta_runtime.security.tls import Tls
 from process_cluster import ROOT, ProcessCluster, replicas_equal, running, until
 
@@ -26,6 +29,15 @@ def gateways(cluster):
 async def status(cluster, files):
     coordinators = [f"127.0.0.1:{cluster.coordinator_port + n}" for n in range(cluster.coordinators)]
     return await gather(gateways(cluster), coordinators, 10_000, files)
+
+
+async def armada_urls(cluster, files):
+    link = channel(f"127.0.0.1:{cluster.regatta_port}", None, tls=files and Tls(files))
+    try:
+        reply = await ClusterStub(link.grpc).MemberList(MemberListRequest(), timeout=60)
+    finally:
+        await link.close()
+    return {url for member in reply.members for url in member.clientURLs}
 
 
 async def plaintext_notes(cluster, files, is_expected):
@@ -82,7 +94,7 @@ async def test_tls_is_turned_on_process_by_process_and_no_call_fails(tmp_path: P
     files = authority.files(authority.sign("process", ends=365), mutual=True)
     allow, prefer, require = ROUNDS
     written = []
-    async with running(tmp_path / "cluster", coordinators=1, shards=1) as cluster:
+    async with running(tmp_path / "cluster", coordinators=1, shards=1, regatta=True) as cluster:
         processes = len(cluster.members())
         cluster.environment |= {
             f"FLOTTA_{name.upper()}": str(path) for name, path in certificates.settings(files).items()
@@ -92,6 +104,8 @@ async def test_tls_is_turned_on_process_by_process_and_no_call_fails(tmp_path: P
             await plaintext_notes(
                 cluster, files, lambda notes: len(notes) == processes and "in use by 127.0.0.1" in notes["node-1"]
             )
+            for client_files in (None, files):
+                assert f"http://127.0.0.1:{cluster.regatta_port}" in await armada_urls(cluster, client_files)
             await restart_each(cluster, prefer, next_write)
         async with writing(cluster, files, written) as next_write:
             await plaintext_notes(

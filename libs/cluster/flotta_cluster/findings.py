@@ -23,6 +23,8 @@ NO_SHARDS: Final = "no-shards"
 NODE_DRAINED: Final = "node-drained"
 NODE_CUT_OFF: Final = "node-cut-off"
 """A node is DEAD for the coordinators, but its port answers."""
+NODE_TLS_MISMATCH: Final = "node-tls-mismatch"
+"""While TLS is being turned on or off, other processes cannot reach a node, now or in the next round."""
 NODE_FLAPPING: Final = "node-flapping"
 RESTORE_RUNNING: Final = "restore-running"
 RESTORE_INTERRUPTED: Final = "restore-interrupted"
@@ -108,7 +110,7 @@ def _restoring(state: pb.ClusterState) -> set[str]:
 def quorum_lost_text(table: str, shards: Sequence[str], dead: Sequence[str], running: Collection[str] = ()) -> str:
     advice = "start the nodes again with their data directories, or, if those are lost, see `flotta recover`"
     if cut_off := [node_id for node_id in dead if node_id in running]:
-        advice = f"{_are(cut_off, 'still running')}, so first find out why the coordinators do not see that"
+        advice = f"{_are(cut_off, 'still running')}, so restore the connection to the coordinators first"
     return (
         f"{count(len(shards), 'shard')} of {table} ({name_some(shards)}) lost the quorum, because {_are(dead, 'DEAD')}"
         f": nothing can be written there, and nothing moved or mended; {advice}"
@@ -124,7 +126,7 @@ def no_leader_finding(
     answering = asked - len(silent) - len(unknown)
     if answering > asked // 2:
         what = f"no coordinator leads, though {answering} of {asked} answer"
-        advice = "if that lasts for more than some seconds, see whether they reach each other, and have the same TLS "
+        advice = "if that lasts more than a few seconds, check that they reach each other and have the same TLS "
         advice += "settings and internal token"
     elif unknown:
         what = f"no leading coordinator is found: {name_some(unknown)} may be running, but cannot be asked from here"

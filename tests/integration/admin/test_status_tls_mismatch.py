@@ -7,17 +7,20 @@ import asyncio
 from contextlib import asynccontextmanager
 
 import pytest
-from admin_support import TOKEN, admin, client
+from admin_support import TOKEN, FakeShards, admin, client
 from certificates import Authority
 from flotta.command_line.overview import ADVICE, gather
 from flotta_cluster.errors import Unavailable
 from flotta_cluster.process_findings import findings_of, told_by
 from flotta_cluster.processes import UNREACHABLE, UNRESOLVED, CoordinatorAnswer, Peer
+from flotta_proto.flotta.storage_pb2_grpc import add_ShardsServicer_to_server
 from flotta_proto.kvdb import coordinator_pb2 as pb
 from flotta_proto.kvdb.coordinator_pb2_grpc import CoordinatorStub
 from flotta_runtime.rpc.coordinator_link import CoordinatorLink
 from flotta_runtime.rpc.server import build_server, dialer
+from flotta_runtime.security.exposure import plaintext_notices
 from flotta_runtime.security.port_probe import PortProbe, diagnose, probe_port
+from flotta_runtime.security.silent_processes import of_silent_processes
 from flotta_runtime.security.tls import Tls
 from test_admin_status import fill
 
@@ -38,8 +41,9 @@ def files(tmp_path_factory):
 
 
 @asynccontextmanager
-async def port(files, mode="require", transport="native"):
-    server = build_server([], listen=free_address(), token=TOKEN, transport=transport, tls=files and Tls(files, mode))
+async def port(files, mode="require", transport="native", services=(), token=TOKEN):
+    tls = files and Tls(files, mode)
+    server = build_server(services, listen=free_address(), token=token, transport=transport, tls=tls)
     try:
         yield f"127.0.0.1:{await server.start()}"
     finally:
@@ -100,6 +104,46 @@ async def test_dead_nodes_that_run_are_not_to_be_recovered(cluster, files, serve
     assert "node-2 is still running" in problems and "flotta recover" not in problems
     assert "start it again" not in problems
     assert "flotta recover" in "\n".join((await gather([], cluster.addresses, 10_000)).problems)
+
+
+@pytest.mark.parametrize(
+    ("server", "token", "how"),
+    [("ours", TOKEN, "answers only with TLS"), (None, "other", "refuses our internal token")],
+)
+async def test_a_shard_is_not_recovered_while_a_member_runs_with_other_settings(cluster, files, server, token, how):
+    fill(cluster)
+    node = cluster.state.nodes["node-2"]
+    node.status = pb.DEAD
+    cluster.state.shards["shard-0"].detail.members.add(node_id="node-2")
+    services = [(add_ShardsServicer_to_server, FakeShards(), "flotta.storage.v1.Shards")]
+    async with admin(cluster.addresses) as service, client(service) as api:
+        async with port(files[server], services=services, token=token) as node.address:
+            refusal = await api.post("/admin/shards/shard-0/recover", json={"confirm": "shard-0"})
+        assert f"node-2 may still have its replica: a process at {node.address} {how}" in refusal.text
+        refusal = await api.post("/admin/shards/shard-0/recover", json={"confirm": "shard-0"})
+        assert "no node that answers has a usable replica" in refusal.text
+
+
+@pytest.mark.parametrize(
+    ("others", "server", "mode", "problem"),
+    [
+        ("allow", None, "require", ""),
+        ("allow", "ours", "prefer", ""),
+        ("prefer", "ours", "require", ""),
+        ("allow", "other name", "allow", "not valid for '127.0.0.1'"),
+        ("allow", "ours", "require", "answers only with TLS, but other nodes have tls_mode allow"),
+        ("prefer", None, "require", "answers without TLS, but other nodes have tls_mode prefer"),
+    ],
+)
+async def test_a_live_node_that_does_not_fit_the_rollout_is_reported(files, others, server, mode, problem):
+    state = pb.ClusterState()
+    async with port(files["ours"], others) as first, port(files[server], mode) as second:
+        for name, address, its_mode in (("node-1", first, others), ("node-2", second, mode)):
+            state.nodes[name].CopyFrom(pb.NodeRecord(node_id=name, address=address, status=pb.ALIVE))
+            for kind, text in plaintext_notices(Tls(files["ours"], its_mode)).items():
+                state.nodes[name].detail.notices.add(kind=kind, text=text)
+        findings = await of_silent_processes(state, (), Tls(files["ours"]))
+    assert [(finding.subject, problem in finding.text) for finding in findings] == [("node-2", True)] * bool(problem)
 
 
 @pytest.mark.parametrize(

@@ -93,8 +93,8 @@ class TlsSettings(Settings):
     )
     tls_mode: TlsMode = Field(
         default="require",
-        description="To turn TLS on or off in a running cluster. `allow`: ports also accept plaintext, and connections "
-        "to other services use it. `prefer`: ports also accept plaintext. `require`: they do not.",
+        description="For turning TLS on or off in a running cluster. `allow`: accept TLS and plaintext, and connect to "
+        "other services in plaintext. `prefer`: accept both, and connect with TLS. `require`: use only TLS.",
         json_schema_extra=env("FLOTTA_TLS_MODE"),
     )
 

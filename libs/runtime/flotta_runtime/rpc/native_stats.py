@@ -55,7 +55,7 @@ _WORDS = {
     "calls_wait": "calls wait: a client sends more than is served",
     "frame_flood": "a client floods its connection with frames that carry nothing",
     "reset_flood": "a client opens calls and resets them, over and over",
-    "tls_failed": "a TLS handshake fails: the client has no certificate, or one side does not trust that of the other",
+    "tls_failed": "a TLS handshake fails: the client has no certificate, or one side does not trust the other",
     "tls_missing": "a client connects without TLS, which this port requires",
     "tls_unexpected": "a client connects with TLS, but this port has none: tls_cert_file is not set",
     "too_big": "calls are refused: their messages are too large, compressed or not",

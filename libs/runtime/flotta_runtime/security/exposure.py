@@ -21,7 +21,9 @@ def exposure_of(listen: str, tls: Tls | None, *, writes: str = "") -> str:
     if is_loopback(split_address(listen)[0]):
         return ""
     if tls is not None and tls.is_optional and tls.content.client_ca and writes:
-        return f"whoever reaches {listen} can read and write {writes}, without a certificate until tls_mode is require"
+        return (
+            f"anyone who reaches {listen} can read and write {writes} without a certificate until tls_mode is require"
+        )
     encrypted = tls is not None and tls.serves
     if writes and not (tls is not None and encrypted and tls.content.client_ca):
         return (

@@ -1,12 +1,18 @@
 """Finds processes that run although the coordinators get no heartbeats from them, and the reason as far as their port
-shows it."""
+shows it. While TLS is being turned on, also finds nodes that others cannot reach, now or in the next round."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator, Sequence
 
-from flotta_cluster.findings import CERTIFICATE_ENDS, NODE_CUT_OFF, ClusterFinding
+from flotta_cluster.findings import (
+    CERTIFICATE_ENDS,
+    NODE_CUT_OFF,
+    NODE_TLS_MISMATCH,
+    PLAINTEXT_ACCEPTED,
+    ClusterFinding,
+)
 from flotta_proto.kvdb import coordinator_pb2 as pb
 
 from flotta_runtime.security.certificate_problems import outdated_certificate_at
@@ -15,14 +21,15 @@ from flotta_runtime.security.tls import Tls
 from flotta_runtime.threads import to_thread
 
 ASKED_MAX = 32
-"""Limit for the number of silent processes that are probed."""
+"""Limit for the number of silent processes that are probed, and for that of nodes in a TLS rollout."""
 
 
 async def of_silent_processes(
     state: pb.ClusterState | None, others: Iterable[str], tls: Tls | None
 ) -> list[ClusterFinding]:
     """Silent nodes, and silent processes at the addresses `others`, whose certificate has expired or is not valid yet;
-    and DEAD nodes whose port answers. The subject of each finding is a process that runs."""
+    DEAD nodes whose port answers; and nodes whose TLS settings do not fit a rollout. The subject of each
+    finding is a process that runs."""
     nodes = [] if state is None else [state.nodes[name] for name in sorted(state.nodes)]
     dead = {node.node_id for node in nodes if node.status == pb.DEAD}
     away = {node.address: node.node_id for node in nodes if node.status != pb.ALIVE}
@@ -41,4 +48,35 @@ async def of_silent_processes(
         return None
 
     asked = [(address, name) for address, name in silent.items() if uses_tls or name in dead][:ASKED_MAX]
-    return list(filter(None, await asyncio.gather(*(to_thread(examine, address, name) for address, name in asked))))
+    checks = list(_rollout_checks([node for node in nodes if node.status == pb.ALIVE], tls if uses_tls else None))
+    findings = await asyncio.gather(
+        *(to_thread(examine, address, name) for address, name in asked),
+        *(to_thread(_tls_mismatch, *check) for check in checks[:ASKED_MAX]),
+    )
+    return list(filter(None, findings))
+
+
+def _rollout_checks(nodes: Sequence[pb.NodeRecord], tls: Tls | None) -> Iterator[tuple[pb.NodeRecord, Tls | None, str]]:
+    """The nodes to probe, with which TLS, and the advice if that fails. Heartbeats do not show such a failure, because
+    the node opens their connection. A node without a mode either has no TLS or requires it."""
+    modes = {node.node_id: _optional_mode(node) for node in nodes}
+    for node in nodes:
+        if modes[node.node_id]:
+            if tls is not None:
+                yield node, tls, ": correct that before services connect to it with TLS"
+        elif "allow" in modes.values():
+            yield node, None, ", but other nodes have tls_mode allow: it has skipped a round, so set tls_mode prefer"
+        elif "prefer" in modes.values() and tls is not None:
+            yield node, tls, ", but other nodes have tls_mode prefer, and connect to it with TLS"
+
+
+def _optional_mode(node: pb.NodeRecord) -> str:
+    """`allow` or `prefer`, as the text of `plaintext_notices` says; otherwise empty."""
+    text = "".join(notice.text for notice in node.detail.notices if notice.kind == PLAINTEXT_ACCEPTED)
+    return next((mode for mode in ("allow", "prefer") if f"tls_mode {mode} " in text), "")
+
+
+def _tls_mismatch(node: pb.NodeRecord, tls: Tls | None, advice: str) -> ClusterFinding | None:
+    if mismatch := probe_port(tls, node.address).mismatch:
+        return ClusterFinding(NODE_TLS_MISMATCH, node.node_id, f"{node.node_id} at {node.address} {mismatch}{advice}")
+    return None
