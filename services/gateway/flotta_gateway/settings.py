@@ -178,6 +178,11 @@ class GatewaySettings(TracedSettings, SignedTokenSettings, MirrorSettings):
         description="`armada`: `mirror_source` has the replication addresses of an Armada or Regatta leader "
         "cluster, whose tables move over. They are read-only here until they are promoted.",
     )
+    mirror_spool_bytes_max: SizeBytes = Field(
+        default=8 * 1024 * 1024 * 1024,
+        description="Space in the folder for temporary files for the changes that arrive while tables are copied from "
+        "Armada. Beyond it, a copy fails if Armada compacts its log before the copy needs it.",
+    )
     mirror_tables: StringList = Field(
         default=ALL_TABLES,
         min_length=1,

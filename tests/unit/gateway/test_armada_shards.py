@@ -37,7 +37,8 @@ class Move:
         self.leader = leader
         self.table: Table = leader.table("orders")
         self.client = ArmadaClient((leader.address, *others), dialer(None, None))
-        self.source = ArmadaShard(self.client, "orders", SYSTEM_CLOCK)
+        self.spool = armada_log.Spool(1 << 30)
+        self.source = ArmadaShard(self.client, "orders", SYSTEM_CLOCK, self.spool)
         self.local = TakingShard()
         self.running: list[asyncio.Task[None]] = []
 
@@ -246,6 +247,31 @@ async def test_a_shard_that_takes_no_steps_for_a_while_needs_no_new_copy(
     await large.same()
     assert refused == {b""}
     assert large.leader.copies == 1
+
+
+@pytest.mark.parametrize("compacts", [False, True])
+async def test_a_full_spool_fails_a_copy_only_if_armada_compacts_its_log(
+    large: Move, monkeypatch: pytest.MonkeyPatch, compacts: bool
+) -> None:
+    take, large.spool.bytes_max = large.local.take, 1
+
+    async def take_and_write(step: Any) -> Any:
+        if not step.after.whole:
+            await large.until(
+                lambda: large.table.put(b"00", b"%d" % large.table.index) or large.source._log._overflowed
+            )
+            large.table.put(b"01", b"%d" % large.table.index)
+            if compacts:
+                large.table.compact()
+        return await take(step)
+
+    monkeypatch.setattr(large.local, "take", take_and_write)
+    mirror = large.follow()
+    if compacts:
+        await large.until(lambda: mirror.stopped is not None)
+        assert "raise mirror_spool_bytes_max (1 bytes) before the next copy" in mirror.problem
+    else:
+        await large.same()
 
 
 async def test_a_copy_that_cannot_go_on_asks_for_no_rows(large: Move, monkeypatch: pytest.MonkeyPatch) -> None:

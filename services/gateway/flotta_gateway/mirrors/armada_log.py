@@ -1,7 +1,7 @@
 """The log of one Armada table, as far as it is still needed here.
 
 Armada keeps few entries, and a copy of all rows may take long. So the entries that come meanwhile are kept here, in
-files if they are many.
+files if they are many. Once the spool is full, further entries are not kept, and are fetched when they are needed.
 
 Invariant: the parts follow each other without a gap.
 """
@@ -11,10 +11,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from tempfile import SpooledTemporaryFile
 from typing import Final, NamedTuple
+from weakref import WeakKeyDictionary
 
 from flotta_proto.regatta.replication_pb2 import ReplicateCommand, ReplicateCommandsResponse
 
 from flotta_gateway.mirrors.armada_client import ArmadaClient
+from flotta_gateway.mirrors.failures import SourceForgot
 
 FETCH_BYTES: Final = 4 << 20  # the leader sends as much at a time
 PART_BYTES: Final = 1 << 20
@@ -30,12 +32,37 @@ class _LogPart(NamedTuple):
     size: int
 
 
+class Spool:
+    """The files of all logs of a gateway. They exceed `bytes_max` by at most one part."""
+
+    def __init__(self, bytes_max: int) -> None:
+        self.bytes_max = bytes_max
+        # Weak, because the files of a log that is dropped without `clear` are deleted with it.
+        self._sizes: WeakKeyDictionary[SpooledTemporaryFile[bytes], int] = WeakKeyDictionary()
+
+    @property
+    def is_full(self) -> bool:
+        return sum(self._sizes.values()) >= self.bytes_max
+
+    def append(self, file: SpooledTemporaryFile[bytes], content: bytes) -> int:
+        """Returns the position of the content."""
+        at = file.seek(0, 2)
+        self._sizes[file] = at + file.write(content)
+        return at
+
+    def delete(self, file: SpooledTemporaryFile[bytes]) -> None:
+        self._sizes.pop(file, None)
+        file.close()
+
+
 class ArmadaLog:
     """Raises what `ArmadaClient.log` does."""
 
-    def __init__(self, client: ArmadaClient, table: str) -> None:
+    def __init__(self, client: ArmadaClient, table: str, spool: Spool) -> None:
         self._client = client
         self._table = table
+        self._spool = spool
+        self._overflowed = False  # the full spool has left entries out since the last catch-up
         self._parts: list[_LogPart] = []
         self._since = 0  # entries after this one may be asked for
         self.newest = 0  # the newest index that is known
@@ -52,14 +79,18 @@ class ArmadaLog:
         return self._read(index)
 
     async def catch_up(self) -> None:
-        """Keep all entries that the leader has by now."""
+        """Keep all entries that the leader has by now, as far as the spool has space."""
         last = 0
         while not last or last < self.newest:
+            if self._spool.is_full:
+                self._overflowed = True
+                return
             entries = await self._fetch(self._parts[-1].last if self._parts else self._since, FETCH_BYTES)
             if not entries:
                 break
             self._keep(entries)
             last = entries[-1].leader_index
+        self._overflowed = False
 
     def forget(self, index: int) -> None:
         """Only entries after this one are needed from now on."""
@@ -69,16 +100,25 @@ class ArmadaLog:
         while self._parts and self._parts[0].last <= index:
             part = self._parts.pop(0)
             if not self._parts or self._parts[0].file is not part.file:
-                part.file.close()
+                self._spool.delete(part.file)
 
     def clear(self) -> None:
         """Forget all entries."""
         for part in self._parts:
-            part.file.close()
+            self._spool.delete(part.file)
         self._parts.clear()
+        self._overflowed = False
 
     async def _fetch(self, index: int, bytes_max: int) -> Sequence[ReplicateCommand]:
-        found = await self._client.log(self._table, index + 1, bytes_max)
+        try:
+            found = await self._client.log(self._table, index + 1, bytes_max)
+        except SourceForgot as failure:
+            if not self._overflowed:
+                raise
+            raise SourceForgot(
+                f"{failure.message}, and this gateway could not keep it: "
+                f"raise mirror_spool_bytes_max ({self._spool.bytes_max} bytes) before the next copy"
+            ) from failure
         self.newest = max(found.newest, found.entries[-1].leader_index if found.entries else 0)
         return found.entries
 
@@ -106,10 +146,11 @@ class ArmadaLog:
             self._write(some)
 
     def _write(self, entries: Sequence[ReplicateCommand]) -> None:
+        if self._spool.is_full:
+            return
         packed = ReplicateCommandsResponse(commands=entries).SerializeToString()
         file = self._open_file()
-        at = file.seek(0, 2)
-        file.write(packed)
+        at = self._spool.append(file, packed)
         self._parts.append(_LogPart(entries[0].leader_index, entries[-1].leader_index, file, at, len(packed)))
 
     def _open_file(self) -> SpooledTemporaryFile[bytes]:

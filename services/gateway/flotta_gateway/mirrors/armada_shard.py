@@ -14,7 +14,7 @@ from flotta_runtime.clock import Clock
 
 from flotta_gateway.mirrors.armada_changes import ArmadaChange
 from flotta_gateway.mirrors.armada_client import ArmadaClient, LeaderBehind
-from flotta_gateway.mirrors.armada_log import ArmadaLog
+from flotta_gateway.mirrors.armada_log import ArmadaLog, Spool
 from flotta_gateway.mirrors.armada_snapshot import snapshot_pages
 from flotta_gateway.mirrors.failures import MirrorFailure, SourceDoubtful, SourceForgot, SourceLost
 from flotta_gateway.mirrors.source_shard import CHANGES_BYTES, TRANSFER_MS
@@ -36,11 +36,11 @@ class ArmadaShard:
 
     num_shards = 1
 
-    def __init__(self, client: ArmadaClient, table: str, clock: Clock) -> None:
+    def __init__(self, client: ArmadaClient, table: str, clock: Clock, spool: Spool) -> None:
         self._client = client
         self._table = table
         self._clock = clock
-        self._log = ArmadaLog(client, table)
+        self._log = ArmadaLog(client, table, spool)
         self._reached = 0  # where the newest turn began; the shard here has come to the one before it, at least
         self._keeper: asyncio.Task[None] | None = None
         self._unasked = asyncio.Event()  # nobody waits for the next entries

@@ -23,6 +23,7 @@ from flotta_runtime.clock import Clock
 
 from flotta_gateway.core.scans import Residue
 from flotta_gateway.mirrors.armada_client import ArmadaClient
+from flotta_gateway.mirrors.armada_log import Spool
 from flotta_gateway.mirrors.armada_shard import ArmadaShard
 from flotta_gateway.mirrors.failures import SourceLost
 
@@ -42,10 +43,11 @@ def source_id(name: str) -> str:
 class ArmadaSource:
     """Has the methods of `SourceClient`, which fail in the same ways."""
 
-    def __init__(self, client: ArmadaClient, clock: Clock) -> None:
+    def __init__(self, client: ArmadaClient, clock: Clock, spool: Spool) -> None:
         self.unfit: dict[str, str] = {}
         self._client = client
         self._clock = clock
+        self._spool = spool
         self._names: dict[str, str] = {}  # by id
 
     async def describe(
@@ -73,12 +75,12 @@ class ArmadaSource:
         return Reply(code=Status.PRECONDITION_FAILED, message=_WRITE_THERE)
 
     def shard(self, _cluster_id: str, table_id: str, name: str, _residue: Residue) -> ArmadaShard:
-        return ArmadaShard(self._client, self._names.get(table_id, name), self._clock)
+        return ArmadaShard(self._client, self._names.get(table_id, name), self._clock, self._spool)
 
     async def forbid_writes(self, _cluster_id: str, table: str, _moved_to: str, _deadline_ms: float) -> None:
         """Armada's tables cannot be made read-only. Raises PreconditionFailed if programs write to the table within
         `QUIET_MS`."""
-        shard = ArmadaShard(self._client, table, self._clock)
+        shard = ArmadaShard(self._client, table, self._clock, self._spool)
         before = await shard.revision()
         await asyncio.sleep(QUIET_MS / 1000)
         found = await shard.changes(before, at_once=True)

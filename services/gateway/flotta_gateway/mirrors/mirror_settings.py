@@ -35,6 +35,7 @@ class MirrorSettings:
     if TYPE_CHECKING:
         mirror_source: Sequence[str]
         mirror_source_kind: SourceKind
+        mirror_spool_bytes_max: int
         mirror_tables: Sequence[str]
         mirror_token: SecretStr | None
         mirror_token_file: Path | None

@@ -12,6 +12,7 @@ from flotta_runtime.rpc.server import Dial
 
 from flotta_gateway.core.scans import Residue
 from flotta_gateway.mirrors.armada_client import ArmadaClient
+from flotta_gateway.mirrors.armada_log import Spool
 from flotta_gateway.mirrors.armada_source import ArmadaSource
 from flotta_gateway.mirrors.mirror_settings import ARMADA, MirrorSettings
 from flotta_gateway.mirrors.source_client import SourceClient
@@ -45,5 +46,5 @@ class TableSource(Protocol):
 def open_source(settings: MirrorSettings, dial: Dial, clock: Clock) -> TableSource:
     """`dial` makes a connection without the internal token."""
     if settings.mirror_source_kind == ARMADA:
-        return ArmadaSource(ArmadaClient(settings.mirror_source, dial), clock)
+        return ArmadaSource(ArmadaClient(settings.mirror_source, dial), clock, Spool(settings.mirror_spool_bytes_max))
     return SourceClient(settings.mirror_source, dial, SourceToken(settings, clock), clock)
