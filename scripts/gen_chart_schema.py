@@ -25,6 +25,7 @@ SCHEMA: Final = Path(__file__).resolve().parent.parent / "deploy" / "helm" / "fl
 SERVICES: Final[tuple[type[Settings], ...]] = (CoordinatorSettings, StorageSettings, GatewaySettings, AdminSettings)
 OF_THE_CHART: Final = (
     "advertise",
+    "api_key_also_file",
     "api_key_file",
     "archive",
     "backup_dir",
@@ -35,12 +36,14 @@ OF_THE_CHART: Final = (
     "internal_token_also_file",
     "internal_token_file",
     "listen",
+    "mirror_spool_bytes_max",
     "node_id",
     "peers",
     "tls_ca_file",
     "tls_cert_file",
     "tls_client_ca_file",
     "tls_key_file",
+    "tls_mode",
     "tls_server_name",
     "zone",
 )

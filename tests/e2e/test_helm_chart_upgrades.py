@@ -5,10 +5,12 @@ Helm talks to an API server of Kubernetes, which stores objects and starts no po
 
 from __future__ import annotations
 
+import json
 import ssl
 import subprocess
 import urllib.request
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -20,6 +22,7 @@ from tenacity import retry, retry_if_exception_type, stop_after_delay, wait_fixe
 from scripts.free_ports import free_base_port
 from scripts.go_tools import go_tool
 
+PODS, SECRET = "/api/v1/namespaces/flotta/pods", "/api/v1/namespaces/flotta/secrets/flotta-secrets"
 CONFIG = """apiVersion: v1
 kind: Config
 clusters: [{{name: here, cluster: {{server: "https://127.0.0.1:{port}", insecure-skip-tls-verify: true}}}}]
@@ -29,20 +32,26 @@ current-context: here
 """
 
 
-@retry(retry=retry_if_exception_type(OSError), wait=wait_fixed(0.5), stop=stop_after_delay(80), reraise=True)
-def wait_until_ready(port: int) -> None:
+def call(port: int, method: str, path: str, body: object = None) -> Any:
+    """A request to the API server."""
     context = ssl.create_default_context()
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-    request = urllib.request.Request(
-        f"https://127.0.0.1:{port}/readyz", headers={"Authorization": "Bearer of-this-test"}
-    )
-    with urllib.request.urlopen(request, timeout=10, context=context):
-        pass
+    kind = "application/merge-patch+json" if method == "PATCH" else "application/json"
+    headers = {"Authorization": "Bearer of-this-test", "Content-Type": kind}
+    content = None if body is None else json.dumps(body).encode()
+    request = urllib.request.Request(f"https://127.0.0.1:{port}{path}", content, headers, method=method)
+    with urllib.request.urlopen(request, timeout=10, context=context) as answer:
+        return yaml.safe_load(answer)
+
+
+@retry(retry=retry_if_exception_type(OSError), wait=wait_fixed(0.5), stop=stop_after_delay(80), reraise=True)
+def wait_until_ready(port: int) -> None:
+    call(port, "GET", "/readyz")
 
 
 @pytest.fixture
-def api_server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    """Helm uses it, whatever the user's configuration names."""
+def api_server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[int]:
+    """Its port. Helm uses it, whatever the user's configuration names."""
     port = free_base_port(3)
     store, peers = f"http://127.0.0.1:{port + 1}", f"http://127.0.0.1:{port + 2}"
     key, tokens = tmp_path / "key", tmp_path / "tokens"
@@ -64,34 +73,47 @@ def api_server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None
         ]
     try:
         wait_until_ready(port)
-        yield
+        yield port
     finally:
         for process in reversed(processes):
             process.kill()
             process.wait()
 
 
-@pytest.mark.slow(10)
-@pytest.mark.usefixtures("api_server")
+@pytest.mark.slow(15)
 @pytest.mark.system
-def test_upgrades_keep_the_secrets_and_the_coordinators(tmp_path: Path) -> None:
+def test_upgrades_keep_the_secrets_and_refuse_what_would_break_the_cluster(tmp_path: Path, api_server: int) -> None:
     def run(verb: str, *words: str, **values: Any) -> None:
         helm(verb, "flotta", CHART, "--namespace", "flotta", *words, values=values, folder=tmp_path)
 
-    def secrets() -> dict[str, str]:
-        command = [go_tool("helm"), "get", "manifest", "flotta", "--namespace", "flotta"]
-        text = subprocess.run(command, capture_output=True, text=True, timeout=60, check=True).stdout
-        (found,) = [one["data"] for one in yaml.safe_load_all(text) if one is not None and one["kind"] == "Secret"]
-        return dict(found)
+    def run_without_chart(verb: str, *words: str) -> None:
+        command = [go_tool("helm"), verb, "flotta", *words, "--namespace", "flotta"]
+        subprocess.run(command, capture_output=True, timeout=60, check=True)
 
+    api = partial(call, api_server)
     run("install", "--create-namespace")
-    made = secrets()
-    assert made.keys() == {"internal-grpc-token", "admin-api-key"}
+    assert api("GET", SECRET)["data"].keys() == {"internal-grpc-token", "admin-api-key"}
+    replaced = api("PATCH", SECRET, {"stringData": {"admin-api-key": "replaced"}})["data"]
     run("upgrade", storage={"replicas": 4, "memoryMiB": 2048}, shards={"count": 16})
-    assert secrets() == made
+    run_without_chart("rollback", "1")
+    assert api("GET", SECRET)["data"] == replaced
     with pytest.raises(Refused, match=r"coordinators\.replicas is 5, and this cluster was made with 3"):
         run("upgrade", coordinators={"replicas": 5})
-    uninstall = [go_tool("helm"), "uninstall", "flotta", "--namespace", "flotta"]
-    subprocess.run(uninstall, capture_output=True, timeout=60, check=True)
+
+    tls = {"existingSecret": "certificate"}
+    with pytest.raises(Refused, match=r'cannot go from "off" to "require".* tls\.mode allow, prefer and require'):
+        run("upgrade", tls=tls)
+    pod = api("GET", "/apis/apps/v1/namespaces/flotta/deployments/flotta-gateway")["spec"]["template"]
+    pod["metadata"]["name"] = "old"
+    api("POST", PODS, pod)
+    run("upgrade", tls=tls | {"mode": "allow"})
+    with pytest.raises(Refused, match='the pod old still runs with "off"'):
+        run("upgrade", tls=tls | {"mode": "prefer"})
+    api("DELETE", f"{PODS}/old")
+    run("upgrade", tls=tls | {"mode": "prefer"})
+    with pytest.raises(Refused, match='cannot go from "prefer" to "off"'):
+        run("upgrade")
+
+    run_without_chart("uninstall")
     run("install")
-    assert secrets() == made
+    assert api("GET", SECRET)["data"] == replaced

@@ -10,7 +10,7 @@ image:
   pullSecrets: []
 
 # A Secret with the keys internal-grpc-token and admin-api-key. Empty: the chart makes one at its installation, and keeps
-# it. The key internal-grpc-token-also, if it is there, is a second token that counts while the first one is changed.
+# it. The optional keys internal-grpc-token-also and admin-api-key-also are accepted too, while a secret is being changed.
 existingSecret: ""
 
 # Names of further Secrets, for all services.
@@ -22,6 +22,8 @@ secretFiles: ""
 tls:
   # A Secret with tls.crt, tls.key and ca.crt, as cert-manager makes them. Empty: no TLS.
   existingSecret: ""
+  # allow, prefer or require. A running cluster turns TLS on in three upgrades, in this order.
+  mode: require
   # Whether clients of gateways, storage nodes and coordinators must show a certificate of the same authority.
   clientCertificates: false
 
@@ -57,6 +59,8 @@ gateways:
   replicas: 2
   cpu: "1"
   memoryMiB: 1024
+  # Space on the node's disk for changes that arrive while tables are copied from Armada.
+  spoolGiB: 8
   service:
     type: ClusterIP
     annotations: {}
@@ -73,7 +77,8 @@ backups:
     storageClass: ""
   # A claim of your own instead, which the pod may write to.
   existingClaim: ""
-  # Whether all changes are archived beside the backups, for restores to any moment.
+  # Archives all changes, for point-in-time restores. true: beside the backups. s3://bucket/folder: there, with the
+  # s3_* settings of `admin` or the AWS_ variables of `secretVariables`.
   archive: false
 
 networkPolicy:
@@ -86,7 +91,7 @@ networkPolicy:
   # Probes and metrics. Empty: everybody.
   monitoring: []
 
-# For Prometheus Operator: a ServiceMonitor, and a PrometheusRule with alarms.
+# For Prometheus Operator: a ServiceMonitor, and a PrometheusRule with alerts.
 monitoring:
   enabled: false
   # By which your Prometheus chooses them, such as {release: kube-prometheus-stack}.

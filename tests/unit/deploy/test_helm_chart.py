@@ -48,7 +48,12 @@ EVERYTHING: dict[str, Any] = {
     "gateways": {
         "replicas": 3,
         "service": {"type": "LoadBalancer", "annotations": {"a/b": "c"}},
-        "settings": {"mirror_source": ["rome1:7000", "rome2:7000"], "regatta_binary_keys": True},
+        "spoolGiB": 20,
+        "settings": {
+            "mirror_source": ["rome1:7000", "rome2:7000"],
+            "regatta_binary_keys": True,
+            "regatta_listen": "[::]:8443",
+        },
     },
     "admin": {"settings": {"archive_keep": "30d"}},
     "backups": {"existingClaim": "nfs", "archive": True},
@@ -170,8 +175,92 @@ def test_the_alarms_ask_for_metrics_that_exist(tmp_path: Path) -> None:
     rule = rendered(tmp_path, EVERYTHING)["PrometheusRule", "flotta"]
     known = set(re.findall(r"`(flotta_\w+)", (ROOT / "docs" / "metrics.md").read_text("utf-8")))
     rules = [one for group in rule["spec"]["groups"] for one in group["rules"]]
-    named = {name.removesuffix("_bucket") for one in rules for name in re.findall(r"\bflotta_\w+", one["expr"])}
+    named = {name.removesuffix("_bucket") for one in rules for name in re.findall(r"\bflotta_(?!cluster\b)\w+", one["expr"])}
     assert len(named) > 10 and named <= known
+
+
+def test_targets_are_named_after_their_pods(tmp_path: Path) -> None:
+    """A pod's address changes with each restart."""
+    found = rendered(tmp_path, EVERYTHING)
+    for endpoint in found["ServiceMonitor", "flotta"]["spec"]["endpoints"]:
+        assert {
+            rule["targetLabel"]: rule.get("sourceLabels") or rule["replacement"] for rule in endpoint["relabelings"]
+        } == {
+            "instance": ["__meta_kubernetes_pod_name"],
+            "component": ["__meta_kubernetes_pod_label_app_kubernetes_io_component"],
+            "flotta_cluster": "flotta",
+        }
+    rules = [rule["expr"] for group in found["PrometheusRule", "flotta"]["spec"]["groups"] for rule in group["rules"]]
+    assert any('namespace="data",flotta_cluster="flotta"' in rule for rule in rules)
+    assert not any("job=" in rule for rule in rules)
+
+
+def test_only_clients_are_kept_from_pods_that_are_not_ready(tmp_path: Path) -> None:
+    """The admin pod is unready without a coordinator leader, which is when a recovery needs it."""
+    services = {name: one["spec"] for (kind, name), one in rendered(tmp_path).items() if kind == "Service"}
+    hidden = {name for name, spec in services.items() if not spec.get("publishNotReadyAddresses")}
+    assert hidden == {"flotta-gateway", "flotta-gateways"}
+
+
+@pytest.mark.parametrize("name", ["flotta-coordinator", "flotta-storage"])
+def test_the_readiness_probe_makes_the_pause_between_restarts(tmp_path: Path, name: str) -> None:
+    """Rolling updates with podManagementPolicy Parallel ignore minReadySeconds."""
+    (container,) = pod_of(rendered(tmp_path)["StatefulSet", name])["spec"]["containers"]
+    probe = container["readinessProbe"]
+    assert (probe["successThreshold"] - 1) * probe["periodSeconds"] == 10
+
+
+def test_the_port_for_clients_of_armada_is_open_like_that_of_other_clients(tmp_path: Path) -> None:
+    found = rendered(tmp_path, EVERYTHING)
+    assert [port["port"] for port in found["Service", "flotta-gateway"]["spec"]["ports"]] == [7000, 8443]
+    ingress = found["NetworkPolicy", "flotta-gateway"]["spec"]["ingress"]
+    sources = {rule["ports"][0]["port"]: rule["from"] for rule in ingress}
+    assert sources[8443] == sources[7000]
+    advertised = variables_of(found["Deployment", "flotta-gateway"])["FLOTTA_GATEWAY_REGATTA_ADVERTISE"]
+    assert advertised == "https://flotta-gateway.data.svc:8443"
+    local = rendered(tmp_path, {"gateways": {"settings": {"regatta_listen": "127.0.0.1:8443"}}})
+    assert [port["port"] for port in local["Service", "flotta-gateway"]["spec"]["ports"]] == [7000]
+
+
+@pytest.mark.parametrize(("value", "setting"), [(False, None), (True, "archive"), ("s3://b/f", "s3://b/f")])
+def test_the_archive_is_beside_the_backups_or_in_a_bucket(tmp_path: Path, value: object, setting: str | None) -> None:
+    admin = rendered(tmp_path, {"backups": {"archive": value}})["Deployment", "flotta-admin"]
+    assert variables_of(admin).get("FLOTTA_ADMIN_ARCHIVE") == setting
+
+
+def test_the_spool_of_a_gateway_fits_into_its_tmp(tmp_path: Path) -> None:
+    """The kubelet would evict the pod."""
+    gateway = rendered(tmp_path, EVERYTHING)["Deployment", "flotta-gateway"]
+    assert variables_of(gateway)["FLOTTA_GATEWAY_MIRROR_SPOOL_BYTES_MAX"] == "20GiB"
+    assert {"name": "tmp", "emptyDir": {"sizeLimit": "21Gi"}} in pod_of(gateway)["spec"]["volumes"]
+
+
+@pytest.mark.parametrize(
+    ("mode", "variable", "scheme"),
+    [("allow", "allow", "http"), ("prefer", "prefer", "https"), ("require", None, "https")],
+)
+def test_clients_of_the_admin_service_follow_the_tls_mode(
+    tmp_path: Path, mode: str, variable: str | None, scheme: str
+) -> None:
+    """Images of earlier releases know only `require`, and get no variable for it."""
+    found = rendered(
+        tmp_path, {"tls": {"existingSecret": "certificate", "mode": mode}, "monitoring": {"enabled": True}}
+    )
+    for name, (kind, _) in WORKLOADS.items():
+        assert variables_of(found[kind, f"flotta-{name}"]).get("FLOTTA_TLS_MODE") == variable
+    admin, url = found["Deployment", "flotta-admin"], f"{scheme}://flotta-admin.data.svc:8089"
+    (job,) = [one for (kind, _), one in found.items() if kind == "Job"]
+    assert variables_of(admin)["FLOTTA_ADMIN"] == url
+    assert f"--admin={url}" in pod_of(job)["spec"]["containers"][0]["command"]
+    assert pod_of(admin)["spec"]["containers"][0]["readinessProbe"]["httpGet"]["scheme"] == scheme.upper()
+    assert found["ServiceMonitor", "flotta"]["spec"]["endpoints"][1].get("scheme", "http") == scheme
+
+
+def test_the_commands_of_the_page_do_not_hang_or_ask() -> None:
+    """`kubectl exec` has no terminal, and a claim stays until its pod is gone."""
+    page = (ROOT / "docs" / "kubernetes.md").read_text("utf-8")
+    assert {"--yes" in command for command in re.findall(r"flotta drain .*--remove.*", page)} == {True}
+    assert set(re.findall(r"delete pvc \S+(.*)\n.*delete pod", page)) == {" --wait=false"}
 
 
 def test_names_fit_whatever_the_release_is_called(tmp_path: Path) -> None:
@@ -195,7 +284,7 @@ def test_the_page_installs_the_chart(tmp_path: Path) -> None:
     (values,) = re.findall(r"^```yaml\n(.*?)^```", page, re.MULTILINE | re.DOTALL)
     (tmp_path / "my-values.yaml").write_text(values)
     (tmp_path / "deploy").symlink_to(ROOT / "deploy")
-    (words,) = re.findall(r"^helm install (.*)$", page, re.MULTILINE)
+    (words,) = re.findall(r"^helm install (.* --wait)$", page, re.MULTILINE)
     command = [go_tool("helm"), "template", *words.split()]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=60, check=True)
     found = {(one["kind"], one["metadata"]["name"]): one for one in yaml.safe_load_all(done.stdout) if one is not None}
@@ -205,6 +294,7 @@ def test_the_page_installs_the_chart(tmp_path: Path) -> None:
     (block,) = re.findall(r"^```text\n(.*?)^```", page, re.MULTILINE | re.DOTALL)
     connected = {host for one in found.values() if "template" in one.get("spec", {}) for host in hosts_of(one)}
     assert len(connected) == 6
+    assert "localhost" in block.split()  # for `kubectl port-forward`
     assert [host for host in connected if not any(fnmatch(host, name) for name in block.split())] == []
 
 
@@ -232,7 +322,8 @@ def hosts_of(found: dict[str, Any]) -> list[str]:
         ({"coordinators": {"replicas": 2}}, "'/coordinators/replicas': value must be one of 1, 3, 5"),
         ({"shards": {"replicas": 4}}, "shards.replicas is 4, and storage.replicas only 3"),
         ({"existingSecret": "Not A Name"}, "'/existingSecret': 'Not A Name' does not match"),
-        ({"backups": {"archive": "yes"}}, "'/backups/archive': got string, want boolean"),
+        ({"backups": {"archive": "yes"}}, "'/backups/archive': 'yes' does not match"),
+        ({"tls": {"mode": "on"}}, "'/tls/mode': value must be one of 'allow', 'prefer', 'require'"),
     ],
     ids=str,
 )

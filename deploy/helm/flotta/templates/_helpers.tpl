@@ -43,8 +43,24 @@ helm.sh/chart: {{ .root.Chart.Name }}-{{ .root.Chart.Version }}
 {{- end -}}
 {{- end }}
 
+{{/* "off", or the services' tls_mode. `helm upgrade --reuse-values` from an earlier chart has no tls.mode. */}}
+{{- define "flotta.tlsMode" -}}
+{{ ternary (.Values.tls.mode | default "require") "off" (ne .Values.tls.existingSecret "") }}
+{{- end }}
+
+{{/* How clients reach the admin service. While "allow" rolls out, its pod may still be one without TLS. */}}
+{{- define "flotta.scheme" -}}
+{{ ternary "https" "http" (has (include "flotta.tlsMode" .) (list "prefer" "require")) }}
+{{- end }}
+
 {{- define "flotta.admin" -}}
-{{ ternary "https" "http" (ne .Values.tls.existingSecret "") }}://{{ include "flotta.name" . }}-admin.{{ .Release.Namespace }}.svc:8089
+{{ include "flotta.scheme" . }}://{{ include "flotta.name" . }}-admin.{{ .Release.Namespace }}.svc:8089
+{{- end }}
+
+{{/* The gateways' port for clients of Armada and Regatta; empty if there is none that other pods can reach. */}}
+{{- define "flotta.regattaPort" -}}
+{{- $listen := .Values.gateways.settings.regatta_listen | default "" -}}
+{{- if regexMatch `^(0\.0\.0\.0|\[::\]):[0-9]+$` $listen }}{{ splitList ":" $listen | last }}{{ end -}}
 {{- end }}
 
 {{/* All interfaces. */}}
@@ -77,6 +93,10 @@ helm.sh/chart: {{ .root.Chart.Name }}-{{ .root.Chart.Version }}
   value: /run/flotta-tls/tls.key
 - name: FLOTTA_TLS_CA_FILE
   value: /run/flotta-tls/ca.crt
+{{- if ne (include "flotta.tlsMode" .) "require" }}
+- name: FLOTTA_TLS_MODE
+  value: {{ include "flotta.tlsMode" . }}
+{{- end }}
 {{- end }}
 {{- end }}
 
@@ -137,10 +157,12 @@ securityContext:
 {{- end }}
 {{- end }}
 
+{{/* The kubelet evicts a pod whose /tmp exceeds the limit. Arguments: root, spoolGiB (what the service may write there). */}}
 {{- define "flotta.volumes" -}}
 - name: tmp
   emptyDir:
-    sizeLimit: 1Gi
+    sizeLimit: {{ add 1 (.spoolGiB | default 0) }}Gi
+{{- with .root }}
 - name: secrets
   secret:
     secretName: {{ include "flotta.secret" . }}
@@ -156,6 +178,7 @@ securityContext:
   secret:
     secretName: {{ . }}
     defaultMode: 0440
+{{- end }}
 {{- end }}
 {{- end }}
 
@@ -210,16 +233,20 @@ topologySpreadConstraints:
         {{- include "flotta.selector" . | nindent 8 }}
 {{- end }}
 
-{{/* A start may take ten minutes, and a busy process is not killed within the first minute. Arguments: port, scheme. */}}
+{{/* A start may take ten minutes, and a busy process is not killed within the first minute. It is unready after 15 s.
+Arguments: port, scheme, pause (the seconds for which /readyz must succeed before the pod is ready).
+
+The pause lets the other processes reconnect to a restarted pod before the next one stops. minReadySeconds cannot do
+that: rolling updates ignore it with podManagementPolicy Parallel, and so do evictions. */}}
 {{- define "flotta.probes" -}}
 startupProbe:
   httpGet:
     path: /livez
     port: {{ .port }}
     scheme: {{ .scheme | default "HTTP" }}
-  periodSeconds: 5
+  periodSeconds: 1
   timeoutSeconds: 4
-  failureThreshold: 120
+  failureThreshold: 600
 livenessProbe:
   httpGet:
     path: /livez
@@ -233,8 +260,10 @@ readinessProbe:
     path: /readyz
     port: {{ .port }}
     scheme: {{ .scheme | default "HTTP" }}
-  periodSeconds: 5
+  periodSeconds: 1
   timeoutSeconds: 4
+  failureThreshold: 15
+  successThreshold: {{ add 1 (.pause | default 0) }}
 {{- end }}
 
 {{/* Twice the time after which a service ends by itself. */}}

@@ -4,12 +4,14 @@
       "listen" (printf "%s:8089" (include "flotta.any" .))
       "coordinators" (include "flotta.coordinators" .)
       "api_key_file" "/run/flotta/admin-api-key"
+      "api_key_also_file" "/run/flotta/admin-api-key-also"
       "backup_dir" "/var/lib/flotta/backups"
       "allowed_ips" "0.0.0.0/0,::/0"
       "log_format" "json" }}
-{{- if .Values.backups.archive }}
-{{- $_ := set $chosen "archive" "archive" }}
+{{- with .Values.backups.archive }}
+{{- $_ := set $chosen "archive" (ternary . "archive" (kindIs "string" .)) }}
 {{- end }}
+# The pod is unready while no coordinator leads, which is when `flotta recover coordinators` and the console need it.
 apiVersion: v1
 kind: Service
 metadata:
@@ -17,6 +19,7 @@ metadata:
   labels:
     {{- include "flotta.labels" $which | nindent 4 }}
 spec:
+  publishNotReadyAddresses: true
   selector:
     {{- include "flotta.selector" $which | nindent 4 }}
   ports:
@@ -74,13 +77,13 @@ spec:
           ports:
             - name: admin
               containerPort: 8089
-          {{- include "flotta.probes" (dict "port" 8089 "scheme" (ternary "HTTPS" "HTTP" (ne .Values.tls.existingSecret ""))) | nindent 10 }}
+          {{- include "flotta.probes" (dict "port" 8089 "scheme" (include "flotta.scheme" . | upper)) | nindent 10 }}
           volumeMounts:
             {{- include "flotta.mounts" . | nindent 12 }}
             - name: backups
               mountPath: /var/lib/flotta
       volumes:
-        {{- include "flotta.volumes" . | nindent 8 }}
+        {{- include "flotta.volumes" (dict "root" .) | nindent 8 }}
         - name: backups
           persistentVolumeClaim:
             claimName: {{ .Values.backups.existingClaim | default (printf "%s-backups" (include "flotta.name" .)) }}

@@ -42,7 +42,6 @@ spec:
   serviceName: {{ $name }}
   replicas: {{ .Values.coordinators.replicas }}
   podManagementPolicy: Parallel
-  minReadySeconds: 10
   selector:
     matchLabels:
       {{- include "flotta.selector" $which | nindent 6 }}
@@ -66,13 +65,13 @@ spec:
               containerPort: 9001
             - name: metrics
               containerPort: 19001
-          {{- include "flotta.probes" (dict "port" 19001) | nindent 10 }}
+          {{- include "flotta.probes" (dict "port" 19001 "pause" 10) | nindent 10 }}
           volumeMounts:
             {{- include "flotta.mounts" . | nindent 12 }}
             - name: data
               mountPath: /var/lib/flotta
       volumes:
-        {{- include "flotta.volumes" . | nindent 8 }}
+        {{- include "flotta.volumes" (dict "root" .) | nindent 8 }}
   volumeClaimTemplates:
     - metadata:
         name: data

@@ -1,13 +1,19 @@
 {{- $name := printf "%s-gateway" (include "flotta.name" .) }}
 {{- $which := dict "root" . "component" "gateway" }}
 {{- $share := printf "%dMiB" (div (int .Values.gateways.memoryMiB) 4) }}
+{{- $spoolGiB := int (.Values.gateways.spoolGiB | default 8) }}
+{{- $regatta := include "flotta.regattaPort" . }}
 {{- $chosen := dict
       "advertise" (printf (ternary "[%s]:7000" "%s:7000" .Values.ipv6) "$(POD_IP)")
       "listen" (printf "%s:7000" (include "flotta.any" .))
       "coordinators" (include "flotta.coordinators" .)
       "request_bytes_max" $share
       "scan_bytes_max" $share
+      "mirror_spool_bytes_max" (printf "%dGiB" $spoolGiB)
       "log_format" "json" }}
+{{- if $regatta }}
+{{- $_ := set $chosen "regatta_advertise" (printf "%s://%s.%s.svc:%s" (include "flotta.scheme" .) $name .Release.Namespace $regatta) }}
+{{- end }}
 {{- if and .Values.tls.existingSecret .Values.tls.clientCertificates }}
 {{- $_ := set $chosen "tls_client_ca_file" "/run/flotta-tls/ca.crt" }}
 {{- end }}
@@ -28,6 +34,10 @@ spec:
   ports:
     - name: grpc
       port: 7000
+    {{- with $regatta }}
+    - name: regatta
+      port: {{ . }}
+    {{- end }}
 ---
 # The address of each gateway. Metrics have no place in a Service that may be open to the world.
 apiVersion: v1
@@ -43,6 +53,10 @@ spec:
   ports:
     - name: grpc
       port: 7000
+    {{- with $regatta }}
+    - name: regatta
+      port: {{ . }}
+    {{- end }}
     - name: metrics
       port: 17000
 ---
@@ -79,6 +93,10 @@ spec:
           ports:
             - name: grpc
               containerPort: 7000
+            {{- with $regatta }}
+            - name: regatta
+              containerPort: {{ . }}
+            {{- end }}
             - name: metrics
               containerPort: 17000
           {{- include "flotta.probes" (dict "port" 17000) | nindent 10 }}
@@ -89,4 +107,4 @@ spec:
           volumeMounts:
             {{- include "flotta.mounts" . | nindent 12 }}
       volumes:
-        {{- include "flotta.volumes" . | nindent 8 }}
+        {{- include "flotta.volumes" (dict "root" . "spoolGiB" $spoolGiB) | nindent 8 }}

@@ -1,5 +1,10 @@
 {{- if .Values.monitoring.enabled }}
 {{- $labels := merge (dict) .Values.monitoring.labels (include "flotta.labels" (dict "root" .) | fromYaml) }}
+{{- /* By default `instance` is the pod's address, which changes with each restart. */}}
+{{- $relabelings := list
+      (dict "sourceLabels" (list "__meta_kubernetes_pod_name") "targetLabel" "instance")
+      (dict "sourceLabels" (list "__meta_kubernetes_pod_label_app_kubernetes_io_component") "targetLabel" "component")
+      (dict "replacement" (include "flotta.name" .) "targetLabel" "flotta_cluster") }}
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
 metadata:
@@ -13,13 +18,17 @@ spec:
       {{- include "flotta.selector" (dict "root" .) | nindent 6 }}
   endpoints:
     - port: metrics
+      relabelings:
+        {{- toYaml $relabelings | nindent 8 }}
     - port: admin
-      {{- with .Values.tls.existingSecret }}
+      relabelings:
+        {{- toYaml $relabelings | nindent 8 }}
+      {{- if eq (include "flotta.scheme" .) "https" }}
       scheme: https
       tlsConfig:
         ca:
           secret:
-            name: {{ . }}
+            name: {{ .Values.tls.existingSecret }}
             key: ca.crt
         serverName: {{ include "flotta.name" $ }}-admin.{{ $.Release.Namespace }}.svc
       {{- end }}
@@ -31,5 +40,7 @@ metadata:
   labels:
     {{- toYaml $labels | nindent 4 }}
 spec:
-  {{- .Files.Get "alerts.yml" | nindent 2 }}
+  {{- /* Rules about absent targets must not see those of another release. */}}
+  {{- $own := printf "namespace=%q,flotta_cluster=%q" .Release.Namespace (include "flotta.name" .) }}
+  {{- .Files.Get "alerts.yml" | replace `job=~"flotta.*"` $own | nindent 2 }}
 {{- end }}

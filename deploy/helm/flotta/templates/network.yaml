@@ -14,6 +14,9 @@
       "storage" (list (dict "port" 8001 "from" $own) (dict "port" 18001 "from" $monitoring))
       "gateway" (list (dict "port" 7000 "from" $clients) (dict "port" 17000 "from" $monitoring))
       "admin" (list (dict "port" 8089 "from" $operators)) }}
+{{- with include "flotta.regattaPort" . }}
+{{- $_ := set $open "gateway" (append $open.gateway (dict "port" (int .) "from" $clients)) }}
+{{- end }}
 {{- range $component, $rules := $open }}
 ---
 apiVersion: networking.k8s.io/v1

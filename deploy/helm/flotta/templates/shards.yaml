@@ -27,7 +27,7 @@ spec:
       volumeMounts:
         {{- include "flotta.mounts" . | nindent 8 }}
   volumes:
-    {{- include "flotta.volumes" . | nindent 4 }}
+    {{- include "flotta.volumes" (dict "root" .) | nindent 4 }}
 {{- end }}
 {{- $pod := include "flotta.shards" . }}
 # Creates the first shards. A cluster that has shards is not changed. The name has a digest, because no Job can be changed.

@@ -40,7 +40,6 @@ spec:
   serviceName: {{ $name }}
   replicas: {{ .Values.storage.replicas }}
   podManagementPolicy: Parallel
-  minReadySeconds: 10
   selector:
     matchLabels:
       {{- include "flotta.selector" $which | nindent 6 }}
@@ -81,13 +80,13 @@ spec:
               containerPort: 8001
             - name: metrics
               containerPort: 18001
-          {{- include "flotta.probes" (dict "port" 18001) | nindent 10 }}
+          {{- include "flotta.probes" (dict "port" 18001 "pause" 10) | nindent 10 }}
           volumeMounts:
             {{- include "flotta.mounts" . | nindent 12 }}
             - name: data
               mountPath: /var/lib/flotta
       volumes:
-        {{- include "flotta.volumes" . | nindent 8 }}
+        {{- include "flotta.volumes" (dict "root" .) | nindent 8 }}
   volumeClaimTemplates:
     - metadata:
         name: data
