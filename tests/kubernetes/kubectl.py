@@ -1,0 +1,44 @@
+"""Runs commands on the node, and reads Kubernetes objects."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import time
+from collections.abc import Callable
+from typing import Any
+
+TIMEOUT_S = 300
+
+
+class Failed(Exception):
+    """A step did not do what it should."""
+
+
+def run(*words: str, stdin: str = "", check: bool = True) -> str:
+    """The output. Failed has the errors, too."""
+    done = subprocess.run(words, input=stdin, capture_output=True, text=True, timeout=2 * TIMEOUT_S, check=False)
+    if check and done.returncode != 0:
+        raise Failed(f"{' '.join(words)} exited with {done.returncode}:\n{done.stdout}{done.stderr}")
+    return done.stdout
+
+
+def kubectl(*words: str, stdin: str = "", check: bool = True) -> str:
+    return run("kubectl", "--namespace", "flotta", *words, stdin=stdin, check=check)
+
+
+def get(*words: str) -> Any:
+    return json.loads(kubectl("get", *words, "--output=json"))
+
+
+def apply(*objects: object) -> None:
+    listed = json.dumps({"apiVersion": "v1", "kind": "List", "items": objects})
+    kubectl("apply", "--server-side", "--force-conflicts", "--filename=-", stdin=listed)
+
+
+def wait_until(what: str, condition: Callable[[], object]) -> None:
+    deadline = time.monotonic() + TIMEOUT_S
+    while not condition():
+        if time.monotonic() > deadline:
+            raise Failed(f"waited {TIMEOUT_S} s in vain until {what}")
+        time.sleep(1)

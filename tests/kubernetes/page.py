@@ -1,0 +1,54 @@
+"""The commands and values of the manual, which the steps run as they are written there."""
+
+from __future__ import annotations
+
+import os
+import re
+from pathlib import Path
+from typing import Any
+
+import yaml
+from kubectl import run
+from programs import ROOT
+
+PAGE = ROOT / "docs" / "kubernetes.md"
+FOLDER = Path("/run/node/operator")
+VALUES = Path("my-values.yaml")
+SMALL = {
+    "coordinators": {"cpu": "200m"},
+    "storage": {"cpu": "200m", "memoryMiB": 1024},
+    "gateways": {"cpu": "100m"},
+}
+"""The page's requests exceed a machine with two cores."""
+
+
+def blocks(heading: str, language: str = "sh") -> list[str]:
+    """The code blocks between a heading and the next one."""
+    (section,) = re.findall(rf"^#+ {re.escape(heading)}\n(.*?)(?=^##|\Z)", PAGE.read_text(), re.MULTILINE | re.DOTALL)
+    return re.findall(rf"^```{language}\n(.*?)^```", section, re.MULTILINE | re.DOTALL)
+
+
+def follow(heading: str, block: int = 0, *, node: str = "") -> str:
+    """Run a block, and return its output. `node` replaces the storage node that the page names as an example."""
+    commands = blocks(heading)[block]
+    return run("bash", "-ec", re.sub(r"flotta-storage-\d-[0-9a-f]{6}", node, commands))
+
+
+def console_commands() -> list[str]:
+    (row,) = re.findall(r"^\| on Kubernetes .*", (ROOT / "docs" / "console.md").read_text(), re.MULTILINE)
+    return re.findall(r"`(kubectl [^`]+)`", row)
+
+
+def enter_folder() -> None:
+    """Change to a folder in which the page's paths exist. It lasts as long as the cluster."""
+    FOLDER.mkdir(exist_ok=True)
+    os.chdir(FOLDER)
+    if not VALUES.exists():
+        Path("deploy").symlink_to(ROOT / "deploy")
+        VALUES.write_text(blocks("Installing", "yaml")[0])
+        set_values(**SMALL)
+
+
+def set_values(**sections: dict[str, Any]) -> None:
+    values = yaml.safe_load(VALUES.read_text())
+    VALUES.write_text(yaml.safe_dump(values | {name: values.get(name, {}) | new for name, new in sections.items()}))
