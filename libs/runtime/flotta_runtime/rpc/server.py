@@ -8,6 +8,7 @@ serves health v1 and reflection v1alpha and v1. Starting a second server on a po
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
@@ -47,6 +48,7 @@ if TYPE_CHECKING:
 
 METADATA_BYTES_MAX = 64 * 1024
 CONNECT_TIMEOUT_MS = 2_000
+RESOLVE_MS = 500
 CALLS_MAX = 50_000  # open calls on a port; services have lower limits, whose errors explain more
 LASTING_MAX = 10_000  # open streams of health and reflection: one watch for each possible connection
 REQUEST_BYTES_MAX = 512 * 1024 * 1024
@@ -101,6 +103,8 @@ def client_options() -> list[tuple[str, Any]]:
         ("grpc.initial_reconnect_backoff_ms", 50),
         ("grpc.min_reconnect_backoff_ms", CONNECT_TIMEOUT_MS),  # bounds one attempt, with its TLS handshake
         ("grpc.max_reconnect_backoff_ms", 1_000),
+        # A restarted pod has a new address. By default, gRPC looks a name up again only after 30 s.
+        ("grpc.dns_min_time_between_resolutions_ms", RESOLVE_MS),
         ("grpc.keepalive_time_ms", 10_000),
         ("grpc.keepalive_timeout_ms", 5_000),
         ("grpc.http2.ping_timeout_ms", 5_000),
@@ -118,11 +122,11 @@ class Channel:
     """A client connection: `.grpc` for stubs, and `.metadata` (the internal token, the caller's cluster, and who
     ordered the call) to pass with each call.
 
-    Read `.grpc` again for each call: after certificates were replaced it is a new connection. Running calls stay on the
-    old one.
+    Read `.grpc` again for each call: after certificates were replaced, or after a failure, it may be a new connection.
+    Running calls stay on the old one.
     """
 
-    __slots__ = ("_generation", "_grpc", "_options", "_own", "_tls", "_token", "address")
+    __slots__ = ("_generation", "_grpc", "_options", "_own", "_spare", "_spare_at", "_tls", "_token", "address")
 
     def __init__(self, address: str, token: str | None, tls: Tls | None, own: OwnCluster | None = None) -> None:
         self.address = address
@@ -132,6 +136,8 @@ class Channel:
         self._options = client_options()
         self._generation = tls.generation if tls is not None else 0
         self._grpc = open_channel(tls, address, self._options)
+        self._spare: grpc.aio.Channel | None = None
+        self._spare_at = 0.0
 
     @property
     def metadata(self) -> ClusterMetadata:
@@ -142,8 +148,23 @@ class Channel:
     def grpc(self) -> grpc.aio.Channel:
         if self._tls is not None and self._tls.generation != self._generation:
             self._generation = self._tls.generation
-            self._grpc = open_channel(self._tls, self.address, self._options)
+            self._grpc, self._spare = open_channel(self._tls, self.address, self._options), None
+        if self._grpc.get_state() is grpc.ChannelConnectivity.TRANSIENT_FAILURE:
+            self._try_spare()
+        else:
+            self._spare = None
         return self._grpc
+
+    def _try_spare(self) -> None:
+        """While a name does not resolve, gRPC's backoff grows to two minutes, and no option limits it. A new channel
+        resolves at once. It takes over only when it is connected, so that calls keep failing fast until then."""
+        state = self._spare.get_state() if self._spare is not None else grpc.ChannelConnectivity.TRANSIENT_FAILURE
+        if self._spare is not None and state is grpc.ChannelConnectivity.READY:
+            self._grpc, self._spare = self._spare, None
+        elif state is not grpc.ChannelConnectivity.CONNECTING and time.monotonic() >= self._spare_at:
+            self._spare = open_channel(self._tls, self.address, self._options)
+            self._spare.get_state(try_to_connect=True)
+            self._spare_at = time.monotonic() + RESOLVE_MS / 1000
 
     async def reach(self, timeout_s: float) -> None:
         """Return once the server is reached and, if `own` was given, this process knows its own cluster. Otherwise, or
@@ -161,6 +182,7 @@ class Channel:
 
     async def close(self) -> None:
         """Cancels running calls."""
+        self._spare = None
         await self._grpc.close()
 
 
