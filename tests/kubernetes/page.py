@@ -17,7 +17,7 @@ VALUES = Path("my-values.yaml")
 SMALL = {
     "coordinators": {"cpu": "200m"},
     "storage": {"cpu": "200m", "memoryMiB": 1024},
-    "gateways": {"cpu": "100m"},
+    "gateways": {"cpu": "200m"},
 }
 """The page's requests exceed a machine with two cores."""
 

@@ -30,6 +30,15 @@ def expect(condition: object, problem: str) -> None:
         raise Failed(problem)
 
 
+def expect_refusal(heading: str, text: str) -> None:
+    try:
+        follow(heading)
+    except Failed as refusal:
+        expect(text in str(refusal), f"{text!r} is missing in the refusal: {refusal}")
+    else:
+        raise Failed(f"the commands under {heading!r} were not refused")
+
+
 def pods() -> dict[str, Any]:
     return {pod["metadata"]["name"]: pod for pod in get("pods", SERVICES)["items"]}
 
@@ -125,7 +134,8 @@ def lose_volume(_: Writer) -> None:
 
 def lose_coordinator(_: Writer) -> None:
     follow("A coordinator lost its volume", 0)
-    time.sleep(15)
+    dry_run = blocks("A coordinator lost its volume")[1].replace(" --yes", "").split()
+    wait_until("the coordinator can be replaced", lambda: succeeds(*dry_run))
     follow("A coordinator lost its volume", 1)
 
 
@@ -134,8 +144,7 @@ def no_quorum(_: Writer) -> None:
     kubectl(
         "wait", "--for=condition=Ready=false", "pods", "--selector=app.kubernetes.io/component=admin", "--timeout=2m"
     )
-    shown = follow("The coordinators have no quorum")
-    expect("flotta-coordinator-0" in shown, f"the remaining coordinator is missing in:\n{shown}")
+    expect_refusal("The coordinators have no quorum", "flotta-coordinator-0  ANSWERS")
     kubectl("scale", "statefulset/flotta-coordinator", "--replicas=3")
 
 
@@ -172,12 +181,8 @@ def tls_allow(writer: Writer) -> None:
     for name, file in {"tls.crt": pair.cert, "tls.key": pair.key, CA_FILE: authority.cert}.items():
         shutil.copy(file, name)
     follow("TLS")
-    try:
-        upgrade_with(tls={"existingSecret": "flotta-tls"})
-    except Failed as refusal:
-        expect("tls.mode allow, prefer and require" in str(refusal), str(refusal))
-    else:
-        raise Failed("the chart turned TLS on in one upgrade")
+    set_values(tls={"existingSecret": "flotta-tls"})
+    expect_refusal("Upgrading", "tls.mode allow, prefer and require")
     tls_mode("allow", writer)
     writer.use_tls(CA_FILE)
 

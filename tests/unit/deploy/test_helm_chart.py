@@ -175,7 +175,9 @@ def test_the_alarms_ask_for_metrics_that_exist(tmp_path: Path) -> None:
     rule = rendered(tmp_path, EVERYTHING)["PrometheusRule", "flotta"]
     known = set(re.findall(r"`(flotta_\w+)", (ROOT / "docs" / "metrics.md").read_text("utf-8")))
     rules = [one for group in rule["spec"]["groups"] for one in group["rules"]]
-    named = {name.removesuffix("_bucket") for one in rules for name in re.findall(r"\bflotta_(?!cluster\b)\w+", one["expr"])}
+    named = {
+        name.removesuffix("_bucket") for one in rules for name in re.findall(r"\bflotta_(?!cluster\b)\w+", one["expr"])
+    }
     assert len(named) > 10 and named <= known
 
 
