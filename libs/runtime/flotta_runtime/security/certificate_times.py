@@ -24,16 +24,27 @@ from flotta_runtime.security.tls import Tls, TlsContent
 
 
 class CertificateTimes(Collector):
-    """`metrics`, if given, has the end of each certificate that is in use."""
+    """`metrics`, if given, has the expiry of each certificate in use. `prefix` starts the names of the settings."""
 
     def __init__(
-        self, tls: Tls | None, metrics: Metrics | None = None, *, now_s: Callable[[], float] = time.time
+        self,
+        tls: Tls | None,
+        metrics: Metrics | None = None,
+        *,
+        prefix: str = "",
+        now_s: Callable[[], float] = time.time,
     ) -> None:
-        self._tls = tls
         self._now_s = now_s
-        self._read: tuple[TlsContent | None, list[UsedCertificate]] = (None, [])  # content, and its certificates
+        self._watched: dict[str, Tls] = {}  # by prefix
+        self._parsed: tuple[list[TlsContent], list[UsedCertificate]] = ([], [])
+        self.add(tls, prefix)
         if metrics is not None:
             metrics.registry.register(self)
+
+    def add(self, tls: Tls | None, prefix: str) -> None:
+        """Also report the certificates of the settings that start with `prefix`, such as `mirror_tls_cert_file`."""
+        if tls is not None:
+            self._watched[prefix] = tls
 
     def warnings(self) -> CertificateWarnings:
         """Current warnings. Cheap enough for every heartbeat."""
@@ -63,7 +74,8 @@ class CertificateTimes(Collector):
         yield family
 
     def _in_use(self) -> list[UsedCertificate]:
-        content = None if self._tls is None else self._tls.content
-        if self._read[0] is not content:
-            self._read = (content, [] if content is None else used_certificates(content))
-        return self._read[1]
+        contents = [tls.content for tls in self._watched.values()]
+        if self._parsed[0] != contents:
+            used = map(used_certificates, contents, self._watched)
+            self._parsed = (contents, [certificate for some in used for certificate in some])
+        return self._parsed[1]

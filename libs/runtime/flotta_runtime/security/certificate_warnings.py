@@ -28,14 +28,14 @@ class UsedCertificate(NamedTuple):
     is_own: bool  # it names this process; all others are those of authorities
 
 
-def used_certificates(content: TlsContent) -> list[UsedCertificate]:
+def used_certificates(content: TlsContent, prefix: str = "") -> list[UsedCertificate]:
     """Our certificate chain, and the authorities that we trust. Of several trusted certificates of an authority, only
-    the one that ends last counts, because it renewed the others."""
+    the one that ends last counts, because it renewed the others. `prefix` starts the names of the settings."""
     chain = certificates_in(content.cert)
-    found = [UsedCertificate(("tls_cert_file",), one, is_own=number == 0) for number, one in enumerate(chain)]
+    found = [UsedCertificate((f"{prefix}tls_cert_file",), one, is_own=n == 0) for n, one in enumerate(chain)]
     issuers = {one.issuer for one in chain}
     authorities: dict[bytes, UsedCertificate] = {}
-    for setting, pem in (("tls_client_ca_file", content.client_ca), ("tls_ca_file", content.ca)):
+    for setting, pem in ((f"{prefix}tls_client_ca_file", content.client_ca), (f"{prefix}tls_ca_file", content.ca)):
         there = certificates_in(pem)
         if len(there) > AUTHORITIES_MAX:
             there = [one for one in there if one.subject in issuers]
