@@ -90,6 +90,7 @@ class Gateway:
         self._coordinators = CoordinatorList(self.own, settings.coordinators, dial)
         router = open_router(settings)
         self._source_tls = settings.source_tls()
+        self._certificates.add(self._source_tls, "mirror_")
         has_rates = settings.tenant_rate_max or settings.principal_rate_max
         tenant_rates = TenantRates(self.metrics, router.admit if has_rates else None)
         self.core = core = GatewayCore(
@@ -193,7 +194,7 @@ class Gateway:
         if self._tls is not None:
             self._supervisor.spawn("tls files", follow_files(self._tls))
         if self._source_tls is not None:
-            self._supervisor.spawn("tls files of the source", follow_files(self._source_tls))
+            self._supervisor.spawn("tls files of the source", follow_files(self._source_tls, prefix="mirror_"))
         if self._signed is not None:
             self._supervisor.spawn("signed tokens", self._signed.run())
         if self._tracer is not None:

@@ -110,6 +110,16 @@ def test_the_metric_has_the_end_of_each(authority: Authority) -> None:
     assert WARN_S == 28 * DAY_S
 
 
+def test_certificates_for_a_mirror_source_are_reported_under_their_own_settings(authority: Authority) -> None:
+    metrics = Metrics("test")
+    both = CertificateTimes(Tls(authority.files(authority.sign("own", ends=100))), metrics)
+    assert both.notices() == {}
+    both.add(Tls(authority.files(authority.sign("mirror", begins=-97, ends=3))), "mirror_")
+    assert both.notice("certificate-ends").startswith("its certificate (mirror_tls_cert_file) expires on")
+    files = {sample.labels["file"] for metric in both.collect() for sample in metric.samples}
+    assert files == {"tls_cert_file", "tls_ca_file", "mirror_tls_cert_file", "mirror_tls_ca_file"}
+
+
 def test_a_link_that_is_refused_for_a_certificate_says_the_same_each_time_and_a_date() -> None:
     assert with_readable_date(f"a:1 cannot be reached: {RUSTLS}") == (
         "a:1 cannot be reached: invalid peer certificate: certificate expired: not valid after 2026-12-21 15:32 UTC"

@@ -248,7 +248,7 @@ async def test_the_files_of_a_service_are_followed(
     tls = Tls(authority.files(pair))
     taken = asyncio.Event()
     tls.on_change(lambda content: taken.set())
-    task = asyncio.create_task(follow_files(tls, look_ms=5))
+    task = asyncio.create_task(follow_files(tls, look_ms=5, prefix="mirror_"))
     try:
         async with asyncio.timeout(20):
             pair.cert.unlink()
@@ -261,6 +261,7 @@ async def test_the_files_of_a_service_are_followed(
     finally:
         task.cancel()
     assert text.count("stay in force") == 1
+    assert f"mirror_tls_cert_file {pair.cert}" in text
 
 
 # --- what links have against a certificate --------------------------------------------------------------------------

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import time
 from collections.abc import Callable
 
@@ -15,11 +16,13 @@ LOOK_MS = 1_000
 REMIND_S = 86_400
 
 
-async def follow_files(tls: Tls, look_ms: int = LOOK_MS, now_s: Callable[[], float] = time.time) -> None:
+async def follow_files(
+    tls: Tls, look_ms: int = LOOK_MS, now_s: Callable[[], float] = time.time, *, prefix: str = ""
+) -> None:
     """Puts replaced files into force for new connections, or logs why they cannot be used. Logs which certificates end
-    soon when that changes, and once a day. Runs until cancelled."""
+    soon when that changes, and once a day. Runs until cancelled. `prefix` starts the names of the settings."""
     log = get_logger("tls")
-    times = CertificateTimes(tls, now_s=now_s)
+    times = CertificateTimes(tls, prefix=prefix, now_s=now_s)
     told, told_s = CertificateWarnings(), 0.0
     while True:
         found = times.warnings()
@@ -34,7 +37,8 @@ async def follow_files(tls: Tls, look_ms: int = LOOK_MS, now_s: Callable[[], flo
             # Not in a thread: this costs a few stats, except in the rare case that a file changed.
             replaced = tls.refresh()
         except TlsError as error:
-            log.error("the replaced TLS files cannot be used; the old ones stay in force", reason=str(error))
+            reason = re.sub(r"(?<![\w/.-])(?=tls_)", prefix, str(error))
+            log.error("the replaced TLS files cannot be used; the old ones stay in force", reason=reason)
             continue
         if replaced:
             log.info("TLS files replaced; new connections use them")
