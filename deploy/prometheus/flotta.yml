@@ -1,50 +1,83 @@
-# Alarms for a Flotta cluster. They expect that Prometheus scrapes all processes of one cluster, in jobs whose names
-# begin with `flotta`.
+# Alerts for Flotta. Prometheus must scrape every process, in jobs whose names begin with `flotta`.
 #
-# severity: critical means that programs are failing, or soon will: wake somebody. warning can wait for the next day.
-# They wait long enough for a restart of some minutes, and for an upgrade of one process after another.
+# The target labels `namespace` and `flotta_cluster` identify a cluster, and every alert keeps them. A Prometheus that
+# scrapes a single cluster needs neither.
+#
+# critical: clients fail or soon will, or data is about to be lost. warning: it can wait until the next day.
+# The waits cover a restart of a few minutes, and a rolling upgrade.
+#
+# A target that leaves service discovery has no series, not even `up`. So the rules about missing processes and
+# samples start from what is still there, and subtract with `unless`.
 groups:
 - name: flotta
   rules:
-  - alert: FlottaNoCoordinatorLeads
-    expr: (sum(flotta_coordinator_is_leader) or vector(0)) < 1
+  # The Helm chart narrows the `job` matcher to its release, which gives the result of absent_over_time its labels.
+  - alert: FlottaClusterUnreachable
+    expr: |-
+      group by (namespace, flotta_cluster) (last_over_time(up{job=~"flotta.*"}[1h]))
+        unless on (namespace, flotta_cluster) up{job=~"flotta.*"} == 1
+      or absent_over_time(up{job=~"flotta.*"}[1h])
     for: 2m
     labels: {severity: critical}
     annotations:
-      summary: No coordinator leads, so nothing is repaired, and gateways cannot start.
+      summary: Prometheus reaches no process of the cluster.
       description: >-
-        Data is served meanwhile; with credentials, for one hour only. `flotta status` names the coordinators that do
-        not answer: start them. If their disks are lost, see "The coordinators lost their quorum for good" in
-        docs/operations.md. If `flotta status` shows no such problem, Prometheus does not reach the coordinators.
+        Run `flotta status`. If the cluster is down, start its processes with their data directories. If it is up, check
+        the targets of Prometheus: other failures go unnoticed until they are scraped again.
+
+  - alert: FlottaNoGatewayReady
+    expr: |-
+      group by (namespace, flotta_cluster) (up{job=~"flotta.*"} == 1)
+        unless on (namespace, flotta_cluster) (flotta_ready == 1 and flotta_gateway_map_version)
+    for: 2m
+    labels: {severity: critical}
+    annotations:
+      summary: No gateway is ready, so clients cannot use the cluster.
+      description: >-
+        Start the gateways. If they run, their `/readyz` says what they wait for: a new gateway needs a leading
+        coordinator. If they are ready, Prometheus does not scrape them.
+
+  - alert: FlottaNoCoordinatorLeads
+    expr: |-
+      group by (namespace, flotta_cluster) (up{job=~"flotta.*"})
+        unless on (namespace, flotta_cluster) flotta_coordinator_is_leader == 1
+    for: 2m
+    labels: {severity: critical}
+    annotations:
+      summary: No coordinator leads, so nothing is repaired, and new gateways cannot serve.
+      description: >-
+        Do not restart gateways that still serve; with credentials, they stop after an hour. `flotta status` names
+        the coordinators that do not answer: start them. If their disks are lost, see "Disaster recovery" in
+        docs/operations.md. If it shows a leader, Prometheus does not scrape that coordinator.
 
   - alert: FlottaShardsWithoutLeader
-    expr: max(flotta_coordinator_shards_without_leader) > 0
+    expr: max by (namespace, flotta_cluster) (flotta_coordinator_shards_without_leader) > 0
     for: 2m
     labels: {severity: critical}
     annotations:
-      summary: '{{ $value }} shards have no leader: their keys cannot be written.'
+      summary: 'Shards without a leader: {{ $value }}. Their keys cannot be written.'
       description: >-
-        `flotta status` names the shards and the nodes that are down. Start these nodes. If their disks are lost, see "A
-        shard lost its quorum for good" in docs/operations.md.
+        `flotta status` names the shards and the nodes that are down. Start these nodes. If their disks are lost, see
+        "Disaster recovery" in docs/operations.md.
 
   - alert: FlottaRequestsFail
     expr: |-
-      sum(rate(flotta_gateway_requests_total{code=~"UNAVAILABLE|TIMEOUT|INTERNAL"}[3m]))
-        > 0.01 * sum(rate(flotta_gateway_requests_total[3m]))
+      sum by (namespace, flotta_cluster) (rate(flotta_gateway_requests_total{code=~"UNAVAILABLE|TIMEOUT|INTERNAL"}[3m]))
+        > 0.01 * sum by (namespace, flotta_cluster) (rate(flotta_gateway_requests_total[3m]))
     for: 5m
     labels: {severity: critical}
     annotations:
-      summary: More than 1 % of all requests fail.
-      description: '`flotta status` says what is wrong. The dashboard shows which codes and operations fail.'
+      summary: More than 1% of requests fail.
+      description: Run `flotta status` for the cause. The dashboard shows which operations fail, and with which codes.
 
   - alert: FlottaDiskHangs
     expr: flotta_log_sync_under_way_seconds > 5
     labels: {severity: critical}
     annotations:
-      summary: 'The disk of {{ $labels.instance }} has not finished a write for {{ $value | humanizeDuration }}.'
+      summary: 'A disk write of {{ $labels.instance }} has been pending for {{ $value | humanizeDuration }}.'
       description: >-
-        Look at `dmesg` and `iostat -x` on that machine. If the disk is broken, stop the process, and replace the node:
-        `flotta drain NODE --remove`.
+        Check `dmesg` and `iostat -x` on that machine. If the disk is broken, stop the process and replace it: a storage
+        node with `flotta drain NODE --remove`, a coordinator with `flotta recover coordinators --replace NAME`.
 
   - alert: FlottaDiskNearlyFull
     expr: |-
@@ -53,8 +86,30 @@ groups:
     for: 5m
     labels: {severity: critical}
     annotations:
-      summary: 'The disk of {{ $labels.instance }} has {{ $value | humanizePercentage }} left. Soon puts are refused.'
-      description: Grow the disk, add a node, or delete rows and run `flotta compact --node NODE`.
+      summary: 'The disk of {{ $labels.instance }} is nearly full: {{ $value | humanizePercentage }} is free.'
+      description: >-
+        The process exits when the disk is full. Grow the disk. For a storage node you can also add a node, or delete
+        rows and run `flotta compact --node NODE`.
+
+  # On a small disk, disk_reserve_bytes is reached before any percentage is.
+  - alert: FlottaNodeRefusesPuts
+    expr: max by (namespace, flotta_cluster) (flotta_coordinator_problems{kind="disk-nearly-full"}) > 0
+    for: 5m
+    labels: {severity: critical}
+    annotations:
+      summary: 'Storage nodes that refuse puts for lack of disk space: {{ $value }}.'
+      description: >-
+        `flotta status` names them. Grow their disks, or delete rows and run `flotta compact --node NODE`.
+
+  # No wait: the mirror of a dropped table is itself dropped after five minutes.
+  - alert: FlottaMirrorOnlyCopy
+    expr: max by (namespace, flotta_cluster, table) (flotta_gateway_mirror_only_copy) > 0
+    labels: {severity: critical}
+    annotations:
+      summary: 'The mirror {{ $labels.table }} may have the only copy of rows: its source was dropped or may have lost them.'
+      description: >-
+        `flotta mirror` says which. The mirror of a dropped table is deleted five minutes after its source. To keep the
+        rows, run `flotta mirror promote NAME --unsafe` before then.
 
   - alert: FlottaDiskFills
     expr: |-
@@ -63,48 +118,87 @@ groups:
     for: 30m
     labels: {severity: warning}
     annotations:
-      summary: 'The disk of {{ $labels.instance }} has {{ $value | humanizePercentage }} left.'
-      description: Grow the disk, add a node, or delete rows and run `flotta compact --node NODE`.
+      summary: 'The disk of {{ $labels.instance }} is filling up: {{ $value | humanizePercentage }} is free.'
+      description: >-
+        Grow the disk. For a storage node you can also add a node, or delete rows and run `flotta compact --node NODE`.
 
   - alert: FlottaProcessDown
     expr: up{job=~"flotta.*"} == 0
     for: 5m
     labels: {severity: warning}
     annotations:
-      summary: 'The process at {{ $labels.instance }} does not answer.'
+      summary: 'The process {{ $labels.instance }} does not answer Prometheus.'
       description: >-
-        Start it again. If it ends at once, the last line of its log says why, and docs/troubleshooting.md what to do.
+        Start it. If it exits at once, the last line of its log says why, and docs/troubleshooting.md what to do. If it
+        runs, the targets page of Prometheus shows the error.
+
+  # Each successful scrape of a process in a crash loop resets the wait of FlottaProcessDown.
+  - alert: FlottaProcessRestarts
+    expr: changes(process_start_time_seconds{job=~"flotta.*"}[30m]) > 3
+    labels: {severity: warning}
+    annotations:
+      summary: 'The process {{ $labels.instance }} has restarted {{ $value }} times recently.'
+      description: >-
+        The last log line before each start says why it exited. If there is none, check whether it ran out of memory.
 
   - alert: FlottaProcessNotReady
     expr: flotta_ready == 0
     for: 15m
     labels: {severity: warning}
     annotations:
-      summary: 'The process at {{ $labels.instance }} runs, but is not ready.'
-      description: '`flotta status` says what it lacks, and so does `/readyz` at this address.'
+      summary: 'The process {{ $labels.instance }} runs, but is not ready.'
+      description: Its `/readyz` says what it waits for. Run `flotta status` for the cause.
 
-  - alert: FlottaNodeDead
-    expr: max(flotta_coordinator_nodes{status="DEAD"}) > 0
+  - alert: FlottaCoordinatorMissing
+    expr: |-
+      max by (namespace, flotta_cluster) (flotta_coordinator_peers)
+        - count by (namespace, flotta_cluster) (flotta_coordinator_is_leader) > 0
     for: 5m
     labels: {severity: warning}
     annotations:
-      summary: 'The coordinators do not hear from {{ $value }} storage nodes.'
+      summary: 'Coordinators that are down or not scraped: {{ $value }}.'
       description: >-
-        `flotta nodes` names them. Start them with their data directories, or repair the network. A node that will not
-        return: `flotta drain NODE --remove`.
+        `flotta status` names those that are down. Start them with their data directories. If a disk is lost, see
+        "Disaster recovery" in docs/operations.md.
+
+  # The Prometheus Operator has a target label `service`, which renames the metric's own to `exported_service`.
+  - alert: FlottaAdminMissing
+    expr: |-
+      group by (namespace, flotta_cluster) (up{job=~"flotta.*"} == 1)
+        unless on (namespace, flotta_cluster)
+        (flotta_service_info{service="admin"} or flotta_service_info{exported_service="admin"})
+    for: 10m
+    labels: {severity: warning}
+    annotations:
+      summary: The admin service is down or not scraped.
+      description: Start it. Without it, no backups are made, no changes are archived, and there is no console.
+
+  - alert: FlottaNodeDead
+    expr: max by (namespace, flotta_cluster) (flotta_coordinator_nodes{status="DEAD"}) > 0
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      summary: 'Storage nodes that send no heartbeats: {{ $value }}.'
+      description: >-
+        `flotta nodes` names them. Start them with their data directories, or repair the network. If a node will not
+        return, run `flotta drain NODE --remove`.
 
   - alert: FlottaShardsLackReplicas
-    expr: max(flotta_coordinator_shards_lacking_replicas) > 0
+    expr: max by (namespace, flotta_cluster) (flotta_coordinator_shards_lacking_replicas) > 0
     for: 30m
     labels: {severity: warning}
     annotations:
-      summary: '{{ $value }} shards have too few replicas: the loss of another node may stop writes.'
-      description: '`flotta status` names a shard, and `flotta why SHARD` says what it waits for: often for a node.'
+      summary: 'Shards with too few replicas: {{ $value }}.'
+      description: >-
+        Start the nodes that are down, or add one. `flotta status` names a shard, and `flotta why SHARD` says what it
+        waits for.
 
+  # The excluded kinds have alerts of their own.
   - alert: FlottaProblem
     expr: |-
-      max by (kind) (flotta_coordinator_problems{
-        kind!~"node-away|no-leader|quorum-lost|quorum-in-doubt|replicas-missing|certificate-ends|mirror-stopped"
+      max by (namespace, flotta_cluster, kind) (flotta_coordinator_problems{
+        kind!~"node-away|no-leader|quorum-lost|quorum-in-doubt|replicas-missing",
+        kind!~"certificate-ends|disk-nearly-full|mirror-stopped"
       }) > 0
     for: 15m
     labels: {severity: warning}
@@ -113,70 +207,79 @@ groups:
       description: '`flotta status` says what is wrong, and what to do.'
 
   - alert: FlottaCertificateEnds
-    expr: max(flotta_coordinator_problems{kind="certificate-ends"}) > 0
+    expr: max by (namespace, flotta_cluster) (flotta_coordinator_problems{kind="certificate-ends"}) > 0
     for: 15m
     labels: {severity: warning}
     annotations:
-      summary: A certificate ends soon. Other processes refuse connections from then on.
-      description: '`flotta status` names the process and the file. Replace the file; no restart is needed.'
+      summary: A TLS certificate expires soon, or is not valid now.
+      description: >-
+        New connections fail while it is not valid. `flotta status` names the process and the setting. Replace the file;
+        no restart is needed.
 
+  # Only requests for one key: batches, scans and lock waits may rightly take long.
   - alert: FlottaRequestsSlow
     expr: |-
-      histogram_quantile(0.99, sum by (method, le) (
-        rate(flotta_rpc_call_seconds_bucket{method=~"/kvdb.gateway.KvGateway/(Get|Put)"}[5m])
-      )) > 0.1
+      histogram_quantile(0.99, sum by (namespace, flotta_cluster, method, le) (rate(flotta_rpc_call_seconds_bucket{
+        method=~"/(kvdb.gateway.KvGateway|flotta.kv.v2.Kv|regatta.v1.KV|primatomic.v1.KeyValueService)/(Get|Put|Delete)(Key)?"
+      }[5m]))) > 0.1
     for: 15m
     labels: {severity: warning}
     annotations:
-      summary: 'One in a hundred calls of {{ $labels.method }} takes over {{ $value | humanizeDuration }}.'
+      summary: 'The 99th percentile latency of {{ $labels.method }} is {{ $value | humanizeDuration }}.'
       description: >-
-        The dashboard shows whether disks are slow, processes lack CPU time, or one node has most of the load. Then
-        `flotta rebalance`, or add a node.
+        Run `flotta status` first. The dashboard shows whether disks are slow, processes lack CPU time, or one node has
+        most of the load. Then run `flotta rebalance`, or add a node.
 
   - alert: FlottaRequestsLimited
     expr: |-
-      sum(rate(flotta_gateway_requests_total{code="RATE_LIMITED"}[3m]))
-        > 0.01 * sum(rate(flotta_gateway_requests_total[3m]))
+      sum by (namespace, flotta_cluster) (rate(flotta_gateway_requests_total{code="RATE_LIMITED"}[3m]))
+        > 0.01 * sum by (namespace, flotta_cluster) (rate(flotta_gateway_requests_total[3m]))
     for: 15m
     labels: {severity: warning}
     annotations:
-      summary: More than 1 % of all requests are refused because of a limit.
+      summary: More than 1% of requests are refused because of a limit.
       description: >-
-        `flotta status` says whether a disk is nearly full. Otherwise clients send more than the cluster can take: add
-        nodes, or see docs/limits.md.
+        `flotta status` says whether a disk is nearly full. Otherwise clients send more than a limit allows: add nodes,
+        or see docs/limits.md.
 
   - alert: FlottaLimitReached
-    expr: sum by (instance, bound) (rate(flotta_rpc_refused_total[5m])) > 0
+    expr: sum by (namespace, flotta_cluster, instance, bound) (rate(flotta_rpc_refused_total[5m])) > 0
     for: 15m
     labels: {severity: warning}
     annotations:
-      summary: 'The port of {{ $labels.instance }} has reached a limit, and refuses more: {{ $labels.bound }}.'
-      description: Find the client that opens so many, or raise the limit. docs/limits.md has the setting.
+      summary: 'The gRPC port of {{ $labels.instance }} is at its limit of {{ $labels.bound }}, and refuses more.'
+      description: The log of the process names the client. See "Connections" in docs/limits.md.
 
   - alert: FlottaDiskSlow
-    expr: histogram_quantile(0.99, sum by (instance, le) (rate(flotta_log_sync_seconds_bucket[5m]))) > 0.05
+    expr: |-
+      histogram_quantile(0.99,
+        sum by (namespace, flotta_cluster, instance, le) (rate(flotta_log_sync_seconds_bucket[5m]))
+      ) > 0.05
     for: 15m
     labels: {severity: warning}
     annotations:
-      summary: 'The disk of {{ $labels.instance }} is slow, and writes wait for it.'
-      description: Look at `iostat -x` on that machine, and move other programs away from the disk.
+      summary: 'The disk of {{ $labels.instance }} is slow: the 99th percentile of syncs is {{ $value | humanizeDuration }}.'
+      description: Check `iostat -x` on that machine, and move other programs off the disk.
 
   - alert: FlottaReplicaBehind
     expr: flotta_storage_apply_lag_entries > 1000
     for: 15m
     labels: {severity: warning}
     annotations:
-      summary: 'A replica on {{ $labels.instance }} is {{ $value }} changes behind.'
-      description: Look for a slow disk or a lack of CPU time on that machine.
+      summary: 'A replica on {{ $labels.instance }} is {{ $value }} log entries behind.'
+      description: Check that machine for a slow disk or a lack of CPU time.
 
+  # increase() misses what a process counted before its first scrape.
   - alert: FlottaDamageFound
-    expr: increase(flotta_storage_damage_found_total[1h]) > 0
+    expr: |-
+      increase(flotta_storage_damage_found_total[1h]) > 0
+        or flotta_storage_damage_found_total > 0 and time() - process_start_time_seconds < 3600
     labels: {severity: warning}
     annotations:
-      summary: 'The disk of {{ $labels.instance }} returned damaged rows.'
+      summary: 'The disk of {{ $labels.instance }} returned corrupt data.'
       description: >-
-        The node copies them anew from another replica; `flotta status` says whether that is done. Check the disk with
-        `smartctl -a`.
+        The node copies the rows from another replica, if there is one. `flotta status` says whether that is done, or a
+        backup is needed. Check the disk with `smartctl -a`.
 
   - alert: FlottaClockWrong
     expr: flotta_storage_clock_out_of_bounds == 1
@@ -191,43 +294,70 @@ groups:
     for: 5m
     labels: {severity: warning}
     annotations:
-      summary: 'The gateway at {{ $labels.instance }} does not reach the coordinators.'
+      summary: 'The gateway {{ $labels.instance }} gets no shard map from the coordinators.'
       description: >-
-        It serves with the last shard map. Repair the network between this machine and the coordinators. Do not restart
-        the gateway before: it could not serve.
+        Start the coordinators, or repair the network to them. Do not restart the gateway before that: it would lose the
+        last shard map, without which it cannot serve.
 
+  # A mirror that no gateway copies has no sample of its own. The leading coordinator lists all mirrors.
   - alert: FlottaMirrorStopped
-    expr: max by (table) (flotta_gateway_mirror_stopped) > 0
+    expr: |-
+      max by (namespace, flotta_cluster, table) (flotta_gateway_mirror_stopped) > 0
+      or max by (namespace, flotta_cluster, table) (flotta_coordinator_mirror_info)
+        unless on (namespace, flotta_cluster, table) flotta_gateway_mirror_stopped
     for: 10m
     labels: {severity: warning}
     annotations:
-      summary: 'The table {{ $labels.table }} no longer follows its source in the other cluster.'
-      description: '`flotta mirror` says why. For what to do, see "When a mirror stands still" in docs/mirrors.md.'
+      summary: 'The mirror {{ $labels.table }} no longer follows its source.'
+      description: '`flotta mirror` says why, and docs/mirrors.md what to do.'
+
+  - alert: FlottaMirrorSourceUnreachable
+    expr: max by (namespace, flotta_cluster) (flotta_gateway_mirror_source_up) == 0
+    for: 10m
+    labels: {severity: warning}
+    annotations:
+      summary: No gateway can list the tables of `mirror_source`.
+      description: >-
+        `flotta status` shows the error. Check the other cluster, the network, and the token and certificates for it. If
+        all mirrors were promoted, restart the gateways without `mirror_source`.
 
   - alert: FlottaMirrorBehind
-    expr: max by (table) (flotta_gateway_mirror_lag_seconds) > 300
+    expr: |-
+      max by (namespace, flotta_cluster, table) (flotta_gateway_mirror_lag_seconds) > 300
+        unless on (namespace, flotta_cluster, table) flotta_gateway_mirror_only_copy == 1
     for: 15m
     labels: {severity: warning}
     annotations:
-      summary: 'The mirror {{ $labels.table }} is {{ $value | humanizeDuration }} behind its source.'
+      summary: 'The mirror {{ $labels.table }} is up to {{ $value | humanizeDuration }} behind its source.'
       description: >-
-        If the source were lost now, so would be these changes. `flotta mirror` shows the progress. Look at the network
+        Changes of that period would be lost with the source. `flotta mirror` shows the progress. Check the network
         between the clusters.
 
+  - alert: FlottaNoBackup
+    expr: |-
+      group by (namespace, flotta_cluster)
+        (flotta_service_info{service="admin"} or flotta_service_info{exported_service="admin"})
+        unless on (namespace, flotta_cluster) flotta_admin_backup_last_success_timestamp_seconds
+    for: 30m
+    labels: {severity: warning}
+    annotations:
+      summary: The admin service finds no complete backup.
+      description: Run `flotta backup` every day, or turn on the archive. See docs/backups.md.
+
   - alert: FlottaBackupOld
-    expr: time() - max(flotta_admin_backup_last_success_timestamp_seconds) > 2 * 86400
+    expr: time() - max by (namespace, flotta_cluster) (flotta_admin_backup_last_success_timestamp_seconds) > 2 * 86400
     for: 15m
     labels: {severity: warning}
     annotations:
       summary: 'The newest complete backup is {{ $value | humanizeDuration }} old.'
-      description: Run `flotta backup`, and see why the last regular one failed.
+      description: Run `flotta backup`, and find out why the scheduled backups did not complete.
 
   - alert: FlottaArchiveBehind
-    expr: max(flotta_admin_archive_lag_seconds) > 60
+    expr: max by (namespace, flotta_cluster) (flotta_admin_archive_lag_seconds) > 60
     for: 10m
     labels: {severity: warning}
     annotations:
-      summary: 'The archive lacks the changes of the last {{ $value | humanizeDuration }}.'
+      summary: 'The archive is {{ $value | humanizeDuration }} behind.'
       description: >-
-        If all disks were lost now, so would be these changes. `flotta archive` says what it waits for: often for its
-        disk or store.
+        Changes of that period would be lost with the cluster. `flotta archive` says what it waits for: often its disk
+        or its S3 store.

@@ -314,6 +314,7 @@ class CoordinatorApp:
         )
         for name, text, read in gauges:
             self.metrics.gauge(name, text).set_function(read)
+        self.metrics.gauge("flotta_coordinator_peers", "Coordinators in `peers`.").set(len(self.settings.peers))
         counters = (
             (
                 "flotta_coordinator_planner_looks_total",

@@ -1,5 +1,5 @@
-"""Metrics of the whole cluster: its nodes by status, its shards, and those that need attention. Only the leading
-coordinator has samples, and for a moment one that was replaced."""
+"""Metrics of the whole cluster: its nodes by status, its shards, those that need attention, and its mirrors. Only the
+leading coordinator has samples, and for a moment one that was replaced."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ import asyncio
 from collections.abc import Callable, Iterator
 
 from flotta_cluster.cluster_counts import ClusterCounts, count_cluster
+from flotta_cluster.mirror_reports import mirrors_on_map
 from flotta_proto.kvdb.coordinator_pb2 import ClusterState
 from flotta_runtime.metrics import Metrics
 from prometheus_client.core import GaugeMetricFamily, Metric
@@ -21,6 +22,7 @@ class ClusterMetrics(Collector):
         self._leading = leading
         self._counted: ClusterState | None = None
         self._counts: ClusterCounts | None = None
+        self._mirrors: list[str] = []
         metrics.before_scrape(self._count)
         metrics.registry.register(self)
 
@@ -28,13 +30,14 @@ class ClusterMetrics(Collector):
         state = self._leading()
         if state is not self._counted:
             counts = None if state is None else await asyncio.to_thread(count_cluster, state)
-            self._counted, self._counts = state, counts
+            mirrors = [] if state is None else await asyncio.to_thread(_mirror_names, state)
+            self._counted, self._counts, self._mirrors = state, counts, mirrors
 
     def collect(self) -> Iterator[Metric]:
         counts = self._counts
         nodes = GaugeMetricFamily(
             "flotta_coordinator_nodes",
-            "Storage nodes by status. Only the leading coordinator tells this.",
+            "Storage nodes by status. Only the leading coordinator reports this.",
             labels=("status",),
         )
         for status, number in counts.nodes.items() if counts else ():
@@ -53,4 +56,16 @@ class ClusterMetrics(Collector):
                 counts and counts.lacking_replicas,
             ),
         ):
-            yield GaugeMetricFamily(name, f"{text} Only the leading coordinator tells this.", count)
+            yield GaugeMetricFamily(name, f"{text} Only the leading coordinator reports this.", count)
+        mirrors = GaugeMetricFamily(
+            "flotta_coordinator_mirror_info",
+            "1 for each mirror, also if no gateway copies it. Only the leading coordinator reports this.",
+            labels=("table",),
+        )
+        for name in self._mirrors:
+            mirrors.add_metric((name,), 1)
+        yield mirrors
+
+
+def _mirror_names(state: ClusterState) -> list[str]:
+    return sorted({mirror.name for mirror in mirrors_on_map(state)})

@@ -1,4 +1,4 @@
-"""Each alarm of deploy/prometheus/flotta.yml fires when it should, and none fires during a rolling upgrade.
+"""Each alert of deploy/prometheus/flotta.yml fires when it should, and none fires during a rolling upgrade.
 
 `promtool` evaluates the rules on made-up metrics, scraped every 15 s.
 """
@@ -16,37 +16,113 @@ import yaml
 
 ROOT: Final = Path(__file__).resolve().parents[3]
 RULES: Final = ROOT / "deploy" / "prometheus" / "flotta.yml"
-ALARMS: Final[dict[str, Any]] = {
+BY_NAME: Final[dict[str, Any]] = {
     rule["alert"]: rule for group in yaml.safe_load(RULES.read_text("utf-8"))["groups"] for rule in group["rules"]
 }
 N1: Final = {"instance": "n1"}
 
 
 class Fires(NamedTuple):
-    """An alarm, and steady metrics with which it fires: `VALUE`, or `START+STEP` for a counter."""
+    """An alert, and metrics with which it fires: `VALUE`, `START+STEP` for a counter, or a list of samples."""
 
-    alarm: str
+    alert: str
     series: Mapping[str, str]
     summary: str
     labels: Mapping[str, str] = {}
 
 
-SLOW_CALLS = 'flotta_rpc_call_seconds_bucket{method="/kvdb.gateway.KvGateway/Get",instance="g1",le="%s"}'
+SHOP: Final = {"namespace": "shop", "flotta_cluster": "flotta"}
+UP: Final = 'up{job="flotta",instance="n1"}'
+SLOW_CALLS: Final = 'flotta_rpc_call_seconds_bucket{method="%s",instance="g1",le="%s"}'
+NO_GATEWAY: Final = "No gateway is ready, so clients cannot use the cluster."
+NO_LEADER: Final = "No coordinator leads, so nothing is repaired, and new gateways cannot serve."
+NO_BACKUP: Final = "The admin service finds no complete backup."
+UNITS: Final = {"": 1, "%": 0.01, "ms": 0.001, "s": 1, "min": 60, "days": 86_400}
+HEALTHY: Final = {
+    UP: "1",
+    'flotta_ready{instance="g1"}': "1",
+    'flotta_gateway_map_version{instance="g1"}': "7",
+    'flotta_gateway_requests_total{code="OK"}': "0+100000",
+    'flotta_gateway_mirror_source_up{instance="g1"}': "1",
+    'flotta_gateway_mirror_source_up{instance="g2"}': "0",
+    'flotta_gateway_mirror_stopped{table="orders"}': "0",
+    'flotta_gateway_mirror_left_out{table="promoted"}': "1",
+    'flotta_coordinator_mirror_info{table="orders"}': "1",
+    'flotta_coordinator_is_leader{instance="c1"}': "1",
+    'flotta_coordinator_peers{instance="c1"}': "1",
+    'flotta_service_info{service="flotta-admin",exported_service="admin"}': "1",
+    "flotta_admin_backup_last_success_timestamp_seconds": "0",
+}
 FIRES: Final = (
+    Fires("FlottaClusterUnreachable", {UP: "0"}, "Prometheus reaches no process of the cluster."),
+    Fires("FlottaClusterUnreachable", {UP: "1 stale"}, "Prometheus reaches no process of the cluster."),
+    Fires("FlottaNoGatewayReady", {UP: "1", 'flotta_ready{instance="n1"}': "1"}, NO_GATEWAY),
     Fires(
-        "FlottaNoCoordinatorLeads",
-        {'flotta_coordinator_is_leader{instance="c1"}': "0", 'flotta_coordinator_is_leader{instance="c2"}': "0"},
-        "No coordinator leads, so nothing is repaired, and gateways cannot start.",
+        "FlottaNoGatewayReady",
+        {UP: "1", 'flotta_ready{instance="g1"}': "0", 'flotta_gateway_map_version{instance="g1"}': "0"},
+        NO_GATEWAY,
+    ),
+    Fires("FlottaNoCoordinatorLeads", {UP: "1", 'flotta_coordinator_is_leader{instance="c1"}': "0"}, NO_LEADER),
+    Fires("FlottaNoCoordinatorLeads", {UP: "0"}, NO_LEADER),
+    Fires(
+        "FlottaCoordinatorMissing",
+        {'flotta_coordinator_peers{instance="c1"}': "3", 'flotta_coordinator_is_leader{instance="c1"}': "0"},
+        "Coordinators that are down or not scraped: 2.",
     ),
     Fires(
-        "FlottaNoCoordinatorLeads",
-        {'up{job="flotta",instance="c1"}': "0"},
-        "No coordinator leads, so nothing is repaired, and gateways cannot start.",
+        "FlottaAdminMissing",
+        {UP: "1", 'flotta_service_info{service="gateway"}': "1"},
+        "The admin service is down or not scraped.",
+    ),
+    Fires(
+        "FlottaProcessRestarts",
+        {'process_start_time_seconds{job="flotta",instance="n1"}': "1 2 3 4 5+0x9"},
+        "The process n1 has restarted 4 times recently.",
+        N1 | {"job": "flotta"},
+    ),
+    Fires(
+        "FlottaNodeRefusesPuts",
+        {'flotta_coordinator_problems{kind="disk-nearly-full"}': "2"},
+        "Storage nodes that refuse puts for lack of disk space: 2.",
+    ),
+    Fires(
+        "FlottaMirrorOnlyCopy",
+        {'flotta_gateway_mirror_only_copy{table="orders",instance="g1"}': "1"},
+        "The mirror orders may have the only copy of rows: its source was dropped or may have lost them.",
+        {"table": "orders"},
+    ),
+    Fires(
+        "FlottaMirrorStopped",
+        {'flotta_coordinator_mirror_info{table="orders"}': "1"},
+        "The mirror orders no longer follows its source.",
+        {"table": "orders"},
+    ),
+    Fires(
+        "FlottaMirrorSourceUnreachable",
+        {'flotta_gateway_mirror_source_up{instance="g1"}': "0"},
+        "No gateway can list the tables of `mirror_source`.",
+    ),
+    Fires("FlottaNoBackup", {'flotta_service_info{service="admin"}': "1"}, NO_BACKUP),
+    Fires("FlottaNoBackup", {'flotta_service_info{service="shop-admin",exported_service="admin"}': "1"}, NO_BACKUP),
+    Fires(
+        "FlottaDamageFound",  # before the first scrape
+        {'flotta_storage_damage_found_total{instance="n1"}': "1", 'process_start_time_seconds{instance="n1"}': "0"},
+        "The disk of n1 returned corrupt data.",
+        N1,
+    ),
+    *(
+        Fires(
+            "FlottaRequestsSlow",
+            {SLOW_CALLS % (method, le): calls for le, calls in (("0.1", "0+98"), ("0.25", "0+100"), ("+Inf", "0+100"))},
+            f"The 99th percentile latency of {method} is 175ms.",
+            {"method": method},
+        )
+        for method in ("/kvdb.gateway.KvGateway/Get", "/flotta.kv.v2.Kv/Put", "/primatomic.v1.KeyValueService/GetKey")
     ),
     Fires(
         "FlottaShardsWithoutLeader",
         {'flotta_coordinator_shards_without_leader{instance="c1"}': "3"},
-        "3 shards have no leader: their keys cannot be written.",
+        "Shards without a leader: 3. Their keys cannot be written.",
     ),
     Fires(
         "FlottaRequestsFail",
@@ -55,18 +131,18 @@ FIRES: Final = (
             'flotta_gateway_requests_total{operation="put",code="TIMEOUT"}': "0+8",
             'flotta_gateway_requests_total{operation="put",code="UNAVAILABLE"}': "0+8",
         },
-        "More than 1 % of all requests fail.",
+        "More than 1% of requests fail.",
     ),
     Fires(
         "FlottaDiskHangs",
         {'flotta_log_sync_under_way_seconds{instance="n1"}': "12"},
-        "The disk of n1 has not finished a write for 12s.",
+        "A disk write of n1 has been pending for 12s.",
         N1,
     ),
     Fires(
         "FlottaDiskNearlyFull",
         {'flotta_storage_disk_free_bytes{instance="n1"}': "4", 'flotta_storage_disk_bytes{instance="n1"}': "100"},
-        "The disk of n1 has 4% left. Soon puts are refused.",
+        "The disk of n1 is nearly full: 4% is free.",
         N1,
     ),
     Fires(
@@ -75,34 +151,32 @@ FIRES: Final = (
             'flotta_coordinator_disk_free_bytes{instance="n1"}': "14",
             'flotta_coordinator_disk_bytes{instance="n1"}': "100",
         },
-        "The disk of n1 has 14% left.",
+        "The disk of n1 is filling up: 14% is free.",
         N1,
     ),
     Fires(
         "FlottaProcessDown",
         {'up{job="flotta-storage",instance="n1"}': "0", 'up{job="other",instance="n2"}': "0"},
-        "The process at n1 does not answer.",
+        "The process n1 does not answer Prometheus.",
         N1 | {"job": "flotta-storage"},
     ),
-    Fires(
-        "FlottaProcessNotReady", {'flotta_ready{instance="n1"}': "0"}, "The process at n1 runs, but is not ready.", N1
-    ),
+    Fires("FlottaProcessNotReady", {'flotta_ready{instance="n1"}': "0"}, "The process n1 runs, but is not ready.", N1),
     Fires(
         "FlottaNodeDead",
         {'flotta_coordinator_nodes{status="DEAD"}': "2", 'flotta_coordinator_nodes{status="ALIVE"}': "3"},
-        "The coordinators do not hear from 2 storage nodes.",
+        "Storage nodes that send no heartbeats: 2.",
     ),
     Fires(
         "FlottaShardsLackReplicas",
         {"flotta_coordinator_shards_lacking_replicas": "7"},
-        "7 shards have too few replicas: the loss of another node may stop writes.",
+        "Shards with too few replicas: 7.",
     ),
     Fires(
         "FlottaProblem",
         {
             'flotta_coordinator_problems{kind="drain-stuck",instance="c1"}': "1",
             'flotta_coordinator_problems{kind="drain-stuck",instance="c2"}': "1",
-            'flotta_coordinator_problems{kind="node-away",instance="c1"}': "1",  # has an alarm of its own
+            'flotta_coordinator_problems{kind="node-away",instance="c1"}': "1",  # has an alert of its own
         },
         "The cluster has a problem: drain-stuck.",
         {"kind": "drain-stuck"},
@@ -110,13 +184,7 @@ FIRES: Final = (
     Fires(
         "FlottaCertificateEnds",
         {'flotta_coordinator_problems{kind="certificate-ends"}': "1"},
-        "A certificate ends soon. Other processes refuse connections from then on.",
-    ),
-    Fires(
-        "FlottaRequestsSlow",
-        {SLOW_CALLS % "0.1": "0+98", SLOW_CALLS % "0.25": "0+100", SLOW_CALLS % "+Inf": "0+100"},
-        "One in a hundred calls of /kvdb.gateway.KvGateway/Get takes over 175ms.",
-        {"method": "/kvdb.gateway.KvGateway/Get"},
+        "A TLS certificate expires soon, or is not valid now.",
     ),
     Fires(
         "FlottaRequestsLimited",
@@ -124,12 +192,12 @@ FIRES: Final = (
             'flotta_gateway_requests_total{code="OK"}': "0+98",
             'flotta_gateway_requests_total{code="RATE_LIMITED"}': "0+2",
         },
-        "More than 1 % of all requests are refused because of a limit.",
+        "More than 1% of requests are refused because of a limit.",
     ),
     Fires(
         "FlottaLimitReached",
         {'flotta_rpc_refused_total{bound="connections",instance="n1"}': "0+1"},
-        "The port of n1 has reached a limit, and refuses more: connections.",
+        "The gRPC port of n1 is at its limit of connections, and refuses more.",
         N1 | {"bound": "connections"},
     ),
     Fires(
@@ -139,19 +207,19 @@ FIRES: Final = (
             'flotta_log_sync_seconds_bucket{instance="n1",le="0.1"}': "0+100",
             'flotta_log_sync_seconds_bucket{instance="n1",le="+Inf"}': "0+100",
         },
-        "The disk of n1 is slow, and writes wait for it.",
+        "The disk of n1 is slow: the 99th percentile of syncs is 91ms.",
         N1,
     ),
     Fires(
         "FlottaReplicaBehind",
         {'flotta_storage_apply_lag_entries{instance="n1"}': "2500"},
-        "A replica on n1 is 2500 changes behind.",
+        "A replica on n1 is 2500 log entries behind.",
         N1,
     ),
     Fires(
         "FlottaDamageFound",
         {'flotta_storage_damage_found_total{instance="n1"}': "0+1"},
-        "The disk of n1 returned damaged rows.",
+        "The disk of n1 returned corrupt data.",
         N1,
     ),
     Fires(
@@ -163,19 +231,19 @@ FIRES: Final = (
     Fires(
         "FlottaGatewayCutOff",
         {'flotta_gateway_map_watch_up{instance="g1"}': "0"},
-        "The gateway at g1 does not reach the coordinators.",
+        "The gateway g1 gets no shard map from the coordinators.",
         {"instance": "g1"},
     ),
     Fires(
         "FlottaMirrorStopped",
         {'flotta_gateway_mirror_stopped{table="orders",instance="g1"}': "1"},
-        "The table orders no longer follows its source in the other cluster.",
+        "The mirror orders no longer follows its source.",
         {"table": "orders"},
     ),
     Fires(
         "FlottaMirrorBehind",
         {'flotta_gateway_mirror_lag_seconds{table="orders",instance="g1"}': "600"},
-        "The mirror orders is 10m 0s behind its source.",
+        "The mirror orders is up to 10m 0s behind its source.",
         {"table": "orders"},
     ),
     Fires(
@@ -186,7 +254,7 @@ FIRES: Final = (
     Fires(
         "FlottaArchiveBehind",
         {"flotta_admin_archive_lag_seconds": "90"},
-        "The archive lacks the changes of the last 1m 30s.",
+        "The archive is 1m 30s behind.",
     ),
 )
 HOUR: Final = 240  # scrapes
@@ -199,26 +267,26 @@ def promtool(*arguments: str | Path) -> None:
 
 def evaluate(folder: Path, every: str, tests: Sequence[Mapping[str, Any]]) -> None:
     """`every`: how often Prometheus looks at the rules."""
-    file = folder / "alarms.yml"
+    file = folder / "alerts.yml"
     file.write_text(yaml.safe_dump({"rule_files": [str(RULES)], "evaluation_interval": every, "tests": list(tests)}))
     promtool("test", "rules", file)
 
 
 @pytest.mark.system
-def test_every_alarm_says_how_urgent_it_is_and_what_to_do() -> None:
+def test_every_alert_says_how_urgent_it_is_and_what_to_do() -> None:
     promtool("check", "rules", RULES)
-    for name, rule in ALARMS.items():
+    for name, rule in BY_NAME.items():
         assert rule["labels"]["severity"] in ("critical", "warning"), name
         assert set(rule["annotations"]) == {"summary", "description"}, name
 
 
-def test_the_helm_chart_has_the_same_alarms() -> None:
+def test_the_helm_chart_has_the_same_alerts() -> None:
     copy = ROOT / "deploy" / "helm" / "flotta" / "alerts.yml"
     assert copy.read_text("utf-8") == RULES.read_text("utf-8"), "run `make docs`"
 
 
 def test_the_named_commands_and_pages_exist() -> None:
-    text = " ".join(rule["annotations"]["description"] for rule in ALARMS.values())
+    text = " ".join(rule["annotations"]["description"] for rule in BY_NAME.values())
     commands = set(re.findall(r"`flotta ([a-z-]+)", text))
     reference = (ROOT / "docs" / "command-reference.md").read_text("utf-8")
     assert (
@@ -227,31 +295,80 @@ def test_the_named_commands_and_pages_exist() -> None:
         == {one for one in commands if re.search(rf"^## flotta {one}\b", reference, re.M)}
     )
     headings = re.findall(r'"([^"]+)" in (docs/[a-z-]+\.md)', text)
-    assert len(headings) == 3
+    assert headings
     for heading, page in headings:
         assert f"# {heading}\n" in (ROOT / page).read_text("utf-8")
     assert all((ROOT / page).is_file() for page in re.findall(r"docs/[a-z-]+\.md", text))
 
 
+def test_the_manual_has_the_severity_thresholds_and_wait_of_every_alert() -> None:
+    documented = {}
+    page = (ROOT / "docs" / "operations.md").read_text("utf-8")
+    for severity, table in re.findall(r"^`(critical|warning)` alerts .*\n\n((?:\|.*\n)+)", page, re.M):
+        for name, condition, wait in re.findall(r"^\| `(\w+)` \| (.*) \| (.*) \|$", table, re.M):
+            amounts = re.findall(r"(\d[\d,]*) ?(%|ms\b|s\b|min\b|days\b|)", condition.replace("99th", ""))
+            numbers = {round(int(number.replace(",", "")) * UNITS[unit], 6) for number, unit in amounts}
+            documented[name] = (severity, wait, numbers)
+    assert documented.keys() == BY_NAME.keys()
+    for name, rule in BY_NAME.items():
+        limits = re.findall(r"[<>] ([\d.]+)(?: \* (\d+))?", rule["expr"])
+        numbers = {float(number) * int(factor or 1) for number, factor in limits} - {0}
+        numbers |= {int(minutes) * 60 for minutes in re.findall(r"changes\(.*\[(\d+)m\]", rule["expr"])}
+        wait = f"{wait_minutes(rule)} min" if "for" in rule else "none"
+        assert documented[name] == (rule["labels"]["severity"], wait, numbers), name
+
+
+def wait_minutes(rule: Mapping[str, Any]) -> int:
+    return int(rule.get("for", "0m").removesuffix("m"))
+
+
+def of_cluster(labels: Mapping[str, str], series: Mapping[str, str]) -> list[dict[str, str]]:
+    """Input for promtool, with these target labels."""
+    matchers = ",".join(f'{name}="{value}"' for name, value in labels.items())
+    return [
+        {
+            "series": name.replace("{", f"{{{matchers},") if "{" in name else f"{name}{{{matchers}}}",
+            "values": values if " " in values else f"{values}x{HOUR}" if "+" in values else f"{values}+0x{HOUR}",
+        }
+        for name, values in series.items()
+    ]
+
+
 @pytest.mark.system
-def test_every_alarm_fires(tmp_path: Path) -> None:
-    assert {one.alarm for one in FIRES} == set(ALARMS)
+def test_every_alert_fires_after_its_wait_for_its_own_cluster(tmp_path: Path) -> None:
+    """Healthy clusters that share either label with it neither hide the alert nor get one."""
+    assert {one.alert for one in FIRES} == set(BY_NAME)
+    neighbours = [
+        *of_cluster(SHOP | {"namespace": "other"}, HEALTHY),
+        *of_cluster(SHOP | {"flotta_cluster": "other"}, HEALTHY),
+    ]
     tests = []
     for one in FIRES:
-        rule = ALARMS[one.alarm]
+        rule = BY_NAME[one.alert]
         alert = {
-            "exp_labels": {**one.labels, **rule["labels"]},
+            "exp_labels": {**SHOP, **one.labels, **rule["labels"]},
             "exp_annotations": rule["annotations"] | {"summary": one.summary},
         }
-        series = [
-            {"series": name, "values": f"{value}x{HOUR}" if "+" in value else f"{value}+0x{HOUR}"}
-            for name, value in one.series.items()
-        ]
         # Rates are known from the second evaluation on.
-        at = f"{int(rule.get('for', '0m').removesuffix('m')) + 1}m"
-        expected = [{"eval_time": at, "alertname": one.alarm, "exp_alerts": [alert]}]
-        tests.append({"name": one.alarm, "interval": "15s", "input_series": series, "alert_rule_test": expected})
+        wait = wait_minutes(rule)
+        expected = [{"eval_time": f"{wait + 1}m", "alertname": one.alert, "exp_alerts": [alert]}]
+        if wait:
+            expected.append({"eval_time": f"{wait - 1}m", "alertname": one.alert, "exp_alerts": []})
+        series = [*of_cluster(SHOP, one.series), *neighbours]
+        tests.append({"name": one.alert, "interval": "15s", "input_series": series, "alert_rule_test": expected})
     evaluate(tmp_path, "1m", tests)
+
+
+@pytest.mark.system
+def test_a_cluster_without_any_target_fires_one_alert(tmp_path: Path) -> None:
+    """Both before the first target, and long after the last one has vanished."""
+    firing = {
+        "expr": 'group by (alertname) (ALERTS{alertstate="firing"})',
+        "eval_time": "70m",
+        "exp_samples": [{"labels": '{alertname="FlottaClusterUnreachable"}', "value": 1}],
+    }
+    inputs = ([], of_cluster(SHOP, {UP: "1 stale"}))
+    evaluate(tmp_path, "1m", [{"interval": "15s", "input_series": one, "promql_expr_test": [firing]} for one in inputs])
 
 
 def upgrade() -> dict[str, Callable[[int], float | None]]:
@@ -275,7 +392,7 @@ def upgrade() -> dict[str, Callable[[int], float | None]]:
 
         series[name] = value
 
-    def of_cluster(name: str, scrapes: range, value: float, normal: float = 0) -> None:
+    def of_leader(name: str, scrapes: range, value: float, normal: float = 0) -> None:
         """A metric of the leading coordinator, which is another one after each restart."""
         series[name] = lambda scrape: None if latest(scrape) < 2 else value if latest(scrape) in scrapes else normal
 
@@ -287,6 +404,10 @@ def upgrade() -> dict[str, Callable[[int], float | None]]:
         labels = f'{{instance="m{machine}"}}'
         of_machine(f'up{{job="flotta",instance="m{machine}"}}', machine, 1, 1, away=0)
         of_machine("flotta_ready" + labels, machine, 0, 1)
+        of_machine("flotta_gateway_map_version" + labels, machine, 7, 7)
+        of_machine("flotta_gateway_mirror_source_up" + labels, machine, 0, 1)
+        of_machine("flotta_coordinator_peers" + labels, machine, 3, 3)
+        of_machine(f'process_start_time_seconds{{job="flotta",instance="m{machine}"}}', machine, 2, 1)
         of_machine("flotta_storage_apply_lag_entries" + labels, machine, 50_000, 3)
         of_machine("flotta_storage_clock_out_of_bounds" + labels, machine, 1, 0)
         of_machine("flotta_gateway_map_watch_up" + labels, machine, 0, 1)
@@ -298,15 +419,19 @@ def upgrade() -> dict[str, Callable[[int], float | None]]:
         burst(f'flotta_log_sync_seconds_bucket{{le="0.01",instance="m{machine}"}}', 100, 0)
         for bound in ("0.25", "+Inf"):
             burst(f'flotta_log_sync_seconds_bucket{{le="{bound}",instance="m{machine}"}}', 100, 50)
-    of_cluster("flotta_coordinator_is_leader", range(0), 0, normal=1)
-    of_cluster("flotta_coordinator_shards_without_leader", range(2, 5), 4)
-    of_cluster("flotta_coordinator_shards_lacking_replicas", range(2, 9), 12)
-    of_cluster('flotta_coordinator_nodes{status="DEAD"}', range(2, 9), 1)
-    of_cluster('flotta_coordinator_problems{kind="catching-up"}', range(8, 16), 1)
-    of_cluster('flotta_gateway_mirror_stopped{table="orders"}', range(2, 4), 1)
-    of_cluster('flotta_gateway_mirror_lag_seconds{table="orders"}', range(2, 6), 400)
-    of_cluster("flotta_admin_archive_lag_seconds", range(2, 6), 90)
-    of_cluster("flotta_admin_backup_last_success_timestamp_seconds", range(0), 0)
+    of_leader('flotta_coordinator_is_leader{instance="m0"}', range(0), 0, normal=1)
+    of_machine('flotta_coordinator_is_leader{instance="m1"}', 1, 0, 0)
+    of_machine('flotta_coordinator_is_leader{instance="m2"}', 2, 0, 0)
+    of_machine('flotta_service_info{service="admin"}', 0, 1, 1)
+    of_leader('flotta_coordinator_mirror_info{table="orders"}', range(0), 1, normal=1)
+    of_leader("flotta_coordinator_shards_without_leader", range(2, 5), 4)
+    of_leader("flotta_coordinator_shards_lacking_replicas", range(2, 9), 12)
+    of_leader('flotta_coordinator_nodes{status="DEAD"}', range(2, 9), 1)
+    of_leader('flotta_coordinator_problems{kind="catching-up"}', range(8, 16), 1)
+    of_leader('flotta_gateway_mirror_stopped{table="orders"}', range(2, 4), 1)
+    of_leader('flotta_gateway_mirror_lag_seconds{table="orders"}', range(2, 6), 400)
+    of_leader("flotta_admin_archive_lag_seconds", range(2, 6), 90)
+    of_leader("flotta_admin_backup_last_success_timestamp_seconds", range(0), 0)
     burst('flotta_gateway_requests_total{code="OK"}', 1_000, 0)
     burst('flotta_gateway_requests_total{code="UNAVAILABLE"}', 0, 300)
     burst('flotta_gateway_requests_total{code="RATE_LIMITED"}', 0, 300)
@@ -314,15 +439,21 @@ def upgrade() -> dict[str, Callable[[int], float | None]]:
 
 
 @pytest.mark.system
-def test_a_rolling_upgrade_fires_no_alarm(tmp_path: Path) -> None:
+def test_a_rolling_upgrade_fires_no_alert(tmp_path: Path) -> None:
     series = [
         {"series": name, "values": " ".join("stale" if (one := value(n)) is None else f"{one:g}" for n in range(HOUR))}
         for name, value in upgrade().items()
     ]
-    # These conditions were true for a while, so that only their time kept the alarms quiet.
-    pending = set(ALARMS) - {
+    # These conditions were true for a while, so that only their time kept the alerts quiet.
+    pending = set(BY_NAME) - {
         "FlottaBackupOld",
         "FlottaCertificateEnds",
+        "FlottaClusterUnreachable",
+        "FlottaMirrorOnlyCopy",
+        "FlottaMirrorSourceUnreachable",
+        "FlottaNoGatewayReady",
+        "FlottaNodeRefusesPuts",
+        "FlottaProcessRestarts",
         "FlottaDamageFound",
         "FlottaDiskFills",
         "FlottaDiskHangs",
@@ -343,6 +474,6 @@ def test_a_rolling_upgrade_fires_no_alarm(tmp_path: Path) -> None:
 @pytest.mark.system
 def test_a_broken_rule_is_found(tmp_path: Path) -> None:
     broken = tmp_path / "broken.yml"
-    broken.write_text(RULES.read_text("utf-8").replace("max by (kind) (", "max by (kind) ((", 1))
+    broken.write_text(RULES.read_text("utf-8").replace("kind) (", "kind) ((", 1))
     with pytest.raises(AssertionError, match="could not parse expression"):
         promtool("check", "rules", broken)

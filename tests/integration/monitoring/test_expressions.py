@@ -1,6 +1,6 @@
-"""Each expression of the alarms and of the dashboard names metrics and labels that a running cluster has.
+"""Each expression of the alerts and of the dashboard names metrics and labels that a running cluster has.
 
-A real Prometheus scrapes a small cluster with the alarms loaded, and evaluates the dashboard. It listens on loopback.
+A real Prometheus scrapes a small cluster with the alerts loaded, and evaluates the dashboard. It listens on loopback.
 """
 
 from __future__ import annotations
@@ -23,20 +23,22 @@ from scripts.free_ports import free_address
 ROOT: Final = Path(__file__).resolve().parents[3]
 RULES: Final = ROOT / "deploy" / "prometheus" / "flotta.yml"
 DASHBOARD: Final = ROOT / "deploy" / "grafana" / "flotta.json"
-SELECTOR: Final = re.compile(r"\b(up(?=\{)|(?:flotta|process)_\w+)(\{[^}]*\})?")
+TARGET_LABELS: Final = {"namespace": "shop", "flotta_cluster": "flotta"}
+SELECTOR: Final = re.compile(r"\b(up(?=\{)|(?:flotta|process)_(?!cluster\b)\w+)(\{[^}]*\})?")
 LABEL: Final = re.compile(r"(\w+)\s*(?:=~|!~|!=|=)")
 GROUPED: Final = re.compile(r"\bby \(([^)]*)\)")
 LISTED: Final = re.compile(r"^\| `(\w+)` \| \w+ \| (.*?) \|", re.MULTILINE)
 
 
-def of_alarms() -> list[str]:
+def of_alerts() -> list[str]:
     return [rule["expr"] for group in yaml.safe_load(RULES.read_text("utf-8"))["groups"] for rule in group["rules"]]
 
 
 def of_dashboard() -> list[str]:
     dashboard = json.loads(DASHBOARD.read_text("utf-8"))
     found = [target["expr"] for panel in dashboard["panels"] for target in panel.get("targets", ())]
-    return [expression.replace("$__rate_interval", "1m") for expression in found]
+    values = {"$__rate_interval": "1m", "$namespace": "shop", "$cluster": "flotta"}
+    return [re.sub(r"\$\w+", lambda variable: values[variable[0]], expression) for expression in found]
 
 
 def listed_labels() -> dict[str, set[str]]:
@@ -67,7 +69,7 @@ async def scraping(folder: Path, ports: list[int]) -> AsyncIterator[Prometheus]:
     config = {
         "global": {"scrape_interval": "1s", "evaluation_interval": "1s"},
         "rule_files": [str(RULES)],
-        "scrape_configs": [{"job_name": "flotta", "static_configs": [{"targets": targets}]}],
+        "scrape_configs": [{"job_name": "flotta", "static_configs": [{"targets": targets, "labels": TARGET_LABELS}]}],
     }
     (folder / "prometheus.yml").write_text(yaml.safe_dump(config))
     address = free_address()
@@ -115,6 +117,13 @@ def selectors(expression: str) -> Iterator[tuple[str, str, set[str]]]:
         yield name, name + labels, set(LABEL.findall(re.sub(r'"[^"]*"', "", labels)))
 
 
+def test_every_panel_shows_only_the_selected_cluster_and_explains_an_empty_result() -> None:
+    for expression in of_dashboard():
+        assert all(labels >= set(TARGET_LABELS) for _, _, labels in selectors(expression)), expression
+    panels = [panel for panel in json.loads(DASHBOARD.read_text("utf-8"))["panels"] if panel["type"] != "row"]
+    assert [panel["title"] for panel in panels if not panel["fieldConfig"]["defaults"].get("noValue")] == []
+
+
 @pytest.mark.system
 async def test_metrics_and_labels_exist_in_a_running_cluster(tmp_path: Path) -> None:
     listed = listed_labels()
@@ -140,11 +149,12 @@ async def test_metrics_and_labels_exist_in_a_running_cluster(tmp_path: Path) -> 
             assert [found["value"][1] for found in (*shards, *nodes)] == ["2", "1"]
             served = set(await prometheus.get("/api/v1/metadata"))
             dashboard = of_dashboard()
-            for expression in [*of_alarms(), *dashboard]:
+            for expression in [*of_alerts(), *dashboard]:
                 known, all_there = {"le"}, True
                 for name, selector, labels in selectors(expression):
                     series = await prometheus.series(name)
                     there = set[str]().union(*series) if series else listed.get(name, set()) | {"instance", "job"}
+                    there |= {*TARGET_LABELS, "exported_service"}  # the Prometheus Operator's name for `service`
                     is_served = bool(series) or name in served
                     assert is_served or name.removesuffix("_bucket") in served, f"{name} in {expression}"
                     assert labels <= there, f"{selector} in {expression}"

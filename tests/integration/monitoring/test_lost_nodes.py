@@ -1,4 +1,4 @@
-"""The metrics behind the alarms tell of a node that a running cluster has lost."""
+"""The metrics behind the alerts report a node that a running cluster has lost."""
 
 from __future__ import annotations
 

@@ -21,6 +21,7 @@ async def test_only_the_leader_has_samples_and_they_follow_the_map() -> None:
     two = ClusterState()
     two.CopyFrom(one)
     two.nodes["node-1"].status = DEAD
+    two.tables.add(name="orders", table_id="t10001").options.mirror.cluster_id = "source"
     metrics, now = Metrics("coordinator"), [None, one, two, None]
     ClusterMetrics(metrics, lambda: now[0])
     seen = []
@@ -44,6 +45,7 @@ async def test_only_the_leader_has_samples_and_they_follow_the_map() -> None:
             "shards 1.0",
             "shards_without_leader 1.0",
             "shards_lacking_replicas 1.0",
+            'mirror_info{table="orders"} 1.0',
         ],
         [],
     ]

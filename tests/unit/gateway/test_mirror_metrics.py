@@ -1,4 +1,4 @@
-"""What Prometheus is told of mirrors."""
+"""The metrics of mirrors."""
 
 from __future__ import annotations
 
@@ -9,17 +9,28 @@ from flotta_gateway.mirrors.mirror_metrics import MirrorMetrics
 from flotta_proto.flotta.mirror_pb2 import MirrorStatus
 
 
-def test_each_mirror_tells_how_far_it_is_behind() -> None:
-    """A table that cannot be mirrored only counts as stopped."""
-    told = [
+def test_each_mirror_reports_its_lag_and_state() -> None:
+    """A table that is not mirrored, such as a promoted one, is not a stopped mirror."""
+    statuses = [
         MirrorStatus(name="orders", table_id="t10001", lag_changes=3, lag_ms=400),
+        MirrorStatus(name="dropped", table_id="t10002", problem="the source has dropped it", only_unsafe=True),
         MirrorStatus(name="own", problem="there is an ordinary table"),
     ]
-    metrics = MirrorMetrics(cast("Any", SimpleNamespace(statuses=lambda: told)))
+    metrics = MirrorMetrics(cast("Any", SimpleNamespace(statuses=lambda: statuses, source_lost=True)))
     samples = [sample for metric in metrics.collect() for sample in metric.samples]
-    assert {(one.name, one.labels["table"]): one.value for one in samples} == {
+    assert {(one.name, one.labels.get("table")): one.value for one in samples} == {
         ("flotta_gateway_mirror_lag_changes", "orders"): 3,
         ("flotta_gateway_mirror_lag_seconds", "orders"): 0.4,
         ("flotta_gateway_mirror_stopped", "orders"): 0,
-        ("flotta_gateway_mirror_stopped", "own"): 1,
+        ("flotta_gateway_mirror_only_copy", "orders"): 0,
+        ("flotta_gateway_mirror_lag_changes", "dropped"): 0,
+        ("flotta_gateway_mirror_lag_seconds", "dropped"): 0,
+        ("flotta_gateway_mirror_stopped", "dropped"): 1,
+        ("flotta_gateway_mirror_only_copy", "dropped"): 1,
+        ("flotta_gateway_mirror_left_out", "own"): 1,
+        ("flotta_gateway_mirror_source_up", None): 0,
     }
+
+
+def test_a_gateway_without_a_source_has_no_samples() -> None:
+    assert [sample for metric in MirrorMetrics(None).collect() for sample in metric.samples] == []

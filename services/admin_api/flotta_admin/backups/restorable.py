@@ -12,7 +12,7 @@ from flotta_cluster.wording import count, duration, name_some, sentence
 from flotta_admin.backups.saved_backups import SavedBackup
 
 OLD_MS: Final = 2 * 86_400_000
-"""The alarm FlottaBackupOld rings after the same time."""
+"""The threshold of the alert FlottaBackupOld."""
 TRIED_MS: Final = 7 * 86_400_000
 """A trial that is older says little about the backups of today."""
 

@@ -1,5 +1,4 @@
-"""How far the mirrors are behind that this gateway copies, by table, for Prometheus. A table that it cannot mirror
-counts as stopped."""
+"""Metrics of the mirrors that this gateway copies, and of their source."""
 
 from __future__ import annotations
 
@@ -18,23 +17,39 @@ class MirrorMetrics(Collector):
         self._mirrors = mirrors
 
     def collect(self) -> Iterator[Metric]:
-        labels = ("table",)
-        changes = GaugeMetricFamily(
+        changes = _by_table(
             "flotta_gateway_mirror_lag_changes",
-            "Changes that the source of a mirror has, and this cluster has not. Only the gateway that copies it tells.",
-            labels=labels,
+            "Changes that the source of a mirror has, and this cluster has not. Only the gateway that copies the "
+            "mirror reports it.",
         )
-        seconds = GaugeMetricFamily(
-            "flotta_gateway_mirror_lag_seconds",
-            "How long a mirror has lacked the oldest of these changes.",
-            labels=labels,
+        seconds = _by_table(
+            "flotta_gateway_mirror_lag_seconds", "How long a mirror has lacked the oldest of these changes."
         )
-        stopped = GaugeMetricFamily(
-            "flotta_gateway_mirror_stopped", "1 while a mirror stands still. `flotta status` says why.", labels=labels
+        stopped = _by_table("flotta_gateway_mirror_stopped", "1 while a mirror has stopped. `flotta status` says why.")
+        only_copy = _by_table(
+            "flotta_gateway_mirror_only_copy",
+            "1 while a mirror may have the only copy of rows, because its source was dropped or may have lost them.",
         )
-        for one in self._mirrors.statuses() if self._mirrors is not None else ():
-            if one.table_id:
-                changes.add_metric((one.name,), one.lag_changes)
-                seconds.add_metric((one.name,), one.lag_ms / 1000)
-            stopped.add_metric((one.name,), 1 if one.problem else 0)
-        yield from (changes, seconds, stopped)
+        left_out = _by_table(
+            "flotta_gateway_mirror_left_out",
+            "1 for a table of the source that is NOT MIRRORED, for example because its mirror was promoted.",
+        )
+        for status in self._mirrors.statuses() if self._mirrors is not None else ():
+            table = (status.name,)
+            if status.table_id:
+                changes.add_metric(table, status.lag_changes)
+                seconds.add_metric(table, status.lag_ms / 1000)
+                stopped.add_metric(table, bool(status.problem))
+                only_copy.add_metric(table, status.only_unsafe)
+            else:
+                left_out.add_metric(table, 1)
+        yield from (changes, seconds, stopped, only_copy, left_out)
+        yield GaugeMetricFamily(
+            "flotta_gateway_mirror_source_up",
+            "0 while this gateway cannot list the tables of `mirror_source`. No sample without that setting.",
+            None if self._mirrors is None else not self._mirrors.source_lost,
+        )
+
+
+def _by_table(name: str, meaning: str) -> GaugeMetricFamily:
+    return GaugeMetricFamily(name, meaning, labels=("table",))
