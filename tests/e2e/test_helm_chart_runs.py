@@ -47,7 +47,7 @@ class Pods:
         for name in ("internal-grpc-token", "admin-api-key"):
             (secrets / name).write_text("of-this-test")
         authority = Authority(folder / "authority")
-        pair = authority.sign("server")
+        pair = authority.sign("server", "IP:127.0.0.1,DNS:flotta-admin.data.svc")
         self.tls = TlsFiles(cert_file=pair.cert, key_file=pair.key, ca_file=authority.cert)
 
     def here(self, text: str, pod: str) -> str:

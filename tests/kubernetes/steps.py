@@ -189,6 +189,9 @@ def tls_allow(writer: Writer) -> None:
 
 def tls_mode(mode: str, _: Writer) -> None:
     upgrade_with(tls={"mode": mode})
+    wait_until_healthy()
+    status = kubectl(*IN_ADMIN_POD, "status")
+    expect("not trusted" not in status, f"`flotta status` cannot ask every process:\n{status}")
 
 
 def console(_: Writer) -> None:

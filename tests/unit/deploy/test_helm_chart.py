@@ -253,6 +253,7 @@ def test_clients_of_the_admin_service_follow_the_tls_mode(
     admin, url = found["Deployment", "flotta-admin"], f"{scheme}://flotta-admin.data.svc:8089"
     (job,) = [one for (kind, _), one in found.items() if kind == "Job"]
     assert variables_of(admin)["FLOTTA_ADMIN"] == url
+    assert variables_of(admin)["FLOTTA_TLS_SERVER_NAME"] == "flotta-admin.data.svc"  # gateways have only addresses
     assert f"--admin={url}" in pod_of(job)["spec"]["containers"][0]["command"]
     assert pod_of(admin)["spec"]["containers"][0]["readinessProbe"]["httpGet"]["scheme"] == scheme.upper()
     assert found["ServiceMonitor", "flotta"]["spec"]["endpoints"][1].get("scheme", "http") == scheme

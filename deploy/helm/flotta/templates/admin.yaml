@@ -71,6 +71,11 @@ spec:
               value: {{ include "flotta.coordinators" . }}
             - name: FLOTTA_GATEWAY
               value: {{ include "flotta.name" . }}-gateway.{{ .Release.Namespace }}.svc:7000
+            {{- if .Values.tls.existingSecret }}
+            # Gateways are asked at their pods' addresses, which no certificate can name. All pods have the same certificate.
+            - name: FLOTTA_TLS_SERVER_NAME
+              value: {{ $name }}.{{ .Release.Namespace }}.svc
+            {{- end }}
             # Addresses tell little here: the API key and the NetworkPolicy decide who is let in.
             {{- include "flotta.settings" (dict "service" "admin" "chosen" $chosen "given" .Values.admin.settings) | nindent 12 }}
           {{- include "flotta.container" (dict "root" . "values" .Values.admin) | nindent 10 }}
