@@ -206,7 +206,7 @@ def test_only_clients_are_kept_from_pods_that_are_not_ready(tmp_path: Path) -> N
 
 @pytest.mark.parametrize("name", ["flotta-coordinator", "flotta-storage"])
 def test_the_readiness_probe_makes_the_pause_between_restarts(tmp_path: Path, name: str) -> None:
-    """Rolling updates with podManagementPolicy Parallel ignore minReadySeconds."""
+    """Evictions ignore minReadySeconds, and so do rolling updates of older Kubernetes with Parallel pods."""
     (container,) = pod_of(rendered(tmp_path)["StatefulSet", name])["spec"]["containers"]
     probe = container["readinessProbe"]
     assert (probe["successThreshold"] - 1) * probe["periodSeconds"] == 10

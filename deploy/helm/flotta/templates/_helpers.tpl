@@ -236,8 +236,8 @@ topologySpreadConstraints:
 {{/* A start may take ten minutes, and a busy process is not killed within the first minute. It is unready after 15 s.
 Arguments: port, scheme, pause (the seconds for which /readyz must succeed before the pod is ready).
 
-The pause lets the other processes reconnect to a restarted pod before the next one stops. minReadySeconds cannot do
-that: rolling updates ignore it with podManagementPolicy Parallel, and so do evictions. */}}
+The pause lets the other processes reconnect to a restarted pod before the next one stops. minReadySeconds is not enough:
+evictions ignore it, and older releases of Kubernetes also do in rolling updates with podManagementPolicy Parallel. */}}
 {{- define "flotta.probes" -}}
 startupProbe:
   httpGet:

@@ -8,6 +8,7 @@ serves health v1 and reflection v1alpha and v1. Starting a second server on a po
 from __future__ import annotations
 
 import asyncio
+import re
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from importlib import import_module
@@ -126,7 +127,18 @@ class Channel:
     Running calls stay on the old one.
     """
 
-    __slots__ = ("_generation", "_grpc", "_options", "_own", "_spare", "_spare_at", "_tls", "_token", "address")
+    __slots__ = (
+        "_generation",
+        "_grpc",
+        "_has_name",
+        "_options",
+        "_own",
+        "_spare",
+        "_spare_at",
+        "_tls",
+        "_token",
+        "address",
+    )
 
     def __init__(self, address: str, token: str | None, tls: Tls | None, own: OwnCluster | None = None) -> None:
         self.address = address
@@ -136,6 +148,7 @@ class Channel:
         self._options = client_options()
         self._generation = tls.generation if tls is not None else 0
         self._grpc = open_channel(tls, address, self._options)
+        self._has_name = re.fullmatch(r"([\d.]+|\[.*\]):\d+", address) is None
         self._spare: grpc.aio.Channel | None = None
         self._spare_at = 0.0
 
@@ -149,7 +162,7 @@ class Channel:
         if self._tls is not None and self._tls.generation != self._generation:
             self._generation = self._tls.generation
             self._grpc, self._spare = open_channel(self._tls, self.address, self._options), None
-        if self._grpc.get_state() is grpc.ChannelConnectivity.TRANSIENT_FAILURE:
+        if self._has_name and self._grpc.get_state() is grpc.ChannelConnectivity.TRANSIENT_FAILURE:
             self._try_spare()
         else:
             self._spare = None
