@@ -4,8 +4,8 @@ python tests/alerts/run.py                       what `make alerts-test` runs
 python tests/alerts/run.py node_down no_backup   only these scenarios; --list names all
 
 Several clusters run at once under one Prometheus, so an alert that confuses them fails the run. Needs prometheus,
-strace and faketime, and root to mount a small disk. Run it on an idle machine: on an overloaded one, scrapes time out and
-requests are slow, which rightly fires alerts.
+strace and faketime, and root to mount a small disk. Run it on an idle machine: on an overloaded one, scrapes time out
+and requests are slow, which rightly fires alerts.
 """
 
 from __future__ import annotations
