@@ -19,7 +19,7 @@ CONDA_PACKAGES = (
     "coredns=1.8.4",
 )
 DEBIAN_PACKAGES = ("containerd", "runc", "containernetworking-plugins")
-OF_THE_MACHINE = ("apt-get", "dpkg", "ip", "iptables", "ldd", "micromamba", "nsenter", "setpriv", "unshare")
+OF_THE_MACHINE = ("apt-get", "dpkg", "ip", "iptables", "ldd", "micromamba", "nsenter", "ps", "setpriv", "unshare")
 PATH = f"{CONDA}/bin:{DEBIAN}/usr/bin:{DEBIAN}/usr/sbin:/usr/sbin:/usr/bin:/sbin:/bin"
 
 

@@ -78,8 +78,8 @@ def secrets() -> dict[str, str]:
 
 def since_last_start(writer: Writer) -> str:
     """The admin pod does not count: writes do not need it, and a late one would flatter the result."""
+    writer.wait_for_writes()  # first, because polling with kubectl takes CPU from the starting pods
     wait_until_healthy()
-    writer.wait_for_writes()
     last_start = max(started(pod) for name, pod in pods().items() if "admin" not in name)
     resumed = max(write.acknowledged for write in writer.writes[:] if write.wait_s > 1)
     return f"writes resumed {resumed - last_start:.1f} s after the last container started"
