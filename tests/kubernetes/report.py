@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 import time
 from collections import Counter
+from datetime import UTC, datetime
 
 from kubectl import Failed, kubectl
 from page import enter_folder
@@ -23,6 +24,10 @@ def run_step(name: str, writer: Writer) -> None:
     errors = Counter(error for write in writes for error in write.errors)
     took, longest = f"{time.monotonic() - began:.0f} s", f"{max(write.wait_s for write in writes):.2f} s"
     print(ROW.format(name, took, len(writes), longest, errors.total(), len(lost), remark or "").rstrip())
+    for write in writes:
+        if write.wait_s > 1:  # to look up in the pods' logs
+            at = datetime.fromtimestamp(write.began, UTC)
+            print(f"    a write waited {write.wait_s:.1f} s from {at:%H:%M:%S} UTC", file=sys.stderr)
     for error, count in errors.most_common(3):
         print(f"    {count} times: {error}", file=sys.stderr)
     if lost:
