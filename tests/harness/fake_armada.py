@@ -7,6 +7,7 @@ import struct
 from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
+from itertools import count
 from typing import Any
 
 import grpc
@@ -20,6 +21,7 @@ from flotta_proto.regatta.regatta_pb2_grpc import KVServicer, add_KVServicer_to_
 
 CHUNK_BYTES = 1 << 20
 TO_THE_END = b"\0"
+_GROUP_IDS = count(10_001)
 
 
 def put(key: bytes, value: bytes) -> RequestOp:
@@ -40,13 +42,14 @@ def there(key: bytes) -> Compare:
 
 @dataclass
 class Table:
+    """The log begins with two entries of Raft itself. Such entries are sent as DUMMY, and do not count for `index`.
+    A restore makes a new `Table`: another Raft group, whose log may have any length."""
+
     rows: dict[bytes, bytes] = field(default_factory=dict)
     log: list[Command] = field(default_factory=lambda: [Command(type=Command.DUMMY), Command(type=Command.DUMMY)])
     first: int = 1  # the first index that the log still has
-
-    @property
-    def index(self) -> int:
-        return self.first + len(self.log) - 1
+    index: int = 0  # of the last command
+    group_id: int = field(default_factory=lambda: next(_GROUP_IDS))
 
     def put(self, key: bytes, value: bytes) -> None:
         self._add(Command(kv=KeyValue(key=key, value=value)), [put(key, value)])
@@ -77,12 +80,17 @@ class Table:
     def nothing(self, kind: Command.CommandType.ValueType = Command.DUMMY) -> None:
         self._add(Command(type=kind), [])
 
+    def elect(self) -> None:
+        """The entry of a new leader."""
+        self.log.append(Command(type=Command.DUMMY))
+
     def compact(self) -> None:
         """Forget all entries."""
-        self.first, self.log = self.index + 1, []
+        self.first, self.log = self.first + len(self.log), []
 
     def _add(self, command: Command, steps: Iterable[RequestOp]) -> None:
         self.log.append(command)
+        self.index = self.first + len(self.log) - 1
         for step in steps:
             if step.HasField("request_put"):
                 self.rows[step.request_put.key] = step.request_put.value
@@ -108,6 +116,7 @@ class FakeArmada(services.MetadataServicer, services.SnapshotServicer, services.
         self.hangs = 0  # so many of the next copies never begin
         self.copies = 0
         self.answers_log = True
+        self.serves_reads = True
 
     @property
     def address(self) -> str:
@@ -158,7 +167,7 @@ class FakeArmada(services.MetadataServicer, services.SnapshotServicer, services.
         if at > end + 1:
             yield pb.ReplicateResponse(error_response=pb.ReplicateErrResponse(error=pb.LEADER_BEHIND))
             return
-        if at < table.first:
+        if at < table.first and at <= end:
             yield pb.ReplicateResponse(error_response=pb.ReplicateErrResponse(error=pb.USE_SNAPSHOT))
             return
         while at <= end:
@@ -177,14 +186,20 @@ class FakeArmada(services.MetadataServicer, services.SnapshotServicer, services.
 
     async def Txn(self, request: kv_pb.TxnRequest, context: Any) -> kv_pb.TxnResponse:
         """Only reads: gateways must not write."""
-        table, answers = self.tables[request.table.decode()], []
+        if not self.serves_reads:
+            await context.abort(grpc.StatusCode.UNIMPLEMENTED, "unknown service")
+        table, answers = self.tables.get(request.table.decode()), []
+        if table is None:
+            await context.abort(grpc.StatusCode.NOT_FOUND, "table not found")
         assert not request.compare and not request.failure
         for step in request.success:
             assert step.HasField("request_range")
             key = step.request_range.key
             found = [KeyValue(key=key, value=table.rows[key])] if key in table.rows else []
             answers.append(ResponseOp(response_range=ResponseOp.Range(kvs=found, count=len(found))))
-        return kv_pb.TxnResponse(succeeded=True, responses=answers)
+        return kv_pb.TxnResponse(
+            header=kv_pb.ResponseHeader(shard_id=table.group_id), succeeded=True, responses=answers
+        )
 
     async def Range(self, request: kv_pb.RangeRequest, context: Any) -> kv_pb.RangeResponse:
         raise NotImplementedError

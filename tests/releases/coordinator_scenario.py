@@ -199,6 +199,7 @@ def set_table_options(cluster: Cluster) -> Fields:
         "table_id": id_of(random.choice(cluster.records("table/"))),
         "read_only": random.choice((None, False, True)),
         "value_bytes_max": random.choice((None, 0, 1_000)),
+        **random.choice(({}, {"moved_to": "three", "dated": True})),
     }
 
 
@@ -280,7 +281,21 @@ def promote_mirror(cluster: Cluster) -> Fields:
 
 def commit_mirror(cluster: Cluster) -> Fields:
     found = planned_mirror(cluster)
-    return {"table_id": id_of(found), "began": found["mirror"].get("began", 0)}
+    dated = cluster.random.choice(({}, {"source_moved_at": 7}))
+    return {"table_id": id_of(found), "began": found["mirror"].get("began", 0), **dated}
+
+
+def rejoin_mirror(cluster: Cluster) -> Fields:
+    """A table that has moved, or a mirror whose source is in another cluster now."""
+    tables = [one for one in cluster.records("table/") if "mirror" in one or one.get("options", {}).get("moved_at")]
+    found = cluster.random.choice(tables)
+    source = {"cluster_id": "three", "source_id": id_of(found), "num_shards": found["num_shards"], "anonymous": None}
+    return {
+        "table_id": id_of(found),
+        **source,
+        "moved_at": found.get("options", {}).get("moved_at", 0),
+        "confirmed": True,
+    }
 
 
 def cancel_mirror(cluster: Cluster) -> Fields:
@@ -637,7 +652,7 @@ OFTEN = {
     report_shards: 60, observe_nodes: 14, hello_node: 6, end_job: 5, end_copy: 5, create_tables_for_restore: 20,
     remove_node: 4, hold_default: 6, restore_tables: 16, finish_restore: 8, abandon_restore: 8, begin_copy: 4,
     recover_shard: 2, create_mirror: 12, show_mirror: 8, copy_mirror: 4, promote_mirror: 10, commit_mirror: 12,
-    cancel_mirror: 14, drop_mirror: 3, finish_mirror: 10, limit_mirror: 6, create_table: 16,
+    cancel_mirror: 14, drop_mirror: 3, finish_mirror: 10, limit_mirror: 6, create_table: 16, rejoin_mirror: 3,
 }  # fmt: skip
 SELDOM = {recover_coordinators: 0.4, set_shard_count: 0.7, drain_node: 0.7}
 ASKED: list[Callable[[Cluster], Fields]] = [
@@ -649,7 +664,7 @@ ASKED: list[Callable[[Cluster], Fields]] = [
     set_table_options, stage_table, replace_table, unstage_table, create_credential, drop_credential,
     rotate_credential, set_grant, create_namespace, hold_default, restore_tables, finish_restore, abandon_restore,
     note_starts, create_mirror, show_mirror, copy_mirror, promote_mirror, commit_mirror, cancel_mirror, drop_mirror,
-    finish_mirror, limit_mirror,
+    finish_mirror, limit_mirror, rejoin_mirror,
 ]  # fmt: skip
 WEIGHTS = [{**OFTEN, **SELDOM}.get(request, 1.0) for request in ASKED]
 

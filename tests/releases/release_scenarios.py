@@ -309,6 +309,9 @@ def mirror(random: Random, folder: Path) -> Recorded:
     shard.do(*(wire.term(shard.random.choice((1, 1 << 40)), shard.stamp()) for _ in range(300)))
     _take(shard, sent, Progress(copy=6), Progress(copy=6, whole=True), [])
     busy(shard, Clients(random, 100), 150, 3_000)
+    epoch = shard.record.epoch
+    shard.do(wire.reopen(epoch + 1, 7), wire.reopen(epoch, 5), wire.reopen(epoch, 7))
+    _take(shard, sent, Progress(copy=7), Progress(copy=7, whole=True), [], Range())
     yield "mirror", shard.finish()
 
 

@@ -100,6 +100,10 @@ def term(first_revision: int, leader_started_ms: int) -> bytes:
     return command("kv.term", 0, _U64.pack(first_revision) + _U64.pack(leader_started_ms))
 
 
+def reopen(epoch: int, copy: int) -> bytes:
+    return command("kv.reopen", 0, _U64.pack(epoch) + _U32.pack(copy))
+
+
 def prune(stamp_ms: int, rows_max: int) -> bytes:
     return command("kv.prune", stamp_ms, _U32.pack(rows_max))
 

@@ -116,6 +116,7 @@ CLUSTER = Simulator(
         *_COMMONLY_TOLD, "views_looked_at", "decisions", "cancel_ordered", "rebalance_ordered", "lead_ordered",
         "decommission_ordered", "ids_untimely", "nodes_dismissed", "reshard_ordered", "reshard_refused", "clones",
         "clones_without_coordinators", "older_copies", "staging_copies", "blackouts", "sites_cut",
+        "drills", "rejoins_confirmed",
         "mirrors_copied_anew", "copies_interrupted", "mirror_reads", "mirror_answers_lost", "mirrors_behind",
         "sources_restored", "sources_restored_and_written", "sources_restored_without_history", "moved_ids_retried",
     ),

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 from unittest.mock import patch
 
 from cluster_clients import Client, Keys, Wish
+from cluster_drills import Drill
 from cluster_moves import NAME, MovedTable
 from cluster_reshaped import check_order
 from cluster_rest import site_unsettled
@@ -129,6 +130,7 @@ class Mirroring:
             for number in range(first, first + CLIENTS)
         ]
         self._moves = MovedTable(cluster, site, outsider)
+        self._drill = Drill(cluster, site, outsider)
         self._outsider = outsider
         self._is_quiet = self._is_compared = False
         self._restored = RestoredSource(cluster, site, outsider, lambda: lasting_rows(site))
@@ -138,13 +140,14 @@ class Mirroring:
     @property
     def idle(self) -> bool:
         """Whether the source has no table of its own any more."""
-        return self._moves.idle
+        return self._moves.idle and self._drill.idle
 
     def stop_faults(self) -> None:
         """The rest of the run is quiet."""
         self._is_quiet = True
         self._site.faults.stop()
         self._moves.stop()
+        self._drill.stop()
 
     async def _copy_on(self) -> None:
         """An operator orders new copies, while clients go on. After the faults, only if wrong clocks have cost the

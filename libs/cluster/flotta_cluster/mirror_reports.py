@@ -17,6 +17,7 @@ from flotta_cluster.findings import MIRROR_LEFT_OUT, MIRROR_STOPPED, ClusterFind
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.wording import count, name_some
 
+SILENT_MS: Final = 7_000  # a source that works answers more often
 SILENCE: Final = (
     "no gateway has reported about it lately; if that lasts for more than some seconds, start a gateway with the same "
     "`mirror_source` as before"
@@ -39,6 +40,9 @@ class MirrorReport:
     problem: str | None = None  # why it stands still
     promotion: str | None = None  # how far its promotion is
     only_unsafe: bool = False  # a planned promotion would wait for ever: the source was dropped, or may lack rows
+    silent_ms: int | None = None  # since its gateway last heard from the source, or since the gateway's start
+    newest_change_age_ms: int | None = None  # of the newest change that was copied
+    rejoin_cluster_id: str | None = None  # of the cluster whose rows an operator may let replace the table's
 
 
 def report_of(status: MirrorStatus) -> MirrorReport:
@@ -54,6 +58,9 @@ def report_of(status: MirrorStatus) -> MirrorReport:
         status.problem or None,
         status.promotion or None,
         status.only_unsafe,
+        status.silent_ms if status.HasField("silent_ms") else None,
+        status.newest_change_age_ms or None,
+        status.rejoin.cluster_id if status.rejoin.HasField("source") else None,
     )
 
 
@@ -139,9 +146,29 @@ def behind(report: MirrorReport) -> str:
     """How far a mirror is behind, as the end of a sentence about it."""
     if report.lag_changes is None:
         return "nobody knows how many changes it lacks"
-    if not report.lag_changes:
-        return "it had all changes when it last heard from its source"
-    return f"it lacks {count(report.lag_changes, 'change')} of its source, the oldest for {span(report.lag_ms or 0)}"
+    silent_ms = silence_of(report)
+    if report.lag_changes:
+        text = (
+            f"it lacks {count(report.lag_changes, 'change')} of its source, the oldest for {span(report.lag_ms or 0)}"
+        )
+    elif report.whole is False:
+        text = "its copy is incomplete"
+    else:
+        text = "it had all changes when it last heard from its source"
+        if silent_ms < SILENT_MS:
+            return f"{text}, {span(silent_ms)} ago" if silent_ms else text
+    if silent_ms >= SILENT_MS:
+        text += f"; the source has been silent for at least {span(silent_ms)}, and any writes since then are missing"
+        if report.newest_change_age_ms:
+            text += f" (the newest change here is {span(report.newest_change_age_ms)} old)"
+    return text
+
+
+def silence_of(report: MirrorReport) -> int:
+    """For how many ms the source has not answered. Gateways of earlier releases report that as lag without changes."""
+    if report.silent_ms is not None:
+        return report.silent_ms
+    return 0 if report.lag_changes else report.lag_ms or 0
 
 
 def summary(reports: Iterable[MirrorReport]) -> str:

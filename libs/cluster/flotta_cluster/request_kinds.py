@@ -27,6 +27,7 @@ CLEAR_ENTRIES: Final = LogEntries(6, "deletions of whole ranges")
 MIRROR_ENTRIES: Final = LogEntries(11, "mirrors")
 TERM_ENTRIES: Final = LogEntries(14, "term logs")
 IMPORT_ENTRIES: Final = LogEntries(14, "the import of request ids")
+REOPEN_ENTRIES: Final = LogEntries(16, "tables that rejoin their source")
 
 
 class RequestKind(NamedTuple):

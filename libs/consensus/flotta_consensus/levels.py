@@ -16,7 +16,7 @@ from typing import Final
 
 from flotta_consensus.identity import DataDirectory
 
-LEVEL: Final = 15
+LEVEL: Final = 16
 """The level of this release. Each level added these commands:
 
 | level | coordinators | storage nodes |
@@ -35,6 +35,7 @@ LEVEL: Final = 15
 | 13 | the field `author` of all commands | |
 | 14 | `limit_mirror`, fields of `create_mirror` and `copy_mirror` | `kv.term`, `kv.import_ids` |
 | 15 | the field `shared` of `create_namespace` | no command; leaders delete the rows of transient locks |
+| 16 | `rejoin_mirror`, fields of `commit_mirror`, `set_table_options`, `init_shards`, `abandon_restore` | `kv.reopen` |
 """
 
 NOT_HEARD: Final = -1

@@ -197,7 +197,13 @@ class Leadership:
         if reason := self.outdated:
             raise Unavailable(reason)
         now_ms = self._clock.monotonic_ms()
-        return prepare_for_log(state, command, lambda node_id: session.addresses.doubt(node_id, now_ms), level)
+        return prepare_for_log(
+            state,
+            command,
+            lambda node_id: session.addresses.doubt(node_id, now_ms),
+            level,
+            lambda node_id: bool(session.doubts(state.nodes[node_id], now_ms).takes_nothing),
+        )
 
     async def run(self) -> None:
         while True:

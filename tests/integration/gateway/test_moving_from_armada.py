@@ -76,6 +76,8 @@ async def test_tables_move_over(site: WholeCluster) -> None:
 
         with pytest.raises(PreconditionFailedError, match="write to Armada until `flotta mirror promote` has ended"):
             await site.client.table("orders").put("mine", b"v")
+        with pytest.raises(PreconditionFailedError, match="write to Armada"):
+            await site.client.table("empty").put("mine", b"v")
         entry = await site.client.table("orders").transact(lambda t: t.get("0001"))
         assert entry is not None and entry.value == b"by a transaction", "Armada cannot compare the versions here"
 
@@ -93,21 +95,23 @@ async def test_tables_move_over(site: WholeCluster) -> None:
             return "programs still write to orders in Armada" in status(site, "orders").problem
 
         writer = asyncio.create_task(go_on_writing())
+        assert status(site, "empty").cluster_id == CLUSTER
+        await promote(site, "empty")
         await promote(site, "orders")
         await until(waits)
         writer.cancel()
 
         async def takes_writes() -> bool:
             assert site.gateway is not None
-            table = site.gateway.core.maps.current.table("orders")
-            return table is not None and (table.options is None or not table.options.HasField("mirror"))
+            tables = map(site.gateway.core.maps.current.table, ("orders", "empty"))
+            return all(table.options is None or not table.options.HasField("mirror") for table in tables)
 
         await until(takes_writes)
         assert await same(leader, site, "orders")()
         before = await site.client.table("orders").get("very last")
         after = await site.client.table("orders").put("very last", b"mine")
         assert before is not None and after > before.version
-        assert status(site, "empty").cluster_id == CLUSTER
+        await site.client.table("empty").put("mine", b"v")
 
 
 async def test_names_that_mean_something_else_here(site: WholeCluster) -> None:

@@ -13,7 +13,7 @@ from fake_armada import TO_THE_END, FakeArmada, Table, armada, delete, equal, pu
 from flotta_cluster.change_rate import ChangeRate
 from flotta_cluster.errors import KvCode
 from flotta_cluster.retry import Failure, Fate
-from flotta_gateway.mirrors import armada_client, armada_log, armada_shard, armada_snapshot
+from flotta_gateway.mirrors import armada_client, armada_log, armada_shard, armada_snapshot, shard_mirror
 from flotta_gateway.mirrors.armada_client import ArmadaClient
 from flotta_gateway.mirrors.armada_shard import ArmadaShard
 from flotta_gateway.mirrors.failures import SourceDoubtful, SourceForgot
@@ -302,8 +302,63 @@ async def test_a_forgotten_log_needs_a_new_copy(move: Move) -> None:
     await move.same()
 
 
+async def test_a_table_that_was_never_written_is_followed(move: Move) -> None:
+    """Its index is 0, although its log has entries."""
+    mirror = move.follow()
+    await move.same()
+    assert (mirror.is_whole, move.local.at.revision, await move.source.revision()) == (True, 0, 0)
+    move.table.elect()
+    move.table.put(b"a", b"1")
+    await move.same()
+    assert move.leader.copies == 1
+
+
+@pytest.mark.parametrize("entries", [1, 2, 3], ids=["shorter", "as long", "longer"])
+@pytest.mark.parametrize("compacted", [False, True])
+async def test_a_restore_is_noticed_whatever_its_log_has(
+    move: Move, monkeypatch: pytest.MonkeyPatch, entries: int, compacted: bool
+) -> None:
+    """The newest entry that was copied may even be the same in both logs."""
+    monkeypatch.setattr(armada_shard, "IDLE_MS", 20)
+    move.table.batch((b"a", b"old"))
+    move.table.batch((b"z", b"same"))
+    mirror = move.follow()
+    await move.same()
+    known, restored = dict(move.local.rows), Table()
+    for row in [(b"a", b"new"), (b"z", b"same"), (b"zz", b"new")][:entries]:
+        restored.batch(row)
+    if compacted:
+        restored.compact()
+    move.table = move.leader.tables["orders"] = restored
+    async with asyncio.timeout(20):
+        await move.running[0]
+    assert isinstance(mirror.stopped, SourceDoubtful)
+    assert "was restored or created again" in mirror.problem
+    assert move.local.rows == known
+    move.follow(copy=2)
+    await move.until(lambda: move.local.at.copy == 2)
+    await move.same()
+
+
+async def test_an_idle_mirror_compares_its_newest_entry(move: Move, monkeypatch: pytest.MonkeyPatch) -> None:
+    """That is all it can do if the address does not report the table's Raft group."""
+    monkeypatch.setattr(armada_shard, "IDLE_MS", 150)
+    monkeypatch.setattr(shard_mirror, "CHECK_AFTER_MS", 100)
+    move.leader.serves_reads = False
+    move.table.batch((b"a", b"old"))
+    mirror = move.follow()
+    await move.same()
+    await move.until(lambda: mirror._is_settled)
+    move.leader.tables["orders"] = restored = Table()
+    restored.batch((b"a", b"new"))
+    async with asyncio.timeout(20):
+        await move.running[0]
+    assert "has another change at revision 3" in mirror.problem
+
+
 async def test_a_restored_table_is_told(move: Move) -> None:
-    """Armada's restore gives a table a new log, which is shorter."""
+    """By its shorter log alone."""
+    move.leader.serves_reads = False
     for number in range(9):
         move.table.put(b"%d" % number, b"v")
     mirror = move.follow()
@@ -313,13 +368,14 @@ async def test_a_restored_table_is_told(move: Move) -> None:
     async with asyncio.timeout(20):
         await move.running[0]
     assert isinstance(mirror.stopped, SourceDoubtful)
-    assert "has gone back from entry 11 to 2" in mirror.problem
+    assert "has gone back from entry 11 to 0" in mirror.problem
     assert "promote the mirror with --unsafe to keep its rows" in mirror.problem
     assert move.local.rows == known
 
 
 async def test_another_table_with_the_same_name_is_told(move: Move) -> None:
     """Its log is as long, and has other entries."""
+    move.leader.serves_reads = False
     move.follow()
     await move.same()
     move.table.put(b"a", b"1")

@@ -1,4 +1,4 @@
-"""`flotta mirror`: lists, promotes and copies mirrors through the admin service."""
+"""`flotta mirror`: lists, promotes, copies and rejoins mirrors through the admin service."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from typing import Annotated, Any
 
 import typer
-from flotta_cluster.mirror_reports import behind, mirror_findings, report_of_json, span, state_of
+from flotta_cluster.mirror_reports import SILENT_MS, behind, mirror_findings, report_of_json, silence_of, span, state_of
 from flotta_cluster.wording import count
 from rich.progress import Progress, SpinnerColumn, TextColumn, TimeElapsedColumn
 from typer import Argument, Option
@@ -114,6 +114,7 @@ def promote(
             typer.echo(f"{printable(one['name'])}: {_behind(one)}", err=True)
         word = risky[0]["name"] if len(risky) == 1 else count(len(risky), "mirror")
         confirm_by_typing(word, f"This cannot be undone: {LOST}.")
+        before |= {one["name"]: one for one in service.ask("get", "mirrors") if one["table_id"]}  # time has passed
     orders = [_order(service, name, "promote", unsafe=unsafe) for name in wanted]
     read_only = {one["name"] for one in orders if one.pop("read_only", False)}
     waiting = {one["name"]: before[one["name"]] for one in orders if "refused" not in one and one["name"] in before}
@@ -122,9 +123,11 @@ def promote(
         if one["name"] in stuck:
             del one["message"]
             one |= {"refused": f"{stuck[one['name']]}; {GONE}", "code": int(Exit.CONDITION)}
-        known = waiting.get(one["name"])
-        if known is not None:
+        if one["name"] in waiting:
+            known = before[one["name"]]  # a gateway forgets how far a mirror was behind once it stops following
             one |= {"lag_changes": known["lag_changes"] if unsafe else 0, "lag_ms": known["lag_ms"] if unsafe else 0}
+            if unsafe:
+                one["silent_ms"] = None if known["lag_changes"] is None else silence_of(report_of_json(known))
             state = READ_ONLY.format(one["name"]) if one["name"] in read_only else "takes writes now"
             one["message"] = f"{one['name']} {state}" + (f"; {_behind(known)}" if unsafe else "")
     _tell(service, orders)
@@ -153,7 +156,43 @@ def copy(
         print(printable(f"{done['message']}; `flotta mirror` shows how far it is"))
 
 
-def _order(service: Service, name: str, order: str, **options: bool) -> dict[str, Any]:
+@group.command()
+@admin_command("30s", ABOUT)
+def rejoin(
+    service: Service,
+    names: Annotated[list[str] | None, Argument(metavar="[NAME]…", help="The tables.")] = None,
+    all_: Annotated[bool, Option("--all", help="All tables that can rejoin.")] = False,
+    yes: Annotated[bool, Option("--yes", "-y", help="Do not ask for confirmation.")] = False,
+) -> None:
+    """Make mirrors of tables that have rows. The source's rows replace theirs. This cannot be undone.
+
+    Use it when a lost site is back, or when the source was restored into a new cluster. Rows that only this cluster has
+    are lost, so take a backup first. The tables keep their permissions and options. After a planned move, tables rejoin
+    by themselves.
+    """
+    if bool(names) == all_:
+        fail("name the tables, or give --all", Exit.USAGE, ABOUT)
+    found = {one["name"]: one for one in service.ask("get", "mirrors")}
+    sources = {name: one["rejoin_cluster_id"] for name, one in found.items() if one.get("rejoin_cluster_id")}
+    wanted = list(dict.fromkeys(names or sources))
+    if not wanted:
+        fail("no table can rejoin", Exit.CONDITION, "`flotta mirror` says why a table is not mirrored")
+    risky = [name for name in wanted if name in sources]
+    if risky and not yes:
+        for name in risky:
+            text = f"{name}: its rows are replaced with those of cluster {sources[name]} at {found[name]['source']}"
+            typer.echo(printable(text), err=True)
+        word = risky[0] if len(risky) == 1 else count(len(risky), "table")
+        confirm_by_typing(word, "This cannot be undone: rows that only this cluster has are lost.")
+    # Without a source that the user has seen, the admin service refuses and says why.
+    followed = {name: one["cluster_id"] or "" for name, one in found.items()} | sources
+    orders = [_order(service, name, "rejoin", cluster_id=followed.get(name, "")) for name in wanted]
+    for one in orders:
+        one.pop("read_only", None)
+    _tell(service, orders, "{} has not rejoined")
+
+
+def _order(service: Service, name: str, order: str, **options: bool | str) -> dict[str, Any]:
     """The answer, or the reason for a refusal."""
     with explained(service.unreachable, service.unknown, not_found_hint=ABOUT):
         try:
@@ -168,9 +207,9 @@ def _code(error: FlottaError) -> int:
 
 
 def _follow(service: Service, waiting: dict[str, Mirror], *, unsafe: bool) -> dict[str, str]:
-    """Return once none of them is a mirror any more. `waiting` then has what was last known of each. Those whose
-    planned promotion cannot end are taken out of it, and returned with the reason. An unsafe promotion is ordered
-    because of the problems that are known already, so only new ones are printed."""
+    """Return once none of them is a mirror any more. Those whose planned promotion cannot end are taken out of
+    `waiting`, and returned with the reason. An unsafe promotion is ordered because of the problems that are known
+    already, so only new ones are printed."""
     err = PlainConsole(stderr=True)
     columns = (SpinnerColumn(), TextColumn("{task.description}", markup=False), TimeElapsedColumn())
     told = {one["problem"] for one in waiting.values()} if unsafe else set[str]()
@@ -189,7 +228,6 @@ def _follow(service: Service, waiting: dict[str, Mirror], *, unsafe: bool) -> di
                         del waiting[name]
                 if not left:
                     break
-                waiting |= {one["name"]: one for one in left}
                 progress.update(bar, description=printable("; ".join(map(_promotion, left[:3]))))
                 for text in _problems(one for one in left if one["problem"] not in told):
                     progress.console.print(f"{text}{advice}", soft_wrap=True)
@@ -228,6 +266,8 @@ def _promotion(one: Mirror) -> str:
 
 def _lag(one: Mirror) -> str:
     if not one["lag_changes"]:
+        if (silent_ms := silence_of(report_of_json(one))) >= SILENT_MS:
+            return f"unknown, silent for {span(silent_ms)}"
         return "nothing" if _state(one) == "FOLLOWING" and one["lag_changes"] == 0 else ""
     return f"{count(one['lag_changes'], 'change')}, for {span(one['lag_ms'] or 0)}"
 

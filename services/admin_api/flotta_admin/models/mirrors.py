@@ -24,6 +24,11 @@ class Mirror(Answer):
     only_unsafe: bool = Field(
         description="Whether it can only be promoted with `unsafe`: the source was dropped, or may lack rows it had."
     )
+    silent_ms: int | None = Field(description="Since its gateway last heard from the source, or since it started.")
+    newest_change_age_ms: int | None = Field(description="Age of the newest change that was copied, in ms.")
+    rejoin_cluster_id: str | None = Field(
+        description="Id of the cluster whose rows would replace the table's if it rejoined; null if it cannot rejoin."
+    )
 
 
 class PromoteRequest(Request):
@@ -48,6 +53,13 @@ class CopyRequest(Request):
     name: StrictStr = Field(description="The mirror's name.")
 
 
+class RejoinRequest(Request):
+    """Makes a mirror of a table that has rows. Rows that only this cluster has are lost."""
+
+    name: StrictStr = Field(description="The table's name.")
+    cluster_id: StrictStr = Field(description="Its `rejoin_cluster_id`, to confirm whose rows replace the table's.")
+
+
 class MirrorChanged(Answer):
     """The outcome of an order for a mirror. Gateways carry it out; `GET /admin/mirrors` tells how far they are."""
 
@@ -56,4 +68,8 @@ class MirrorChanged(Answer):
     map_version: MapVersionNumber
     read_only: bool = Field(
         description="Whether an operator made it read-only, so that it refuses writes as a table, too."
+    )
+    silent_ms: int | None = Field(
+        default=None,
+        description="For an unsafe promotion: how long the source had been silent, in ms; null if that is unknown.",
     )

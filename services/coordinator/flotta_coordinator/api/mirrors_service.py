@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
-from flotta_cluster.errors import PreconditionFailed, Unavailable
+from flotta_cluster.errors import NotFound, PreconditionFailed, Unavailable
 from flotta_cluster.mirror_reports import SILENCE
 from flotta_cluster.rights import Right
 from flotta_proto.flotta import mirror_pb2 as pb
@@ -21,16 +21,20 @@ from flotta_coordinator.api.tables_service import (
     check_coordinators,
     check_nodes,
     is_done,
+    living_nodes,
     wait_for_leaders,
     wait_for_nodes_to_follow,
 )
 from flotta_coordinator.api.wait_for_nodes import submit_with_nodes
 from flotta_coordinator.core.commands import ClusterCommand, mirror_commands
+from flotta_coordinator.core.commands.table_commands import SetTableOptions
 from flotta_coordinator.core.mirror_promotions import LEVEL as PROMOTIONS_LEVEL
+from flotta_coordinator.core.mirror_rejoins import LEVEL as REJOINS_LEVEL
 from flotta_coordinator.core.mirrors import GUARDS_LEVEL, LEVEL, LIMITS_LEVEL, mirror_of
 from flotta_coordinator.core.reported_mirrors import copied_so_far, reported_mirrors
-from flotta_coordinator.core.results import Reply
-from flotta_coordinator.core.state import ClusterState, Copied, NodeStatus, Promotion
+from flotta_coordinator.core.results import Applied, Reply
+from flotta_coordinator.core.state import ClusterState, Copied, Promotion, Table
+from flotta_coordinator.core.transitions import apply
 from flotta_coordinator.member import Context, CoordinatorMember, at_leader, reply_of, time_left_ms
 
 REPORTED_MS: Final = 10_000  # gateways report every 5 s
@@ -39,6 +43,7 @@ OLD_GATEWAY: Final = (
     "twice: upgrade it to let the promotion continue, or cancel the promotion"
 )
 _LIMITS: Final = "mirrors of closed tables"
+_REJOINS: Final = "tables that rejoin their source"
 
 
 class MirrorsService(mirror_pb2_grpc.MirrorsServicer):
@@ -74,9 +79,7 @@ class MirrorsService(mirror_pb2_grpc.MirrorsServicer):
             check_coordinators(member, LEVEL, "mirrors")
             if anonymous is not None:
                 check_coordinators(member, LIMITS_LEVEL, _LIMITS)
-            nodes = member.store.state().nodes.values()
-            there = (node for node in nodes if node.store_id and node.status is not NodeStatus.DEAD)
-            check_nodes(member, there, LEVEL, "mirrors")
+            check_nodes(member, living_nodes(member.store.state()), LEVEL, "mirrors")
         done = reply_of(await submit_with_nodes(member, command, context))
         table = mirror_of(member.store.state(), request.cluster_id, source.table_id)
         made = await wait_for_leaders(member, table, source.name, done.message, context)
@@ -87,6 +90,48 @@ class MirrorsService(mirror_pb2_grpc.MirrorsServicer):
         return pb.CreateMirrorResponse(table_id=made.table.table_id, map_version=made.map_version)
 
     @at_leader()
+    async def Rejoin(self, request: pb.RejoinMirrorRequest, context: Context) -> pb.MirrorResponse:
+        member, source = self._member, request.source
+        await member.ready_session()
+        state = await member.fresh(context)
+        table = state.tables.get(request.table_id)
+        if table is None:
+            raise NotFound(f"there is no table {request.table_id[:200]!r}")
+        check_coordinators(member, REJOINS_LEVEL, _REJOINS)
+        check_nodes(member, living_nodes(state), REJOINS_LEVEL, _REJOINS)
+        is_of_table = (source.takeover.cluster_id, source.takeover.table_id) == (state.cluster_id, table.table_id)
+        command = mirror_commands.RejoinMirror(
+            *(table.table_id, request.cluster_id, source.table_id, source.num_shards),
+            anonymous=source.anonymous if source.HasField("anonymous") else None,
+            moved_at=source.takeover.moved_at if is_of_table else 0,
+            confirmed=request.confirmed,
+        )
+        if request.confirmed and table.mirror is None:
+            command = await self._stop_writes(table, command, context)
+        done = reply_of(await member.pipeline.submit(command))
+        self._remember_new(table.table_id)
+        return _answer(done)
+
+    async def _stop_writes(
+        self, table: Table, command: mirror_commands.RejoinMirror, context: Context
+    ) -> mirror_commands.RejoinMirror:
+        """Stop the writes and end the locks of a table, as a planned move does, unless the rejoin would be refused. A
+        late write could otherwise land among the source's rows. Returns the command that holds while they stay
+        stopped."""
+        member, now_ms = self._member, self._member.pipeline.now_ms()
+        stop = SetTableOptions(table.table_id, True, None, command.cluster_id, dated=True)
+
+        def command_in(state: ClusterState) -> mirror_commands.RejoinMirror:
+            return replace(command, moved_at=state.tables.get(table.table_id, table).options.moved_at)
+
+        trial = apply(member.store.state(), stop, now_ms)
+        reply_of(apply(trial.state, command_in(trial.state), now_ms) if isinstance(trial, Applied) else trial)
+        done = reply_of(await member.pipeline.submit(stop))
+        command = command_in(member.store.state())
+        await wait_for_nodes_to_follow(member, table.table_id, done, context)
+        return command
+
+    @at_leader()
     async def Show(self, request: pb.MirrorRequest, context: Context) -> pb.MirrorResponse:
         return _answer(await self._submit(mirror_commands.ShowMirror(request.table_id)))
 
@@ -95,6 +140,8 @@ class MirrorsService(mirror_pb2_grpc.MirrorsServicer):
         wanted = (request.source_id, request.num_shards, request.copy, request.by_operator)
         command = mirror_commands.CopyMirror(request.table_id, *wanted)
         await self._member.ready_session()
+        if request.by_operator:
+            self._check_cluster(request.table_id, await self._member.fresh(context))
         copied = Copied.ALL if request.whole else await self._copied(request.table_id, context)
         if self._member.level() >= GUARDS_LEVEL:
             # Only gateways name the copy that they know without being operators. A new source has other rows anyway.
@@ -116,7 +163,8 @@ class MirrorsService(mirror_pb2_grpc.MirrorsServicer):
     @at_leader()
     async def Commit(self, request: pb.CommitMirrorRequest, context: Context) -> pb.MirrorResponse:
         await self._member.ready_session()
-        command = mirror_commands.CommitMirror(request.table_id, request.began)
+        moved_at = request.moved_at if self._member.level() >= REJOINS_LEVEL else 0
+        command = mirror_commands.CommitMirror(request.table_id, request.began, moved_at)
         if not request.has_request_ids and not is_done(self._member, command):
             raise PreconditionFailed(OLD_GATEWAY)
         return _answer(await self._submit(command, PROMOTIONS_LEVEL))
@@ -131,7 +179,12 @@ class MirrorsService(mirror_pb2_grpc.MirrorsServicer):
         return _answer(await self._submit(command, PROMOTIONS_LEVEL))
 
     @at_leader()
-    async def Finish(self, request: pb.MirrorRequest, context: Context) -> pb.MirrorResponse:
+    async def Finish(self, request: pb.FinishMirrorRequest, context: Context) -> pb.MirrorResponse:
+        await self._member.ready_session()
+        table = self._member.store.state().tables.get(request.table_id)
+        mirror = table.mirror if table is not None else None
+        if mirror is not None and request.HasField("first_copy") and request.first_copy != mirror.first_copy:
+            raise PreconditionFailed("first_copy: the table has rejoined since this promotion")
         done = await self._submit(mirror_commands.FinishMirror(request.table_id))
         await wait_for_nodes_to_follow(self._member, request.table_id, done, context)
         return _answer(done)
@@ -174,6 +227,13 @@ class MirrorsService(mirror_pb2_grpc.MirrorsServicer):
             if copied is not None or member.clock.monotonic_ms() >= give_up_ms:
                 return copied
             await member.leadership.wait_turn(LOOK_AGAIN_MS)
+
+    def _check_cluster(self, table_id: str, state: ClusterState) -> None:
+        """Refuse a new copy that no gateway would make, because their source is another cluster by now."""
+        table = state.tables.get(table_id)
+        for status in self._reported(state).mirrors if table is not None and table.mirror is not None else ():
+            if status.table_id == table_id and status.rejoin.cluster_id:
+                raise PreconditionFailed(f"name: {status.name} cannot be copied: {status.problem}")
 
     def _check_source(self, name: str, state: ClusterState) -> None:
         """Refuse a planned promotion if gateways have reported that it cannot end. Writes of clients would fail

@@ -20,6 +20,7 @@ from flotta_proto.flotta import tables_pb2_grpc
 from flotta_coordinator.api import wire
 from flotta_coordinator.core.commands import FIELDS_LEVEL, ClusterCommand, table_commands
 from flotta_coordinator.core.mirror_promotions import LEVEL as PROMOTIONS_LEVEL
+from flotta_coordinator.core.mirror_rejoins import LEVEL as REJOINS_LEVEL
 from flotta_coordinator.core.planner.placement import may_take_replicas
 from flotta_coordinator.core.results import Applied, Reply
 from flotta_coordinator.core.state import ClusterState, Node, NodeStatus, Shard, ShardPhase, Table
@@ -93,11 +94,11 @@ class TablesService(tables_pb2_grpc.TablesServicer):
         if table is None:
             raise NotFound(f"there is no table {request.name[:200]!r}")
         moved_to = request.moved_to if member.level() >= PROMOTIONS_LEVEL else ""
-        command = table_commands.SetTableOptions(table.table_id, read_only, value_bytes_max, moved_to)
+        dated = bool(moved_to) and member.level() >= REJOINS_LEVEL
+        command = table_commands.SetTableOptions(table.table_id, read_only, value_bytes_max, moved_to, dated)
         if not is_done(member, command):
             check_coordinators(self._member, OPTIONS_LEVEL, "options of tables")
-            there = (node for node in state.nodes.values() if node.store_id and node.status is not NodeStatus.DEAD)
-            check_nodes(member, there, OPTIONS_LEVEL, "options of tables")
+            check_nodes(member, living_nodes(state), OPTIONS_LEVEL, "options of tables")
         done = reply_of(await member.pipeline.submit(command))
         await wait_for_nodes_to_follow(member, table.table_id, done, context)
         state = member.store.state()
@@ -197,6 +198,11 @@ def check_nodes(member: CoordinatorMember, nodes: Iterable[Node], least: int, wh
             )
         if level < least:
             raise PreconditionFailed(f"{node.node_id} runs a release without {what}: upgrade it first")
+
+
+def living_nodes(state: ClusterState) -> list[Node]:
+    """Nodes that have joined, and are not DEAD."""
+    return [node for node in state.nodes.values() if node.store_id and node.status is not NodeStatus.DEAD]
 
 
 def nodes_of_table(state: ClusterState, table_id: str) -> list[str]:

@@ -153,10 +153,13 @@ def table_config(table: Table) -> pb.PartitioningConfig:
 def table_options(table: Table) -> pb.TableOptions | None:
     """None if all options have their defaults."""
     options, restoring, mirrored = table.options, table.restoring is not None, table.mirror is not None
-    if options == TableOptions() and not restoring and not mirrored:
+    if options == TableOptions() and not restoring and not mirrored and table.takeover is None:
         return None
     read_only = options.read_only or restoring or mirrored
-    return message_of(pb.TableOptions, options, read_only=read_only, restoring=restoring, mirror=_mirror_of(table))
+    takeover = None if table.takeover is None else message_of(pb.Takeover, table.takeover)
+    return message_of(
+        pb.TableOptions, options, read_only=read_only, restoring=restoring, mirror=_mirror_of(table), takeover=takeover
+    )
 
 
 def _mirror_of(table: Table) -> pb.MirrorOf | None:

@@ -8,9 +8,15 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from dataclasses import replace
+from typing import Final
 
 from flotta_coordinator.core.commands import FIELDS_LEVEL, ClusterCommand
-from flotta_coordinator.core.commands.copy_commands import CreateForRestore, CreateTablesForRestore, RestoreTables
+from flotta_coordinator.core.commands.copy_commands import (
+    AbandonRestore,
+    CreateForRestore,
+    CreateTablesForRestore,
+    RestoreTables,
+)
 from flotta_coordinator.core.commands.mirror_commands import CreateMirror
 from flotta_coordinator.core.commands.node_commands import RegisterNode
 from flotta_coordinator.core.commands.planner_commands import HandOver
@@ -23,22 +29,36 @@ from flotta_coordinator.core.state import ClusterState, NodeStatus
 from flotta_coordinator.core.transitions import apply
 
 Doubt = Callable[[str], str]
-"""Why the address of the node with this id is in doubt; empty if it is not. Only the planner looks at a node's disk."""
+"""Why the address of the node with this id is in doubt; empty if it is not."""
+IsUnfit = Callable[[str], bool]
+"""Whether the planner would give the node with this id no replica, for example because its disk is nearly full."""
+AVOID_LEVEL: Final = 16
+"""The first release level that knows `avoid` of `InitShards` and `AbandonRestore`."""
 
 
 def prepare_for_log(
-    state: ClusterState, command: ClusterCommand, doubt: Doubt, level: int
+    state: ClusterState, command: ClusterCommand, doubt: Doubt, level: int, is_unfit: IsUnfit = lambda _: False
 ) -> ClusterCommand | CommandRejection:
-    """The command to log, or why it is refused. Some commands for new tables are told to avoid nodes in doubt, unless
-    `level` is too low; others that may need such a node are refused. `level`: see `CoordinatorMember`."""
+    """The command to log, or why it is refused. Commands for new shards are told which nodes to avoid, unless `level`
+    is too low; others that may need a node in doubt are refused. `level`: see `CoordinatorMember`."""
     if isinstance(command, CreateTable | CreateNamespace | StageTable | RestoreTables | CreateMirror):
-        avoid = tuple(node_id for node_id in candidates(state.nodes.values()) if doubt(node_id))
+        avoid = _avoided(state, doubt, is_unfit)
         return replace(command, avoid=avoid) if avoid and level >= FIELDS_LEVEL else command
     for field, node_id in _receivers(state, command):
         reason = doubt(node_id)
         if reason:
             return CommandRejection(RejectCode.FAILED_PRECONDITION, field, f"{field}: {reason}", passing=True)
+    if isinstance(command, InitShards | AbandonRestore) and level >= AVOID_LEVEL:
+        avoid = _avoided(state, doubt, is_unfit)
+        return replace(command, avoid=avoid) if avoid else command
     return command
+
+
+def _avoided(state: ClusterState, doubt: Doubt, is_unfit: IsUnfit) -> tuple[str, ...]:
+    """If no node is fit, one with a full disk is still better than one that cannot be reached."""
+    node_ids = candidates(state.nodes.values())
+    unfit = tuple(node_id for node_id in node_ids if doubt(node_id) or is_unfit(node_id))
+    return unfit if len(unfit) < len(node_ids) else tuple(filter(doubt, node_ids))
 
 
 def with_own_address(

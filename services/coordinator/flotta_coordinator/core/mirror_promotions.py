@@ -19,7 +19,7 @@ from flotta_coordinator.core.commands.mirror_commands import CancelMirror, Commi
 from flotta_coordinator.core.draft import Draft
 from flotta_coordinator.core.mirrors import check_shards_stay, found_mirror
 from flotta_coordinator.core.results import Applied
-from flotta_coordinator.core.state import Promotion
+from flotta_coordinator.core.state import Promotion, Takeover
 from flotta_coordinator.core.table_transitions import check_free
 
 LEVEL: Final = 12  # first release level whose promotions can be cancelled
@@ -58,7 +58,8 @@ def commit_mirror(draft: Draft, command: CommitMirror) -> Applied:
         raise checks.unmet("table_id", f"this promotion of {table.name} was cancelled")
     if mirror.promotion is Promotion.UNSAFE:
         return draft.finish(f"{table.name} is being promoted with the rows that it has already")
-    draft.put_table(replace(table, mirror=replace(mirror, promotion=Promotion.UNSAFE)))
+    mirror = replace(mirror, promotion=Promotion.UNSAFE, source_moved_at=command.source_moved_at)
+    draft.put_table(replace(table, mirror=mirror))
     draft.decide(
         "mirror-promotion", table.table_id, f"{table.name} has all changes of its source, and ends to follow it"
     )
@@ -90,7 +91,8 @@ def finish_mirror(draft: Draft, command: FinishMirror) -> Applied:
     table, mirror = found_mirror(draft, command.table_id)
     if mirror.promotion is Promotion.NONE:
         raise checks.unmet("table_id", f"{table.name} is not being promoted")
-    draft.put_table(replace(table, mirror=None))
+    takeover = Takeover(mirror.cluster_id, mirror.table_id, mirror.source_moved_at) if mirror.source_moved_at else None
+    draft.put_table(replace(table, mirror=None, takeover=takeover, last_copy=mirror.copy if mirror.first_copy else 0))
     state = "is read-only" if table.options.read_only else "takes writes"
     draft.decide("mirror-promoted", table.table_id, f"{table.name} follows its source no more, and {state}")
     return draft.finish(f"{table.name} is promoted")

@@ -2,7 +2,8 @@
 
 Until its first copy is complete, a mirror has a hidden name, such as `orders/restore-10042`. Only `default`, and a
 namespace that exists here already, have their own names from the beginning. An existing table takes rows of its source
-only if no client ever wrote to it. Gateways check that first, and storage nodes again before the first row.
+only if no client ever wrote to it. Gateways check that first, and storage nodes again before the first row. Any
+other table has to rejoin (`mirror_rejoins.py`).
 
 What must hold: nodes take no writes of clients for a table once their map has its `mirror`; a source has one mirror at
 most; `copy` only grows; the mark is removed only at the end of a promotion, after each shard has ended its mirror.
@@ -25,6 +26,7 @@ from flotta_coordinator.core.commands.mirror_commands import (
     CreateMirror,
     DropMirror,
     LimitMirror,
+    RejoinMirror,
     ShowMirror,
 )
 from flotta_coordinator.core.draft import Draft
@@ -63,7 +65,8 @@ def mirror_of(state: ClusterState, cluster_id: str, source_id: str) -> Table | N
 def create_mirror(draft: Draft, command: CreateMirror) -> Applied:
     """Create a hidden table, or `default`, or mark `default` or a namespace that exists. A repeat changes nothing."""
     name, state = command.name, draft.base
-    _check_new(state, command)
+    check_new(state, command, name)
+    checks.check_table_size(command.num_shards, command.replication_factor)
     mirror = MirrorRecord(command.cluster_id, command.source_id, anonymous=command.anonymous)
     known = mirror_of(state, mirror.cluster_id, mirror.table_id)
     if known is not None:
@@ -90,7 +93,7 @@ def create_mirror(draft: Draft, command: CreateMirror) -> Applied:
     newest = state.former.version_of(name)
     remark = create(draft, table, newest + WRITES_MEANWHILE if number else newest, avoid=command.avoid)
     _tell_source(draft, table, mirror)
-    _limit_new(draft, table, mirror)
+    limit_new(draft, table, mirror)
     return draft.finish(f"{table.name} is created{remark}")
 
 
@@ -186,12 +189,12 @@ def found_mirror(draft: Draft, table_id: str) -> tuple[Table, MirrorRecord]:
     return table, table.mirror
 
 
-def _check_new(state: ClusterState, command: CreateMirror) -> None:
+def check_new(state: ClusterState, command: CreateMirror | RejoinMirror, name: str) -> None:
+    """Check the source that the table with this name is to follow."""
     checks.check_id("cluster_id", command.cluster_id)
-    if fault := any_table_name_fault(command.name):
+    if fault := any_table_name_fault(name):
         raise checks.invalid("name", fault)
-    _check_source(command.source_id, command.name)
-    checks.check_table_size(command.num_shards, command.replication_factor)
+    _check_source(command.source_id, name)
     checks.check_range("anonymous", command.anonymous or 0, Right.NONE, Right.ADMIN)
     if command.cluster_id == state.cluster_id:
         raise checks.unmet("cluster_id", "the source is in this cluster, and a cluster cannot mirror itself")
@@ -222,7 +225,7 @@ def _mark(draft: Draft, table: Table, mirror: MirrorRecord, num_shards: int) -> 
         raise checks.unmet("num_shards", f"{name} has {here} here and {num_shards} at the source, so it is no mirror")
     draft.put_table(replace(table, mirror=mirror))
     _tell_source(draft, table, mirror)
-    _limit_new(draft, table, mirror)
+    limit_new(draft, table, mirror)
 
 
 def check_shards_stay(draft: Draft, table: Table) -> None:
@@ -232,7 +235,8 @@ def check_shards_stay(draft: Draft, table: Table) -> None:
         raise checks.unmet("name", f"operation {operation.number}, {operation.text}, is under way; wait for it")
 
 
-def _limit_new(draft: Draft, table: Table, mirror: MirrorRecord) -> None:
+def limit_new(draft: Draft, table: Table, mirror: MirrorRecord) -> None:
+    """Make a table that has just become a mirror no more open than its source."""
     if mirror.anonymous is None:
         _limit_namespace(draft, table)
     else:

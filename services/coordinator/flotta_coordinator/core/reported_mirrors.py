@@ -17,11 +17,13 @@ def reported_mirrors(state: ClusterState, gateways: Iterable[Gateway], new: Cont
     If several gateways report about a table, the newest report without a problem counts, or else the newest: only one
     gateway copies the table. `new`: ids of mirrors of which no gateway had the time to report."""
     mirrors = {one.table_id: one.stands_for or one.name for one in state.tables.values() if one.mirror is not None}
+    names = set(mirrors.values())
     found: dict[str, MirrorStatus] = {}
     for gateway in gateways:
         for told in gateway.mirrors:
             known = found.get(told.name)
-            is_one = not told.table_id or told.table_id in mirrors  # others were dropped or promoted meanwhile
+            # Others were dropped or promoted meanwhile, or have become mirrors.
+            is_one = told.table_id in mirrors if told.table_id else told.name not in names
             if is_one and (known is None or (known.problem and not told.problem)):
                 found[told.name] = told
     reported = {told.table_id for told in found.values()}

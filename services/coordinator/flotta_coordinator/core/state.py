@@ -154,6 +154,8 @@ class TableOptions:
     value_bytes_max: int = 0  # 0: the limit of the storage nodes
     closed: bool = later(False)  # clients without a token may not write: nodes accept only checked requests
     moved_to: str = later("")  # id of the cluster that has taken the table over, while this one is read-only
+    moved_at: int = later(0)  # version of the map since which it has had this `moved_to`; 0: unknown
+    was_read_only: bool = later(False)  # before `moved_at`
 
 
 NO_OPTIONS = TableOptions()
@@ -198,6 +200,17 @@ class MirrorRecord:
     guarded: bool = later(False)  # this copy was automatic, so it may replace only rows that the source provably had
     # By earlier copies, if there were any and clients saw the table.
     copied_before: Copied = later(Copied.ALL)  # noqa: RUF009 - it is a field
+    first_copy: int = later(0)  # `copy` when the table rejoined; 0: it had no rows when it became a mirror
+    source_moved_at: int = later(0)  # the source's `moved_at`, once a planned promotion has all its changes
+
+
+@dataclass(frozen=True, slots=True)
+class Takeover:
+    """A planned promotion gave a table all changes of a table of another cluster."""
+
+    cluster_id: str
+    table_id: str
+    moved_at: int  # that the other table had then
 
 
 @dataclass(frozen=True, slots=True)
@@ -215,6 +228,8 @@ class Table:
     successor: str = later("")  # id of the table that takes its place once its shards are sealed
     restoring: Restoring | None = later(None)  # noqa: RUF009 - it is a field
     mirror: MirrorRecord | None = later(None)  # noqa: RUF009 - it is a field
+    takeover: Takeover | None = later(None)  # noqa: RUF009 - it is a field
+    last_copy: int = later(0)  # `MirrorRecord.copy` when it was last promoted after a rejoin
 
     @property
     def table_id(self) -> str:

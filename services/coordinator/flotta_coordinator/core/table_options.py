@@ -20,6 +20,8 @@ def set_table_options(draft: Draft, command: SetTableOptions) -> Applied:
     checks.check_range("value_bytes_max", command.value_bytes_max or 0, 0, VALUE_BYTES_MAX)
     if command.moved_to:
         checks.check_id("moved_to", command.moved_to)
+    if command.dated and table.mirror is not None:  # a late request of the promotion before its rejoin
+        raise checks.unmet("moved_to", f"{table.name} is a mirror, so no cluster can take it over")
     before = table.options
     read_only = before.read_only if command.read_only is None else command.read_only
     options = replace(
@@ -28,6 +30,11 @@ def set_table_options(draft: Draft, command: SetTableOptions) -> Applied:
         moved_to=(command.moved_to or before.moved_to) if read_only else "",
         value_bytes_max=before.value_bytes_max if command.value_bytes_max is None else command.value_bytes_max,
     )
+    if options.moved_to != before.moved_to:
+        options = replace(options, moved_at=0, was_read_only=options.was_read_only and read_only)
+    if command.dated and options.moved_to and not options.moved_at:
+        was_read_only = before.was_read_only if before.moved_to else before.read_only
+        options = replace(options, moved_at=draft.base.map_version + 1, was_read_only=was_read_only)
     changed = replace(table, options=options)
     if options != before:
         draft.put_table(changed)

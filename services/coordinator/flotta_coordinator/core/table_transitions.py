@@ -46,7 +46,7 @@ def init_shards(draft: Draft, command: InitShards) -> Applied:
     if known is not None:
         _check_same_numbers(known, command)
         return draft.finish("Shards initialized successfully")
-    node_ids = check_nodes_ready(draft, command.replication_factor)
+    node_ids = _without(check_nodes_ready(draft, command.replication_factor), command.avoid)
     _create(
         draft, Table(DEFAULT_TABLE, command.num_shards, command.replication_factor), node_ids, command.revision_base
     )
@@ -88,9 +88,13 @@ def create(draft: Draft, table: Table, revision_base: int, *, epoch: int = 1, av
             "no node can take replicas; start the storage nodes first",
             passing=bool(awaited(draft.base.nodes.values())),
         )
-    node_ids = [node_id for node_id in node_ids if node_id not in avoid] or node_ids
+    node_ids = _without(node_ids, avoid)
     first = table.number % len(node_ids)  # otherwise one node would lead the first shard of every table
     return _create(draft, table, [*node_ids[first:], *node_ids[:first]], revision_base, epoch=epoch)
+
+
+def _without(node_ids: list[str], avoid: Collection[str]) -> list[str]:
+    return [node_id for node_id in node_ids if node_id not in avoid] or node_ids
 
 
 def restore_tables(draft: Draft, command: CreateTablesForRestore, token: str) -> Applied:

@@ -27,7 +27,7 @@ Bounds = tuple[bytes, bytes]
 
 def armada_row(key: bytes, value: bytes, index: int, now_ms: int) -> Row:
     """Armada's rows have no versions and no times. They get the index of the log, and the time at which they come."""
-    return Row(key=key, value=value, version=index, create_time_ms=now_ms, update_time_ms=now_ms)
+    return Row(key=key, value=value, version=max(1, index), create_time_ms=now_ms, update_time_ms=now_ms)
 
 
 class Doubtful(NamedTuple):

@@ -51,7 +51,8 @@ class LeaderBehind(MirrorFailure):
 
 
 class LogPart(NamedTuple):
-    """Entries that follow each other, and the newest index of the table. Without entries, there are no newer ones."""
+    """Entries that follow each other, and the newest index of the table, which is 0 until its first write. Without
+    entries, there are no newer ones."""
 
     entries: Sequence[ReplicateCommand]
     newest: int
@@ -82,7 +83,8 @@ class ArmadaClient:
 
         async def ask(channel: Channel) -> LogPart:
             entries: list[ReplicateCommand] = []
-            newest = size = 0
+            newest: int | None = None
+            size = 0
             async with aclosing(_answers(channel, table, first)) as answers:
                 async for answer in answers:
                     newest = newest or answer.leader_index
@@ -90,7 +92,7 @@ class ArmadaClient:
                     size += answer.ByteSize()
                     if size >= bytes_max:
                         break
-            if not newest:
+            if newest is None:
                 raise SourceLost(True, f"{channel.address} has ended its answer early")
             return LogPart(entries, newest)
 
@@ -109,6 +111,23 @@ class ArmadaClient:
                 high = probe
             probe = min(2 * low, (low + high) // 2)
         raise SourceLost(True, f"Armada tells no index of its table {table}")
+
+    async def group_id(self, table: str) -> int:
+        """The id of the table's Raft group. A table that is restored, or deleted and created again, gets a new one,
+        with a log of its own. 0 if the address does not serve reads, which alone report it."""
+        step = RequestOp(request_range=RequestOp.Range(key=b"0", count_only=True))
+        request = TxnRequest(table=table.encode(), success=[step])
+
+        async def ask(channel: Channel) -> int:
+            try:
+                answer = await KVStub(channel.grpc).Txn(request, timeout=ANSWER_S)
+            except grpc.aio.AioRpcError as error:
+                if error.code() is grpc.StatusCode.UNIMPLEMENTED:
+                    return 0
+                raise
+            return int(answer.header.shard_id)
+
+        return await self._first_answer(ask)
 
     async def snapshot(self, table: str) -> AsyncGenerator[bytes, None]:
         """The pieces of a snapshot, as of a moment after this call.

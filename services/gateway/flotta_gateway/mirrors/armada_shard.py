@@ -25,6 +25,8 @@ POLL_MS_MAX: Final = 1_000
 AT_ONCE: Final = 64  # entries that are taken apart in one step of the event loop
 READ_BYTES_MAX: Final = 8 << 20  # an answer ends after so many bytes of rows that transactions may have written
 CATCH_UP_MS: Final = 250
+IDLE_MS: Final = 5_000  # longest wait for changes, because a restore of the table is noticed only after a wait
+_ADVICE: Final = "promote the mirror with --unsafe to keep its rows, or order a new copy to take those of Armada"
 
 
 class ArmadaShard:
@@ -35,6 +37,7 @@ class ArmadaShard:
     """
 
     num_shards = 1
+    swaps_logs = True
 
     def __init__(self, client: ArmadaClient, table: str, clock: Clock) -> None:
         self._client = client
@@ -42,6 +45,7 @@ class ArmadaShard:
         self._clock = clock
         self._log = ArmadaLog(client, table)
         self._reached = 0  # where the newest turn began; the shard here has come to the one before it, at least
+        self._group_id = 0  # of the table that is followed; 0: unknown
         self._keeper: asyncio.Task[None] | None = None
         self._unasked = asyncio.Event()  # nobody waits for the next entries
         self._unasked.set()
@@ -52,22 +56,22 @@ class ArmadaShard:
 
     async def revision(self) -> int:
         self._log.newest = await self._client.newest(self._table, self._log.newest)
+        await self._check_group()
         return self._log.newest
 
     async def changes(
         self, after: int, *, wait_ms: int = TRANSFER_MS, at_once: bool = False, bytes_max: int = CHANGES_BYTES
     ) -> ShardChanges:
         few = bytes_max < CHANGES_BYTES
-        entries = await self._after(after, few=few) if at_once else await self._next(after, wait_ms)
+        entries = await self._after(after, few=few) if at_once else await self._next(after, min(wait_ms, IDLE_MS))
         if few:
             entries = entries[:1]
         elif at_once and self._recent and after < (end := self._recent[-1][1].revision):
             entries = [entry for entry in entries if entry.leader_index <= end]  # a page never has older rows
         elif at_once:
             self._turn(after)  # all rows are here, as in `_next`
-        if not entries:
-            return ShardChanges(shard_count=1, upto=after)
-        changes, upto = await self._told(entries)
+        changes, upto = await self._told(entries) if entries else ([], after)
+        await self._check_group()
         return ShardChanges(shard_count=1, changes=changes, upto=upto)
 
     async def page(self, start: bytes, after: int) -> CopiedPage:
@@ -105,7 +109,15 @@ class ArmadaShard:
             self._keeper.cancel()
         self._keeper = self._lost = None
         self._log.clear()
-        self._reached = 0
+        self._reached = self._group_id = 0
+
+    async def _check_group(self) -> None:
+        """Raise SourceDoubtful if what was just read may be of another table with this name. Its log may have any
+        length, so indexes do not show that."""
+        group_id = await self._client.group_id(self._table)
+        self._group_id = self._group_id or group_id
+        if group_id not in (0, self._group_id):
+            raise SourceDoubtful(f"Armada's table {self._table} was restored or created again: {_ADVICE}")
 
     async def _next_page(self, start: bytes, after: int) -> asyncio.Task[CopiedPage]:
         """Go on with the snapshot, or ask for another one. Armada sends all rows then, and those before `start` are
@@ -180,7 +192,7 @@ class ArmadaShard:
                 raise SourceLost(True, behind.message) from behind
             raise SourceDoubtful(
                 f"Armada's table {self._table} has gone back from entry {index} to {newest}, as after a restore: "
-                "promote the mirror with --unsafe to keep its rows, or order a new copy to take those of Armada"
+                f"{_ADVICE}"
             ) from behind
 
     async def _told(self, entries: Sequence[ReplicateCommand]) -> tuple[list[Change], int]:

@@ -75,7 +75,7 @@ class ArmadaSource:
     def shard(self, _cluster_id: str, table_id: str, name: str, _residue: Residue) -> ArmadaShard:
         return ArmadaShard(self._client, self._names.get(table_id, name), self._clock)
 
-    async def forbid_writes(self, _cluster_id: str, table: str, _moved_to: str, _deadline_ms: float) -> None:
+    async def forbid_writes(self, _cluster_id: str, table: str, _moved_to: str, _deadline_ms: float) -> int:
         """Armada's tables cannot be made read-only. Raises PreconditionFailed if programs write to the table within
         `QUIET_MS`."""
         shard = ArmadaShard(self._client, table, self._clock)
@@ -87,6 +87,7 @@ class ArmadaSource:
             raise PreconditionFailed(
                 f"programs still write to {table} in Armada: stop them, and the promotion goes on by itself"
             )
+        return 0
 
     async def close(self) -> None:
         await self._client.close()

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final, NamedTuple
 
+from flotta_cluster.errors import KvCode
 from flotta_cluster.retry import Failure
 from flotta_cluster.shard_map import Route, ShardMap
 from flotta_proto.flotta.mirror_pb2 import Progress, RequestIds, Step
@@ -17,7 +18,7 @@ from flotta_runtime.security.credentials import ALL_ALLOWED
 
 from flotta_gateway.dispatcher import Dispatcher
 from flotta_gateway.mirrors.source_shard import row_of
-from flotta_gateway.node_call import answers_to, whole_reply
+from flotta_gateway.node_call import RequestFailed, answers_to, whole_reply
 from flotta_gateway.scanner import ShardCall
 from flotta_gateway.watches.shard_requests import WatchedTable
 
@@ -54,17 +55,29 @@ class _MirrorCall(ShardCall):
 
 
 class LocalShard:
-    """All methods raise RequestFailed."""
+    """All methods raise RequestFailed. `first_copy`: as in `MirrorOf`."""
 
-    def __init__(self, dispatcher: Dispatcher, table: WatchedTable, index: int, clock: Clock) -> None:
+    def __init__(
+        self, dispatcher: Dispatcher, table: WatchedTable, index: int, clock: Clock, first_copy: int = 0
+    ) -> None:
+        self._first_copy = first_copy
         self._dispatcher = dispatcher
         self._table = table
         self._index = index
         self._clock = clock
 
     async def progress(self) -> Landed:
-        """How far the shard has come. This covers all steps that were taken before."""
-        return await self._send(b"")
+        """How far the shard has come. This covers all steps that were taken before. If the table has rejoined, the
+        shard is reopened first: its earlier progress says nothing about the present source."""
+        try:
+            landed = await self._send(b"")
+            if landed.progress.copy >= self._first_copy:
+                return landed
+        except RequestFailed as refused:
+            if not self._first_copy or refused.failure.code is not KvCode.PRECONDITION_FAILED:  # clients wrote to it
+                raise
+        beginning = Progress(copy=self._first_copy)
+        return await self.take(Step(before=beginning, after=beginning, reopens=True))
 
     async def take(self, step: Step) -> Landed:
         """Offer a step to the shard, which takes it only if it is at `step.before`, or if the step begins a later copy.

@@ -19,6 +19,7 @@ from flotta_proto.flotta.mirror_pb2 import (
     MirrorRequest,
     Progress,
     PromoteMirrorRequest,
+    RejoinMirrorRequest,
     SourceTable,
 )
 from flotta_proto.flotta.mirror_pb2_grpc import MirrorsStub
@@ -26,6 +27,8 @@ from flotta_runtime.logging import get_logger
 
 from flotta_gateway.call import Maps
 from flotta_gateway.coordinators import CoordinatorChannels
+from flotta_gateway.mirrors import rejoins
+from flotta_gateway.mirrors.armada_source import CLUSTER as ARMADA
 from flotta_gateway.mirrors.failures import MirrorFailure, SourceDoubtful
 from flotta_gateway.mirrors.local_shard import LocalShard
 from flotta_gateway.mirrors.mirror_shard import MirrorParts
@@ -65,25 +68,61 @@ class MirrorOrders:
         self._is_wanted = is_wanted
         # Dropped sources: when that was found, and the number of the mirror's copy then.
         self._dropped: dict[tuple[str, str], tuple[int, int]] = {}
+        self._failed: dict[str, str] = {}  # tables whose mirror could not be created → why
         self.refused: dict[str, str] = {}  # tables of the source that cannot be mirrored → why
+        self.rejoins: dict[str, RejoinMirrorRequest] = {}  # for those of them that an operator may let rejoin
         self._log = get_logger("gateway.mirrors")
 
     async def create_missing(self, cluster_id: str, own: Sequence[SourceTable], current: ShardMap) -> bool:
         """Create mirrors of some tables in `own`, which have none yet. Returns whether one was created."""
         missing = missing_mirrors(own, current, self._is_wanted)
+        possible, obstacles = self._possible_rejoins(cluster_id, own, current)
+        proven = {
+            name: request
+            for name, request in possible.items()
+            if (table := current.table(name))
+            and rejoins.is_proven(request.source, cluster_id, table, current.cluster_id)
+        }
+        wanted = {source.name: source for source in (*missing.tables, *(one.source for one in proven.values()))}
         # Some at a time, so that the first mirrors are copied while others are made. Those that failed come last.
-        some = sorted(missing.tables, key=lambda source: source.name in self.refused)[:CREATED_AT_ONCE]
-        problems = await asyncio.gather(*(self._create(cluster_id, source, current) for source in some))
+        some = sorted(wanted.values(), key=lambda source: source.name in self._failed)[:CREATED_AT_ONCE]
+        problems = await asyncio.gather(*(self._create(cluster_id, one, current, proven.get(one.name)) for one in some))
         told = {source.name: problem for source, problem in zip(some, problems, strict=True)}
-        wanted = {source.name for source in missing.tables}
-        known = {name: problem for name, problem in self.refused.items() if name in wanted}
+        self._failed = {name: problem for name, problem in (self._failed | told).items() if problem and name in wanted}
+        refused = {name: problem for name, problem in missing.refused.items() if name not in proven} | self._failed
+        self.rejoins = {name: request for name, request in possible.items() if name in refused and name not in proven}
+        advised = {name: f"{refused[name]}; {rejoins.ADVICE}" for name in self.rejoins}
+        blocked = {name: problem for name, problem in obstacles.items() if name in refused}
         unfit = {name: problem for name, problem in self._parts.source.unfit.items() if self._is_wanted(name)}
-        self.refused = {name: problem for name, problem in (missing.refused | known | told | unfit).items() if problem}
+        self.refused = refused | advised | blocked | unfit
         return "" in problems
 
-    async def _create(self, cluster_id: str, source: SourceTable, current: ShardMap) -> str:
-        """Returns why the mirror could not be created; empty if it was."""
+    def _possible_rejoins(
+        self, cluster_id: str, sources: Sequence[SourceTable], current: ShardMap
+    ) -> tuple[dict[str, RejoinMirrorRequest], dict[str, str]]:
+        """For the tables that exist here, by name: the requests that would let them rejoin, and why others cannot.
+        Armada's rows have no versions, so those of a table that took its rows would repeat."""
+        possible, obstacles = {}, {}
+        for source in sources if cluster_id != ARMADA else ():
+            table = current.table(source.name)
+            if table is None or not table.initialised or not self._is_wanted(source.name):
+                continue
+            anonymous = self._parts.dispatcher.permissions.anonymous().right_on(table.table_id)
+            if obstacle := rejoins.obstacle(source, table.table_id, anonymous):
+                obstacles[source.name] = obstacle
+            else:
+                request = RejoinMirrorRequest(table_id=table.table_id, cluster_id=cluster_id, source=source)
+                possible[source.name] = request
+        return possible, obstacles
+
+    async def _create(
+        self, cluster_id: str, source: SourceTable, current: ShardMap, rejoin: RejoinMirrorRequest | None
+    ) -> str:
+        """Returns why the mirror could not be created; empty if it was. `rejoin`: one that is proven safe."""
         try:
+            if rejoin is not None:
+                await self._order(MirrorsStub, "Rejoin", rejoin)
+                return ""
             await self._check_unused(source, current)
             is_limited = source.HasField("anonymous") and source.anonymous < Right.ADMIN
             method = "CreateLimited" if is_limited else "Create"
@@ -104,7 +143,7 @@ class MirrorOrders:
         if there is not None and mirror.of.table_id in there.dropped:
             return await self._outlive(table, there)
         if there is not None and mirror.table.table_id in there.mirrored:
-            return await self._end_loop(mirror, there)
+            return await self._end_loop(table, there)
         if there is not None:
             self._dropped.pop(_source_of(mirror), None)  # it has older disks: what it said does not count any more
         if await self.renew(table, there):
@@ -113,9 +152,14 @@ class MirrorOrders:
             return await self._order(MirrorsStub, "Show", MirrorRequest(table_id=mirror.table.table_id))
         return False
 
-    async def _end_loop(self, mirror: LocalMirror, there: SourceTables) -> bool:
-        """Two clusters have made mirrors of each other's table at the same time, so neither takes writes. Nobody has
-        written there. One of the two becomes an ordinary table again."""
+    async def _end_loop(self, table: TableMirror, there: SourceTables) -> bool:
+        """Two clusters have made mirrors of each other's table at the same time, so neither takes writes. If nobody has
+        written there, one of the two becomes an ordinary table again. After a rejoin an operator decides: both may have
+        rows, or the source's gateway may have a map from before its promotion."""
+        mirror = table.mirror
+        if mirror.of.first_copy:
+            table.problem = "the source mirrors this table in turn: promote the one with the right rows with --unsafe"
+            return False
         if self._maps.current.cluster_id > there.cluster_id:
             return False
         self._log.info("a mirror is given up, as the source mirrors this table", table=mirror.name)

@@ -65,7 +65,7 @@ class MirrorShard:
         self._name = f"mirror {mirror.table.table_id}-{index}"
         of, residue = mirror.of, (index, mirror.num_shards)
         self.source = parts.source.shard(of.cluster_id, of.table_id, mirror.name, residue)
-        self.local = LocalShard(parts.dispatcher, mirror.table, index, parts.clock)
+        self.local = LocalShard(parts.dispatcher, mirror.table, index, parts.clock, of.first_copy)
         self.reached = ReachedRevisions(parts.clock)
         self.following: ShardMirror | None = None
         self._task: asyncio.Task[None] | None = None

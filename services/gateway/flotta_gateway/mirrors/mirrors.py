@@ -18,7 +18,7 @@ from flotta_cluster.change_rate import ChangeRate
 from flotta_cluster.errors import ServiceError
 from flotta_cluster.rights import Right
 from flotta_proto.flotta.gateways_pb2 import Gateway
-from flotta_proto.flotta.mirror_pb2 import MirrorStatus, SourceTable
+from flotta_proto.flotta.mirror_pb2 import MirrorStatus, RejoinMirrorRequest, SourceTable
 from flotta_proto.flotta.storage_pb2 import Operation, Reply
 from flotta_proto.kvdb.coordinator_pb2 import MirrorOf
 from flotta_runtime.clock import Clock
@@ -27,6 +27,7 @@ from flotta_runtime.logging import get_logger
 from flotta_gateway.call import Maps
 from flotta_gateway.coordinators import CoordinatorChannels
 from flotta_gateway.dispatcher import Dispatcher
+from flotta_gateway.mirrors.armada_source import CLUSTER as ARMADA
 from flotta_gateway.mirrors.failures import MirrorFailure, NotReached, SourceLost
 from flotta_gateway.mirrors.mirror_orders import MirrorOrders
 from flotta_gateway.mirrors.mirror_settings import MirrorSettings
@@ -86,7 +87,7 @@ class Mirrors:
         self._source = source
         self._has_token = bool(settings.source_token())
         self._described: SourceTables | None = None  # the source's last answer
-        self._news = SourceNews(source)
+        self._news = SourceNews(source, clock)
         self._maps = maps
         self._gateways = gateways
         self._clock = clock
@@ -134,16 +135,20 @@ class Mirrors:
 
     def statuses(self) -> list[MirrorStatus]:
         """The mirrors that this gateway copies, and the tables that it cannot mirror."""
-        found = [table.status(self.source_name) for table in self._tables.values() if table.is_followed]
+        source, silent_ms, rejoins = self.source_name, self._news.silent_ms, self._orders.rejoins
+        found = [table.status(source, silent_ms) for table in self._tables.values() if table.is_followed]
         for name, problem in self._orders.refused.items():
-            found.append(MirrorStatus(name=name, source=self.source_name, problem=problem[:TEXT_CHARS_MAX]))
+            found.append(
+                MirrorStatus(name=name, source=source, problem=problem[:TEXT_CHARS_MAX], rejoin=rejoins.get(name))
+            )
         return sorted(found, key=lambda one: one.name)
 
     def problems(self) -> list[str]:
-        """A few sentences, as the coordinators take few from each gateway."""
+        """A few sentences, as the coordinators take few from each gateway. A table that is not mirrored is no
+        problem."""
         own = [f"mirrors: {self._news.problem[:TEXT_CHARS_MAX]}"] if self._news.problem else []
         mirrors = [(table.mirror.name, table.trouble) for table in self._tables.values() if table.is_followed]
-        return [*own, *problems_in(sorted((*mirrors, *self._orders.refused.items())))]
+        return [*own, *problems_in(sorted(mirrors))]
 
     def open_problem(self) -> str:
         """The problem of the mirrors that this gateway copies and that are more open than their sources, if any."""
@@ -237,20 +242,30 @@ class Mirrors:
         is_of_source = there is None or there.cluster_id == mirror.of.cluster_id
         if mirror.of.promotion != MirrorOf.NONE:  # its last problem is told until it ends or has another one
             return await self._promote(table, there if is_of_source else None)
-        table.problem, table.is_source_gone = "", False
+        table.problem, table.is_source_gone, table.rejoin = "", False, None
         if there is not None and not is_of_source:
-            table.leave()
-            table.is_followed = table.is_source_gone = True
-            table.problem = (
-                f"mirror_source is cluster {there.cluster_id} now, and this table follows cluster "
-                f"{mirror.of.cluster_id}: correct the setting, promote the mirror with --unsafe, or drop it"
-            )
+            self._note_other_cluster(table, there)
             return False
         if not mirror.is_changing:
             table.follow()
         if (limit := new_limit(mirror, self._source_permission(mirror, there))) is not None:
             return await self._order(lambda table, _: self._orders.limit(table, limit), table, there)
         return await self._order(self._orders.give, table, there)
+
+    def _note_other_cluster(self, table: TableMirror, there: SourceTables) -> None:
+        """The source was restored into a new cluster, for example. An operator decides whose rows count."""
+        mirror = table.mirror
+        source = there.by_name.get(mirror.name) if there.cluster_id != ARMADA else None
+        if source is not None and self._has_token:
+            source = closed_unless_known(source)
+        table.leave()
+        table.is_followed = table.is_source_gone = True
+        table.rejoin = RejoinMirrorRequest(table_id=mirror.table.table_id, cluster_id=there.cluster_id, source=source)
+        last = "drop it" if source is None else "replace its rows with `flotta mirror rejoin`"
+        table.problem = (
+            f"mirror_source is cluster {there.cluster_id} now, and this table follows cluster "
+            f"{mirror.of.cluster_id}: correct the setting, promote the mirror with --unsafe, or {last}"
+        )
 
     async def _order(self, give: Order, table: TableMirror, there: SourceTables | None) -> bool:
         async with self._ordering:
@@ -323,4 +338,5 @@ class Mirrors:
                 self._tables[table_id].promotion = ""
         for table_id in self._tables.keys() - self._mirrors.keys():
             self._tables.pop(table_id).close()
-            self._promotions.pop(table_id, None)
+            if table_id in self._promotions:  # another gateway has completed it, and the source may rejoin
+                self._promotions.pop(table_id)[1].cancel()

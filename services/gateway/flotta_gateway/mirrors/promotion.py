@@ -16,7 +16,7 @@ from collections.abc import Coroutine, Iterable
 from typing import Any, Final, TypeVar
 
 from flotta_cluster.errors import KvCode, PreconditionFailed, ServiceError
-from flotta_proto.flotta.mirror_pb2 import CommitMirrorRequest, MirrorRequest, Progress, RequestIds, Step
+from flotta_proto.flotta.mirror_pb2 import CommitMirrorRequest, FinishMirrorRequest, Progress, RequestIds, Step
 from flotta_proto.flotta.mirror_pb2_grpc import MirrorsStub
 from flotta_proto.kvdb.coordinator_pb2 import MirrorOf
 
@@ -50,6 +50,7 @@ class MirrorPromotion:
         self._table = table
         self._own_id = own_id
         self._reached = 0  # shards that have all changes of the source
+        self._moved_at = 0  # of the source, before the shards fetched its last changes
 
     async def run(self, there: SourceTables | None) -> None:
         """`there`: the tables of the source's cluster, if it answers. Raises a MirrorFailure, RequestFailed or
@@ -64,10 +65,10 @@ class MirrorPromotion:
                 await self._commit(of)
         table.promotion = "the shards end their mirror"
         table.leave()
-        is_loop = there is not None and table.mirror.table.table_id in there.mirrored
+        is_loop = there is not None and not of.first_copy and table.mirror.table.table_id in there.mirrored
         await asyncio.gather(*(self._end(shard, is_loop=is_loop) for shard in table.shards))
         table.promotion = "the nodes are told to take writes"
-        request = MirrorRequest(table_id=table.mirror.table.table_id)
+        request = FinishMirrorRequest(table_id=table.mirror.table.table_id, first_copy=of.first_copy)
         await self._coordinators.call(MirrorsStub, "Finish", request, self._in(ORDER_MS))
 
     async def _has_ended(self) -> bool:
@@ -87,13 +88,15 @@ class MirrorPromotion:
         table.promotion = "the request ids of the source are copied"
         cursors = await _all(self._import_ids(shard, b"", until_end=False) for shard in table.shards)
         table.promotion = "the source is made read-only"
-        await self._parts.source.forbid_writes(of.cluster_id, source.name, self._own_id, self._in(ORDER_MS))
+        deadline_ms = self._in(ORDER_MS)
+        self._moved_at = await self._parts.source.forbid_writes(of.cluster_id, source.name, self._own_id, deadline_ms)
         self._tell_reached()
         await _all(self._reach_end(shard, cursor) for shard, cursor in zip(table.shards, cursors, strict=True))
 
     async def _commit(self, of: MirrorOf) -> None:
         table = self._table
         request = CommitMirrorRequest(table_id=table.mirror.table.table_id, began=of.began, has_request_ids=True)
+        request.moved_at = self._moved_at
         table.is_committed = True  # the map may tell it before the answer comes
         try:
             await self._coordinators.call(MirrorsStub, "Commit", request, self._in(ORDER_MS))
@@ -146,6 +149,8 @@ class MirrorPromotion:
             raise
         if before.ended_ms:
             return
+        if before.copy > self._table.mirror.of.copy:  # the table may have been promoted, and have rejoined since
+            raise MovedOn("this gateway does not know the newest copy yet")
         if not before.copy:
             before = Progress(copy=self._table.mirror.of.copy)
         after = Progress()

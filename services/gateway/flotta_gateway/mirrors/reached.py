@@ -80,7 +80,7 @@ class ReachedRevisions:
 
     def _shown(self, wanted: Wanted) -> int | None:
         revision, key = wanted
-        if self._landed is None or self.covers < revision:
+        if self._landed is None or max(1, self.covers) < revision:  # an empty table of Armada has revision 0
             return None
         progress = self._landed.progress
         has_key = progress.whole or (key is not None and key < progress.key)

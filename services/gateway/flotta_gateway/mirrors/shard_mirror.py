@@ -127,6 +127,13 @@ class ShardMirror:
     def lag_ms(self) -> int:
         return max(0, self._clock.monotonic_ms() - self._behind_ms) if self._behind_ms else 0
 
+    @property
+    def silent_ms(self) -> int:
+        """For how long the shard has failed to get the source's changes; 0 while it follows them."""
+        if self.stopped is not None:
+            return self._clock.monotonic_ms() - self._heard_ms
+        return self.lag_ms if self._problem else 0
+
     async def run(self) -> None:
         """Copy and follow until the mirror has ended, or until `stopped` is set."""
         pauses = 0
@@ -265,7 +272,7 @@ class ShardMirror:
         waited_ms = self._heard_ms - self._asked_ms
         if not found.changes and waited_ms < SHORT_MS:
             await asyncio.sleep(SHORT_MS / 1000)
-        elif found.changes and waited_ms >= CHECK_AFTER_MS:
+        elif (found.changes or self._source.swaps_logs) and waited_ms >= CHECK_AFTER_MS:
             await check_history(self._source, at)
         is_last = found.ByteSize() < CHANGES_BYTES // 2
         if not is_last and self._newest <= found.upto:

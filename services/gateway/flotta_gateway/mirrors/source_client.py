@@ -21,7 +21,7 @@ from flotta_cluster.grpc_errors import from_rpc_error
 from flotta_proto.flotta.mirror_pb2 import AskRequest, AskResponse, DescribeRequest, DescribeResponse
 from flotta_proto.flotta.mirror_pb2_grpc import SourcesStub
 from flotta_proto.flotta.storage_pb2 import Operation, Reply
-from flotta_proto.flotta.tables_pb2 import SetTableOptionsRequest
+from flotta_proto.flotta.tables_pb2 import SetTableOptionsRequest, SetTableOptionsResponse
 from flotta_proto.flotta.tables_pb2_grpc import TablesStub
 from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_runtime.clock import Clock
@@ -83,11 +83,12 @@ class SourceClient:
         """One shard of a table of the source."""
         return SourceShard(partial(self.ask, cluster_id, table_id), residue, self._clock)
 
-    async def forbid_writes(self, cluster_id: str, table: str, moved_to: str, deadline_ms: float) -> None:
-        """Make a table of the source read-only, because the cluster `moved_to` takes it over. Raises SourceLost, or the
-        ServiceError that a gateway has answered."""
+    async def forbid_writes(self, cluster_id: str, table: str, moved_to: str, deadline_ms: float) -> int:
+        """Make a table of the source read-only, because the cluster `moved_to` takes it over. Returns its `moved_at`.
+        Raises SourceLost, or the ServiceError that a gateway has answered."""
         request = SetTableOptionsRequest(name=table, read_only=True, moved_to=moved_to)
-        await self._call(TablesStub, "SetOptions", request, cluster_id, deadline_ms)
+        answer: SetTableOptionsResponse = await self._call(TablesStub, "SetOptions", request, cluster_id, deadline_ms)
+        return answer.table.options.moved_at
 
     async def close(self) -> None:
         for one in self._connections:

@@ -12,6 +12,7 @@ from typing import Final
 
 from flotta_cluster.errors import ServiceError
 from flotta_proto.flotta.mirror_pb2 import DescribeResponse
+from flotta_runtime.clock import Clock
 
 from flotta_gateway.mirrors.failures import MirrorFailure
 from flotta_gateway.mirrors.table_plan import SourceTables
@@ -22,8 +23,10 @@ OWN: Final = "mirror_source names gateways of this very cluster, so nothing is m
 
 
 class SourceNews:
-    def __init__(self, source: TableSource) -> None:
+    def __init__(self, source: TableSource, clock: Clock) -> None:
         self._source = source
+        self._clock = clock
+        self._heard_ms = clock.monotonic_ms()
         self._own_id = ""
         self._state = b""  # of the tables that the source has told last; empty: its answers never wait
         self._coming: asyncio.Task[DescribeResponse] | None = None
@@ -34,6 +37,11 @@ class SourceNews:
     @property
     def is_lost(self) -> bool:
         return self._misses > 1
+
+    @property
+    def silent_ms(self) -> int:
+        """Since the source last listed its tables, or since this gateway started."""
+        return self._clock.monotonic_ms() - self._heard_ms
 
     def await_until(self, at_ms: float, table_ids: Iterable[str]) -> None:
         """Let the source answer as soon as its tables change, and otherwise at this time."""
@@ -70,5 +78,6 @@ class SourceNews:
                 self.problem = failure.message
             return None
         self._state, self._misses, self.refusal = described.state, 0, None
+        self._heard_ms = self._clock.monotonic_ms()
         self.problem = OWN if described.cluster_id == own_id else ""
         return None if self.problem else SourceTables.of(described)

@@ -47,6 +47,9 @@ class FollowedShard(Protocol):
     @property
     def num_shards(self) -> int: ...
 
+    @property
+    def swaps_logs(self) -> bool: ...
+
     async def revision(self) -> int: ...
 
     async def changes(
@@ -66,6 +69,8 @@ class FollowedShard(Protocol):
 
 class SourceShard:
     """Each method raises SourceLost, SourceRefused, or SourceChanging if the shard has other keys than the mirror's."""
+
+    swaps_logs = False  # whether the source may get another log without any request failing
 
     def __init__(self, ask: Ask, residue: Residue, clock: Clock) -> None:
         self._ask = ask

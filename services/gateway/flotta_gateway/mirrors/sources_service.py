@@ -61,7 +61,7 @@ class SourcesService(SourcesServicer):
 
     def _description(self, current: ShardMap, request: pb.DescribeRequest) -> pb.DescribeResponse:
         permissions = self._gateway.permissions
-        shown = [one for one in source_tables(current) if permissions.may(Right.READ, one.table_id)]
+        shown = [one for one in source_tables(current, request.cluster_id) if permissions.may(Right.READ, one.table_id)]
         for table in shown:
             table.anonymous = permissions.anonymous().right_on(table.table_id)
         dropped = dropped_tables(current, request.table_ids)
@@ -82,13 +82,22 @@ class SourcesService(SourcesServicer):
         return current
 
 
-def source_tables(current: ShardMap) -> Iterator[pb.SourceTable]:
-    """The tables that other clusters may mirror: no mirrors, and none that a restore still fills."""
+def source_tables(current: ShardMap, caller_id: str = "") -> Iterator[pb.SourceTable]:
+    """The tables that another cluster may mirror: no mirrors, and none that a restore still fills."""
     if current.initialised and _is_source(current):
-        yield pb.SourceTable(name=current.table_id, table_id=current.table_id, num_shards=current.num_shards)
+        yield _described(current.table_id, current, caller_id)
     for name, table in sorted(current.others.items()):
         if not is_restore_table(name) and _is_source(table):
-            yield pb.SourceTable(name=name, table_id=table.table_id, num_shards=table.num_shards)
+            yield _described(name, table, caller_id)
+
+
+def _described(name: str, table: TableRoutes, caller_id: str) -> pb.SourceTable:
+    source = pb.SourceTable(name=name, table_id=table.table_id, num_shards=table.num_shards)
+    if table.options is not None and caller_id:
+        source.moved_to_caller = table.options.moved_to == caller_id
+        if table.options.takeover.cluster_id == caller_id:
+            source.takeover.CopyFrom(table.options.takeover)
+    return source
 
 
 def _is_source(table: TableRoutes) -> bool:

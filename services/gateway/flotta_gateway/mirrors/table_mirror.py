@@ -6,11 +6,13 @@ from collections.abc import Iterable
 from typing import Final
 
 from flotta_cluster.wording import name_some
-from flotta_proto.flotta.mirror_pb2 import MirrorStatus
+from flotta_proto.flotta.mirror_pb2 import MirrorStatus, RejoinMirrorRequest
 
+from flotta_gateway.mirrors.armada_source import CLUSTER as ARMADA
 from flotta_gateway.mirrors.failures import SourceDoubtful, SourceForgot
 from flotta_gateway.mirrors.mirror_shard import MirrorParts, MirrorShard
 from flotta_gateway.mirrors.shard_mirror import ShardMirror
+from flotta_gateway.mirrors.source_checks import newest_change
 from flotta_gateway.mirrors.table_plan import LocalMirror
 
 TEXT_CHARS_MAX: Final = 400  # of a problem, in which the source may say anything
@@ -21,17 +23,19 @@ NAME_CHARS_MAX: Final = 50
 class TableMirror:
     def __init__(self, parts: MirrorParts, mirror: LocalMirror) -> None:
         self.mirror = mirror
+        self._clock = parts.clock
         self.shards = [MirrorShard(parts, mirror, index) for index in range(mirror.num_shards)]
         self.is_followed = False  # this gateway copies it
         self.problem = ""  # of the whole table
         self.is_source_gone = False  # it was dropped, for example, so only an unsafe promotion can end
+        self.rejoin: RejoinMirrorRequest | None = None  # if the gateway's source is another cluster by now
         self.promotion = ""  # how far it is
         self.is_committed = False  # this gateway has ended the planned part of the promotion
 
     def is_same(self, mirror: LocalMirror) -> bool:
         """Whether the mirror still has the same shards and the same source."""
         known, now = self.mirror, mirror
-        sources = [(one.num_shards, one.of.cluster_id, one.of.table_id) for one in (known, now)]
+        sources = [(one.num_shards, one.of.cluster_id, one.of.table_id, one.of.first_copy) for one in (known, now)]
         return sources[0] == sources[1]
 
     def update(self, mirror: LocalMirror) -> None:
@@ -85,9 +89,11 @@ class TableMirror:
         problems = (self.problem, *(one.problem for one in self._following()))
         return next(filter(None, problems), "")[:TEXT_CHARS_MAX]
 
-    def status(self, source: str) -> MirrorStatus:
-        """`source`: the addresses of its gateways."""
+    def status(self, source: str, silent_ms: int = 0) -> MirrorStatus:
+        """`source`: the addresses of its gateways. `silent_ms`: since one of them last answered."""
         following = self._following()
+        has_times = self.mirror.of.cluster_id != ARMADA
+        changed_ms = max((one.at.changed_ms for one in following if has_times and newest_change(one.at)), default=0)
         return MirrorStatus(
             name=self.mirror.name,
             table_id=self.mirror.table.table_id,
@@ -100,6 +106,9 @@ class TableMirror:
             problem=self.trouble,
             promotion=self.promotion,
             only_unsafe=self.only_unsafe,
+            rejoin=self.rejoin,
+            silent_ms=max([silent_ms, *(one.silent_ms for one in following)]) if self.rejoin is None else None,
+            newest_change_age_ms=max(0, self._clock.wall_ms() - changed_ms) if changed_ms else 0,
         )
 
     def _following(self) -> list[ShardMirror]:

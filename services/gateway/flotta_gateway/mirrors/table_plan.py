@@ -84,7 +84,7 @@ def unmirrored(there: SourceTables, known: Iterable[LocalMirror]) -> list[Source
 
 
 def missing_mirrors(tables: Iterable[SourceTable], current: ShardMap, is_wanted: Callable[[str], bool]) -> Missing:
-    """`tables`: some of those that `unmirrored` gives."""
+    """`tables`: some of those that `unmirrored` gives. Those that are refused may still rejoin (`rejoins.py`)."""
     missing = Missing([], {})
     for source in tables:
         if not is_wanted(source.name):
@@ -92,6 +92,8 @@ def missing_mirrors(tables: Iterable[SourceTable], current: ShardMap, is_wanted:
         present = current.table(source.name)
         if present is None or not present.initialised:
             missing.tables.append(source)
+        elif present.options is not None and present.options.moved_to:
+            missing.refused[source.name] = "it has moved to another cluster, but may have writes that the source lacks"
         elif source.name != DEFAULT_TABLE and not is_of_namespace(source.name):
             missing.refused[source.name] = "this cluster has an ordinary table with this name, which is left alone"
         elif present.num_shards != source.num_shards:

@@ -86,6 +86,7 @@ class LockKeeper:
         self._later = later
         self._over = over
         self._name = secrets.token_hex(8)
+        self._promoted_ms = replica.promoted_ms()
         self._entries = 0
         self._table = LockTable(self._row)
         self._gateways = LockGateways()
@@ -154,7 +155,7 @@ class LockKeeper:
     # --- requests
 
     def take(self, requests: Sequence[tuple[OpenLockRequest, LockRequest]]) -> None:
-        if self.is_over or has_moved(self._shards, self._replica):
+        if self.is_over or self._has_left():
             self._fail([caller for caller, _ in requests], ())
             return
         if self._early is not None:
@@ -399,12 +400,18 @@ class LockKeeper:
             self._wakes_ms = at_ms
             self._later((at_ms - now_ms) / 1000, lambda: self._check(at_ms))
 
+    def _has_left(self) -> bool:
+        """Whether the locks are in another cluster, or have been there since this keeper read their rows."""
+        replica = self._replica
+        rule = self._shards.hints.rules.get(table_of(replica.shard_id))
+        return replica.promoted_ms() != self._promoted_ms or (rule is not None and (rule.moved or rule.mirror_copy > 0))
+
     def _check(self, at_ms: int) -> None:
         if self.is_over or at_ms != self._wakes_ms:
             return  # an earlier check was planned since
         self._wakes_ms = 0
         role = self._shards.groups.role(self._replica.group)
-        if role is None or not role.is_leader or has_moved(self._shards, self._replica):
+        if role is None or not role.is_leader or self._has_left():
             self.close()
             return
         now_ms, time_ms = self._times()
@@ -421,12 +428,6 @@ class LockKeeper:
             self._cannot_read()
             return
         self._log(_Turn())
-
-
-def has_moved(shards: ShardAccess, replica: Replica) -> bool:
-    """Whether a planned move has handed the locks of this shard to another cluster."""
-    rule = shards.hints.rules.get(table_of(replica.shard_id))
-    return rule is not None and rule.moved
 
 
 def _all_succeeded(outcomes: Sequence[Outcome | ReadOutcome]) -> bool:

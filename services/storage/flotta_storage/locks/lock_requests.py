@@ -5,13 +5,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
+from flotta_cluster.hashing import table_of
 from flotta_cluster.namespace_rows import lock_name_fault
 from flotta_proto.flotta.locks_pb2 import LockRequest
 from flotta_proto.flotta.storage_pb2 import Operation, Reply
 from google.protobuf.message import DecodeError
 
 from flotta_storage.core.limits import Refusal, check_writable
-from flotta_storage.locks.lock_keeper import LockKeeper, OpenLockRequest, has_moved
+from flotta_storage.locks.lock_keeper import LockKeeper, OpenLockRequest
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests import replies
 from flotta_storage.requests.budget import OVERHEAD_BYTES
@@ -73,7 +74,8 @@ class Locks:
             return replies.refused(operation, Refusal("lock", "the request about a lock is malformed"))
         what = request.WhichOneof("what")
         refusal = Refusal("lock", "this release does not know this kind of lock request") if not what else None
-        if has_moved(self._shards, replica):
+        rule = self._shards.hints.rules.get(table_of(replica.shard_id))
+        if rule is not None and rule.moved:
             text = f"{limits.table} is read-only because it moves to another cluster: use its locks there"
             refusal = refusal or Refusal("table", text, unmet=True)
         if what in _MAKES_ROWS or limits.mirrored:  # the locks of a mirror are kept at its source

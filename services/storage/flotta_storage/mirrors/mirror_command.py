@@ -9,7 +9,7 @@ Invariants:
   that comes late, or a second time, changes nothing.
 - A step that tells the source's number of shards is taken only if this table has as many. After a merge, the shard is
   as at the beginning of its copy, but a page from before lacks the rows of the other shards.
-- No step is taken after the one that ends the mirror.
+- No step is taken after the one that ends the mirror. Only `kv.reopen@1` undoes that, for a later copy.
 - A shard takes only rows that it owns.
 - All versions in a shard are lower than its next revision. So the writes that follow a promotion have greater versions.
 - Rows keep their versions and times. Only a creation or update time that is still to come in this shard becomes its
@@ -36,6 +36,7 @@ from flotta_storage.core.rows import READ_AT_ONCE, encode_row, header_of
 from flotta_storage.core.shard_state import Stage, read_state
 from flotta_storage.mirrors.mirror_progress import (
     NOTHING_COPIED,
+    MirrorProgress,
     decode_progress,
     encode_progress,
     of_message,
@@ -45,9 +46,13 @@ from flotta_storage.watches.noted_changes import NotedChange
 
 MIRROR: Final = "kv.mirror"
 MIRROR_VERSION: Final = 1
+REOPEN: Final = "kv.reopen"
+REOPEN_VERSION: Final = 1
 
 _EPOCH = struct.Struct(">Q")
 _encode = command_encoder(MIRROR, MIRROR_VERSION)
+_REOPEN_ARGS = struct.Struct(">QI")
+_encode_reopen = command_encoder(REOPEN, REOPEN_VERSION)
 
 
 class StepKind(enum.IntEnum):
@@ -76,6 +81,27 @@ def begin_payload(epoch: int) -> bytes:
     """The log entry that makes the shard a mirror's. It has no stamp, so that a shard without a write still has no
     group time (`clocks/stamps.py`)."""
     return mirror_payload(0, epoch, b"")
+
+
+def reopen_payload(epoch: int, copy: int) -> bytes:
+    """The log entry for a shard whose table has rejoined with this copy."""
+    return _encode_reopen(0, _REOPEN_ARGS.pack(epoch, copy))
+
+
+def reopen(overlay: Overlay, command: Command) -> StepOutcome:
+    """Apply `kv.reopen@1`. It changes no row of a client. A late entry changes nothing at all, because a promotion
+    reopens each shard before it ends it."""
+    epoch, copy = _REOPEN_ARGS.unpack(command.args)
+    state = read_state(overlay)
+    if state is None or state.sealed or state.epoch != epoch:
+        return StepOutcome(StepKind.SHARD_MOVED, command.revision)
+    split, raw = overlay.multi_get([keys.SPLIT_KEY, keys.MIRROR_KEY])
+    if state.stage is not Stage.SERVES or split is not None:
+        return StepOutcome(StepKind.CHANGING, command.revision)
+    if raw is not None and decode_progress(raw, state.shard_count).copy >= copy:
+        return StepOutcome(StepKind.ELSEWHERE, command.revision)
+    overlay.put(keys.MIRROR_KEY, encode_progress(MirrorProgress(copy), state.shard_count))
+    return StepOutcome(StepKind.DONE, command.revision)
 
 
 def apply_steps(overlay: Overlay, commands: Sequence[Command]) -> list[Any]:

@@ -5,7 +5,7 @@ taken because the shard is elsewhere: the gateway compares. So a gateway may sen
 
 Invariant: a shard takes steps only if no client ever wrote to it before the first one. A node refuses clients' writes
 once its map calls the table a mirror. An entry that makes the shard a mirror's follows all writes that were under way,
-and finds out whether there were any.
+and finds out whether there were any. The exception is a table that has rejoined: its shards are reopened.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from functools import partial
 from typing import Final
 
 from flotta_cluster.hashing import table_of
+from flotta_cluster.request_kinds import REOPEN_ENTRIES
 from flotta_consensus.api import Committed, Outcome
 from flotta_proto.flotta.mirror_pb2 import Step
 from flotta_proto.flotta.storage_pb2 import Operation, Reply
@@ -24,7 +25,7 @@ from google.protobuf.message import DecodeError
 
 from flotta_storage.core.limits import Refusal
 from flotta_storage.core.shard_state import ShardState
-from flotta_storage.mirrors.mirror_command import StepKind, begin_payload, mirror_payload
+from flotta_storage.mirrors.mirror_command import StepKind, begin_payload, mirror_payload, reopen_payload
 from flotta_storage.mirrors.mirror_progress import NOTHING_COPIED, takes
 from flotta_storage.mirrors.step_checks import check_step
 from flotta_storage.replicas.replica_table import Replica
@@ -73,11 +74,14 @@ class MirrorSteps:
         refusal = check_step(step)
         if refusal is not None:
             return replies.refused(request, refusal)
-        if replica.promoted_ms():  # for good, so it does not matter what the map says by now
+        if replica.promoted_ms() and not step.reopens:  # it does not matter what the map says by now
             return _progress(request, replica)
         rule = self._shards.hints.rules.get(table_of(request.shard_id))
         if rule is None or rule.mirror_copy < step.after.copy:
             text = f"this node does not know yet that {request.shard_id} takes copy {step.after.copy} of another table"
+            return replies.unavailable(request, text)
+        if step.reopens and replica.level(self._shards.levels) < REOPEN_ENTRIES.level:
+            text = f"a node of the shard runs a release that does not know {REOPEN_ENTRIES.name}"
             return replies.unavailable(request, text)
         if no_puts and not all(row.deleted for row in step.rows):
             return replies.no_room(request, no_puts)
@@ -92,7 +96,12 @@ class MirrorSteps:
         self._shards.after_barrier(request, replica, done)
 
     def _begin(self, one: _Step) -> None:
-        if one.replica.mirror_progress() is None:
+        if one.step.reopens:
+            # The source skipped as many revisions when it was promoted. If this shard is promoted before it has copied
+            # anything, it must still assign greater versions than the source.
+            payloads = [raise_revisions(PROMOTION_GAP), reopen_payload(one.epoch, one.step.after.copy)]
+            self._propose(one, payloads, partial(self._done, one))
+        elif one.replica.mirror_progress() is None:
             self._propose(one, [begin_payload(one.epoch)], partial(self._begun, one))
         else:
             self._go_on(one)

@@ -41,4 +41,10 @@ def router(context: Context) -> APIRouter:
         """Copy all rows of a mirror anew from its source as that is now. Reads go on meanwhile."""
         return await mirror_orders.copy(coordinators, body.name)
 
+    @routes.post("/ops/mirrors/rejoin", responses=refusals)
+    async def rejoin(body: models.RejoinRequest) -> models.MirrorChanged:
+        """Make a mirror of a table that has rows, or let a mirror follow another cluster. The source's rows replace the
+        table's, and those that only this cluster has are lost. The table keeps its permissions and options."""
+        return await mirror_orders.rejoin(coordinators, body.name, body.cluster_id)
+
     return routes

@@ -130,3 +130,4 @@ class AbandonRestore(ClusterCommand):
     """Drop tables that are only partly restored. If `default` is one of them, it is emptied instead."""
 
     tables: tuple[str, ...]  # their ids
+    avoid: tuple[str, ...] = codec.later(())  # as in `CreateTable`, for the new shards of `default`

@@ -23,6 +23,19 @@ class CreateMirror(ClusterCommand):
 
 
 @dataclass(frozen=True, slots=True)
+class RejoinMirror(ClusterCommand):
+    """Make a mirror of a table that has rows, or let a mirror follow another cluster."""
+
+    table_id: str
+    cluster_id: str  # of the source
+    source_id: str
+    num_shards: int  # that the source has
+    anonymous: int | None  # as `MirrorRecord.anonymous`
+    moved_at: int  # that the table must still have, unless it is a mirror
+    confirmed: bool  # by an operator; otherwise the source's `Takeover` has this `moved_at`
+
+
+@dataclass(frozen=True, slots=True)
 class LimitMirror(ClusterCommand):
     """Record what clients without a token may do at the source. If that is less than before, limit them here, too."""
 
@@ -65,6 +78,7 @@ class CommitMirror(ClusterCommand):
 
     table_id: str
     began: int  # as `MirrorRecord.began`
+    source_moved_at: int = codec.later(0)  # as in `MirrorRecord`
 
 
 @dataclass(frozen=True, slots=True)

@@ -18,6 +18,7 @@ class InitShards(ClusterCommand):
     num_shards: int
     replication_factor: int
     revision_base: int = 0  # for a restore: every revision of the new shards is greater
+    avoid: tuple[str, ...] = codec.later(())  # as in `CreateTable`
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,6 +78,7 @@ class SetTableOptions(ClusterCommand):
     read_only: bool | None
     value_bytes_max: int | None
     moved_to: str = codec.later("")  # with `read_only`: id of the cluster that takes the table over
+    dated: bool = codec.later(False)  # with `moved_to`: record `TableOptions.moved_at`
 
 
 @dataclass(frozen=True, slots=True)

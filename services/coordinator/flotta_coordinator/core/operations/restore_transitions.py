@@ -133,7 +133,7 @@ def abandon_restore(draft: Draft, command: AbandonRestore) -> Applied:
             draft.end_operation(operation, OperationStatus.CANCELLED, "an operator abandoned it")
     for table in chosen:
         if table.name == DEFAULT_TABLE and table.restoring is not None and table.restoring.backup:
-            _empty_default(draft, table)
+            _empty_default(draft, table, command.avoid)
         elif table.name != DEFAULT_TABLE:
             begin_drop(draft, table, f"an operator abandoned the restore of {table.name}")
     names = name_some([table.name for table in chosen])
@@ -182,11 +182,11 @@ def _make(draft: Draft, one: RestoredTable, told: Restoring, command: RestoreTab
     limit_restored_table(draft, table.table_id, one)
 
 
-def _empty_default(draft: Draft, table: Table) -> None:
+def _empty_default(draft: Draft, table: Table, avoid: tuple[str, ...]) -> None:
     shards = [shard for shard in draft.base.shards.values() if shard.table == table.table_id]
     above = max(shard.revision_base for shard in shards) + VERSIONS_SKIPPED
     epoch = without_shards(draft, table, table.num_shards)
-    create(draft, replace(table, restoring=None), above, epoch=epoch)
+    create(draft, replace(table, restoring=None), above, epoch=epoch, avoid=avoid)
     draft.decide("table-emptied", table.table_id, "an operator abandoned the restore of default, which is empty now")
 
 

@@ -78,6 +78,9 @@ def recover_shard(draft: Draft, command: RecoverShard) -> Applied:
         leader_pinned=False,
     )
     draft.put_shard(after)
+    table = draft.table(shard.table)
+    if table.takeover is not None:  # the survivor may lack rows that the table's old cluster still has
+        draft.put_table(replace(table, takeover=None))
     what = (
         f"{shard.shard_id} goes on from its replica on {survivor.node_id} alone, whose log ends at index "
         f"{command.last_index}: {name_some(lost)} {'is' if len(lost) == 1 else 'are'} lost, and with "

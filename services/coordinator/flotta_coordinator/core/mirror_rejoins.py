@@ -1,0 +1,78 @@
+"""Rejoins: a table that has rows becomes a mirror in place, and keeps its id, permissions and options.
+
+Example: `orders` has moved from Rome to Paris, and Rome is to mirror Paris now. Gateways replace Rome's rows with those
+of Paris. That loses nothing if Paris took the table over with all its changes, and Rome has been read-only ever since.
+Paris's `Takeover` proves both, because it names the start of that read-only period. Otherwise an operator must confirm.
+
+Invariants: the table takes no writes before it rejoins; `first_copy` is greater than the copy of any of its shards.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Final
+
+from flotta_cluster.hashing import has_tags
+
+from flotta_coordinator.core import checks
+from flotta_coordinator.core.commands.mirror_commands import RejoinMirror
+from flotta_coordinator.core.draft import Draft
+from flotta_coordinator.core.mirrors import check_new, check_shards_stay, limit_new, mirror_of
+from flotta_coordinator.core.operations.split_transitions import change_shard_count
+from flotta_coordinator.core.results import Applied
+from flotta_coordinator.core.state import ClusterState, MirrorRecord, Promotion, Table
+from flotta_coordinator.core.table_transitions import check_stays
+from flotta_coordinator.core.wording import count
+
+LEVEL: Final = 16
+"""The first release level that knows rejoins, `TableOptions.moved_at` and `Takeover`."""
+UNRECORDED_COPIES: Final = 1_000_000
+"""`Table.last_copy` is recorded only for mirrors that had rejoined. Any other began with copy 1, and stayed below."""
+
+
+def rejoin_mirror(draft: Draft, command: RejoinMirror) -> Applied:
+    """A repeat changes nothing."""
+    table = draft.base.tables.get(command.table_id)
+    if table is None or table.dropping:
+        raise checks.not_found("table_id", f"there is no table {checks.shown(command.table_id)}")
+    name = table.stands_for or table.name
+    check_new(draft.base, command, name)
+    checks.check_range("num_shards", command.num_shards, 1, checks.SHARDS_MAX)
+    known = mirror_of(draft.base, command.cluster_id, command.source_id)
+    if known is not None and known.table_id == table.table_id:
+        return draft.finish(f"{name} is a mirror of this table already")
+    if known is not None:
+        raise checks.already_exists("source_id", f"{known.name} is a mirror of this table already")
+    _check_may_lose_rows(draft.base, table, command)
+    check_shards_stay(draft, table)
+    if has_tags(command.source_id) != table.tags:
+        raise checks.unmet("source_id", f"only one of {name} and its source has tags: drop {name} to mirror it")
+
+    copy = 1 + max(UNRECORDED_COPIES, table.last_copy, table.mirror.copy if table.mirror is not None else 0)
+    mirror = MirrorRecord(command.cluster_id, command.source_id, copy, anonymous=command.anonymous, first_copy=copy)
+    options = table.options
+    if options.moved_to:
+        options = replace(options, read_only=options.was_read_only, moved_to="", moved_at=0, was_read_only=False)
+    table = replace(table, mirror=mirror, options=options, takeover=None)
+    draft.put_table(table)
+    why = "an operator gives up its rows" if command.confirmed else "that took it over with all its changes"
+    source = f"table {command.source_id} of cluster {command.cluster_id}"
+    draft.decide("mirror-rejoined", table.table_id, f"{name} becomes a mirror of {source}: {why}")
+    reason = f"the source of {name} has {count(command.num_shards, 'shard')} instead of {table.num_shards}"
+    _, number = change_shard_count(draft, table, command.num_shards, reason)
+    limit_new(draft, table, mirror)
+    return draft.finish(f"{name} is a mirror of cluster {command.cluster_id} now", operation=number)
+
+
+def _check_may_lose_rows(state: ClusterState, table: Table, command: RejoinMirror) -> None:
+    name, mirror, options = table.name, table.mirror, table.options
+    check_stays(state, table)
+    if table.restoring is not None or (table.stands_for and mirror is None):
+        raise checks.unmet("table_id", f"{name} is being restored")
+    if mirror is None:
+        if not command.moved_at or (options.moved_to, options.moved_at) != (command.cluster_id, command.moved_at):
+            raise checks.unmet("moved_at", f"{name} may have taken writes that cluster {command.cluster_id} lacks")
+    elif mirror.promotion is not Promotion.NONE:
+        raise checks.unmet("table_id", f"{name} is being promoted")
+    elif mirror.cluster_id == command.cluster_id or not command.confirmed:
+        raise checks.unmet("table_id", f"{name} is a mirror of cluster {mirror.cluster_id} already")

@@ -1,0 +1,250 @@
+"""All tables move to a second site and back. Each site mirrors the other, so the old tables rejoin."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+import grpc.aio
+import pytest
+from calm_cluster import CalmCluster, small_cluster
+from calm_site import CalmSite
+from flotta_cluster.rights import ANONYMOUS
+from flotta_coordinator.api import mirrors_service
+from flotta_embedded.testing.rpc import TOKEN
+from flotta_gateway.mirrors import rejoins
+from flotta_proto.flotta import access_pb2, kv_tables_pb2, mirror_pb2, tables_pb2
+from flotta_proto.flotta.access_pb2_grpc import AccessStub
+from flotta_proto.flotta.kv_tables_pb2_grpc import KvStub
+from flotta_proto.flotta.mirror_pb2_grpc import MirrorsStub
+from flotta_proto.flotta.operator_pb2 import SetShardCountRequest
+from flotta_proto.flotta.operator_pb2_grpc import OperatorStub
+from flotta_proto.flotta.tables_pb2_grpc import TablesStub
+from flotta_proto.kvdb import gateway_pb2 as kv
+from lock_programs import Program
+
+pytestmark = pytest.mark.slow(2)
+
+DEFAULT = "default"
+
+
+class Place:
+    def __init__(self, cluster: CalmCluster, world: Any) -> None:
+        self.cluster, self.world = cluster, world
+        self.address = world.gateways[0].address
+
+    def table(self, name: str = DEFAULT) -> Any:
+        return self.world.map_rules.newest.table_named(name)
+
+    def status(self, name: str = DEFAULT) -> mirror_pb2.MirrorStatus:
+        statuses = (status for one in self.world.gateways if one.mirrors for status in one.mirrors.statuses())
+        return next((status for status in statuses if status.name == name), mirror_pb2.MirrorStatus())
+
+    def until(self, holds: Any, name: str = DEFAULT) -> None:
+        self.cluster.world.pass_until(lambda: "" if holds() else f"{self.table(name)} {self.status(name)}", "not yet")
+
+    def is_at_rest(self) -> bool:
+        return all(operation.ended_ms for operation in self.world.map_rules.newest.operations.values())
+
+    def cut(self, other: Place) -> None:
+        for gateway in self.world.gateways:
+            for far in other.world.gateways:
+                self.world.world.network.part(gateway.number, far.number)
+
+    def follows(self, *names: str) -> None:
+        for name in names or (DEFAULT,):
+            self.until(lambda name=name: self.table(name) and self.table(name).mirror and self.status(name).whole, name)
+
+    def order(self, stub: Any, method: str, request: Any) -> Any:
+        channel = self.cluster.channel(self.world.coordinators[0].address, TOKEN)
+        return self.cluster.run(getattr(stub(channel), method)(request, timeout=20, metadata=channel.metadata))
+
+    def promote(self, *names: str, unsafe: bool = False) -> None:
+        for name in names or (DEFAULT,):
+            self.order(MirrorsStub, "Promote", mirror_pb2.PromoteMirrorRequest(name=name, unsafe=unsafe))
+        self.until(lambda: all(self.table(name).mirror is None for name in names or (DEFAULT,)))
+
+    def confirm(self) -> None:
+        self.until(lambda: self.status().rejoin.HasField("source"))
+        request = self.status().rejoin
+        request.confirmed = True
+        self.order(MirrorsStub, "Rejoin", request)
+
+    def put(self, key: bytes, value: bytes = b"v", *, request_id: str = "", **options: Any) -> int:
+        put = kv.PutRequest(key=key, value=value, options=kv.WriteOptions(**options))
+        put.ctx.request_id, put.options.require_idempotency = request_id, bool(request_id)
+        answer = self._call("Put", kv_tables_pb2.PutRequest(table=DEFAULT, put=put))
+        assert answer.status.code == kv.Status.OK, answer
+        return answer.version
+
+    def delete(self, key: bytes) -> None:
+        answer = self._call("Delete", kv_tables_pb2.DeleteRequest(table=DEFAULT, delete=kv.DeleteRequest(key=key)))
+        assert answer.status.code == kv.Status.OK, answer
+
+    def get(self, key: bytes) -> kv.KeyValue | None:
+        answer = self._call("Get", kv_tables_pb2.GetRequest(table=DEFAULT, get=kv.GetRequest(key=key)))
+        assert answer.status.code in (kv.Status.OK, kv.Status.NOT_FOUND), answer
+        return answer.kv if answer.status.code == kv.Status.OK else None
+
+    def _call(self, method: str, request: Any) -> Any:
+        return self.cluster.call(KvStub, method, request, timeout=20, address=self.address)
+
+    def mirror(self, other: Place) -> None:
+        """Restart the gateway with the other site as its source."""
+        for gateway in self.world.gateways:
+            gateway.settings = gateway.settings.model_copy(update={"mirror_source": (other.address,)})
+            gateway.on_crash = None
+            gateway.crash(power=False, why="it gets a source")
+            gateway.start()
+        self.cluster.wait(500)
+
+
+@pytest.fixture
+def rome() -> Iterator[Place]:
+    with small_cluster(shards=2) as cluster:
+        place = Place(cluster, cluster.world)
+        place.put(b"first")
+        yield place
+
+
+@pytest.fixture
+def paris(rome: Place) -> Place:
+    place = Place(rome.cluster, CalmSite(rome.cluster, DEFAULT).world)
+    place.follows()
+    return place
+
+
+def test_two_drills_leave_rows_options_and_request_ids_as_they_were(rome: Place, paris: Place) -> None:
+    rome.mirror(paris)
+    rome.order(TablesStub, "Create", tables_pb2.CreateTableRequest(name="frozen"))
+    rome.order(TablesStub, "SetOptions", tables_pb2.SetTableOptionsRequest(name="frozen", read_only=True))
+    rome.order(TablesStub, "SetOptions", tables_pb2.SetTableOptionsRequest(name=DEFAULT, value_bytes_max=1_000))
+    rome.put(b"lease", ttl_ms=3_600_000)
+    paris.follows(DEFAULT, "frozen")
+
+    def kept() -> list[Any]:
+        tables = [place.table(name) for place in (rome, paris) for name in (DEFAULT, "frozen")]
+        rows = [place.get(key) for place in (rome, paris) for key in (b"first", b"lease")]
+        return [*((table.table_id, table.options, table.mirror is None) for table in tables), *rows]
+
+    before, versions = kept(), []
+    for number, (old, new) in enumerate([(rome, paris), (paris, rome)] * 2):
+        versions.append(old.put(b"counter", request_id=f"put-{number}"))
+        old.put(b"deleted")
+        new.promote(DEFAULT, "frozen")
+        assert new.put(b"counter", request_id=f"put-{number}") == versions[-1], "a retry gets the first outcome"
+        new.delete(b"deleted")
+        new.put(b"brief", ttl_ms=1_000)
+        old.follows(DEFAULT, "frozen")
+        versions.append(old.put(b"counter"))
+        rome.cluster.wait(2_000)
+        assert old.get(b"deleted") is None and old.get(b"brief") is None
+    assert versions == sorted(set(versions))
+    assert kept() == before
+
+
+def test_a_lock_has_one_holder_at_a_time_in_a_drill(rome: Place, paris: Place) -> None:
+    """Rome's node has kept the free lock in its memory since before the drill."""
+    program = Program(rome.cluster, "app").open()
+    program.create()
+    first = program.acquire()
+    assert program.release() is True
+    paris.follows("ns/app")
+    paris.promote("ns/app")
+    holder = program.another("holder")
+    holder.address = paris.address
+    second = holder.acquire()
+    rome.mirror(paris)
+    rome.follows("ns/app")
+    assert program.acquire() == "FAILED_PRECONDITION"
+    rome.promote("ns/app")
+    assert program.lock("DescribeLock", "jobs").token == second
+    waiting = program.another("rival").begin()
+    rome.cluster.wait(9_000)
+    assert not waiting.done(), "a holder that is cut off counts on its lock for 10 s"
+    rome.cluster.wait(3_000)
+    assert first < second < waiting.result()
+    assert holder.put(b"late", second) == "FAILED_PRECONDITION"
+
+
+@pytest.mark.parametrize("count", [1, 4])
+def test_a_table_rejoins_with_the_shards_of_its_source(rome: Place, paris: Place, count: int) -> None:
+    keys = [b"%d" % number for number in range(12)]
+    for key in keys:
+        rome.put(key)
+    paris.promote()
+    paris.order(OperatorStub, "SetShardCount", SetShardCountRequest(table=DEFAULT, num_shards=count))
+    paris.until(paris.is_at_rest)
+    paris.delete(keys[0])
+    paris.put(keys[1], b"newer")
+    rome.mirror(paris)
+    rome.follows()
+    rome.until(rome.is_at_rest)
+    assert rome.table().num_shards == count
+    rome.promote()
+    assert [rome.get(key) for key in keys] == [paris.get(key) for key in keys]
+
+
+@pytest.mark.parametrize("way", ["unsafe", "written again"])
+def test_the_only_copy_of_a_write_goes_only_if_an_operator_confirms(rome: Place, paris: Place, way: str) -> None:
+    paris.promote(unsafe=way == "unsafe")
+    rome.order(TablesStub, "SetOptions", tables_pb2.SetTableOptionsRequest(name=DEFAULT, read_only=False))
+    rome.put(b"only in Rome")
+    late = tables_pb2.SetTableOptionsRequest(name=DEFAULT, read_only=True, moved_to=paris.world.cluster_id)
+    if way == "written again":
+        rome.order(TablesStub, "SetOptions", late)
+    paris.put(b"only in Paris")
+    rome.mirror(paris)
+    rome.until(lambda: rejoins.ADVICE in rome.status().problem)
+    with pytest.raises(grpc.aio.AioRpcError, match="may have taken writes that cluster mirroring lacks"):
+        rome.order(MirrorsStub, "Rejoin", rome.status().rejoin)
+    assert rome.get(b"only in Rome") is not None
+    rome.confirm()
+    rome.follows()
+    assert rome.get(b"only in Rome") is None and rome.get(b"only in Paris") == paris.get(b"only in Paris")
+    rome.promote()
+    rome.put(b"first")
+
+
+def test_versions_do_not_repeat_if_the_source_is_lost_before_the_first_row(rome: Place, paris: Place) -> None:
+    paris.promote(unsafe=True)
+    newest = max(paris.put(b"first") for _ in range(40))
+    rome.mirror(paris)
+    rome.until(lambda: rome.status().rejoin.HasField("source"))
+    rome.cut(paris)
+    rome.confirm()
+    rome.promote(unsafe=True)
+    assert rome.put(b"first") > newest
+
+
+def test_a_rejoin_never_changes_what_clients_without_a_token_may_do(rome: Place, paris: Place) -> None:
+    paris.promote()
+    reading = access_pb2.GrantRequest(name=ANONYMOUS, grant={"right": "READ", "table": DEFAULT})
+    paris.order(AccessStub, "Grant", reading)
+    rome.mirror(paris)
+    rome.until(lambda: "the same permission in both clusters" in rome.status().problem)
+    assert rome.table().mirror is None and not rome.status().HasField("rejoin")
+    rome.order(AccessStub, "Grant", reading)
+    rome.follows()
+
+
+def test_a_table_rejoins_only_once_its_cluster_is_upgraded(
+    rome: Place, paris: Place, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    paris.promote()
+    with monkeypatch.context() as older:
+        older.setattr(mirrors_service, "REJOINS_LEVEL", 1_000)
+        rome.mirror(paris)
+        rome.until(lambda: "run a release without tables that rejoin" in rome.status().problem)
+        assert rome.table().mirror is None
+    rome.follows()
+
+
+def test_a_mirror_reports_how_long_its_source_has_been_silent(rome: Place, paris: Place) -> None:
+    rome.put(b"k")
+    rome.cluster.wait(12_000)
+    assert paris.status().silent_ms < 6_000
+    rome.cut(paris)
+    rome.cluster.wait(20_000)
+    status = paris.status()
+    assert 20_000 <= status.silent_ms <= 32_500 and status.newest_change_age_ms >= 31_000
