@@ -240,6 +240,29 @@ def test_a_table_rejoins_only_once_its_cluster_is_upgraded(
     rome.follows()
 
 
+def test_a_mirror_takes_the_rows_of_a_restored_source_only_by_a_rejoin(rome: Place, paris: Place) -> None:
+    """A restore makes a new cluster. Rome stands for it, once Paris believes that its rows came from another."""
+    mirror = paris.table().mirror
+    elsewhere = mirror_pb2.SourceTable(name=DEFAULT, table_id=DEFAULT, num_shards=2)
+    rome.cut(paris)
+    rejoin = mirror_pb2.RejoinMirrorRequest(table_id=DEFAULT, cluster_id="lost", source=elsewhere, confirmed=True)
+    paris.order(MirrorsStub, "Rejoin", rejoin)
+    rome.world.world.network.heal()
+    rome.delete(b"first")
+    rome.put(b"restored")
+    paris.until(lambda: "`flotta mirror rejoin`" in paris.status().problem)
+    rome.cluster.wait(6_000)  # until the coordinators have the report
+    with pytest.raises(grpc.aio.AioRpcError, match="default cannot be copied: mirror_source is cluster"):
+        paris.order(MirrorsStub, "Copy", mirror_pb2.CopyMirrorRequest(table_id=DEFAULT, by_operator=True))
+    with pytest.raises(grpc.aio.AioRpcError, match="is a mirror of cluster lost already"):
+        paris.order(MirrorsStub, "Rejoin", paris.status().rejoin)
+    assert paris.get(b"first") is not None
+    paris.confirm()
+    paris.follows()
+    assert paris.table().mirror.cluster_id == mirror.cluster_id
+    assert paris.get(b"first") is None and paris.get(b"restored") == rome.get(b"restored")
+
+
 def test_a_mirror_reports_how_long_its_source_has_been_silent(rome: Place, paris: Place) -> None:
     rome.put(b"k")
     rome.cluster.wait(12_000)

@@ -343,6 +343,15 @@ class MatrixCluster:
             await self.call("Mirrors/Show", table_id=table_id)
         return name, table_id
 
+    async def table_that_may_rejoin(self) -> str:
+        """A new table, for which a gateway reports a source."""
+        name = await self.new_table()
+        source = {"name": name, "table_id": f"t{self.number()}", "num_shards": 1}
+        rejoin = {"table_id": self.state.table_named(name).table_id, "cluster_id": NOT_HERE, "source": source}
+        mirrors = [{"name": name, "problem": "it has rows", "rejoin": rejoin}]
+        await self.call("Gateways/Announce", gateway={"gateway_id": "far", "address": "far:1", "mirrors": mirrors})
+        return name
+
     async def _grant(self, credential: str, right: str, **scope: str) -> None:
         await self.call("Access/Grant", name=credential, grant={"right": right.upper(), **scope})
 

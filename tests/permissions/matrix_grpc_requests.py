@@ -297,6 +297,7 @@ async def _mirror(cluster: MatrixCluster, method: str) -> Fields:
     mirror = cluster.state.tables[table_id].mirror
     return {
         "Promote": {"name": name},
+        "Rejoin": {"table_id": table_id, "cluster_id": "restored", "source": source, "confirmed": True},
         "Commit": {"table_id": table_id, "began": mirror.began, "has_request_ids": True},
         "Drop": {"table_id": table_id, "cluster_id": NOT_HERE, "source_id": mirror.table_id},
     }.get(method, {"table_id": table_id})

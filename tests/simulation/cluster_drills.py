@@ -210,7 +210,7 @@ class Drill:
 
     async def _present(self, place: Place, keys: set[bytes]) -> set[bytes]:
         async def is_there(key: bytes) -> bool:
-            request = kv_tables_pb2.GetRequest(table=NAME, get=kv.GetRequest(key=key, consistency=kv.STRONG))
+            request = kv_tables_pb2.GetRequest(table=NAME, get=kv.GetRequest(key=key))
             while True:
                 answer = await self._insist(place, KvStub, "Get", request)
                 if answer.status.code in (CODES.OK, CODES.NOT_FOUND):

@@ -66,6 +66,9 @@ class Coordinator(
     async def Copy(self, request: Any, context: Any) -> mirror_pb2.MirrorResponse:
         return self._ordered(request)
 
+    async def Rejoin(self, request: Any, context: Any) -> mirror_pb2.MirrorResponse:
+        return self._ordered(request)
+
     def _ordered(self, request: Any) -> mirror_pb2.MirrorResponse:
         if self.refusal is not None:
             raise self.refusal
@@ -110,7 +113,8 @@ async def test_mirrors_are_listed_with_what_gateways_tell(web: httpx.AsyncClient
     coordinator.mirrors.mirrors.add(name="own", source="rome:7000", problem="there is a table")
     coordinator.mirrors.silent.extend(("users", "visits"))
     listed = (await web.get(AT)).json()
-    assert listed[0] == orders | {"problem": None, "promotion": None, "only_unsafe": False}
+    unknown = dict.fromkeys(("problem", "promotion", "silent_ms", "newest_change_age_ms", "rejoin_cluster_id"))
+    assert listed[0] == orders | unknown | {"only_unsafe": False}
     assert [(one["name"], one["table_id"], one["lag_ms"]) for one in listed[1:]] == [
         ("own", None, 0),
         ("users", "t3", None),
@@ -215,3 +219,29 @@ async def test_the_console_cancels_a_promotion(web: httpx.AsyncClient, coordinat
     assert (answer.status_code, coordinator.asked) == (303, [mirror_pb2.MirrorRequest(table_id="t3")])
     answer = await web.get("/console/promote-mirror?name=own")
     assert (answer.status_code, "own is an ordinary table, not a mirror" in answer.text) == (412, True)
+
+
+async def test_an_unsafe_promotion_says_how_long_the_source_was_silent(
+    web: httpx.AsyncClient, coordinator: Coordinator
+) -> None:
+    coordinator.mirrors.mirrors.add(name="orders", table_id="t2", whole=True, silent_ms=25_000)
+    done = (await web.post(PROMOTE, json={"name": "orders", "unsafe": True})).json()
+    assert done["silent_ms"] == 25_000 and "silent for at least 25 s" in done["message"]
+    await sign_in(web)
+    assert "silent for at least 25 s" in (await web.get("/console/promote-mirror?name=orders&unsafe=1")).text
+
+
+async def test_a_table_rejoins_only_the_cluster_that_the_caller_names(
+    web: httpx.AsyncClient, coordinator: Coordinator
+) -> None:
+    async def rejoin(cluster_id: str) -> httpx.Response:
+        return await web.post("/admin/ops/mirrors/rejoin", json={"name": "own", "cluster_id": cluster_id})
+
+    assert "no gateway reports a table with this name" in (await rejoin("rome")).text
+    offer = mirror_pb2.RejoinMirrorRequest(table_id="t4", cluster_id="rome", source={"table_id": "t9", "num_shards": 1})
+    coordinator.mirrors.mirrors.add(name="own", problem="there is a table", rejoin=offer)
+    assert "would be cluster rome" in (await rejoin("berlin")).text
+    assert not coordinator.asked
+    assert (await rejoin("rome")).status_code == 200
+    offer.confirmed = True
+    assert coordinator.asked == [offer]

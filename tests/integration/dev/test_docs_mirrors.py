@@ -17,12 +17,14 @@ import pytest
 from certificates import Authority
 from cheap_services import rare_timers, small_log_segments  # noqa: F401 - fixtures
 from documented import check_output, in_a_shell
+from flotta import AsyncClient, TlsFiles
 from flotta_gateway.settings import GatewaySettings
 from flotta_runtime.config.settings_load import load_settings
 from whole_cluster import KEY, WholeCluster, running, until
 
 PAGE = Path(__file__).resolve().parents[3] / "docs" / "mirrors.md"
-ROME = "rome1:7000,rome2:7000"
+ADDRESSES = {"rome": "rome1:7000,rome2:7000", "paris": "paris1:7000,paris2:7000"}
+TABLES = ("default", "ns/flotta-locks", "orders")
 
 
 class Command(NamedTuple):
@@ -44,13 +46,14 @@ def commands_of(page: str) -> list[Command]:
     return found
 
 
-def mirror_settings(page: str, folder: Path, source: str) -> dict[str, Any]:
-    """Those of the command that the page shows, with the addresses and files of this test."""
-    (block,) = re.findall(r"^ *```sh\n(.*?)^ *```", page, re.MULTILINE | re.DOTALL)
+def mirror_settings(page: str, folder: Path, site: str, source: str) -> dict[str, Any]:
+    """Those that the page shows for mirroring a site, with the addresses and files of this test."""
+    blocks = re.findall(r"^ *```sh\n(.*?)^ *```", page, re.MULTILINE | re.DOTALL)
+    (block,) = (block for block in blocks if ADDRESSES[site] in block)
     shown = (
         block.replace("\\\n", " ")
         .replace("$all", "127.0.0.1:9001")
-        .replace(ROME, source)
+        .replace(ADDRESSES[site], source)
         .replace("/etc/flotta", str(folder))
     )
     name, *words = shlex.split(shown)
@@ -103,10 +106,24 @@ class Site:
 
         await until(is_whole)
 
+    async def may_rejoin(self, *names: str) -> None:
+        async def is_offered() -> bool:
+            found = (await self.cluster.web.get("/admin/mirrors")).json()
+            return {one["name"] for one in found if one["rejoin_cluster_id"]} == set(names)
+
+        await until(is_offered)
+
+    def client(self) -> AsyncClient:
+        ca_file = self.variables.get("FLOTTA_TLS_CA_FILE")
+        return AsyncClient(
+            self.address, token=self.variables["FLOTTA_TOKEN"], tls=TlsFiles(ca_file=ca_file) if ca_file else None
+        )
+
 
 @pytest.fixture
 async def sites(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[dict[str, Site]]:
     monkeypatch.setattr("flotta_gateway.mirrors.mirrors.ROUND_MS", 1_000)
+    monkeypatch.setattr("flotta_gateway.other_gateways.PERIOD_MS", 500)
     authority = Authority(tmp_path)
     authority.cert.rename(tmp_path / "rome-ca.pem")
     authority.cert.symlink_to(tmp_path / "rome-ca.pem")
@@ -127,31 +144,91 @@ async def operator_token(site: Site) -> str:
     return token.strip()
 
 
-@pytest.mark.slow(20)
-@pytest.mark.timeout(240)
+class Reader:
+    """Follows the page: runs its commands, and restarts the gateways where its text says so."""
+
+    def __init__(self, sites: dict[str, Site], folder: Path) -> None:
+        self.page = PAGE.read_text("utf-8")
+        self._sites, self._folder = sites, folder
+        self._own = {name: site.cluster.of_gateway for name, site in sites.items()}
+
+    async def mirror(self, source: str) -> None:
+        """Restart the gateways of this site without a source, and those of the other one with it."""
+        (other,) = self._sites.keys() - {source}
+        await self._sites[source].restart(**self._own[source])
+        settings = mirror_settings(self.page, self._folder, source, self._sites[source].address)
+        await self._sites[other].restart(**self._own[other], **settings)
+
+    async def type(self, command: Command) -> None:
+        output = await self._sites[command.site].run(command.text)
+        expected = "\n".join(command.expected)
+        for name, site in self._sites.items():
+            if site.cluster.gateway is not None:
+                expected = expected.replace(ADDRESSES[name], site.address)
+        lines = [" ".join(line.split()) for line in expected.splitlines()]
+        check_output(command.text, lines, "\n".join(" ".join(line.split()) for line in output.splitlines()))
+
+    def commands(self, *sections: str) -> list[Command]:
+        return [command for command in commands_of(self.page) if command.section in sections]
+
+
+async def lock_token(site: Site) -> int:
+    async with site.client() as client, client.lock("report") as lock:
+        return lock.token
+
+
+async def picture(site: Site) -> list[Any]:
+    """What a drill must leave as it was."""
+    state = site.cluster.leader.store.state()
+    tables = {table.table_id: (table.name, table.options, table.mirror is None) for table in state.tables.values()}
+    async with site.client() as client:
+        return [tables, state.credentials, await client.get("lease"), await client.table("orders").get("order:7")]
+
+
+@pytest.mark.slow(40)
+@pytest.mark.timeout(400)
 async def test_the_page_works_as_it_is_written(sites: dict[str, Site], tmp_path: Path) -> None:
-    page = PAGE.read_text("utf-8")
-    rome, paris = sites["rome"], sites["paris"]
-    tls, source, reached = rome.cluster.of_gateway, "", ""
+    rome, paris, reader = sites["rome"], sites["paris"], Reader(sites, tmp_path)
     await rome.run("flotta table create orders --replicas 1 && flotta put order:7 paid --table orders")
     rome.variables["FLOTTA_TOKEN"] = await operator_token(rome)
-    for section, site, text, expected in commands_of(page):
-        if text == "flotta mirror" and not source:
-            source = rome.address
-            await paris.restart(**mirror_settings(page, tmp_path, source))
-            await paris.follows("default", "orders")
-        if section != reached and section == "A site is lost":
-            await rome.cluster.stop_gateway()
-        if section != reached and section == "Coming back":
-            await paris.restart()
-            await rome.restart(**tls)
-        reached = section
-        told = await sites[site].run(text)
-        lines = [" ".join(line.replace(ROME, source).split()) for line in expected]
-        check_output(text, lines, "\n".join(" ".join(line.split()) for line in told.splitlines()))
-    assert reached == "Coming back"
-    assert "needs a token" in await paris.run("! flotta get order:7 --table orders 2>&1"), "the steps close Paris"
+    async with rome.client() as client:
+        await client.put("lease", "held", ttl_ms=3_600_000)
+    tokens = [await lock_token(rome)]
+    first = ("Two sites", "What programs see", "When a mirror stands still", "A planned move")
+    assert reader.commands(*first, "A site is lost", "Coming back", "A drill") == commands_of(reader.page)
 
-    await rome.restart(**tls, mirror_source=(paris.address,), mirror_token=await operator_token(paris))
-    await rome.follows("orders")
-    assert await rome.run("flotta get order:7 --table orders") == "paid\n"
+    for command in reader.commands(*first):
+        if command.text == "flotta mirror":
+            await reader.mirror("rome")
+            await paris.follows(*TABLES)
+        await reader.type(command)
+    await rome.cluster.stop_gateway()
+    for command in reader.commands("A site is lost"):
+        await reader.type(command)
+    assert "needs a token" in await paris.run("! flotta get order:7 --table orders 2>&1"), "the steps close Paris"
+    paris.variables["FLOTTA_TOKEN"] = (tmp_path / "shop-token").read_text().strip()
+
+    for command in reader.commands("Coming back"):
+        if "rejoin" in command.text:
+            await reader.mirror("paris")
+            await rome.follows("orders")
+            await rome.may_rejoin("default", "ns/flotta-locks")
+        if "promote" in command.text:
+            await rome.follows(*TABLES)
+        await reader.type(command)
+    await reader.mirror("rome")
+    await paris.follows(*TABLES)
+
+    before, versions = [await picture(site) for site in (rome, paris)], []
+    for command in 2 * reader.commands("A drill"):
+        site = sites[command.site]
+        if command.text == "flotta mirror":
+            await reader.mirror("paris" if site is rome else "rome")
+            await site.follows(*TABLES)
+        await reader.type(command)
+        if "promote" in command.text:
+            async with site.client() as client:
+                versions.append(await client.put("counter", "v"))
+            tokens.append(await lock_token(site))
+    assert versions == sorted(set(versions)) and tokens == sorted(set(tokens))
+    assert [await picture(site) for site in (rome, paris)] == before

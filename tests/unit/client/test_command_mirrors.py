@@ -313,3 +313,28 @@ async def test_status_says_whether_mirrors_are_fine(
     ended = await asyncio.to_thread(CliRunner(env=environ).invoke, command_line(), ["status"])
     assert f"\n{line} (`flotta mirror` lists them)\n" in ended.stdout
     assert ("stands still" in ended.stdout, problem in ended.stdout) == (bool(problem), True)
+
+
+def test_an_unsafe_promotion_says_how_long_the_source_was_silent(flotta_mirror: Run, admin: FakeAdmin) -> None:
+    """Before it asks, and again with the time that the answer took."""
+    first, later = (mirror(problem="cut", silent_ms=ms, newest_change_age_ms=86_400_000) for ms in (25_000, 40_000))
+    admin.answers = {LIST: [[first]], PROMOTE: DONE}
+    assert "unknown, silent for 25 s" in flotta_mirror().stdout
+    admin.answers[LIST] = [[first], [later], [mirror(promotion="the shards end their mirror")], []]
+    ended = flotta_mirror("promote orders --unsafe", stdin="orders\n")
+    assert "the source has been silent for at least 25 s" in ended.stderr
+    assert "at least 40 s, and any writes since then are missing (the newest change here is 24 h old)" in ended.stdout
+
+
+def test_a_rejoin_asks_first(flotta_mirror: Run, admin: FakeAdmin) -> None:
+    old = mirror("default", table_id=None, cluster_id=None, problem="it has rows", rejoin_cluster_id="paris")
+    done = {"message": "default is a mirror of cluster paris now"}
+    admin.answers = {LIST: [[old, mirror()]], "POST /admin/ops/mirrors/rejoin": done}
+    refused = flotta_mirror("rejoin --all", code=3, stdin="yes\n")
+    assert "default: its rows are replaced with those of cluster paris at rome:7000" in refused.stderr
+    flotta_mirror("rejoin default", code=1, stdin="")
+    assert orders_of(admin) == []
+    assert flotta_mirror("rejoin --all", stdin="default\n").stdout.endswith(f"{done['message']}\n")
+    assert orders_of(admin) == [{"name": "default", "cluster_id": "paris"}]
+    admin.answers[LIST] = [[mirror()]]
+    assert "no table can rejoin" in flotta_mirror("rejoin --all --yes", code=3).stderr

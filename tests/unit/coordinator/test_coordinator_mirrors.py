@@ -20,6 +20,7 @@ from flotta_coordinator.core.commands.mirror_commands import (
     DropMirror,
     FinishMirror,
     PromoteMirror,
+    RejoinMirror,
     ShowMirror,
 )
 from flotta_coordinator.core.commands.table_commands import (
@@ -35,7 +36,7 @@ from flotta_coordinator.core.operations.operations import running
 from flotta_coordinator.core.reported_mirrors import reported_mirrors
 from flotta_coordinator.core.results import Applied, RejectCode
 from flotta_coordinator.core.staged_tables import WRITES_MEANWHILE, staged
-from flotta_coordinator.core.state import MirrorRecord, OperationKind, Promotion, Table, TableOptions
+from flotta_coordinator.core.state import MirrorRecord, OperationKind, Promotion, Table, TableOptions, Takeover
 from flotta_proto.flotta.cluster_pb2 import NodeHeartbeatRequest
 from flotta_proto.flotta.gateways_pb2 import Gateway
 from flotta_proto.flotta.mirror_pb2 import MirrorStatus
@@ -557,3 +558,36 @@ def test_the_newest_report_without_a_problem_counts(world: World) -> None:
     assert list(found.mirrors) == [taken, stands, well]
     assert list(found.silent) == ["default", "ns/app"]
     assert list(reported_mirrors(world.state, gateways, {"default"}).silent) == ["ns/app"]
+
+
+# --- rejoins ----------------------------------------------------------------------------------------------------------
+
+
+def test_only_a_planned_promotion_with_all_changes_is_a_takeover(world: World) -> None:
+    for order, is_given_up in ((ORDERS, False), (replace(ORDERS, source_id="t10009", name="users"), True)):
+        table_id = shown(world, order).table_id
+        world.do(PromoteMirror(order.name, False, True))
+        if is_given_up:
+            world.do(PromoteMirror(order.name, True, True))
+        world.submit(CommitMirror(table_id, now(world, order).mirror.began, 7))
+        world.do(FinishMirror(table_id))
+        assert world.state.tables[table_id].takeover == (None if is_given_up else Takeover(ROME, SOURCE, 7))
+
+
+def test_each_rejoin_begins_with_a_later_copy(world: World) -> None:
+    table_id, copies = shown(world).table_id, []
+    for _ in range(3):
+        world.do(CopyMirror(table_id, "", 0, 0))
+        copies.append(now(world).mirror.copy)
+        assert refused(world, SetTableOptions(table_id, True, None, ROME, True)).code is UNMET, "a late request"
+        world.do(PromoteMirror("orders", True))
+        world.do(FinishMirror(table_id))
+        assert refused(world, RejoinMirror(table_id, ROME, SOURCE, 2, None, 0, True)).field == "moved_at"
+        world.do(SetTableOptions(table_id, True, None, ROME, True))
+        rejoin = RejoinMirror(table_id, ROME, SOURCE, 2, None, world.state.map_version, False)
+        assert refused(world, replace(rejoin, cluster_id="berlin")).field == "moved_at"
+        assert refused(world, replace(rejoin, source_id="g10007")).field == "source_id"
+        world.do(rejoin)
+        repeat(world, rejoin)
+        copies.append(now(world).mirror.first_copy)
+    assert copies == sorted(set(copies))

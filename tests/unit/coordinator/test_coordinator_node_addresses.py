@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import replace
+from typing import Any
 
 import pytest
 from flotta_consensus.levels import LEVEL
 from flotta_coordinator.core.commands import FIELDS_LEVEL, ClusterCommand
-from flotta_coordinator.core.commands.copy_commands import BeginCopy, RestoredTable, RestoreTables
+from flotta_coordinator.core.commands.copy_commands import AbandonRestore, BeginCopy, RestoredTable, RestoreTables
 from flotta_coordinator.core.commands.mirror_commands import CreateMirror
 from flotta_coordinator.core.commands.node_commands import DrainNode, HelloNode, RegisterNode
 from flotta_coordinator.core.commands.shard_commands import MoveReplica, SetShardLeader, SetShardReplicas
@@ -149,6 +150,30 @@ def test_new_tables_avoid_a_node_that_is_not_found() -> None:
     alone = CreateTable("anywhere", 1, 3, "", avoid=("a", "b", "c"))
     world.do(alone)
     assert len(world.state.shards[f"{list(world.state.tables)[-1]}-0"].birth) == 3, "better than no table"
+
+
+def test_new_shards_avoid_a_full_disk() -> None:
+    world = World()
+    for name in ("a", "b", "c"):
+        world.join(name)
+    world.do(BeginCopy(True, "/b", beside=True))
+
+    def prepared(command: ClusterCommand, full: str = "a", lost: str = "", level: int = LEVEL) -> Any:
+        return prepare_for_log(world.state, command, in_doubt(lost), level, full.__contains__)
+
+    for command in (
+        InitShards(3, 1),
+        CreateTable("orders", 3, 1, ""),
+        CreateNamespace("app", ""),
+        StageTable("staged", "", 0),
+        RestoreTables(1, "b", "/b", (RestoredTable("restored", 3, 1, "old", "", None),), 0),
+        CreateMirror("c2", "t10001", "mirrored", 3, 1),
+    ):
+        world.do(prepared(command))
+    assert {member.node_id for shard in world.state.shards.values() for member in shard.birth} == {"b", "c"}
+    assert prepared(AbandonRestore(("default",))).avoid == ("a",)
+    assert prepared(InitShards(3, 1), level=15).avoid == (), "an earlier release could not read the entry"
+    assert prepared(CreateTable("more", 1, 1, ""), full="ab", lost="c").avoid == ("c",)
 
 
 def test_orders_give_nothing_to_a_node_that_is_not_found() -> None:

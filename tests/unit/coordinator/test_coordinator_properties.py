@@ -16,6 +16,7 @@ from flotta_coordinator.core.commands.mirror_commands import (
     DropMirror,
     FinishMirror,
     PromoteMirror,
+    RejoinMirror,
     ShowMirror,
 )
 from flotta_coordinator.core.commands.node_commands import (
@@ -111,6 +112,10 @@ any_command = st.one_of(
     st.builds(CancelOperation, st.integers(0, 4)),
     st.builds(EndOperation, st.integers(0, 4), st.sampled_from(OperationStatus), st.just("so it ended")),
     st.builds(lambda source, shards: CreateMirror("c9", *source, shards, 3), sources, st.sampled_from([0, 1, 3])),
+    st.builds(
+        lambda table, source, shards: RejoinMirror(table, "c8", source[0], shards, None, 0, True),
+        *(table_ids, sources, st.sampled_from([0, 1, 3])),
+    ),
     st.builds(ShowMirror, table_ids),
     st.builds(CopyMirror, table_ids, st.just(""), st.sampled_from([0, 1, 3, 6]), st.integers(1, 3)),
     st.builds(PromoteMirror, st.sampled_from(["default", "orders", "ns/app", ""]), st.booleans()),
