@@ -248,9 +248,9 @@ def test_a_mirror_takes_the_rows_of_a_restored_source_only_by_a_rejoin(rome: Pla
     rejoin = mirror_pb2.RejoinMirrorRequest(table_id=DEFAULT, cluster_id="lost", source=elsewhere, confirmed=True)
     paris.order(MirrorsStub, "Rejoin", rejoin)
     rome.world.world.network.heal()
+    paris.until(lambda: "`flotta mirror rejoin`" in paris.status().problem)
     rome.delete(b"first")
     rome.put(b"restored")
-    paris.until(lambda: "`flotta mirror rejoin`" in paris.status().problem)
     rome.cluster.wait(6_000)  # until the coordinators have the report
     with pytest.raises(grpc.aio.AioRpcError, match="default cannot be copied: mirror_source is cluster"):
         paris.order(MirrorsStub, "Copy", mirror_pb2.CopyMirrorRequest(table_id=DEFAULT, by_operator=True))

@@ -6,7 +6,7 @@ import re
 from dataclasses import dataclass, field
 from typing import Any
 
-from matrix_cluster import ROW, TABLE, VALUE, MatrixCluster
+from matrix_cluster import NOT_HERE, ROW, TABLE, VALUE, MatrixCluster
 from matrix_table import Row
 
 OWN_SECRET = "the caller's own secret"

@@ -132,7 +132,13 @@ async def test_mirrors_are_listed_with_what_gateways_tell(web: httpx.AsyncClient
 
 async def test_a_promotion_begins(web: httpx.AsyncClient, coordinator: Coordinator) -> None:
     answer = await web.post(PROMOTE, json={"name": "orders"})
-    assert answer.json() == {"name": "orders", "message": "it begins", "map_version": 8, "read_only": False}
+    assert answer.json() == {
+        "name": "orders",
+        "message": "it begins",
+        "map_version": 8,
+        "read_only": False,
+        "silent_ms": None,
+    }
     coordinator.state.tables[0].options.mirror.read_only = True
     assert (await web.post(PROMOTE, json={"name": "orders", "unsafe": True})).json()["read_only"]
     assert [(one.name, one.unsafe) for one in coordinator.asked] == [("orders", False), ("orders", True)]
@@ -141,7 +147,7 @@ async def test_a_promotion_begins(web: httpx.AsyncClient, coordinator: Coordinat
 async def test_a_repeated_promotion_is_a_success(web: httpx.AsyncClient, coordinator: Coordinator) -> None:
     answer = await web.post(PROMOTE, json={"name": "own"})
     message = "own is an ordinary table already"
-    assert answer.json() == {"name": "own", "message": message, "map_version": 7, "read_only": False}
+    assert answer.json() == {"name": "own", "message": message, "map_version": 7, "read_only": False, "silent_ms": None}
     assert coordinator.asked == []
 
 

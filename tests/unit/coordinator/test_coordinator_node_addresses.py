@@ -172,7 +172,7 @@ def test_new_shards_avoid_a_full_disk() -> None:
         world.do(prepared(command))
     assert {member.node_id for shard in world.state.shards.values() for member in shard.birth} == {"b", "c"}
     assert prepared(AbandonRestore(("default",))).avoid == ("a",)
-    assert prepared(InitShards(3, 1), level=15).avoid == (), "an earlier release could not read the entry"
+    assert prepared(AbandonRestore(("default",)), level=15).avoid == (), "an earlier release could not read the entry"
     assert prepared(CreateTable("more", 1, 1, ""), full="ab", lost="c").avoid == ("c",)
 
 

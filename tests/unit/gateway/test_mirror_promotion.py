@@ -13,7 +13,7 @@ from flotta_gateway.mirrors.local_shard import Landed
 from flotta_gateway.mirrors.promotion import MirrorPromotion
 from flotta_gateway.mirrors.table_plan import SourceTables
 from flotta_gateway.node_call import RequestFailed
-from flotta_proto.flotta.mirror_pb2 import DescribeResponse, FinishMirrorRequest, Progress
+from flotta_proto.flotta.mirror_pb2 import DescribeResponse, MirrorRequest, Progress
 from flotta_proto.kvdb.coordinator_pb2 import MirrorOf
 from manual_clock import ManualClock
 from mirror_source import TakingShard
@@ -50,7 +50,7 @@ async def test_a_table_that_clients_wrote_to_too_late_is_an_ordinary_one_again()
     empty, copied = TakingShard(), TakingShard()
     copied.at = Progress(copy=1, whole=True, revision=7)
     written = Refusing(KvCode.PRECONDITION_FAILED)
-    assert await promote(written, empty, copied) == [FinishMirrorRequest(table_id="default", first_copy=0)]
+    assert await promote(written, empty, copied) == [MirrorRequest(table_id="default", first_copy=0)]
     assert empty.at == Progress(copy=1, ended_ms=1)
     assert copied.at == Progress(copy=1, whole=True, revision=7, ended_ms=1)
 

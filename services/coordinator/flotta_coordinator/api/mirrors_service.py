@@ -179,7 +179,7 @@ class MirrorsService(mirror_pb2_grpc.MirrorsServicer):
         return _answer(await self._submit(command, PROMOTIONS_LEVEL))
 
     @at_leader()
-    async def Finish(self, request: pb.FinishMirrorRequest, context: Context) -> pb.MirrorResponse:
+    async def Finish(self, request: pb.MirrorRequest, context: Context) -> pb.MirrorResponse:
         await self._member.ready_session()
         table = self._member.store.state().tables.get(request.table_id)
         mirror = table.mirror if table is not None else None

@@ -16,7 +16,7 @@ from collections.abc import Coroutine, Iterable
 from typing import Any, Final, TypeVar
 
 from flotta_cluster.errors import KvCode, PreconditionFailed, ServiceError
-from flotta_proto.flotta.mirror_pb2 import CommitMirrorRequest, FinishMirrorRequest, Progress, RequestIds, Step
+from flotta_proto.flotta.mirror_pb2 import CommitMirrorRequest, MirrorRequest, Progress, RequestIds, Step
 from flotta_proto.flotta.mirror_pb2_grpc import MirrorsStub
 from flotta_proto.kvdb.coordinator_pb2 import MirrorOf
 
@@ -68,7 +68,7 @@ class MirrorPromotion:
         is_loop = there is not None and not of.first_copy and table.mirror.table.table_id in there.mirrored
         await asyncio.gather(*(self._end(shard, is_loop=is_loop) for shard in table.shards))
         table.promotion = "the nodes are told to take writes"
-        request = FinishMirrorRequest(table_id=table.mirror.table.table_id, first_copy=of.first_copy)
+        request = MirrorRequest(table_id=table.mirror.table.table_id, first_copy=of.first_copy)
         await self._coordinators.call(MirrorsStub, "Finish", request, self._in(ORDER_MS))
 
     async def _has_ended(self) -> bool:
