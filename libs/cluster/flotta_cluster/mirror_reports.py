@@ -158,7 +158,8 @@ def behind(report: MirrorReport) -> str:
         if silent_ms < SILENT_MS:
             return f"{text}, {span(silent_ms)} ago" if silent_ms else text
     if silent_ms >= SILENT_MS:
-        text += f"; the source has been silent for at least {span(silent_ms)}, and any writes since then are missing"
+        what = "it has not followed the source" if report.only_unsafe else "the source has been silent"
+        text += f"; {what} for at least {span(silent_ms)}, and any writes since then are missing"
         if report.newest_change_age_ms:
             text += f" (the newest change here is {span(report.newest_change_age_ms)} old)"
     return text

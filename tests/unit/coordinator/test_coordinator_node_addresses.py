@@ -171,6 +171,8 @@ def test_new_shards_avoid_a_full_disk() -> None:
     ):
         world.do(prepared(command))
     assert {member.node_id for shard in world.state.shards.values() for member in shard.birth} == {"b", "c"}
+    fewer = world.submit(prepared(CreateTable("three", 1, 3, ""))).reply.message
+    assert fewer.endswith("2 replicas, because there are only 2 nodes besides a, which cannot take replicas now")
     assert prepared(AbandonRestore(("default",))).avoid == ("a",)
     assert prepared(AbandonRestore(("default",)), level=15).avoid == (), "an earlier release could not read the entry"
     assert prepared(CreateTable("more", 1, 1, ""), full="ab", lost="c").avoid == ("c",)

@@ -266,7 +266,7 @@ def _promotion(one: Mirror) -> str:
 
 def _lag(one: Mirror) -> str:
     if not one["lag_changes"]:
-        if (silent_ms := silence_of(report_of_json(one))) >= SILENT_MS:
+        if (silent_ms := silence_of(report_of_json(one))) >= SILENT_MS and not one.get("only_unsafe"):
             return f"unknown, silent for {span(silent_ms)}"
         return "nothing" if _state(one) == "FOLLOWING" and one["lag_changes"] == 0 else ""
     return f"{count(one['lag_changes'], 'change')}, for {span(one['lag_ms'] or 0)}"

@@ -88,9 +88,11 @@ def create(draft: Draft, table: Table, revision_base: int, *, epoch: int = 1, av
             "no node can take replicas; start the storage nodes first",
             passing=bool(awaited(draft.base.nodes.values())),
         )
-    node_ids = _without(node_ids, avoid)
+    ready, node_ids = node_ids, _without(node_ids, avoid)
     first = table.number % len(node_ids)  # otherwise one node would lead the first shard of every table
-    return _create(draft, table, [*node_ids[first:], *node_ids[:first]], revision_base, epoch=epoch)
+    remark = _create(draft, table, [*node_ids[first:], *node_ids[:first]], revision_base, epoch=epoch)
+    avoided = [node_id for node_id in ready if node_id not in node_ids]
+    return f"{remark} besides {name_some(avoided)}, which cannot take replicas now" if remark and avoided else remark
 
 
 def _without(node_ids: list[str], avoid: Collection[str]) -> list[str]:
