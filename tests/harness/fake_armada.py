@@ -191,6 +191,7 @@ class FakeArmada(services.MetadataServicer, services.SnapshotServicer, services.
         table, answers = self.tables.get(request.table.decode()), []
         if table is None:
             await context.abort(grpc.StatusCode.NOT_FOUND, "table not found")
+        assert table is not None
         assert not request.compare and not request.failure
         for step in request.success:
             assert step.HasField("request_range")
