@@ -15,7 +15,7 @@ from flotta_cluster.hashing import shard_index
 from flotta_cluster.request_limits import VALUE_BYTES_MAX
 from flotta_gateway.app import Gateway
 from flotta_gateway.app import start as start_gateway
-from flotta_gateway.mirrors import mirror_orders
+from flotta_gateway.mirrors import mirror_orders, rejoins
 from flotta_gateway.mirrors import mirrors as mirrors_module
 from flotta_gateway.mirrors.failures import NotReached, SourceLost
 from flotta_gateway.mirrors.local_shard import LocalShard
@@ -285,8 +285,8 @@ async def test_a_promoted_mirror_takes_writes_and_is_left_alone(sites: Sites) ->
 
     async def is_refused() -> bool:
         return {name: one.problem for name, one in statuses(paris).items()} == {
-            "default": "it was a mirror before, and clients may have written to it since",
-            "orders": "this cluster has an ordinary table with this name, which is left alone",
+            "default": rejoins.MOVED_HERE,
+            "orders": f"this cluster has an ordinary table with this name, which is left alone; {rejoins.ADVICE}",
         }
 
     await until(is_refused)

@@ -30,6 +30,7 @@ SAMPLES = {
     "reshard": ("8",),
     "table drop": ("orders", "--yes"),
     "mirror promote": ("orders",),
+    "mirror rejoin": ("orders",),
 }
 """What makes a verb's call a good one, where it is more than its required arguments."""
 APP: Any = typer.main.get_command(command_line())
@@ -58,7 +59,7 @@ def quickly(verb: str) -> tuple[str, ...]:
 
 
 READS = ("archive", "check", "credential list", "credential log", "may-restart", "mirror list", "ops", "why")
-ASK_FIRST = ("mirror copy", "mirror promote")
+ASK_FIRST = ("mirror copy", "mirror promote", "mirror rejoin")
 """They begin with a read, so a service that refuses everything is not asked for a change."""
 ADMIN_VERBS = [verb for verb in VERBS if "--admin-key-file" in flags(verb)]
 
