@@ -348,6 +348,12 @@ def test_what_a_term_log_proves(terms: list[Term], lineage: Lineage) -> None:
     assert lineage_of(Witness(30, 300), TermLog(terms=terms, shard_index=1, shard_count=2)) is lineage
 
 
+@pytest.mark.parametrize(("time_ms", "lineage"), [(299, Lineage.BRANCHED), (300, Lineage.PROVEN)])
+def test_a_source_whose_time_is_before_a_change_never_had_it(time_ms: int, lineage: Lineage) -> None:
+    log = TermLog(terms=[Term(first_revision=1, leader_started_ms=100, shard_count=1)], shard_count=1, time_ms=time_ms)
+    assert lineage_of(Witness(30, 300), log) is lineage
+
+
 async def leave_until_all_is_overwritten(site: Site) -> dict[bytes, Row]:
     """Returns the rows of the mirror. The source forgets its changes."""
     site.follow()

@@ -44,7 +44,12 @@ def lineage_of(witness: Witness, log: TermLog) -> Lineage:
 
     A source can only go back by a restart. The first leader after it has started later than the lost changes were made,
     and its term begins at or before their revisions. A leader that has been running since before the change rules out
-    any restart up to its own term. Before a merge, the change may have been in a shard with other revisions."""
+    any restart up to its own term. Before a merge, the change may have been in a shard with other revisions.
+
+    A shard's time may have been ahead of the clocks. Older disks set it back then, so a later leader seems to have
+    started earlier. But a shard that had the change is never at a time before it."""
+    if 0 < log.time_ms < witness.time_ms:
+        return Lineage.BRANCHED
     is_own = [_had_all_keys(term, log) for term in log.terms]
     for term, own in zip(log.terms, is_own, strict=True):
         if own and term.leader_started_ms > witness.time_ms and term.first_revision <= witness.revision:

@@ -94,4 +94,5 @@ class TermRequests:
             records.append(TermRecord(start, started_ms, state.shard_index, state.shard_count, 0))
         terms = [Term(**record._asdict()) for record in records]
         log = TermLog(terms=terms, shard_index=state.shard_index, shard_count=state.shard_count)
+        log.time_ms = max(replica.machine.group_time_ms(), self._shards.stamps.of(replica))
         return replies.done(request, log.SerializeToString())
