@@ -65,7 +65,8 @@ def check_order(key: bytes, operations: list[Operation], writes: Iterable[Operat
     firm = [one for one in operations if one.verdict is Verdict.OK and not one.notes.get("eventual")]
     known = [(one.returned_us or 0, _version(one)) for one in firm if _version(one)]
     first_called: dict[bytes, int] = {}
-    for operation in operations:
+    writes = list(writes)  # a mirror's `operations` lack attempts without an answer
+    for operation in sorted((*operations, *writes), key=lambda one: one.called_us):
         if request_id := operation.notes.get("request_id"):
             first_called.setdefault(request_id, operation.called_us)
     deletes = [one for one in writes if one.kind == "delete" and one.verdict is not Verdict.REJECTED]
