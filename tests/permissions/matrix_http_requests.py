@@ -6,7 +6,7 @@ import re
 from dataclasses import dataclass, field
 from typing import Any
 
-from matrix_cluster import ROW, TABLE, VALUE, MatrixCluster
+from matrix_cluster import NOT_HERE, ROW, TABLE, VALUE, MatrixCluster
 from matrix_table import Row
 
 OWN_SECRET = "the caller's own secret"
@@ -75,6 +75,8 @@ async def _change(cluster: MatrixCluster, method: str, path: str) -> tuple[dict[
             return {"node_id": await _draining_node(cluster)}, None
         case ["nodes", "<node_id>", *rest]:
             return {"node_id": await cluster.new_node(dead=not rest)}, "DEAD" if rest == ["status"] else None
+        case ["ops", "mirrors", "rejoin"]:
+            return {}, {"name": await cluster.table_that_may_rejoin(), "cluster_id": NOT_HERE}
         case ["ops", "mirrors", action]:
             return {}, {"name": await _mirror(cluster, promoted=action == "cancel")}
         case ["restores"]:
