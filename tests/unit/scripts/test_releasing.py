@@ -12,6 +12,7 @@ import pytest
 ROOT = Path(__file__).resolve().parents[3]
 PAGE = (ROOT / "docs" / "releasing.md").read_text()
 ELSEWHERE = ("make test", "make mixed-releases", "make wheels", ".venv/bin/python", "git push")
+ELSEWHERE += ("make kubernetes-test", "make alerts-test")
 """They take minutes, or change another place. That these targets and files are there, other tests see."""
 pytestmark = pytest.mark.system
 
