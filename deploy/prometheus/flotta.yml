@@ -12,10 +12,13 @@ groups:
 - name: flotta
   rules:
   # The Helm chart narrows the `job` matcher to its release, which gives the result of absent_over_time its labels.
+  # The inner `unless` drops the old series of targets that had neither label, and have just been given one.
   - alert: FlottaClusterUnreachable
     expr: |-
-      group by (namespace, flotta_cluster) (last_over_time(up{job=~"flotta.*"}[1h]))
-        unless on (namespace, flotta_cluster) up{job=~"flotta.*"} == 1
+      group by (namespace, flotta_cluster) (
+        up{job=~"flotta.*"} or last_over_time(up{job=~"flotta.*"}[1h])
+          unless on (namespace, flotta_cluster, instance) group by (instance) (up{job=~"flotta.*"} == 1)
+      ) unless on (namespace, flotta_cluster) up{job=~"flotta.*"} == 1
       or absent_over_time(up{job=~"flotta.*"}[1h])
     for: 2m
     labels: {severity: critical}
@@ -318,8 +321,8 @@ groups:
     annotations:
       summary: No gateway can list the tables of `mirror_source`.
       description: >-
-        `flotta status` shows the error. Check the other cluster, the network, and the token and certificates for it. If
-        all mirrors were promoted, restart the gateways without `mirror_source`.
+        `flotta status` shows the error. Check the setting, the other cluster, the network, and the token and
+        certificates for it. If all mirrors were promoted, restart the gateways without `mirror_source`.
 
   - alert: FlottaMirrorBehind
     expr: |-

@@ -371,6 +371,30 @@ def test_a_cluster_without_any_target_fires_one_alert(tmp_path: Path) -> None:
     evaluate(tmp_path, "1m", [{"interval": "15s", "input_series": one, "promql_expr_test": [firing]} for one in inputs])
 
 
+@pytest.mark.system
+def test_another_cluster_on_the_same_machines_does_not_hide_one_without_labels(tmp_path: Path) -> None:
+    series = [{"series": UP, "values": "0x20"}, *of_cluster(SHOP, HEALTHY)]
+    firing = {
+        "expr": 'count(ALERTS{alertname="FlottaClusterUnreachable",alertstate="firing",namespace=""})',
+        "eval_time": "3m",
+        "exp_samples": [{"labels": "{}", "value": 1}],
+    }
+    evaluate(tmp_path, "1m", [{"interval": "15s", "input_series": series, "promql_expr_test": [firing]}])
+
+
+@pytest.mark.system
+def test_targets_without_labels_fire_no_alert_even_when_they_get_one(tmp_path: Path) -> None:
+    """The cluster runs a release that lacks the newer metrics. It gets a label after five minutes."""
+    newer = re.compile("source_up|left_out|mirror_info|_peers|_total")
+    older = {name: value for name, value in HEALTHY.items() if not newer.search(name)}
+    series = [
+        *({"series": name, "values": f"{value}x20 stale"} for name, value in older.items()),
+        *of_cluster({"flotta_cluster": "shop"}, {name: f"_x21 {value}x{HOUR}" for name, value in older.items()}),
+    ]
+    quiet = {"expr": "count_over_time(ALERTS[1h])", "eval_time": "40m", "exp_samples": []}
+    evaluate(tmp_path, "1m", [{"interval": "15s", "input_series": series, "promql_expr_test": [quiet]}])
+
+
 def upgrade() -> dict[str, Callable[[int], float | None]]:
     """The metrics of three machines by scrape. Each machine is away for two minutes, one after another, and catches up
     for two more. None: no sample."""

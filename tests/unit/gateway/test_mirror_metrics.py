@@ -16,7 +16,7 @@ def test_each_mirror_reports_its_lag_and_state() -> None:
         MirrorStatus(name="dropped", table_id="t10002", problem="the source has dropped it", only_unsafe=True),
         MirrorStatus(name="own", problem="there is an ordinary table"),
     ]
-    metrics = MirrorMetrics(cast("Any", SimpleNamespace(statuses=lambda: statuses, source_lost=True)))
+    metrics = MirrorMetrics(cast("Any", SimpleNamespace(statuses=lambda: statuses, source_problem="no answer")))
     samples = [sample for metric in metrics.collect() for sample in metric.samples]
     assert {(one.name, one.labels.get("table")): one.value for one in samples} == {
         ("flotta_gateway_mirror_lag_changes", "orders"): 3,

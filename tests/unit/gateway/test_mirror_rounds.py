@@ -13,6 +13,7 @@ from fake_cluster import wait_until
 from flotta_cluster.shard_map import ShardMap
 from flotta_gateway.mirrors import mirrors as rounds
 from flotta_gateway.mirrors.failures import SourceLost
+from flotta_gateway.mirrors.mirror_metrics import MirrorMetrics
 from flotta_gateway.mirrors.mirrors import Mirrors
 from flotta_gateway.mirrors.table_mirror import TableMirror
 from flotta_gateway.mirrors.table_plan import owner_of
@@ -99,6 +100,19 @@ async def test_a_mirror_that_fails_does_not_stop_the_others(monkeypatch: pytest.
     problem = "this gateway failed to give an order for it: its log says why"
     assert await site.problems() == {"orders": problem, "web": ""}
     assert given == ["web"]
+
+
+@pytest.mark.parametrize("is_own", [False, True])
+async def test_a_source_that_is_this_cluster_is_not_up(monkeypatch: pytest.MonkeyPatch, is_own: bool) -> None:
+    site = Site()
+
+    async def describe(table_ids: object, deadline_ms: float, known: bytes, own_id: str) -> DescribeResponse:
+        return DescribeResponse(cluster_id=own_id if is_own else "rome")
+
+    monkeypatch.setattr(site, "describe", describe)
+    await site.problems()
+    samples = {one.name: one.value for metric in MirrorMetrics(site.mirrors).collect() for one in metric.samples}
+    assert samples["flotta_gateway_mirror_source_up"] == (0 if is_own else 1)
 
 
 async def test_a_mirror_that_is_dropped_during_a_round_stays_so(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -46,8 +46,9 @@ class MirrorMetrics(Collector):
         yield from (changes, seconds, stopped, only_copy, left_out)
         yield GaugeMetricFamily(
             "flotta_gateway_mirror_source_up",
-            "0 while this gateway cannot list the tables of `mirror_source`. No sample without that setting.",
-            None if self._mirrors is None else not self._mirrors.source_lost,
+            "0 while this gateway cannot list the tables of `mirror_source`, or that names its own cluster. No sample "
+            "without that setting.",
+            None if self._mirrors is None else not self._mirrors.source_problem,
         )
 
 

@@ -107,6 +107,11 @@ class Mirrors:
     def source_lost(self) -> bool:
         return self._news.is_lost
 
+    @property
+    def source_problem(self) -> str:
+        """Why nothing can be mirrored: the source is lost, or is this cluster. Empty if there is no such problem."""
+        return self._news.problem
+
     # For writes of clients
 
     async def ask(self, mirror_table_id: str, shard_index: int, request: Operation, deadline_ms: float) -> Reply:
