@@ -10,13 +10,15 @@ from flotta_proto.flotta.mirror_pb2 import MirrorStatus
 
 
 def test_each_mirror_reports_its_lag_and_state() -> None:
-    """A table that is not mirrored, such as a promoted one, is not a stopped mirror."""
+    """A promoted table is not a stopped mirror; one that cannot be created is."""
     statuses = [
         MirrorStatus(name="orders", table_id="t10001", lag_changes=3, lag_ms=400),
         MirrorStatus(name="dropped", table_id="t10002", problem="the source has dropped it", only_unsafe=True),
         MirrorStatus(name="own", problem="there is an ordinary table"),
+        MirrorStatus(name="new", problem="there are too many tables"),
     ]
-    metrics = MirrorMetrics(cast("Any", SimpleNamespace(statuses=lambda: statuses, source_problem="no answer")))
+    mirrors = SimpleNamespace(statuses=lambda: statuses, source_problem="no answer", is_absent="new".__eq__)
+    metrics = MirrorMetrics(cast("Any", mirrors))
     samples = [sample for metric in metrics.collect() for sample in metric.samples]
     assert {(one.name, one.labels.get("table")): one.value for one in samples} == {
         ("flotta_gateway_mirror_lag_changes", "orders"): 3,
@@ -28,6 +30,8 @@ def test_each_mirror_reports_its_lag_and_state() -> None:
         ("flotta_gateway_mirror_stopped", "dropped"): 1,
         ("flotta_gateway_mirror_only_copy", "dropped"): 1,
         ("flotta_gateway_mirror_left_out", "own"): 1,
+        ("flotta_gateway_mirror_left_out", "new"): 1,
+        ("flotta_gateway_mirror_stopped", "new"): 1,
         ("flotta_gateway_mirror_source_up", None): 0,
     }
 

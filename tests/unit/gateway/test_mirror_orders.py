@@ -6,6 +6,7 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 from flotta_cluster.change_rate import ChangeRate
+from flotta_cluster.shard_map import ShardMap
 from flotta_gateway.mirrors.failures import SourceDoubtful, SourceForgot
 from flotta_gateway.mirrors.mirror_orders import MirrorOrders
 from flotta_gateway.mirrors.mirror_shard import MirrorParts
@@ -51,6 +52,13 @@ class Site:
         told = DescribeResponse(cluster_id="rome", tables=tables, dropped=dropped)
         await self.orders.give(self.table, SourceTables.of(told))
         return self.table.problem
+
+
+async def test_a_table_that_cannot_be_created_is_absent() -> None:
+    site = Site()
+    site.orders._parts.source.unfit = {"odd": "its name is not allowed"}
+    await site.orders.create_missing("rome", [], ShardMap())
+    assert site.orders.absent == {"odd"}
 
 
 async def test_a_mirror_outlives_its_source_for_five_minutes() -> None:

@@ -25,7 +25,10 @@ class MirrorMetrics(Collector):
         seconds = _by_table(
             "flotta_gateway_mirror_lag_seconds", "How long a mirror has lacked the oldest of these changes."
         )
-        stopped = _by_table("flotta_gateway_mirror_stopped", "1 while a mirror has stopped. `flotta status` says why.")
+        stopped = _by_table(
+            "flotta_gateway_mirror_stopped",
+            "1 while a mirror has stopped, or cannot be created. `flotta mirror` says why.",
+        )
         only_copy = _by_table(
             "flotta_gateway_mirror_only_copy",
             "1 while a mirror may have the only copy of rows, because its source was dropped or may have lost them.",
@@ -43,6 +46,8 @@ class MirrorMetrics(Collector):
                 only_copy.add_metric(table, status.only_unsafe)
             else:
                 left_out.add_metric(table, 1)
+                if self._mirrors is not None and self._mirrors.is_absent(status.name):
+                    stopped.add_metric(table, 1)
         yield from (changes, seconds, stopped, only_copy, left_out)
         yield GaugeMetricFamily(
             "flotta_gateway_mirror_source_up",

@@ -70,6 +70,7 @@ class MirrorOrders:
         self._dropped: dict[tuple[str, str], tuple[int, int]] = {}
         self._failed: dict[str, str] = {}  # tables whose mirror could not be created → why
         self.refused: dict[str, str] = {}  # tables of the source that cannot be mirrored → why
+        self.absent: set[str] = set()  # those of them of which this cluster has no table at all
         self.rejoins: dict[str, RejoinMirrorRequest] = {}  # for those of them that an operator may let rejoin
         self._log = get_logger("gateway.mirrors")
 
@@ -95,6 +96,7 @@ class MirrorOrders:
         blocked = {name: problem for name, problem in obstacles.items() if name in refused}
         unfit = {name: problem for name, problem in self._parts.source.unfit.items() if self._is_wanted(name)}
         self.refused = refused | advised | blocked | unfit
+        self.absent = {name for name in self.refused if current.table(name) is None}
         return "" in problems
 
     def _possible_rejoins(

@@ -148,6 +148,10 @@ class Mirrors:
             )
         return sorted(found, key=lambda one: one.name)
 
+    def is_absent(self, name: str) -> bool:
+        """Whether a table of the source cannot be created here."""
+        return name in self._orders.absent
+
     def problems(self) -> list[str]:
         """A few sentences, as the coordinators take few from each gateway. A table that is not mirrored is no
         problem."""
