@@ -31,6 +31,9 @@ RUN python3 -m venv /opt/flotta \
     && /opt/flotta/bin/pip install --quiet --no-cache-dir --no-index --find-links /wheels "flotta[server,s3]"
 
 FROM ${BASE_IMAGE} AS runtime
+# The base image has no bytecode, and containers cannot write any: each start would compile the standard library again.
+RUN python3 -m compileall -q -x '/(site-packages|tests?)/' \
+    "$(python3 -c 'import sysconfig; print(sysconfig.get_path("stdlib"))')"
 COPY --from=install /opt/flotta /opt/flotta
 # A named volume takes the owner of the folder it is first mounted on.
 RUN groupadd --gid 10001 flotta \
