@@ -6,6 +6,8 @@ Helm talks to an API server of Kubernetes, which stores objects and starts no po
 from __future__ import annotations
 
 import json
+import re
+import shutil
 import ssl
 import subprocess
 import urllib.request
@@ -93,14 +95,16 @@ def test_upgrades_keep_the_secrets_and_refuse_what_would_break_the_cluster(tmp_p
     api = partial(call, api_server)
     run("install", "--create-namespace")
     assert api("GET", SECRET)["data"].keys() == {"internal-grpc-token", "admin-api-key"}
-    replaced = api("PATCH", SECRET, {"stringData": {"admin-api-key": "replaced"}})["data"]
     run("upgrade", storage={"replicas": 4, "memoryMiB": 2048}, shards={"count": 16})
+    replaced = api("PATCH", SECRET, {"stringData": {"admin-api-key": "replaced"}})["data"]
     run_without_chart("rollback", "1")
+    run_without_chart("rollback", "2")
     assert api("GET", SECRET)["data"] == replaced
     with pytest.raises(Refused, match=r"coordinators\.replicas is 5, and this cluster was made with 3"):
         run("upgrade", coordinators={"replicas": 5})
 
     tls = {"existingSecret": "certificate"}
+    api("DELETE", "/apis/apps/v1/namespaces/flotta/statefulsets/flotta-storage")  # as for larger volumes
     with pytest.raises(Refused, match=r'cannot go from "off" to "require".* tls\.mode allow, prefer and require'):
         run("upgrade", tls=tls)
     pod = api("GET", "/apis/apps/v1/namespaces/flotta/deployments/flotta-gateway")["spec"]["template"]
@@ -117,3 +121,16 @@ def test_upgrades_keep_the_secrets_and_refuse_what_would_break_the_cluster(tmp_p
     run_without_chart("uninstall")
     run("install")
     assert api("GET", SECRET)["data"] == replaced
+
+    # Earlier charts have the Secret in the release, and lack some values.
+    run_without_chart("uninstall")
+    api("DELETE", SECRET)
+    earlier = shutil.copytree(CHART, tmp_path / "earlier")
+    for name, line in (("templates/secrets.yaml", "helm.sh/hook:.*"), ("values.yaml", "(mode|spoolGiB):.*")):
+        (earlier / name).write_text(re.sub(line, "", (earlier / name).read_text()))
+    helm("install", "flotta", earlier, "--namespace", "flotta", values={"tls": tls}, folder=tmp_path)
+    first = api("GET", SECRET)["data"]
+    run("upgrade", "--reuse-values")
+    assert api("GET", SECRET)["data"] == first
+    run_without_chart("rollback", "1")
+    assert api("GET", SECRET)["data"] == first

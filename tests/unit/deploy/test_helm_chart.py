@@ -142,6 +142,13 @@ def test_pods_run_as_compose_runs_them(tmp_path: Path) -> None:
         assert pod["enableServiceLinks"] is False
 
 
+def test_the_image_has_bytecode_of_the_standard_library() -> None:
+    """Python's official images have none, and a read-only root cannot keep any. pip compiles the packages."""
+    dockerfile = (ROOT / "deploy" / "Dockerfile").read_text()
+    assert "-m compileall" in dockerfile.partition("AS runtime")[2].partition("\nUSER ")[0]
+    assert "--no-compile" not in dockerfile
+
+
 def test_probes_ask_the_ports_that_services_open(tmp_path: Path) -> None:
     """The HTTP port is that of gRPC + 10000. A pod gets more time to stop than the service takes."""
     found = rendered(tmp_path, EVERYTHING)
@@ -210,6 +217,13 @@ def test_the_readiness_probe_makes_the_pause_between_restarts(tmp_path: Path, na
     (container,) = pod_of(rendered(tmp_path)["StatefulSet", name])["spec"]["containers"]
     probe = container["readinessProbe"]
     assert (probe["successThreshold"] - 1) * probe["periodSeconds"] == 10
+
+
+def test_a_gateway_that_hangs_soon_leaves_its_service(tmp_path: Path) -> None:
+    """The kubelet starts a probe only when the previous one has ended."""
+    (container,) = pod_of(rendered(tmp_path)["Deployment", "flotta-gateway"])["spec"]["containers"]
+    probe = container["readinessProbe"]
+    assert probe["failureThreshold"] * max(probe["periodSeconds"], probe["timeoutSeconds"]) <= 20
 
 
 def test_the_port_for_clients_of_armada_is_open_like_that_of_other_clients(tmp_path: Path) -> None:

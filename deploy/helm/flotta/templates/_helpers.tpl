@@ -233,7 +233,8 @@ topologySpreadConstraints:
         {{- include "flotta.selector" . | nindent 8 }}
 {{- end }}
 
-{{/* A start may take ten minutes, and a busy process is not killed within the first minute. It is unready after 15 s.
+{{/* A start may take ten minutes, and a busy process is not killed within the first minute. The kubelet waits for each
+probe, so a process that hangs is unready after four timeouts, 16 s.
 Arguments: port, scheme, pause (the seconds for which /readyz must succeed before the pod is ready).
 
 The pause lets the other processes reconnect to a restarted pod before the next one stops. minReadySeconds is not enough:
@@ -262,7 +263,7 @@ readinessProbe:
     scheme: {{ .scheme | default "HTTP" }}
   periodSeconds: 1
   timeoutSeconds: 4
-  failureThreshold: 15
+  failureThreshold: 4
   successThreshold: {{ add 1 (.pause | default 0) }}
 {{- end }}
 

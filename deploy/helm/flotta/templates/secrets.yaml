@@ -1,9 +1,15 @@
+{{- if not .Values.existingSecret }}
 {{- $name := include "flotta.secret" . }}
-{{- if not (or .Values.existingSecret (lookup "v1" "Secret" .Release.Namespace $name)) }}
-{{- if .Release.IsUpgrade }}
+{{- $there := lookup "v1" "Secret" .Release.Namespace $name }}
+{{- if and .Release.IsUpgrade (not $there) }}
 {{- fail (printf "the Secret %s is not there, and processes that run have its token: restore it, or name another one in existingSecret (for a dry run use --dry-run=server)" $name) }}
 {{- end }}
-# A hook is created once and is no part of the release, so `helm rollback` cannot bring a replaced secret back.
+{{- /* A hook is created once and is no part of the release, so `helm rollback` cannot bring a replaced secret back.
+A Secret that is part of the release already must stay in it under Helm 3, which cannot roll back to a revision with an
+object that exists but is missing from the current revision. */}}
+{{- $owner := dig "metadata" "annotations" "meta.helm.sh/release-name" "" $there }}
+{{- $stays := and (eq $owner .Release.Name) (hasPrefix "v3." .Capabilities.HelmVersion.Version) }}
+{{- if or $stays (not $there) }}
 apiVersion: v1
 kind: Secret
 metadata:
@@ -11,10 +17,17 @@ metadata:
   labels:
     {{- include "flotta.labels" (dict "root" .) | nindent 4 }}
   annotations:
+    {{- if not $there }}
     helm.sh/hook: pre-install
+    {{- end }}
     helm.sh/resource-policy: keep
 type: Opaque
 data:
+  {{- if $there }}
+  {{- toYaml $there.data | nindent 2 }}
+  {{- else }}
   internal-grpc-token: {{ randAlphaNum 48 | b64enc }}
   admin-api-key: {{ randAlphaNum 48 | b64enc }}
+  {{- end }}
+{{- end }}
 {{- end }}

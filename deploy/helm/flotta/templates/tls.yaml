@@ -5,11 +5,14 @@ modes can. Pods count as well as their templates, because the previous step may 
 {{- range .containers }}{{ range .env }}{{ $_ := set $variables .name .value }}{{ end }}{{ end }}
 {{- ternary ($variables.FLOTTA_TLS_MODE | default "require") "off" (hasKey $variables "FLOTTA_TLS_CERT_FILE") }}
 {{- end }}
-{{- $storage := lookup "apps/v1" "StatefulSet" .Release.Namespace (printf "%s-storage" (include "flotta.name" .)) }}
-{{- if and .Release.IsUpgrade $storage }}
+{{- /* A StatefulSet is deleted, while its pods run, to enlarge their volumes. */}}
+{{- $name := include "flotta.name" . }}
+{{- $storage := lookup "apps/v1" "StatefulSet" .Release.Namespace (printf "%s-storage" $name) }}
+{{- $running := or $storage (lookup "apps/v1" "StatefulSet" .Release.Namespace (printf "%s-coordinator" $name)) }}
+{{- if and .Release.IsUpgrade $running }}
 {{- $step := dict "off" 0 "allow" 1 "prefer" 2 "require" 3 }}
 {{- $wanted := include "flotta.tlsMode" . }}
-{{- $current := include "flotta.tlsModeOf" $storage.spec.template.spec }}
+{{- $current := include "flotta.tlsModeOf" $running.spec.template.spec }}
 {{- $procedure := "TLS is turned on in three upgrades, with tls.mode allow, prefer and require, and off in reverse order. See docs/kubernetes.md#turning-tls-on" }}
 {{- if not (has (sub (get $step $wanted) (get $step $current) | int) (list -1 0 1)) }}
 {{- fail (printf "tls.mode: the cluster cannot go from %q to %q in one upgrade, because old and new pods could not connect. %s" $current $wanted $procedure) }}
