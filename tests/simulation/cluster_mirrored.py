@@ -150,7 +150,7 @@ class Mirroring:
         self._drill.stop()
 
     async def _copy_on(self) -> None:
-        """An operator orders new copies, while clients go on. After the faults, only if wrong clocks have cost the
+        """An operator orders new copies, while clients go on. After the faults, only if wrong clocks have cost a
         mirror its proof: with right ones, it must manage alone."""
         rng = stream(self._cluster.world.seed, "site/copies")
         link = CoordinatorLink(self._site.coordinator_addresses, sim_dial(self._cluster.wires, self._outsider))
@@ -158,16 +158,17 @@ class Mirroring:
             await asyncio.sleep(rng.expovariate(1 / COPY_EVERY_S))
             if self._is_compared:
                 return
-            if self._is_quiet and not (_clocks_err(self._cluster) and self._lacks_proof()):
-                continue
-            with suppress(ServiceError):
-                request = mirror_pb2.CopyMirrorRequest(table_id=DEFAULT_TABLE)
-                await link.call(MirrorsStub, lambda stub: stub.Copy, request, timeout_ms=2_000)
-                self._cluster.world.transcript.count("mirrors_copied_anew")
+            for table_id in self._without_proof() if self._is_quiet else [DEFAULT_TABLE]:
+                with suppress(ServiceError):
+                    request = mirror_pb2.CopyMirrorRequest(table_id=table_id)
+                    await link.call(MirrorsStub, lambda stub: stub.Copy, request, timeout_ms=2_000)
+                    self._cluster.world.transcript.count("mirrors_copied_anew")
 
-    def _lacks_proof(self) -> bool:
-        gateways = self._site.faults.copiers(DEFAULT_TABLE)
-        return any(status.problem == UNPROVEN for one in gateways for status in one.mirrors.statuses())
+    def _without_proof(self) -> list[str]:
+        """The ids of the mirrors that wrong clocks may have stopped."""
+        gateways = self._site.gateways if _clocks_err(self._cluster) else ()
+        statuses = (status for one in gateways if one.mirrors for status in one.mirrors.statuses())
+        return sorted({status.table_id for status in statuses if status.problem == UNPROVEN})
 
     def finish_load(self) -> None:
         """Each client is answered, through the mirror as well."""
