@@ -181,6 +181,8 @@ class AskedSource(Source):
 class TakingShard(Mirror):
     """A `LocalShard`. With `lose`, its next answers get lost after it has taken the step."""
 
+    first_copy = 0
+
     def __init__(self) -> None:
         super().__init__()
         self.revision = 0

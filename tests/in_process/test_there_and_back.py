@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
+from random import Random
 from typing import Any
 
 import grpc.aio
@@ -11,6 +13,8 @@ from calm_cluster import CalmCluster, small_cluster
 from calm_site import CalmSite
 from flotta_cluster.rights import ANONYMOUS
 from flotta_coordinator.api import mirrors_service
+from flotta_embedded.testing.disk_image import ProcessImage
+from flotta_embedded.testing.observed import InvariantChecker
 from flotta_embedded.testing.rpc import TOKEN
 from flotta_gateway.mirrors import rejoins
 from flotta_proto.flotta import access_pb2, kv_tables_pb2, mirror_pb2, tables_pb2
@@ -22,6 +26,7 @@ from flotta_proto.flotta.operator_pb2_grpc import OperatorStub
 from flotta_proto.flotta.tables_pb2_grpc import TablesStub
 from flotta_proto.kvdb import gateway_pb2 as kv
 from lock_programs import Program
+from test_watched_changes import Watch
 
 pytestmark = pytest.mark.slow(2)
 
@@ -89,14 +94,14 @@ class Place:
     def _call(self, method: str, request: Any) -> Any:
         return self.cluster.call(KvStub, method, request, timeout=20, address=self.address)
 
-    def mirror(self, other: Place) -> None:
+    def mirror(self, other: Place | None, wait_ms: int = 500) -> None:
         """Restart the gateway with the other site as its source."""
         for gateway in self.world.gateways:
-            gateway.settings = gateway.settings.model_copy(update={"mirror_source": (other.address,)})
+            gateway.settings = gateway.settings.model_copy(update={"mirror_source": (other.address,) if other else ()})
             gateway.on_crash = None
             gateway.crash(power=False, why="it gets a source")
             gateway.start()
-        self.cluster.wait(500)
+        self.cluster.wait(wait_ms)
 
 
 @pytest.fixture
@@ -215,6 +220,90 @@ def test_versions_do_not_repeat_if_the_source_is_lost_before_the_first_row(rome:
     rome.confirm()
     rome.promote(unsafe=True)
     assert rome.put(b"first") > newest
+
+
+def test_versions_do_not_repeat_after_a_rejoin_that_had_to_wait_for_a_split(rome: Place, paris: Place) -> None:
+    """A write makes the gateway try to reopen its shard again and again meanwhile."""
+    paris.promote()
+    paris.order(OperatorStub, "SetShardCount", SetShardCountRequest(table=DEFAULT, num_shards=8))
+    paris.until(paris.is_at_rest)
+    rome.mirror(paris, wait_ms=0)
+    rome.until(lambda: rome.table().mirror)
+    with suppress(grpc.aio.AioRpcError):
+        rome.put(b"k0")
+    rome.follows()
+    rome.until(rome.is_at_rest)
+    paris.mirror(rome)
+    paris.cut(rome)
+    rome.promote(unsafe=True)
+    keys = [b"k%d" % number for number in range(24)]
+    newest = max(map(rome.put, keys))
+    source = mirror_pb2.SourceTable(name=DEFAULT, table_id=DEFAULT, num_shards=8)
+    rejoin = mirror_pb2.RejoinMirrorRequest(table_id=DEFAULT, cluster_id=rome.world.cluster_id, source=source)
+    rejoin.confirmed = True
+    paris.order(MirrorsStub, "Rejoin", rejoin)
+    paris.promote(unsafe=True)
+    assert min(map(paris.put, keys)) > newest
+
+
+@pytest.mark.parametrize("drill", [1, 2])
+def test_a_table_keeps_its_rows_if_its_source_has_lost_the_move(rome: Place, paris: Place, drill: int) -> None:
+    """The coordinators there still record it. A recovery from a replica that was behind has the same effect."""
+    (node,) = paris.world.storages
+    if drill == 2:
+        paris.promote()
+    image = ProcessImage(node, Random(1))
+    if drill == 2:
+        rome.mirror(paris)
+        rome.follows()
+        rome.promote()
+        paris.follows()
+        rome.mirror(None)
+    rome.put(b"last")
+    paris.promote()
+    node.on_crash = None
+    node.crash(power=True, why="it gets an older disk")
+    node.observer = InvariantChecker(rome.world.world.scheduler)
+    image.start_on(node)
+    node.start()
+    rome.mirror(paris)
+    rome.until(lambda: rome.status().only_unsafe or rome.status().whole)
+    rome.cluster.wait(2_000)
+    assert paris.get(b"last") is None and rome.get(b"last") is not None
+    rome.order(MirrorsStub, "Copy", mirror_pb2.CopyMirrorRequest(table_id=DEFAULT, by_operator=True))
+    rome.until(lambda: rome.status().whole and not rome.status().problem)
+    assert rome.get(b"last") is None
+
+
+def test_a_watch_gets_the_changes_that_a_rejoin_makes(rome: Place, paris: Place) -> None:
+    rome.put(b"overwritten", b"old")
+    paris.promote()
+    rome.order(TablesStub, "SetOptions", tables_pb2.SetTableOptionsRequest(name=DEFAULT, read_only=False))
+    rome.put(b"overwritten", b"lost")
+    rome.put(b"added")
+    rome.delete(b"first")
+    rome.mirror(paris)
+    watch = Watch(rome.cluster, table=DEFAULT)
+    rome.confirm()
+    rome.follows()
+    seen = {key: value for change in watch.next() for key, value in change.items()}
+    assert seen == {b"overwritten": b"old", b"added": None, b"first": b"v"}
+    watch.close()
+
+
+def test_a_move_back_waits_for_the_rows_of_a_rejoin_onto_a_full_disk(rome: Place, paris: Place) -> None:
+    paris.promote()
+    paris.put(b"new")
+    (node,) = rome.world.storages
+    node.handler.no_puts = "the disk is nearly full"
+    rome.mirror(paris)
+    rome.until(lambda: "the disk is nearly full" in rome.status().problem)
+    rome.order(MirrorsStub, "Promote", mirror_pb2.PromoteMirrorRequest(name=DEFAULT))
+    rome.cluster.wait(3_000)
+    assert rome.table().mirror and rome.get(b"first") is not None
+    node.handler.no_puts = ""
+    rome.until(lambda: rome.table().mirror is None)
+    assert rome.get(b"new") is not None
 
 
 def test_a_rejoin_never_changes_what_clients_without_a_token_may_do(rome: Place, paris: Place) -> None:

@@ -3,6 +3,7 @@
 Example: `orders` has moved from Rome to Paris, and Rome is to mirror Paris now. Gateways replace Rome's rows with those
 of Paris. That loses nothing if Paris took the table over with all its changes, and Rome has been read-only ever since.
 Paris's `Takeover` proves both, because it names the start of that read-only period. Otherwise an operator must confirm.
+Paris may still lose rows before they are copied, so gateways also check each of its shards (`MirrorRecord.guarded`).
 
 Invariants: the table takes no writes before it rejoins; `first_copy` is greater than the copy of any of its shards.
 """
@@ -50,6 +51,7 @@ def rejoin_mirror(draft: Draft, command: RejoinMirror) -> Applied:
 
     copy = 1 + max(UNRECORDED_COPIES, table.last_copy, table.mirror.copy if table.mirror is not None else 0)
     mirror = MirrorRecord(command.cluster_id, command.source_id, copy, anonymous=command.anonymous, first_copy=copy)
+    mirror = replace(mirror, guarded=not command.confirmed)
     options = table.options
     if options.moved_to:
         options = replace(options, read_only=options.was_read_only, moved_to="", moved_at=0, was_read_only=False)

@@ -60,7 +60,7 @@ class LocalShard:
     def __init__(
         self, dispatcher: Dispatcher, table: WatchedTable, index: int, clock: Clock, first_copy: int = 0
     ) -> None:
-        self._first_copy = first_copy
+        self.first_copy = first_copy
         self._dispatcher = dispatcher
         self._table = table
         self._index = index
@@ -71,12 +71,12 @@ class LocalShard:
         shard is reopened first: its earlier progress says nothing about the present source."""
         try:
             landed = await self._send(b"")
-            if landed.progress.copy >= self._first_copy:
+            if landed.progress.copy >= self.first_copy:
                 return landed
         except RequestFailed as refused:
-            if not self._first_copy or refused.failure.code is not KvCode.PRECONDITION_FAILED:  # clients wrote to it
+            if not self.first_copy or refused.failure.code is not KvCode.PRECONDITION_FAILED:  # clients wrote to it
                 raise
-        beginning = Progress(copy=self._first_copy)
+        beginning = Progress(copy=self.first_copy)
         return await self.take(Step(before=beginning, after=beginning, reopens=True))
 
     async def take(self, step: Step) -> Landed:

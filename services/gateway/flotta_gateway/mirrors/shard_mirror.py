@@ -33,7 +33,7 @@ from flotta_gateway.mirrors.idle_waits import WAIT_MS, IdleWaits
 from flotta_gateway.mirrors.local_shard import LocalShard
 from flotta_gateway.mirrors.reached import ReachedRevisions
 from flotta_gateway.mirrors.source_checks import newest_change, why_doubtful
-from flotta_gateway.mirrors.source_proofs import check_newest_row, has_branched, prove_rows
+from flotta_gateway.mirrors.source_proofs import check_newest_row, has_branched, prove_rows, prove_takeover
 from flotta_gateway.mirrors.source_shard import (
     ANSWER_MS,
     CHANGES_BYTES,
@@ -195,7 +195,9 @@ class ShardMirror:
                     await check_newest_row(self._source, self._local, at, log)
             if not at.whole:
                 async with self._copying:
-                    if self._is_guarded and not at.key:
+                    if self._is_guarded and not at.key and self._copy == self._local.first_copy:
+                        await prove_takeover(self._source, self._local)
+                    elif self._is_guarded and not at.key:
                         await check_source(self._source, landed.progress)
                         await prove_rows(self._source, self._local, landed.progress)
                     at = await self._work(at, is_copying=True)

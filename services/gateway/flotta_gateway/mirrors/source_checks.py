@@ -24,6 +24,7 @@ _ADVICE: Final = "promote the mirror with --unsafe to keep its rows, or order a 
 UNPROVEN: Final = (
     f"the source cannot prove that it ever had the newest rows of this cluster, so its disks may be older: {_ADVICE}"
 )
+NOT_TAKEN_OVER: Final = f"the source has gone back to a state from before it took this table over: {_ADVICE}"
 
 
 class Witness(NamedTuple):

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from flotta_proto.flotta.mirror_pb2 import Progress, TermLog
 
-from flotta_gateway.mirrors.failures import SourceDoubtful
+from flotta_gateway.mirrors.failures import MirrorFailure, SourceDoubtful
 from flotta_gateway.mirrors.local_shard import LocalShard
-from flotta_gateway.mirrors.source_checks import UNPROVEN, Lineage, Witness, lineage_of, newest_change
+from flotta_gateway.mirrors.source_checks import NOT_TAKEN_OVER, UNPROVEN, Lineage, Witness, lineage_of, newest_change
 from flotta_gateway.mirrors.source_shard import FollowedShard, check_history
 
 
@@ -42,3 +42,14 @@ async def prove_rows(source: FollowedShard, local: LocalShard, at: Progress, end
         is_proven = by_terms is Lineage.PROVEN or await source.has_row(row)
     if not is_proven:
         raise SourceDoubtful(UNPROVEN)
+
+
+async def prove_takeover(source: FollowedShard, local: LocalShard) -> None:
+    """Raise SourceDoubtful unless the source's shard has ended its mirror, which it does after the last change of a
+    planned move. Its coordinators' word is not enough: the shard may have been recovered since, or have older disks."""
+    log = await source.terms()
+    if not log.time_ms:
+        raise MirrorFailure("a storage node of the source runs a release without rejoins: upgrade it")
+    row = await local.newest_row(b"")  # its version exposes a source whose last promotion was an earlier one
+    if not log.promoted_ms or (row is not None and row.version > await source.revision()):
+        raise SourceDoubtful(NOT_TAKEN_OVER)

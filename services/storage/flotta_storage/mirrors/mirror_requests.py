@@ -38,6 +38,9 @@ REVISIONS_AHEAD: Final = 1 << 24  # so that revisions are raised once in million
 PROMOTION_GAP: Final = 1 << 38
 """Revisions that a promotion skips. The source may have used more than the mirror knows of, including the 2^32 of an
 unsafe recovery and the 2^36 of a restore."""
+UNINFORMED_GAP: Final = 8 * PROMOTION_GAP
+"""The same for a shard that knows no revision of its source. After a rejoin, the source is ahead by the gap of its own
+promotion, or by several if the last step of that was logged more than once."""
 WRITTEN: Final = "clients wrote to {} before it became a mirror, so nothing is copied into it"
 FOREIGN: Final = "rows: one of them belongs to another shard than {}: the source does not have as many shards"
 
@@ -97,10 +100,7 @@ class MirrorSteps:
 
     def _begin(self, one: _Step) -> None:
         if one.step.reopens:
-            # The source skipped as many revisions when it was promoted. If this shard is promoted before it has copied
-            # anything, it must still assign greater versions than the source.
-            payloads = [raise_revisions(PROMOTION_GAP), reopen_payload(one.epoch, one.step.after.copy)]
-            self._propose(one, payloads, partial(self._done, one))
+            self._propose(one, [reopen_payload(one.epoch, one.step.after.copy)], partial(self._done, one))
         elif one.replica.mirror_progress() is None:
             self._propose(one, [begin_payload(one.epoch)], partial(self._begun, one))
         else:
@@ -126,7 +126,8 @@ class MirrorSteps:
         payloads = []
         behind = newest - one.replica.applied_revision()
         if one.step.after.ended_ms and not one.step.source_is_mirror:
-            payloads.append(raise_revisions(max(0, behind) + PROMOTION_GAP))
+            gap = PROMOTION_GAP if one.step.after.revision else UNINFORMED_GAP
+            payloads.append(raise_revisions(max(0, behind) + gap))
         elif behind >= 0:
             payloads.append(raise_revisions(behind + REVISIONS_AHEAD))
         now_ms = self._shards.stamps.now_ms()

@@ -95,4 +95,5 @@ class TermRequests:
         terms = [Term(**record._asdict()) for record in records]
         log = TermLog(terms=terms, shard_index=state.shard_index, shard_count=state.shard_count)
         log.time_ms = max(replica.machine.group_time_ms(), self._shards.stamps.of(replica))
+        log.promoted_ms = replica.promoted_ms()
         return replies.done(request, log.SerializeToString())
