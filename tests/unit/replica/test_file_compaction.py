@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from pathlib import Path
 
 from flotta_embedded import AsyncDatabase
@@ -11,12 +12,12 @@ from flotta_replica.rocks_options import COMPACTION_THREAD, EXTRA_NICE, lower_co
 
 def merging() -> list[int]:
     """The nice values of the threads that merge."""
-    threads = [
-        thread
-        for thread in Path("/proc/self/task").iterdir()
-        if (thread / "comm").read_text().strip() == COMPACTION_THREAD
-    ]
-    return [os.getpriority(os.PRIO_PROCESS, int(thread.name)) for thread in threads]
+    values = []
+    for thread in Path("/proc/self/task").iterdir():
+        with suppress(FileNotFoundError, ProcessLookupError):  # a thread of an earlier test has just exited
+            if (thread / "comm").read_text().strip() == COMPACTION_THREAD:
+                values.append(os.getpriority(os.PRIO_PROCESS, int(thread.name)))
+    return values
 
 
 async def test_merges_are_nicer_than_the_program_however_often_a_database_is_opened(tmp_path: Path) -> None:

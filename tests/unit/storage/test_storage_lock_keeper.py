@@ -35,7 +35,7 @@ class World:
         )
         machine = SimpleNamespace(view=lambda: view)
         replica: Any = SimpleNamespace(
-            group=1, shard_id="shard-0", machine=machine, state=lambda: SimpleNamespace(epoch=1)
+            group=1, shard_id="shard-0", machine=machine, state=lambda: SimpleNamespace(epoch=1), promoted_ms=lambda: 0
         )
         groups = SimpleNamespace(
             now_ms=lambda: 1_000,
