@@ -65,6 +65,8 @@ class RestoredSource:
         cluster, world = self._cluster, self._cluster.world
         if not self._images or any(node.gone or node.dismissed for node in self._images):
             return
+        if all(node.draining for node in cluster.map_rules.newest.nodes.values()):
+            return  # no table can be created
         cluster.spawn(self._outsider, self._make_young())
         cluster.pass_until(lambda: "" if self._rows()[YOUNG] else "no row", "the mirror of a new table has")
         before, is_cut = self._rows(), self._rng.random() < 0.5
