@@ -174,8 +174,10 @@ class CoordinatorSettings(GrpcSettings):
         )
 
     def timeouts(self) -> Timeouts:
-        """Half of the first timeout without a check means that this process itself was paused."""
-        return Timeouts(self.suspect_after_ms, self.dead_after_ms, max(1, self.suspect_after_ms // 2 + 1))
+        """Half of the first timeout without a check means that this process itself was paused. A check that is only a
+        little late must not count as a pause, or no node would ever be found silent."""
+        pause_ms = max(self.suspect_after_ms // 2 + 1, self.liveness_check_ms * 3 // 2)
+        return Timeouts(self.suspect_after_ms, self.dead_after_ms, pause_ms)
 
 
 def _pairs(peers: Any) -> list[tuple[str, str]]:

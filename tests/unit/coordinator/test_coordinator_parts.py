@@ -11,6 +11,7 @@ from flotta_coordinator.core.deltas import ChangedIds, MapHistory
 from flotta_coordinator.core.failure_detector import FailureDetector, ReportedNotice, Timeouts, changes_record
 from flotta_coordinator.core.state import Node, NodeStatus, Table
 from flotta_coordinator.core.transitions import decode_commands
+from flotta_coordinator.settings import CoordinatorSettings
 from flotta_proto.kvdb.coordinator_pb2 import KeyRange
 from flotta_replica.codec import encode_value
 
@@ -154,3 +155,17 @@ def test_a_field_of_a_later_release_is_there_only_when_it_says_something() -> No
     assert decode(Since, encode(Since("a", 3))) == Since("a", 3)
     with pytest.raises(ValueError, match="size"):
         decode(Before, encode(Since("a", 3)))
+
+
+def test_checks_that_are_slightly_late_still_find_a_dead_node(tmp_path) -> None:
+    settings = CoordinatorSettings(
+        node_id="c1",
+        peers={"c1": "localhost:9001"},
+        internal_token="token",
+        data_dir=tmp_path,
+        suspect_after_ms=1_000,
+        dead_after_ms=2_000,
+    )
+    detector, step_ms = FailureDetector(settings.timeouts(), 0), settings.liveness_check_ms + 20
+    verdicts = [detector.due_changes([node("a")], check * step_ms) for check in range(1, 6)]
+    assert [one.status for one in verdicts[-1]] == [NodeStatus.DEAD]
