@@ -131,11 +131,11 @@ class TestWithTls:
             await cluster.stop(node_id)
             await cluster.start(node_id)
             await cluster.until(lambda: sum(link.is_up for link in gateway.core.links.links()) == 3)
-        before = load.done
-        await cluster.until(lambda: load.done > before + 15)
+            await check_links(cluster, gateway)  # the next node must not stop before this one takes part in Raft
+            before = load.done
+            await cluster.until(lambda before=before: load.done > before + 15)
         await load.stop()
         assert load.failed == []
-        await check_links(cluster, gateway)
 
 
 class Stranger:
