@@ -10,6 +10,7 @@ import json
 import re
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -163,6 +164,6 @@ async def test_metrics_and_labels_exist_in_a_running_cluster(tmp_path: Path) -> 
                 grouped = {label.strip() for labels in GROUPED.findall(expression) for label in labels.split(",")}
                 assert grouped <= known or "ALERTS" in expression, expression
                 if expression in dashboard and all_there and "ALERTS{" not in expression:
-                    assert await prometheus.value(expression), expression
+                    await until(partial(prometheus.value, expression))  # a scrape that times out leaves a gap
             groups = (await prometheus.get("/api/v1/rules"))["groups"]
             assert [rule["lastError"] for group in groups for rule in group["rules"] if "lastError" in rule] == []
