@@ -106,6 +106,15 @@ async def test_dead_nodes_that_run_are_not_to_be_recovered(cluster, files, serve
     assert "flotta recover" in "\n".join((await gather([], cluster.addresses, 10_000)).problems)
 
 
+async def test_a_new_node_at_the_address_of_a_dead_one_is_not_taken_for_it():
+    """As on Kubernetes, where a pod that has lost its volume returns as another node."""
+    async with port(None) as address:
+        state = pb.ClusterState(nodes={"old": pb.NodeRecord(node_id="old", address=address, status=pb.DEAD)})
+        assert [finding.subject for finding in await of_silent_processes(state, (), None)] == ["old"]
+        state.nodes["new"].CopyFrom(pb.NodeRecord(node_id="new", address=address, status=pb.ALIVE))
+        assert await of_silent_processes(state, (), None) == []
+
+
 @pytest.mark.parametrize(
     ("server", "token", "how"),
     [("ours", TOKEN, "answers only with TLS"), (None, "other", "refuses our internal token")],

@@ -32,7 +32,8 @@ async def of_silent_processes(
     finding is a process that runs."""
     nodes = [] if state is None else [state.nodes[name] for name in sorted(state.nodes)]
     dead = {node.node_id for node in nodes if node.status == pb.DEAD}
-    away = {node.address: node.node_id for node in nodes if node.status != pb.ALIVE}
+    taken = {node.address for node in nodes if node.status == pb.ALIVE}  # what answers there is another node
+    away = {node.address: node.node_id for node in nodes if node.address not in taken}
     silent = {**{address: address for address in others}, **away}
     uses_tls = tls is not None and tls.dials
 
