@@ -91,19 +91,19 @@ def findings_of(
     advice: AddressAdvice,
     *,
     is_served: bool | None,
-    certificates: Sequence[ClusterFinding] = (),
+    probed: Sequence[ClusterFinding] = (),
     shards: MapSurvey | None = None,
 ) -> tuple[ClusterFinding, ...]:
     """All findings about a cluster. `state`: the map with the nodes' notices; None: no coordinator tells it. With
     `shards`, it need not have the shards. `is_served`: whether some process says that it serves data; None: nobody
-    could be asked. `certificates`: findings about certificates, and about silent processes that run."""
+    could be asked. `probed`: findings about certificates and TLS settings. The subject of each is running."""
     notes = _notes(told.answers, named)
     return (
         *([ClusterFinding(CLUSTERS_MIXED, "", told.mixed)] if told.mixed else ()),
         *_of_gateways(named),
         *_of_coordinators(told.answers, state, advice, is_served=is_served),
-        *(notes if state is None else judge(state, notes, shards, {one.subject for one in certificates})),
-        *certificates,
+        *(notes if state is None else judge(state, notes, shards, {one.subject for one in probed})),
+        *probed,
         *_remarks(named, others, told.answers),
     )
 

@@ -55,11 +55,11 @@ async def gather(
     silent = sorted(told.silent - {peer.address for peer in peers})
     state = newest_map(told.answers)
     shards = None if state is None else survey(state)
-    certificates = (*await of_silent_processes(state, silent, loaded), *of_our_own(loaded))
+    probed = (*await of_silent_processes(state, silent, loaded), *of_our_own(loaded))
     old = [answer.peer for answer in named if answer.health.remark is None]  # gateways of earlier releases
     is_served = any(peer.up for peer in peers)
     findings = (
-        *findings_of(told, state, named, found, ADVICE, is_served=is_served, certificates=certificates, shards=shards),
+        *findings_of(told, state, named, found, ADVICE, is_served=is_served, probed=probed, shards=shards),
         *(ClusterFinding("open-to-all", "", text, False) for text in open_to_all(old, tls)),
         *([TOKEN_UNCHECKED] if has_token and not all(one.health.checks_tokens for one in named) else ()),
     )

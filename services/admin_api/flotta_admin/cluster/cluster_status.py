@@ -32,7 +32,7 @@ class ProcessAnswers:
     """Addresses of gateways, if there are too many to ask all."""
     nodes: Mapping[str, bool] = field(default_factory=dict)
     """Whether each storage node answers. They are asked only while no coordinator leads: otherwise that one knows."""
-    certificates: Sequence[ClusterFinding] = ()
+    probed: Sequence[ClusterFinding] = ()
     mirrors: ListMirrorsResponse | None = None
 
     @property
@@ -59,7 +59,7 @@ def overview_of(view: CountedMap, answers: ProcessAnswers) -> Overview:
         answers.gateways,
         ADVICE,
         is_served=answers.is_served,
-        certificates=answers.certificates,
+        probed=answers.probed,
         shards=view.survey,
     )
     mirrors = view.mirrors

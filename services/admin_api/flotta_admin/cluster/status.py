@@ -111,8 +111,8 @@ class StatusReader:
             self._mirrors() if has_leader and view.mirrors else _nothing(),
         )
         silent = sorted(told.silent - {answer.peer.address for answer in gateways})
-        certificates = await of_silent_processes(view.state if has_leader else None, silent, self._tls)
-        return ProcessAnswers(told, gateways, self._gateways[GATEWAYS_MAX:], nodes, certificates, mirrors)
+        probed = await of_silent_processes(view.state if has_leader else None, silent, self._tls)
+        return ProcessAnswers(told, gateways, self._gateways[GATEWAYS_MAX:], nodes, probed, mirrors)
 
     async def _coordinator(self, address: str) -> CoordinatorAnswer:
         async with self._channels.to(address) as channel:
