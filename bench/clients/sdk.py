@@ -62,7 +62,7 @@ def _pair(what: str, cell: Cell, ours: str, theirs: str, least: float, aim: floa
 
 
 OF_PROGRAMS = [
-    _pair("puts, 50 tasks at once ÷ redis-py's", PUTS[50], "flotta", "redis", 0.9, 1.5),
+    _pair("puts, 50 tasks at once ÷ redis-py's", PUTS[50], "flotta", "redis", 0.95, 1.5),
     _pair("puts, 50 tasks at once ÷ grpcio's for etcd", PUTS[50], "flotta", "etcd", 2, 3),
     _pair("gets, 50 tasks at once ÷ redis-py's", GETS[50], "flotta", "redis", 1.5, 2.5),
     _pair("gets, 50 tasks at once ÷ grpcio's for etcd", GETS[50], "flotta", "etcd", 3, 5),
