@@ -311,7 +311,7 @@ groups:
     for: 10m
     labels: {severity: warning}
     annotations:
-      summary: 'The mirror {{ $labels.table }} no longer follows its source.'
+      summary: 'The mirror {{ $labels.table }} does not follow its source.'
       description: '`flotta mirror` says why, and docs/mirrors.md what to do.'
 
   - alert: FlottaMirrorSourceUnreachable

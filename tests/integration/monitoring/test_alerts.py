@@ -94,7 +94,7 @@ FIRES: Final = (
     Fires(
         "FlottaMirrorStopped",
         {'flotta_coordinator_mirror_info{table="orders"}': "1"},
-        "The mirror orders no longer follows its source.",
+        "The mirror orders does not follow its source.",
         {"table": "orders"},
     ),
     Fires(
@@ -237,7 +237,7 @@ FIRES: Final = (
     Fires(
         "FlottaMirrorStopped",
         {'flotta_gateway_mirror_stopped{table="orders",instance="g1"}': "1"},
-        "The mirror orders no longer follows its source.",
+        "The mirror orders does not follow its source.",
         {"table": "orders"},
     ),
     Fires(

@@ -137,10 +137,10 @@ def _map(coordinators: str | None, timeout: str) -> Overview:
         if finding.kind == CLUSTERS_MIXED:
             fail(f"{where.coordinators_from}: {finding.text}", Exit.USAGE)
     if not found.has_map:
-        _fail_for_tls("no coordinator can tell the map", found.coordinators)
+        _fail_for_tls("no coordinator returns the shard map", found.coordinators)
         states = ", ".join(f"{peer.address} {peer.state}" for peer in found.coordinators)
         fail(
-            f"no coordinator can tell the map (addresses from {where.coordinators_from}): {states}",
+            f"no coordinator returns the shard map (addresses from {where.coordinators_from}): {states}",
             Exit.UNAVAILABLE,
             NO_MAP_HINT,
         )

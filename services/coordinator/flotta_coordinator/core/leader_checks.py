@@ -39,7 +39,7 @@ AVOID_LEVEL: Final = 16
 def prepare_for_log(
     state: ClusterState, command: ClusterCommand, doubt: Doubt, level: int, is_unfit: IsUnfit = lambda _: False
 ) -> ClusterCommand | CommandRejection:
-    """The command to log, or why it is refused. Commands for new shards are told which nodes to avoid, unless `level`
+    """The command to log, or why it is refused. Commands for new shards get the nodes to avoid, unless `level`
     is too low; others that may need a node in doubt are refused. `level`: see `CoordinatorMember`."""
     if isinstance(command, CreateTable | CreateNamespace | StageTable | RestoreTables | CreateMirror):
         avoid = _avoided(state, doubt, is_unfit)

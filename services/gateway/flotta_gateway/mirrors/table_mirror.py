@@ -84,8 +84,8 @@ class TableMirror:
 
     @property
     def trouble(self) -> str:
-        """Why the mirror, or a shard that is followed here, stands still; empty if it does not. What may pass by itself
-        is told only once it has lasted. What needs an operator's decision comes first."""
+        """Why the mirror, or a shard that is followed here, has stopped; empty if it has not. A transient problem
+        is reported only once it has lasted. A problem that needs an operator's decision comes first."""
         shards = sorted(self._following(), key=lambda one: not isinstance(one.stopped, SourceDoubtful))
         problems = (self.problem, *(one.problem for one in shards))
         return next(filter(None, problems), "")[:TEXT_CHARS_MAX]

@@ -39,8 +39,8 @@ PROMOTION_GAP: Final = 1 << 38
 """Revisions that a promotion skips. The source may have used more than the mirror knows of, including the 2^32 of an
 unsafe recovery and the 2^36 of a restore."""
 UNINFORMED_GAP: Final = 8 * PROMOTION_GAP
-"""The same for a shard that knows no revision of its source. After a rejoin, the source is ahead by the gap of its own
-promotion, or by several if the last step of that was logged more than once."""
+"""Revisions that the promotion of a shard skips if it knows no revision of its source. After a rejoin, the source is
+ahead by the gap of its own promotion, or by several if the last step of that was logged more than once."""
 WRITTEN: Final = "clients wrote to {} before it became a mirror, so nothing is copied into it"
 FOREIGN: Final = "rows: one of them belongs to another shard than {}: the source does not have as many shards"
 
