@@ -149,9 +149,9 @@ def settings() -> Entries:
 def http_routes() -> Entries:
     """The admin API with its parameters and JSON fields. The console's own requests are no interface."""
     from flotta_admin.api.app import make_app
-    from flotta_runtime import http
+    from flotta_runtime.web import server
 
-    yield "http status", sorted(set(re.findall(r'"(/\w+)"', inspect.getsource(http))))
+    yield "http status", sorted(set(re.findall(r'"(/\w+)"', inspect.getsource(server))))
     description = make_app(Mock(), Mock()).openapi()  # routes use these only when they are called
     schemas = description["components"]["schemas"]
     for path, operations in description["paths"].items():

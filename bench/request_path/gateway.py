@@ -8,9 +8,9 @@ from pathlib import Path
 from typing import Any, cast
 
 from flotta_cluster.shard_map import ShardMap
-from flotta_gateway.call import GatewayCall, StorageLinks
-from flotta_gateway.dispatcher import Dispatcher
-from flotta_gateway.kv_call import KvCall
+from flotta_gateway.dispatch.call import GatewayCall, StorageLinks
+from flotta_gateway.dispatch.dispatcher import Dispatcher
+from flotta_gateway.dispatch.kv_call import KvCall
 from flotta_gateway.settings import GatewaySettings
 from flotta_gateway.storage_link import Attempt
 from flotta_gateway.telemetry import Telemetry

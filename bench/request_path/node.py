@@ -23,8 +23,8 @@ from flotta_consensus.core.host import HostCodes
 from flotta_consensus.group_host import GroupHost
 from flotta_proto.flotta.storage_pb2 import GET, PUT, Operation, OperationFrame, ReplyFrame
 from flotta_proto.kvdb.gateway_pb2 import EVENTUAL, Status
+from flotta_replica.engine.rocks_engine import RocksEngine
 from flotta_replica.machine import Machine
-from flotta_replica.rocks_engine import RocksEngine
 from flotta_runtime.clock import SYSTEM_CLOCK
 from flotta_runtime.metrics import Metrics
 from flotta_storage.clocks.stamps import Stamps, SteadyClock

@@ -15,8 +15,8 @@ from typing import Any, Final
 from flotta_consensus.api import EntryKind, LogEntry, Members
 from flotta_proto.flotta.mirror_pb2 import Progress, Step
 from flotta_proto.flotta.watch_pb2 import Range, Row
+from flotta_replica.engine.rocks_engine import RocksEngine
 from flotta_replica.machine import Machine
-from flotta_replica.rocks_engine import RocksEngine
 from flotta_runtime.saved_rows import SavedRow
 from flotta_runtime.saved_rows import encode_row as encode_saved_row
 from flotta_storage.backups.restored_rows import load_payload

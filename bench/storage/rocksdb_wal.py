@@ -14,7 +14,7 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
-from flotta_replica.rocks_engine import RocksEngine
+from flotta_replica.engine.rocks_engine import RocksEngine
 
 from bench import ROOT
 from bench.commands import command_parser

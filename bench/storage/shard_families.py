@@ -17,7 +17,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from statistics import median
 
-from flotta_replica.rocks_engine import RocksEngine
+from flotta_replica.engine.rocks_engine import RocksEngine
 
 from bench.commands import command_parser
 from bench.harness.machine import sample

@@ -16,7 +16,7 @@ import forks
 import pytest
 from certificates import Authority
 from flotta import Client
-from flotta_runtime.security.tls_files import TlsFiles
+from flotta_runtime.tls.tls_files import TlsFiles
 from helm_chart import pod_of, rendered, variables_of
 
 from scripts.free_ports import free_base_port

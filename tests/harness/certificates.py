@@ -13,7 +13,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
-from flotta_runtime.security.tls import TlsFiles
+from flotta_runtime.tls.process_tls import TlsFiles
 
 
 @dataclass(frozen=True)

@@ -17,9 +17,9 @@ from flotta_consensus.opening import Opened, open_replicas
 SEGMENT_BYTES = 1 << 20  # a log segment is filled with zeros when it is created, and read whole at each restart
 PERIODS = {
     "flotta_consensus.link_transport._CLOCKS_SECONDS": 1.0,
-    "flotta_gateway.open_calls.TICK_MS": 50,
+    "flotta_gateway.dispatch.open_calls.TICK_MS": 50,
     "flotta_runtime.process.disk_watch.LOOK_MS": 3_000,
-    "flotta_storage.damage.renewals.LOOK_S": 2.0,
+    "flotta_storage.corruption.renewals.LOOK_S": 2.0,
 }
 
 

@@ -21,7 +21,7 @@ from flotta_proto.flotta.watch_pb2_grpc import add_WatchesServicer_to_server
 from flotta_proto.kvdb import gateway_pb2 as gw
 from flotta_proto.kvdb import gateway_pb2_grpc
 from flotta_runtime.rpc.grpcio_tls import server_credentials
-from flotta_runtime.security.tls import Tls
+from flotta_runtime.tls.process_tls import Tls
 
 from scripts.free_ports import free_port
 

@@ -14,7 +14,7 @@ from flotta._async.tables import AsyncTable
 from flotta._sync.calls import Calls
 from flotta._sync.tables import Table
 from flotta_cluster.ranges import bounds_of
-from flotta_cluster.row_digest import digest_of_rows
+from flotta_cluster.requests.row_digest import digest_of_rows
 from flotta_proto.flotta.kv_pb2 import ScanRequest, ScanResponse
 from flotta_proto.flotta.txn_pb2 import CommitRequest, CommitResponse, Compare
 from flotta_proto.kvdb.gateway_pb2 import GetRequest, GetResponse, KeyValue, Status

@@ -20,7 +20,7 @@ from dataclasses import dataclass, field
 import grpc.aio
 from flotta_cluster.hashing import shard_index
 from flotta_proto.kvdb import gateway_pb2
-from flotta_runtime.security.tls import Tls
+from flotta_runtime.tls.process_tls import Tls
 from process_cluster import Client
 
 FAILURES_KEPT = 100

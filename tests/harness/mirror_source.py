@@ -7,10 +7,10 @@ from dataclasses import dataclass, field
 
 from flotta_cluster.errors import KvCode
 from flotta_cluster.retry import Failure, Fate
+from flotta_gateway.dispatch.node_call import RequestFailed
 from flotta_gateway.mirrors.failures import SourceLost
-from flotta_gateway.mirrors.local_shard import Landed
-from flotta_gateway.mirrors.steps import CopiedPage, has_part
-from flotta_gateway.node_call import RequestFailed
+from flotta_gateway.mirrors.replication.local_shard import Landed
+from flotta_gateway.mirrors.replication.steps import CopiedPage, has_part
 from flotta_proto.flotta.mirror_pb2 import Progress, Step, Term, TermLog
 from flotta_proto.flotta.storage_pb2 import CHANGES, SCAN, TERMS, Operation, Reply, ScanPart, ShardChanges
 from flotta_proto.flotta.watch_pb2 import Change, Range, Row

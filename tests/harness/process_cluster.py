@@ -25,8 +25,8 @@ from flotta_proto.flotta import storage_pb2, storage_pb2_grpc
 from flotta_proto.kvdb import coordinator_pb2, coordinator_pb2_grpc, gateway_pb2, gateway_pb2_grpc
 from flotta_runtime.config.setting_types import Transport
 from flotta_runtime.rpc.grpcio_tls import open_channel
-from flotta_runtime.security.ssl_contexts import client_ssl_context
-from flotta_runtime.security.tls import Tls, TlsFiles, client_tls
+from flotta_runtime.tls.process_tls import Tls, TlsFiles, client_tls
+from flotta_runtime.tls.ssl_contexts import client_ssl_context
 
 from scripts.free_ports import free_base_port
 

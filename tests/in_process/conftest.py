@@ -14,7 +14,7 @@ from calm_cluster import calm_cluster
 def coarse_deadlines():
     """A gateway with an open call, such as a long poll, checks deadlines every 10 ms. That would be most events."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("flotta_gateway.open_calls.TICK_MS", 100)
+        patch.setattr("flotta_gateway.dispatch.open_calls.TICK_MS", 100)
         yield
 
 

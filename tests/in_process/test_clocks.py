@@ -6,11 +6,11 @@ from typing import Any
 
 import pytest
 from calm_cluster import CalmCluster, small_cluster
-from cluster_clients import ClientClock
+from cluster_sim.clients import ClientClock
 from flotta._async.calls import AsyncCalls
-from flotta.messages import get_request
+from flotta._core.messages import get_request
+from flotta._core.request_ids import WriteIds
 from flotta.models import Entry, Put
-from flotta.write_ids import WriteIds
 from flotta_cluster.hashing import shard_index
 from flotta_embedded.testing.rpc import TOKEN
 from flotta_proto.flotta.operator_pb2 import SetShardCountRequest

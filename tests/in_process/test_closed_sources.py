@@ -6,7 +6,7 @@ import pytest
 from calm_cluster import small_cluster
 from calm_site import CalmSite
 from flotta_cluster.errors import PermissionDenied, Unauthenticated
-from flotta_gateway.mirrors import mirror_orders
+from flotta_gateway.mirrors import mirror_commands
 from flotta_gateway.mirrors.open_mirrors import locks_out_anonymous
 from flotta_proto.flotta import access_pb2 as access
 from flotta_proto.flotta import kv_tables_pb2 as kv
@@ -69,7 +69,7 @@ def test_a_mirror_that_may_no_longer_read_its_source_is_closed(close):
 def test_such_a_mirror_of_an_earlier_release_is_reported(close, monkeypatch):
     with small_cluster() as rome:
         with monkeypatch.context() as patch:
-            patch.setattr(mirror_orders, "CreateMirrorRequest", request_of_earlier_release)
+            patch.setattr(mirror_commands, "CreateMirrorRequest", request_of_earlier_release)
             paris = mirrored(rome)
         close(Users(rome))
         rome.wait(7_000)

@@ -9,16 +9,17 @@ from typing import Any
 import pytest
 from calm_cluster import CalmCluster, small_cluster
 from calm_site import CalmSite
-from cluster_mirrored import difference, lasting_rows
-from flotta_cluster.request_kinds import KINDS
+from cluster_sim.mirrored import difference, lasting_rows
+from flotta_cluster.requests.request_kinds import KINDS
 from flotta_cluster.values import value_of
 from flotta_coordinator.api.mirrors_service import OLD_GATEWAY
 from flotta_embedded.testing.disk_image import ProcessImage
 from flotta_embedded.testing.observed import InvariantChecker
 from flotta_embedded.testing.rpc import TOKEN
-from flotta_gateway.mirrors import promotion, source_requests
+from flotta_gateway.mirrors import promotion
 from flotta_gateway.mirrors.promotion import NO_REQUEST_IDS, OLD_NODES
-from flotta_gateway.mirrors.source_checks import UNPROVEN
+from flotta_gateway.mirrors.replication.source_checks import UNPROVEN
+from flotta_gateway.mirrors.source import requests as source_requests
 from flotta_proto.flotta import access_pb2, txn_pb2
 from flotta_proto.flotta.mirror_pb2 import CommitMirrorRequest, CopyMirrorRequest
 from flotta_proto.flotta.mirror_pb2_grpc import MirrorsStub

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from functools import partial
 
-import cluster_world
 import pytest
 from calm_cluster import calm_cluster
+from cluster_sim import world as cluster_world
 from flotta_cluster.namespace_rows import HELD_BOUNDS, LOCK_COUNTER_KEY, held_key, lock_key, region_key
-from flotta_gateway.mirrors.source_rules import UNKNOWN_HOLDER
+from flotta_gateway.mirrors.source.rules import UNKNOWN_HOLDER
 from flotta_proto.flotta import access_pb2
 from flotta_proto.flotta import storage_pb2 as pb
 from flotta_proto.flotta.locks_pb2 import StoredClaim

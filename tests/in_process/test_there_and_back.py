@@ -11,7 +11,7 @@ import grpc.aio
 import pytest
 from calm_cluster import CalmCluster, small_cluster
 from calm_site import CalmSite
-from flotta_cluster.rights import ANONYMOUS
+from flotta_cluster.permissions import ANONYMOUS
 from flotta_coordinator.api import mirrors_service
 from flotta_embedded.testing.disk_image import ProcessImage
 from flotta_embedded.testing.observed import InvariantChecker

@@ -7,7 +7,7 @@ from itertools import pairwise
 
 import pytest
 from calm_cluster import CalmCluster, small_cluster
-from flotta_gateway import reply_memory
+from flotta_gateway.dispatch import reply_memory
 from flotta_proto.flotta import access_pb2, txn_pb2, txn_pb2_grpc
 from flotta_proto.flotta.mirror_pb2 import AskRequest
 from flotta_proto.flotta.mirror_pb2_grpc import SourcesStub

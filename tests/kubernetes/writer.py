@@ -10,7 +10,7 @@ from pathlib import Path
 
 from flotta import Client
 from flotta.errors import FlottaError
-from flotta_runtime.security.tls_files import NO_TLS, TlsFiles
+from flotta_runtime.tls.tls_files import NO_TLS, TlsFiles
 from kubectl import Failed, wait_until
 
 ADDRESS = "flotta-gateway.flotta.svc:7000"

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 from flotta_admin import console_paths
-from flotta_runtime.http import STATUS_PATHS
+from flotta_runtime.web.server import STATUS_PATHS
 from matrix_calls import DENIED, FAILED, OK, Outcome, Send, ways_to
 from matrix_cluster import CALLERS, MatrixCluster, matrix_cluster
 from matrix_discovery import kinds_in, routes_of

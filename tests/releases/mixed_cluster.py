@@ -36,7 +36,7 @@ from command_line import Operator
 from flotta import AsyncClient, AsyncLive
 from flotta.command_line.admin_api import AdminApi
 from flotta.errors import FlottaError
-from flotta_runtime.security.tls import TlsFiles
+from flotta_runtime.tls.process_tls import TlsFiles
 from process_cluster import ProcessCluster, replicas_equal, until
 from release_log import KINDS, digest_of_rows
 from release_replica import Stored, stored_replicas

@@ -12,7 +12,7 @@ from pathlib import Path
 from random import Random
 
 import release_wire as wire
-from flotta_cluster.row_digest import digest_of_rows
+from flotta_cluster.requests.row_digest import digest_of_rows
 from flotta_proto.flotta.calls_pb2 import CallRound
 from flotta_proto.flotta.mirror_pb2 import Progress, RequestIds
 from flotta_proto.flotta.mirror_pb2 import Step as MirrorStep

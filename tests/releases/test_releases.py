@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 import release_shards
 import release_wire as wire
-from flotta_replica import block_scans
+from flotta_replica.engine import block_scans
 from record import record
 from release_log import SUFFIX, RecordedLog, digest_of_results, digest_of_rows, read_log, recorded_files
 from release_replica import Replica, Snapshot, Start, command_names

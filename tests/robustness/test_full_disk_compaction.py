@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 from faults import fill, small_disk
-from flotta_replica.rocks_engine import RocksEngine
+from flotta_replica.engine.rocks_engine import RocksEngine
 
 pytestmark = pytest.mark.system
 

@@ -22,7 +22,7 @@ from certificates import Authority, Pair
 from flotta import AsyncClient, InvalidArgumentError, UnavailableError
 from flotta_admin.bootstrap import heard
 from flotta_proto.kvdb import gateway_pb2
-from flotta_runtime.security.tls import Tls, TlsFiles
+from flotta_runtime.tls.process_tls import Tls, TlsFiles
 from load import PATIENT_S, Load, acks_grow, under_load
 from process_cluster import Client, ProcessCluster, replicas_equal, running, until
 from typer.testing import CliRunner

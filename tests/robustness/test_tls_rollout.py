@@ -14,7 +14,7 @@ from flotta.command_line.overview import gather
 from flotta_proto.regatta.regatta_pb2 import MemberListRequest
 from flotta_proto.regatta.regatta_pb2_grpc import ClusterStub
 from flotta_runtime.rpc.server import channel
-from flotta_runtime.security.tls import Tls
+from flotta_runtime.tls.process_tls import Tls
 from process_cluster import ROOT, ProcessCluster, replicas_equal, running, until
 
 PAGE = (ROOT / "docs" / "security.md").read_text("utf-8")

@@ -12,15 +12,15 @@ from collections.abc import Collection, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from cluster_world import Cluster
+from cluster_sim.world import Cluster
 from flotta_backup.format import files
 from flotta_backup.format.manifest import decode
 from flotta_backup.pitr.as_of import BackupAsOf
-from flotta_backup.pitr.moments import Moment
 from flotta_backup.pitr.plan import Wanted, newest_ms
 from flotta_backup.pitr.reading import ArchiveReader
+from flotta_backup.pitr.restore_points import Moment
 from flotta_backup.stores.store import Store
-from flotta_cluster.rights import ANONYMOUS, Right
+from flotta_cluster.permissions import ANONYMOUS, Right
 from flotta_consensus.api import LogEntry
 from flotta_embedded.testing.checkers import SafetyViolation
 from flotta_storage.core.keys import DATA_PREFIX

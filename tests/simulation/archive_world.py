@@ -21,7 +21,7 @@ import grpc.aio
 from archive_model import KEYS, ArchiveModel, restore
 from archive_store import Bucket, SimStore
 from calm_cluster import CalmCluster, calm
-from cluster_world import Cluster, run_to_result
+from cluster_sim.world import Cluster, run_to_result
 from flotta_admin.backups.archiver import archiver, retention
 from flotta_admin.backups.overview import look_at_archive
 from flotta_admin.cluster.coordinator import CoordinatorClient
@@ -43,7 +43,7 @@ from flotta_proto.flotta.operator_pb2_grpc import OperatorStub
 from flotta_proto.flotta.tables_pb2_grpc import TablesStub
 from flotta_proto.kvdb import gateway_pb2 as kv
 from flotta_storage.clocks.clock_filter import LEAP_MS
-from shard_world import RunResult
+from shard_sim.world import RunResult
 
 RUN_MS = 40_000
 RECOVERY_MS = 90_000

@@ -16,8 +16,8 @@ from contextlib import AbstractContextManager, contextmanager
 from dataclasses import replace
 from typing import Any, TypeVar
 
-from cluster_profile import ClusterProfile
-from cluster_world import Cluster
+from cluster_sim.profile import ClusterProfile
+from cluster_sim.world import Cluster
 from flotta_embedded.testing.clock import US_PER_MS, US_PER_S
 from flotta_embedded.testing.muted_logs import muted_logs
 from flotta_embedded.testing.network import NetworkProfile

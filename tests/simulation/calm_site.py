@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from calm_cluster import CalmCluster
-from cluster_site import MirrorSite
+from cluster_sim.site import MirrorSite
 from flotta_embedded.testing.rpc import TOKEN
 from flotta_proto.flotta import mirror_pb2
 from flotta_proto.flotta.mirror_pb2_grpc import MirrorsStub

@@ -16,12 +16,12 @@ from itertools import islice
 from pathlib import Path
 
 from archive_world import run_archive
-from cluster_profile import ClusterProfile, draw_cluster
-from cluster_world import run_cluster
+from cluster_sim.profile import ClusterProfile, draw_cluster
+from cluster_sim.world import run_cluster
 from lock_world import run_locks
-from sdk_world import run_sdk
-from shard_catch_up import CatchUpWorld, is_catch_up
-from shard_world import RunResult, run_seed, run_world
+from sdk_sim.world import run_sdk
+from shard_sim.catch_up import CatchUpWorld, is_catch_up
+from shard_sim.world import RunResult, run_seed, run_world
 from sim.profile import draw_profile
 
 HERE = Path(__file__).parent

@@ -15,7 +15,7 @@ from functools import partial
 import grpc.aio
 from calm_cluster import CalmCluster, calm
 from calm_site import CalmSite
-from cluster_world import Cluster, run_to_result
+from cluster_sim.world import Cluster, run_to_result
 from flotta.primatomic import AsyncClient
 from flotta_cluster.namespaces import LOCK_NAMESPACE
 from flotta_embedded.testing.checkers import LivenessViolation
@@ -26,9 +26,9 @@ from flotta_proto.flotta.tables_pb2_grpc import TablesStub
 from flotta_storage.clocks.clock_filter import LEAP_MS
 from lock_sdk import LOSSES, NO_HEARTBEATS, Faults, LossyFront
 from lock_users import SHARED, LockChecks, LockUser
-from sdk_process import ClientProcess, simulated_sdk
-from sdk_tcp import PathProfile
-from shard_world import RunResult
+from sdk_sim.process import ClientProcess, simulated_sdk
+from sdk_sim.tcp import PathProfile
+from shard_sim.world import RunResult
 
 NAMESPACES = MOVING, STAYING = LOCK_NAMESPACE, "staying"
 TABLE = f"ns/{MOVING}"

@@ -15,7 +15,7 @@ from pathlib import Path
 
 sys.path.append(str(Path(__file__).parents[1] / "harness"))
 from campaign import ARCHIVE, CLUSTER, LOCKS, SDK, SHARDS, Simulator, fresh_seeds, read_corpus, run_campaign
-from cluster_profile import draw_site
+from cluster_sim.profile import draw_site
 
 SEED_SPACE = 1 << 40
 

@@ -8,12 +8,12 @@ from typing import Any
 
 import pytest
 from campaign import CLUSTER, Campaign
-from cluster_checks import MapRules, ShardRules, Views
-from cluster_history import Effects, check_keys, check_outcomes
+from cluster_sim.checks import MapRules, ShardRules, Views
+from cluster_sim.history import Effects, check_keys, check_outcomes
 from flotta_consensus.api import EntryKind, LogEntry, Members, replica_id
 from flotta_coordinator.core.state import ClusterState, Node, NodeStatus, PlacedReplica, Purpose, Shard, ShardPhase
 from flotta_embedded.testing.checkers import AppliedEntry, SafetyViolation
-from shard_model import Answer
+from shard_sim.model import Answer
 from sim.history import History, Operation, Verdict
 
 NODES = {

@@ -7,16 +7,16 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from cluster_clients import Keys
-from cluster_mirrored import check_mirror_reads, row_difference
-from cluster_moves import MovedTable
-from cluster_profile import draw_cluster
-from cluster_site import MirrorRules
-from cluster_world import run_cluster
+from cluster_sim.clients import Keys
+from cluster_sim.mirrored import check_mirror_reads, row_difference
+from cluster_sim.moves import MovedTable
+from cluster_sim.profile import draw_cluster
+from cluster_sim.site import MirrorRules
+from cluster_sim.world import run_cluster
 from flotta_coordinator.core.state import ClusterState, MirrorRecord, Promotion, Table
 from flotta_embedded.testing.checkers import SafetyViolation
 from flotta_storage.core.rows import RowHeader
-from shard_model import Answer
+from shard_sim.model import Answer
 from sim.history import History, Verdict
 
 KEYS = Keys([b"k"], [b"t"])

@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from cluster_reshaped import check_versions
+from cluster_sim.reshaped import check_versions
 from flotta_embedded.testing.checkers import SafetyViolation
-from shard_model import Answer
+from shard_sim.model import Answer
 from sim.history import History, Operation, Verdict
 
 KEY = b"key"

@@ -25,7 +25,7 @@ from flotta_embedded import (
 )
 from flotta_embedded.testing import Cluster
 from flotta_embedded.testing.clock import stream
-from shard_world import STATE_FAILPOINTS
+from shard_sim.world import STATE_FAILPOINTS
 from sim.nemesis import Nemesis
 from sim.profile import draw_delays, draw_faults, draw_network, draw_raft
 

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 from campaign import SHARDS, Campaign, marked_seeds, read_corpus
-from shard_world import run_seed
+from shard_sim.world import run_seed
 from sim.profile import ClockProfile, draw_profile
 
 HERE = Path(__file__).parent

@@ -11,9 +11,9 @@ from flotta_embedded.testing.checkers import CommittedLog, SafetyViolation
 from flotta_embedded.testing.observed import members_bytes
 from flotta_replica.codec import encode_command, encode_value
 from flotta_storage.core.writes import Write
-from shard_checks import check_against_log, check_linearizable_keys, entries_by_tag, tag_of
-from shard_commands import APPEND, EMPTY_CHAIN, extend, write_payload
-from shard_model import Answer, ShardModel
+from shard_sim.checks import check_against_log, check_linearizable_keys, entries_by_tag, tag_of
+from shard_sim.commands import APPEND, EMPTY_CHAIN, extend, write_payload
+from shard_sim.model import Answer, ShardModel
 from sim.history import History, Operation, Verdict
 
 NORMAL, CONF = 0, 2

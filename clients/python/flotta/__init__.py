@@ -12,7 +12,7 @@ b'hello'
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
-from flotta_runtime.security.tls_files import TlsFiles
+from flotta_runtime.tls.tls_files import TlsFiles
 
 from flotta.changes import Change
 from flotta.errors import (

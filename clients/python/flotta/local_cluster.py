@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import IO, NamedTuple
 
 from flotta_runtime.config.texts import expanded
-from flotta_runtime.security.tls_files import TlsFiles
+from flotta_runtime.tls.tls_files import TlsFiles
 
 from flotta.errors import InvalidArgumentError
 

@@ -10,9 +10,9 @@ from datetime import datetime
 from functools import lru_cache, partial
 from typing import Annotated, Any, Protocol, TypeVar, get_origin
 
-from flotta import arguments
+from flotta._core import arguments
+from flotta._core.interruptions import is_interruption
 from flotta.errors import DecodeError, InvalidArgumentError
-from flotta.interruptions import is_interruption
 
 T = TypeVar("T")
 _CLASS = "its class"

@@ -12,7 +12,7 @@ from flotta_cluster.namespaces import any_table_name_fault, is_of_namespace
 from flotta_cluster.wording import name_some
 
 from flotta_backup.format.manifest import Manifest, SavedTable
-from flotta_backup.format.saved_rights import saved_grants
+from flotta_backup.format.saved_permissions import saved_grants
 
 OPTIONS: Final[Mapping[str, type]] = {"read_only": bool, "value_bytes_max": int, "rights": dict}
 

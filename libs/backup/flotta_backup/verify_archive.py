@@ -23,9 +23,9 @@ from flotta_backup.format.names import ChangesName, parse
 from flotta_backup.pitr import reading
 from flotta_backup.pitr.choice import check_has_backups, is_archive
 from flotta_backup.pitr.coverage import MISSING
-from flotta_backup.pitr.moments import Moment
 from flotta_backup.pitr.plan import Wanted, make_plan, newest_ms
 from flotta_backup.pitr.reading import ArchiveReader, FileDamaged
+from flotta_backup.pitr.restore_points import Moment
 from flotta_backup.pitr.timeline import NEVER
 from flotta_backup.stores.places import in_s3, parse_s3
 from flotta_backup.stores.s3 import open_s3

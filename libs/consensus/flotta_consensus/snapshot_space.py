@@ -14,7 +14,7 @@ import zlib
 from pathlib import Path
 from typing import Final
 
-from flotta_runtime.process.disk_room import segment_bytes
+from flotta_runtime.process.disk_space import segment_bytes
 
 LEFT_SEGMENTS: Final = 4  # so many files of the Raft log must still fit after a large snapshot
 SAMPLES: Final = 64

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple, Protocol
 
-from .overlay import Layer
+from flotta_replica.overlay import Layer
 
 Row = tuple[bytes, bytes]
 """A key and its value."""

@@ -19,8 +19,8 @@ from enum import Enum
 from hashlib import blake2b
 from typing import Final, Literal
 
-from .api import LiveView, Overlay
-from .keys import DEDUP
+from flotta_replica.api import LiveView, Overlay
+from flotta_replica.keys import DEDUP
 
 ROWS = DEDUP + b"r"
 EXPIRY = DEDUP + b"x"

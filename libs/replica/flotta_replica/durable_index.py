@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import threading
 
-from .api import Writes
+from flotta_replica.api import Writes
 
 
 class DurableIndex:

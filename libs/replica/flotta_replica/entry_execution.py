@@ -8,12 +8,12 @@ from typing import Any, Final, NamedTuple
 
 from flotta_consensus.api import EntryKind, LogEntry, Members
 
-from .api import Command, Row, View
-from .codec import FORMAT_COMMAND, HEAD, NAME_AT
-from .errors import MachineError, UnknownCommandError
-from .machine_header import Header
-from .overlay import Layer
-from .registry import RAISE_WIRE, Registry
+from flotta_replica.api import Command, Row, View
+from flotta_replica.codec import FORMAT_COMMAND, HEAD, NAME_AT
+from flotta_replica.errors import MachineError, UnknownCommandError
+from flotta_replica.machine_header import Header
+from flotta_replica.overlay import Layer
+from flotta_replica.registry import RAISE_WIRE, Registry
 
 _NORMAL = EntryKind.NORMAL
 _CONF = EntryKind.CONF

@@ -13,8 +13,8 @@ from bisect import bisect_left
 from collections.abc import Iterable
 from itertools import islice, takewhile
 
-from . import keys
-from .api import Engine
+from flotta_replica import keys
+from flotta_replica.api import Engine
 
 SEPARATOR = "@"
 

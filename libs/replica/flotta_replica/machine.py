@@ -23,20 +23,26 @@ from typing import Any
 
 from flotta_consensus.api import EntryKind, EntryRun, Failpoints, LogEntry, Members, NoFailpoints, StateDamaged
 
+from flotta_replica import keys
+from flotta_replica.api import Engine, FrozenView, LiveView, Row, View
+from flotta_replica.durable_index import DurableIndex
+from flotta_replica.engine.gaps import FrozenGapView, Gaps, GapView
+from flotta_replica.engine.read_errors import DamagedView
+from flotta_replica.entry_execution import (
+    SLICE_ENTRIES,
+    EntryExecutor,
+    Execution,
+    PreparedEntry,
+    PreparedWrite,
+    slices_of,
+)
 from flotta_replica.errors import MachineError
-
-from . import keys
-from .api import Engine, FrozenView, LiveView, Row, View
-from .durable_index import DurableIndex
-from .entry_execution import SLICE_ENTRIES, EntryExecutor, Execution, PreparedEntry, PreparedWrite, slices_of
-from .gaps import FrozenGapView, Gaps, GapView
-from .generations import check_name, current, drop, generations, space_of, sweep
-from .machine_header import Header, encode_members, encode_state, read_header
-from .new_machine import FIRST_INDEX, FIRST_TERM, begin, finish
-from .read_errors import DamagedView
-from .recorder import Recorder
-from .registry import Registry
-from .snapshot import FrozenSnapshot, MachineSink
+from flotta_replica.generations import check_name, current, drop, generations, space_of, sweep
+from flotta_replica.machine_header import Header, encode_members, encode_state, read_header
+from flotta_replica.new_machine import FIRST_INDEX, FIRST_TERM, begin, finish
+from flotta_replica.recorder import Recorder
+from flotta_replica.registry import Registry
+from flotta_replica.snapshot import FrozenSnapshot, MachineSink
 
 _NORMAL = EntryKind.NORMAL
 TERM_STARTS_MAX = 16

@@ -11,9 +11,9 @@ from dataclasses import dataclass
 
 from flotta_consensus.api import Members
 
-from . import keys
-from .api import Engine, Row, View
-from .codec import decode_value, encode_value
+from flotta_replica import keys
+from flotta_replica.api import Engine, Row, View
+from flotta_replica.codec import decode_value, encode_value
 
 STATE_FORMAT = 1
 SLICE_BYTES = 1 << 20

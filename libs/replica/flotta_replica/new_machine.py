@@ -12,9 +12,9 @@ from collections.abc import Iterable, Sequence
 
 from flotta_consensus.api import Failpoints, NoFailpoints
 
-from .api import Engine, Row
-from .generations import check_name, current, generations, space_of, sweep
-from .machine_header import Header, write_header, write_rows
+from flotta_replica.api import Engine, Row
+from flotta_replica.generations import check_name, current, generations, space_of, sweep
+from flotta_replica.machine_header import Header, write_header, write_rows
 
 FIRST_INDEX = 1
 FIRST_TERM = 1

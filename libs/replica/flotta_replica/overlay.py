@@ -15,7 +15,7 @@ from itertools import chain, islice
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from .api import Row, View
+    from flotta_replica.api import Row, View
 
 
 class Layer:

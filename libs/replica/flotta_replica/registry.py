@@ -21,8 +21,8 @@ from typing import Any, TypeVar
 
 from flotta_consensus.api import Members
 
-from .api import BulkHandler, Overlay, VectorHandler
-from .codec import encode_command, wire_name
+from flotta_replica.api import BulkHandler, Overlay, VectorHandler
+from flotta_replica.codec import encode_command, wire_name
 
 MembersHook = Callable[[Overlay, int, Members, Members], None]
 """(overlay, index, before, after): called while a change of the group's members is applied."""

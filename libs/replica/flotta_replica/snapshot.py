@@ -17,12 +17,11 @@ from itertools import chain
 
 from flotta_consensus.api import Failpoints, Members
 
+from flotta_replica import keys
+from flotta_replica.api import Engine, FrozenView, Row
 from flotta_replica.errors import MachineError
-
-from . import keys
-from .api import Engine, FrozenView, Row
-from .generations import space_of
-from .machine_header import Header, write_header, write_rows
+from flotta_replica.generations import space_of
+from flotta_replica.machine_header import Header, write_header, write_rows
 
 MAGIC = b"FLOTSNAP"
 FORMAT = 1

@@ -5,8 +5,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from .api import FrozenView, Row
-from .machine import Machine
+from flotta_replica.api import FrozenView, Row
+from flotta_replica.machine import Machine
 
 
 class StateReads:

@@ -16,7 +16,7 @@ import struct
 from collections.abc import Iterator
 from typing import Final
 
-from flotta_cluster.request_limits import KEY_BYTES_MAX
+from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
 from flotta_native import snappy_pack, snappy_unpack
 from flotta_proto.regatta.mvcc_pb2 import Command, KeyValue
 from google.protobuf.message import DecodeError

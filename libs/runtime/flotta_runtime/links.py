@@ -25,7 +25,7 @@ from google.protobuf.message import DecodeError
 
 from flotta_runtime.errors import StartupError
 from flotta_runtime.rpc.turns import Turns
-from flotta_runtime.security.certificate_dates import with_readable_date
+from flotta_runtime.tls.certificate_dates import with_readable_date
 
 LINK_NOT_SPOKEN = flotta_native.LINK_NOT_SPOKEN
 """Reason of LINK_DOWN when the peer answered in another protocol. Owners get `links_missing_text` instead."""

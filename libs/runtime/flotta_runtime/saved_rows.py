@@ -12,7 +12,7 @@ from __future__ import annotations
 import struct
 from typing import Final, NamedTuple
 
-from flotta_cluster.request_limits import KEY_BYTES_MAX
+from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
 
 VALUE_BYTES_MAX: Final = 17 << 20  # the size limit of messages between processes
 _HEAD: Final = struct.Struct(">HIQQQQ")

@@ -24,7 +24,7 @@ from flotta_runtime.clock import SYSTEM_CLOCK
 from flotta_runtime.logging import get_logger
 from flotta_runtime.metrics import Metrics
 from flotta_runtime.throttle import Throttle
-from flotta_runtime.web_request import fetch_url, run_in_daemon_thread
+from flotta_runtime.web.client import fetch_url, run_in_daemon_thread
 
 SPANS_MAX: Final = 4_096
 POST_SPANS_MAX: Final = 512

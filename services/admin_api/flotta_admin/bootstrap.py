@@ -24,7 +24,7 @@ from typing import Any
 from flotta.command_line.admin_api import AdminApi
 from flotta.errors import FlottaError, InvalidArgumentError, NotFoundError, UnavailableError
 from flotta_runtime.config.texts import read_text, trimmed
-from flotta_runtime.security.tls_files import TlsFiles
+from flotta_runtime.tls.tls_files import TlsFiles
 from tenacity import Retrying, retry_if_exception, stop_after_delay, wait_fixed
 
 CALL_TIMEOUT_MS = 10_000

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 from flotta_cluster.errors import ServiceError, Unavailable
-from flotta_cluster.rights import Right
+from flotta_cluster.permissions import Right
 from flotta_runtime.clock import Clock
 from flotta_runtime.rates import RequestRates
 from flotta_runtime.security.credentials import Credentials

@@ -6,8 +6,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from flotta_runtime.clock import Clock
-from flotta_runtime.figures.recorder import FigureRecorder
 from flotta_runtime.metrics import Metrics
+from flotta_runtime.stats.recorder import FigureRecorder
 
 from flotta_admin.backups.archiver.archiver import Archiver
 from flotta_admin.backups.backup_folder import BackupFolder

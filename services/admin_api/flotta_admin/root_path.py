@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from flotta_runtime.http import AsgiApp, Receive, Scope, Send
+from flotta_runtime.web.server import AsgiApp, Receive, Scope, Send
 
 OWN = ("admin", "docs", "livez", "readyz", "metrics", "openapi.json")
 

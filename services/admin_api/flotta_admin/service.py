@@ -11,9 +11,6 @@ from flotta_backup.stores.store import FolderStore, Store
 from flotta_cluster.errors import PreconditionFailed, ServiceError
 from flotta_runtime.clock import SYSTEM_CLOCK
 from flotta_runtime.errors import StartupError
-from flotta_runtime.figures.growth import Rate
-from flotta_runtime.figures.recorder import FigureRecorder
-from flotta_runtime.http import HttpServer
 from flotta_runtime.logging import get_logger
 from flotta_runtime.metrics import Metrics
 from flotta_runtime.notice_kinds import ARCHIVE_FAILING
@@ -23,11 +20,14 @@ from flotta_runtime.rates import RequestRates
 from flotta_runtime.rpc.coordinator_list import CoordinatorList
 from flotta_runtime.rpc.server import dialer
 from flotta_runtime.security import exposure
-from flotta_runtime.security.certificate_times import CertificateTimes
 from flotta_runtime.security.credential_watch import follow_credentials
 from flotta_runtime.security.credentials import Credentials
 from flotta_runtime.security.signed_tokens import SignedTokens
-from flotta_runtime.security.tls_watch import follow_files
+from flotta_runtime.stats.growth import Rate
+from flotta_runtime.stats.recorder import FigureRecorder
+from flotta_runtime.tls.certificate_times import CertificateTimes
+from flotta_runtime.tls.tls_watch import follow_files
+from flotta_runtime.web.server import HttpServer
 
 from flotta_admin import console_paths
 from flotta_admin.api.app import make_app

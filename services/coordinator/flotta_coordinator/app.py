@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 
-from flotta_cluster.findings import finding_of_notice
+from flotta_cluster.health.findings import finding_of_notice
 from flotta_consensus.group_host import GroupHost
 from flotta_consensus.peer_identity import Identify
 from flotta_proto.kvdb.coordinator_pb2 import ClusterState
@@ -13,9 +13,6 @@ from flotta_replica.node.group_node import GroupNode, NodeOptions
 from flotta_replica.node.member_changes import MemberChanges
 from flotta_runtime.clock import SYSTEM_CLOCK, Clock
 from flotta_runtime.errors import StartupError
-from flotta_runtime.figures.log_disk import LogDiskFigures
-from flotta_runtime.figures.recorder import FigureRecorder
-from flotta_runtime.http import HttpServer, status_server
 from flotta_runtime.logging import get_logger
 from flotta_runtime.metrics import Metrics
 from flotta_runtime.notice_kinds import LOG_SYNCS_SLOW
@@ -25,7 +22,10 @@ from flotta_runtime.readiness import follow_readiness
 from flotta_runtime.release_levels import ReleaseLevels
 from flotta_runtime.rpc.server import GrpcService, service_of
 from flotta_runtime.security import exposure
-from flotta_runtime.security.certificate_times import CertificateTimes
+from flotta_runtime.stats.log_disk import LogDiskFigures
+from flotta_runtime.stats.recorder import FigureRecorder
+from flotta_runtime.tls.certificate_times import CertificateTimes
+from flotta_runtime.web.server import HttpServer, status_server
 
 from flotta_coordinator.address_probe import AddressProbe
 from flotta_coordinator.api import (
@@ -48,7 +48,6 @@ from flotta_coordinator.cluster_metrics import ClusterMetrics
 from flotta_coordinator.core.failure_detector import ReportedNotice
 from flotta_coordinator.core.operations.waiting import standing
 from flotta_coordinator.core.recovery.coordinator_transitions import is_founder
-from flotta_coordinator.figures import CoordinatorFigures
 from flotta_coordinator.findings_metrics import Facts, FindingsMetrics
 from flotta_coordinator.group import GROUP
 from flotta_coordinator.leadership import Leadership
@@ -59,6 +58,7 @@ from flotta_coordinator.recovery.coordinator_recovery import QuorumRecovery
 from flotta_coordinator.recovery.founding import COORDINATOR, check_members
 from flotta_coordinator.recovery.member_changes import wanted
 from flotta_coordinator.settings import CoordinatorSettings
+from flotta_coordinator.stats import CoordinatorFigures
 from flotta_coordinator.store import MetadataStore
 
 SPACE = "coordinator"

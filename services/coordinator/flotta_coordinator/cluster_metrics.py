@@ -6,8 +6,8 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterator
 
-from flotta_cluster.cluster_counts import ClusterCounts, count_cluster
-from flotta_cluster.mirror_reports import mirrors_on_map
+from flotta_cluster.health.cluster_counts import ClusterCounts, count_cluster
+from flotta_cluster.health.mirror_reports import mirrors_on_map
 from flotta_proto.kvdb.coordinator_pb2 import ClusterState
 from flotta_runtime.metrics import Metrics
 from prometheus_client.core import GaugeMetricFamily, Metric

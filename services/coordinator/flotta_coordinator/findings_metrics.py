@@ -7,7 +7,7 @@ import asyncio
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 
-from flotta_cluster.findings import ClusterFinding, judge
+from flotta_cluster.health.findings import ClusterFinding, judge
 from flotta_proto.kvdb.coordinator_pb2 import ClusterState
 from flotta_runtime.metrics import Metrics
 from prometheus_client.core import GaugeMetricFamily, Metric

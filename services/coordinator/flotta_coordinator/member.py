@@ -29,7 +29,7 @@ from flotta_replica.node.forwarding import Forwarder, Message, is_forwarded
 from flotta_replica.node.group import ReplicatedGroup, Role
 from flotta_runtime.clock import Clock
 from flotta_runtime.rpc.server import described
-from flotta_runtime.security.ordered_by import ORDERED_BY, author_of
+from flotta_runtime.security.requested_by import ORDERED_BY, author_of
 from google.protobuf.message_factory import GetMessageClass
 
 from flotta_coordinator.api import wire

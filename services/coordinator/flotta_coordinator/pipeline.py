@@ -23,7 +23,7 @@ from flotta_replica.group_time import GroupTime
 from flotta_replica.node.group import ReplicatedGroup, Role
 from flotta_runtime.clock import Clock
 from flotta_runtime.errors import InvariantError
-from flotta_runtime.security.ordered_by import ORDERED_BY
+from flotta_runtime.security.requested_by import ORDERED_BY
 
 from flotta_coordinator.core.commands import ClusterCommand
 from flotta_coordinator.core.results import Applied, CommandRejection, Result

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import ClassVar, Self
 
 from flotta_admin.settings import ArchiveName
-from flotta_replica.rocks_options import MEMORY_BYTES_DEFAULT
+from flotta_replica.engine.rocks_options import MEMORY_BYTES_DEFAULT
 from flotta_runtime.config.setting_types import DurationMs, LongDuration, Transport, env
 from flotta_runtime.config.settings import TlsSettings
 from flotta_runtime.security.signed_tokens import SignedTokenSettings

@@ -12,12 +12,10 @@ from typing import Any
 from uuid import uuid4
 
 from flotta_cluster.cluster_ids import cluster_metadata
-from flotta_cluster.request_limits import MESSAGE_BYTES_MAX
+from flotta_cluster.requests.request_limits import MESSAGE_BYTES_MAX
 from flotta_proto.flotta.gateways_pb2 import Gateway as GatewayRecord
 from flotta_proto.kvdb.coordinator_pb2 import NodeNotice
 from flotta_runtime.clock import SYSTEM_CLOCK
-from flotta_runtime.figures.recorder import FigureRecorder
-from flotta_runtime.http import HttpServer, status_server
 from flotta_runtime.links import hello_of, open_links
 from flotta_runtime.logging import get_logger
 from flotta_runtime.metrics import Metrics
@@ -38,21 +36,23 @@ from flotta_runtime.rpc.server import (
 )
 from flotta_runtime.rpc.turns import Turns
 from flotta_runtime.security import exposure
-from flotta_runtime.security.certificate_times import CertificateTimes
 from flotta_runtime.security.credentials import Credentials
 from flotta_runtime.security.method_access import CHECKS_CREDENTIALS, Access, token_metadata
-from flotta_runtime.security.native_tls import client_tls
 from flotta_runtime.security.signed_tokens import SignedTokens
-from flotta_runtime.security.tls_watch import follow_files
+from flotta_runtime.stats.recorder import FigureRecorder
+from flotta_runtime.tls.certificate_times import CertificateTimes
+from flotta_runtime.tls.native_tls import client_tls
+from flotta_runtime.tls.tls_watch import follow_files
 from flotta_runtime.tracing import open_tracer
+from flotta_runtime.web.server import HttpServer, status_server
 
+from flotta_gateway.dispatch.plain_requests import open_router
 from flotta_gateway.face_context import Face, rules_of
 from flotta_gateway.faces.regatta.tokens import holders
-from flotta_gateway.figures import GatewayFigures
 from flotta_gateway.gateway_core import GatewayCore
 from flotta_gateway.mirrors.mirror_metrics import MirrorMetrics
-from flotta_gateway.plain_requests import open_router
 from flotta_gateway.settings import GatewaySettings
+from flotta_gateway.stats import GatewayFigures
 from flotta_gateway.telemetry import Telemetry
 from flotta_gateway.tenant_rates import TenantRates
 from flotta_gateway.tracing import CallTracer

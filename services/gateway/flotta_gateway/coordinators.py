@@ -23,7 +23,7 @@ from flotta_cluster.grpc_errors import from_rpc_error
 from flotta_cluster.retry import pause_ms
 from flotta_runtime.clock import Clock
 from flotta_runtime.rpc.server import Channels, Dial
-from flotta_runtime.security.ordered_by import ORDERED_BY
+from flotta_runtime.security.requested_by import ORDERED_BY
 
 
 class CoordinatorChannels:

@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from flotta_cluster.request_limits import VALUE_BYTES_MAX
+from flotta_cluster.requests.request_limits import VALUE_BYTES_MAX
 from flotta_proto.flotta.gateways_pb2 import Gateway
 from flotta_runtime.clock import Clock
 from flotta_runtime.rpc.server import GrpcService
@@ -21,7 +21,7 @@ from flotta_runtime.security.method_access import RULES, AccessRules, AllowedCal
 
 from flotta_gateway.coordinators import CoordinatorChannels
 from flotta_gateway.core.deadlines import DeadlineLimits
-from flotta_gateway.dispatcher import Dispatcher
+from flotta_gateway.dispatch.dispatcher import Dispatcher
 from flotta_gateway.permissions import Permissions
 from flotta_gateway.scanner import Scanner
 from flotta_gateway.settings import GatewaySettings

@@ -18,11 +18,12 @@ from flotta_runtime.rpc.server import Dial, dialer
 from flotta_runtime.security.credential_watch import follow_credentials
 from flotta_runtime.security.credentials import Credentials
 
-from flotta_gateway.attempt_failures import NO_SHARDS
-from flotta_gateway.call import CallObserver, RateLimiter, Traces
 from flotta_gateway.coordinators import CoordinatorChannels
 from flotta_gateway.core.deadlines import DeadlineLimits
-from flotta_gateway.dispatcher import Dispatcher
+from flotta_gateway.dispatch.attempt_failures import NO_SHARDS
+from flotta_gateway.dispatch.call import CallObserver, RateLimiter, Traces
+from flotta_gateway.dispatch.dispatcher import Dispatcher
+from flotta_gateway.dispatch.plain_requests import PlainRequests, open_router
 from flotta_gateway.face_context import FaceContext, no_metrics
 from flotta_gateway.faces import open_faces
 from flotta_gateway.link_pool import LinkPool
@@ -30,10 +31,9 @@ from flotta_gateway.mirrors.forwarding import SourceLink
 from flotta_gateway.mirrors.mirror_settings import ARMADA
 from flotta_gateway.mirrors.mirrors import Mirrors
 from flotta_gateway.mirrors.promoted_shards import still_follows
-from flotta_gateway.mirrors.table_sources import open_source
+from flotta_gateway.mirrors.replication.table_sources import open_source
 from flotta_gateway.other_gateways import OtherGateways
 from flotta_gateway.permissions import Permissions
-from flotta_gateway.plain_requests import PlainRequests, open_router
 from flotta_gateway.scanner import Scanner
 from flotta_gateway.settings import GatewaySettings
 from flotta_gateway.storage_link import StorageLinkOptions

@@ -11,7 +11,7 @@ from flotta_native import PlainRouter
 from flotta_runtime.links import LinkMaker
 from flotta_runtime.process.tasks import Supervisor
 
-from flotta_gateway.call import GatewayCall
+from flotta_gateway.dispatch.call import GatewayCall
 from flotta_gateway.storage_link import LinkEvents, StorageLink, StorageLinkOptions
 
 

@@ -16,14 +16,14 @@ from __future__ import annotations
 from typing import Final
 
 from flotta_cluster.errors import NoTable, RateLimited, ServiceError, Unavailable
-from flotta_cluster.request_kinds import KINDS
-from flotta_cluster.rights import ALL_TABLES, ANONYMOUS, Right
+from flotta_cluster.permissions import ALL_TABLES, ANONYMOUS, Right
+from flotta_cluster.requests.request_kinds import KINDS
 from flotta_proto.flotta.storage_pb2 import READ_TXN, TXN, Operation
 from flotta_proto.flotta.txn_pb2 import Txn
 from flotta_runtime.security.credentials import ALL_ALLOWED, PRESENTED, Credentials, KnownCredential
 
-from flotta_gateway.call import GatewayCall, Presented
 from flotta_gateway.core.key_budget import KeyBudget
+from flotta_gateway.dispatch.call import GatewayCall, Presented
 
 AHEAD_MS: Final = 1_000  # a credential may use this much of its limit at once
 

@@ -8,8 +8,8 @@ from functools import partial
 from flotta_proto.flotta.storage_pb2 import CLEAR, Cleared, Operation, Reply
 
 from flotta_gateway.core.scans import missing_residues
+from flotta_gateway.dispatch.node_call import answers_to, whole_reply
 from flotta_gateway.face_context import FaceContext
-from flotta_gateway.node_call import answers_to, whole_reply
 from flotta_gateway.scanner import ShardCall
 
 

@@ -18,19 +18,19 @@ from typing import Any, Final, Protocol
 
 from flotta_cluster.errors import RateLimited, Unavailable
 from flotta_cluster.hashing import DEFAULT_TABLE, table_of
-from flotta_cluster.request_limits import VALUE_BYTES_MAX
+from flotta_cluster.permissions import ALL_TABLES
+from flotta_cluster.requests.request_limits import VALUE_BYTES_MAX
 from flotta_cluster.retry import pause_ms
-from flotta_cluster.rights import ALL_TABLES
 from flotta_cluster.shard_map import Route, ShardMap
 from flotta_proto.flotta.storage_pb2 import Operation, Reply, ScanPart, ScanRange
 from flotta_runtime.clock import Clock
 from flotta_runtime.security.credentials import PRESENTED
 
-from flotta_gateway.attempt_failures import NO_SHARDS, OVERLOAD_RETRY_AFTER_MS
-from flotta_gateway.call import Caller, GatewayCall, Maps, RateLimiter
 from flotta_gateway.core.scans import PagePlan, PageRows, Residue, Row, frontier, missing_residues, page_of
-from flotta_gateway.dispatcher import Dispatcher
-from flotta_gateway.node_call import answers_to
+from flotta_gateway.dispatch.attempt_failures import NO_SHARDS, OVERLOAD_RETRY_AFTER_MS
+from flotta_gateway.dispatch.call import Caller, GatewayCall, Maps, RateLimiter
+from flotta_gateway.dispatch.dispatcher import Dispatcher
+from flotta_gateway.dispatch.node_call import answers_to
 
 _JITTER: Final = 0.5
 _NO_MAP: Final = "no coordinator has given this gateway a shard map in time"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import ClassVar, Self
 
-from flotta_cluster.request_limits import MESSAGE_BYTES_MAX, VALUE_BYTES_MAX
+from flotta_cluster.requests.request_limits import MESSAGE_BYTES_MAX, VALUE_BYTES_MAX
 from flotta_runtime.config.addresses import join_address, split_address
 from flotta_runtime.config.setting_types import (
     Address,

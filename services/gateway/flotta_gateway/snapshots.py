@@ -16,17 +16,17 @@ from functools import partial
 from typing import Any, Final, Protocol
 
 from flotta_cluster.errors import InvalidArgument, KvCode, PreconditionFailed, Unavailable
-from flotta_cluster.request_limits import SNAPSHOT_IDLE_MS
+from flotta_cluster.requests.request_limits import SNAPSHOT_IDLE_MS
 from flotta_cluster.retry import Failure
 from flotta_cluster.shard_map import Route, ShardMap
 from flotta_proto.flotta import storage_pb2 as pb
 from flotta_proto.flotta.txn_pb2 import Snapshot
 from flotta_runtime.clock import Clock
 
-from flotta_gateway.call import GatewayCall
 from flotta_gateway.core.scans import Residue, missing_residues
-from flotta_gateway.dispatcher import Dispatcher
-from flotta_gateway.node_call import RequestFailed, answers_to
+from flotta_gateway.dispatch.call import GatewayCall
+from flotta_gateway.dispatch.dispatcher import Dispatcher
+from flotta_gateway.dispatch.node_call import RequestFailed, answers_to
 from flotta_gateway.scanner import Scanner, ShardCall
 
 PARTS_MAX: Final = 4096

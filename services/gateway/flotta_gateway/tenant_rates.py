@@ -19,7 +19,7 @@ from flotta_cluster.errors import RateLimited
 from flotta_runtime.busiest import BusiestCounter
 from flotta_runtime.metrics import Metrics
 
-from flotta_gateway.call import NOBODY, Caller
+from flotta_gateway.dispatch.call import NOBODY, Caller
 
 Rates = Callable[[str, str], tuple[int, int]]
 """`PlainRouter.admit`: counts a request of (tenant, principal). Returns the milliseconds to wait for the

@@ -9,7 +9,7 @@ from __future__ import annotations
 from flotta_proto.flotta.storage_pb2 import Operation, OperationKind
 from flotta_runtime.tracing import Tracer
 
-from flotta_gateway.call import GatewayCall
+from flotta_gateway.dispatch.call import GatewayCall
 
 
 class CallTracer:

@@ -14,16 +14,13 @@ from collections.abc import Coroutine
 from functools import partial
 from typing import Any, TypeVar
 
-from flotta_cluster.findings import CERTIFICATE_IS_SHORT, PLAINTEXT_ACCEPTED
+from flotta_cluster.health.findings import CERTIFICATE_IS_SHORT, PLAINTEXT_ACCEPTED
 from flotta_consensus import failpoints
 from flotta_consensus.identity import DataDirectory, IdentityError
 from flotta_consensus.link_transport import LINK_KEEPALIVE_MS, LinkTransport
 from flotta_replica.failpoints import FAILPOINTS as EMBEDDED_FAILPOINTS
 from flotta_runtime.clock import SYSTEM_CLOCK, Clock
 from flotta_runtime.errors import StartupError
-from flotta_runtime.figures.log_disk import LogDiskFigures
-from flotta_runtime.figures.recorder import FigureRecorder
-from flotta_runtime.http import HttpServer, status_server
 from flotta_runtime.links import open_links
 from flotta_runtime.logging import get_logger
 from flotta_runtime.metrics import Metrics
@@ -39,19 +36,22 @@ from flotta_runtime.rpc.grpcio_tls import open_channel
 from flotta_runtime.rpc.server import CALLS_MAX, REQUEST_BYTES_MAX, build_server, dialer, service_of
 from flotta_runtime.rpc.turns import Turns
 from flotta_runtime.security import exposure
-from flotta_runtime.security.certificate_times import CertificateTimes
 from flotta_runtime.security.method_access import Access
-from flotta_runtime.security.native_tls import linked_tls
-from flotta_runtime.security.tls_watch import follow_files
+from flotta_runtime.stats.log_disk import LogDiskFigures
+from flotta_runtime.stats.recorder import FigureRecorder
 from flotta_runtime.throttle import Throttle
+from flotta_runtime.tls.certificate_times import CertificateTimes
+from flotta_runtime.tls.native_tls import linked_tls
+from flotta_runtime.tls.tls_watch import follow_files
 from flotta_runtime.tracing import open_tracer
+from flotta_runtime.web.server import HttpServer, status_server
 
 from flotta_storage.backend import Backend, open_backend
 from flotta_storage.calls.functions import load
 from flotta_storage.clocks.stamps import Stamps, SteadyClock
 from flotta_storage.cluster.hello import NodeRefused, ask_all, say_hello
 from flotta_storage.cluster.map_model import MapModel
-from flotta_storage.metrics.node_figures import NodeFigures
+from flotta_storage.metrics.node_stats import NodeFigures
 from flotta_storage.node_parts import NodeParts
 from flotta_storage.replicas.full_disk import close_engine
 from flotta_storage.replicas.membership import MembershipAsker

@@ -24,14 +24,14 @@ from flotta_consensus.opening import HostOptions, MissingMachine
 from flotta_consensus.snapshot_files import SnapshotDamaged
 from flotta_proto.kvdb.coordinator_pb2 import ShardMapDelta
 from flotta_replica.api import Engine
+from flotta_replica.engine.rocks_engine import RocksEngine
+from flotta_replica.engine.rocks_options import share_out
 from flotta_replica.machine import Machine
 from flotta_replica.registry import Registry
-from flotta_replica.rocks_engine import RocksEngine
-from flotta_replica.rocks_options import share_out
 from flotta_runtime.errors import StartupError
 from flotta_runtime.logging import get_logger
 from flotta_runtime.notice_kinds import CATCHING_UP, DISK_FAILING, ROWS_UNREADABLE
-from flotta_runtime.process.disk_room import segment_bytes
+from flotta_runtime.process.disk_space import segment_bytes
 from flotta_runtime.process.disk_watch import DiskWatch
 from flotta_runtime.process.tasks import Supervisor
 from flotta_runtime.rpc.map_watch import MapWatch
@@ -41,9 +41,9 @@ from flotta_storage.cluster.earlier_writes import EarlierWrites
 from flotta_storage.cluster.heartbeat import Heartbeats
 from flotta_storage.cluster.notices import Notices
 from flotta_storage.core.commands import new_registry
-from flotta_storage.damage.renewals import Renewals
+from flotta_storage.corruption.renewals import Renewals
 from flotta_storage.merge.source_pages import SourcePages
-from flotta_storage.metrics.engine_figures import EngineFigures
+from flotta_storage.metrics.engine_stats import EngineFigures
 from flotta_storage.node_parts import NodeParts
 from flotta_storage.replicas.catching_up import CatchingUp, Coming, starved_notice
 from flotta_storage.replicas.compaction import Compactor

@@ -168,7 +168,7 @@ class RequestPath:
 def request_parts(
     shards: ShardAccess, calls: Calls, views: Views, locks: Locks, watches: ShardWatches
 ) -> dict[str, RequestPart]:
-    """The parts by the names that `flotta_cluster/request_kinds.py` gives them, without the one for keys, which is
+    """The parts by the names that `request_kinds.py` gives them, without the one for keys, which is
     `RequestHandler` itself."""
     return {
         "transactions": Transactions(shards),

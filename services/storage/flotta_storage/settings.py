@@ -5,8 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Annotated, Any, ClassVar, Self
 
-from flotta_cluster.request_limits import VALUE_BYTES_MAX
-from flotta_replica.rocks_options import MEMORY_BYTES_DEFAULT, MEMORY_BYTES_MIN
+from flotta_cluster.requests.request_limits import VALUE_BYTES_MAX
+from flotta_replica.engine.rocks_options import MEMORY_BYTES_DEFAULT, MEMORY_BYTES_MIN
 from flotta_runtime.config.addresses import all_interfaces, join_address, split_address
 from flotta_runtime.config.setting_types import Address, AddressList, DurationMs, ListenAddress, NodeId, SizeBytes, env
 from flotta_runtime.config.settings import COORDINATORS, TracedSettings

@@ -9,7 +9,7 @@ import grpc.aio
 from flotta import AsyncClient
 from flotta_proto.flotta.tables_pb2 import CreateTableRequest
 from flotta_proto.flotta.tables_pb2_grpc import TablesStub
-from flotta_runtime.security.ordered_by import HEADER
+from flotta_runtime.security.requested_by import HEADER
 from whole_cluster import WholeCluster, running, until
 
 

@@ -12,7 +12,7 @@ import pytest
 from admin_support import Cluster, admin, client
 from flotta.command_line.admin_api import AdminApi
 from flotta_admin.root_path import check_root_path
-from flotta_runtime.security.tls import TlsFiles
+from flotta_runtime.tls.process_tls import TlsFiles
 from pydantic import SecretStr
 
 CLOSED = ["/admin/nodes", "/admin/actuator/metrics", "/admin/cluster/summary", "/nowhere", "/admin/actuator/healthy"]

@@ -11,8 +11,8 @@ from admin_support import TOKEN, FakeShards, admin, client
 from certificates import Authority
 from flotta.command_line.overview import ADVICE, gather
 from flotta_cluster.errors import Unavailable
-from flotta_cluster.process_findings import findings_of, told_by
-from flotta_cluster.processes import UNREACHABLE, UNRESOLVED, CoordinatorAnswer, Peer
+from flotta_cluster.health.process_findings import findings_of, told_by
+from flotta_cluster.health.processes import UNREACHABLE, UNRESOLVED, CoordinatorAnswer, Peer
 from flotta_proto.flotta.storage_pb2_grpc import add_ShardsServicer_to_server
 from flotta_proto.kvdb import coordinator_pb2 as pb
 from flotta_proto.kvdb.coordinator_pb2_grpc import CoordinatorStub
@@ -21,7 +21,7 @@ from flotta_runtime.rpc.server import build_server, dialer
 from flotta_runtime.security.exposure import plaintext_notices
 from flotta_runtime.security.port_probe import PortProbe, diagnose, probe_port
 from flotta_runtime.security.silent_processes import of_silent_processes
-from flotta_runtime.security.tls import Tls
+from flotta_runtime.tls.process_tls import Tls
 from test_admin_status import fill
 
 from scripts.free_ports import free_address

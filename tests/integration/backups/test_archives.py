@@ -15,7 +15,7 @@ from unittest import mock
 import pytest
 from archive_contents import ArchiveContents, Event, Rows
 from flotta import AsyncTransaction
-from flotta_admin.backups.archiver import archiver, follower, fulls, rounds
+from flotta_admin.backups.archiver import archiver, backup_schedule, follower, rounds
 from flotta_admin.cluster import presence
 from flotta_backup.stores.store import FolderStore, NewFile
 from flotta_storage.replicas.leader_duties import LeaderDuties
@@ -29,7 +29,7 @@ ARCHIVING = {"archive": "archive"}
 @pytest.fixture(autouse=True)
 def quickly(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(rounds, "EVERY_S", 0.3)
-    monkeypatch.setattr(fulls, "PAUSE_MS", 50)
+    monkeypatch.setattr(backup_schedule, "PAUSE_MS", 50)
     monkeypatch.setattr(follower, "EVERY_MS", 200)
     monkeypatch.setattr(follower, "SLACK_MS", 1_000)
 
@@ -219,7 +219,7 @@ async def test_without_the_setting_there_is_no_archive(tmp_path: Path) -> None:
 async def test_a_full_backup_that_finds_no_room_or_is_lost_is_named_and_repeated(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(fulls, "LOOK_S", 0.1)
+    monkeypatch.setattr(backup_schedule, "LOOK_S", 0.1)
     is_full, make = True, FolderStore.new
 
     def new(store: FolderStore, name: str) -> NewFile:

@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 from fake_cluster import StallingProxy
-from flotta_admin.backups.archiver import archiver, fulls, rounds
+from flotta_admin.backups.archiver import archiver, backup_schedule, rounds
 from flotta_admin.backups.shard_client import ShardClient
 from flotta_admin.cluster import presence
 from flotta_backup.stores import s3_store
@@ -38,7 +38,7 @@ def s3(tmp_path_factory: pytest.TempPathFactory) -> Iterator[S3Server]:
 @pytest.fixture(autouse=True)
 def quickly(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(rounds, "EVERY_S", 0.3)
-    monkeypatch.setattr(fulls, "PAUSE_MS", 200)
+    monkeypatch.setattr(backup_schedule, "PAUSE_MS", 200)
     monkeypatch.setattr(archiver, "AGAIN_S", 0.2)
     monkeypatch.setattr(presence, "PERIOD_S", 0.2)
 

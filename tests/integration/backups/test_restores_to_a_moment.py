@@ -9,7 +9,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
-from flotta_admin.backups.archiver import fulls, rounds
+from flotta_admin.backups.archiver import backup_schedule, rounds
 from flotta_admin.backups.shard_client import ShardClient
 from flotta_backup.format import files
 from flotta_cluster.errors import Unavailable
@@ -24,7 +24,7 @@ KEYS = [b"%03d" % n for n in range(200)]
 @pytest.fixture(autouse=True)
 def quickly(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(rounds, "EVERY_S", 0.3)
-    monkeypatch.setattr(fulls, "PAUSE_MS", 200)
+    monkeypatch.setattr(backup_schedule, "PAUSE_MS", 200)
 
 
 def named(time_ms: int) -> str:

@@ -20,7 +20,7 @@ from flotta_backup.format import files
 from flotta_backup.trials import last_trial
 from flotta_runtime.clock import SYSTEM_CLOCK
 from flotta_runtime.process import disk_watch
-from flotta_runtime.process.disk_room import DiskRoom
+from flotta_runtime.process.disk_space import DiskRoom
 from flotta_storage.settings import StorageSettings
 from made_archive import MadeArchive, MadeTable
 from test_backup_commands import flotta

@@ -7,7 +7,7 @@ from coordinator_harness import CALL_S, Client, Coordinators, eventually
 from flotta_coordinator.core.commands import AUTHORS_LEVEL
 from flotta_proto.flotta import cluster_pb2
 from flotta_proto.kvdb import coordinator_pb2 as pb
-from flotta_runtime.security.ordered_by import HEADER
+from flotta_runtime.security.requested_by import HEADER
 
 ANN = "credential ann"
 

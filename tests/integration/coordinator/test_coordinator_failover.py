@@ -12,7 +12,7 @@ import grpc.aio
 import pytest
 from coordinator_harness import CALL_S, WAIT_S, Coordinators, eventually, join_nodes, report_leaders
 from flotta.command_line.overview import gather
-from flotta_cluster.overview import ProcessNotice
+from flotta_cluster.health.overview import ProcessNotice
 from flotta_consensus.levels import LEVEL
 from flotta_coordinator.app import launch
 from flotta_proto.flotta import cluster_pb2

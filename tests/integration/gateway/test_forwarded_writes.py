@@ -18,8 +18,8 @@ from flotta import (
     UnavailableError,
     VersionMismatchError,
 )
-from flotta_gateway.mirrors.local_shard import LocalShard
 from flotta_gateway.mirrors.mirrors import Mirrors
+from flotta_gateway.mirrors.replication.local_shard import LocalShard
 from flotta_proto.flotta.mirror_pb2 import ListMirrorsRequest, PromoteMirrorRequest
 from flotta_proto.flotta.mirror_pb2_grpc import MirrorsStub
 from flotta_runtime.security.method_access import token_metadata

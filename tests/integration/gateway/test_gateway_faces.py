@@ -19,7 +19,7 @@ TOY = '''
 import asyncio
 
 import grpc
-from flotta_gateway.call import GatewayCall
+from flotta_gateway.dispatch.call import GatewayCall
 from flotta_gateway.face_context import Face
 from flotta_proto.flotta.storage_pb2 import GET, Operation
 from flotta_runtime.security.method_access import AllowedCaller

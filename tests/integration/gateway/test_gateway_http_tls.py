@@ -9,7 +9,7 @@ import httpx
 import pytest
 from certificates import Authority, settings
 from fake_cluster import FakeCluster
-from flotta_runtime.security.ssl_contexts import client_ssl_context
+from flotta_runtime.tls.ssl_contexts import client_ssl_context
 
 
 @pytest.mark.parametrize(("http_tls", "scheme", "other"), [(False, "http", "https"), (True, "https", "http")])

@@ -11,7 +11,7 @@ import pytest
 from fake_cluster import FakeCluster, wait_until
 from fake_node import TOKEN
 from flotta_cluster.hashing import shard_index
-from flotta_gateway.kv_call import KvCall
+from flotta_gateway.dispatch.kv_call import KvCall
 from flotta_proto.flotta import storage_pb2 as sp
 from flotta_proto.kvdb import gateway_pb2 as gw
 from flotta_proto.kvdb.gateway_pb2 import Status

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from fake_cluster import wait_until
 from fake_history import HistoryCluster
-from flotta_gateway import reply_memory
+from flotta_gateway.dispatch import reply_memory
 from flotta_gateway.watches import delivery, feeds, holds
 from flotta_proto.flotta import storage_pb2
 from flotta_proto.flotta.watch_pb2 import Position, Row

@@ -10,7 +10,7 @@ import pytest
 from built_command_line import command_line
 from flotta import AsyncClient, PermissionDeniedError
 from flotta_coordinator.member import CoordinatorMember
-from flotta_gateway.mirrors.sources_service import SourcesService
+from flotta_gateway.mirrors.source.service import SourcesService
 from two_sites import Sites, address_of
 from typer.testing import CliRunner
 from whole_cluster import KEY, running, until

@@ -12,16 +12,16 @@ from certificates import Authority
 from flotta import FlottaError
 from flotta_cluster.errors import KvCode
 from flotta_cluster.hashing import shard_index
-from flotta_cluster.request_limits import VALUE_BYTES_MAX
+from flotta_cluster.requests.request_limits import VALUE_BYTES_MAX
 from flotta_gateway.app import Gateway
 from flotta_gateway.app import start as start_gateway
-from flotta_gateway.mirrors import mirror_orders, rejoins
+from flotta_gateway.mirrors import mirror_commands, rejoins
 from flotta_gateway.mirrors import mirrors as mirrors_module
 from flotta_gateway.mirrors.failures import NotReached, SourceLost
-from flotta_gateway.mirrors.local_shard import LocalShard
 from flotta_gateway.mirrors.mirrors import Mirrors
 from flotta_gateway.mirrors.promotion import MirrorPromotion
-from flotta_gateway.mirrors.source_news import OWN
+from flotta_gateway.mirrors.replication.local_shard import LocalShard
+from flotta_gateway.mirrors.replication.source_news import OWN
 from flotta_gateway.settings import GatewaySettings
 from flotta_gateway.watches.shard_requests import WatchedTable
 from flotta_proto.flotta import access_pb2
@@ -221,7 +221,7 @@ async def test_splits_and_drops_at_the_source(sites: Sites, monkeypatch: pytest.
 
     await until(is_announced)
     assert len(await rows_of(paris, "left")) == 1
-    monkeypatch.setattr(mirror_orders, "DROP_AFTER_MS", 0)
+    monkeypatch.setattr(mirror_commands, "DROP_AFTER_MS", 0)
     await until(same(rome, paris, "replaced"))
 
     async def is_dropped() -> bool:

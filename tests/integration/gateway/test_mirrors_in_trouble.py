@@ -18,14 +18,15 @@ from flotta import AsyncClient, PreconditionFailedError, UnavailableError
 from flotta_cluster.shard_map import ShardMap
 from flotta_gateway.app import Gateway
 from flotta_gateway.app import start as start_gateway
-from flotta_gateway.mirrors import idle_waits, mirror_orders, shard_mirror
-from flotta_gateway.mirrors.mirror_orders import MirrorOrders
+from flotta_gateway.mirrors import mirror_commands
+from flotta_gateway.mirrors.mirror_commands import MirrorOrders
+from flotta_gateway.mirrors.replication import idle_waits, shard_copier
 from flotta_gateway.settings import GatewaySettings
 from flotta_proto.flotta import access_pb2
 from flotta_proto.flotta.access_pb2_grpc import AccessStub
 from flotta_proto.flotta.mirror_pb2 import SourceTable
 from flotta_runtime.process import disk_watch
-from flotta_runtime.process.disk_room import DiskRoom
+from flotta_runtime.process.disk_space import DiskRoom
 from flotta_runtime.security.credentials import digest_of
 from flotta_runtime.security.method_access import token_metadata
 from test_mirrors import Sites, address_of, begin, mirrors_of, put_in_namespace, rows_of, same, statuses
@@ -77,7 +78,7 @@ async def test_what_one_of_two_mirroring_clusters_drops_does_not_come_back(
 ) -> None:
     """Each mirrors all tables of the other one."""
     rome, paris = sites
-    monkeypatch.setattr(mirror_orders, "DROP_AFTER_MS", 0)
+    monkeypatch.setattr(mirror_commands, "DROP_AFTER_MS", 0)
 
     async def create(site: WholeCluster, table: str) -> None:
         await site.client.create_table(table, replicas=1)
@@ -172,8 +173,8 @@ async def test_a_token_that_is_taken_away_takes_no_rows_along(
 ) -> None:
     """The source hides a table that a credential may not read, as if it did not exist."""
     rome, paris = sites
-    monkeypatch.setattr(shard_mirror, "TELL_AFTER_MS", 0)
-    monkeypatch.setattr(mirror_orders, "DROP_AFTER_MS", 0)
+    monkeypatch.setattr(shard_copier, "TELL_AFTER_MS", 0)
+    monkeypatch.setattr(mirror_commands, "DROP_AFTER_MS", 0)
     monkeypatch.setattr(idle_waits, "WAIT_MS", 700)  # a request that waits for changes is answered until then
     await rome.client.create_table("orders", replicas=1)
     await rome.client.table("orders").put("k", b"v")
@@ -232,7 +233,7 @@ async def test_a_mirror_on_a_full_disk_goes_on_once_there_is_room(
         return DiskRoom(free[0], 100 * GIB, reserve) if is_in_paris else room_of(folder, reserve)
 
     monkeypatch.setattr(disk_watch, "LOOK_MS", 250)
-    monkeypatch.setattr(shard_mirror, "TELL_AFTER_MS", 0)
+    monkeypatch.setattr(shard_copier, "TELL_AFTER_MS", 0)
     monkeypatch.setattr(disk_watch, "disk_room_of", room)
     await rome.client.create_table("orders", replicas=1)
     await rome.client.table("orders").put("k", b"v")

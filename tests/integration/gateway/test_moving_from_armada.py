@@ -12,7 +12,7 @@ import pytest
 from certificates import Authority
 from fake_armada import FakeArmada, armada, put, there
 from flotta import PreconditionFailedError
-from flotta_gateway.mirrors.armada_source import CLUSTER
+from flotta_gateway.mirrors.armada.source import CLUSTER
 from flotta_gateway.mirrors.mirrors import Mirrors
 from flotta_proto.flotta.mirror_pb2 import MirrorStatus, PromoteMirrorRequest
 from flotta_proto.flotta.mirror_pb2_grpc import MirrorsStub

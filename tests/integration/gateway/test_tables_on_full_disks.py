@@ -8,7 +8,7 @@ from typing import Any
 import flotta
 import pytest
 from flotta_runtime.process import disk_watch
-from flotta_runtime.process.disk_room import DiskRoom
+from flotta_runtime.process.disk_space import DiskRoom
 from whole_cluster import WholeCluster, running, until
 
 GIB = 1 << 30

@@ -18,7 +18,7 @@ from flotta_coordinator.app import start as start_coordinator
 from flotta_coordinator.settings import CoordinatorSettings
 from flotta_gateway.app import start as start_gateway
 from flotta_gateway.mirrors.failures import SourceLost
-from flotta_gateway.mirrors.source_client import SourceClient
+from flotta_gateway.mirrors.replication.source_client import SourceClient
 from flotta_gateway.settings import GatewaySettings
 from flotta_proto.kvdb.coordinator_pb2 import GetCoordinatorLeaderResponse
 from flotta_runtime.clock import SYSTEM_CLOCK

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 from cheap_services import rare_timers, small_log_segments  # noqa: F401 - fixtures
-from flotta_runtime.security.tls import TlsFiles
+from flotta_runtime.tls.process_tls import TlsFiles
 from service_loop import pytest_asyncio_loop_factories  # noqa: F401 - a hook
 from storage_cluster import Cluster
 

@@ -20,7 +20,7 @@ from flotta_proto.kvdb import coordinator_pb2 as pb
 from flotta_proto.kvdb import coordinator_pb2_grpc, gateway_pb2, kvstore_pb2_grpc
 from flotta_runtime.clock import SYSTEM_CLOCK, Clock
 from flotta_runtime.rpc.server import GrpcServer, build_server
-from flotta_runtime.security.tls import Tls, TlsFiles
+from flotta_runtime.tls.process_tls import Tls, TlsFiles
 from flotta_storage.app import StorageNode, start
 from flotta_storage.replicas.leader_duties import LeaderDuties
 from flotta_storage.settings import StorageSettings

@@ -18,7 +18,7 @@ from flotta_runtime.links import Links, hello_of
 from flotta_runtime.rpc.grpcio_tls import open_channel
 from flotta_runtime.rpc.turns import Turns
 from flotta_runtime.security.method_access import BAD_TOKEN_TEXT, token_metadata
-from flotta_runtime.security.tls import Tls, TlsFiles
+from flotta_runtime.tls.process_tls import Tls, TlsFiles
 from storage_cluster import TOKEN, Cluster
 
 THREE = ["node-1", "node-2", "node-3"]

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 from flotta_runtime.process import disk_watch
-from flotta_runtime.process.disk_room import DiskRoom
+from flotta_runtime.process.disk_space import DiskRoom
 from storage_cluster import Cluster, Code, delete, get, put
 
 GIB = 1 << 30

@@ -19,7 +19,7 @@ from flotta_proto.kvdb import gateway_pb2 as gw
 from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
 from flotta_runtime.rpc.grpcio_tls import open_channel
 from flotta_runtime.security.method_access import token_metadata
-from flotta_storage.metrics import engine_figures
+from flotta_storage.metrics import engine_stats
 from storage_cluster import TOKEN, Cluster, delete, get, put
 
 TRACE, CLIENT = "4bf92f3577b34da6a3ce929d0e0e4736", "00f067aa0ba902b7"
@@ -158,7 +158,7 @@ async def test_a_node_says_when_deleted_rows_cost_too_much_and_a_compaction_ends
         figures.read()
         return figures.looks.passed - before
 
-    with mock.patch.multiple(engine_figures, MARKS_MAX=len(keys), MARKS_PER_ROW_MAX=0):
+    with mock.patch.multiple(engine_stats, MARKS_MAX=len(keys), MARKS_PER_ROW_MAX=0):
         assert await passed() >= len(keys)
         await cluster.until(lambda: "marks-passed" in cluster.coordinator.notices["node-1"])
     assert "node-1: reads of the last minute passed" in cluster.coordinator.notices["node-1"]["marks-passed"]

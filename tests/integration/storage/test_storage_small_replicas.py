@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from flotta_replica.rocks_engine import RocksEngine
+from flotta_replica.engine.rocks_engine import RocksEngine
 from storage_cluster import Cluster
 from test_storage_moves_live import fill, manager, move
 from test_storage_nodes import THREE, equal_digests

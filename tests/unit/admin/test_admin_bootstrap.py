@@ -8,7 +8,7 @@ from fake_admin import KEY, FakeAdmin
 from flotta.command_line.admin_api import AdminApi
 from flotta.errors import InvalidArgumentError, PreconditionFailedError, UnavailableError
 from flotta_admin.bootstrap import api_key, bootstrap, check_led, node_list, tls_files
-from flotta_runtime.security.tls_files import TlsFiles
+from flotta_runtime.tls.tls_files import TlsFiles
 
 NODES = {"node-1": "a:8001", "node-2": "a:8002"}
 

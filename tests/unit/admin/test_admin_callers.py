@@ -7,7 +7,7 @@ from typing import cast
 import pytest
 from flotta_admin.callers import THE_ADMIN_KEY, WRONG_KEYS_AT_ONCE, Caller, Callers, RefusedCaller
 from flotta_cluster.errors import Unauthenticated
-from flotta_cluster.rights import CLUSTER, Right
+from flotta_cluster.permissions import CLUSTER, Right
 from flotta_runtime.security.credentials import Credentials, KnownCredential
 from manual_clock import ManualClock
 

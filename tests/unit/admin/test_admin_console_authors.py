@@ -16,7 +16,7 @@ from flotta_admin.context import Context
 from flotta_admin.operations.seals import Seals
 from flotta_admin.operations.sign_in_codes import SignInCodes
 from flotta_runtime.clock import SYSTEM_CLOCK
-from flotta_runtime.security.ordered_by import ORDERED_BY
+from flotta_runtime.security.requested_by import ORDERED_BY
 from starlette.responses import Response
 
 

@@ -18,7 +18,7 @@ from flotta_admin.console.app import make_console
 from flotta_admin.operations.seals import Seals
 from flotta_admin.operations.sign_in_codes import SignInCodes
 from flotta_cluster.errors import Timeout
-from flotta_cluster.rights import Right
+from flotta_cluster.permissions import Right
 from flotta_proto.flotta.cluster_pb2 import ExplainShardResponse
 from flotta_proto.flotta.operator_pb2 import ListJobsResponse
 from flotta_proto.kvdb import coordinator_pb2 as pb

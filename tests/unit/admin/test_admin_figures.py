@@ -8,15 +8,15 @@ from typing import Any
 
 import pytest
 from flotta_admin.cluster.probe import NodeOrders
-from flotta_admin.console import figures
-from flotta_admin.console.figures import CLUSTER, FigureReader
+from flotta_admin.console import stats
 from flotta_admin.console.plots import OF_CLUSTER, OF_COORDINATOR, OF_GATEWAY, OF_NODE
+from flotta_admin.console.stats import CLUSTER, FigureReader
 from flotta_cluster.errors import NotFound, Unavailable
 from flotta_proto.flotta.figures_pb2 import ReadFiguresRequest, ReadFiguresResponse
 from flotta_proto.flotta.gateways_pb2 import Gateway, GatewayList
 from flotta_proto.kvdb.coordinator_pb2 import NodeRecord
-from flotta_runtime.figures.recorder import FigureRecorder
 from flotta_runtime.rpc.server import GrpcServer, build_server, dialer, service_of
+from flotta_runtime.stats.recorder import FigureRecorder
 from manual_clock import ManualClock
 
 Serve = Callable[..., Awaitable[str]]
@@ -78,7 +78,7 @@ def recorder(requests: int) -> FigureRecorder:
 async def test_the_cluster_is_shown_without_those_that_do_not_answer(
     serve: Serve, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(figures, "ANSWER_S", 1.0)
+    monkeypatch.setattr(stats, "ANSWER_S", 1.0)
     twice = recorder(2)
     first, second, again = await serve(recorder(1)), await serve(twice), await serve(twice)
     earlier, hanging = await serve(), await serve(Hanging(ManualClock()))

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 from flotta_admin.cluster.map_checks import inconsistencies, troubles
-from flotta_cluster.findings import REPLICAS_MISSING, judge
+from flotta_cluster.health.findings import REPLICAS_MISSING, judge
 from flotta_proto.kvdb import coordinator_pb2 as pb
 
 

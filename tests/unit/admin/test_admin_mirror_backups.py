@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 from flotta_admin.backups.backup import Backup
-from flotta_backup.format.saved_rights import options_of
+from flotta_backup.format.saved_permissions import options_of
 from flotta_cluster.errors import NotFound
 from flotta_cluster.table_records import chosen_tables, table_or_mirror
 from flotta_proto.flotta.access_pb2 import AccessState

@@ -6,13 +6,13 @@ import json
 from typing import Any
 
 import pytest
-from flotta_admin.backups.restored_rights import who_may
+from flotta_admin.backups.restored_permissions import who_may
 from flotta_admin.backups.restored_versions import revision_base
 from flotta_admin.backups.unfinished import check_names, wanted_tables
 from flotta_backup.format import armada_manifest
 from flotta_backup.format.armada_manifest import SavedFile
 from flotta_backup.format.manifest import Manifest, SavedTable, ShardFile, decode, encode
-from flotta_backup.format.saved_rights import rights_of, saved_grants
+from flotta_backup.format.saved_permissions import rights_of, saved_grants
 from flotta_backup.restore_plan import RestoreOrder, Target, targets
 from flotta_cluster.errors import AlreadyExists, InvalidArgument, PreconditionFailed, ServiceError
 from flotta_cluster.hashing import shard_name

@@ -8,12 +8,12 @@ from typing import Any
 
 import pytest
 from flotta_admin.backups.restored_credentials import Change, plan, saved_ids
-from flotta_admin.backups.restored_rights import missing_credentials
+from flotta_admin.backups.restored_permissions import missing_credentials
 from flotta_backup.format.manifest import Manifest, decode, encode
-from flotta_backup.format.saved_rights import credentials_of
+from flotta_backup.format.saved_permissions import credentials_of
 from flotta_backup.restore_plan import Target
 from flotta_cluster.errors import PreconditionFailed
-from flotta_cluster.rights import ALL_TABLES, ANONYMOUS, CLUSTER, Right
+from flotta_cluster.permissions import ALL_TABLES, ANONYMOUS, CLUSTER, Right
 from flotta_coordinator.api import access_service, wire
 from flotta_coordinator.core import state as coordinator
 from flotta_coordinator.core.commands import ClusterCommand

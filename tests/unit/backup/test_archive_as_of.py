@@ -14,9 +14,9 @@ from flotta_backup.format.manifest import Manifest
 from flotta_backup.format.names import ChangesName, parse
 from flotta_backup.pitr import as_of, newest_rows
 from flotta_backup.pitr.as_of import BackupAsOf
-from flotta_backup.pitr.moments import Moment
 from flotta_backup.pitr.plan import Wanted, make_plan, newest_ms
 from flotta_backup.pitr.reading import ArchiveReader, ForeignArchive
+from flotta_backup.pitr.restore_points import Moment
 from flotta_backup.stores.store import FolderStore
 from flotta_cluster.errors import PreconditionFailed
 from made_archive import MadeArchive, MadeTable, Rows

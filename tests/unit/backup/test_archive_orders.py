@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from flotta_backup.format import files
 from flotta_backup.pitr.choice import ChosenBackup, choose_backup, made_backups
-from flotta_backup.pitr.moments import Moment, parse_moment
+from flotta_backup.pitr.restore_points import Moment, parse_moment
 from flotta_backup.restore_plan import RestoreOrder
 from flotta_cluster.errors import AlreadyExists, InvalidArgument, NotFound, PreconditionFailed, ServiceError
 from flotta_proto.kvdb.coordinator_pb2 import ClusterState, TableRecord

@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 from fake_gateway import FakeGateway
-from flotta.attempts import Attempts
+from flotta._core.attempts import Attempts
 
 
 @pytest.fixture

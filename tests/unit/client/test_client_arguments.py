@@ -10,21 +10,11 @@ from types import SimpleNamespace
 import flotta
 import grpc
 import pytest
-from flotta import (
-    AsyncClient,
-    Call,
-    Client,
-    Consistency,
-    Delete,
-    Get,
-    InvalidArgumentError,
-    OutcomeUnknownError,
-    Put,
-    token_file,
-)
-from flotta.addresses import AddressError, parse
-from flotta.arguments import shown, token_of
-from flotta.rpc_failures import not_reached, raise_transport
+from flotta import AsyncClient, Call, Client, Consistency, Delete, Get, InvalidArgumentError, OutcomeUnknownError, Put
+from flotta._core import token_file
+from flotta._core.addresses import AddressError, parse
+from flotta._core.arguments import shown, token_of
+from flotta._core.rpc_failures import not_reached, raise_transport
 from flotta.transport.status import Code, RpcError
 from flotta_proto.kvdb import gateway_pb2 as gw
 

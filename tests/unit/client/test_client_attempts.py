@@ -9,7 +9,7 @@ from fake_cluster import FakeCluster
 from fake_gateway import FakeGateway
 from fake_node import TOKEN
 from flotta import AsyncClient, Put
-from flotta.attempts import Attempts
+from flotta._core.attempts import Attempts
 from flotta_proto.flotta import storage_pb2 as sp
 from flotta_proto.kvdb import gateway_pb2 as gw
 

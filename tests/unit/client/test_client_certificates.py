@@ -11,10 +11,10 @@ from certificates import Authority
 from flotta import AsyncClient, Client, TlsFiles, UnavailableError
 from flotta.command_line.admin_api import AdminApi
 from flotta.errors import CertificateError
-from flotta_runtime.http import HttpServer, status_app
 from flotta_runtime.metrics import Metrics
 from flotta_runtime.rpc.server import build_server
-from flotta_runtime.security.tls import Tls
+from flotta_runtime.tls.process_tls import Tls
+from flotta_runtime.web.server import HttpServer, status_app
 
 THEIRS = r"the certificate of 127\.0\.0\.1:\d+ expired on 20"
 

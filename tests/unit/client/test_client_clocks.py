@@ -13,10 +13,10 @@ import pytest
 from fake_gateway import FakeGateway
 from flotta import AsyncClient, Delete, Get, Put
 from flotta._async.gateways import AsyncGateways
-from flotta.attempts import Attempts
-from flotta.messages import request_of, requests_of
-from flotta.resending import is_forgotten
-from flotta.write_ids import REMEMBERED_MS, WriteIds
+from flotta._core.attempts import Attempts
+from flotta._core.messages import request_of, requests_of
+from flotta._core.request_ids import REMEMBERED_MS, WriteIds
+from flotta._core.retries import is_forgotten
 from flotta_proto.kvdb import gateway_pb2 as gw
 from manual_clock import ManualClock
 

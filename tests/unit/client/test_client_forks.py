@@ -11,7 +11,7 @@ from fake_gateway import FakeGateway
 from fake_node import TOKEN
 from fake_pipeline import FakePipeline
 from fake_watches import FakeWatches
-from flotta_runtime.security.tls import Tls
+from flotta_runtime.tls.process_tls import Tls
 from loop_thread import LoopThread
 
 pytestmark = pytest.mark.slow(1)

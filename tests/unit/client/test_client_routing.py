@@ -5,11 +5,11 @@ from __future__ import annotations
 import enum
 
 import pytest
-from flotta import routing
 from flotta._async.node_stream import FRAME_BYTES_MAX, next_frame
-from flotta.routing import Item, item_of
+from flotta._core import routing
+from flotta._core.request_ids import REMEMBERED_MS
+from flotta._core.routing import Item, item_of
 from flotta.transport.status import Code, RpcError, lost, not_sent
-from flotta.write_ids import REMEMBERED_MS
 from flotta_cluster.errors import KvCode
 from flotta_cluster.retry import AttemptHistory, Failure, Fate
 from flotta_cluster.shard_map import Route

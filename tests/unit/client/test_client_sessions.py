@@ -12,8 +12,8 @@ from fake_cluster import FakeCluster
 from fake_gateway import FakeGateway
 from fake_node import TOKEN
 from flotta import AsyncClient, Client, Consistency, Delete, Entry, Get, Put
-from flotta.messages import request_of
-from flotta.session_revisions import SessionRevisions
+from flotta._core.messages import request_of
+from flotta._core.session_revisions import SessionRevisions
 from flotta_cluster.hashing import key_hash
 from flotta_proto.flotta import storage_pb2 as sp
 from flotta_proto.kvdb import gateway_pb2 as gw

@@ -9,7 +9,7 @@ import pytest
 from flotta.command_line import endpoints
 from flotta.command_line.config import EndpointError
 from flotta.command_line.endpoints import Flags
-from flotta_runtime.security.tls import TlsFiles
+from flotta_runtime.tls.process_tls import TlsFiles
 
 NO_FLAGS = Flags()
 

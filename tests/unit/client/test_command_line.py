@@ -21,8 +21,8 @@ from flotta.command_line import endpoints
 from flotta.command_line.config import EndpointError
 from flotta.command_line.endpoints import Flags
 from flotta.command_line.overview import open_to_all
-from flotta_cluster.process_questions import COORDINATOR_SERVICE, GATEWAY_SERVICE
-from flotta_cluster.processes import Peer
+from flotta_cluster.health.process_queries import COORDINATOR_SERVICE, GATEWAY_SERVICE
+from flotta_cluster.health.processes import Peer
 from flotta_proto.flotta import cluster_pb2
 from flotta_proto.kvdb import coordinator_pb2 as cp
 from flotta_proto.kvdb import coordinator_pb2_grpc as cp_grpc
@@ -31,7 +31,7 @@ from flotta_proto.kvdb import gateway_pb2_grpc as gw_grpc
 from flotta_runtime.config.setting_types import Transport
 from flotta_runtime.rpc.server import GrpcServer, build_server
 from flotta_runtime.security.method_access import RULES, Access
-from flotta_runtime.security.tls_files import TlsFiles
+from flotta_runtime.tls.tls_files import TlsFiles
 from typer.testing import CliRunner
 
 NOBODY = "127.0.0.1:1"

@@ -15,7 +15,7 @@ import pytest
 from built_command_line import command_line
 from fake_admin import KEY, FakeAdmin
 from fake_cluster import FakeCluster
-from flotta.command_line import orders as cli_orders
+from flotta.command_line.commands import operations as cli_orders
 from flotta_proto.kvdb import coordinator_pb2 as cp
 from typer.testing import CliRunner
 
@@ -263,7 +263,7 @@ def test_a_copy_over_rows_that_the_source_may_have_lost_is_asked_about(
 ) -> None:
     admin.answers = {LIST: [[mirror(problem="the source has gone back")]], COPY: DONE}
     assert "add --yes" in flotta_mirror("copy orders", code=2, stdin="y\n").stderr
-    monkeypatch.setattr("flotta.command_line.mirror_commands.is_terminal", lambda: True)
+    monkeypatch.setattr("flotta.command_line.commands.mirrors.is_terminal", lambda: True)
     told = flotta_mirror("copy orders", code=1, stdin="n\n").stderr
     assert told.startswith("mirror orders stands still: the source has gone back\nRows that only this cluster has")
     assert orders_of(admin) == []

@@ -11,8 +11,8 @@ import pytest
 from built_command_line import run_main
 from fake_gateway import FakeGateway
 from flotta import Client, cli
+from flotta._core.plain_text import printable, shown
 from flotta.command_line.tables import PlainConsole, coloured, joined, table
-from flotta.plain_text import printable, shown
 from loop_thread import LoopThread
 
 pytestmark = pytest.mark.slow(5)

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from built_command_line import command_line
 from fake_admin import KEY, FakeAdmin
-from flotta.command_line import orders as cli_orders
+from flotta.command_line.commands import operations as cli_orders
 from typer.testing import CliRunner
 
 Run = Callable[..., Any]

@@ -107,7 +107,7 @@ async def test_an_interrupt_does_not_deny_what_was_printed(
         if text.startswith(f"user:{last}"):
             raise KeyboardInterrupt
 
-    monkeypatch.setattr(importlib.import_module("flotta.command_line.scan"), "print", show, raising=False)
+    monkeypatch.setattr(importlib.import_module("flotta.command_line.commands.scan"), "print", show, raising=False)
     ended = await scan("--prefix", "user:", "-k")
     assert (ended.exit_code, printed) == (5, [f"user:{number}" for number in range(last + 1)])
     assert "interrupted" in ended.stderr and words in " ".join(ended.stderr.split())

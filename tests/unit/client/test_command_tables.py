@@ -94,7 +94,7 @@ def test_a_table_that_has_moved_takes_writes_only_if_that_is_meant(
     told = shell.run("table set orders --writable", code=2, stdin="y\n").stderr
     assert "orders has moved to cluster paris, and nothing merges two tables, so nothing was done" in told
     assert "add --yes" in told
-    monkeypatch.setattr("flotta.command_line.table_commands.is_terminal", lambda: True)
+    monkeypatch.setattr("flotta.command_line.commands.tables.is_terminal", lambda: True)
     assert "is it given up?" in shell.run("table set orders --writable", code=1, stdin="n\n").stderr
     shell.run("table set orders --value-bytes-max 5")
     assert options.read_only
@@ -106,7 +106,7 @@ def test_a_table_that_has_moved_takes_writes_only_if_that_is_meant(
 def test_drop_asks_who_can_answer(shell: Shell, gateway: FakeGateway, monkeypatch: pytest.MonkeyPatch) -> None:
     shell.run("table create orders")
     assert "add --yes" in shell.run("table drop orders", code=2, stdin="y\n").stderr
-    monkeypatch.setattr("flotta.command_line.table_commands.is_terminal", lambda: True)
+    monkeypatch.setattr("flotta.command_line.commands.tables.is_terminal", lambda: True)
     assert "gone for good" in shell.run("table drop orders", code=1, stdin="n\n").stderr
     assert gateway.tables is not None and "orders" in gateway.tables.rows
     assert shell.run("table drop orders", stdin="y\n").stdout.endswith("\norders is dropped\n")

@@ -14,7 +14,7 @@ import typer
 from built_command_line import command_line, run_main
 from fake_gateway import FakeGateway
 from flotta.command_line import fast_parser
-from flotta.command_line import key_commands as cli_key_commands
+from flotta.command_line.commands import key_commands as cli_key_commands
 
 SLOW = {"typer", "rich", "pydantic", "http", "tomllib", "difflib", "email", "importlib.metadata", "flotta_dev"}
 """What other commands need, beside further parts of our own."""

@@ -3,7 +3,7 @@
 import pytest
 from flotta.transport.calls import Kind
 from flotta.transport.status import Code
-from flotta_cluster.request_limits import MESSAGE_BYTES_MAX
+from flotta_cluster.requests.request_limits import MESSAGE_BYTES_MAX
 from h2.errors import ErrorCodes
 from h2.settings import SettingCodes
 from http2_peer import METHOD, RESPONSE, Peer, Wired, framed

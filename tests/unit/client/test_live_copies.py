@@ -14,8 +14,8 @@ from fake_cluster import wait_until
 from fake_gateway import FakeGateway
 from fake_watches import FakeWatches
 from flotta import AsyncClient, Client, primatomic
+from flotta._core.live_rows import LiveRows
 from flotta._sync.live import AS_BYTES
-from flotta.live_rows import LiveRows
 from grpc import StatusCode
 from loop_thread import LoopThread
 

@@ -6,9 +6,10 @@ import random
 from collections.abc import Sequence
 
 import pytest
-from flotta import Change, sorted_keys
+from flotta import Change
+from flotta._core import sorted_keys
+from flotta._core.live_rows import LiveRows
 from flotta._sync.live import AS_BYTES
-from flotta.live_rows import LiveRows
 
 ROWS = 20_000
 

@@ -9,9 +9,9 @@ from flotta import errors
 from flotta._async.calls import AsyncCalls
 from flotta._async.connections import AsyncConnections
 from flotta._async.functions import invoke_many
-from flotta.attempts import Attempts
+from flotta._core.attempts import Attempts
+from flotta._core.request_ids import WriteIds
 from flotta.models import Call
-from flotta.write_ids import WriteIds
 from flotta_proto.flotta import txn_pb2 as pb
 from flotta_proto.kvdb.gateway_pb2 import Status
 

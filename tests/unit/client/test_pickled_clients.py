@@ -8,7 +8,7 @@ from multiprocessing import get_context
 import pytest
 from certificates import Authority
 from flotta import AsyncClient, Client, FlottaError, TlsFiles, UnavailableError, primatomic
-from flotta.arguments import shown
+from flotta._core.arguments import shown
 
 
 def copied(client):

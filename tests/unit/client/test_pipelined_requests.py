@@ -19,7 +19,7 @@ from flotta import Put, UnavailableError
 from flotta.transport import pipeline
 from flotta_proto.flotta.pipeline_pb2 import Reply, ReplyFrame
 from flotta_proto.kvdb import gateway_pb2 as gw
-from flotta_runtime.security.tls import Tls
+from flotta_runtime.tls.process_tls import Tls
 from loop_thread import LoopThread
 
 

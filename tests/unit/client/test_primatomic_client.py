@@ -12,8 +12,8 @@ import grpc
 import grpc.aio
 import pytest
 from flotta import errors, primatomic
-from flotta.arguments import TIMEOUT_MS_MAX
-from flotta.primatomic_arguments import checked
+from flotta._core.arguments import TIMEOUT_MS_MAX
+from flotta._core.primatomic_arguments import checked
 from flotta.primatomic_errors import primatomic_error
 from flotta_proto.primatomic import kv_pb2, memory_pb2
 from flotta_proto.primatomic.kv_pb2_grpc import KeyValueServiceServicer, add_KeyValueServiceServicer_to_server

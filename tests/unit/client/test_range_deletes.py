@@ -8,7 +8,7 @@ from flotta._async import transactions
 from flotta._async.calls import AsyncCalls
 from flotta._async.connections import AsyncConnections
 from flotta._async.transact import AsyncTransaction, transact
-from flotta.attempts import Attempts
+from flotta._core.attempts import Attempts
 from flotta_proto.flotta import txn_pb2
 from flotta_proto.flotta.kv_pb2 import ScanRequest, ScanResponse
 from flotta_proto.kvdb.gateway_pb2 import KeyValue, Status

@@ -2,7 +2,7 @@
 
 import pytest
 from flotta import Client, InvalidArgumentError
-from flotta.addresses import parse
+from flotta._core.addresses import parse
 from flotta.transport.targets import DialTarget, proxy_for, target_of
 
 

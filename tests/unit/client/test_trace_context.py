@@ -8,7 +8,7 @@ import pytest
 from fake_gateway import FakeGateway
 from fake_pipeline import FakePipeline
 from flotta import AsyncClient, Client, Get, Put
-from flotta.tracing import trace_headers
+from flotta._core.tracing import trace_headers
 from flotta.transport import pipeline
 from opentelemetry import baggage, context, trace
 from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import pytest
-from flotta_cluster.call_many_results import SMALL_BYTES, CallManyResults
-from flotta_cluster.request_limits import MESSAGE_BYTES_MAX
+from flotta_cluster.requests.call_many_results import SMALL_BYTES, CallManyResults
+from flotta_cluster.requests.request_limits import MESSAGE_BYTES_MAX
 from flotta_proto.flotta.txn_pb2 import CallManyResponse, CallResponse, Value
 from flotta_proto.kvdb.gateway_pb2 import Status
 

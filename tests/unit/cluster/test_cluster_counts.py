@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from flotta_cluster.cluster_counts import ClusterCounts, count_cluster
+from flotta_cluster.health.cluster_counts import ClusterCounts, count_cluster
 from flotta_proto.kvdb import coordinator_pb2 as pb
 
 NODES = ("node-1", "node-2", "node-3")

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import pytest
-from flotta_cluster.findings import (
+from flotta_cluster.health.findings import (
     ClusterFinding,
     finding_of_notice,
     findings_about,
     judge,
     no_leader_finding,
 )
-from flotta_cluster.map_survey import quorum_of
+from flotta_cluster.health.map_survey import quorum_of
 from flotta_proto.kvdb import coordinator_pb2 as pb
 
 NODES = ("node-1", "node-2", "node-3")

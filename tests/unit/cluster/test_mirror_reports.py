@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import pytest
-from flotta_cluster.findings import ClusterFinding, finding_of_notice
-from flotta_cluster.mirror_reports import (
+from flotta_cluster.health.findings import ClusterFinding, finding_of_notice
+from flotta_cluster.health.mirror_reports import (
     SILENCE,
     MirrorReport,
     mirrors_on_map,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from flotta_cluster.table_health import TableHealth, health_of_tables, nodes_of
+from flotta_cluster.health.table_health import TableHealth, health_of_tables, nodes_of
 from flotta_proto.kvdb import coordinator_pb2 as pb
 
 ACTIVE = pb.ShardDetail.ACTIVE

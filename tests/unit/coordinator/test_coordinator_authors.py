@@ -13,7 +13,7 @@ from flotta_coordinator.core.commands.node_commands import DrainNode, RegisterNo
 from flotta_coordinator.core.commands.table_commands import CreateTable
 from flotta_coordinator.core.state import Decision
 from flotta_coordinator.core.transitions import decode_commands, encode_commands
-from flotta_runtime.security.ordered_by import CHARS_MAX, HEADER, ORDERED_BY, author_metadata, author_of
+from flotta_runtime.security.requested_by import CHARS_MAX, HEADER, ORDERED_BY, author_metadata, author_of
 from planner_world import World
 from test_coordinator_pipeline import register, running
 from test_coordinator_splits import world_of

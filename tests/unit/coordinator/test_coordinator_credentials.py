@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from flotta_cluster.rights import ALL_TABLES, ANONYMOUS, CLUSTER, Right
+from flotta_cluster.permissions import ALL_TABLES, ANONYMOUS, CLUSTER, Right
 from flotta_coordinator.api.cluster_service import too_old
 from flotta_coordinator.core import access_transitions, draft
 from flotta_coordinator.core.commands import ClusterCommand

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-from flotta_cluster.rights import ALL_TABLES, ANONYMOUS, Right
+from flotta_cluster.permissions import ALL_TABLES, ANONYMOUS, Right
 from flotta_coordinator.core.codec import to_plain
 from flotta_coordinator.core.commands.access_commands import SetGrant
 from flotta_coordinator.core.commands.mirror_commands import CommitMirror, FinishMirror, LimitMirror, PromoteMirror

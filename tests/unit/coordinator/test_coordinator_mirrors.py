@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 from flotta_cluster.hashing import shard_name
-from flotta_cluster.rights import ALL_TABLES, ANONYMOUS, CLUSTER, Right
+from flotta_cluster.permissions import ALL_TABLES, ANONYMOUS, CLUSTER, Right
 from flotta_coordinator.api import wire
 from flotta_coordinator.api.cluster_service import too_old
 from flotta_coordinator.core.codec import decode, encode, to_plain
@@ -35,8 +35,8 @@ from flotta_coordinator.core.mirrors import LEVEL, mirror_of
 from flotta_coordinator.core.operations.operations import running
 from flotta_coordinator.core.reported_mirrors import reported_mirrors
 from flotta_coordinator.core.results import Applied, RejectCode
-from flotta_coordinator.core.staged_tables import WRITES_MEANWHILE, staged
 from flotta_coordinator.core.state import MirrorRecord, OperationKind, Promotion, Table, TableOptions, Takeover
+from flotta_coordinator.core.tables.staged_tables import WRITES_MEANWHILE, staged
 from flotta_proto.flotta.cluster_pb2 import NodeHeartbeatRequest
 from flotta_proto.flotta.gateways_pb2 import Gateway
 from flotta_proto.flotta.mirror_pb2 import MirrorStatus

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from flotta_cluster.rights import ALL_TABLES, ANONYMOUS, CLUSTER, Right
+from flotta_cluster.permissions import ALL_TABLES, ANONYMOUS, CLUSTER, Right
 from flotta_coordinator.core.commands.table_commands import CreateNamespace
 from flotta_coordinator.core.results import Applied, RejectCode
 from planner_world import World

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 import pytest
-from flotta_cluster.rights import ALL_TABLES, ANONYMOUS, Right
+from flotta_cluster.permissions import ALL_TABLES, ANONYMOUS, Right
 from flotta_coordinator.api import wire
 from flotta_coordinator.core.commands import ClusterCommand
 from flotta_coordinator.core.commands.access_commands import CreateCredential, SetGrant

@@ -17,8 +17,8 @@ from flotta_coordinator.core.commands.table_commands import (
 )
 from flotta_coordinator.core.known_gateways import GATEWAYS_MAX, HEARD_MS, SILENT_MS_MAX, KnownGateways
 from flotta_coordinator.core.results import Applied, RejectCode
-from flotta_coordinator.core.staged_tables import WRITES_MEANWHILE, staged
 from flotta_coordinator.core.state import Table, TableOptions
+from flotta_coordinator.core.tables.staged_tables import WRITES_MEANWHILE, staged
 from flotta_proto.flotta.gateways_pb2 import Gateway
 from planner_world import World
 from test_coordinator_splits import refused, world_of

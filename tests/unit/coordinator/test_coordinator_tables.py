@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-from flotta_cluster.request_limits import MESSAGE_BYTES_MAX
+from flotta_cluster.requests.request_limits import MESSAGE_BYTES_MAX
 from flotta_coordinator.api import wire
 from flotta_coordinator.api.cluster_service import news_in
 from flotta_coordinator.core import codec

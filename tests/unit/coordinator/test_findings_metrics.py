@@ -6,7 +6,7 @@ import asyncio
 import threading
 from unittest import mock
 
-from flotta_cluster.findings import ClusterFinding, finding_of_notice, judge
+from flotta_cluster.health.findings import ClusterFinding, finding_of_notice, judge
 from flotta_coordinator import findings_metrics
 from flotta_coordinator.findings_metrics import FindingsMetrics
 from flotta_proto.kvdb.coordinator_pb2 import ALIVE, ClusterState, NodeRecord, ShardRecord

@@ -8,10 +8,10 @@ from typing import Any, cast
 
 from flotta_cluster.errors import ServiceError
 from flotta_cluster.shard_map import ShardMap
-from flotta_gateway.call import GatewayCall, RateLimiter, StorageLinks, Traces
 from flotta_gateway.coordinators import CoordinatorChannels
 from flotta_gateway.core.deadlines import DeadlineLimits
-from flotta_gateway.dispatcher import Dispatcher
+from flotta_gateway.dispatch.call import GatewayCall, RateLimiter, StorageLinks, Traces
+from flotta_gateway.dispatch.dispatcher import Dispatcher
 from flotta_gateway.face_context import FaceContext
 from flotta_gateway.permissions import Permissions
 from flotta_gateway.scanner import Scanner

@@ -10,13 +10,13 @@ from unittest.mock import patch
 
 from flotta_cluster.hashing import shard_index
 from flotta_cluster.shard_map import ShardMap
-from flotta_gateway.call import GatewayCall, RateLimiter, StorageLinks
 from flotta_gateway.coordinators import CoordinatorChannels
 from flotta_gateway.core.deadlines import DeadlineLimits
-from flotta_gateway.dispatcher import Dispatcher
+from flotta_gateway.dispatch.call import GatewayCall, RateLimiter, StorageLinks
+from flotta_gateway.dispatch.dispatcher import Dispatcher
+from flotta_gateway.dispatch.plain_requests import PlainRequests
 from flotta_gateway.face_context import FaceContext
 from flotta_gateway.faces.flotta.scans import page
-from flotta_gateway.plain_requests import PlainRequests
 from flotta_gateway.scanner import Scanner
 from flotta_gateway.settings import GatewaySettings
 from flotta_gateway.storage_link import Attempt

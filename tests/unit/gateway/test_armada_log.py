@@ -5,8 +5,8 @@ from __future__ import annotations
 from types import SimpleNamespace
 
 import pytest
-from flotta_gateway.mirrors import armada_log
-from flotta_gateway.mirrors.armada_log import ArmadaLog, Spool
+from flotta_gateway.mirrors.armada import log as armada_log
+from flotta_gateway.mirrors.armada.log import ArmadaLog, Spool
 from flotta_proto.regatta.replication_pb2 import ReplicateCommand
 
 

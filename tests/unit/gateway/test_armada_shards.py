@@ -13,15 +13,17 @@ from fake_armada import TO_THE_END, FakeArmada, Table, armada, delete, equal, pu
 from flotta_cluster.change_rate import ChangeRate
 from flotta_cluster.errors import KvCode
 from flotta_cluster.retry import Failure, Fate
-from flotta_gateway.mirrors import armada_client, armada_log, armada_shard, armada_snapshot, shard_mirror
-from flotta_gateway.mirrors.armada_client import ArmadaClient
-from flotta_gateway.mirrors.armada_shard import ArmadaShard
+from flotta_gateway.dispatch.node_call import RequestFailed
+from flotta_gateway.mirrors.armada import client, shard, snapshot
+from flotta_gateway.mirrors.armada import log as armada_log
+from flotta_gateway.mirrors.armada.client import ArmadaClient
+from flotta_gateway.mirrors.armada.shard import ArmadaShard
 from flotta_gateway.mirrors.failures import SourceDoubtful, SourceForgot
-from flotta_gateway.mirrors.idle_waits import IdleWaits
-from flotta_gateway.mirrors.reached import ReachedRevisions
-from flotta_gateway.mirrors.shard_mirror import ShardMirror
-from flotta_gateway.mirrors.source_turns import SourceTurns
-from flotta_gateway.node_call import RequestFailed
+from flotta_gateway.mirrors.replication import shard_copier
+from flotta_gateway.mirrors.replication.idle_waits import IdleWaits
+from flotta_gateway.mirrors.replication.reached import ReachedRevisions
+from flotta_gateway.mirrors.replication.shard_copier import ShardMirror
+from flotta_gateway.mirrors.replication.source_turns import SourceTurns
 from flotta_proto.regatta.mvcc_pb2 import Command, KeyValue
 from flotta_runtime.clock import SYSTEM_CLOCK
 from flotta_runtime.rpc.server import dialer
@@ -143,7 +145,7 @@ async def test_transactions_come_without_their_outcome(move: Move) -> None:
 
 
 async def test_a_transaction_may_delete_many_rows(move: Move, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(armada_client, "PAGE_ROWS", 4)
+    monkeypatch.setattr(client, "PAGE_ROWS", 4)
     for number in range(30):
         move.table.put(b"%02d" % number, b"v")
     move.follow()
@@ -152,7 +154,7 @@ async def test_a_transaction_may_delete_many_rows(move: Move, monkeypatch: pytes
     await move.same()
     assert move.table.txn([there(b"05")], [delete(b"05", b"11"), put(b"07", b"newer")])
     await move.same()
-    monkeypatch.setattr(armada_client, "RANGE_BYTES_MAX", 50)
+    monkeypatch.setattr(client, "RANGE_BYTES_MAX", 50)
     assert not move.table.txn([there(b"missing")], [delete(b"0", TO_THE_END)])
     async with asyncio.timeout(20):
         await move.running[0]
@@ -161,7 +163,7 @@ async def test_a_transaction_may_delete_many_rows(move: Move, monkeypatch: pytes
 
 async def test_writes_go_on_while_rows_are_copied(move: Move, monkeypatch: pytest.MonkeyPatch) -> None:
     """Armada forgets its log before the copy has ended, and the entries are still known here."""
-    monkeypatch.setattr(armada_shard, "CATCH_UP_MS", 0)
+    monkeypatch.setattr(shard, "CATCH_UP_MS", 0)
     monkeypatch.setattr(armada_log, "PART_BYTES", 1_000)
     for number in range(9_000):
         move.table.put(b"%05d" % number, b"v")
@@ -197,8 +199,8 @@ async def test_a_copy_that_breaks_off_goes_on(move: Move) -> None:
 @pytest.fixture
 def large(move: Move, monkeypatch: pytest.MonkeyPatch) -> Move:
     """A table whose copy needs many pages and messages."""
-    monkeypatch.setattr(armada_shard, "CATCH_UP_MS", 0)
-    monkeypatch.setattr(armada_snapshot, "PAGE_BYTES", 30_000)
+    monkeypatch.setattr(shard, "CATCH_UP_MS", 0)
+    monkeypatch.setattr(snapshot, "PAGE_BYTES", 30_000)
     monkeypatch.setattr(fake_armada, "CHUNK_BYTES", 100_000)
     draw = random.Random(4)
     for number in range(40):
@@ -300,7 +302,7 @@ async def test_a_copy_that_cannot_go_on_asks_for_no_rows(large: Move, monkeypatc
 @pytest.mark.slow(3)
 async def test_a_copy_that_does_not_begin_is_asked_for_again(move: Move, monkeypatch: pytest.MonkeyPatch) -> None:
     """Armada may write the same row to its disk until the call ends."""
-    monkeypatch.setattr(armada_client, "SNAPSHOT_BEGINS_S", 1.0)
+    monkeypatch.setattr(client, "SNAPSHOT_BEGINS_S", 1.0)
     move.table.put(b"a", b"1")
     move.leader.hangs = 2
     move.follow()
@@ -345,7 +347,7 @@ async def test_a_restore_is_noticed_whatever_its_log_has(
     move: Move, monkeypatch: pytest.MonkeyPatch, entries: int, compacted: bool
 ) -> None:
     """The newest entry that was copied may even be the same in both logs."""
-    monkeypatch.setattr(armada_shard, "IDLE_MS", 20)
+    monkeypatch.setattr(shard, "IDLE_MS", 20)
     move.table.batch((b"a", b"old"))
     move.table.batch((b"z", b"same"))
     mirror = move.follow()
@@ -368,8 +370,8 @@ async def test_a_restore_is_noticed_whatever_its_log_has(
 
 async def test_an_idle_mirror_compares_its_newest_entry(move: Move, monkeypatch: pytest.MonkeyPatch) -> None:
     """That is all it can do if the address does not report the table's Raft group."""
-    monkeypatch.setattr(armada_shard, "IDLE_MS", 150)
-    monkeypatch.setattr(shard_mirror, "CHECK_AFTER_MS", 100)
+    monkeypatch.setattr(shard, "IDLE_MS", 150)
+    monkeypatch.setattr(shard_copier, "CHECK_AFTER_MS", 100)
     move.leader.serves_reads = False
     move.table.batch((b"a", b"old"))
     mirror = move.follow()

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 from flotta_cluster.errors import RateLimited
-from flotta_gateway.call import NOBODY, Caller
-from flotta_gateway.kv_call import KvCall
+from flotta_gateway.dispatch.call import NOBODY, Caller
+from flotta_gateway.dispatch.kv_call import KvCall
 from flotta_gateway.tenant_rates import TenantRates
 from flotta_native import PlainRouter
 from flotta_proto.flotta.storage_pb2 import GET, PUT

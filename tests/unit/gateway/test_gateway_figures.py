@@ -5,7 +5,7 @@ from __future__ import annotations
 from bisect import bisect_left
 
 import pytest
-from flotta_gateway.figures import GatewayFigures
+from flotta_gateway.stats import GatewayFigures
 from flotta_gateway.telemetry import Telemetry
 from flotta_proto.flotta.storage_pb2 import DELETE, GET, PUT
 from flotta_proto.kvdb.gateway_pb2 import Status

@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 from fake_cluster import wait_until
 from flotta_cluster.retry import Failure
-from flotta_gateway.kv_call import KvCall
+from flotta_gateway.dispatch.kv_call import KvCall
+from flotta_gateway.dispatch.node_call import NodeCall, whole_reply
 from flotta_gateway.mirrors.failures import NotReached, SourceLost, StandsStill
 from flotta_gateway.mirrors.forwarding import ANY_REVISION, SAYS, SourceLink
-from flotta_gateway.node_call import NodeCall, whole_reply
 from flotta_gateway.scanner import ShardCall
 from flotta_proto.flotta.storage_pb2 import CALL, CALL_MANY, CLEAR, GET, PUT, READ_TXN, SCAN, TXN, Operation, Reply
 from flotta_proto.flotta.txn_pb2 import Compare, Txn

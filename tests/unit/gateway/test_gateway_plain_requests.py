@@ -13,11 +13,11 @@ import pytest
 from flotta_cluster import trace_context
 from flotta_cluster.shard_map import ShardMap
 from flotta_cluster.trace_context import STATE_CHARS_MAX
+from flotta_gateway.dispatch.native_handlers import NativeHandlers
+from flotta_gateway.dispatch.plain_requests import PlainRequests
 from flotta_gateway.faces.flotta.kv_handlers import KvHandlers, TableKvHandlers
 from flotta_gateway.faces.kvdb.handlers import KvdbHandlers
-from flotta_gateway.native_handlers import NativeHandlers
 from flotta_gateway.permissions import Permissions
-from flotta_gateway.plain_requests import PlainRequests
 from flotta_native import PlainRouter
 from flotta_proto.flotta import kv_pb2 as kv
 from flotta_proto.flotta import kv_tables_pb2

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from flotta_cluster.replies import RESPONSE_CLASS, failure_response
+from flotta_cluster.requests.replies import RESPONSE_CLASS, failure_response
 from flotta_cluster.retry import failure_of_reply
 from flotta_proto.flotta.storage_pb2 import DELETE, GET, PUT, Reply
 from flotta_proto.kvdb.gateway_pb2 import Status

@@ -9,7 +9,7 @@ from fake_cluster import wait_until
 from flotta_cluster import retry
 from flotta_cluster.errors import KvCode
 from flotta_cluster.retry import NO_ATTEMPTS, AttemptHistory, Failure, Fate, FinalAnswer, Resend, decide, out_of_time
-from flotta_gateway.kv_call import KvCall
+from flotta_gateway.dispatch.kv_call import KvCall
 from flotta_proto.flotta.storage_pb2 import PUT
 from flotta_proto.kvdb import gateway_pb2 as gw
 from flotta_proto.kvdb.gateway_pb2 import Status

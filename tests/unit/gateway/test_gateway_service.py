@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 
 from fake_cluster import wait_until
+from flotta_gateway.dispatch.kv_call import KvCall
 from flotta_gateway.faces.kvdb.handlers import KvdbHandlers
-from flotta_gateway.kv_call import KvCall
 from flotta_proto.flotta.storage_pb2 import PUT
 from flotta_proto.kvdb.gateway_pb2 import PutRequest, Status
 from gateway_support import Cluster

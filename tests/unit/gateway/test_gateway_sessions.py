@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from flotta_gateway.kv_call import KvCall
+from flotta_gateway.dispatch.kv_call import KvCall
 from flotta_proto.flotta.storage_pb2 import GET, PUT, Operation
 from flotta_proto.kvdb import gateway_pb2 as gw
 from flotta_proto.kvdb.gateway_pb2 import Status

@@ -8,7 +8,7 @@ import pytest
 from flotta_cluster.hashing import key_hash, shard_modulus
 from flotta_cluster.shard_map import ShardMap
 from flotta_coordinator.core.state import ClusterState, Shard, ShardPhase, Table
-from flotta_gateway.kv_call import KvCall
+from flotta_gateway.dispatch.kv_call import KvCall
 from flotta_native import key_hashes
 from flotta_proto.flotta.storage_pb2 import PUT
 from flotta_proto.kvdb import coordinator_pb2 as cp

@@ -8,11 +8,11 @@ from typing import Any, cast
 from flotta_cluster.change_rate import ChangeRate
 from flotta_cluster.shard_map import ShardMap
 from flotta_gateway.mirrors.failures import SourceDoubtful, SourceForgot
-from flotta_gateway.mirrors.mirror_orders import MirrorOrders
-from flotta_gateway.mirrors.mirror_shard import MirrorParts
-from flotta_gateway.mirrors.source_turns import SourceTurns
-from flotta_gateway.mirrors.table_mirror import TableMirror
-from flotta_gateway.mirrors.table_plan import DROP_AFTER_MS, LocalMirror, SourceTables
+from flotta_gateway.mirrors.mirror_commands import MirrorOrders
+from flotta_gateway.mirrors.replication.shard_supervisor import MirrorParts
+from flotta_gateway.mirrors.replication.source_turns import SourceTurns
+from flotta_gateway.mirrors.replication.table_mirror import TableMirror
+from flotta_gateway.mirrors.replication.table_plan import DROP_AFTER_MS, LocalMirror, SourceTables
 from flotta_gateway.watches.shard_requests import WatchedTable
 from flotta_proto.flotta.mirror_pb2 import CopyMirrorRequest, DescribeResponse, DropMirrorRequest, SourceTable
 from flotta_proto.kvdb.coordinator_pb2 import MirrorOf

@@ -7,9 +7,8 @@ from typing import Any
 
 import pytest
 from flotta_cluster.shard_map import ShardMap
-from flotta_gateway.mirrors.sources_service import dropped_tables, source_tables
-from flotta_gateway.mirrors.table_mirror import problems_in
-from flotta_gateway.mirrors.table_plan import (
+from flotta_gateway.mirrors.replication.table_mirror import problems_in
+from flotta_gateway.mirrors.replication.table_plan import (
     Missing,
     Renewal,
     SourceTables,
@@ -20,6 +19,7 @@ from flotta_gateway.mirrors.table_plan import (
     renewal_of,
     unmirrored,
 )
+from flotta_gateway.mirrors.source.service import dropped_tables, source_tables
 from flotta_proto.flotta.gateways_pb2 import Gateway
 from flotta_proto.flotta.mirror_pb2 import DescribeResponse, SourceTable
 from flotta_proto.kvdb import coordinator_pb2 as pb

@@ -8,11 +8,11 @@ from typing import Any, cast
 import pytest
 from flotta_cluster.errors import KvCode
 from flotta_cluster.retry import Failure, Fate
+from flotta_gateway.dispatch.node_call import RequestFailed
 from flotta_gateway.mirrors.failures import SourceDoubtful
-from flotta_gateway.mirrors.local_shard import Landed
 from flotta_gateway.mirrors.promotion import MirrorPromotion
-from flotta_gateway.mirrors.table_plan import SourceTables
-from flotta_gateway.node_call import RequestFailed
+from flotta_gateway.mirrors.replication.local_shard import Landed
+from flotta_gateway.mirrors.replication.table_plan import SourceTables
 from flotta_proto.flotta.mirror_pb2 import DescribeResponse, MirrorRequest, Progress
 from flotta_proto.kvdb.coordinator_pb2 import MirrorOf
 from manual_clock import ManualClock

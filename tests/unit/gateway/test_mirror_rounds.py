@@ -15,8 +15,8 @@ from flotta_gateway.mirrors import mirrors as rounds
 from flotta_gateway.mirrors.failures import SourceLost
 from flotta_gateway.mirrors.mirror_metrics import MirrorMetrics
 from flotta_gateway.mirrors.mirrors import Mirrors
-from flotta_gateway.mirrors.table_mirror import TableMirror
-from flotta_gateway.mirrors.table_plan import owner_of
+from flotta_gateway.mirrors.replication.table_mirror import TableMirror
+from flotta_gateway.mirrors.replication.table_plan import owner_of
 from flotta_proto.flotta.gateways_pb2 import Gateway
 from flotta_proto.flotta.mirror_pb2 import DescribeResponse, SourceTable
 from flotta_proto.flotta.storage_pb2 import Operation, Reply

@@ -11,18 +11,18 @@ from typing import Any, cast
 import pytest
 from fake_cluster import wait_until
 from flotta_cluster.change_rate import ChangeRate
-from flotta_gateway.mirrors import mirror_shard, shard_mirror, source_shard
 from flotta_gateway.mirrors.failures import NotReached, SourceDoubtful, SourceForgot, SourceLost, StandsStill
 from flotta_gateway.mirrors.forwarding import ANY_REVISION
-from flotta_gateway.mirrors.idle_waits import SHORT_MS, WAIT_MS, WAIT_MS_MAX, IdleWaits
-from flotta_gateway.mirrors.local_shard import Landed
-from flotta_gateway.mirrors.mirror_shard import STANDS_MS, MirrorParts, MirrorShard
-from flotta_gateway.mirrors.reached import ReachedRevisions
-from flotta_gateway.mirrors.shard_mirror import CHECK_AFTER_MS, TELL_AFTER_MS, ShardMirror
-from flotta_gateway.mirrors.source_checks import UNPROVEN, Lineage, Witness, lineage_of
-from flotta_gateway.mirrors.source_shard import SourceShard
-from flotta_gateway.mirrors.source_turns import SourceTurns
-from flotta_gateway.mirrors.table_plan import LocalMirror
+from flotta_gateway.mirrors.replication import shard_copier, shard_supervisor, source_shard
+from flotta_gateway.mirrors.replication.idle_waits import SHORT_MS, WAIT_MS, WAIT_MS_MAX, IdleWaits
+from flotta_gateway.mirrors.replication.local_shard import Landed
+from flotta_gateway.mirrors.replication.reached import ReachedRevisions
+from flotta_gateway.mirrors.replication.shard_copier import CHECK_AFTER_MS, TELL_AFTER_MS, ShardMirror
+from flotta_gateway.mirrors.replication.shard_supervisor import STANDS_MS, MirrorParts, MirrorShard
+from flotta_gateway.mirrors.replication.source_checks import UNPROVEN, Lineage, Witness, lineage_of
+from flotta_gateway.mirrors.replication.source_shard import SourceShard
+from flotta_gateway.mirrors.replication.source_turns import SourceTurns
+from flotta_gateway.mirrors.replication.table_plan import LocalMirror
 from flotta_gateway.watches.shard_requests import WatchedTable
 from flotta_proto.flotta.mirror_pb2 import Progress, Term, TermLog
 from flotta_proto.flotta.storage_pb2 import Reply
@@ -276,7 +276,7 @@ async def next_wait(site: Site) -> float:
 
 
 async def test_many_idle_shards_wait_longer(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(shard_mirror, "SHORT_MS", 0)
+    monkeypatch.setattr(shard_copier, "SHORT_MS", 0)
     site.follow()
     await site.same()
     for shards, wait_ms in ((1, WAIT_MS), (500, WAIT_MS), (1_000, 20_000), (10_000, WAIT_MS_MAX)):
@@ -293,7 +293,7 @@ async def test_long_waits_that_fail_become_short(
     site: Site, monkeypatch: pytest.MonkeyPatch, failure: SourceLost | Reply
 ) -> None:
     """A proxy may end them, or they may take the room of others."""
-    monkeypatch.setattr(shard_mirror, "SHORT_MS", 0)
+    monkeypatch.setattr(shard_copier, "SHORT_MS", 0)
     site.waits.shards = 10_000
     mirror = site.follow()
     await site.same()
@@ -404,7 +404,7 @@ async def test_a_source_starts_its_term_log_after_an_upgrade(site: Site) -> None
     mirror = site.follow()
     await site.same()
     site.source.terms = [term(1, 1)]
-    site.clock.advance(shard_mirror.TERMS_EVERY_MS)
+    site.clock.advance(shard_copier.TERMS_EVERY_MS)
     site.source.change(put(b"new"))
     await wait_until(lambda: mirror._terms_due_ms is None)
 
@@ -429,7 +429,7 @@ async def test_a_copy_that_another_gateway_began_has_rows(site: Site) -> None:
 async def test_a_source_that_tells_no_changes_is_a_problem_after_a_while(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(shard_mirror, "SHORT_MS", 0)
+    monkeypatch.setattr(shard_copier, "SHORT_MS", 0)
     site.source.stuck = True
     site.local.at = Progress(copy=1, key=b"007", revision=7)
     mirror = site.follow()
@@ -513,7 +513,7 @@ async def test_a_shard_that_stands_still_takes_no_writes(site: Site) -> None:
 async def test_a_gateway_that_helped_goes_on_if_the_mirror_is_its_own_by_now(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(mirror_shard, "LINGER_MS", 0)
+    monkeypatch.setattr(shard_supervisor, "LINGER_MS", 0)
     for is_own in (False, True):
         shard = shard_of(site)
         site.source.change(put(b"new"))

@@ -12,8 +12,8 @@ import pytest
 from flotta_cluster.errors import KvCode, OtherCluster, PermissionDenied, ServiceError, Unauthenticated, Unavailable
 from flotta_cluster.grpc_errors import grpc_code, trailers
 from flotta_gateway.mirrors.failures import SourceLost
-from flotta_gateway.mirrors.source_client import SourceClient
-from flotta_gateway.mirrors.source_token import LOOK_MS, SourceToken
+from flotta_gateway.mirrors.replication.source_client import SourceClient
+from flotta_gateway.mirrors.replication.source_token import LOOK_MS, SourceToken
 from flotta_gateway.settings import GatewaySettings
 from flotta_proto.flotta.mirror_pb2 import AskRequest, AskResponse, DescribeResponse
 from flotta_proto.flotta.storage_pb2 import PUT, Operation, Reply

@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 
 import pytest
-from flotta_gateway.mirrors.steps import ROW_BYTES, CopiedPage, fold, has_part
+from flotta_gateway.mirrors.replication.steps import ROW_BYTES, CopiedPage, fold, has_part
 from flotta_proto.flotta.mirror_pb2 import Progress, Step
 from flotta_proto.flotta.watch_pb2 import Range, Row
 from mirror_source import Mirror, Source, put

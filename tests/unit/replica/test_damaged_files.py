@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 from flotta_consensus.api import StateDamaged
-from flotta_replica.damaged_files import LIST_FILE, DamagedFiles
-from flotta_replica.rocks_engine import RocksEngine
+from flotta_replica.engine.corrupt_files import LIST_FILE, DamagedFiles
+from flotta_replica.engine.rocks_engine import RocksEngine
 from flotta_runtime.errors import RestartNeeded
 from replica_harness import rows_of
 
@@ -99,7 +99,7 @@ def test_a_file_without_its_end_does_not_stop_a_start(tmp_path: Path) -> None:
     table = max((tmp_path / "db").glob("*.sst"), key=lambda file: file.stat().st_size)
     table.write_bytes(table.read_bytes()[: table.stat().st_size // 2])
     script = (
-        "import sys; from flotta_replica.rocks_engine import RocksEngine; engine = RocksEngine(sys.argv[1]);"
+        "import sys; from flotta_replica.engine.rocks_engine import RocksEngine; engine = RocksEngine(sys.argv[1]);"
         "assert engine.view('e@1').get(b'k') == b'v'; engine.write('e@1', [(b'l', b'v')], ()); engine.close()"
     )
     found = subprocess.run(

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 from flotta_replica.api import FrozenView
-from flotta_replica.rocks_engine import RocksEngine
+from flotta_replica.engine.rocks_engine import RocksEngine
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 from property_examples import examples

@@ -7,7 +7,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from flotta_embedded import AsyncDatabase
-from flotta_replica.rocks_options import COMPACTION_THREAD, EXTRA_NICE, lower_compaction_priority
+from flotta_replica.engine.rocks_options import COMPACTION_THREAD, EXTRA_NICE, lower_compaction_priority
 
 
 def merging() -> list[int]:

@@ -12,16 +12,16 @@ import threading
 from pathlib import Path
 
 import pytest
-from flotta_replica.read_errors import disk_error
-from flotta_replica.rocks_engine import RocksEngine
-from flotta_replica.rocks_views import RocksView
+from flotta_replica.engine.read_errors import disk_error
+from flotta_replica.engine.rocks_engine import RocksEngine
+from flotta_replica.engine.rocks_views import RocksView
 from replica_harness import rows_of
 
 pytestmark = pytest.mark.slow(4)
 
 KILLED = """
 import os, signal, sys
-from flotta_replica.rocks_engine import RocksEngine
+from flotta_replica.engine.rocks_engine import RocksEngine
 engine = RocksEngine(sys.argv[1])
 engine.create("s")
 for number in range(100):
@@ -57,7 +57,7 @@ def test_a_memtable_that_fills_up_is_flushed_on_a_batch_boundary(tmp_path: Path)
 
 def test_a_second_process_is_refused(tmp_path: Path) -> None:
     engine = RocksEngine(tmp_path / "db")
-    script = "import sys; from flotta_replica.rocks_engine import RocksEngine; RocksEngine(sys.argv[1])"
+    script = "import sys; from flotta_replica.engine.rocks_engine import RocksEngine; RocksEngine(sys.argv[1])"
     second = subprocess.run(
         [sys.executable, "-c", script, str(tmp_path / "db")], capture_output=True, text=True, check=False, timeout=60
     )
@@ -121,7 +121,7 @@ def test_the_write_ahead_log_stays_empty(tmp_path: Path) -> None:
 
 DISK_FAILS = """
 import os, resource, sys
-from flotta_replica.rocks_engine import RocksEngine
+from flotta_replica.engine.rocks_engine import RocksEngine
 engine = RocksEngine(sys.argv[1])
 engine.create("s")
 engine.write("s", [(b"before", b"v")], ())

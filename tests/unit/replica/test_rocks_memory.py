@@ -6,8 +6,8 @@ import random
 from pathlib import Path
 
 import pytest
-from flotta_replica.rocks_engine import RocksEngine
-from flotta_replica.rocks_options import MEMORY_BYTES_DEFAULT, MEMORY_BYTES_MIN, RocksTuning, share_out
+from flotta_replica.engine.rocks_engine import RocksEngine
+from flotta_replica.engine.rocks_options import MEMORY_BYTES_DEFAULT, MEMORY_BYTES_MIN, RocksTuning, share_out
 
 MIB = 1 << 20
 

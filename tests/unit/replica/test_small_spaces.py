@@ -12,9 +12,9 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from flotta_replica import spaces
-from flotta_replica.column_families import names_in
-from flotta_replica.rocks_engine import RocksEngine
+from flotta_replica.engine import spaces
+from flotta_replica.engine.column_families import names_in
+from flotta_replica.engine.rocks_engine import RocksEngine
 from replica_harness import Crashable, rows_of
 
 MANY = 1_000
@@ -260,8 +260,8 @@ def test_directories_of_before_get_new_families_only_with_the_first_small_space(
 KILLED = """
 import os, signal, sys
 from flotta_replica import spaces
-from flotta_replica.column_families import names_in
-from flotta_replica.rocks_engine import RocksEngine
+from flotta_replica.engine.column_families import names_in
+from flotta_replica.engine.rocks_engine import RocksEngine
 engine = RocksEngine(sys.argv[1])
 engine.create_many(["a", "b"], small=True)
 for number in range(100):

@@ -7,9 +7,9 @@ import threading
 from pathlib import Path
 
 import pytest
-from flotta_replica.column_families import names_in
-from flotta_replica.rocks_engine import RocksEngine
-from flotta_replica.rocks_options import RocksTuning
+from flotta_replica.engine.column_families import names_in
+from flotta_replica.engine.rocks_engine import RocksEngine
+from flotta_replica.engine.rocks_options import RocksTuning
 from replica_harness import Crashable, rows_of
 
 

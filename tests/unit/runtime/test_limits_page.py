@@ -6,10 +6,11 @@ import re
 from pathlib import Path
 from typing import Any
 
-from flotta_cluster import request_limits, table_names, txn_checks
+from flotta_cluster import table_names
+from flotta_cluster.requests import request_limits, txn_checks
 from flotta_coordinator.core import access_transitions, checks
 from flotta_embedded.database import async_database, built_in_commands, command_client, command_txn, values
-from flotta_gateway import reply_memory
+from flotta_gateway.dispatch import reply_memory
 from flotta_gateway.faces.primatomic import keys as primatomic_keys
 from flotta_gateway.faces.primatomic import regions
 from flotta_gateway.faces.regatta import checks as armada_checks

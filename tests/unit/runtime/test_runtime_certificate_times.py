@@ -15,11 +15,11 @@ from flotta_runtime.connection_check import connection_problem
 from flotta_runtime.metrics import Metrics
 from flotta_runtime.rpc.grpcio_tls import open_channel
 from flotta_runtime.rpc.server import build_server, client_options
-from flotta_runtime.security.certificate_dates import certificates_in, date_text, with_readable_date
-from flotta_runtime.security.certificate_problems import certificate_problem
-from flotta_runtime.security.certificate_times import CertificateTimes
-from flotta_runtime.security.certificate_warnings import AUTHORITIES_MAX, WARN_S
-from flotta_runtime.security.tls import Tls, TlsFiles
+from flotta_runtime.tls.certificate_dates import certificates_in, date_text, with_readable_date
+from flotta_runtime.tls.certificate_problems import certificate_problem
+from flotta_runtime.tls.certificate_times import CertificateTimes
+from flotta_runtime.tls.certificate_warnings import AUTHORITIES_MAX, WARN_S
+from flotta_runtime.tls.process_tls import Tls, TlsFiles
 
 DAY_S = 86_400
 RUSTLS = (

@@ -13,7 +13,7 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from flotta_cluster.errors import PermissionDenied, ServiceError, Unauthenticated, Unavailable
-from flotta_cluster.rights import ALL_TABLES, Right
+from flotta_cluster.permissions import ALL_TABLES, Right
 from flotta_proto.flotta import access_pb2 as pb
 from flotta_runtime.errors import StartupError
 from flotta_runtime.security.credentials import TRUSTED_MS, Credentials, KnownCredential, authorization_of, digest_of

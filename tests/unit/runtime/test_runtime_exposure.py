@@ -6,7 +6,7 @@ import pytest
 from certificates import Authority
 from flotta_runtime.security.exposure import exposure_of, log_exposure
 from flotta_runtime.security.loopback import is_loopback
-from flotta_runtime.security.tls import Tls
+from flotta_runtime.tls.process_tls import Tls
 
 
 @pytest.fixture(scope="module")

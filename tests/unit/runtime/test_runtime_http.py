@@ -7,9 +7,9 @@ import asyncio
 import httpx
 import pytest
 from flotta_runtime.errors import StartupError
-from flotta_runtime.http import status_server
 from flotta_runtime.metrics import Metrics
 from flotta_runtime.release import release
+from flotta_runtime.web.server import status_server
 
 
 async def test_live_ready_and_metrics() -> None:

@@ -8,9 +8,9 @@ from contextlib import AsyncExitStack, asynccontextmanager
 
 import pytest
 import uvicorn
-from flotta_runtime import http_bounds
-from flotta_runtime.http import HttpServer, Receive, Scope, Send, status_server
 from flotta_runtime.metrics import Metrics
+from flotta_runtime.web import bounds
+from flotta_runtime.web.server import HttpServer, Receive, Scope, Send, status_server
 from uvicorn.server import ServerState
 
 Ends = tuple[asyncio.StreamReader, asyncio.StreamWriter]
@@ -157,10 +157,10 @@ async def test_headers_have_a_limit(slow: tuple[Slow, int], end: bytes) -> None:
     _, port = slow
     head = b"GET /livez HTTP/1.1\r\nx-long: "
     async with connected(port) as ends:
-        largest = b"y" * (http_bounds.HEAD_BYTES_MAX - 100)
+        largest = b"y" * (bounds.HEAD_BYTES_MAX - 100)
         assert await answer(ends, head + largest + b"\r\n\r\n") == b"HTTP/1.1 200 OK\r\n"
     async with connected(port) as ends:
-        larger = b"y" * (http_bounds.HEAD_BYTES_MAX + 1)
+        larger = b"y" * (bounds.HEAD_BYTES_MAX + 1)
         assert (await answer(ends, head + larger + end)).startswith(b"HTTP/1.1 431 ")
         await until_ended(ends[0])
 
@@ -173,7 +173,7 @@ async def test_headers_have_a_limit(slow: tuple[Slow, int], end: bytes) -> None:
 async def test_who_does_not_go_on_is_cut_off(
     slow: tuple[Slow, int], monkeypatch: pytest.MonkeyPatch, begun: bytes
 ) -> None:
-    monkeypatch.setattr(http_bounds, "REQUEST_MS", 50)
+    monkeypatch.setattr(bounds, "REQUEST_MS", 50)
     async with connected(slow[1]) as (reader, writer):
         writer.write(begun)
         await until_ended(reader)
@@ -184,15 +184,15 @@ async def test_who_says_nothing_after_an_answer_that_is_a_request_is_cut_off(
 ) -> None:
     async with connected(slow[1]) as ends:
         assert await answer(ends, get("/livez")) == b"HTTP/1.1 200 OK\r\n"
-        monkeypatch.setattr(http_bounds, "REQUEST_MS", 50)
+        monkeypatch.setattr(bounds, "REQUEST_MS", 50)
         ends[1].write(b"\r\n")
         await until_ended(ends[0])
 
 
-def served(app: Slow, ends: Connection) -> http_bounds.BoundedHttp:
+def served(app: Slow, ends: Connection) -> bounds.BoundedHttp:
     """The server's protocol on its end of a connection."""
     config = uvicorn.Config(app, http="httptools", log_config=None)
-    http = http_bounds.bounded_http(CONNECTIONS_MAX)(config, ServerState(), {}, asyncio.get_running_loop())
+    http = bounds.bounded_http(CONNECTIONS_MAX)(config, ServerState(), {}, asyncio.get_running_loop())
     http.connection_made(ends)
     return http
 
@@ -200,11 +200,11 @@ def served(app: Slow, ends: Connection) -> http_bounds.BoundedHttp:
 @pytest.mark.parametrize("offer", ["", "connection: upgrade\r\nupgrade: h2c\r\n"], ids=["plain", "offer"])
 async def test_what_came_before_a_head_is_no_part_of_it(offer: str) -> None:
     """A large body, and the beginning of the next request, may be received together."""
-    size, ends = 2 * http_bounds.HEAD_BYTES_MAX, Connection()
+    size, ends = 2 * bounds.HEAD_BYTES_MAX, Connection()
     http = served(Slow(), ends)
     http.data_received(f"POST /work HTTP/1.1\r\n{offer}content-length: {size}\r\n\r\n".encode() + b"." * size + b"GET")
     assert not ends.aborted
-    http.data_received(b" /" + b"y" * http_bounds.HEAD_BYTES_MAX)
+    http.data_received(b" /" + b"y" * bounds.HEAD_BYTES_MAX)
     assert ends.aborted, "a head has a limit all the same"
     http.connection_lost(None)
 
@@ -222,7 +222,7 @@ async def test_an_answer_may_take_longer_than_a_request() -> None:
 
 
 async def test_who_does_not_read_is_cut_off(slow: tuple[Slow, int], monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(http_bounds, "REQUEST_MS", 50)
+    monkeypatch.setattr(bounds, "REQUEST_MS", 50)
     app, port = slow
     app.go.set()
     async with connected(port) as (_, writer):

@@ -13,8 +13,8 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 from flotta_runtime.errors import StartupError
-from flotta_runtime.security.native_tls import linked_tls
-from flotta_runtime.security.tls import Tls, TlsFiles
+from flotta_runtime.tls.native_tls import linked_tls
+from flotta_runtime.tls.process_tls import Tls, TlsFiles
 
 HOST = x509.SubjectAlternativeName([x509.DNSName("localhost")])
 Signer = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey

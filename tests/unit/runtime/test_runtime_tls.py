@@ -25,14 +25,14 @@ from flotta_runtime.config.setting_types import Transport
 from flotta_runtime.config.settings import GrpcSettings
 from flotta_runtime.config.settings_load import SettingsError, load_settings
 from flotta_runtime.errors import StartupError
-from flotta_runtime.http import HttpServer, status_app
 from flotta_runtime.metrics import Metrics
 from flotta_runtime.rpc.grpcio_tls import server_credentials
 from flotta_runtime.rpc.server import GrpcServer, build_server, channel
-from flotta_runtime.security.native_tls import linked_tls
-from flotta_runtime.security.ssl_contexts import client_ssl_context
-from flotta_runtime.security.tls import Tls, TlsContent, TlsError, TlsFiles, client_tls, tls_hint
-from flotta_runtime.security.tls_watch import follow_files
+from flotta_runtime.tls.native_tls import linked_tls
+from flotta_runtime.tls.process_tls import Tls, TlsContent, TlsError, TlsFiles, client_tls, tls_hint
+from flotta_runtime.tls.ssl_contexts import client_ssl_context
+from flotta_runtime.tls.tls_watch import follow_files
+from flotta_runtime.web.server import HttpServer, status_app
 from pydantic import SecretStr
 
 
@@ -206,7 +206,7 @@ def test_a_key_is_taken_once_its_rights_are_corrected(
 
 
 def test_importing_it_loads_neither_openssl_nor_grpc() -> None:
-    program = "import sys, flotta_runtime.security.tls; print(*{'ssl', 'grpc'} & set(sys.modules))"
+    program = "import sys, flotta_runtime.tls.process_tls; print(*{'ssl', 'grpc'} & set(sys.modules))"
     assert subprocess.check_output([sys.executable, "-c", program], text=True).split() == []
 
 

@@ -10,12 +10,12 @@ import pytest
 import uvloop
 from certificates import Authority, settings
 from flotta_gateway.settings import GatewaySettings
-from flotta_runtime import http_optional_tls
-from flotta_runtime.http import HttpServer
 from flotta_runtime.security.exposure import exposure_of, plaintext_notices
-from flotta_runtime.security.plaintext_clients import HOSTS_MAX, PlaintextClients
-from flotta_runtime.security.ssl_contexts import client_ssl_context
-from flotta_runtime.security.tls import Tls, TlsFiles
+from flotta_runtime.tls.plaintext_clients import HOSTS_MAX, PlaintextClients
+from flotta_runtime.tls.process_tls import Tls, TlsFiles
+from flotta_runtime.tls.ssl_contexts import client_ssl_context
+from flotta_runtime.web import optional_tls
+from flotta_runtime.web.server import HttpServer
 from process_cluster import https_context
 
 
@@ -71,7 +71,7 @@ async def test_silent_connections_make_room_and_are_closed_at_the_stop(files):
 
 @pytest.mark.parametrize("sent", [b"", b"\x16"], ids=["nothing", "part of a handshake"])
 async def test_a_connection_that_stalls_is_closed(files, sent, monkeypatch):
-    monkeypatch.setattr(http_optional_tls, "REQUEST_MS", 50)
+    monkeypatch.setattr(optional_tls, "REQUEST_MS", 50)
     server = HttpServer(echo_scheme, "127.0.0.1:0", tls=Tls(files, "allow"))
     reader, writer = await asyncio.open_connection("127.0.0.1", await server.start())
     writer.write(sent)

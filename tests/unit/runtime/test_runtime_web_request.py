@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 from certificates import Authority
-from flotta_runtime.web_request import fetch_url, run_in_daemon_thread
+from flotta_runtime.web.client import fetch_url, run_in_daemon_thread
 from web_answers import body, endless, web_answers
 
 OK = b"HTTP/1.1 200 OK\r\n"

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from flotta_cluster.request_kinds import TXN_ENTRIES
+from flotta_cluster.requests.request_kinds import TXN_ENTRIES
 from flotta_consensus.api import (
     AnsweredByHost,
     AnswerPlan,

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from flotta_cluster.txn_checks import STEPS_MAX
+from flotta_cluster.requests.txn_checks import STEPS_MAX
 from flotta_consensus.api import EntryKind, LogEntry, Members
 from flotta_embedded.testing import SimEngine
 from flotta_proto.flotta.calls_pb2 import CallDone

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from flotta_runtime.process.disk_room import (
+from flotta_runtime.process.disk_space import (
     SEGMENT_BYTES_MAX,
     SEGMENT_BYTES_MIN,
     DiskRoom,

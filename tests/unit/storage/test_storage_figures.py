@@ -6,13 +6,13 @@ from math import isnan
 from types import SimpleNamespace
 from typing import Any, cast
 
-from flotta_runtime.figures.log_disk import LogDiskFigures
 from flotta_runtime.metrics import Metrics
-from flotta_runtime.process.disk_room import DiskRoom
+from flotta_runtime.process.disk_space import DiskRoom
 from flotta_runtime.rpc.native_stats import TIME_BOUNDS_S
+from flotta_runtime.stats.log_disk import LogDiskFigures
 from flotta_storage.clocks.stamps import Stamps, SteadyClock
-from flotta_storage.metrics.node_figures import NodeFigures
 from flotta_storage.metrics.node_metrics import NodeMetrics
+from flotta_storage.metrics.node_stats import NodeFigures
 from manual_clock import ManualClock
 
 

@@ -6,7 +6,7 @@ import itertools
 import json
 
 import pytest
-from flotta_cluster.request_limits import TTL_MS_MAX
+from flotta_cluster.requests.request_limits import TTL_MS_MAX
 from flotta_consensus.api import (
     Committed,
     Outcome,

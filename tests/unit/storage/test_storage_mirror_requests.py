@@ -8,11 +8,11 @@ from typing import Any
 
 import pytest
 from flotta_cluster.hashing import shard_index
-from flotta_cluster.request_kinds import MIRROR_ENTRIES
-from flotta_cluster.request_limits import KEY_BYTES_MAX
+from flotta_cluster.requests.request_kinds import MIRROR_ENTRIES
+from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
 from flotta_cluster.values import value_of
 from flotta_consensus.api import EntryKind, LogEntry, Rejected, RejectReason, Unknown
-from flotta_coordinator.core.staged_tables import WRITES_MEANWHILE
+from flotta_coordinator.core.tables.staged_tables import WRITES_MEANWHILE
 from flotta_proto.flotta import storage_pb2 as pb
 from flotta_proto.flotta.locks_pb2 import LockRequest
 from flotta_proto.flotta.mirror_pb2 import Progress, Step

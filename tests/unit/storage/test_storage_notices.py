@@ -12,11 +12,11 @@ from flotta_consensus.core.starts import Start
 from flotta_consensus.start_file import StartFile
 from flotta_proto.flotta import cluster_pb2
 from flotta_proto.kvdb.coordinator_pb2 import NodeNotice
-from flotta_replica.rocks_engine import ScanCounts
+from flotta_replica.engine.rocks_engine import ScanCounts
 from flotta_storage.cluster.heartbeat import Heartbeats
 from flotta_storage.cluster.map_model import MapModel
 from flotta_storage.cluster.notices import Notices
-from flotta_storage.metrics.engine_figures import MARKS_MAX, READ_S, WINDOW_S, EngineFigures, too_many_marks
+from flotta_storage.metrics.engine_stats import MARKS_MAX, READ_S, WINDOW_S, EngineFigures, too_many_marks
 from flotta_storage.replicas.replica_table import ReplicaTable
 from manual_clock import ManualClock
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 from flotta_cluster.hashing import shard_index
-from flotta_cluster.request_kinds import IMPORT_ENTRIES
+from flotta_cluster.requests.request_kinds import IMPORT_ENTRIES
 from flotta_proto.flotta import storage_pb2 as pb
 from flotta_proto.flotta.mirror_pb2 import RequestIds
 from flotta_proto.kvdb.gateway_pb2 import Status

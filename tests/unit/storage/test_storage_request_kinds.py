@@ -1,8 +1,8 @@
 """Every kind of requests has a row in one table, and a new one needs nothing but that row and a part that serves it."""
 
 import pytest
-from flotta_cluster.request_kinds import KEYS, KINDS, RequestKind
-from flotta_cluster.rights import Right
+from flotta_cluster.permissions import Right
+from flotta_cluster.requests.request_kinds import KEYS, KINDS, RequestKind
 from flotta_proto.flotta import storage_pb2 as pb
 from flotta_proto.kvdb.gateway_pb2 import Status
 from handler_setup import Setup

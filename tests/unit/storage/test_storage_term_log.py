@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from flotta_cluster.request_kinds import TERM_ENTRIES
+from flotta_cluster.requests.request_kinds import TERM_ENTRIES
 from flotta_consensus.api import EntryKind, LogEntry
 from flotta_proto.flotta import storage_pb2 as pb
 from flotta_proto.flotta.mirror_pb2 import TermLog

@@ -6,7 +6,7 @@ from random import Random
 from typing import Any
 
 import pytest
-from flotta_cluster.row_digest import digest_of_rows
+from flotta_cluster.requests.row_digest import digest_of_rows
 from flotta_consensus.api import EntryKind, LogEntry, Members
 from flotta_embedded.testing import SimEngine
 from flotta_proto.flotta.txn_pb2 import (

@@ -1,4 +1,4 @@
-"""Requests about keys, each sent until its outcome is known, as far as time and `flotta.resending` allow."""
+"""Requests about keys, each sent until its outcome is known, as far as time and `flotta._core.retries` allow."""
 
 from __future__ import annotations
 
@@ -9,16 +9,16 @@ from typing import Any, cast
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_proto.kvdb import gateway_pb2 as pb
 
-from flotta import arguments
 from flotta._async.connections import AsyncConnections, Cluster
-from flotta.attempts import Attempts
+from flotta._core import arguments
+from flotta._core.attempts import Attempts
+from flotta._core.messages import Request, Response, answer_to, entry_of, request_of, requests_of, version_of
+from flotta._core.request_ids import WriteIds
+from flotta._core.retries import raise_in_doubt, renewed_id
+from flotta._core.session_revisions import SessionRevisions
 from flotta.errors import FlottaError, OutcomeUnknownError, PayloadTooLargeError
-from flotta.messages import Request, Response, answer_to, entry_of, request_of, requests_of, version_of
 from flotta.models import AnyRequest, Delete, Duration, Entry, Get, Put
-from flotta.resending import raise_in_doubt, renewed_id
-from flotta.session_revisions import SessionRevisions
 from flotta.values import UNREAD, Values
-from flotta.write_ids import WriteIds
 
 BATCH_ITEMS = 1_000  # what a gateway takes by default
 

@@ -18,12 +18,12 @@ from copy import copy
 from dataclasses import dataclass, field
 from functools import partial
 
-from flotta_cluster.request_limits import MESSAGE_BYTES_MAX
-from flotta_runtime.security.tls import Tls, TlsError
+from flotta_cluster.requests.request_limits import MESSAGE_BYTES_MAX
+from flotta_runtime.tls.process_tls import Tls, TlsError
 
 from flotta._async.connection import AsyncConnection
 from flotta._async.primitives import Event, from_any_thread
-from flotta.attempts import Attempts
+from flotta._core.attempts import Attempts
 from flotta.transport.calls import Kind, Rpc
 from flotta.transport.dial import dial
 from flotta.transport.status import Code, RpcError, lost, not_sent, too_long

@@ -1,7 +1,7 @@
 """The client: its connections, and the management of tables. Requests about keys are in `tables`.
 
 By default each put, delete and transaction carries a request id, so it is never done twice, however often it is sent;
-`flotta.resending` has the rules. With `idempotent_writes=False` only writes with a `request_id` of the caller have one.
+`flotta._core.retries` has the rules. With `idempotent_writes=False`, a write has an id only if the caller passes one.
 A write without an id is never sent again once it may have been done.
 
 Invariant: a call waits for the cluster no longer than its timeout, which applies to each page of a scan or count.
@@ -15,21 +15,21 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Self, TypeVar, overload
 
-from flotta_runtime.security.tls import TlsFiles
+from flotta_runtime.tls.process_tls import TlsFiles
 
-from flotta import arguments
 from flotta._async.calls import AsyncCalls
 from flotta._async.connections import AsyncConnections
 from flotta._async.gateways import AsyncGateways
 from flotta._async.tables import AsyncTable
-from flotta.addresses import COORDINATOR_PORT, GATEWAY_PORT, AddressError, parse
-from flotta.arguments import Token, secret, tls_of, token_of
+from flotta._core import arguments
+from flotta._core.addresses import COORDINATOR_PORT, GATEWAY_PORT, AddressError, parse
+from flotta._core.arguments import Token, secret, tls_of, token_of
+from flotta._core.request_ids import WriteIds
 from flotta.errors import InvalidArgumentError
 from flotta.local_cluster import Named, named_in
 from flotta.models import Duration, TableInfo
 from flotta.urls import URL_VARIABLE, Url, client_url, is_url
 from flotta.values import Codec, values_of
-from flotta.write_ids import WriteIds
 
 if TYPE_CHECKING:
     from flotta._async.client_locks import AsyncClientLocks, AsyncLockBlock
@@ -214,12 +214,12 @@ class AsyncClient(AsyncTable[bytes]):
         `exist_ok`: return the table if it exists, which needs only the permission to read it. Its shards and
         replicas may differ from those given; if it lacks the `tags` that are asked for, AlreadyExistsError.
         """
-        from flotta._async import table_orders  # most programs manage no tables
+        from flotta._async import table_admin  # most programs manage no tables
 
         if arguments.flag("exist_ok", exist_ok):
-            return await table_orders.ensure(self._calls, name, shards, replicas, tags, timeout_ms)
-        made = await table_orders.create(self._calls, name, shards, replicas, tags, timeout_ms)
-        return table_orders.info_of(made.table)
+            return await table_admin.ensure(self._calls, name, shards, replicas, tags, timeout_ms)
+        made = await table_admin.create(self._calls, name, shards, replicas, tags, timeout_ms)
+        return table_admin.info_of(made.table)
 
     async def set_table_options(
         self,
@@ -236,23 +236,23 @@ class AsyncClient(AsyncTable[bytes]):
         PayloadTooLargeError; 0 removes the limit of the table, and that of the cluster remains. NoTableError if there
         is no such table.
         """
-        from flotta._async import table_orders
+        from flotta._async import table_admin
 
-        done = await table_orders.set_options(self._calls, name, read_only, value_bytes_max, timeout_ms)
-        return table_orders.info_of(done.table)
+        done = await table_admin.set_options(self._calls, name, read_only, value_bytes_max, timeout_ms)
+        return table_admin.info_of(done.table)
 
     async def drop_table(self, name: str, *, timeout_ms: Duration = TABLE_TIMEOUT_MS) -> None:
         """Delete a table with all its rows. Returns once its name is free; nodes delete the rows afterwards.
         NoTableError if there is no such table."""
-        from flotta._async import table_orders
+        from flotta._async import table_admin
 
-        await table_orders.drop(self._calls, name, timeout_ms)
+        await table_admin.drop(self._calls, name, timeout_ms)
 
     async def tables(self, *, timeout_ms: Duration | None = None) -> list[TableInfo]:
         """The tables that the client may read, ordered by name."""
-        from flotta._async import table_orders
+        from flotta._async import table_admin
 
-        return [table_orders.info_of(one) for one in await table_orders.listed(self._calls, timeout_ms)]
+        return [table_admin.info_of(one) for one in await table_admin.listed(self._calls, timeout_ms)]
 
 
 def _url_in(address: str) -> tuple[Url, str]:

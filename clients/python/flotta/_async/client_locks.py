@@ -14,12 +14,12 @@ from flotta_cluster.namespace_rows import lock_name_fault
 from flotta_cluster.namespaces import LOCK_NAMESPACE
 from flotta_proto.primatomic import locks_pb2 as pb
 
-from flotta import arguments
 from flotta._async import locks, primatomic
 from flotta._async.calls import AsyncCalls
 from flotta._async.lock_lease import Lease
+from flotta._core import arguments
+from flotta._core.interruptions import Block, watched_exit
 from flotta.errors import FlottaError, InvalidArgumentError, LockLostError, LockTimeoutError
-from flotta.interruptions import Block, watched_exit
 from flotta.models import Duration
 from flotta.primatomic_errors import DeadlineExceeded, FailedPrecondition, NotFound, PrimatomicError
 from flotta.transport.methods import service

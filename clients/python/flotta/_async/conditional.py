@@ -8,11 +8,11 @@ from typing import Any, Generic, Literal, Self
 from flotta_cluster.ranges import bounds_of
 from flotta_proto.flotta import txn_pb2 as pb
 
-from flotta import arguments
 from flotta._async import transactions
 from flotta._async.calls import AsyncCalls
+from flotta._core import arguments
+from flotta._core.messages import entry_in, scan_request, sizes
 from flotta.errors import DecodeError, InvalidArgumentError, PayloadTooLargeError
-from flotta.messages import entry_in, scan_request, sizes
 from flotta.models import Data, Duration, Outcome, V
 
 Relation = Literal["==", "!=", ">", "<"]

@@ -9,14 +9,14 @@ from flotta_cluster.values import python_of, value_of
 from flotta_proto.flotta import txn_pb2 as pb
 from flotta_proto.kvdb.gateway_pb2 import Status
 
-from flotta import arguments
 from flotta._async.calls import AsyncCalls
 from flotta._async.transactions import until_known
+from flotta._core import arguments
+from flotta._core.messages import raise_unless_ok
+from flotta._core.retries import raise_in_doubt, renewed_id
+from flotta._core.tracing import add_trace
 from flotta.errors import FlottaError, InternalError, InvalidArgumentError, OutcomeUnknownError
-from flotta.messages import raise_unless_ok
 from flotta.models import Call, Duration
-from flotta.resending import raise_in_doubt, renewed_id
-from flotta.tracing import add_trace
 from flotta.transport.methods import service
 
 _FUNCTIONS = service(pb, "Functions", "functions")

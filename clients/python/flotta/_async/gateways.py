@@ -13,21 +13,21 @@ from itertools import pairwise
 from typing import Any, cast
 
 from flotta_cluster.hashing import DEFAULT_TABLE
-from flotta_cluster.health_call import ASK, SERVING
+from flotta_cluster.health.health_call import ASK, SERVING
 from flotta_proto.flotta import kv_pb2, kv_tables_pb2
 from flotta_proto.kvdb import gateway_pb2 as pb
-from flotta_runtime.security.tls import Tls
+from flotta_runtime.tls.process_tls import Tls
 from google.protobuf.message import Message
 
 from flotta._async.channels import CLOSED, AsyncChannels, AsyncStream
-from flotta.arguments import Token, shown
-from flotta.attempts import Attempts
+from flotta._core.arguments import Token, shown
+from flotta._core.attempts import Attempts
+from flotta._core.messages import Request, Response, response_of
+from flotta._core.retries import is_forgotten, is_repeatable
+from flotta._core.rpc_failures import LOST, UNANSWERED, is_overload, is_refusal, not_reached, raise_transport
+from flotta._core.token_file import TokenFile
+from flotta._core.tracing import add_trace, trace_headers
 from flotta.errors import FlottaError, InternalError, OutcomeUnknownError, UnavailableError
-from flotta.messages import Request, Response, response_of
-from flotta.resending import is_forgotten, is_repeatable
-from flotta.rpc_failures import LOST, UNANSWERED, is_overload, is_refusal, not_reached, raise_transport
-from flotta.token_file import TokenFile
-from flotta.tracing import add_trace, trace_headers
 from flotta.transport.calls import Kind, Metadata, Rpc
 from flotta.transport.methods import HEALTH, Method, service
 from flotta.transport.pipeline import CALL_BYTES_MAX

@@ -24,16 +24,16 @@ from flotta_cluster.retry import Failure, Fate
 from flotta_cluster.shard_map import Route, TableRoutes
 from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_runtime.clock import SYSTEM_CLOCK
-from flotta_runtime.security.tls import Tls
+from flotta_runtime.tls.process_tls import Tls
 
 from flotta._async.channels import CLOSED, AsyncChannels
 from flotta._async.map_watch import AsyncMapWatch
 from flotta._async.node_stream import AsyncNodeStream
 from flotta._async.primitives import Lock, run_all
-from flotta.attempts import Attempts
+from flotta._core.attempts import Attempts
+from flotta._core.messages import Request, Response
+from flotta._core.routing import Item, Outcome, item_of, settle
 from flotta.errors import CertificateError, InvalidArgumentError, UnavailableError
-from flotta.messages import Request, Response
-from flotta.routing import Item, Outcome, item_of, settle
 from flotta.transport.status import not_sent
 
 ATTEMPT_TIMEOUT_S = 1.5  # for a request that may be sent again

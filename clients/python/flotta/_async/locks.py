@@ -29,9 +29,9 @@ from flotta_proto.primatomic import locks_pb2 as pb
 from flotta._async.lock_heartbeat import AsyncLockHeartbeat, new_session
 from flotta._async.lock_lease import SILENT_S, Lease, now_s
 from flotta._async.primitives import Background, current_caller, current_owner, is_gone
-from flotta.interruptions import Block, watched_exit
+from flotta._core.interruptions import Block, watched_exit
+from flotta._core.primatomic_arguments import checked
 from flotta.models import Data, Duration, LockInfo
-from flotta.primatomic_arguments import checked
 from flotta.primatomic_errors import DeadlineExceeded, FailedPrecondition, PrimatomicError, Unavailable
 from flotta.transport.methods import service
 

@@ -19,7 +19,7 @@ from flotta_proto.flotta.storage_pb2 import Operation, OperationFrame, Reply
 
 from flotta._async.channels import AsyncChannels, AsyncStream
 from flotta._async.primitives import Background, Event
-from flotta.routing import Outcome
+from flotta._core.routing import Outcome
 from flotta.transport.calls import Kind, Metadata, Rpc
 from flotta.transport.dial import CONNECT_S
 from flotta.transport.methods import service

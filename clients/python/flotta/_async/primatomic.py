@@ -17,21 +17,21 @@ from flotta_proto.kvdb.gateway_pb2 import PutRequest, RequestContext, WriteOptio
 from flotta_proto.primatomic import kv_pb2 as pb
 from flotta_proto.primatomic import memory_pb2
 from flotta_runtime.config.texts import trimmed
-from flotta_runtime.security.tls import TlsFiles
+from flotta_runtime.tls.process_tls import TlsFiles
 from google.protobuf.message import Message
 
-from flotta import arguments
 from flotta._async.calls import AsyncCalls
 from flotta._async.connections import AsyncConnections
 from flotta._async.gateways import AsyncGateways
 from flotta._async.locks import FIRST_WAIT_MS, AsyncLocks
-from flotta.addresses import GATEWAY_PORT, AddressError, parse
-from flotta.arguments import Token, tls_of, token_of
-from flotta.attempts import Attempts
+from flotta._core import arguments
+from flotta._core.addresses import GATEWAY_PORT, AddressError, parse
+from flotta._core.arguments import Token, tls_of, token_of
+from flotta._core.attempts import Attempts
+from flotta._core.primatomic_arguments import checked
 from flotta.errors import FlottaError
 from flotta.local_cluster import Named, named_in
 from flotta.models import Data, Duration
-from flotta.primatomic_arguments import checked
 from flotta.primatomic_errors import InvalidArgument, primatomic_error
 from flotta.transport.calls import Metadata
 from flotta.transport.methods import Method, service

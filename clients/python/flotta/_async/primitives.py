@@ -15,8 +15,8 @@ import os
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from typing import Any, TypeVar
 
+from flotta._core.threads import start_thread
 from flotta.errors import InvalidArgumentError
-from flotta.threads import start_thread
 
 _LOG = logging.getLogger("flotta")
 G = TypeVar("G")

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
 from flotta._async.scans import AsyncPager, AsyncScan
 from flotta._async.sessions import AsyncKeyCalls, AsyncSession
-from flotta.arguments import data, flag
-from flotta.messages import scan_request, sizes
+from flotta._core.arguments import data, flag
+from flotta._core.messages import scan_request, sizes
 from flotta.models import Call, Consistency, Data, Duration, V
 
 if TYPE_CHECKING:
@@ -110,7 +110,7 @@ class AsyncTable(AsyncKeyCalls[V]):
         changed.
         """
         from flotta._async.watches import AsyncWatch  # most programs have none
-        from flotta.watch_progress import WatchProgress
+        from flotta._core.watch_progress import WatchProgress
 
         begins, token = data("prefix", prefix), after if after is None else data("after", after)
         progress = WatchProgress(self._calls.table, begins, after=token, present=flag("present", present))

@@ -12,19 +12,19 @@ from typing import Any
 
 from flotta_cluster.hashing import table_key_hash, table_of
 from flotta_cluster.ranges import bounds_of
-from flotta_cluster.txn_checks import STEPS_MAX
+from flotta_cluster.requests.txn_checks import STEPS_MAX
 from flotta_proto.flotta import txn_pb2 as pb
 from flotta_proto.kvdb.gateway_pb2 import Status
 
-from flotta import arguments
 from flotta._async.calls import AsyncCalls
 from flotta._async.primitives import run_all
 from flotta._async.scans import AsyncPager, AsyncScan
-from flotta.attempts import Attempts
+from flotta._core import arguments
+from flotta._core.attempts import Attempts
+from flotta._core.messages import raise_unless_ok, scan_request
+from flotta._core.retries import raise_in_doubt, renewed_id
 from flotta.errors import AlreadyExistsError, FlottaError, InvalidArgumentError, OutcomeUnknownError
-from flotta.messages import raise_unless_ok, scan_request
 from flotta.models import Data, Delete, Duration
-from flotta.resending import raise_in_doubt, renewed_id
 from flotta.transport.methods import Method, service
 
 COMMIT = service(pb, "Transactions", "transactions")["Commit"]
@@ -58,7 +58,7 @@ async def until_known(
     *,
     writes: bool,
 ) -> Any:
-    """Send a request until its outcome is known, as far as time and `flotta.resending` allow."""
+    """Send a request until its outcome is known, as far as time and `flotta._core.retries` allow."""
     ids = calls.ids
     if writes and ids is not None:
         request.ctx.request_id = ids.new()

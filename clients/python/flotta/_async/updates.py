@@ -15,13 +15,13 @@ from typing import Any
 
 from flotta_proto.flotta import txn_pb2 as pb
 
-from flotta import arguments
 from flotta._async import transactions
 from flotta._async.calls import AsyncCalls
 from flotta._async.transact import AsyncTransaction, transact
-from flotta.messages import raise_unless_ok
+from flotta._core import arguments
+from flotta._core.messages import raise_unless_ok
+from flotta._core.retries import nothing_written
 from flotta.models import Data, Duration
-from flotta.resending import nothing_written
 
 REMEMBERED_KEYS = 1_000
 DRIFT_MS_MAX = 50

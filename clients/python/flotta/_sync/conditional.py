@@ -9,11 +9,11 @@ from typing import Any, Generic, Literal, Self
 from flotta_cluster.ranges import bounds_of
 from flotta_proto.flotta import txn_pb2 as pb
 
-from flotta import arguments
+from flotta._core import arguments
+from flotta._core.messages import entry_in, scan_request, sizes
 from flotta._sync import transactions
 from flotta._sync.calls import Calls
 from flotta.errors import DecodeError, InvalidArgumentError, PayloadTooLargeError
-from flotta.messages import entry_in, scan_request, sizes
 from flotta.models import Data, Duration, Outcome, V
 
 Relation = Literal["==", "!=", ">", "<"]

@@ -25,16 +25,16 @@ from flotta_cluster.retry import Failure, Fate
 from flotta_cluster.shard_map import Route, TableRoutes
 from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_runtime.clock import SYSTEM_CLOCK
-from flotta_runtime.security.tls import Tls
+from flotta_runtime.tls.process_tls import Tls
 
+from flotta._core.attempts import Attempts
+from flotta._core.messages import Request, Response
+from flotta._core.routing import Item, Outcome, item_of, settle
 from flotta._sync.channels import CLOSED, Channels
 from flotta._sync.map_watch import MapWatch
 from flotta._sync.node_stream import NodeStream
 from flotta._sync.primitives import Lock, run_all
-from flotta.attempts import Attempts
 from flotta.errors import CertificateError, InvalidArgumentError, UnavailableError
-from flotta.messages import Request, Response
-from flotta.routing import Item, Outcome, item_of, settle
 from flotta.transport.status import not_sent
 
 ATTEMPT_TIMEOUT_S = 1.5  # for a request that may be sent again

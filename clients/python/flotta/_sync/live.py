@@ -25,7 +25,9 @@ from flotta_cluster.hashing import table_key_hash
 from flotta_cluster.namespace_rows import HIDDEN_START
 from flotta_cluster.ranges import after_prefix
 
-from flotta import arguments, threads
+from flotta._core import arguments, threads
+from flotta._core.live_rows import Key, LiveRows, RowForm
+from flotta._core.watch_progress import WatchProgress
 from flotta._sync.calls import Calls
 from flotta._sync.channels import CLOSED
 from flotta._sync.gateways import Gateways
@@ -33,10 +35,8 @@ from flotta._sync.primitives import Background, Event, from_any_thread, run_in_t
 from flotta._sync.watches import PAUSE_S, Watch
 from flotta.changes import Change
 from flotta.errors import CompactedError, FlottaError, InvalidArgumentError, RateLimitedError, UnavailableError
-from flotta.live_rows import Key, LiveRows, RowForm
 from flotta.models import Data, Duration, V
 from flotta.primatomic_errors import namespace_error
-from flotta.watch_progress import WatchProgress
 
 START_TIMEOUT_MS = 30_000
 REFUSED_PAUSES = 5  # a refused copy asks again after so many usual pauses

@@ -27,12 +27,12 @@ from typing import Any, Final, cast
 
 from flotta_proto.primatomic import locks_pb2 as pb
 
+from flotta._core.interruptions import Block, watched_exit
+from flotta._core.primatomic_arguments import checked
 from flotta._sync.lock_heartbeat import LockHeartbeat, new_session
 from flotta._sync.lock_lease import SILENT_S, Lease, now_s
 from flotta._sync.primitives import Background, current_caller, current_owner, is_gone
-from flotta.interruptions import Block, watched_exit
 from flotta.models import Data, Duration, LockInfo
-from flotta.primatomic_arguments import checked
 from flotta.primatomic_errors import DeadlineExceeded, FailedPrecondition, PrimatomicError, Unavailable
 from flotta.transport.methods import service
 

@@ -18,9 +18,9 @@ from functools import partial
 from flotta_proto.flotta import storage_pb2
 from flotta_proto.flotta.storage_pb2 import Operation, OperationFrame, Reply
 
+from flotta._core.routing import Outcome
 from flotta._sync.channels import Channels, Stream
 from flotta._sync.primitives import Background, Event
-from flotta.routing import Outcome
 from flotta.transport.calls import Kind, Metadata, Rpc
 from flotta.transport.dial import CONNECT_S
 from flotta.transport.methods import service

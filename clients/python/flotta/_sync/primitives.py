@@ -15,9 +15,9 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TypeVar
 
+from flotta._core.threads import Event as Event
+from flotta._core.threads import start_thread
 from flotta.errors import InvalidArgumentError
-from flotta.threads import Event as Event
-from flotta.threads import start_thread
 
 _LOG = logging.getLogger("flotta")
 G = TypeVar("G")

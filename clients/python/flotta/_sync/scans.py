@@ -12,10 +12,10 @@ from typing import Any, Generic
 
 from flotta_proto.flotta.kv_pb2 import ScanRequest, ScanResponse
 
-from flotta import arguments
+from flotta._core import arguments
+from flotta._core.attempts import Attempts
+from flotta._core.messages import PAGE_ROWS, page_of, raise_unless_ok
 from flotta._sync.calls import Calls
-from flotta.attempts import Attempts
-from flotta.messages import PAGE_ROWS, page_of, raise_unless_ok
 from flotta.models import Duration, Entry, Page, V
 
 

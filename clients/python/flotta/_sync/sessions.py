@@ -7,12 +7,12 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Generic, Self
 
-from flotta import arguments
+from flotta._core import arguments
+from flotta._core.messages import get_request
+from flotta._core.retries import nothing_written
 from flotta._sync.calls import Calls
 from flotta.errors import FlottaError, UnavailableError, VersionMismatchError
-from flotta.messages import get_request
 from flotta.models import AnyRequest, Consistency, Data, Delete, Duration, Entry, Get, Put, V
-from flotta.resending import nothing_written
 
 
 class KeyCalls(Generic[V]):

@@ -10,12 +10,12 @@ from typing import Any, Generic, Self
 from flotta_proto.flotta import txn_pb2 as pb
 from flotta_proto.flotta.kv_pb2 import ScanRequest
 
-from flotta import arguments
+from flotta._core import arguments
+from flotta._core.attempts import Attempts
+from flotta._core.messages import raise_unless_ok, scan_request, sizes
 from flotta._sync.calls import Calls
 from flotta._sync.scans import Pager, Scan
-from flotta.attempts import Attempts
 from flotta.errors import FlottaError
-from flotta.messages import raise_unless_ok, scan_request, sizes
 from flotta.models import Data, Duration, Entry, V
 from flotta.transport.methods import service
 

@@ -6,10 +6,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
+from flotta._core.arguments import data, flag
+from flotta._core.messages import scan_request, sizes
 from flotta._sync.scans import Pager, Scan
 from flotta._sync.sessions import KeyCalls, Session
-from flotta.arguments import data, flag
-from flotta.messages import scan_request, sizes
 from flotta.models import Call, Consistency, Data, Duration, V
 
 if TYPE_CHECKING:
@@ -110,8 +110,8 @@ class Table(KeyCalls[V]):
         CompactedError, also in the loop, if the cluster no longer knows all changes, or if the number of shards has
         changed.
         """
+        from flotta._core.watch_progress import WatchProgress
         from flotta._sync.watches import Watch  # most programs have none
-        from flotta.watch_progress import WatchProgress
 
         begins, token = data("prefix", prefix), after if after is None else data("after", after)
         progress = WatchProgress(self._calls.table, begins, after=token, present=flag("present", present))

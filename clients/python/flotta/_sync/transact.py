@@ -20,17 +20,20 @@ from dataclasses import replace
 from typing import Any, Generic, TypeVar
 
 from flotta_cluster.ranges import bounds_of
-from flotta_cluster.row_digest import digest_of_rows
-from flotta_cluster.txn_checks import STEPS_MAX
+from flotta_cluster.requests.row_digest import digest_of_rows
+from flotta_cluster.requests.txn_checks import STEPS_MAX
 from flotta_proto.flotta import txn_pb2 as pb
 
-from flotta import arguments
+from flotta._core import arguments
+from flotta._core.attempts import Attempts
+from flotta._core.interruptions import is_interruption
+from flotta._core.messages import entry_in, get_request, raise_unless_ok, scan_request, sizes
+from flotta._core.retries import nothing_written
 from flotta._sync import transactions
 from flotta._sync.calls import Calls
 from flotta._sync.primitives import cancellations, returned_by
 from flotta._sync.scans import Pager, Scan
 from flotta._sync.turns import Turn
-from flotta.attempts import Attempts
 from flotta.errors import (
     FlottaError,
     InternalError,
@@ -39,10 +42,7 @@ from flotta.errors import (
     RateLimitedError,
     UnavailableError,
 )
-from flotta.interruptions import is_interruption
-from flotta.messages import entry_in, get_request, raise_unless_ok, scan_request, sizes
 from flotta.models import Consistency, Data, Duration, Entry, Get, V
-from flotta.resending import nothing_written
 
 R = TypeVar("R")
 CONFLICTS_AT_ONCE = 3  # conflicts after which a function runs again without a pause

@@ -18,19 +18,19 @@ from typing import Any, Generic, Self, cast
 
 from flotta_proto.flotta import watch_pb2
 
-from flotta import arguments
+from flotta._core import arguments
+from flotta._core.attempts import Attempts
+from flotta._core.rpc_failures import passing_trouble
+from flotta._core.watch_progress import WatchProgress
 from flotta._sync.calls import Calls
 from flotta._sync.channels import Stream
 from flotta._sync.gateways import Gateways
 from flotta._sync.primitives import Event
-from flotta.attempts import Attempts
 from flotta.changes import Change
 from flotta.errors import DecodeError, FlottaError, InvalidArgumentError, RateLimitedError, UnavailableError
 from flotta.models import Duration, V
-from flotta.rpc_failures import passing_trouble
 from flotta.transport.methods import service
 from flotta.transport.status import RpcError
-from flotta.watch_progress import WatchProgress
 
 SILENT_S = 30.0  # a gateway sends a message at least every 10 seconds
 PAUSE_S = 1.0  # between two searches for a gateway, and after a connection that lasted for less

@@ -18,13 +18,13 @@ from typing import BinaryIO
 
 from flotta_cluster.wording import count
 
+from flotta._core.plain_text import printable
 from flotta.bulk.damaged_cells import is_destroyed
 from flotta.bulk.fields import BadInput
 from flotta.bulk.json_text import parsed
 from flotta.bulk.rows import FIELDS, TOLD, Row, row_of, row_of_cells
 from flotta.bulk.text_lines import numbered_lines
 from flotta.models import Entry, Page
-from flotta.plain_text import printable
 
 CELL_CHARS_MAX = 24 << 20  # enough for a value of 16 MiB in base64
 _SEPARATORS = ",;\t|"

@@ -19,16 +19,16 @@ from itertools import islice
 from typing import TypeVar
 
 from flotta_cluster.hashing import table_of
-from flotta_cluster.request_limits import KEY_BYTES_MAX
+from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
 
 from flotta import errors
+from flotta._core.request_ids import REMEMBERED_MS
 from flotta._sync.tables import Table
 from flotta.bulk.fields import BadInput
 from flotta.bulk.journal import Journal, UnusableJournal
 from flotta.bulk.plan import Passed, Reached, batches, late_put_of, put_of, wanted
 from flotta.bulk.rows import Row
 from flotta.models import Entry, Get, Put
-from flotta.write_ids import REMEMBERED_MS
 
 T = TypeVar("T")
 ATTEMPT_MS = 10_000

@@ -11,7 +11,7 @@ import hashlib
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
-from flotta_cluster.request_limits import TTL_MS_MAX
+from flotta_cluster.requests.request_limits import TTL_MS_MAX
 
 from flotta.bulk.fields import BadInput
 from flotta.bulk.rows import Row

@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable
 from typing import TextIO
 
-from flotta.plain_text import printable
+from flotta._core.plain_text import printable
 
 TERMINAL_EVERY_S, LOG_EVERY_S = 0.5, 30.0
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 
-from flotta_cluster.request_limits import KEY_BYTES_MAX, TTL_MS_MAX, VALUE_BYTES_MAX
+from flotta_cluster.requests.request_limits import KEY_BYTES_MAX, TTL_MS_MAX, VALUE_BYTES_MAX
 
 from flotta.bulk.damaged_cells import doubt, is_destroyed, whole_number
 from flotta.bulk.fields import BadInput, bytes_of

@@ -14,9 +14,9 @@ from typing import Any, NoReturn
 from urllib.parse import quote, urlencode, urlsplit
 
 from flotta_runtime.config.texts import header_value
-from flotta_runtime.security.certificate_problems import CLOSED, certificate_problem
-from flotta_runtime.security.ssl_contexts import client_ssl_context
-from flotta_runtime.security.tls import Tls, TlsError, TlsFiles
+from flotta_runtime.tls.certificate_problems import CLOSED, certificate_problem
+from flotta_runtime.tls.process_tls import Tls, TlsError, TlsFiles
+from flotta_runtime.tls.ssl_contexts import client_ssl_context
 
 from flotta import errors
 

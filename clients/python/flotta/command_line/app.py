@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 from flotta_runtime.process.program import how_to_install
-from flotta_runtime.security.tls_files import TlsFiles
+from flotta_runtime.tls.tls_files import TlsFiles
 from typer import Option
 
 from flotta.command_line.endpoints import Flags
@@ -52,24 +52,24 @@ VERBS = {
     "cluster": "status.cluster",
     "nodes": "status.nodes",
     "shards": "status.shards",
-    "watch-map": "watch.watch_map",
+    "watch-map": "watch_map.watch_map",
     "console": "console.console",
-    "why": "orders.why",
-    "move": "orders.move",
-    "transfer": "orders.transfer",
-    "drain": "orders.drain",
-    "rebalance": "orders.rebalance",
-    "reshard": "orders.reshard",
-    "compact": "orders.compact",
-    "ops": "orders.ops",
+    "why": "operations.why",
+    "move": "operations.move",
+    "transfer": "operations.transfer",
+    "drain": "operations.drain",
+    "rebalance": "operations.rebalance",
+    "reshard": "operations.reshard",
+    "compact": "operations.compact",
+    "ops": "operations.ops",
     "backup": "backups.backup",
     "restore": "backups.restore",
     "archive": "backups.archive",
     "check": "check.check",
     "may-restart": "may_restart.may_restart",
     "recover": "recover.recover",
-    "table": "table_commands.group",
-    "mirror": "mirror_commands.group",
+    "table": "tables.group",
+    "mirror": "mirrors.group",
     "credential": "credentials.group",
 }
 """The module and function of each command, or its group of functions."""
@@ -126,7 +126,7 @@ def build(only: str = "") -> typer.Typer:
     app.callback()(_root)
     for verb in (only,) if only else VERBS:
         module, _, function = VERBS[verb].partition(".")
-        found = getattr(import_module(f"flotta.command_line.{module}"), function)
+        found = getattr(import_module(f"flotta.command_line.commands.{module}"), function)
         if isinstance(found, typer.Typer):
             app.add_typer(found, name=verb)
         else:

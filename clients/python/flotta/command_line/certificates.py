@@ -5,10 +5,10 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator, Sequence
 
-from flotta_cluster.findings import ClusterFinding
-from flotta_cluster.processes import OTHER_TLS, Peer
-from flotta_runtime.security.certificate_warnings import used_certificates, warnings
-from flotta_runtime.security.tls import Tls
+from flotta_cluster.health.findings import ClusterFinding
+from flotta_cluster.health.processes import OTHER_TLS, Peer
+from flotta_runtime.tls.certificate_warnings import used_certificates, warnings
+from flotta_runtime.tls.process_tls import Tls
 
 
 def reasons(peers: Sequence[Peer]) -> str:

@@ -19,11 +19,11 @@ from urllib.parse import urlsplit
 
 from flotta_runtime.config.texts import secret_in, trimmed
 from flotta_runtime.security.loopback import is_loopback
-from flotta_runtime.security.tls_files import NO_TLS, TlsFiles
+from flotta_runtime.tls.tls_files import NO_TLS, TlsFiles
 
 from flotta import urls
-from flotta.addresses import COORDINATOR_PORT, GATEWAY_PORT, GRPC_TARGETS, AddressError, parse
-from flotta.arguments import secret
+from flotta._core.addresses import COORDINATOR_PORT, GATEWAY_PORT, GRPC_TARGETS, AddressError, parse
+from flotta._core.arguments import secret
 from flotta.command_line import config as files
 from flotta.command_line.config import Config, EndpointError, home_known
 from flotta.errors import InvalidArgumentError

@@ -13,9 +13,9 @@ from inspect import Parameter, signature
 from pathlib import Path
 from typing import Any
 
-from flotta_runtime.security.tls_files import TlsFiles
+from flotta_runtime.tls.tls_files import TlsFiles
 
-from flotta.command_line import key_commands
+from flotta.command_line.commands import key_commands
 from flotta.command_line.endpoints import Flags
 from flotta.command_line.support import ROOT_FLAGS
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+from flotta._core.arguments import tls_of
+from flotta._core.request_ids import WriteIds
 from flotta._sync.calls import Calls
 from flotta._sync.connections import Connections
 from flotta._sync.gateways import Gateways
-from flotta.arguments import tls_of
 from flotta.command_line.support import duration_ms, explained, find, where_to_look
-from flotta.write_ids import WriteIds
 
 
 @contextmanager

@@ -7,8 +7,8 @@ import os
 import sys
 from typing import Any, TextIO
 
+from flotta._core.plain_text import shown
 from flotta.command_line.support import Exit
-from flotta.plain_text import shown
 
 
 class _Output(io.RawIOBase):

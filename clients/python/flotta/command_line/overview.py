@@ -8,18 +8,18 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 
-from flotta_cluster.findings import ClusterFinding
-from flotta_cluster.map_survey import in_order, quorum_of, survey
-from flotta_cluster.mirror_reports import mirrors_on_map
-from flotta_cluster.overview import Overview, node_rows, shard_row
-from flotta_cluster.process_findings import AddressAdvice, findings_of, gateway_peers, newest_map, told_by
-from flotta_cluster.processes import Peer
+from flotta_cluster.health.findings import ClusterFinding
+from flotta_cluster.health.map_survey import in_order, quorum_of, survey
+from flotta_cluster.health.mirror_reports import mirrors_on_map
+from flotta_cluster.health.overview import Overview, node_rows, shard_row
+from flotta_cluster.health.process_findings import AddressAdvice, findings_of, gateway_peers, newest_map, told_by
+from flotta_cluster.health.processes import Peer
 from flotta_runtime.security.loopback import is_loopback
 from flotta_runtime.security.silent_processes import of_silent_processes
-from flotta_runtime.security.tls import TlsFiles
+from flotta_runtime.tls.process_tls import TlsFiles
 
-from flotta.addresses import GRPC_TARGETS
-from flotta.arguments import tls_of
+from flotta._core.addresses import GRPC_TARGETS
+from flotta._core.arguments import tls_of
 from flotta.command_line.certificates import of_our_own
 from flotta.command_line.process_health import ask_coordinator, ask_gateway
 

@@ -7,11 +7,11 @@ import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
-from flotta_cluster import process_questions
-from flotta_cluster.process_questions import Reason, RpcAnswer
-from flotta_cluster.processes import UNREACHABLE, CoordinatorAnswer, Diagnosis, GatewayAnswer
+from flotta_cluster.health import process_queries
+from flotta_cluster.health.process_queries import Reason, RpcAnswer
+from flotta_cluster.health.processes import UNREACHABLE, CoordinatorAnswer, Diagnosis, GatewayAnswer
 from flotta_runtime.security.port_probe import diagnose
-from flotta_runtime.security.tls import Tls
+from flotta_runtime.tls.process_tls import Tls
 
 from flotta._async.channels import AsyncChannels
 from flotta.transport.calls import Kind, Rpc
@@ -20,17 +20,17 @@ from flotta.transport.status import Code, RpcError
 
 async def ask_gateway(address: str, timeout_s: float, tls: Tls | None) -> GatewayAnswer:
     async with _calls_to(address, tls) as (call, reason):
-        return await process_questions.ask_gateway(call, address, timeout_s, reason)
+        return await process_queries.ask_gateway(call, address, timeout_s, reason)
 
 
 async def ask_coordinator(address: str, timeout_s: float, tls: Tls | None) -> CoordinatorAnswer:
     """Everything that the coordinator reports, with the whole map."""
     async with _calls_to(address, tls) as (call, reason):
-        return await process_questions.ask_coordinator(call, address, timeout_s, reason)
+        return await process_queries.ask_coordinator(call, address, timeout_s, reason)
 
 
 @asynccontextmanager
-async def _calls_to(address: str, tls: Tls | None) -> AsyncIterator[tuple[process_questions.Call, Reason]]:
+async def _calls_to(address: str, tls: Tls | None) -> AsyncIterator[tuple[process_queries.Call, Reason]]:
     certificates: dict[str, str] = {}  # by the details of a failure
     channels = AsyncChannels(tls)
 

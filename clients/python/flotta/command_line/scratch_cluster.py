@@ -19,11 +19,11 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, NoReturn
 
-from flotta_runtime.security.tls_files import NO_TLS
+from flotta_runtime.tls.tls_files import NO_TLS
 
 from flotta import Client
 from flotta.command_line.admin_api import AdminApi
-from flotta.command_line.credentials import ANONYMOUS
+from flotta.command_line.commands.credentials import ANONYMOUS
 from flotta.command_line.endpoints import ADMIN_KEY_FILE
 from flotta.errors import PermissionDeniedError, UnavailableError
 from flotta.local_cluster import look
@@ -92,7 +92,7 @@ class ScratchCluster:
             self._process.wait()
 
     def _check_room(self) -> None:
-        from flotta_runtime.process.disk_room import free_space_text
+        from flotta_runtime.process.disk_space import free_space_text
         from flotta_runtime.process.disk_watch import disk_room_of
 
         room = disk_room_of(self._data, RESERVE_BYTES)

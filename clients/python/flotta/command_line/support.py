@@ -17,12 +17,12 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, BinaryIO, NoReturn, TypeVar
 
-from flotta_cluster.request_limits import VALUE_BYTES_MAX
+from flotta_cluster.requests.request_limits import VALUE_BYTES_MAX
 
 from flotta import errors
+from flotta._core.plain_text import printable
 from flotta.command_line import endpoints
 from flotta.command_line.config import EndpointError
-from flotta.plain_text import printable
 
 T = TypeVar("T")
 ROOT_FLAGS: ContextVar[endpoints.Flags] = ContextVar("flotta_root_flags", default=endpoints.NO_FLAGS)

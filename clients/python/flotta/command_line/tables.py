@@ -6,12 +6,12 @@ import os
 import sys
 from typing import Any
 
-from flotta_cluster.overview import NodeRow, ShardRow
+from flotta_cluster.health.overview import NodeRow, ShardRow
 from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
-from flotta.plain_text import printable
+from flotta._core.plain_text import printable
 
 _COLOURS = {
     "ALIVE": "green",

@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING
 from flotta_cluster.errors import NotFound, ServiceError, Timeout, Unavailable
 from flotta_runtime.process.program import how_to_install
 
+from flotta._core.plain_text import printable
 from flotta.command_line.scratch_cluster import ScratchCluster, ScratchError, scratch_cluster
 from flotta.command_line.support import Exit, fail
 from flotta.command_line.tables import console, table
 from flotta.errors import FlottaError
-from flotta.plain_text import printable
 
 if TYPE_CHECKING:
     from flotta_backup.sample import Sample

@@ -19,9 +19,9 @@ from functools import partial
 from typing import Any
 from urllib.parse import SplitResult, unquote_to_bytes
 
-from flotta_runtime.security.tls import Tls
+from flotta_runtime.tls.process_tls import Tls
 
-from flotta.threads import Event, start_thread
+from flotta._core.threads import Event, start_thread
 from flotta.transport.calls import Kind, Rpc
 from flotta.transport.core import Core
 from flotta.transport.methods import HEALTH
@@ -117,7 +117,7 @@ class _Dial:
     def _failure(self, reason: str) -> RpcError:
         failure = not_sent(reason)
         if self._tls is not None:
-            from flotta_runtime.security.certificate_problems import certificate_problem  # few programs need it
+            from flotta_runtime.tls.certificate_problems import certificate_problem  # few programs need it
 
             failure.certificate = certificate_problem(self._tls, self._target.authority, reason)
         return failure

@@ -15,7 +15,7 @@ from collections import deque
 from typing import TYPE_CHECKING, Any
 from urllib.parse import unquote
 
-from flotta_cluster.request_limits import MESSAGE_BYTES_MAX
+from flotta_cluster.requests.request_limits import MESSAGE_BYTES_MAX
 from h2 import events
 from h2.config import H2Configuration
 from h2.connection import H2Connection

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from types import ModuleType
 from typing import Any, NamedTuple
 
-from flotta_cluster.health_call import CHECK
+from flotta_cluster.health.health_call import CHECK
 from google.protobuf.message_factory import GetMessageClass
 
 

@@ -15,7 +15,7 @@ from __future__ import annotations
 import math
 from dataclasses import dataclass
 
-from flotta_cluster.request_limits import MESSAGE_BYTES_MAX
+from flotta_cluster.requests.request_limits import MESSAGE_BYTES_MAX
 from flotta_proto.flotta.pipeline_pb2 import Reply, ReplyFrame, RequestFrame
 
 from flotta.transport.calls import CallQueue, Metadata, Rpc

@@ -20,7 +20,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from flotta.interruptions import is_from_signal_handler
+from flotta._core.interruptions import is_from_signal_handler
 from flotta.transport.calls import Rpc
 from flotta.transport.core import Core
 from flotta.transport.status import RpcError

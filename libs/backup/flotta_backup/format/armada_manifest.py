@@ -3,7 +3,7 @@ file. Pure.
 
 Example: `{"started":"…","finished":"…","tables":[{"name":"t","file_name":"t.bak","md5":"5cc5…"}]}`
 
-Flotta adds `rights` to a table (`saved_rights.py`), which Armada and Regatta ignore.
+Flotta adds `rights` to a table (`saved_permissions.py`), which Armada and Regatta ignore.
 """
 
 from __future__ import annotations

@@ -13,7 +13,7 @@ from flotta_proto.kvdb.coordinator_pb2 import TableRecord
 from pydantic import BaseModel, ConfigDict, Field, TypeAdapter, ValidationError
 
 from flotta_backup.format.manifest import CountOfReplicas, CountOfShards, SavedTable, ShardFile
-from flotta_backup.format.saved_rights import options_of
+from flotta_backup.format.saved_permissions import options_of
 
 
 class ListedTable(BaseModel):

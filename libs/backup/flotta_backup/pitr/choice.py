@@ -22,9 +22,9 @@ from flotta_backup.format.manifest import MANIFEST_FILE, PARTIAL, Manifest, Shar
 from flotta_backup.pitr import reading
 from flotta_backup.pitr.as_of import manifest_of
 from flotta_backup.pitr.coverage import LATE_MS, Coverage
-from flotta_backup.pitr.moments import Moment
 from flotta_backup.pitr.plan import NotYet, Plan, Wanted, catalog_fault, make_plan, newest_ms, tables_at
 from flotta_backup.pitr.reading import ArchiveReader, OnDamage
+from flotta_backup.pitr.restore_points import Moment
 from flotta_backup.pitr.timeline import NEVER
 from flotta_backup.restore_plan import RestoreOrder
 from flotta_backup.stores.places import is_stand_in

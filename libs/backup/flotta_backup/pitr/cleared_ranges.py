@@ -8,7 +8,7 @@ from heapq import heappop, heappush
 from itertools import pairwise
 from typing import Final
 
-from flotta_cluster.request_limits import KEY_BYTES_MAX
+from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
 
 BEHIND_ALL_KEYS: Final = b"\xff" * (KEY_BYTES_MAX + 1)
 JOINED_FROM: Final = 1024

@@ -12,7 +12,7 @@ from flotta_cluster.wording import duration, name_some
 
 from flotta_backup.format.catalog import ListedTable
 from flotta_backup.pitr.coverage import LATE_MS, ChainStart, Coverage
-from flotta_backup.pitr.moments import Moment
+from flotta_backup.pitr.restore_points import Moment
 from flotta_backup.pitr.timeline import NEVER, TablesAt
 
 PARTIAL_HINT: Final = "--partial restores what is there"

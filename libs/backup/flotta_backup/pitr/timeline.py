@@ -12,7 +12,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
-from flotta_cluster.rights import ANONYMOUS
+from flotta_cluster.permissions import ANONYMOUS
 
 from flotta_backup.format.catalog import ListedTable
 from flotta_backup.format.manifest import Manifest

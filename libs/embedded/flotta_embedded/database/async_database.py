@@ -25,8 +25,8 @@ from flotta_runtime.logging import get_logger, use_standard_logging
 from flotta_runtime.release import release
 from flotta_runtime.rpc.server import GrpcService, service_of
 from flotta_runtime.security.method_access import RULES, OpenService
-from flotta_runtime.security.tls import Tls, TlsError, TlsFiles
 from flotta_runtime.threads import to_thread
+from flotta_runtime.tls.process_tls import Tls, TlsError, TlsFiles
 
 from flotta_embedded.database import forks
 from flotta_embedded.database.async_calls import TIMEOUT_MS, AsyncDatabaseCalls

@@ -19,7 +19,7 @@ from typing import Any, Final, Generic, Self, TypeVar
 
 from flotta_replica.registry import Registry
 from flotta_runtime.rpc.server import GrpcService
-from flotta_runtime.security.tls import TlsFiles
+from flotta_runtime.tls.process_tls import TlsFiles
 
 from flotta_embedded.database import forks
 from flotta_embedded.database.async_calls import TIMEOUT_MS

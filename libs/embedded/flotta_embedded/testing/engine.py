@@ -19,7 +19,7 @@ from itertools import chain
 
 from flotta_consensus.api import Failpoints, NoFailpoints
 from flotta_replica.api import GapSource, Row
-from flotta_replica.gaps import LONG_SEARCH_NS
+from flotta_replica.engine.gaps import LONG_SEARCH_NS
 
 LEARNT_ROWS_MAX = 8
 

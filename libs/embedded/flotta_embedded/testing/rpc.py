@@ -15,7 +15,7 @@ from typing import Any, Protocol, cast
 import grpc
 import grpc.aio
 from flotta_cluster.errors import Unavailable
-from flotta_cluster.request_limits import MESSAGE_BYTES_MAX
+from flotta_cluster.requests.request_limits import MESSAGE_BYTES_MAX
 from flotta_runtime.rpc.handlers import HandlerWrapper
 from flotta_runtime.rpc.server import Channel, Dial
 from flotta_runtime.security.credentials import Credentials

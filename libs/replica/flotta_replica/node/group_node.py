@@ -36,21 +36,21 @@ from flotta_runtime.rpc.grpcio_tls import open_channel
 from flotta_runtime.rpc.server import GrpcServer, GrpcService, build_server, dialer, service_of
 from flotta_runtime.rpc.turns import Turns
 from flotta_runtime.security.method_access import RULES, Access, AccessRules
-from flotta_runtime.security.native_tls import linked_tls
-from flotta_runtime.security.tls import Tls
-from flotta_runtime.security.tls_watch import follow_files
 from flotta_runtime.threads import to_thread
 from flotta_runtime.throttle import Throttle
+from flotta_runtime.tls.native_tls import linked_tls
+from flotta_runtime.tls.process_tls import Tls
+from flotta_runtime.tls.tls_watch import follow_files
 
 from flotta_replica.api import Row
+from flotta_replica.engine.rocks_engine import RocksEngine
+from flotta_replica.engine.rocks_options import RocksTuning, lower_compaction_priority
 from flotta_replica.failpoints import FAILPOINTS as EMBEDDED_FAILPOINTS
 from flotta_replica.generations import current
 from flotta_replica.machine import Machine
 from flotta_replica.node import formation
 from flotta_replica.node.group import Addresses, Founders, HostGroup, Role
 from flotta_replica.registry import Registry
-from flotta_replica.rocks_engine import RocksEngine
-from flotta_replica.rocks_options import RocksTuning, lower_compaction_priority
 
 TICK_MS = 50
 PROBE_MS = 1_000

@@ -26,7 +26,7 @@ from flotta_runtime.config.setting_types import (
 from flotta_runtime.config.texts import expanded, trimmed
 from flotta_runtime.errors import StartupError
 from flotta_runtime.logging import LogFormat, LogLevel
-from flotta_runtime.security.tls import Tls, TlsError, TlsFiles, TlsMode
+from flotta_runtime.tls.process_tls import Tls, TlsError, TlsFiles, TlsMode
 
 HTTP_PORT_OFFSET = 10_000
 COORDINATORS: Any = Field(

@@ -17,7 +17,7 @@ import flotta_native
 
 from flotta_runtime.clock import Clock
 from flotta_runtime.metrics import Metrics
-from flotta_runtime.process.disk_room import DiskRoom, free_space_text
+from flotta_runtime.process.disk_space import DiskRoom, free_space_text
 from flotta_runtime.process.log_sync_metrics import SyncTimes
 from flotta_runtime.process.slow_syncs import SLOW_MS, SlowSyncs
 from flotta_runtime.threads import to_thread

@@ -9,7 +9,7 @@ from typing import Any
 import grpc
 import grpc.aio
 
-from flotta_runtime.security.tls import Tls, TlsContent
+from flotta_runtime.tls.process_tls import Tls, TlsContent
 
 
 def open_channel(tls: Tls | None, address: str, options: Sequence[tuple[str, Any]]) -> grpc.aio.Channel:

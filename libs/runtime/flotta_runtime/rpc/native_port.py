@@ -34,9 +34,9 @@ from flotta_runtime.rpc.native_turns import TurnServices, Unary
 from flotta_runtime.rpc.turn_service import TurnService
 from flotta_runtime.rpc.turns import Turns
 from flotta_runtime.security import method_access
-from flotta_runtime.security.native_tls import server_tls
-from flotta_runtime.security.tls import Tls
 from flotta_runtime.threads import to_thread
+from flotta_runtime.tls.native_tls import server_tls
+from flotta_runtime.tls.process_tls import Tls
 
 _UNAVAILABLE = CODE_NUMBERS["UNAVAILABLE"]
 _STOPPING = "the server is stopping"

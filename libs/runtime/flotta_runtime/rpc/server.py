@@ -18,7 +18,7 @@ import grpc
 import grpc.aio
 from flotta_cluster.cluster_ids import ClusterMetadata
 from flotta_cluster.errors import Unavailable
-from flotta_cluster.request_limits import MESSAGE_BYTES_MAX
+from flotta_cluster.requests.request_limits import MESSAGE_BYTES_MAX
 from google.protobuf.descriptor import ServiceDescriptor
 from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection, reflection_pb2
@@ -39,8 +39,8 @@ from flotta_runtime.rpc.stream_limit import StreamLimit
 from flotta_runtime.rpc.turn_service import TurnService
 from flotta_runtime.rpc.turns import Turns
 from flotta_runtime.security.method_access import Access, token_metadata
-from flotta_runtime.security.ordered_by import author_metadata
-from flotta_runtime.security.tls import Tls
+from flotta_runtime.security.requested_by import author_metadata
+from flotta_runtime.tls.process_tls import Tls
 
 if TYPE_CHECKING:
     from flotta_native import LinkHub, PlainRouter

@@ -1,1 +1,1 @@
-"""Checks callers and credentials, and sets up TLS."""
+"""Authentication and authorization of callers."""

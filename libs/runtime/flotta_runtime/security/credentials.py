@@ -21,7 +21,7 @@ from hashlib import sha256
 from typing import Final, NamedTuple
 
 from flotta_cluster.errors import PermissionDenied, Unauthenticated, Unavailable
-from flotta_cluster.rights import ALL_TABLES, ANONYMOUS, CLUSTER, Right
+from flotta_cluster.permissions import ALL_TABLES, ANONYMOUS, CLUSTER, Right
 from flotta_proto.flotta import access_pb2 as pb
 
 from flotta_runtime.clock import Clock

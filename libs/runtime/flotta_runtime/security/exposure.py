@@ -7,12 +7,12 @@ there are no limits.
 
 from __future__ import annotations
 
-from flotta_cluster.findings import PLAINTEXT_ACCEPTED
+from flotta_cluster.health.findings import PLAINTEXT_ACCEPTED
 
 from flotta_runtime.config.addresses import split_address
 from flotta_runtime.logging import get_logger
 from flotta_runtime.security.loopback import is_loopback
-from flotta_runtime.security.tls import Tls
+from flotta_runtime.tls.process_tls import Tls
 
 
 def exposure_of(listen: str, tls: Tls | None, *, writes: str = "") -> str:

@@ -10,10 +10,10 @@ import socket
 import ssl
 from typing import Final, NamedTuple
 
-from flotta_cluster.processes import OTHER_TLS, UNREACHABLE, UNRESOLVED, Diagnosis
+from flotta_cluster.health.processes import OTHER_TLS, UNREACHABLE, UNRESOLVED, Diagnosis
 
-from flotta_runtime.security.certificate_problems import LOOK_S, certificate_problem, certificate_shown_at
-from flotta_runtime.security.tls import Tls
+from flotta_runtime.tls.certificate_problems import LOOK_S, certificate_problem, certificate_shown_at
+from flotta_runtime.tls.process_tls import Tls
 
 _SETTINGS: Final = b"\x04"  # the type of the first frame that an HTTP/2 server sends (RFC 9113, section 3.4)
 _PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + b"\0\0\0" + _SETTINGS + b"\0\0\0\0\0"

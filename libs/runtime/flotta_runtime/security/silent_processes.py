@@ -6,7 +6,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable, Iterator, Sequence
 
-from flotta_cluster.findings import (
+from flotta_cluster.health.findings import (
     CERTIFICATE_ENDS,
     NODE_CUT_OFF,
     NODE_TLS_MISMATCH,
@@ -15,10 +15,10 @@ from flotta_cluster.findings import (
 )
 from flotta_proto.kvdb import coordinator_pb2 as pb
 
-from flotta_runtime.security.certificate_problems import outdated_certificate_at
 from flotta_runtime.security.port_probe import probe_port
-from flotta_runtime.security.tls import Tls
 from flotta_runtime.threads import to_thread
+from flotta_runtime.tls.certificate_problems import outdated_certificate_at
+from flotta_runtime.tls.process_tls import Tls
 
 ASKED_MAX = 32
 """Limit for the number of silent processes that are probed, and for that of nodes in a TLS rollout."""

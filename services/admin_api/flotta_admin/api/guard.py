@@ -21,13 +21,13 @@ import uuid
 from collections.abc import MutableMapping
 from typing import Any
 
-from flotta_cluster.rights import Right
+from flotta_cluster.permissions import Right
 from flotta_runtime.clock import Clock
-from flotta_runtime.http import AsgiApp, Receive, Scope, Send
 from flotta_runtime.logging import get_logger
 from flotta_runtime.metrics import Metrics
 from flotta_runtime.rates import RequestRates
-from flotta_runtime.security.ordered_by import ORDERED_BY
+from flotta_runtime.security.requested_by import ORDERED_BY
+from flotta_runtime.web.server import AsgiApp, Receive, Scope, Send
 from starlette.exceptions import HTTPException
 from starlette.responses import PlainTextResponse, Response
 

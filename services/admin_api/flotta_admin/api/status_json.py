@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from flotta_cluster.overview import Overview
+from flotta_cluster.health.overview import Overview
 
 from flotta_admin.cluster.counted_map import CountedMap
 from flotta_admin.models.status import Status

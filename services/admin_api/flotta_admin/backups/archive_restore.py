@@ -16,8 +16,8 @@ from flotta_backup.format import files
 from flotta_backup.format.manifest import PARTIAL
 from flotta_backup.pitr.as_of import BackupAsOf
 from flotta_backup.pitr.choice import ChosenBackup, archive_name, archive_of
-from flotta_backup.pitr.moments import Moment
 from flotta_backup.pitr.plan import NotYet
+from flotta_backup.pitr.restore_points import Moment
 from flotta_backup.stores.store import StoreFailed
 from flotta_cluster.errors import PreconditionFailed
 

@@ -15,7 +15,7 @@ from typing import Final
 from flotta_backup.format import files
 from flotta_backup.format.armada import Packing
 from flotta_backup.format.manifest import Manifest, SavedTable, ShardFile, encode, file_of
-from flotta_backup.format.saved_rights import credentials_of, options_of
+from flotta_backup.format.saved_permissions import credentials_of, options_of
 from flotta_cluster.errors import PreconditionFailed, ServiceError, Unavailable
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.table_records import chosen_tables, shards_of, tables_of

@@ -6,9 +6,9 @@ from collections.abc import Mapping
 
 from flotta_backup.pitr.choice import survey_for
 from flotta_backup.pitr.coverage import Coverage
-from flotta_backup.pitr.moments import Moment
 from flotta_backup.pitr.plan import NotYet, catalog_fault, starts_of, tables_at
 from flotta_backup.pitr.reading import ArchiveReader
+from flotta_backup.pitr.restore_points import Moment
 from flotta_backup.pitr.timeline import NEVER
 
 from flotta_admin.backups.archiver.report import ArchiveReport

@@ -20,9 +20,9 @@ from typing import Final, Protocol, TypeVar
 from flotta_backup.format import files
 from flotta_backup.format.manifest import PARTIAL
 from flotta_backup.pitr.choice import ChosenBackup, choose_backup, made_backups
-from flotta_backup.pitr.moments import Moment
 from flotta_backup.pitr.plan import NotYet
 from flotta_backup.pitr.reading import ArchiveReader, OnDamage
+from flotta_backup.pitr.restore_points import Moment
 from flotta_backup.restore_plan import RestoreOrder, Target, targets
 from flotta_backup.stores.places import in_s3, parse_s3
 from flotta_backup.stores.s3 import open_s3

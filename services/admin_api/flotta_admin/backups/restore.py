@@ -33,7 +33,7 @@ from flotta_runtime.notice_kinds import DISK_NEARLY_FULL
 from flotta_runtime.saved_rows import SavedRow, encode_row
 
 from flotta_admin.backups import earlier_coordinators, restored_credentials, restored_tables
-from flotta_admin.backups.restored_rights import missing_credentials, who_may
+from flotta_admin.backups.restored_permissions import missing_credentials, who_may
 from flotta_admin.backups.restored_tables import RestoreSource
 from flotta_admin.backups.restored_versions import revision_base
 from flotta_admin.backups.shard_client import ShardClient

@@ -12,11 +12,11 @@ from itertools import pairwise
 from typing import Any, Final
 
 from flotta_backup.format.manifest import Manifest
-from flotta_backup.format.saved_rights import SCOPES, grants_by_scope, saved_grants
+from flotta_backup.format.saved_permissions import SCOPES, grants_by_scope, saved_grants
 from flotta_backup.restore_plan import Target
 from flotta_cluster.errors import PreconditionFailed
 from flotta_cluster.hashing import DEFAULT_TABLE
-from flotta_cluster.rights import ALL_TABLES, ANONYMOUS, CLUSTER
+from flotta_cluster.permissions import ALL_TABLES, ANONYMOUS, CLUSTER
 from flotta_cluster.table_records import tables_of
 from flotta_cluster.wording import count, name_some
 from flotta_proto.flotta import access_pb2 as pb

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from flotta_backup.format.manifest import Manifest
-from flotta_backup.format.saved_rights import saved_grants
+from flotta_backup.format.saved_permissions import saved_grants
 from flotta_backup.restore_plan import Target
 from flotta_cluster.errors import PreconditionFailed, ServiceError, Timeout, Unavailable
 from flotta_cluster.hashing import DEFAULT_TABLE

@@ -6,11 +6,17 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from flotta_cluster.findings import ClusterFinding
-from flotta_cluster.mirror_reports import reports_of_list, with_mirrors
-from flotta_cluster.overview import Overview, node_rows
-from flotta_cluster.process_findings import AddressAdvice, CoordinatorAnswers, add_notices, findings_of, gateway_peers
-from flotta_cluster.processes import GatewayAnswer
+from flotta_cluster.health.findings import ClusterFinding
+from flotta_cluster.health.mirror_reports import reports_of_list, with_mirrors
+from flotta_cluster.health.overview import Overview, node_rows
+from flotta_cluster.health.process_findings import (
+    AddressAdvice,
+    CoordinatorAnswers,
+    add_notices,
+    findings_of,
+    gateway_peers,
+)
+from flotta_cluster.health.processes import GatewayAnswer
 from flotta_proto.flotta.mirror_pb2 import ListMirrorsResponse
 from flotta_proto.kvdb import coordinator_pb2 as pb
 

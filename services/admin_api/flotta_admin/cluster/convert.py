@@ -6,10 +6,10 @@ import base64
 import re
 from collections.abc import Iterable, Sequence
 
-from flotta_cluster import findings as cluster_findings
-from flotta_cluster.findings import NO_SHARDS
 from flotta_cluster.hashing import DEFAULT_TABLE, has_tags, table_of
-from flotta_cluster.map_survey import quorum_of
+from flotta_cluster.health import findings as cluster_findings
+from flotta_cluster.health.findings import NO_SHARDS
+from flotta_cluster.health.map_survey import quorum_of
 from flotta_cluster.table_options import is_read_only
 from flotta_cluster.table_records import shards_of, tables_by_name, tables_of
 from flotta_proto.flotta import operator_pb2, tables_pb2

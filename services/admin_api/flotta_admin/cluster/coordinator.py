@@ -25,9 +25,9 @@ from flotta_cluster.errors import (
     Unauthenticated,
     Unavailable,
 )
-from flotta_cluster.findings import ClusterFinding, finding_of_notice, judge
 from flotta_cluster.grpc_errors import from_rpc_error
-from flotta_cluster.mirror_reports import reports_of_list, with_mirrors
+from flotta_cluster.health.findings import ClusterFinding, finding_of_notice, judge
+from flotta_cluster.health.mirror_reports import reports_of_list, with_mirrors
 from flotta_cluster.shard_map import RECORDS_METADATA
 from flotta_proto.flotta import (
     access_pb2,
@@ -46,7 +46,7 @@ from flotta_proto.flotta import (
 from flotta_proto.kvdb import coordinator_pb2, coordinator_pb2_grpc
 from flotta_runtime.rpc.coordinator_choice import CoordinatorChoice
 from flotta_runtime.rpc.server import Channel, Dial
-from flotta_runtime.security.ordered_by import ORDERED_BY
+from flotta_runtime.security.requested_by import ORDERED_BY
 from tenacity import AsyncRetrying, RetryCallState, retry_if_exception
 
 from flotta_admin.cluster.connections import ChannelPool

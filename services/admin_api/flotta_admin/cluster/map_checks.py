@@ -10,7 +10,7 @@ import math
 from collections.abc import Iterator, Sequence
 
 from flotta_cluster.hashing import DEFAULT_TABLE, table_of
-from flotta_cluster.map_survey import replicas_wanted
+from flotta_cluster.health.map_survey import replicas_wanted
 from flotta_cluster.table_records import shards_of, tables_of
 from flotta_proto.kvdb import coordinator_pb2 as pb
 

@@ -18,7 +18,7 @@ from flotta_proto.kvdb import kvstore_pb2, kvstore_pb2_grpc
 from flotta_proto.kvdb.coordinator_pb2 import ClusterState
 from flotta_runtime.rpc.server import Channel, Dial
 from flotta_runtime.security.port_probe import probe_port
-from flotta_runtime.security.tls import Tls
+from flotta_runtime.tls.process_tls import Tls
 
 from flotta_admin.cluster.connections import ChannelPool
 

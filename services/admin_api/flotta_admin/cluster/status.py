@@ -13,11 +13,11 @@ from functools import partial
 from typing import Any, Final
 
 import grpc.aio
-from flotta_cluster import process_questions as questions
 from flotta_cluster.errors import ServiceError
-from flotta_cluster.overview import Overview
-from flotta_cluster.process_findings import told_by
-from flotta_cluster.processes import CoordinatorAnswer, Diagnosis, GatewayAnswer
+from flotta_cluster.health import process_queries as questions
+from flotta_cluster.health.overview import Overview
+from flotta_cluster.health.process_findings import told_by
+from flotta_cluster.health.processes import CoordinatorAnswer, Diagnosis, GatewayAnswer
 from flotta_proto.flotta.cluster_pb2 import Decision, ListDecisionsRequest
 from flotta_proto.flotta.mirror_pb2 import ListMirrorsResponse
 from flotta_proto.flotta.operator_pb2 import Job, ListJobsRequest
@@ -27,7 +27,7 @@ from flotta_runtime.own_cluster import OwnCluster
 from flotta_runtime.rpc.server import Dial
 from flotta_runtime.security.port_probe import diagnose
 from flotta_runtime.security.silent_processes import of_silent_processes
-from flotta_runtime.security.tls import Tls
+from flotta_runtime.tls.process_tls import Tls
 
 from flotta_admin.cluster.cluster_status import ProcessAnswers, overview_of
 from flotta_admin.cluster.connections import ChannelPool

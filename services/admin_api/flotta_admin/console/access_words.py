@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final, Literal
 
-from flotta_cluster.rights import ANONYMOUS
+from flotta_cluster.permissions import ANONYMOUS
 from flotta_cluster.wording import count, name_some
 
 from flotta_admin.models.credentials import Credential, Grant, GrantRequest

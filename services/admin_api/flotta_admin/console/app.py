@@ -10,7 +10,7 @@ from urllib.parse import quote, urlsplit
 from fastapi import FastAPI
 from fastapi.exceptions import RequestValidationError
 from flotta_cluster.errors import ServiceError
-from flotta_runtime.http import AsgiApp, Receive, Scope, Send
+from flotta_runtime.web.server import AsgiApp, Receive, Scope, Send
 from starlette.datastructures import MutableHeaders
 from starlette.exceptions import HTTPException
 from starlette.middleware.gzip import GZipMiddleware
@@ -31,13 +31,13 @@ from flotta_admin.console.views import (
     cluster,
     create_table,
     credential_changes,
-    figures,
     key_edits,
     keys,
     mirror_tables,
-    node_orders,
+    node_actions,
     nodes,
     restores,
+    stats,
     tables,
 )
 from flotta_admin.context import Context
@@ -55,7 +55,7 @@ KEPT: Final = "public, max-age=31536000, immutable"
 COMPRESSED_FROM: Final = 1_000  # bytes
 VIEWS: Final = (
     cluster,
-    figures,
+    stats,
     tables,
     create_table,
     change_table,
@@ -67,7 +67,7 @@ VIEWS: Final = (
     access,
     credential_changes,
     nodes,
-    node_orders,
+    node_actions,
     activity,
 )
 FILES: Final = frozenset(file.name for file in STATIC.iterdir())

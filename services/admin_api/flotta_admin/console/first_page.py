@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
-from flotta_cluster.map_survey import QUORUM_LOST_STATE
-from flotta_cluster.overview import Overview
+from flotta_cluster.health.map_survey import QUORUM_LOST_STATE
+from flotta_cluster.health.overview import Overview
 
 from flotta_admin.cluster.cluster_status import ProcessAnswers
 from flotta_admin.cluster.counted_map import CountedMap

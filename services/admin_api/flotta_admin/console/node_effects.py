@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from flotta_cluster.map_survey import quorum_of
+from flotta_cluster.health.map_survey import quorum_of
 from flotta_cluster.wording import count
 from flotta_proto.kvdb import coordinator_pb2 as pb
 

@@ -6,10 +6,10 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final, Literal
 
-from flotta_cluster.findings import NODE_DRAINED, ClusterFinding
 from flotta_cluster.hashing import table_of
-from flotta_cluster.map_survey import MapSurvey
-from flotta_cluster.table_health import HEALTHY, QUORUM_LOST, WORST_FIRST, ShardJudge
+from flotta_cluster.health.findings import NODE_DRAINED, ClusterFinding
+from flotta_cluster.health.map_survey import MapSurvey
+from flotta_cluster.health.table_health import HEALTHY, QUORUM_LOST, WORST_FIRST, ShardJudge
 from flotta_proto.flotta import operator_pb2
 from flotta_proto.kvdb import coordinator_pb2 as pb
 from flotta_runtime.notice_kinds import DISK_FAILING, DISK_NEARLY_FULL, LOG_SYNCS_SLOW, ROWS_UNREADABLE

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from importlib import import_module
 
-from flotta_runtime.http import AsgiApp, Receive, Scope, Send
+from flotta_runtime.web.server import AsgiApp, Receive, Scope, Send
 
 from flotta_admin.callers import Callers
 from flotta_admin.console.answers import AnswerCache

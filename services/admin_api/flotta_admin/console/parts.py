@@ -7,7 +7,7 @@ from typing import Annotated
 
 from fastapi import Depends
 from flotta_cluster.errors import PermissionDenied
-from flotta_runtime.security.ordered_by import ORDERED_BY
+from flotta_runtime.security.requested_by import ORDERED_BY
 from starlette.requests import Request
 
 from flotta_admin.callers import RefusedCaller

@@ -7,7 +7,7 @@ import json
 from dataclasses import dataclass, replace
 from typing import Final
 
-from flotta_cluster.rights import Right
+from flotta_cluster.permissions import Right
 from starlette.requests import Request
 from starlette.responses import Response
 

@@ -6,7 +6,7 @@ from typing import Final
 
 from fastapi import APIRouter
 from flotta_cluster.errors import ServiceError
-from flotta_cluster.rights import Right
+from flotta_cluster.permissions import Right
 from starlette.requests import Request
 from starlette.responses import Response
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import NamedTuple
 from urllib.parse import quote
 
-from flotta_cluster.findings import QUORUM_LOST, REPLICAS_MISSING, RESTORE_KINDS
 from flotta_cluster.hashing import table_of
+from flotta_cluster.health.findings import QUORUM_LOST, REPLICAS_MISSING, RESTORE_KINDS
 from flotta_runtime.notice_kinds import ARCHIVE_FAILING
 
 from flotta_admin.cluster.counted_map import CountedMap

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from flotta_cluster.request_limits import VALUE_BYTES_MAX
+from flotta_cluster.requests.request_limits import VALUE_BYTES_MAX
 from pydantic import Field, StrictBool, StrictInt, StrictStr
 
 from flotta_admin.models.base import Answer, ConfigState, CountOfShards, Epoch, Leader, Replicas, Request

@@ -22,7 +22,7 @@ from flotta_proto.flotta import roster_pb2 as pb
 from flotta_proto.flotta import roster_pb2_grpc
 from flotta_runtime.rpc.server import Channel, Dial
 from flotta_runtime.security.port_probe import probe_port
-from flotta_runtime.security.tls import Tls
+from flotta_runtime.tls.process_tls import Tls
 
 from flotta_admin.cluster.probe import NodeOrders
 from flotta_admin.models.coordinators import CoordinatorHolding, CoordinatorRecovery, CoordinatorReplacement

@@ -15,7 +15,7 @@ from collections.abc import AsyncIterator
 from typing import Final
 
 from flotta_cluster.errors import InvalidArgument, NotFound, RateLimited
-from flotta_cluster.rights import ALL_TABLES, ANONYMOUS, CLUSTER
+from flotta_cluster.permissions import ALL_TABLES, ANONYMOUS, CLUSTER
 from flotta_proto.flotta import access_pb2 as pb
 from flotta_proto.flotta import access_pb2_grpc, cluster_pb2
 

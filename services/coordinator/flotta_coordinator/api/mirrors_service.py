@@ -10,8 +10,8 @@ from dataclasses import replace
 from typing import Final
 
 from flotta_cluster.errors import NotFound, PreconditionFailed, Unavailable
-from flotta_cluster.mirror_reports import SILENCE
-from flotta_cluster.rights import Right
+from flotta_cluster.health.mirror_reports import SILENCE
+from flotta_cluster.permissions import Right
 from flotta_proto.flotta import mirror_pb2 as pb
 from flotta_proto.flotta import mirror_pb2_grpc
 

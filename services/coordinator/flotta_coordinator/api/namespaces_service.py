@@ -17,8 +17,8 @@ from flotta_coordinator.api.tables_service import (
 )
 from flotta_coordinator.core.commands import table_commands
 from flotta_coordinator.core.credentials import LEVEL
-from flotta_coordinator.core.namespaces import SHARED_LEVEL
 from flotta_coordinator.core.planner.placement import may_take_replicas
+from flotta_coordinator.core.tables.namespaces import SHARED_LEVEL
 from flotta_coordinator.member import Context, CoordinatorMember, at_leader, reply_of
 
 

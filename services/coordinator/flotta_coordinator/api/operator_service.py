@@ -9,7 +9,7 @@ from typing import Any
 from flotta_cluster.errors import Unavailable, Unfinished
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.namespaces import is_of_namespace
-from flotta_cluster.rights import ALL_TABLES
+from flotta_cluster.permissions import ALL_TABLES
 from flotta_proto.flotta import operator_pb2 as pb
 from flotta_proto.flotta import operator_pb2_grpc
 from google.protobuf.message import Message

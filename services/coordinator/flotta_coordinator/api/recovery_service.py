@@ -5,7 +5,7 @@ from __future__ import annotations
 from flotta_cluster.errors import PreconditionFailed
 from flotta_proto.flotta import roster_pb2 as pb
 from flotta_proto.flotta import roster_pb2_grpc
-from flotta_runtime.security.ordered_by import ORDERED_BY, author_of
+from flotta_runtime.security.requested_by import ORDERED_BY, author_of
 
 from flotta_coordinator.core.commands.coordinator_commands import AdmitCoordinator
 from flotta_coordinator.member import Context, CoordinatorMember, at_leader, reply_of, require_text

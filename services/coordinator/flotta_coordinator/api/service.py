@@ -14,7 +14,7 @@ from typing import Any
 
 from flotta_cluster.errors import InvalidArgument
 from flotta_cluster.hashing import DEFAULT_TABLE, key_hash
-from flotta_cluster.request_limits import KEY_BYTES_MAX
+from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
 from flotta_proto.kvdb import coordinator_pb2 as pb
 from flotta_proto.kvdb import coordinator_pb2_grpc
 from flotta_runtime.release import release

@@ -16,8 +16,8 @@ from flotta_coordinator.api.tables_service import (
     wait_for_leaders,
 )
 from flotta_coordinator.core.commands import table_commands
-from flotta_coordinator.core.staged_tables import staged
-from flotta_coordinator.core.table_transitions import drop_progress
+from flotta_coordinator.core.tables.staged_tables import staged
+from flotta_coordinator.core.tables.table_transitions import drop_progress
 from flotta_coordinator.member import Context, CoordinatorMember, at_leader, reply_of, time_left_ms
 
 LEVEL = 7  # first release level that replaces a table by another

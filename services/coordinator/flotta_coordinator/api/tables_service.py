@@ -13,7 +13,7 @@ from collections.abc import Iterable, Sequence
 
 from flotta_cluster.errors import NotFound, PreconditionFailed, Unavailable, Unfinished
 from flotta_cluster.hashing import shard_name
-from flotta_cluster.rights import ALL_TABLES
+from flotta_cluster.permissions import ALL_TABLES
 from flotta_proto.flotta import tables_pb2 as pb
 from flotta_proto.flotta import tables_pb2_grpc
 
@@ -24,7 +24,7 @@ from flotta_coordinator.core.mirror_rejoins import LEVEL as REJOINS_LEVEL
 from flotta_coordinator.core.planner.placement import may_take_replicas
 from flotta_coordinator.core.results import Applied, Reply
 from flotta_coordinator.core.state import ClusterState, Node, NodeStatus, Shard, ShardPhase, Table
-from flotta_coordinator.core.table_transitions import drop_progress
+from flotta_coordinator.core.tables.table_transitions import drop_progress
 from flotta_coordinator.core.transitions import apply
 from flotta_coordinator.core.wording import name_some
 from flotta_coordinator.member import Context, CoordinatorMember, at_leader, reply_of, time_left_ms

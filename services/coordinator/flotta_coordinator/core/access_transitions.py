@@ -6,7 +6,7 @@ import re
 from dataclasses import replace
 from typing import Final
 
-from flotta_cluster.rights import ALL_TABLES, ANONYMOUS, CLUSTER, Right
+from flotta_cluster.permissions import ALL_TABLES, ANONYMOUS, CLUSTER, Right
 
 from flotta_coordinator.core import checks
 from flotta_coordinator.core.commands.access_commands import (
@@ -19,7 +19,7 @@ from flotta_coordinator.core.commands.copy_commands import SavedGrant
 from flotta_coordinator.core.credentials import Credential, Grant, Token
 from flotta_coordinator.core.draft import Draft
 from flotta_coordinator.core.results import Applied
-from flotta_coordinator.core.table_grants import close
+from flotta_coordinator.core.tables.table_grants import close
 
 CREDENTIALS_MAX: Final = 10_000
 TOKENS_MAX: Final = 8  # per credential

@@ -15,7 +15,7 @@ from dataclasses import replace
 from typing import TypeVar
 
 from flotta_cluster.hashing import DEFAULT_TABLE
-from flotta_cluster.rights import ANONYMOUS
+from flotta_cluster.permissions import ANONYMOUS
 
 from flotta_coordinator.core import checks
 from flotta_coordinator.core.credentials import OPEN, Credential

@@ -20,7 +20,7 @@ from flotta_coordinator.core.draft import Draft
 from flotta_coordinator.core.mirrors import check_shards_stay, found_mirror
 from flotta_coordinator.core.results import Applied
 from flotta_coordinator.core.state import Promotion, Takeover
-from flotta_coordinator.core.table_transitions import check_free
+from flotta_coordinator.core.tables.table_transitions import check_free
 
 LEVEL: Final = 12  # first release level whose promotions can be cancelled
 

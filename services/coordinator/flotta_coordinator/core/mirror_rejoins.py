@@ -22,7 +22,7 @@ from flotta_coordinator.core.mirrors import check_new, check_shards_stay, limit_
 from flotta_coordinator.core.operations.split_transitions import change_shard_count
 from flotta_coordinator.core.results import Applied
 from flotta_coordinator.core.state import ClusterState, MirrorRecord, Promotion, Table
-from flotta_coordinator.core.table_transitions import check_stays
+from flotta_coordinator.core.tables.table_transitions import check_stays
 from flotta_coordinator.core.wording import count
 
 LEVEL: Final = 16

@@ -18,7 +18,7 @@ from typing import Final
 
 from flotta_cluster.hashing import DEFAULT_TABLE, has_tags
 from flotta_cluster.namespaces import any_table_name_fault, is_of_namespace, restore_table_name
-from flotta_cluster.rights import ANONYMOUS, Right
+from flotta_cluster.permissions import ANONYMOUS, Right
 
 from flotta_coordinator.core import checks
 from flotta_coordinator.core.commands.mirror_commands import (
@@ -33,10 +33,10 @@ from flotta_coordinator.core.draft import Draft
 from flotta_coordinator.core.operations.operations import running
 from flotta_coordinator.core.operations.split_transitions import change_shard_count
 from flotta_coordinator.core.results import Applied
-from flotta_coordinator.core.staged_tables import WRITES_MEANWHILE, staged
 from flotta_coordinator.core.state import ClusterState, MirrorRecord, OperationKind, Promotion, Table
-from flotta_coordinator.core.table_grants import apply_limits_of_name, close, give, lower
-from flotta_coordinator.core.table_transitions import begin_drop, check_free, check_room, check_stays, create
+from flotta_coordinator.core.tables.staged_tables import WRITES_MEANWHILE, staged
+from flotta_coordinator.core.tables.table_grants import apply_limits_of_name, close, give, lower
+from flotta_coordinator.core.tables.table_transitions import begin_drop, check_free, check_room, check_stays, create
 from flotta_coordinator.core.wording import count
 
 LEVEL: Final = 11

@@ -13,7 +13,7 @@ from dataclasses import replace
 
 from flotta_cluster.hashing import DEFAULT_TABLE
 
-from flotta_coordinator.core import checks, staged_tables, table_transitions
+from flotta_coordinator.core import checks
 from flotta_coordinator.core.commands.shard_commands import (
     ReportShardLeader,
     ReportShards,
@@ -37,6 +37,7 @@ from flotta_coordinator.core.state import (
     ShardPhase,
     ShardSurvivor,
 )
+from flotta_coordinator.core.tables import staged_tables, table_transitions
 
 
 def set_shard_replicas(draft: Draft, command: SetShardReplicas) -> Applied:

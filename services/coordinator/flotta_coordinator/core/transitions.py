@@ -20,12 +20,8 @@ from flotta_coordinator.core import (
     mirror_promotions,
     mirror_rejoins,
     mirrors,
-    namespaces,
     node_transitions,
     shard_transitions,
-    staged_tables,
-    table_options,
-    table_transitions,
 )
 from flotta_coordinator.core.commands import (
     ClusterCommand,
@@ -51,6 +47,7 @@ from flotta_coordinator.core.planner import planner_transitions
 from flotta_coordinator.core.recovery import coordinator_transitions, recovery_transitions
 from flotta_coordinator.core.results import Applied, CommandRefused, Result
 from flotta_coordinator.core.state import ClusterState
+from flotta_coordinator.core.tables import namespaces, staged_tables, table_options, table_transitions
 
 
 def apply(state: ClusterState, command: ClusterCommand, now_ms: int) -> Result:

@@ -23,7 +23,7 @@ from flotta_proto.flotta import roster_pb2_grpc
 from flotta_runtime.errors import StartupError
 from flotta_runtime.logging import get_logger
 from flotta_runtime.rpc.server import Channel, Channels, Dial
-from flotta_runtime.security.ordered_by import ORDERED_BY
+from flotta_runtime.security.requested_by import ORDERED_BY
 
 from flotta_coordinator.core.commands import with_known_author
 from flotta_coordinator.core.commands.coordinator_commands import RecoverCoordinators

@@ -1,7 +1,7 @@
 """Mirrors: this cluster follows tables of another one, their sources.
 
 - `steps.py` folds rows and changes of a source's shard into steps of the mirror's shard. It does no I/O.
-- `shard_mirror.py` copies and follows one shard.
+- `shard_copier.py` copies and follows one shard.
 - `mirrors.py` decides which tables this gateway mirrors.
-- `source_client.py` asks the gateways of the source, where `sources_service.py` answers.
+- `source_client.py` asks the gateways of the source, where `service.py` answers.
 """

@@ -33,7 +33,7 @@ from typing import Any, Final, Protocol
 
 from flotta_cluster.errors import KvCode
 from flotta_cluster.hashing import shard_name, table_of
-from flotta_cluster.request_kinds import KINDS
+from flotta_cluster.requests.request_kinds import KINDS
 from flotta_cluster.retry import Failure, Fate
 from flotta_cluster.shard_map import Route
 from flotta_proto.flotta.storage_pb2 import CLEAR, DELETE, PUT, READ_TXN, Operation, Reply
@@ -41,9 +41,9 @@ from flotta_proto.flotta.txn_pb2 import Txn
 from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_runtime.clock import Clock
 
-from flotta_gateway.attempt_failures import SOURCE
-from flotta_gateway.call import GatewayCall, Maps
 from flotta_gateway.core.deadlines import early_ms
+from flotta_gateway.dispatch.attempt_failures import SOURCE
+from flotta_gateway.dispatch.call import GatewayCall, Maps
 from flotta_gateway.mirrors.failures import NotReached, SourceLost, StandsStill
 from flotta_gateway.storage_link import Attempt, LinkEvents, Reason, Unanswered
 

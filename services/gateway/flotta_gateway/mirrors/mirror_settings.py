@@ -11,8 +11,8 @@ from flotta_cluster.namespaces import is_of_namespace
 from flotta_runtime.config.secret_settings import for_metadata
 from flotta_runtime.config.texts import secret_in, trimmed
 from flotta_runtime.errors import StartupError
-from flotta_runtime.security.tls import Tls, TlsError, client_tls
-from flotta_runtime.security.tls_files import TlsFiles
+from flotta_runtime.tls.process_tls import Tls, TlsError, client_tls
+from flotta_runtime.tls.tls_files import TlsFiles
 from pydantic import SecretStr
 
 ALL_TABLES: Final = ("*",)

@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from flotta_cluster.change_rate import ChangeRate
 from flotta_cluster.errors import ServiceError
-from flotta_cluster.rights import Right
+from flotta_cluster.permissions import Right
 from flotta_proto.flotta.gateways_pb2 import Gateway
 from flotta_proto.flotta.mirror_pb2 import MirrorStatus, RejoinMirrorRequest, SourceTable
 from flotta_proto.flotta.storage_pb2 import Operation, Reply
@@ -24,14 +24,14 @@ from flotta_proto.kvdb.coordinator_pb2 import MirrorOf
 from flotta_runtime.clock import Clock
 from flotta_runtime.logging import get_logger
 
-from flotta_gateway.call import Maps
 from flotta_gateway.coordinators import CoordinatorChannels
-from flotta_gateway.dispatcher import Dispatcher
-from flotta_gateway.mirrors.armada_source import CLUSTER as ARMADA
+from flotta_gateway.dispatch.call import Maps
+from flotta_gateway.dispatch.dispatcher import Dispatcher
+from flotta_gateway.dispatch.node_call import RequestFailed
+from flotta_gateway.mirrors.armada.source import CLUSTER as ARMADA
 from flotta_gateway.mirrors.failures import MirrorFailure, NotReached, SourceLost
-from flotta_gateway.mirrors.mirror_orders import MirrorOrders
+from flotta_gateway.mirrors.mirror_commands import MirrorOrders
 from flotta_gateway.mirrors.mirror_settings import MirrorSettings
-from flotta_gateway.mirrors.mirror_shard import MirrorParts
 from flotta_gateway.mirrors.open_mirrors import (
     closed_unless_known,
     locks_out_anonymous,
@@ -40,10 +40,11 @@ from flotta_gateway.mirrors.open_mirrors import (
     source_permission,
 )
 from flotta_gateway.mirrors.promotion import MirrorPromotion
-from flotta_gateway.mirrors.source_news import SourceNews
-from flotta_gateway.mirrors.source_turns import SourceTurns
-from flotta_gateway.mirrors.table_mirror import TEXT_CHARS_MAX, TableMirror, problems_in
-from flotta_gateway.mirrors.table_plan import (
+from flotta_gateway.mirrors.replication.shard_supervisor import MirrorParts
+from flotta_gateway.mirrors.replication.source_news import SourceNews
+from flotta_gateway.mirrors.replication.source_turns import SourceTurns
+from flotta_gateway.mirrors.replication.table_mirror import TEXT_CHARS_MAX, TableMirror, problems_in
+from flotta_gateway.mirrors.replication.table_plan import (
     LocalMirror,
     SourceTables,
     able,
@@ -52,8 +53,7 @@ from flotta_gateway.mirrors.table_plan import (
     rivals_in,
     unmirrored,
 )
-from flotta_gateway.mirrors.table_sources import TableSource
-from flotta_gateway.node_call import RequestFailed
+from flotta_gateway.mirrors.replication.table_sources import TableSource
 
 ROUND_MS: Final = 5_000
 SOON_MS: Final = 100  # the next round, after one that has changed something

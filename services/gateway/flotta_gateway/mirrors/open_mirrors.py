@@ -10,11 +10,11 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 
 from flotta_cluster.errors import PermissionDenied, Unauthenticated
-from flotta_cluster.rights import ANONYMOUS, Right
+from flotta_cluster.permissions import ANONYMOUS, Right
 from flotta_cluster.wording import name_some
 from flotta_proto.flotta.mirror_pb2 import SourceTable
 
-from flotta_gateway.mirrors.table_plan import LocalMirror, SourceTables
+from flotta_gateway.mirrors.replication.table_plan import LocalMirror, SourceTables
 
 
 def closed_unless_known(source: SourceTable) -> SourceTable:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from flotta_runtime.clock import Clock
 
-from flotta_gateway.dispatcher import Dispatcher
-from flotta_gateway.mirrors.local_shard import LocalShard
-from flotta_gateway.node_call import RequestFailed
+from flotta_gateway.dispatch.dispatcher import Dispatcher
+from flotta_gateway.dispatch.node_call import RequestFailed
+from flotta_gateway.mirrors.replication.local_shard import LocalShard
 from flotta_gateway.watches.shard_requests import WatchedTable
 
 

@@ -21,11 +21,11 @@ from flotta_proto.flotta.mirror_pb2_grpc import MirrorsStub
 from flotta_proto.kvdb.coordinator_pb2 import MirrorOf
 
 from flotta_gateway.coordinators import CoordinatorChannels
+from flotta_gateway.dispatch.node_call import RequestFailed
 from flotta_gateway.mirrors.failures import MovedOn, SourceDoubtful, SourceRefused
-from flotta_gateway.mirrors.mirror_shard import MirrorParts, MirrorShard
-from flotta_gateway.mirrors.table_mirror import TableMirror
-from flotta_gateway.mirrors.table_plan import SourceTables
-from flotta_gateway.node_call import RequestFailed
+from flotta_gateway.mirrors.replication.shard_supervisor import MirrorParts, MirrorShard
+from flotta_gateway.mirrors.replication.table_mirror import TableMirror
+from flotta_gateway.mirrors.replication.table_plan import SourceTables
 
 T = TypeVar("T")
 

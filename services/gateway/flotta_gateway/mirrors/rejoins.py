@@ -6,7 +6,7 @@ from __future__ import annotations
 from typing import Final
 
 from flotta_cluster.hashing import has_tags
-from flotta_cluster.rights import ANONYMOUS, Right
+from flotta_cluster.permissions import ANONYMOUS, Right
 from flotta_cluster.shard_map import TableRoutes
 from flotta_proto.flotta.mirror_pb2 import SourceTable
 from flotta_proto.kvdb.coordinator_pb2 import Takeover

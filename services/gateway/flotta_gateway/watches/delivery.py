@@ -13,9 +13,9 @@ from flotta_proto.flotta.watch_pb2 import Change
 from flotta_runtime.clock import Clock
 from flotta_runtime.rpc.native_calls import StreamContext
 
-from flotta_gateway.call import Presented
 from flotta_gateway.core.key_budget import KeyBudget
-from flotta_gateway.reply_memory import ReplyMemory
+from flotta_gateway.dispatch.call import Presented
+from flotta_gateway.dispatch.reply_memory import ReplyMemory
 from flotta_gateway.watches.batches import ChangeBatch
 from flotta_gateway.watches.feeds import Feed
 from flotta_gateway.watches.holds import Holds

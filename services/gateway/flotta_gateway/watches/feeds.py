@@ -29,7 +29,7 @@ from flotta_runtime.clock import Clock
 from flotta_runtime.logging import get_logger
 
 from flotta_gateway.core.scans import Residue
-from flotta_gateway.dispatcher import Dispatcher
+from flotta_gateway.dispatch.dispatcher import Dispatcher
 from flotta_gateway.scanner import Scanner
 from flotta_gateway.watches import positions
 from flotta_gateway.watches.batches import ChangeBatch

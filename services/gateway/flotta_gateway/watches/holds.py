@@ -20,8 +20,8 @@ from flotta_cluster.errors import ServiceError, Unavailable
 from flotta_runtime.clock import Clock
 
 from flotta_gateway.core.key_budget import KeyBudget
+from flotta_gateway.dispatch.reply_memory import SMALL_BYTES, ReplyMemory
 from flotta_gateway.permissions import Permissions
-from flotta_gateway.reply_memory import SMALL_BYTES, ReplyMemory
 from flotta_gateway.watches.watcher import Hold, Source, Watcher
 
 TICK_MS: Final = 100

@@ -12,7 +12,7 @@ from flotta_proto.flotta.storage_pb2 import ScanPart
 from flotta_runtime.logging import get_logger
 
 from flotta_gateway.core.scans import Residue, missing_residues
-from flotta_gateway.node_call import RequestFailed, answers_to
+from flotta_gateway.dispatch.node_call import RequestFailed, answers_to
 from flotta_gateway.snapshots import ReadsShards
 from flotta_gateway.watches.shard_requests import NewestCall, WatchedTable
 

@@ -14,8 +14,8 @@ from flotta_proto.flotta.storage_pb2 import Operation
 from flotta_proto.flotta.watch_pb2 import Change, WatchResponse
 from flotta_proto.kvdb.gateway_pb2 import KeyValue
 
-from flotta_gateway.call import NOBODY
 from flotta_gateway.core.scans import PagePlan, Residue
+from flotta_gateway.dispatch.call import NOBODY
 from flotta_gateway.snapshots import ReadsShards, SnapshotShards, TableSnapshots
 from flotta_gateway.watches.hidden_rows import visible_bounds
 from flotta_gateway.watches.messages import MESSAGE_BYTES

@@ -10,16 +10,16 @@ from typing import Any, Final, NoReturn
 from flotta_cluster.change_rate import ChangeRate
 from flotta_cluster.errors import HistoryCompacted, KvCode, RateLimited, ServiceError, Unavailable
 from flotta_cluster.hashing import DEFAULT_TABLE
-from flotta_cluster.request_limits import SNAPSHOT_IDLE_MS, VALUE_BYTES_MAX
+from flotta_cluster.requests.request_limits import SNAPSHOT_IDLE_MS, VALUE_BYTES_MAX
 from flotta_proto.flotta.watch_pb2 import WatchRequest
 from flotta_runtime.clock import Clock
 from flotta_runtime.security.credentials import PRESENTED
 
-from flotta_gateway.call import Presented
 from flotta_gateway.core.scans import Residue
-from flotta_gateway.dispatcher import Dispatcher
-from flotta_gateway.node_call import RequestFailed
-from flotta_gateway.reply_memory import ReplyMemory
+from flotta_gateway.dispatch.call import Presented
+from flotta_gateway.dispatch.dispatcher import Dispatcher
+from flotta_gateway.dispatch.node_call import RequestFailed
+from flotta_gateway.dispatch.reply_memory import ReplyMemory
 from flotta_gateway.scanner import Scanner
 from flotta_gateway.watches import positions
 from flotta_gateway.watches.delivery import Delivery

@@ -13,9 +13,9 @@ from typing import Final, NoReturn, Protocol
 from flotta_cluster.errors import ServiceError
 from flotta_runtime.rpc.native_calls import StreamContext
 
-from flotta_gateway.call import Presented
 from flotta_gateway.core.scans import Residue
-from flotta_gateway.reply_memory import ReplyMemory
+from flotta_gateway.dispatch.call import Presented
+from flotta_gateway.dispatch.reply_memory import ReplyMemory
 from flotta_gateway.watches.feeds import Feed
 from flotta_gateway.watches.shard_requests import WatchedTable
 

@@ -20,7 +20,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-from flotta_cluster.row_digest import digest_of_rows
+from flotta_cluster.requests.row_digest import digest_of_rows
 from flotta_native import CallRows
 from flotta_proto.flotta.calls_pb2 import CallDone, CallRound, ReadRange
 from flotta_proto.flotta.txn_pb2 import CommitResponse

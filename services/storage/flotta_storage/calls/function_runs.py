@@ -16,7 +16,7 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
 from typing import Final
 
-from flotta_cluster.request_kinds import CALL_ENTRIES
+from flotta_cluster.requests.request_kinds import CALL_ENTRIES
 from flotta_consensus.api import Committed, Outcome, Unknown
 from flotta_proto.flotta.storage_pb2 import Operation, Reply
 from flotta_proto.flotta.txn_pb2 import CommitResponse, Told

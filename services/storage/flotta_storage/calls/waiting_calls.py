@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from flotta_cluster.call_many_results import CallManyResults
+from flotta_cluster.requests.call_many_results import CallManyResults
 from flotta_cluster.wire import field_head
 from flotta_proto.flotta.storage_pb2 import CALL, Operation, Reply
 from flotta_proto.flotta.txn_pb2 import CallRequest, CallResponse, Value

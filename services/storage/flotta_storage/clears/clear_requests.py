@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
-from flotta_cluster.request_limits import KEY_BYTES_MAX
+from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
 from flotta_consensus.api import Committed, Outcome
 from flotta_proto.flotta.storage_pb2 import Cleared, Operation, Reply
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from flotta_cluster.request_limits import KEY_BYTES_MAX, REQUEST_ID_BYTES_MAX, TTL_MS_MAX, VALUE_BYTES_MAX
+from flotta_cluster.requests.request_limits import KEY_BYTES_MAX, REQUEST_ID_BYTES_MAX, TTL_MS_MAX, VALUE_BYTES_MAX
 from flotta_proto.kvdb.gateway_pb2 import Consistency, ReadMode
 
 CONSISTENCIES = frozenset(Consistency.values())

@@ -18,7 +18,7 @@ from functools import partial
 from typing import Any, Final
 
 from flotta_cluster.hashing import table_of
-from flotta_cluster.request_kinds import MIRROR_ENTRIES
+from flotta_cluster.requests.request_kinds import MIRROR_ENTRIES
 from flotta_consensus.api import Committed
 from flotta_consensus.groups import Groups
 from flotta_replica.registry import raise_revisions

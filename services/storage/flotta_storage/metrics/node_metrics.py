@@ -14,7 +14,7 @@ from prometheus_client.registry import Collector
 from flotta_storage.backend import Backend
 from flotta_storage.clocks.stamps import Stamps
 from flotta_storage.metrics.armada_metrics import ArmadaMetrics
-from flotta_storage.metrics.engine_figures import EngineFigures
+from flotta_storage.metrics.engine_stats import EngineFigures
 from flotta_storage.metrics.table_metrics import TableMetrics
 from flotta_storage.replicas.replica_table import ReplicaTable
 from flotta_storage.requests.budget import Budget

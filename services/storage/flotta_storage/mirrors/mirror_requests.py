@@ -15,7 +15,7 @@ from functools import partial
 from typing import Final
 
 from flotta_cluster.hashing import table_of
-from flotta_cluster.request_kinds import REOPEN_ENTRIES
+from flotta_cluster.requests.request_kinds import REOPEN_ENTRIES
 from flotta_consensus.api import Committed, Outcome
 from flotta_proto.flotta.mirror_pb2 import Step
 from flotta_proto.flotta.storage_pb2 import Operation, Reply

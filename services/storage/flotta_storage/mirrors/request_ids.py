@@ -13,7 +13,7 @@ from __future__ import annotations
 import struct
 from typing import Final
 
-from flotta_cluster.request_limits import KEY_BYTES_MAX, REQUEST_ID_BYTES_MAX
+from flotta_cluster.requests.request_limits import KEY_BYTES_MAX, REQUEST_ID_BYTES_MAX
 from flotta_proto.flotta.mirror_pb2 import RequestIds, RequestRecord
 from flotta_replica import dedup
 from flotta_replica.api import Command, Overlay, View

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from flotta_cluster.request_limits import KEY_BYTES_MAX
+from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
 from flotta_proto.flotta.mirror_pb2 import Step
 
 from flotta_storage.core.limits import Refusal

@@ -2,7 +2,7 @@
 
 Like Kafka's leader epochs or PostgreSQL's timelines, it shows where a log may have branched. A cluster that restarts
 from older disks begins a new term at a revision that it had used before. Term numbers repeat in that case, so the log
-has the time at which each leader's process started instead. `flotta_gateway/mirrors/source_checks.py` reads it.
+has the time at which each leader's process started instead. The gateway's `source_checks.py` reads it.
 
 Invariant: the row does not change while a split is open, because the children inherit it.
 """

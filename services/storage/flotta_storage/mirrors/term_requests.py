@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import partial
 
-from flotta_cluster.request_kinds import TERM_ENTRIES
+from flotta_cluster.requests.request_kinds import TERM_ENTRIES
 from flotta_consensus.groups import Groups
 from flotta_proto.flotta.mirror_pb2 import Term, TermLog
 from flotta_proto.flotta.storage_pb2 import Operation, Reply

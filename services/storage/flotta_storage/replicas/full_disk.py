@@ -13,7 +13,7 @@ from pathlib import Path
 from flotta_replica.api import Engine
 from flotta_runtime.logging import get_logger
 from flotta_runtime.notice_kinds import DISK_NEARLY_FULL, LOG_SYNCS_SLOW
-from flotta_runtime.process.disk_room import free_space_text
+from flotta_runtime.process.disk_space import free_space_text
 from flotta_runtime.process.disk_watch import DiskWatch, disk_room_of
 
 from flotta_storage.cluster.notices import Notices

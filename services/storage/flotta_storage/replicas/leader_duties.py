@@ -17,7 +17,7 @@ from dataclasses import replace
 from itertools import count
 
 import flotta_native
-from flotta_cluster.request_kinds import CLEAR_ENTRIES
+from flotta_cluster.requests.request_kinds import CLEAR_ENTRIES
 from flotta_consensus.api import Committed, Rejected, StateDamaged
 from flotta_consensus.core.spill import SPILLED_SILENCE_MS_MAX
 from flotta_consensus.groups import Groups

@@ -12,12 +12,12 @@ from collections.abc import Sequence
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_consensus.api import Failpoints, Members
 from flotta_replica.api import Engine
+from flotta_replica.engine.small_engine import SmallEngine
 from flotta_replica.generations import SEPARATOR
 from flotta_replica.machine import Machine
 from flotta_replica.machine_header import Header
 from flotta_replica.new_machine import FIRST_INDEX, FIRST_TERM, begin, finish
 from flotta_replica.registry import Registry
-from flotta_replica.small_engine import SmallEngine
 
 from flotta_storage.core.commands import new_shard_rows
 from flotta_storage.core.replica_decisions import LocalReplica, Origin

@@ -13,7 +13,7 @@ import errno
 from typing import Final
 
 from flotta_consensus.api import StateDamaged
-from flotta_replica.rocks_engine import RocksEngine
+from flotta_replica.engine.rocks_engine import RocksEngine
 from flotta_runtime.logging import get_logger
 
 LOOK_S: Final = 5  # how often damaged files are looked for: all replicas must leave them before a compaction reads them

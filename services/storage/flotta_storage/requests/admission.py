@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from flotta_cluster.request_limits import KEY_BYTES_MAX, REQUEST_ID_BYTES_MAX, TTL_MS_MAX
+from flotta_cluster.requests.request_limits import KEY_BYTES_MAX, REQUEST_ID_BYTES_MAX, TTL_MS_MAX
 from flotta_consensus.api import AnswerPlan, RoleChange
 from flotta_proto.flotta.storage_pb2 import DELETE, GET, PUT, SCAN, Operation, Reply
 

@@ -13,8 +13,8 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from flotta_cluster.request_kinds import KINDS
-from flotta_cluster.request_limits import KEY_BYTES_MAX, REQUEST_ID_BYTES_MAX
+from flotta_cluster.requests.request_kinds import KINDS
+from flotta_cluster.requests.request_limits import KEY_BYTES_MAX, REQUEST_ID_BYTES_MAX
 from flotta_consensus.api import Rejected, RejectReason, RoleChange, StateDamaged, Unknown
 from flotta_proto.flotta.storage_pb2 import (
     ANY,

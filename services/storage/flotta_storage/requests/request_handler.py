@@ -2,7 +2,7 @@
 
 Gets, puts, deletes and scans are grouped by shard and checked (`admission.py`). If their deadlines are close, the
 writes of a shard are proposed to its log in one call, and its STRONG gets share a read barrier (`reads/turn_reads.py`).
-Requests of another kind go to the part of the node that `flotta_cluster/request_kinds.py` names for it. Unknown kinds
+Requests of another kind go to the part of the node that `request_kinds.py` names for it. Unknown kinds
 are refused.
 
 Many plain puts and gets never come here. While the lane of their shard is open (`native_puts.py`), the Raft host takes
@@ -18,7 +18,7 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Final, Protocol
 
-from flotta_cluster.request_kinds import KEYS, KINDS
+from flotta_cluster.requests.request_kinds import KEYS, KINDS
 from flotta_consensus.api import AnsweredByHost, Committed, Outcome
 from flotta_native import PlainPuts
 from flotta_proto.flotta.storage_pb2 import Operation, ReadBarrier, Reply
@@ -182,7 +182,7 @@ class RequestHandler:
             self._lanes.close()
 
     def attach(self, reads: TurnReads, scans: ShardScanner, parts: Mapping[str, RequestPart]) -> None:
-        """Serve requests from now on. `parts`: by the names in `flotta_cluster/request_kinds.py`."""
+        """Serve requests from now on. `parts`: by the names in `request_kinds.py`."""
         self._serving, self.parts = (reads, scans), parts
 
     def detach(self) -> None:

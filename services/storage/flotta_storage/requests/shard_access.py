@@ -6,9 +6,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from flotta_cluster.request_checks import RequestLimits as RequestLimits
-from flotta_cluster.request_kinds import KINDS
-from flotta_cluster.request_limits import VALUE_BYTES_MAX
+from flotta_cluster.requests.request_checks import RequestLimits as RequestLimits
+from flotta_cluster.requests.request_kinds import KINDS
+from flotta_cluster.requests.request_limits import VALUE_BYTES_MAX
 from flotta_consensus.api import ReadOutcome, ReadReady
 from flotta_consensus.groups import Groups
 from flotta_proto.flotta.storage_pb2 import Operation, Reply

@@ -13,7 +13,7 @@ from __future__ import annotations
 from functools import lru_cache
 from typing import Final
 
-from flotta_cluster.request_limits import KEY_BYTES_MAX
+from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
 from flotta_native import take_rows
 from flotta_proto.flotta.storage_pb2 import ScanPart, ScanRange
 from flotta_proto.kvdb.gateway_pb2 import KeyValue

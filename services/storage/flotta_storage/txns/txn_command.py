@@ -21,7 +21,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from flotta_cluster.hashing import has_tags, is_within_one_tag
-from flotta_cluster.txn_checks import key_ranges, point_keys
+from flotta_cluster.requests.txn_checks import key_ranges, point_keys
 from flotta_proto.flotta.txn_pb2 import CommitResponse, Txn
 from flotta_replica.api import Command, Overlay
 from flotta_replica.codec import command_encoder, encode_value

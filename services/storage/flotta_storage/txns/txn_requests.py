@@ -12,7 +12,7 @@ from functools import partial
 from typing import Final
 
 from flotta_cluster.errors import InvalidArgument, PayloadTooLarge
-from flotta_cluster.txn_checks import check_label, check_txn
+from flotta_cluster.requests.txn_checks import check_label, check_txn
 from flotta_consensus.api import Committed, Outcome, ReadOutcome, ReadReady, StateDamaged
 from flotta_proto.flotta.storage_pb2 import Operation, Reply
 from flotta_proto.flotta.txn_pb2 import Txn

@@ -11,7 +11,7 @@ import re
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 
-from flotta_cluster.row_digest import digest_of_rows
+from flotta_cluster.requests.row_digest import digest_of_rows
 from flotta_proto.flotta.txn_pb2 import AddStep, Compare, DeleteStep, GetStep, PutStep, StepResult, TouchStep
 from flotta_proto.kvdb.gateway_pb2 import KeyValue
 from flotta_replica.api import Command

@@ -16,7 +16,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final, Protocol
 
-from flotta_cluster.request_limits import SNAPSHOT_IDLE_MS, VALUE_BYTES_MAX
+from flotta_cluster.requests.request_limits import SNAPSHOT_IDLE_MS, VALUE_BYTES_MAX
 from flotta_consensus.api import Committed, Outcome
 from flotta_proto.flotta.storage_pb2 import CLOSE_VIEW, OPEN_VIEW, Operation, Reply, ViewOpened
 

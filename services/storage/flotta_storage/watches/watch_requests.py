@@ -27,7 +27,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from flotta_cluster.change_rate import ChangeRate
-from flotta_cluster.request_limits import MESSAGE_BYTES_MAX
+from flotta_cluster.requests.request_limits import MESSAGE_BYTES_MAX
 from flotta_consensus.api import ReadOutcome, ReadReady, RoleChange
 from flotta_proto.flotta.storage_pb2 import Operation, Reply, ShardChanges
 from flotta_proto.kvdb.gateway_pb2 import Status

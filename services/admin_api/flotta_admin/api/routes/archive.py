@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Annotated
 
 from fastapi import APIRouter, Query
-from flotta_backup.pitr.moments import parse_moment
+from flotta_backup.pitr.restore_points import parse_moment
 from flotta_cluster.errors import PreconditionFailed
 
 from flotta_admin.api.routes import BAD_REQUEST, CONFLICT, COORDINATOR

@@ -6,7 +6,7 @@ from __future__ import annotations
 from typing import Annotated, Final
 
 from fastapi import APIRouter, Query
-from flotta_backup.pitr.moments import parse_moment
+from flotta_backup.pitr.restore_points import parse_moment
 from flotta_backup.restore_plan import RestoreOrder
 from flotta_cluster.errors import InvalidArgument
 

@@ -6,8 +6,8 @@ from __future__ import annotations
 from typing import Annotated
 
 from fastapi import APIRouter, Path, Query
-from flotta_cluster import findings
 from flotta_cluster.errors import PreconditionFailed, Unavailable
+from flotta_cluster.health import findings
 from flotta_proto.flotta import cluster_pb2
 from flotta_proto.kvdb import coordinator_pb2
 

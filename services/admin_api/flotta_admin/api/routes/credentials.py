@@ -11,7 +11,7 @@ from flotta_admin.api.routes import BAD_REQUEST, CONFLICT, COORDINATOR, UNKNOWN,
 from flotta_admin.context import Context
 from flotta_admin.models import credentials as models
 from flotta_admin.models.cluster import Decisions
-from flotta_admin.operations.credential_orders import CredentialOrders
+from flotta_admin.operations.credential_commands import CredentialOrders
 
 CHANGES: Responses = {**BAD_REQUEST, **UNKNOWN, **CONFLICT}
 NamePath = Annotated[

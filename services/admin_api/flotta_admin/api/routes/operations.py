@@ -37,7 +37,7 @@ from flotta_admin.models.operations import Operation, Operations, Order, Trigger
 from flotta_admin.models.recovery import RecoverRequest, Recovery
 from flotta_admin.models.shards import MoveRequest
 from flotta_admin.models.tables import ReplicationFactorRequest, ShardCountRequest
-from flotta_admin.operations import shard_recovery, table_orders
+from flotta_admin.operations import shard_recovery, table_commands
 
 REPLICAS_HEADER = "X-Replicas"
 TriggerBody = Annotated[TriggerRequest | None, Body(description="What to compact; without a body: everything.")]
@@ -145,17 +145,17 @@ def router(context: Context) -> APIRouter:
     async def shard_count(table: TablePath, body: ShardCountRequest) -> Order:
         """Change the number of shards of a table while it serves. Its shards split, merge, or first split and then
         merge. A merge can be cancelled until its first source is sealed."""
-        return await table_orders.set_shard_count(context.coordinators, table, body.num_shards)
+        return await table_commands.set_shard_count(context.coordinators, table, body.num_shards)
 
     @routes.post("/cluster/replication-factor", responses={**BAD_REQUEST, **CONFLICT})
     async def replication_factor(body: ReplicationFactorRequest) -> Order:
         """Change how many replicas each shard of the table `default` has, while it serves."""
-        return await table_orders.set_replication_factor(context.coordinators, DEFAULT_TABLE, body.replication_factor)
+        return await table_commands.set_replication_factor(context.coordinators, DEFAULT_TABLE, body.replication_factor)
 
     @routes.post("/tables/{table}/replication-factor", responses=refusals)
     async def table_replication_factor(table: TablePath, body: ReplicationFactorRequest) -> Order:
         """Change how many replicas each shard of a table has, while it serves."""
-        return await table_orders.set_replication_factor(context.coordinators, table, body.replication_factor)
+        return await table_commands.set_replication_factor(context.coordinators, table, body.replication_factor)
 
     @routes.post("/shards/{shard_id}/move", responses=refusals)
     async def move(shard_id: ShardIdPath, body: MoveRequest) -> Order:

@@ -14,7 +14,7 @@ from flotta_admin.cluster import convert
 from flotta_admin.cluster.table_pages import matching, page_of
 from flotta_admin.context import Context
 from flotta_admin.models import tables as models
-from flotta_admin.operations import table_orders
+from flotta_admin.operations import table_commands
 
 TABLES_PAGE_MAX: Final = 1_000
 TEXT_CHARS_MAX: Final = 255  # names that the system gives are longer than those that people give
@@ -51,7 +51,7 @@ def router(context: Context) -> APIRouter:
     @routes.post("", status_code=201, responses={**BAD_REQUEST, **CONFLICT, **SLOW})
     async def create_table(body: models.CreateTableRequest) -> models.Table:
         """Create a table. The answer comes once each of its shards has a leader."""
-        made = await table_orders.create_table(context.coordinators, body)
+        made = await table_commands.create_table(context.coordinators, body)
         return convert.table_facts(made.table)
 
     @routes.get("/{table:path}", responses=UNKNOWN)
@@ -66,12 +66,12 @@ def router(context: Context) -> APIRouter:
     async def set_table_options(table: TablePath, body: models.TableOptionsRequest) -> models.Table:
         """Make a table read-only or writable, or limit the size of its values. The answer comes once the table's
         nodes apply that. A DEAD node is waited for only if it leads one of the table's shards."""
-        return convert.table_facts((await table_orders.set_table_options(context.coordinators, table, body)).table)
+        return convert.table_facts((await table_commands.set_table_options(context.coordinators, table, body)).table)
 
     @routes.delete("/{table:path}", responses={**BAD_REQUEST, **UNKNOWN, **CONFLICT, **SLOW})
     async def drop_table(table: TablePath) -> models.DroppedTable:
         """Drop a table with all its rows. The answer comes once it accepts no more writes. `default` cannot be
         dropped."""
-        return await table_orders.drop_table(context.coordinators, table)
+        return await table_commands.drop_table(context.coordinators, table)
 
     return routes

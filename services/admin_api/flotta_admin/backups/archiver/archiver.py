@@ -26,11 +26,11 @@ from flotta_runtime.clock import Clock
 from flotta_runtime.logging import get_logger
 from flotta_runtime.rpc.server import Dial
 
+from flotta_admin.backups.archiver.backup_schedule import FullBackups
 from flotta_admin.backups.archiver.chains import Chains
 from flotta_admin.backups.archiver.change_log import ChangeLog
 from flotta_admin.backups.archiver.clock import ArchiveClock
 from flotta_admin.backups.archiver.following import Following
-from flotta_admin.backups.archiver.fulls import FullBackups
 from flotta_admin.backups.archiver.report import ArchiveReport
 from flotta_admin.backups.archiver.retention import outdated_files
 from flotta_admin.backups.archiver.rounds import ArchiveRounds

@@ -14,7 +14,7 @@ from typing import Final
 from flotta_backup.format.files import FIRST_LINE
 from flotta_backup.format.manifest import Manifest, SavedTable, ShardFile, encode, file_of
 from flotta_backup.format.names import FullName
-from flotta_backup.format.saved_rights import credentials_of, options_of
+from flotta_backup.format.saved_permissions import credentials_of, options_of
 from flotta_backup.stores.store import NewFile, Store, reason
 from flotta_cluster.errors import ServiceError, Unavailable
 from flotta_cluster.table_records import chosen_tables, shards_of, tables_of

@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import Final
 
 from flotta_backup.format.catalog import encode_tables
-from flotta_backup.format.saved_rights import credentials_of
+from flotta_backup.format.saved_permissions import credentials_of
 from flotta_backup.stores.store import reason
 from flotta_cluster.errors import ServiceError
 from flotta_proto.flotta.archive_pb2 import Catalog

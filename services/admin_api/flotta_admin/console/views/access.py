@@ -6,14 +6,14 @@ from typing import Final
 
 from fastapi import APIRouter
 from flotta_cluster.errors import NotFound
-from flotta_cluster.rights import ANONYMOUS
+from flotta_cluster.permissions import ANONYMOUS
 from starlette.requests import Request
 from starlette.responses import Response
 
 from flotta_admin.console import access_words
 from flotta_admin.console.parts import Parts, Sees
 from flotta_admin.models.credentials import Credential
-from flotta_admin.operations.credential_orders import CredentialOrders, KnownCredentials
+from flotta_admin.operations.credential_commands import CredentialOrders, KnownCredentials
 
 SHOWN_MAX: Final = 100
 NEWEST_CHANGES: Final = 10

@@ -10,7 +10,7 @@ from typing import Final
 from fastapi import APIRouter
 from flotta_cluster.errors import PreconditionFailed, ServiceError
 from flotta_cluster.hashing import DEFAULT_TABLE
-from flotta_cluster.request_limits import VALUE_BYTES_MAX
+from flotta_cluster.requests.request_limits import VALUE_BYTES_MAX
 from flotta_cluster.table_options import is_read_only
 from flotta_proto.kvdb import coordinator_pb2 as pb
 from starlette.requests import Request
@@ -27,7 +27,7 @@ from flotta_admin.console.views.create_table import REPLICAS_MAX, SHARDS_MAX
 from flotta_admin.console.views.tables import find_table, link_to
 from flotta_admin.models.operations import Order
 from flotta_admin.models.tables import TableOptionsRequest
-from flotta_admin.operations import table_orders
+from flotta_admin.operations import table_commands
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,7 +53,7 @@ NUMBERS: Final = (
         SHARDS_MAX,
         lambda table: table.num_shards,
         lambda state, table, shards, wanted: table_effects.of_shard_count(table, shards, wanted),
-        table_orders.set_shard_count,
+        table_commands.set_shard_count,
     ),
     _Number(
         "table-replicas",
@@ -61,7 +61,7 @@ NUMBERS: Final = (
         REPLICAS_MAX,
         lambda table: table.replication_factor,
         lambda state, table, shards, wanted: table_effects.of_replicas(_nodes(state), shards, wanted),
-        table_orders.set_replication_factor,
+        table_commands.set_replication_factor,
     ),
 )
 
@@ -171,7 +171,7 @@ def _add_options(routes: APIRouter, parts: Parts) -> None:
                 request, link_to(name), "Nothing was changed: you left all options as they were."
             )
         try:
-            done = await table_orders.set_table_options(coordinators, name, wanted)
+            done = await table_commands.set_table_options(coordinators, name, wanted)
         except ServiceError as error:
             return form(request, viewer, table, given, field_and_reason(error.message)[1])
         return parts.pages.turn_to(request, link_to(name), f"{done.message}.")
@@ -217,7 +217,7 @@ def _add_drop(routes: APIRouter, parts: Parts) -> None:
         if not same_text(given.get("typed", ""), name):
             return await confirm(request, viewer, name, table_id, "This is not the table's name. Nothing was dropped.")
         try:
-            await table_orders.drop_table(coordinators, name, table_id)
+            await table_commands.drop_table(coordinators, name, table_id)
         except ServiceError as error:
             return await confirm(request, viewer, name, table_id, field_and_reason(error.message)[1])
         return parts.pages.turn_to(request, "tables", f"{name} is dropped.")

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 from fastapi import APIRouter
-from flotta_cluster.findings import ClusterFinding
+from flotta_cluster.health.findings import ClusterFinding
 from flotta_cluster.wording import sentence
 from starlette.requests import Request
 from starlette.responses import Response

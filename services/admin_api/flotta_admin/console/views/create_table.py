@@ -17,7 +17,7 @@ from flotta_admin.console.sessions import Viewer
 from flotta_admin.console.typed_numbers import whole_number
 from flotta_admin.console.views.tables import link_to
 from flotta_admin.models.tables import CreateTableRequest
-from flotta_admin.operations import table_orders
+from flotta_admin.operations import table_commands
 
 SHARDS_MAX: Final = 4096
 REPLICAS_MAX: Final = 16
@@ -50,7 +50,7 @@ def router(parts: Parts) -> APIRouter:
             name=name, num_shards=shards, replication_factor=replicas or None, tags="tags" in given
         )
         try:
-            made = await table_orders.create_table(parts.context.coordinators, wanted)
+            made = await table_commands.create_table(parts.context.coordinators, wanted)
         except Unfinished as error:
             return parts.pages.turn_to(request, link_to(name), f"{error.message}.")
         except Timeout as error:

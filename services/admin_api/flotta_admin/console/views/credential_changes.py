@@ -17,7 +17,7 @@ from flotta_admin.console.parts import Acts, Parts, form_of
 from flotta_admin.console.sessions import Viewer
 from flotta_admin.console.views.access import find
 from flotta_admin.models import credentials as models
-from flotta_admin.operations.credential_orders import CredentialOrders
+from flotta_admin.operations.credential_commands import CredentialOrders
 
 M = TypeVar("M", bound=BaseModel)
 

@@ -13,14 +13,14 @@ from typing import Final, Self
 
 from fastapi import APIRouter
 from flotta_cluster.errors import InvalidArgument, PayloadTooLarge, ServiceError, VersionMismatch
-from flotta_cluster.request_limits import VALUE_BYTES_MAX
+from flotta_cluster.requests.request_limits import VALUE_BYTES_MAX
 from flotta_proto.kvdb.gateway_pb2 import KeyValue
 from starlette.datastructures import UploadFile
 from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import Response
 
-from flotta_admin.console import key_bytes, life_span
+from flotta_admin.console import key_bytes, ttl
 from flotta_admin.console.key_parts import (
     HEX,
     HEX_BYTES,
@@ -59,7 +59,7 @@ class Typed:
     value: str = ""
     key: str = ""
     key_written: str = TEXT
-    life: str = life_span.NEVER
+    life: str = ttl.NEVER
     number: str = ""
     unit: str = "hours"
 
@@ -150,7 +150,7 @@ def router(parts: Parts) -> APIRouter:
             value = _value_of(typed, upload, row)
             if version and typed.written == TEXT and (row is None or row.version != version):
                 raise VersionMismatch("")
-            ttl_ms = life_span.ttl_of(typed.life, typed.number, typed.unit, expires_ms, clock.wall_ms())
+            ttl_ms = ttl.ttl_of(typed.life, typed.number, typed.unit, expires_ms, clock.wall_ms())
             if value is None:
                 await client.touch(viewer.token, table, wanted, ttl_ms, version)
             else:
@@ -174,11 +174,7 @@ def router(parts: Parts) -> APIRouter:
         except ServiceError as error:
             text = f"This key was changed meanwhile, so nothing was saved. Save again to see both. {sentence(error)}"
             return form(request, viewer, table, key, typed, problem=text, status=error.http_status)
-        if (
-            row is not None
-            and row.value == value
-            and typed.life == (life_span.KEEP if row.expire_time_ms else life_span.NEVER)
-        ):
+        if row is not None and row.value == value and typed.life == (ttl.KEEP if row.expire_time_ms else ttl.NEVER):
             return parts.pages.turn_to(request, link("key", table=table, key=key), "This value is stored already.")
         if row is None:
             text = "This key has been deleted since you opened it, or it has expired. Save creates it anew."
@@ -187,8 +183,8 @@ def router(parts: Parts) -> APIRouter:
             what = "This key was changed while you edited it" if typed.version != "0" else "There is such a key already"
             text = f"{what}. Nothing of yours was saved. Compare both, and decide."
             typed = replace(typed, version=str(row.version), expires=str(row.expire_time_ms))
-        if typed.life == life_span.KEEP and typed.expires == "0":
-            typed = replace(typed, life=life_span.NEVER)
+        if typed.life == ttl.KEEP and typed.expires == "0":
+            typed = replace(typed, life=ttl.NEVER)
         if typed.written == FILE:
             text += " Choose your file again to save it."
         return form(request, viewer, table, key, typed, problem=text, status=409, stored=row)
@@ -258,7 +254,7 @@ def _form_of(row: KeyValue, written: str) -> tuple[Typed, tuple[str, ...]]:
         notes = notes or (f"Only values up to {HEX_BYTES >> 10} KiB are edited in hex.",)
         written = FILE
     value = "" if written == FILE else key_bytes.to_hex(row.value) if written == HEX else text or ""
-    life = life_span.KEEP if row.expire_time_ms else life_span.NEVER
+    life = ttl.KEEP if row.expire_time_ms else ttl.NEVER
     typed = Typed(str(row.version), str(row.expire_time_ms), written, value, life=life)
     return typed, notes
 

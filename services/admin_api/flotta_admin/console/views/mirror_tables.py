@@ -6,7 +6,7 @@ from typing import Final
 
 from fastapi import APIRouter
 from flotta_cluster.errors import PreconditionFailed, ServiceError
-from flotta_cluster.mirror_reports import MirrorReport, behind, reports_of_list
+from flotta_cluster.health.mirror_reports import MirrorReport, behind, reports_of_list
 from starlette.requests import Request
 from starlette.responses import Response
 
@@ -15,7 +15,7 @@ from flotta_admin.console.refusals import field_and_reason
 from flotta_admin.console.sessions import Viewer
 from flotta_admin.console.views.change_table import same_text
 from flotta_admin.console.views.tables import find_table, link_to
-from flotta_admin.operations import mirror_orders
+from flotta_admin.operations import mirror_commands
 
 PLANNED: Final = (
     "The source takes no more writes to this table, and its last changes are copied: nothing is lost.",
@@ -70,7 +70,7 @@ def router(parts: Parts) -> APIRouter:
             return await confirm(request, viewer, name, unsafe=True, problem=problem)
         report = await find(name)
         try:
-            done = await mirror_orders.promote(coordinators, report.name, unsafe=unsafe)
+            done = await mirror_commands.promote(coordinators, report.name, unsafe=unsafe)
         except ServiceError as error:
             return await confirm(request, viewer, name, unsafe=unsafe, problem=field_and_reason(error.message)[1])
         return parts.pages.turn_to(request, link_to(name), f"{done.message}.")
@@ -95,7 +95,7 @@ def router(parts: Parts) -> APIRouter:
     @routes.post("/cancel-promotion")
     async def cancel(request: Request, viewer: Acts) -> Response:
         name = (await form_of(request)).get("name", "")
-        done = await mirror_orders.cancel(coordinators, (await find(name)).name)
+        done = await mirror_commands.cancel(coordinators, (await find(name)).name)
         return parts.pages.turn_to(request, link_to(name), f"{done.message}.")
 
     return routes

@@ -10,8 +10,8 @@ from urllib.parse import quote
 
 from fastapi import APIRouter
 from flotta_cluster.errors import NotFound, ServiceError
-from flotta_cluster.findings import findings_about, judge
-from flotta_cluster.overview import Overview
+from flotta_cluster.health.findings import findings_about, judge
+from flotta_cluster.health.overview import Overview
 from flotta_proto.flotta import operator_pb2
 from flotta_proto.flotta.cluster_pb2 import ExplainShardResponse
 from flotta_proto.kvdb.coordinator_pb2 import ClusterState, NodeRecord

@@ -9,7 +9,7 @@ from urllib.parse import quote
 
 from fastapi import APIRouter
 from flotta_backup.format.files import read_manifest
-from flotta_backup.pitr.moments import Moment, parse_moment
+from flotta_backup.pitr.restore_points import Moment, parse_moment
 from flotta_backup.restore_plan import RestoreOrder
 from flotta_backup.stores.places import in_s3
 from flotta_cluster.errors import InvalidArgument, NotFound, PreconditionFailed, ServiceError

@@ -32,7 +32,7 @@ from flotta_coordinator.core.operations.operations import running, running_copy
 from flotta_coordinator.core.planner.placement import awaited, candidates
 from flotta_coordinator.core.results import Applied
 from flotta_coordinator.core.state import OUTSIDE, Operation, OperationKind, OperationStatus
-from flotta_coordinator.core.table_transitions import init_shards, restore_tables
+from flotta_coordinator.core.tables.table_transitions import init_shards, restore_tables
 from flotta_coordinator.core.wording import count
 
 DIRECTORY_CHARS_MAX: Final = 4096

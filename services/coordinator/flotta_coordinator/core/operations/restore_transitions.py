@@ -16,7 +16,7 @@ from dataclasses import replace
 from typing import Final
 
 from flotta_cluster.hashing import DEFAULT_TABLE
-from flotta_cluster.request_limits import VALUE_BYTES_MAX
+from flotta_cluster.requests.request_limits import VALUE_BYTES_MAX
 
 from flotta_coordinator.core import checks
 from flotta_coordinator.core.access_transitions import check_grant
@@ -39,8 +39,8 @@ from flotta_coordinator.core.state import (
     Table,
     TableOptions,
 )
-from flotta_coordinator.core.table_grants import limit_restored_table
-from flotta_coordinator.core.table_transitions import (
+from flotta_coordinator.core.tables.table_grants import limit_restored_table
+from flotta_coordinator.core.tables.table_transitions import (
     begin_drop,
     check_restore_fits,
     check_restored,

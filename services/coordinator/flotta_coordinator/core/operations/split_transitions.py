@@ -34,7 +34,7 @@ from flotta_coordinator.core.state import (
     ShardPhase,
     Table,
 )
-from flotta_coordinator.core.table_transitions import check_stays
+from flotta_coordinator.core.tables.table_transitions import check_stays
 from flotta_coordinator.core.wording import count, name_some
 
 NUMBERS_SHOWN = 4

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
 
-from flotta_cluster.findings import HARMLESS_KINDS, RESTORE_KINDS
+from flotta_cluster.health.findings import HARMLESS_KINDS, RESTORE_KINDS
 
 from flotta_coordinator.core.decision_wording import in_plain_words
 from flotta_coordinator.core.planner.plan_memory import ReportedProgress

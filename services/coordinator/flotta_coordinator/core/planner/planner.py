@@ -15,10 +15,10 @@ from flotta_coordinator.core.commands import ClusterCommand
 from flotta_coordinator.core.commands.planner_commands import SetNotes
 from flotta_coordinator.core.planner.abandoned_moves import give_up
 from flotta_coordinator.core.planner.balance import is_calm, level_leaderships, level_replicas, spread_over_zones
+from flotta_coordinator.core.planner.open_problems import standing_problems
 from flotta_coordinator.core.planner.plan_draft import PlanDraft
 from flotta_coordinator.core.planner.plan_view import ClusterView, Policy, ShardView
 from flotta_coordinator.core.planner.repairs import URGENCY, need_of, next_leader, place_replicas, remove_surplus
-from flotta_coordinator.core.planner.standing_problems import standing_problems
 from flotta_coordinator.core.state import Purpose
 
 

@@ -23,7 +23,7 @@ from flotta_gateway.faces.flotta.snapshots import SnapshotsService
 from flotta_gateway.faces.flotta.txns import TransactionHandlers
 from flotta_gateway.faces.flotta.watches import SERVICE as WATCHES
 from flotta_gateway.faces.flotta.watches import WatchesService, add_to_server
-from flotta_gateway.mirrors.sources_service import SourcesService
+from flotta_gateway.mirrors.source.service import SourcesService
 
 
 def face(gateway: FaceContext) -> Face:

@@ -23,17 +23,17 @@ from typing import Final
 from flotta_cluster import retry
 from flotta_cluster.errors import InvalidArgument, KvCode, PayloadTooLarge, RateLimited, Unavailable
 from flotta_cluster.hashing import DEFAULT_TABLE
-from flotta_cluster.replies import RESPONSE_CLASS, failure_response
-from flotta_cluster.request_checks import check_batch
-from flotta_cluster.request_limits import MESSAGE_BYTES_MAX
+from flotta_cluster.requests.replies import RESPONSE_CLASS, failure_response
+from flotta_cluster.requests.request_checks import check_batch
+from flotta_cluster.requests.request_limits import MESSAGE_BYTES_MAX
 from flotta_cluster.retry import Failure, Fate
 from flotta_cluster.wire import nested_head
 from flotta_proto.flotta.kv_pb2 import BatchItem
 from flotta_proto.flotta.storage_pb2 import DELETE, GET, PUT
 from flotta_proto.kvdb.gateway_pb2 import DeleteResponse, PutResponse, Status
 
+from flotta_gateway.dispatch.kv_call import KvCall
 from flotta_gateway.face_context import FaceContext
-from flotta_gateway.kv_call import KvCall
 
 # The fields of BatchItem and BatchResult have the same numbers as the kinds.
 _KINDS: Final = {"get": GET, "put": PUT, "delete": DELETE}

@@ -11,12 +11,12 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
 
-from flotta_cluster.call_many_results import CallManyResults
 from flotta_cluster.errors import InvalidArgument, KvCode
 from flotta_cluster.hashing import DEFAULT_TABLE, hashed_parts
-from flotta_cluster.node_requests import add_trace
-from flotta_cluster.request_checks import RequestLimits, check_batch, check_context, check_size
-from flotta_cluster.request_limits import KEY_BYTES_MAX
+from flotta_cluster.requests.call_many_results import CallManyResults
+from flotta_cluster.requests.node_requests import add_trace
+from flotta_cluster.requests.request_checks import RequestLimits, check_batch, check_context, check_size
+from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
 from flotta_cluster.retry import AttemptHistory, Failure, Fate, final_answer
 from flotta_cluster.wire import field_head
 from flotta_native import key_hashes
@@ -24,7 +24,7 @@ from flotta_proto.flotta.storage_pb2 import CALL, CALL_MANY, Operation, Reply
 from flotta_proto.flotta.txn_pb2 import CallManyRequest, CallManyResponse, CallRequest, CallResponse
 from flotta_proto.kvdb.gateway_pb2 import Status
 
-from flotta_gateway.call import Caller, GatewayCall
+from flotta_gateway.dispatch.call import Caller, GatewayCall
 from flotta_gateway.face_context import FaceContext
 from flotta_gateway.faces.flotta.txns import RequestCall
 

@@ -8,10 +8,10 @@ from typing import Any
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_proto.flotta import txn_pb2
 
+from flotta_gateway.dispatch.native_handlers import TableHandlers, methods_of
+from flotta_gateway.dispatch.node_call import RequestCalls
 from flotta_gateway.faces.flotta.function_batch import FunctionBatch, FunctionCall
 from flotta_gateway.faces.flotta.named_tables import checked
-from flotta_gateway.native_handlers import TableHandlers, methods_of
-from flotta_gateway.node_call import RequestCalls
 
 
 class FunctionHandlers(TableHandlers):

@@ -6,17 +6,17 @@ from typing import Any
 
 from flotta_cluster.errors import InvalidArgument, ServiceError
 from flotta_cluster.hashing import DEFAULT_TABLE
-from flotta_cluster.node_requests import add_trace
-from flotta_cluster.request_checks import check_size
-from flotta_cluster.request_limits import KEY_BYTES_MAX
+from flotta_cluster.requests.node_requests import add_trace
+from flotta_cluster.requests.request_checks import check_size
+from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
 from flotta_proto.flotta.storage_pb2 import Operation, ScanRange
 from flotta_proto.flotta.txn_pb2 import ClearRequest, ClearResponse
 from flotta_proto.flotta.txn_pb2_grpc import RangesServicer
 from flotta_proto.kvdb.gateway_pb2 import Status
 
+from flotta_gateway.dispatch.node_call import RequestFailed, status_after
 from flotta_gateway.face_context import FaceContext
 from flotta_gateway.faces.flotta.named_tables import checked
-from flotta_gateway.node_call import RequestFailed, status_after
 from flotta_gateway.range_deletes import clear
 
 

@@ -12,18 +12,18 @@ from typing import Any, Final, cast
 
 from flotta_cluster.errors import InvalidArgument, ServiceError
 from flotta_cluster.hashing import DEFAULT_TABLE, table_of
-from flotta_cluster.node_requests import add_trace
 from flotta_cluster.ranges import bounds_of
-from flotta_cluster.request_checks import check_scan_options, check_size
-from flotta_cluster.request_limits import KEY_BYTES_MAX
+from flotta_cluster.requests.node_requests import add_trace
+from flotta_cluster.requests.request_checks import check_scan_options, check_size
+from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
 from flotta_proto.flotta.kv_pb2 import ScanRequest, ScanResponse, ShardRead
 from flotta_proto.flotta.storage_pb2 import SCAN, Operation
 from flotta_proto.kvdb.gateway_pb2 import READ_YOUR_WRITES, ServedGuarantee, Status
 
 from flotta_gateway.core.routing import make_strong
 from flotta_gateway.core.scans import PagePlan
+from flotta_gateway.dispatch.node_call import RequestFailed, status_after
 from flotta_gateway.face_context import FaceContext
-from flotta_gateway.node_call import RequestFailed, status_after
 from flotta_gateway.scanner import ScanPage, ScanSource
 from flotta_gateway.settings import GatewaySettings
 

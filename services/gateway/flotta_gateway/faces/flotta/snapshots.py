@@ -15,10 +15,10 @@ from flotta_proto.flotta.txn_pb2 import CloseRequest, CloseResponse, OpenRequest
 from flotta_proto.flotta.txn_pb2_grpc import SnapshotsServicer
 from flotta_proto.kvdb.gateway_pb2 import Status
 
+from flotta_gateway.dispatch.node_call import RequestFailed, status_after
 from flotta_gateway.face_context import FaceContext
 from flotta_gateway.faces.flotta.named_tables import checked
 from flotta_gateway.faces.flotta.scans import page
-from flotta_gateway.node_call import RequestFailed, status_after
 from flotta_gateway.snapshots import TableSnapshots
 
 

@@ -6,20 +6,20 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, cast
 
-from flotta_cluster import txn_checks
 from flotta_cluster.hashing import DEFAULT_TABLE
-from flotta_cluster.node_requests import add_trace
-from flotta_cluster.request_checks import RequestLimits, check_context
+from flotta_cluster.requests import txn_checks
+from flotta_cluster.requests.node_requests import add_trace
+from flotta_cluster.requests.request_checks import RequestLimits, check_context
 from flotta_cluster.retry import Failure, status_of
 from flotta_proto.flotta import txn_pb2
 from flotta_proto.flotta.storage_pb2 import READ_TXN, TXN, Operation, OperationKind, Reply
 from flotta_proto.flotta.txn_pb2 import CallResponse, CommitRequest, CommitResponse
 from flotta_proto.kvdb.gateway_pb2 import RequestContext, Status
 
-from flotta_gateway.call import Caller, GatewayCall
+from flotta_gateway.dispatch.call import Caller, GatewayCall
+from flotta_gateway.dispatch.native_handlers import TableHandlers, methods_of
+from flotta_gateway.dispatch.node_call import RequestCalls
 from flotta_gateway.faces.flotta.named_tables import checked
-from flotta_gateway.native_handlers import TableHandlers, methods_of
-from flotta_gateway.node_call import RequestCalls
 
 
 class RequestCall(GatewayCall):

@@ -9,12 +9,12 @@ from flotta_cluster import errors
 from flotta_cluster.errors import InvalidArgument, KvCode
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.namespaces import any_table_name_fault
-from flotta_cluster.request_checks import check_size
-from flotta_cluster.request_limits import KEY_BYTES_MAX
+from flotta_cluster.requests.request_checks import check_size
+from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
 from flotta_proto.flotta.watch_pb2 import WatchRequest
 
+from flotta_gateway.dispatch.node_call import RequestFailed
 from flotta_gateway.face_context import FaceContext
-from flotta_gateway.node_call import RequestFailed
 
 SERVICE: Final = "flotta.watch.v1.Watches"
 _ERRORS: Final[dict[int, type[errors.ServiceError]]] = {

@@ -14,11 +14,11 @@ from typing import Any
 from flotta_proto.flotta.storage_pb2 import DELETE, GET, PUT
 from flotta_proto.kvdb import gateway_pb2
 
-from flotta_gateway.call import GatewayCall
+from flotta_gateway.dispatch.call import GatewayCall
+from flotta_gateway.dispatch.kv_call import KvCall
+from flotta_gateway.dispatch.native_handlers import NativeHandlers, methods_of
+from flotta_gateway.dispatch.node_call import RequestCalls
 from flotta_gateway.face_context import FaceContext
-from flotta_gateway.kv_call import KvCall
-from flotta_gateway.native_handlers import NativeHandlers, methods_of
-from flotta_gateway.node_call import RequestCalls
 
 _KINDS = (GET, PUT, DELETE)
 _QUIET_PASSES = 8  # grpc.aio takes some passes to hand over a request

@@ -10,9 +10,9 @@ from uuid import uuid4
 from flotta_cluster import namespace_rows
 from flotta_cluster.errors import NotFound, PreconditionFailed
 from flotta_cluster.namespaces import table_of_namespace
+from flotta_cluster.permissions import ANONYMOUS, Right
 from flotta_cluster.ranges import bounds_of
-from flotta_cluster.request_limits import KEY_BYTES_MAX
-from flotta_cluster.rights import ANONYMOUS, Right
+from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
 from flotta_proto.flotta.storage_pb2 import DELETE, PUT, READ_TXN, Operation
 from flotta_proto.flotta.tables_pb2 import CreateNamespaceRequest as Order
 from flotta_proto.flotta.tables_pb2 import CreateTableResponse
@@ -22,11 +22,11 @@ from flotta_proto.kvdb import gateway_pb2 as kv
 from flotta_proto.primatomic import kv_pb2 as pb
 from flotta_proto.primatomic.kv_pb2_grpc import KeyValueServiceServicer
 
+from flotta_gateway.dispatch.node_call import reply_to
 from flotta_gateway.face_context import FaceContext
 from flotta_gateway.faces.primatomic.headers import request_id_of
 from flotta_gateway.faces.primatomic.namespace_access import check, checked_key, namespace_table
 from flotta_gateway.faces.primatomic.rows import NamespaceRows, TooManyRows
-from flotta_gateway.node_call import reply_to
 
 KEYS_MAX: Final = 1_000_000  # in one answer; the last page of a list with a limit may exceed this and LIST_BYTES_MAX
 LIST_BYTES_MAX: Final = 16 << 20

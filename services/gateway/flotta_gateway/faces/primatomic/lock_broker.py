@@ -30,9 +30,9 @@ from flotta_proto.flotta.storage_pb2 import LOCK, Operation, Reply
 from flotta_runtime.clock import Clock
 from flotta_runtime.security.credentials import ALL_ALLOWED
 
-from flotta_gateway.dispatcher import Dispatcher
+from flotta_gateway.dispatch.dispatcher import Dispatcher
+from flotta_gateway.dispatch.node_call import NodeCall, RequestFailed, reply_to
 from flotta_gateway.faces.primatomic.lock_clients import ClientPresence, LockClient
-from flotta_gateway.node_call import NodeCall, RequestFailed, reply_to
 
 LISTEN_MS: Final = 5_000  # time limit of the gateway's own requests; the keeper answers after a second or two
 TELL_ALL_MS: Final = 10_000

@@ -11,8 +11,8 @@ from typing import Any, Final
 from flotta_cluster.errors import InvalidArgument, NotFound, PayloadTooLarge, PreconditionFailed, RateLimited
 from flotta_cluster.namespace_rows import held_key
 from flotta_cluster.namespaces import LOCK_NAMESPACE
-from flotta_cluster.request_checks import check_size, check_ttl
-from flotta_cluster.rights import Right
+from flotta_cluster.permissions import Right
+from flotta_cluster.requests.request_checks import check_size, check_ttl
 from flotta_proto.flotta.locks_pb2 import LockAnswer, LockRequest
 from flotta_proto.flotta.txn_pb2 import Compare, DeleteStep, PutStep, Step, Txn
 from flotta_proto.primatomic import kv_pb2
@@ -20,6 +20,7 @@ from flotta_proto.primatomic import locks_pb2 as pb
 from flotta_proto.primatomic.locks_pb2_grpc import HolderServiceServicer, LockServiceServicer
 from flotta_runtime.rpc.server import CALLS_MAX
 
+from flotta_gateway.dispatch.node_call import RequestFailed
 from flotta_gateway.face_context import FaceContext
 from flotta_gateway.faces.primatomic.headers import request_id_of
 from flotta_gateway.faces.primatomic.lock_broker import LockBroker, has_moved
@@ -27,7 +28,6 @@ from flotta_gateway.faces.primatomic.lock_clients import LockClient, LockClients
 from flotta_gateway.faces.primatomic.lock_namespace import authenticate, lock_namespace
 from flotta_gateway.faces.primatomic.namespace_access import checked_key, checked_name, namespace_table
 from flotta_gateway.faces.primatomic.rows import NamespaceRows
-from flotta_gateway.node_call import RequestFailed
 
 FULL_RETRY_AFTER_MS: Final = 1_000
 WAITING_MAX: Final = CALLS_MAX // 2  # on this gateway, so that other requests have room

@@ -14,13 +14,13 @@ from flotta_cluster import errors
 from flotta_cluster.errors import KvCode
 from flotta_cluster.namespace_rows import lock_name_fault
 from flotta_cluster.namespaces import namespace_name_fault, table_of_namespace
-from flotta_cluster.request_limits import KEY_BYTES_MAX
-from flotta_cluster.rights import Right
+from flotta_cluster.permissions import Right
+from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
 from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_runtime.security.credentials import PRESENTED, authorization_of
 
+from flotta_gateway.dispatch.node_call import RequestFailed
 from flotta_gateway.face_context import FaceContext
-from flotta_gateway.node_call import RequestFailed
 
 _ERRORS: Final[dict[int, type[errors.ServiceError]]] = {
     KvCode.INVALID_ARGUMENT: errors.InvalidArgument,

@@ -18,8 +18,8 @@ from typing import Any, Final
 from flotta_cluster import namespace_rows
 from flotta_cluster.errors import AlreadyExists, InvalidArgument, NotFound, OutOfRange, PayloadTooLarge, ServiceError
 from flotta_cluster.namespace_rows import PIECE_BYTES, freed_key, piece_key, region_key
-from flotta_cluster.request_checks import check_size
-from flotta_cluster.request_limits import VALUE_BYTES_MAX
+from flotta_cluster.requests.request_checks import check_size
+from flotta_cluster.requests.request_limits import VALUE_BYTES_MAX
 from flotta_proto.flotta.regions_pb2 import StoredRegion
 from flotta_proto.flotta.storage_pb2 import Operation, ScanRange
 from flotta_proto.flotta.txn_pb2 import Compare, DeleteStep, PutStep, Step, Txn
@@ -28,10 +28,10 @@ from flotta_proto.primatomic import kv_pb2
 from flotta_proto.primatomic import memory_pb2 as pb
 from flotta_proto.primatomic.memory_pb2_grpc import MemoryServiceServicer
 
+from flotta_gateway.dispatch.node_call import RequestFailed
 from flotta_gateway.face_context import FaceContext
 from flotta_gateway.faces.primatomic.namespace_access import checked_name, namespace_table
 from flotta_gateway.faces.primatomic.rows import NamespaceRows
-from flotta_gateway.node_call import RequestFailed
 from flotta_gateway.range_deletes import clear
 
 REGION_BYTES_MAX: Final = 64 << 30

@@ -6,19 +6,19 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from flotta_cluster.node_requests import KeyRequest
-from flotta_cluster.request_checks import RequestLimits
-from flotta_cluster.txn_checks import check_txn
+from flotta_cluster.requests.node_requests import KeyRequest
+from flotta_cluster.requests.request_checks import RequestLimits
+from flotta_cluster.requests.txn_checks import check_txn
 from flotta_proto.flotta.storage_pb2 import GET, READ_TXN, SCAN, TXN, Operation
 from flotta_proto.flotta.txn_pb2 import CommitResponse, Compare, Txn
 from flotta_proto.kvdb import gateway_pb2 as kv
 
-from flotta_gateway.call import NOBODY
 from flotta_gateway.core.scans import PagePlan
+from flotta_gateway.dispatch.call import NOBODY
+from flotta_gateway.dispatch.kv_call import KvCall
+from flotta_gateway.dispatch.node_call import RequestCalls, reply_to, response_to
 from flotta_gateway.face_context import FaceContext
 from flotta_gateway.faces.primatomic.namespace_access import check
-from flotta_gateway.kv_call import KvCall
-from flotta_gateway.node_call import RequestCalls, reply_to, response_to
 from flotta_gateway.snapshots import TableSnapshots
 
 PAGE_ROWS: Final = 1 << 16

@@ -9,9 +9,9 @@ from typing import Final
 from flotta_cluster import errors, retry
 from flotta_cluster.errors import KvCode
 
-from flotta_gateway.attempt_failures import SOURCE
+from flotta_gateway.dispatch.attempt_failures import SOURCE
+from flotta_gateway.dispatch.node_call import RequestFailed
 from flotta_gateway.mirrors.forwarding import SAYS
-from flotta_gateway.node_call import RequestFailed
 
 NO_TABLE: Final = "table not found"
 BUSY: Final = "system is too busy try again later"

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from flotta_cluster.errors import InvalidArgument, PreconditionFailed
-from flotta_cluster.request_limits import KEY_BYTES_MAX
+from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
 from flotta_proto.regatta.mvcc_pb2 import Compare, RequestOp
 from flotta_proto.regatta.regatta_pb2 import DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest
 

@@ -9,17 +9,17 @@ from typing import Any, Final
 from uuid import NAMESPACE_URL, uuid5
 
 from flotta_cluster.hashing import shard_name
+from flotta_cluster.permissions import Right
 from flotta_cluster.retry import Failure
-from flotta_cluster.rights import Right
 from flotta_proto.flotta.storage_pb2 import SCAN, Operation, ScanPart, ScanRange
 from flotta_proto.kvdb.gateway_pb2 import STRONG
 from flotta_proto.regatta import regatta_pb2 as pb
 from flotta_proto.regatta.regatta_pb2_grpc import ClusterServicer, MetricsServicer
 
+from flotta_gateway.dispatch.node_call import answers_to
 from flotta_gateway.face_context import FaceContext
 from flotta_gateway.faces.regatta.armada_errors import Unimplemented, from_failure
 from flotta_gateway.faces.regatta.table_access import TableAccess
-from flotta_gateway.node_call import answers_to
 from flotta_gateway.scanner import ShardCall
 
 VERSION: Final = "0.10.0"

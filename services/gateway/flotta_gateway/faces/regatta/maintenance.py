@@ -9,7 +9,7 @@ from contextlib import aclosing
 from typing import Any, Final
 
 from flotta_cluster.errors import InvalidArgument, NotFound, PreconditionFailed, Timeout
-from flotta_cluster.rights import Right
+from flotta_cluster.permissions import Right
 from flotta_proto.flotta.mirror_pb2 import CopyMirrorRequest
 from flotta_proto.flotta.mirror_pb2_grpc import MirrorsStub
 from flotta_proto.kvdb.gateway_pb2 import KeyValue as StoredRow

@@ -14,7 +14,7 @@ from functools import partial
 from typing import Final, TypeVar
 
 from flotta_cluster.errors import KvCode
-from flotta_cluster.request_limits import KEY_BYTES_MAX
+from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
 from flotta_proto.flotta.storage_pb2 import GET, Operation
 from flotta_proto.flotta.txn_pb2 import Snapshot
 from flotta_proto.kvdb.gateway_pb2 import STRONG
@@ -22,12 +22,12 @@ from flotta_proto.regatta.mvcc_pb2 import KeyValue
 from flotta_proto.regatta.regatta_pb2 import RangeRequest, RangeResponse
 
 from flotta_gateway.core.scans import PagePlan
+from flotta_gateway.dispatch.node_call import RequestFailed, reply_to
 from flotta_gateway.face_context import FaceContext
 from flotta_gateway.faces.regatta.armada_errors import armada_errors, from_failure
 from flotta_gateway.faces.regatta.checks import bounds
 from flotta_gateway.faces.regatta.chunks import RangeChunk
 from flotta_gateway.faces.regatta.table_access import TableAccess
-from flotta_gateway.node_call import RequestFailed, reply_to
 from flotta_gateway.scanner import ScanPage
 from flotta_gateway.snapshots import TableSnapshots
 

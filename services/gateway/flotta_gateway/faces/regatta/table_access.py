@@ -13,17 +13,17 @@ from typing import Any, TypeVar
 
 from flotta_cluster.errors import NotFound, Unavailable
 from flotta_cluster.hashing import DEFAULT_TABLE, shard_name
+from flotta_cluster.permissions import Right
 from flotta_cluster.retry import Failure, pause_ms
-from flotta_cluster.rights import Right
 from flotta_proto.flotta.storage_pb2 import SCAN, Operation, Reply
 from flotta_proto.kvdb.gateway_pb2 import STRONG
 from flotta_proto.regatta.regatta_pb2 import ResponseHeader
 
-from flotta_gateway.call import NOBODY, Presented
 from flotta_gateway.core.scans import PagePlan
+from flotta_gateway.dispatch.call import NOBODY, Presented
+from flotta_gateway.dispatch.node_call import NodeCall, answers_to
 from flotta_gateway.face_context import FaceContext
 from flotta_gateway.faces.regatta.armada_errors import BUSY, NO_TABLE, armada_errors
-from flotta_gateway.node_call import NodeCall, answers_to
 from flotta_gateway.scanner import ScanPage, ScanSource
 
 T = TypeVar("T")

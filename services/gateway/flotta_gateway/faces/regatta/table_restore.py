@@ -16,8 +16,8 @@ from typing import Any, Final
 from uuid import uuid4
 
 from flotta_cluster.errors import InvalidArgument, KvCode, NoTable, ServiceError
+from flotta_cluster.permissions import ALL_TABLES, Right
 from flotta_cluster.retry import pause_ms
-from flotta_cluster.rights import ALL_TABLES, Right
 from flotta_cluster.table_names import table_name_fault
 from flotta_proto.flotta import tables_pb2 as flotta
 from flotta_proto.flotta.storage_pb2 import PUT, SCAN, Operation, ScanPart, ScanRange
@@ -27,10 +27,10 @@ from flotta_runtime.armada_rows import ArmadaRow, Unpacker
 from flotta_runtime.logging import get_logger
 from flotta_runtime.security.credentials import KnownCredential
 
+from flotta_gateway.dispatch.node_call import answers_to
 from flotta_gateway.face_context import FaceContext
 from flotta_gateway.faces.regatta.armada_errors import armada_errors, from_failure
 from flotta_gateway.faces.regatta.table_access import TableAccess
-from flotta_gateway.node_call import answers_to
 from flotta_gateway.scanner import ShardCall
 
 STEP_MS: Final = 30_000

@@ -8,7 +8,7 @@ from functools import partial
 from typing import Final
 
 from flotta_cluster.errors import KvCode, PreconditionFailed
-from flotta_cluster.txn_checks import first_key, writes_rows
+from flotta_cluster.requests.txn_checks import first_key, writes_rows
 from flotta_proto.flotta import txn_pb2 as flotta
 from flotta_proto.flotta.storage_pb2 import PUT, READ_TXN, TXN, Operation, Reply, ScanRange
 from flotta_proto.kvdb.gateway_pb2 import KeyValue as StoredRow
@@ -16,12 +16,12 @@ from flotta_proto.regatta import regatta_pb2 as pb
 from flotta_proto.regatta.mvcc_pb2 import Compare, KeyValue, RequestOp, ResponseOp
 
 from flotta_gateway.core.scans import PagePlan
+from flotta_gateway.dispatch.node_call import RequestFailed, reply_to
 from flotta_gateway.face_context import FaceContext
 from flotta_gateway.faces.regatta.armada_errors import LONG_ANSWER, armada_errors, from_failure
 from flotta_gateway.faces.regatta.checks import ZERO, bounds
 from flotta_gateway.faces.regatta.chunks import CHUNK_BYTES, shorten
 from flotta_gateway.faces.regatta.table_access import TableAccess
-from flotta_gateway.node_call import RequestFailed, reply_to
 from flotta_gateway.range_deletes import clear
 
 PIECE_ROWS: Final = 500

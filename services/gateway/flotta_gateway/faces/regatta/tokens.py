@@ -12,7 +12,7 @@ import hmac
 from typing import Any, Final
 
 from flotta_cluster.errors import Unauthenticated
-from flotta_cluster.rights import ALL_TABLES, CLUSTER, Right
+from flotta_cluster.permissions import ALL_TABLES, CLUSTER, Right
 from flotta_runtime.security.credentials import PRESENTED, KnownCredential, authorization_of
 from pydantic import SecretStr
 

@@ -1,0 +1,1 @@
+"""Internal logic that the blocking and the asyncio client share."""

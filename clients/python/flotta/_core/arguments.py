@@ -1,0 +1,342 @@
+"""Checks the arguments that callers give, before they are sent.
+
+Messages name the argument.
+"""
+
+from __future__ import annotations
+
+import inspect
+import math
+import operator
+import os
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
+from datetime import timedelta
+from importlib import import_module
+from numbers import Integral, Real
+from typing import Any, TypeVar, cast
+
+from flotta_cluster.requests.request_limits import KEY_BYTES_MAX, TTL_MS_MAX, VALUE_BYTES_MAX
+from flotta_runtime.config.texts import expanded, secret_in, trimmed
+from flotta_runtime.tls.process_tls import Tls, TlsError, TlsFiles, client_tls
+
+from flotta._core.token_file import TokenFile
+from flotta.errors import InvalidArgumentError, PayloadTooLargeError
+from flotta.models import AnyRequest, Call, Consistency, Data, Duration, Request
+
+R = TypeVar("R")
+
+UINT64_MAX = (1 << 64) - 1
+UINT32_MAX = (1 << 32) - 1
+TIMEOUT_MS_MAX = 30 * 24 * 3_600_000  # a longer time, such as `math.inf`, counts as a month
+_BYTES = (bytes, bytearray, memoryview)
+
+
+def data(name: str, given: object) -> bytes:
+    """The bytes of a key or value; text is encoded as UTF-8."""
+    if type(given) is bytes:  # nearly always, so it comes first
+        return given
+    if isinstance(given, str):
+        return _utf8(name, given, "; give it as bytes")
+    if isinstance(given, _BYTES):
+        return bytes(given)
+    empty = '; write "" if it is to be empty' if given is None else ""
+    if given is not None and name.startswith(("value", "the value")):
+        empty = f"; a typed table stores other values: client.table(name, {type(given).__name__})"
+    raise InvalidArgumentError(f"{name} is {_shown(given)}; it must be str or bytes{empty}")
+
+
+def value(given: object, name: str = "value") -> bytes:
+    """The bytes of a value. The cluster may have a lower limit than the one that is checked here."""
+    found = data(name, given)
+    if len(found) > VALUE_BYTES_MAX:
+        raise PayloadTooLargeError(f"{name} is {len(found)} bytes long; the limit is {VALUE_BYTES_MAX}")
+    return found
+
+
+def text(name: str, given: str | None) -> str:
+    """An optional text; None counts as empty."""
+    if given is not None and not isinstance(given, str):
+        raise InvalidArgumentError(f"{name} is {_shown(given)}; it must be a str")
+    if given:
+        _utf8(name, given)
+    return given or ""
+
+
+def name(argument: str, given: object) -> str:
+    """A name that is sent as text; bytes must be UTF-8."""
+    if isinstance(given, str):
+        _utf8(argument, given)
+        return given
+    try:
+        return data(argument, given).decode("utf-8")
+    except UnicodeDecodeError as error:
+        raise InvalidArgumentError(f"{argument} must be text, or text in UTF-8") from error
+
+
+def table(given: str) -> str:
+    """The cluster checks the rules for names of tables."""
+    if not isinstance(given, str):
+        raise InvalidArgumentError(f"name is {_shown(given)}; it must be a str")
+    return text("name", given)
+
+
+def tls_of(files: TlsFiles | None) -> Tls | None:
+    if files is not None and not isinstance(files, TlsFiles):
+        raise InvalidArgumentError(f"tls is of type {type(files).__name__}; write TlsFiles(ca_file='ca.pem')")
+    if files:  # now, because a process that is forked during an import gets half a module
+        for module in ("encodings.idna", "flotta.transport.tls_layer", "flotta_runtime.tls.certificate_problems"):
+            import_module(module)
+    try:
+        return client_tls(files)
+    except TlsError as error:
+        raise InvalidArgumentError(str(error)) from error
+
+
+def secret(name: str, given: str | None) -> str:
+    """A secret that is sent in request metadata. Spaces and line ends around it are removed. No message contains it."""
+    if given is not None and not isinstance(given, str):
+        raise InvalidArgumentError(f"{name} is of type {type(given).__name__}; it must be a str")
+    found = trimmed(given or "")
+    if not found.isascii() or not found.isprintable():
+        raise InvalidArgumentError(f"{name} must be printable ASCII, because it travels in request metadata")
+    if name == "token" and (" " in found or found[:1] in ('"', "'")):
+        raise InvalidArgumentError("token must be the token alone, without quotes and without Bearer")
+    return found
+
+
+Token = str | Callable[[], str]
+"""The token of a credential, or a function that returns it, for tokens that expire."""
+
+
+def token_of(given: Token | None) -> Token:
+    """The given token; "" stands for none. If it is None: that of FLOTTA_TOKEN, or of the file that FLOTTA_TOKEN_FILE
+    names."""
+    if callable(given):
+        return given
+    if given is None:
+        given = trimmed(os.environ.get("FLOTTA_TOKEN", ""))
+        if not given and (path := os.environ.get("FLOTTA_TOKEN_FILE")):
+            return _token_of_file(path)
+    return secret("token", given)
+
+
+def _token_of_file(path: str) -> Token:
+    token = _token_in(path)
+    file = expanded(path).absolute()  # the program may change its directory
+    return TokenFile(str(file), _token_in) if file.is_file() else token  # a pipe, such as `<(…)`, can be read only once
+
+
+def _token_in(path: str) -> str:
+    try:
+        return secret("token", secret_in(path))
+    except (ValueError, InvalidArgumentError) as error:
+        raise InvalidArgumentError(f"FLOTTA_TOKEN_FILE: {error}") from error
+
+
+def shown(token: Token) -> tuple[tuple[str, str], ...]:
+    """The request metadata for a token."""
+    found = secret("token", token()) if callable(token) else token
+    return (("authorization", f"Bearer {found}"),) if found else ()
+
+
+def several(given: Iterable[AnyRequest]) -> tuple[Request, ...]:
+    if not isinstance(given, Iterable):
+        raise InvalidArgumentError(f"operations is {_shown(given)}; it must be a list of Get, Put and Delete")
+    return cast("tuple[Request, ...]", tuple(given))  # each is checked when its message is made
+
+
+def one_key(given: object) -> bytes:
+    """The key of a step of a transaction. The cluster's own error for an empty key would name the step."""
+    key = data("key", given)
+    if not key:
+        raise InvalidArgumentError("key must not be empty")
+    return key
+
+
+def invocations(given: Iterable[Call]) -> tuple[Call, ...]:
+    if not isinstance(given, Iterable):
+        raise InvalidArgumentError(f"calls is {_shown(given)}; it must be a list of Call")
+    found = tuple(given)
+    for place, one in enumerate(found):
+        if not isinstance(one, Call):
+            raise InvalidArgumentError(f"calls[{place}] is {_shown(one)}; it must be a Call")
+    return found
+
+
+def keys(given: Iterable[Data]) -> list[bytes]:
+    if isinstance(given, Data) or not isinstance(given, Iterable):
+        raise InvalidArgumentError(f"keys is {_shown(given)}; it must be a list of keys")
+    found = [data(f"keys[{place}]", key) for place, key in enumerate(given)]
+    for place, key in enumerate(found):  # before the first batch, so that a bad key changes nothing
+        if not 0 < len(key) <= KEY_BYTES_MAX:
+            raise InvalidArgumentError(f"keys[{place}] is {len(key)} bytes long; it must have 1 to {KEY_BYTES_MAX}")
+    return found
+
+
+def entries(given: Mapping[Any, Any], encode: Callable[[object, object], bytes] | None = None) -> dict[bytes, bytes]:
+    if not isinstance(given, Mapping):
+        raise InvalidArgumentError(f"entries is {_shown(given)}; it must be a dict of keys and values")
+    found: dict[bytes, bytes] = {}
+    for key, one in given.items():
+        found[one_key(key)] = value(one, f"the value of {key!r:.80}") if encode is None else encode(key, one)
+    return found
+
+
+def function(given: object) -> None:
+    if not callable(given):
+        raise InvalidArgumentError(f"function is {_shown(given)}; it must be one that takes a transaction")
+
+
+def callback(name: str, given: object, form: str = "without arguments") -> Callable[[], object]:
+    if not callable(given) or inspect.iscoroutinefunction(given):
+        raise InvalidArgumentError(f"{name} is {_shown(given)}; it must be an ordinary function {form}")
+    return given
+
+
+def finished(result: R, transaction: object) -> R:
+    """The result of a function that `transact` has run. Refuses a coroutine, and the function's own generator: its body
+    has not run then."""
+    if inspect.iscoroutine(result):
+        result.close()
+        raise InvalidArgumentError("function returned a coroutine that nothing has awaited; nothing was written")
+    if _is_body_of(result, transaction):
+        raise InvalidArgumentError("function has a `yield`, so it did not run; nothing was written")
+    return result
+
+
+def _is_body_of(result: object, transaction: object) -> bool:
+    """Whether the result is the generator that calling the function with the transaction made. A function may also
+    return another generator."""
+    if inspect.isgenerator(result):
+        frame = result.gi_frame
+    elif inspect.isasyncgen(result):
+        frame = result.ag_frame
+    else:
+        return False
+    if frame is None:  # it has ended
+        return False
+    given = [frame.f_locals.get(name) for name in frame.f_code.co_varnames]  # without variables of outer functions
+    return any(one is transaction for each in given for one in (each if isinstance(each, tuple) else (each,)))
+
+
+def duration_ms(name: str, given: Duration, most: int = UINT64_MAX) -> int:
+    """A duration in whole milliseconds. A timedelta is rounded up, and a timedelta of 0 is refused, because the number
+    0 has a meaning of its own, such as "never"."""
+    if type(given) is int and given == 0:  # nearly always, so it comes first
+        return 0
+    if not isinstance(given, timedelta):
+        return _whole(name, given, "a whole number of milliseconds, or a timedelta", most=most)
+    ms = -(-given // timedelta(milliseconds=1))
+    if ms < 1:
+        raise InvalidArgumentError(f"{name} is {given}; it must be more than 0")
+    return _whole(name, ms, most=most)
+
+
+def ttl_ms(given: Duration) -> int:
+    """The life span of a key; 0: endless."""
+    return duration_ms("ttl_ms", given, TTL_MS_MAX)
+
+
+def size(name: str, given: int) -> int:
+    """A number of bytes or rows, or an offset. The cluster has the upper limit."""
+    return _whole(name, given, most=UINT64_MAX)
+
+
+def timeout_ms(given: Duration) -> float:
+    ms = _milliseconds("timeout_ms", given)
+    if not ms > 0:  # and not NaN
+        raise InvalidArgumentError(f"timeout_ms is {given}; it must be more than 0")
+    return min(ms, TIMEOUT_MS_MAX)
+
+
+def wait_ms(name: str, given: Duration) -> int:
+    """How long to wait for something; 0 or less: not at all."""
+    ms = _milliseconds(name, given)
+    if math.isnan(ms):
+        raise InvalidArgumentError(f"{name} is {given}; it must be a number of milliseconds, or a timedelta")
+    return math.ceil(min(max(0, ms), TIMEOUT_MS_MAX))
+
+
+def version(given: int | None) -> int | None:
+    """The value of `if_version`. None: no condition. 0: the key must not exist."""
+    wanted = "a version, 0 for a key that is not there, or None for no condition"
+    return None if given is None else _whole("if_version", given, wanted, most=UINT64_MAX)
+
+
+def count(name: str, given: int, most: int, otherwise: str) -> int:
+    """A number of rows or bytes. `otherwise` says what 0 stands for."""
+    return _whole(name, given, most=most, limits=f"it must be 1 to {most}, or 0 {otherwise}")
+
+
+def number(name: str, given: int) -> int:
+    """An integer that a counter can hold."""
+    return _whole(name, given, least=1 - (1 << 63), most=(1 << 63) - 1)
+
+
+def positive(name: str, given: int) -> int:
+    """A number of shards or replicas. The cluster has the upper limit."""
+    return min(_whole(name, given, least=1), UINT32_MAX)
+
+
+def flag(name: str, given: bool) -> bool:
+    """True or False. Other values are refused: "false" would count as True."""
+    if not isinstance(given, bool):
+        raise InvalidArgumentError(f"{name} is {_shown(given)}; it must be True or False")
+    return given
+
+
+def consistency(given: int) -> Consistency:
+    if isinstance(given, Consistency):
+        return given
+    try:
+        return Consistency(given)
+    except ValueError as error:
+        names = " or ".join(f"Consistency.{one.name}" for one in Consistency)
+        raise InvalidArgumentError(f"consistency is {given!r}; write {names}") from error
+
+
+def _utf8(name: str, given: str, otherwise: str = "") -> bytes:
+    try:
+        return given.encode("utf-8")
+    except UnicodeEncodeError as error:
+        where = f"a lone surrogate at {error.start}"
+        raise InvalidArgumentError(f"{name} holds {where}, which is not text{otherwise}") from error
+
+
+def _milliseconds(name: str, given: object) -> float:
+    if isinstance(given, timedelta):
+        return given / timedelta(milliseconds=1)
+    if isinstance(given, Real) and not isinstance(given, Integral):  # numpy's, too
+        return float(given)
+    return _whole(name, given, "a number of milliseconds, or a timedelta", least=-math.inf)
+
+
+def _whole(
+    name: str,
+    given: Any,
+    wanted: str = "a whole number",
+    *,
+    least: float = 0,
+    most: float = math.inf,
+    limits: str = "",
+) -> int:
+    """A whole number within limits. numpy's integers and floats such as 5.0 count, too; True and False do not."""
+    whole: int | None = None
+    if isinstance(given, float) and given.is_integer():
+        whole = int(given)
+    elif not isinstance(given, bool):
+        with suppress(TypeError):
+            whole = operator.index(given)
+    if whole is None:
+        raise InvalidArgumentError(f"{name} is {_shown(given)}; it must be {wanted}")
+    if whole < least:
+        raise InvalidArgumentError(f"{name} is {given}; {limits or f'it must be {least} or more'}")
+    if whole > most:
+        raise InvalidArgumentError(f"{name} is {whole}; {limits or f'the limit is {most}'}")
+    return whole
+
+
+def _shown(given: object) -> str:
+    """A number or None itself. Of anything else only the type, because it may be long or secret."""
+    return repr(given) if given is None or isinstance(given, int | float) else f"of type {type(given).__name__}"

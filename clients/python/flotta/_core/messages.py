@@ -1,0 +1,223 @@
+"""Converts operations of callers into messages for gateways, and responses into results and errors."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Any
+
+from flotta_proto.flotta import kv_pb2
+from flotta_proto.flotta.kv_pb2 import ScanRequest, ScanResponse
+from flotta_proto.kvdb import gateway_pb2 as pb
+
+from flotta import errors
+from flotta._core import arguments
+from flotta._core.request_ids import WriteIds
+from flotta._core.tracing import add_trace
+from flotta.models import Consistency, Data, Duration, Entry, Get, Guarantee, Page, Put
+from flotta.models import Request as Operation
+
+if TYPE_CHECKING:
+    from flotta.values import Values
+
+PAGE_ROWS = 1_000
+PAGE_ROWS_MAX = 10_000  # what a gateway takes unless it is set otherwise
+Request = pb.GetRequest | pb.PutRequest | pb.DeleteRequest
+Response = pb.GetResponse | pb.PutResponse | pb.DeleteResponse
+
+GUARANTEES = {guarantee.value: guarantee for guarantee in Guarantee}
+_ARGUMENTS = {
+    "if_not_exists": "if_absent",
+    "if_version_equals": "if_version",
+    "ttl_ms": "ttl_ms",
+    "max_staleness_ms": "max_staleness_ms",
+    "request_id": "request_id",
+    "page_token": "token",
+}
+_OPTIONS = re.compile(rf"\b(?:options\.|ctx\.)?({'|'.join(_ARGUMENTS)})\b")
+"""Names of fields in the cluster's messages, which are replaced by the names of this client's arguments."""
+ERRORS: dict[int, type[errors.FlottaError]] = {
+    pb.Status.INVALID_ARGUMENT: errors.InvalidArgumentError,
+    pb.Status.ALREADY_EXISTS: errors.AlreadyExistsError,
+    pb.Status.VERSION_MISMATCH: errors.VersionMismatchError,
+    pb.Status.PRECONDITION_FAILED: errors.PreconditionFailedError,
+    pb.Status.PAYLOAD_TOO_LARGE: errors.PayloadTooLargeError,
+    pb.Status.UNAVAILABLE: errors.UnavailableError,
+    pb.Status.NOT_LEADER: errors.UnavailableError,
+    pb.Status.SHARD_MOVED: errors.UnavailableError,
+    pb.Status.TIMEOUT: errors.OutcomeUnknownError,
+    pb.Status.NO_TABLE: errors.NoTableError,
+    pb.Status.PERMISSION_DENIED: errors.PermissionDeniedError,
+}
+
+
+def request_of(operation: Operation, ids: WriteIds | None) -> Request:
+    """The message for an operation. With `ids`, a write without a request id gets one."""
+    if not isinstance(operation, Operation):
+        raise errors.InvalidArgumentError(
+            f"a request is of type {type(operation).__name__}; it must be Get, Put or Delete"
+        )
+    if isinstance(operation, Get):
+        return get_request(operation.key, operation.consistency, operation.max_staleness_ms, operation.head_only)
+    key = arguments.data("key", operation.key)
+    version = arguments.version(operation.if_version)
+    if isinstance(operation, Put):
+        put = pb.PutRequest(key=key)
+        options = _write_options(put, version, operation.request_id, ids)
+        if ttl_ms := arguments.ttl_ms(operation.ttl_ms):
+            options.ttl_ms = ttl_ms
+        if operation.if_absent or version == 0:
+            options.if_not_exists = True
+        put.value = arguments.value(operation.value)
+        return put
+    if version == 0:
+        # Deleting a missing key changes nothing, so a read tells whether the condition holds.
+        return pb.GetRequest(key=key, head_only=True, options=pb.ReadOptions(consistency=pb.STRONG))
+    delete = pb.DeleteRequest(key=key)
+    _write_options(delete, version, operation.request_id, ids)
+    return delete
+
+
+def get_request(
+    key: Data,
+    consistency: Consistency = Consistency.STRONG,
+    max_staleness_ms: Duration = 0,
+    head_only: bool = False,
+) -> pb.GetRequest:
+    request = pb.GetRequest(key=arguments.data("key", key))
+    if head_only:
+        request.head_only = True
+    set_reading(request.options, consistency, max_staleness_ms)
+    add_trace(request)
+    return request
+
+
+def _write_options(
+    request: pb.PutRequest | pb.DeleteRequest, version: int | None, own_id: str, ids: WriteIds | None
+) -> pb.WriteOptions:
+    """Set the request id and the condition of a write. Returns its options."""
+    request_id = arguments.text("request_id", own_id)
+    if not request_id and ids is not None:
+        request_id = ids.new()
+    request.ctx.request_id = request_id
+    add_trace(request)
+    options = request.options
+    options.require_idempotency = bool(request_id)
+    if version:
+        options.if_version_equals = version
+    return options
+
+
+def requests_of(operations: Iterable[Operation], ids: WriteIds | None) -> list[Request]:
+    """The messages of a batch. InvalidArgumentError says which operation is wrong."""
+    requests: list[Request] = []
+    for position, operation in enumerate(operations):
+        try:
+            requests.append(request_of(operation, ids))
+        except errors.InvalidArgumentError as error:
+            raise type(error)(f"operations[{position}]: {error}") from error
+    return requests
+
+
+def set_reading(options: pb.ReadOptions, consistency: Consistency, max_staleness_ms: Duration) -> None:
+    is_weak = arguments.consistency(consistency) is Consistency.EVENTUAL
+    options.consistency = pb.EVENTUAL if is_weak else pb.STRONG
+    if staleness_ms := arguments.duration_ms("max_staleness_ms", max_staleness_ms, arguments.UINT32_MAX):
+        options.max_staleness_ms = staleness_ms
+
+
+def answer_to(operation: Operation, response: Response) -> Response:
+    """The response that fits the caller's operation. `request_of` replaces `if_version=0`: a put has `if_not_exists`
+    instead, and a delete becomes a read. Example: if the key exists, the put is answered with ALREADY_EXISTS, and the
+    caller gets VERSION_MISMATCH."""
+    if isinstance(operation, Get) or operation.if_version != 0:
+        return response
+    status = response.status
+    if isinstance(response, pb.GetResponse):
+        if status.code == pb.Status.OK:
+            message = f"if_version is 0, and the key has version {response.kv.version}"
+            status = pb.Status(code=pb.Status.VERSION_MISMATCH, message=message, shard_id=status.shard_id)
+        return pb.DeleteResponse(status=status)
+    if status.code == pb.Status.ALREADY_EXISTS and isinstance(operation, Put) and not operation.if_absent:
+        status.code, status.message = pb.Status.VERSION_MISMATCH, "if_version is 0, and there is such a key"
+    return response
+
+
+def response_of(result: kv_pb2.BatchResult) -> Response:
+    name = result.WhichOneof("response")
+    if name is None:
+        raise errors.InternalError("the gateway answered an item of the batch with nothing")
+    response: Response = getattr(result, name)
+    return response
+
+
+def entry_in(
+    kv: pb.KeyValue, values: Values | None, guarantee: Guarantee = Guarantee.UNKNOWN, shard: str = "", at: int = 0
+) -> Entry[Any]:
+    key, value = kv.key, kv.value if values is None else values.decode(kv.key, kv.value)
+    return Entry(key, value, kv.version, kv.create_time_ms, kv.update_time_ms, kv.expire_time_ms, guarantee, shard, at)
+
+
+def entry_of(response: pb.GetResponse, values: Values | None = None) -> Entry[Any] | None:
+    """The entry that a get found; None if there is none."""
+    status = response.status
+    if status.code != pb.Status.OK:
+        if status.code == pb.Status.NOT_FOUND:
+            return None
+        raise_unless_ok(status)
+    guarantee = GUARANTEES.get(response.guarantee) or Guarantee.UNKNOWN
+    return entry_in(response.kv, values, guarantee, status.shard_id, response.revision)
+
+
+def version_of(response: pb.PutResponse | pb.DeleteResponse) -> int | None:
+    """The version that a write made; None if there was no key to delete."""
+    status = response.status
+    if isinstance(response, pb.DeleteResponse) and status.code == pb.Status.NOT_FOUND:
+        return None
+    raise_unless_ok(status)
+    return response.version
+
+
+def raise_unless_ok(status: pb.Status) -> None:
+    code = status.code
+    if code == pb.Status.OK:
+        return
+    if code == pb.Status.RATE_LIMITED:
+        raise errors.RateLimitedError(status.message, shard_id=status.shard_id, retry_after_ms=status.retry_after_ms)
+    message = _OPTIONS.sub(lambda found: _ARGUMENTS[found.group(1)], status.message) or pb.Status.Code.Name(code)
+    raise ERRORS.get(code, errors.InternalError)(message, shard_id=status.shard_id)
+
+
+def scan_request(
+    prefix: Data,
+    start: Data,
+    end: Data,
+    *,
+    reverse: bool = False,
+    consistency: Consistency = Consistency.STRONG,
+    max_staleness_ms: Duration = 0,
+) -> ScanRequest:
+    low, high = arguments.data("start", start), arguments.data("end", end)
+    if high and low > high:
+        raise errors.InvalidArgumentError("start comes after end; a range has its smaller key first, in reverse too")
+    request = ScanRequest(prefix=arguments.data("prefix", prefix), start=low, end=high, reverse=bool(reverse))
+    add_trace(request)
+    set_reading(request.options, consistency, max_staleness_ms)
+    return request
+
+
+def sizes(limit: int, page_size: int) -> tuple[int, int]:
+    return (
+        arguments.count("limit", limit, arguments.UINT64_MAX, "for all rows"),
+        arguments.count("page_size", page_size, PAGE_ROWS_MAX, "to leave it to the gateway"),
+    )
+
+
+def page_of(response: ScanResponse, values: Values | None = None) -> Page[Any]:
+    """The page in a response. The guarantee of its entries is the weakest of all shards that were read."""
+    raise_unless_ok(response.status)
+    weakest = max((shard.guarantee for shard in response.shards), default=0)
+    guarantee = GUARANTEES.get(weakest, Guarantee.UNKNOWN)
+    entries = tuple(entry_in(kv, values, guarantee) for kv in response.entries)
+    revisions = {shard.shard_id: shard.revision for shard in response.shards}
+    return Page(entries, response.next_page_token, revisions)

@@ -1,0 +1,85 @@
+"""When may a request be sent again? Smart clients have further rules (`flotta._core.routing`).
+
+An attempt ends in one of three ways:
+
+- **Not sent.** No gateway was reached, so nothing can have been done. Every request may be sent again.
+- **Answered.** A write is over, with three exceptions, in which nothing was done: the cluster is overloaded
+  (RATE_LIMITED), a gateway does not know the new token of a file yet, or a shard refuses a write only for the time in
+  its request id (`untimely`). A read is sent again after the first two, and in a session if the replica lags behind it.
+  A call of a function is also sent again if it was done, but its result found no room in the answer.
+- **In doubt.** The request was sent, and the connection broke before the answer came. Only a read, an order about a
+  table, or a write with a request id is sent again (`is_repeatable`). The write's shard remembers the outcome under
+  that id, and answers with it.
+
+Shards forget request ids after ten minutes. An id that names its time (`write_ids`) is refused afterwards. With an id
+of the caller's own the write could be done twice, so it is not sent again (`is_forgotten`).
+
+After an attempt in doubt, some refusals do not prove that nothing was written. Example: a put is sent, the connection
+breaks, and the second attempt finds the shard without a leader. The caller gets OutcomeUnknownError, not
+UnavailableError (`raise_in_doubt`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+
+from flotta_proto.flotta.txn_pb2 import CallRequest, CallResponse, CommitRequest, CommitResponse
+from flotta_proto.kvdb import gateway_pb2 as pb
+
+from flotta import errors
+from flotta._core.attempts import Attempts
+from flotta._core.messages import ERRORS, Request
+from flotta._core.request_ids import REMEMBERED_MS, TIMED, WriteIds
+
+_PROVE_NOTHING = (
+    *(errors.UnavailableError, errors.NoTableError, errors.PermissionDeniedError),
+    *(errors.PreconditionFailedError, errors.PayloadTooLargeError),
+)
+"""Errors that say nothing about an earlier attempt: rights and options of the table may have changed since."""
+
+
+def is_repeatable(request: Request) -> bool:
+    """Whether the request may be sent again after an attempt in doubt."""
+    return isinstance(request, pb.GetRequest) or request.options.require_idempotency
+
+
+def is_forgotten(requests: Iterable[Request], age_ms: int) -> bool:
+    """Whether the cluster may have forgotten a write among the requests, whose first attempt began `age_ms` ago, and
+    would do it again."""
+    if age_ms < REMEMBERED_MS:
+        return False
+    return any(not isinstance(one, pb.GetRequest) and not TIMED.match(one.ctx.request_id) for one in requests)
+
+
+def renewed_id(
+    ids: WriteIds,
+    request: pb.PutRequest | pb.DeleteRequest | CommitRequest | CallRequest,
+    response: pb.PutResponse | pb.DeleteResponse | CommitResponse | CallResponse,
+    attempts: Attempts,
+) -> bool:
+    """Learn the cluster's time from a response. True if a shard refused the write only for the time in its request id,
+    and no earlier attempt is in doubt: the write has another id now and is to be sent again."""
+    ids.heard(response)
+    if not response.untimely or attempts.in_doubt:
+        return False
+    request.ctx.request_id = ids.new()
+    return True
+
+
+def raise_in_doubt(response: pb.PutResponse | pb.DeleteResponse | CommitResponse | CallResponse) -> None:
+    """After an attempt in doubt: raise OutcomeUnknownError unless the response tells what became of the write."""
+    if isinstance(response, CallResponse) and response.decided:
+        return
+    status = response.status
+    if response.untimely or status.code == pb.Status.RATE_LIMITED or ERRORS.get(status.code) in _PROVE_NOTHING:
+        raise errors.OutcomeUnknownError(f"an earlier attempt may have been carried out; {status.message}")
+
+
+@contextmanager
+def nothing_written(words: str = "nothing was done") -> Iterator[None]:
+    """For reads: a read without an answer leaves no doubt about writes."""
+    try:
+        yield
+    except errors.OutcomeUnknownError as error:
+        raise errors.UnavailableError(f"{words}: {error}", shard_id=error.shard_id) from error

@@ -1,0 +1,122 @@
+"""Explains failed gRPC calls."""
+
+from __future__ import annotations
+
+import re
+from typing import NoReturn
+
+from flotta_cluster.errors import Unfinished
+from flotta_cluster.requests.request_limits import VALUE_BYTES_MAX
+from flotta_runtime.tls.process_tls import Tls, tls_hint
+
+from flotta import errors
+from flotta.transport.status import Code, RpcError
+
+LOST = (Code.UNAVAILABLE, Code.CANCELLED)  # the connection, or the server calls itself unavailable: a retry may succeed
+UNANSWERED = (*LOST, Code.DEADLINE_EXCEEDED)  # another server may answer
+_PERHAPS_PASSING = (Code.PERMISSION_DENIED, Code.UNAUTHENTICATED, Code.INTERNAL, Code.UNKNOWN)
+_PROVE_NOTHING = (Code.PERMISSION_DENIED, Code.UNAUTHENTICATED, Code.RESOURCE_EXHAUSTED, Code.UNIMPLEMENTED)
+"""Refusals of a gateway that say nothing about an earlier attempt. With most others, the cluster has looked at the
+request, and it recognises repeats."""
+_ARGUMENTS = {"items": "operations", "num_shards": "shards", "replication_factor": "replicas", "table": "name"}
+_FIELD = re.compile(rf"^({'|'.join(_ARGUMENTS)})\b")
+"""Names of fields in the cluster's messages, which are replaced by the names of this client's arguments."""
+_OVERSIZE = re.compile(r"larger than max \((\d+) vs\. (\d+)\)")
+"""gRPC's error for a message that is too large."""
+_PLAIN = {
+    "speaks HTTP/1": "what listens there speaks HTTP/1, as the admin service does; name the port of a gateway",
+    "certificate is not valid for": "its certificate is for another name; use an address that the certificate has, or "
+    "set tls_server_name to a name in it",
+    "CERTIFICATE_VERIFY_FAILED": "no authority in tls_ca_file signed its certificate (CERTIFICATE_VERIFY_FAILED); use "
+    "the CA file of this cluster",
+    "WRONG_VERSION_NUMBER": "it does not use TLS; leave out tls_ca_file",
+}
+"""Parts of the reasons why a connection failed, and what they mean."""
+_REFUSED: dict[Code, type[errors.FlottaError]] = {
+    Code.INVALID_ARGUMENT: errors.InvalidArgumentError,
+    Code.OUT_OF_RANGE: errors.OutOfRangeError,
+    Code.NOT_FOUND: errors.NoTableError,
+    Code.ALREADY_EXISTS: errors.AlreadyExistsError,
+    Code.FAILED_PRECONDITION: errors.PreconditionFailedError,
+    Code.UNAUTHENTICATED: errors.PermissionDeniedError,
+    Code.PERMISSION_DENIED: errors.PermissionDeniedError,
+}
+"""The SDK's responses about keys have a status field, so its NOT_FOUND is always about a table. In Primatomic's client
+NOT_FOUND is about a key, lock or region, and `primatomic_errors` translates it."""
+
+
+def not_reached(address: str, reason: str, certificate: str, in_doubt: bool, tls: Tls | None) -> errors.FlottaError:
+    """The error when no gateway was reached; `address` was tried last. `certificate`: the certificate problem
+    that is the reason; empty if none is known. `in_doubt`: an earlier attempt was sent."""
+    reason = next((plain for words, plain in _PLAIN.items() if words in reason), reason)
+    message = f"no gateway can be reached at {address}: {certificate or reason + tls_hint(tls, reason)}"
+    if in_doubt:
+        return errors.OutcomeUnknownError(f"an earlier attempt may have been carried out; {message}")
+    return errors.CertificateError(message) if certificate else errors.UnavailableError(message)
+
+
+def is_refusal(error: RpcError) -> bool:
+    """Whether a gateway has answered that it cannot serve the request now. A lost connection has the same code,
+    but no name of an error."""
+    name = error.trailers.get("x-flotta-error", "")
+    return error.code is Code.UNAVAILABLE and name not in ("", Unfinished.name)
+
+
+def is_overload(error: RpcError) -> bool:
+    """Whether the gateway did nothing, because it is overloaded or a limit of the credential is reached."""
+    return error.code is Code.RESOURCE_EXHAUSTED and "larger than" not in error.details
+
+
+def raise_transport(
+    error: RpcError, address: str, *, later: str = "", in_doubt: bool = False, changes: bool = False
+) -> NoReturn:
+    """Raise the error for a call that was sent to the gateway at `address` and failed.
+
+    `later`: the feature that the call is about, if gateways of earlier releases lack it. `in_doubt`: an earlier attempt
+    may have been carried out. `changes`: the call may change more than keys. Gateways of earlier releases may refuse
+    such a call after the change.
+    """
+    code, details = error.code, error.details
+    if in_doubt and code in _PROVE_NOTHING:
+        raise errors.OutcomeUnknownError(
+            f"an earlier attempt may have been carried out; the gateway at {address} refused its repeat: {details}"
+        ) from error
+    if code is Code.RESOURCE_EXHAUSTED and "larger than" in details:
+        if sizes := _OVERSIZE.search(details):
+            details = f"it is {sizes[1]} bytes long; the limit is {sizes[2]}, and that of each value {VALUE_BYTES_MAX}"
+        raise errors.PayloadTooLargeError(f"the request is too large: {details}") from error
+    if code is Code.RESOURCE_EXHAUSTED:
+        raise errors.RateLimitedError(details) from error
+    if code is Code.DEADLINE_EXCEEDED and "Deadline Exceeded" in details:  # the client's own deadline
+        details = "the time for the call is over; `flotta status` says whether a quorum is lost"
+    if is_refusal(error) and not in_doubt and not changes:
+        raise errors.UnavailableError(f"the gateway at {address} cannot serve this now: {details}") from error
+    if code in UNANSWERED:
+        raise errors.OutcomeUnknownError(f"no answer from the gateway at {address}: {details}") from error
+    if code in _REFUSED:
+        too_large = error.trailers.get("x-flotta-error", "") == "PAYLOAD_TOO_LARGE"
+        kind = errors.PayloadTooLargeError if too_large else _REFUSED[code]
+        if code is Code.INVALID_ARGUMENT or not details.startswith("table "):  # as in "table x is read-only"
+            details = _FIELD.sub(lambda found: _ARGUMENTS[found[1]], details)
+        raise kind(details) from error
+    if code is Code.UNIMPLEMENTED and later:
+        raise errors.InvalidArgumentError(f"the gateway at {address} knows no {later}; upgrade it") from error
+    if code is Code.UNIMPLEMENTED:
+        raise errors.InvalidArgumentError(f"what listens at {address} is not a Flotta gateway: {details}") from error
+    raise errors.InternalError(f"the gateway at {address} answered {code.name}: {details}") from error
+
+
+def passing_trouble(error: RpcError, address: str, *, has_answered: bool) -> errors.FlottaError:
+    """Why a watch ended at the gateway at `address`, if it can go on. Otherwise raise the error.
+
+    `has_answered`: the gateway had accepted the watch. Then another attempt is worth it also if the token was refused,
+    which may have expired since, or if a proxy between them has cut the connection.
+    """
+    code, details = error.code, error.details
+    if code is Code.OUT_OF_RANGE:
+        raise errors.CompactedError(details) from error
+    if is_overload(error):
+        return errors.RateLimitedError(details)
+    if code in UNANSWERED or code is Code.OK or (has_answered and code in _PERHAPS_PASSING):
+        return errors.UnavailableError(f"the gateway at {address} ended the watch: {details}")
+    raise_transport(error, address, later="watches")

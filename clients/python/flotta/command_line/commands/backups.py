@@ -1,0 +1,210 @@
+"""`flotta backup`, `flotta restore` and `flotta archive`: the rows of a cluster go to a directory of its admin service,
+and back."""
+
+from __future__ import annotations
+
+import json
+import time
+from datetime import datetime
+from typing import Annotated, Any, Literal
+
+import typer
+from typer import Argument, Option
+
+from flotta._core.plain_text import printable
+from flotta.command_line.commands.operations import Service, Wait, admin_command, ordered
+from flotta.command_line.support import Exit, duration_ms, fail
+from flotta.command_line.tables import console, table
+from flotta.command_line.times import local_time, moment
+
+NAMES_SHOWN = 5
+POLL_S = 0.5
+
+Directory = Annotated[str, Argument(metavar="DIRECTORY", help="Below backup_dir on the admin service's machine.")]
+Tables = Annotated[list[str] | None, Option("--table", metavar="NAME", help="Only this table; may be repeated.")]
+
+
+@admin_command("10s")
+def backup(
+    service: Service,
+    directory: Directory,
+    tables: Tables = None,
+    format_: Annotated[
+        Literal["flotta", "armada"],
+        Option("--format", help="armada: for servers of Armada and Regatta, which have no TTLs."),
+    ] = "flotta",
+    keep: Annotated[
+        str | None,
+        Option("--keep", metavar="TIME", help="Afterwards remove the backups beside it that are older, e.g. 7d."),
+    ] = None,
+    confirm_keep: Annotated[
+        bool, Option("--confirm-keep", help="Confirm a --keep of less than 3h, which otherwise removes nothing.")
+    ] = False,
+    wait: Wait = False,
+) -> None:
+    """Save all rows of all tables while the cluster serves, apart from partly restored tables and from mirrors that do
+    not have their name yet. Each shard is saved at one moment. The directory must not exist yet. With --format armada,
+    the table default and namespaces are saved only if --table names them."""
+    body: dict[str, Any] = {"directory": directory, **({"tables": tables} if tables else {})}
+    if format_ != "flotta":  # earlier releases of the admin service know no such field
+        body["format"] = format_
+    if keep is not None:  # earlier releases refuse it
+        if keep.strip().isdecimal():  # seconds elsewhere, which would remove nearly all backups
+            fail(f"--keep {keep!r} has no unit, and backups would be removed", Exit.USAGE, "write for example 7d")
+        body["keep_ms"] = duration_ms(keep, "--keep")
+    if confirm_keep:
+        if keep is None:
+            fail("--confirm-keep needs --keep", Exit.USAGE, "write for example --keep 30m --confirm-keep")
+        body["confirm_keep"] = True
+    ordered(service, service.ask("post", "backups", body=body), wait)
+
+
+@admin_command(
+    "60s",
+    "nothing was done; `flotta restore --help` explains DIRECTORY, --table and --as; `flotta ops` shows what runs",
+)
+def restore(
+    service: Service,
+    directory: Directory,
+    until: Annotated[
+        str | None,
+        Option(
+            "--until",
+            metavar="TIME",
+            help="For an archive: restore what changed before, e.g. '2026-12-24 09:30' or '10m ago'. "
+            "Default: its newest state.",
+        ),
+    ] = None,
+    tables: Tables = None,
+    name: Annotated[str | None, Option("--as", metavar="NAME", help="New name for the one --table.")] = None,
+    shards: Annotated[
+        int | None,
+        Option(
+            "--shards",
+            min=1,
+            metavar="N",
+            help="Number of shards, of default or the one --table. Default: as in the backup.",
+        ),
+    ] = None,
+    replicas: Annotated[
+        int | None, Option("--replicas", min=1, metavar="N", help="Replicas of each shard. Default: as in the backup.")
+    ] = None,
+    abandon: Annotated[bool, Option("--abandon", help="Drop what an unfinished restore has restored.")] = False,
+    wait: Wait = False,
+    credentials: Annotated[
+        bool, Option("--credentials", help="In a new cluster: also restore the credentials, so old tokens are valid.")
+    ] = False,
+    credentials_only: Annotated[
+        bool, Option("--credentials-only", help="In a new cluster: restore the credentials, and no table.")
+    ] = False,
+    partial: Annotated[
+        bool,
+        Option("--partial", help="From an archive that lacks something: restore the rest."),
+    ] = False,
+) -> None:
+    """Restore a backup into a new cluster, or continue a restore that was interrupted. Tables other than default can
+    also be restored into a cluster that is in use, under free names. If the backup is damaged, nothing is changed. An
+    archive is restored as it was at any moment."""
+    if name is not None and len(tables or ()) != 1:
+        fail("--as is for one table", Exit.USAGE, "name it with --table")
+    if credentials_only and (tables or shards or replicas):
+        fail("--credentials-only restores no table", Exit.USAGE, "use --credentials to restore both")
+    if abandon:
+        if tables or shards or replicas or until or credentials or credentials_only or partial:
+            fail("--abandon is for all of a restore", Exit.USAGE, "name only the directory of the backup")
+        ordered(service, service.ask("post", "restores", body={"directory": directory, "abandon": True}), wait)
+        return
+    body: dict[str, Any] = {"directory": directory, "num_shards": shards, "replication_factor": replicas}
+    if until is not None:
+        body["until"] = moment(until, "--until", datetime.now().astimezone())
+    if tables:  # earlier releases of the admin service know no such field
+        body["tables"] = tables
+        body["names"] = {tables[0]: name} if name is not None else {}
+    if credentials or credentials_only:  # earlier releases refuse these fields
+        body["credentials_only" if credentials_only else "credentials"] = True
+    if partial:
+        body["partial"] = True
+    ordered(service, service.ask("post", "restores", body=body), wait)
+
+
+@admin_command("10s", "set `archive` for the admin service to archive all changes: see the page Backups of the manual")
+def archive(
+    service: Service,
+    full_backup: Annotated[bool, Option("--full-backup", help="Begin a full backup of all tables now.")] = False,
+    wait: Annotated[bool, Option("--wait", help="With --full-backup: wait until it is complete.")] = False,
+    tables: Annotated[bool, Option("--tables", help="List the tables, and whether each can be restored.")] = False,
+    at: Annotated[
+        str | None, Option("--at", metavar="TIME", help="List the tables as they were then; a time as for --until.")
+    ] = None,
+    directory: Annotated[
+        str | None, Option("--directory", metavar="DIRECTORY", help="List the tables of another archive.")
+    ] = None,
+) -> None:
+    """Show to which moments tables can be restored: from when to when, how far the archive is behind, and what is
+    missing. Exit code 1: the archive does not work, or a listed table cannot be restored."""
+    is_listing = tables or at is not None or directory is not None
+    if (wait and not full_backup) or (full_backup and is_listing):
+        fail("--full-backup goes with --wait and nothing else", Exit.USAGE, "use two commands")
+    if is_listing:
+        service.about = service.not_now = "`flotta archive` shows the times; --directory names another archive"
+        query = {"at": moment(at, "--at", datetime.now().astimezone()) if at else "", "directory": directory or ""}
+        found = service.ask("get", "archive", "tables", **query)
+        problem, show = any(one["problem"] for one in found["tables"]), _show_tables
+    else:
+        requested_ms = service.ask("post", "archive", "full-backups", body={})["requested_ms"] if full_backup else 0
+        found = service.ask("get", "archive")
+        while wait and (found["full_backup_ms"] or 0) < requested_ms and not _has_stalled(found):
+            time.sleep(POLL_S)
+            found = service.ask("get", "archive")
+        problem, show = found["problem"], _show
+    if service.prints_json:
+        print(json.dumps(found, indent=2))
+    else:
+        show(found)
+        if full_backup:
+            is_complete = (found["full_backup_ms"] or 0) >= requested_ms
+            print(f"the full backup is {'complete' if is_complete else 'not complete' if wait else 'under way'}")
+    raise typer.Exit(Exit.NOT_FOUND if problem else Exit.OK)
+
+
+def _has_stalled(found: Any) -> bool:
+    return any(text in (found["problem"] or "") for text in (" does not work: ", " lacks a full backup: "))
+
+
+def _show_tables(found: Any) -> None:
+    shown = table("table", "shards", "can be restored")
+    for one in found["tables"]:
+        shown.add_row(printable(one["name"]), str(one["num_shards"]), printable(one["problem"] or "yes"))
+    print(f"at {local_time(found['time_ms'])}")
+    console().print(shown)
+
+
+def _show(found: Any) -> None:
+    """Times are rounded to whole seconds so that each of them can be restored."""
+    out = console()
+    out.print(f"{found['archive']}, {_size(found['bytes'])}", soft_wrap=True, markup=False)
+    if found["from_ms"] and found["from_ms"] + 999 <= (found["until_ms"] or 0):
+        first, last = local_time(found["from_ms"] + 999), local_time(found["until_ms"])
+        text = f"tables can be restored to any moment from {first} to {last}, {found['lag_ms'] / 1000:.0f} s ago"
+        out.print(text, soft_wrap=True)
+    else:
+        out.print(f"nothing can be restored{'' if found['problem'] else ' yet: the first full backup is not complete'}")
+    for gap in found["gaps"]:
+        end = f"to {local_time(gap['until_ms'] + 999)}" if gap["until_ms"] else "on"
+        text = f"except {gap['table']} from {local_time(gap['from_ms'])} {end}: {gap['why']}"
+        out.print(printable(text), soft_wrap=True, markup=False)
+    if found["waiting"]:
+        names = ", ".join(found["waiting"][:NAMES_SHOWN])
+        more = len(found["waiting"]) - NAMES_SHOWN
+        text = f"not complete yet: the full backup of {names}{f' and {more} more' if more > 0 else ''}"
+        out.print(printable(text), soft_wrap=True, markup=False)
+    if found["problem"]:
+        out.print(printable(found["problem"]), soft_wrap=True, markup=False)
+
+
+def _size(size_bytes: int) -> str:
+    size, units = float(size_bytes), ["bytes", "KiB", "MiB", "GiB"]
+    while size >= 1024 and len(units) > 1:
+        size /= 1024
+        del units[0]
+    return f"{size:.0f} {units[0]}" if units[0] == "bytes" else f"{size:.1f} {units[0]}"

@@ -1,0 +1,123 @@
+"""`flotta check`: checks a running cluster, or the directory of a backup."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Annotated, Any
+
+import typer
+from flotta_runtime.process.program import how_to_install
+from typer import Argument, Option
+
+from flotta._core.plain_text import printable
+from flotta.command_line.commands.keys import Json, Timeout
+from flotta.command_line.commands.operations import Admin, KeyFile, Service
+from flotta.command_line.support import Exit, duration_ms, fail
+from flotta.command_line.tables import coloured, console, joined, table
+from flotta.command_line.trial import try_restore
+
+_GOOD = {"AGREE": "green", "BUSY": "yellow"}
+
+
+def check(
+    directory: Annotated[
+        str | None,
+        Argument(
+            metavar="[DIRECTORY]",
+            help="A backup or archive on this machine, or an archive s3://bucket/folder. Default: the cluster.",
+        ),
+    ] = None,
+    restore: Annotated[
+        bool,
+        Option("--restore", help="Restore all tables of the backup for a trial, of large ones some rows, and compare."),
+    ] = False,
+    admin: Admin = None,
+    key_file: KeyFile = None,
+    timeout: Timeout = "10m",
+    json_: Json = False,
+) -> None:
+    """Check that all nodes are ALIVE, that the shard map is consistent, and that the replicas of each shard are equal.
+    A BUSY shard got too many writes to be compared, and the exit code does not tell. With a directory: check that a
+    backup or an archive is undamaged, or with --restore that it can be restored: for that a cluster of its own runs on
+    this machine for some seconds. Exit code 1: something is wrong."""
+    if restore:
+        if directory is None:
+            fail("--restore is for a backup", Exit.USAGE, "name its directory")
+        if "://" in directory:
+            fail("--restore is for a directory of this machine", Exit.USAGE, "without it, an archive in S3 is checked")
+        _end(*try_restore(Path(directory), duration_ms(timeout, "--timeout"), prints_json=json_), json_)
+    if directory is not None:
+        _end(*_backup(directory, json_))
+    service = Service(admin, key_file, timeout)
+    found = service.ask("get", "check")
+    if json_:
+        print(json.dumps(found, indent=2))
+    else:
+        names = [shard.get("table", "default") for shard in found["shards"]]  # earlier releases have no other one
+        several = ["table"] if set(names) - {"default"} else []
+        shown = table("shard", *several, "state", "replicas", "keys", "applied", "what")
+        for shard, of_table in zip(found["shards"], names, strict=True):
+            state, replicas = shard["state"], shard["replicas"]
+            healthy = [one for one in replicas if not one["wrong"]]
+            where = ", ".join(one["node_id"] for one in replicas)
+            keys = ", ".join(dict.fromkeys(str(one["keys"]) for one in healthy))
+            applied = ", ".join(dict.fromkeys(str(one["applied_index"]) for one in healthy))
+            name = coloured(state, _GOOD.get(state, ""))
+            shown.add_row(
+                shard["shard_id"], *([of_table] if several else []), name, where, keys, applied, shard["text"]
+            )
+        console().print(shown)
+    _end(found["problems"], f"map version {found['map_version']}: nothing is wrong", json_)
+
+
+def _backup(directory: str, json_: bool) -> tuple[list[str], str, bool]:
+    """Check the files of a backup, and print their state. Returns the arguments of `_end`."""
+    try:
+        from flotta_backup.stores.store import StoreFailed
+        from flotta_backup.verify_archive import StoredArchive, stored
+        from flotta_cluster.errors import InvalidArgument, NotFound, ServiceError
+    except ImportError as reason:
+        fail(f"a backup cannot be read here: {reason}", Exit.USAGE, how_to_install("server"))
+    try:
+        backup = stored(directory)
+        looked_through = list(backup.look_through())
+    except InvalidArgument as error:
+        fail(error.message, Exit.USAGE)
+    except ServiceError as error:
+        fail(
+            error.message.removeprefix("directory: "),
+            Exit.NOT_FOUND,
+            "give the path of its folder, as `flotta backup` has said it"
+            if isinstance(error, NotFound)
+            else "a backup that is whole has a manifest; take another one",
+        )
+    except StoreFailed as error:
+        fail(str(error.strerror), Exit.UNAVAILABLE, "order the check again once the store can be used")
+    problems: list[str] = []
+    files: list[dict[str, Any]] = []
+    shown = table("file", "rows", "bytes", "is")
+    for found in looked_through:
+        files.append({"file": found.name, "rows": found.rows, "wrong": found.wrong or None})
+        is_so = coloured(found.wrong) if found.wrong else coloured("whole", "green")
+        rows = str(found.rows) if found.rows_told is None else f"{found.rows}/{found.rows_told}"
+        shown.add_row(found.name, rows, str(found.file_bytes), is_so)
+        if found.wrong:
+            problems.append(f"{found.name}: {found.wrong}")
+    problems += [f"{name} does not belong to the backup" for name in backup.strangers()]
+    problems += backup.missing() if isinstance(backup, StoredArchive) else []
+    good = f"{backup.what}: nothing is wrong"
+    if json_:
+        print(json.dumps({"files": files, "problems": problems}, indent=2))
+    else:
+        console().print(shown)
+    return problems, good, json_
+
+
+def _end(problems: list[str], good: str, json_: bool) -> None:
+    if not json_:
+        for problem in problems:
+            console().print(joined(coloured("wrong"), f": {problem}"), soft_wrap=True)
+        if not problems:
+            print(printable(good))
+    raise typer.Exit(Exit.NOT_FOUND if problems else Exit.OK)

@@ -1,0 +1,36 @@
+"""`flotta console`: prints an address that opens the console in a browser, without a key."""
+
+from __future__ import annotations
+
+import json
+import sys
+from typing import Annotated
+
+from typer import Option
+
+from flotta.command_line.commands.operations import Service, admin_command
+from flotta.command_line.support import Exit, explained, fail
+from flotta.errors import NotFoundError
+
+
+@admin_command("5s")
+def console(
+    service: Service,
+    open_: Annotated[bool, Option("--open", help="Open it in this machine's browser, too.")] = False,
+) -> None:
+    """Print an address that signs you in to the console, in a browser. It works once, for a minute, and gives the
+    rights of the admin key, or of your token."""
+    with explained(service.unreachable, "nothing was changed: repeat the command"):
+        try:
+            made = service.api.post("admin", "console", "codes")
+        except NotFoundError as error:
+            text = f"the admin service at {service.url} has no console: {error}"
+            fail(text, Exit.NOT_FOUND, "it runs an earlier release: upgrade it; `flotta status` says what is wrong")
+    address = f"{service.url}/{made['path']}"
+    print(json.dumps({"address": address}) if service.prints_json else address)
+    if open_:
+        sys.stdout.flush()
+        import webbrowser
+
+        if not webbrowser.open(address):
+            fail("no browser was found on this machine", Exit.FAILED, "open the address yourself")

@@ -1,0 +1,143 @@
+"""The functions that carry out `flotta put`, `flotta get` and `flotta del`.
+
+`fast_parser.py` calls them for simple command lines, and `keys.py` gives them to the parser of all commands. The import
+of that parser takes longer than a get, so this module does not import it.
+
+Arguments have the names of options: `if_version` is `--if-version`. `fast_parser.py` reads their types from the text of
+the annotations, and knows `bool`, `int | None` and `Path | None`; all others are texts.
+"""
+
+from __future__ import annotations
+
+import json
+import sys
+from pathlib import Path
+from typing import TYPE_CHECKING, TypeVar
+
+from flotta_cluster.hashing import DEFAULT_TABLE
+
+from flotta._async.client import AsyncClient
+from flotta._core.plain_text import shown
+from flotta.command_line.endpoints import Endpoints
+from flotta.command_line.output import write_value
+from flotta.command_line.support import Exit, as_json, duration_ms, fail, find, key_bytes, run, value_bytes
+from flotta.models import Consistency, Entry
+
+if TYPE_CHECKING:
+    from flotta._sync.client import Client
+
+C = TypeVar("C", bound="AsyncClient | Client")
+NO_KEY_HINT = "`flotta scan --keys-only --prefix …` lists the keys that begin so"
+
+
+def put(
+    key: str,
+    value: str | None = None,
+    *,
+    file: Path | None = None,
+    ttl: str | None = None,
+    if_version: int | None = None,
+    if_absent: bool = False,
+    table: str = DEFAULT_TABLE,
+    gateway: str | None = None,
+    timeout: str = "5s",
+    json_: bool = False,
+) -> None:
+    """Store a value under a key, and print its version.
+
+    If the key or the value begins with -, write -- before them, and options before that.
+    """
+    if if_version is not None and if_absent:
+        fail("--if-version and --if-absent contradict each other", Exit.USAGE, "give one of them")
+    where = find(gateway=gateway)
+    name, data = key_bytes(key), value_bytes(value, file)
+    ttl_ms = duration_ms(ttl, "--ttl") if ttl else 0
+
+    async def work() -> int:
+        async with _connected(AsyncClient, where, timeout) as client:
+            return await client.table(table).put(name, data, ttl_ms=ttl_ms, if_version=if_version, if_absent=if_absent)
+
+    version = run(work(), where)
+    print(json.dumps(as_json("key", name) | {"version": version}) if json_ else f"version {version}")
+
+
+def get(
+    key: str,
+    *,
+    raw: bool = False,
+    eventual: bool = False,
+    head: bool = False,
+    table: str = DEFAULT_TABLE,
+    gateway: str | None = None,
+    timeout: str = "5s",
+    json_: bool = False,
+) -> None:
+    """Print the value of a key."""
+    if raw and (json_ or head):
+        fail("--raw prints the value alone", Exit.USAGE, "leave out --json and --head")
+    where = find(gateway=gateway)
+    name = key_bytes(key)
+    consistency = Consistency.EVENTUAL if eventual else Consistency.STRONG
+
+    async def work() -> Entry | None:
+        async with _connected(AsyncClient, where, timeout) as client:
+            return await client.table(table).get(name, consistency=consistency, head_only=head)
+
+    entry = run(work(), where, unknown_hint="the value was not read; try again")
+    if entry is None:
+        fail(f"there is no key '{shown(name)}'", Exit.NOT_FOUND, NO_KEY_HINT)
+    if raw:
+        sys.stdout.buffer.write(entry.value)
+        sys.stdout.buffer.flush()
+    elif json_ or head:
+        _print_entry(entry, json_, head)
+    else:
+        write_value(entry.value)
+
+
+def delete(
+    key: str,
+    *,
+    if_version: int | None = None,
+    table: str = DEFAULT_TABLE,
+    gateway: str | None = None,
+    timeout: str = "5s",
+    json_: bool = False,
+) -> None:
+    """Delete a key."""
+    where = find(gateway=gateway)
+    name = key_bytes(key)
+
+    async def work() -> int | None:
+        async with _connected(AsyncClient, where, timeout) as client:
+            return await client.table(table).delete(name, if_version=if_version)
+
+    version = run(work(), where)
+    if version is None:
+        fail(f"there is no key '{shown(name)}'", Exit.NOT_FOUND, NO_KEY_HINT)
+    print(json.dumps(as_json("key", name) | {"deleted": True, "version": version}) if json_ else "deleted")
+
+
+def client_of(where: Endpoints, timeout: str) -> Client:
+    from flotta._sync.client import Client
+
+    return _connected(Client, where, timeout)
+
+
+def _connected(kind: type[C], where: Endpoints, timeout: str) -> C:
+    return kind(*where.gateway, timeout_ms=duration_ms(timeout, "--timeout"), tls=where.tls, token=where.token)
+
+
+def _print_entry(entry: Entry, json_: bool, head: bool) -> None:
+    facts = {
+        "version": entry.version,
+        "create_time_ms": entry.create_time_ms,
+        "update_time_ms": entry.update_time_ms,
+        "expire_time_ms": entry.expire_time_ms,
+    }
+    if json_:
+        value = {} if head else as_json("value", entry.value)
+        print(json.dumps(as_json("key", entry.key) | value | facts))
+    else:
+        for name, number in facts.items():
+            print(f"{name:<15} {number}")

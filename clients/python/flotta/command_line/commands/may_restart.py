@@ -1,0 +1,59 @@
+"""`flotta may-restart`: tells whether the cluster goes on working while a process restarts."""
+
+from __future__ import annotations
+
+import json
+import time
+from typing import Annotated, Any
+
+import typer
+from typer import Argument, Option
+
+from flotta.command_line.commands.operations import Service, admin_command, of_map
+from flotta.command_line.support import Exit, duration_ms
+from flotta.command_line.tables import coloured, console, joined
+
+POLL_S = 1.0
+
+
+@admin_command("15s")
+def may_restart(
+    service: Service,
+    name: Annotated[
+        str,
+        Argument(
+            metavar="NAME",
+            autocompletion=of_map("nodes"),
+            help="Id of a node or coordinator, or address of a gateway.",
+        ),
+    ],
+    wait: Annotated[bool, Option("--wait", "-w", help="Wait until it may be restarted.")] = False,
+    wait_max: Annotated[str, Option("--wait-max", metavar="TIME", help="The longest to wait, e.g. 30m.")] = "24h",
+) -> None:
+    """Tell whether a process can be restarted now while the cluster goes on serving.
+
+    Exit code 0: yes; 1: not now, and why, or there is no such process; 4: no answer, which also ends --wait. Use it
+    before each restart of an upgrade. With code 0 a note says what stands still meanwhile, such as writes to tables
+    with fewer than three replicas, or all clients of the only gateway.
+    """
+    until_s = time.monotonic() + duration_ms(wait_max, "--wait-max") / 1000
+    shown_reason = ""
+    while True:
+        found: dict[str, Any] = service.ask("get", "may-restart", name)
+        if found["may_restart"] or not wait or time.monotonic() >= until_s:
+            break
+        if found["reasons"][0] != shown_reason and not service.prints_json:
+            shown_reason = found["reasons"][0]
+            console().print(joined(coloured("waits", "yellow"), f": {shown_reason}"), soft_wrap=True)
+        time.sleep(POLL_S)
+    if service.prints_json:
+        print(json.dumps(found, indent=2))
+        raise typer.Exit(Exit.OK if found["may_restart"] else Exit.NOT_FOUND)
+    out = console()
+    for reason in found["reasons"]:
+        out.print(joined(coloured("not now", "yellow"), f": {reason}"), soft_wrap=True)
+    if found["may_restart"]:
+        out.print(joined(coloured("yes", "green"), f": {found['kind']} {found['name']} may be restarted"))
+    for remark in found["remarks"]:
+        out.print(f"note: {remark}", soft_wrap=True)
+    raise typer.Exit(Exit.OK if found["may_restart"] else Exit.NOT_FOUND)

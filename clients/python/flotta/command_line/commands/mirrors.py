@@ -1,0 +1,284 @@
+"""`flotta mirror`: lists, promotes, copies and rejoins mirrors through the admin service."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable
+from typing import Annotated, Any
+
+import typer
+from flotta_cluster.health.mirror_reports import (
+    SILENT_MS,
+    behind,
+    mirror_findings,
+    report_of_json,
+    silence_of,
+    span,
+    state_of,
+)
+from flotta_cluster.wording import count
+from rich.progress import Progress, SpinnerColumn, TextColumn, TimeElapsedColumn
+from typer import Argument, Option
+from typer.core import TyperGroup
+
+from flotta._core.plain_text import printable
+from flotta.command_line.commands.operations import Service, admin_command, answers
+from flotta.command_line.commands.tables import is_terminal
+from flotta.command_line.support import Exit, confirm_by_typing, explained, fail
+from flotta.command_line.tables import PlainConsole, coloured, console, table
+from flotta.errors import FlottaError, NotFoundError, PreconditionFailedError
+
+ABOUT = "`flotta mirror` lists the mirrors, `flotta table list` all tables"
+LOST = "changes that the source has and this cluster lacks are lost"
+CORRECT = (
+    "correct that; if the source is lost for good, repeat the command with --unsafe; to leave the table where it is, "
+    "repeat it with --cancel"
+)
+GONE = (
+    "it takes no writes until you repeat the command, with --unsafe to keep the rows that it has, or with --cancel to "
+    "follow the source again"
+)
+READ_ONLY = "is an ordinary table now, and read-only: `flotta table set {} --writable` lets it take writes"
+Mirror = dict[str, Any]
+"""A mirror as the admin service describes it."""
+
+
+class _ListsByDefault(TyperGroup):
+    """`flotta mirror` and `flotta mirror --json` stand for `flotta mirror list`."""
+
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        begins_with_option = bool(args) and args[0].startswith("-") and args[0] not in ctx.help_option_names
+        is_list = (not args or begins_with_option) and not ctx.resilient_parsing  # the shell completes a line
+        parsed: list[str] = super().parse_args(ctx, ["list", *args] if is_list else args)
+        return parsed
+
+
+group = typer.Typer(
+    cls=_ListsByDefault,
+    help="Copies of another cluster's tables, which this cluster keeps up to date. Without a command: list them.",
+)
+
+
+@group.command("list")
+@admin_command("5s", ABOUT)
+def list_(service: Service) -> None:
+    """List the mirrors: whose tables they copy, how far they are, and why one stands still."""
+    found = service.ask("get", "mirrors")
+    if service.prints_json:
+        print(json.dumps(found, indent=2))
+        return
+    if not found:
+        print("there are no mirrors: gateways with the setting mirror_source make them; `flotta status` names problems")
+        return
+    shown = table("mirror", "source", "state", "rows copied", "lacks")
+    for one in found:
+        state = _state(one)
+        rows = str(one["rows"]) if state == "COPYING" and one["rows"] is not None else ""
+        shown.add_row(one["name"], one["source"] or "", coloured(state), rows, _lag(one))
+    out = console()
+    out.print(shown)
+    for one in found:
+        if one["promotion"]:
+            out.print(f"{one['name']} is being promoted: {one['promotion']}", soft_wrap=True)
+    for finding in mirror_findings(map(report_of_json, found)):
+        out.print(coloured("!", "yellow") if finding.is_problem else "note:", finding.text, soft_wrap=True)
+
+
+@group.command()
+@admin_command("30s", ABOUT)
+def promote(
+    service: Service,
+    names: Annotated[list[str] | None, Argument(metavar="[NAME]…", help="The mirrors.")] = None,
+    all_: Annotated[bool, Option("--all", help="All mirrors.")] = False,
+    unsafe: Annotated[
+        bool, Option("--unsafe", help=f"Do not wait for the source, because it is lost: {LOST}.")
+    ] = False,
+    cancel: Annotated[
+        bool, Option("--cancel", help="End a promotion that waits for its source. The mirrors follow that again.")
+    ] = False,
+    yes: Annotated[bool, Option("--yes", "-y", help="Do not ask whether --unsafe is meant.")] = False,
+) -> None:
+    """Make ordinary tables of mirrors, so that they take writes without their source. This cannot be undone.
+
+    The source takes no more writes to these tables, and the mirrors get its last changes: nothing is lost. If the
+    source is Armada, first stop the programs that write there. If the source is gone, add --unsafe. The command waits
+    until each mirror is promoted or cannot be, and can be repeated.
+    """
+    if bool(names) == all_:
+        fail("name the mirrors, or give --all", Exit.USAGE, ABOUT)
+    if unsafe and cancel:
+        fail("--unsafe and --cancel exclude each other", Exit.USAGE, "a promotion with --unsafe cannot be cancelled")
+    before = {one["name"]: one for one in service.ask("get", "mirrors") if one["table_id"]}
+    wanted = list(dict.fromkeys(names or before))
+    if cancel:
+        orders = [_order(service, name, "cancel") for name in wanted]
+        for one in orders:
+            one.pop("read_only", None)
+        _tell(service, orders, "the promotion of {} is not cancelled")
+        return
+    risky = [before[name] for name in wanted if name in before]
+    if unsafe and risky and not yes:
+        for one in risky:
+            typer.echo(f"{printable(one['name'])}: {_behind(one)}", err=True)
+        word = risky[0]["name"] if len(risky) == 1 else count(len(risky), "mirror")
+        confirm_by_typing(word, f"This cannot be undone: {LOST}.")
+        before |= {one["name"]: one for one in service.ask("get", "mirrors") if one["table_id"]}  # time has passed
+    orders = [_order(service, name, "promote", unsafe=unsafe) for name in wanted]
+    read_only = {one["name"] for one in orders if one.pop("read_only", False)}
+    waiting = {one["name"]: before[one["name"]] for one in orders if "refused" not in one and one["name"] in before}
+    stuck = _follow(service, waiting, unsafe=unsafe) if waiting else {}
+    for one in orders:
+        if one["name"] in stuck:
+            del one["message"]
+            one |= {"refused": f"{stuck[one['name']]}; {GONE}", "code": int(Exit.CONDITION)}
+        if one["name"] in waiting:
+            known = before[one["name"]]  # a gateway forgets how far a mirror was behind once it stops following
+            one |= {"lag_changes": known["lag_changes"] if unsafe else 0, "lag_ms": known["lag_ms"] if unsafe else 0}
+            if unsafe:
+                one["silent_ms"] = None if known["lag_changes"] is None else silence_of(report_of_json(known))
+            state = READ_ONLY.format(one["name"]) if one["name"] in read_only else "takes writes now"
+            one["message"] = f"{one['name']} {state}" + (f"; {_behind(known)}" if unsafe else "")
+    _tell(service, orders)
+
+
+@group.command()
+@admin_command("30s", ABOUT)
+def copy(
+    service: Service,
+    name: Annotated[str, Argument(metavar="NAME", help="The mirror.")],
+    yes: Annotated[bool, Option("--yes", "-y", help="Do not ask, also if rows may be lost.")] = False,
+) -> None:
+    """Copy all rows of a mirror anew from its source as it is now. Reads go on meanwhile. Rows that the source does not
+    have are deleted here."""
+    known = next((one for one in service.ask("get", "mirrors") if one["name"] == name and one["table_id"]), None)
+    if known is not None and known["problem"] and not yes:
+        if not is_terminal():
+            text = f"{name} stands still, and may have rows that its source has lost, so nothing was done"
+            fail(text, Exit.USAGE, "add --yes to copy it unasked")
+        typer.echo(printable(_problems([known])[0]), err=True)
+        typer.confirm("Rows that only this cluster has will be gone for good. Copy it anew?", abort=True, err=True)
+    done = service.ask("post", "ops", "mirrors", "copy", body={"name": name})
+    if service.prints_json:
+        print(json.dumps(done, indent=2))
+    else:
+        print(printable(f"{done['message']}; `flotta mirror` shows how far it is"))
+
+
+@group.command()
+@admin_command("30s", ABOUT)
+def rejoin(
+    service: Service,
+    names: Annotated[list[str] | None, Argument(metavar="[NAME]…", help="The tables.")] = None,
+    all_: Annotated[bool, Option("--all", help="All tables that can rejoin.")] = False,
+    yes: Annotated[bool, Option("--yes", "-y", help="Do not ask for confirmation.")] = False,
+) -> None:
+    """Make mirrors of tables that have rows. The source's rows replace theirs. This cannot be undone.
+
+    Use it when a lost site is back, or when the source was restored into a new cluster. Rows that only this cluster has
+    are lost, so take a backup first. The tables keep their permissions and options. After a planned move, tables rejoin
+    by themselves.
+    """
+    if bool(names) == all_:
+        fail("name the tables, or give --all", Exit.USAGE, ABOUT)
+    found = {one["name"]: one for one in service.ask("get", "mirrors")}
+    sources = {name: one["rejoin_cluster_id"] for name, one in found.items() if one.get("rejoin_cluster_id")}
+    wanted = list(dict.fromkeys(names or sources))
+    if not wanted:
+        fail("no table can rejoin", Exit.CONDITION, "`flotta mirror` says why a table is not mirrored")
+    risky = [name for name in wanted if name in sources]
+    if risky and not yes:
+        for name in risky:
+            text = f"{name}: its rows are replaced with those of cluster {sources[name]} at {found[name]['source']}"
+            typer.echo(printable(text), err=True)
+        word = risky[0] if len(risky) == 1 else count(len(risky), "table")
+        confirm_by_typing(word, "This cannot be undone: rows that only this cluster has are lost.")
+    # Without a source that the user has seen, the admin service refuses and says why.
+    followed = {name: one["cluster_id"] or "" for name, one in found.items()} | sources
+    orders = [_order(service, name, "rejoin", cluster_id=followed.get(name, "")) for name in wanted]
+    for one in orders:
+        one.pop("read_only", None)
+    _tell(service, orders, "{} has not rejoined")
+
+
+def _order(service: Service, name: str, order: str, **options: bool | str) -> dict[str, Any]:
+    """The answer, or the reason for a refusal."""
+    with explained(service.unreachable, service.unknown, not_found_hint=ABOUT):
+        try:
+            done = service.api.post("admin", "ops", "mirrors", order, body={"name": name, **options})
+            return {"name": name, "message": done["message"], "read_only": done.get("read_only", False)}
+        except (NotFoundError, PreconditionFailedError) as error:
+            return {"name": name, "refused": str(error), "code": _code(error)}
+
+
+def _code(error: FlottaError) -> int:
+    return int(Exit.NOT_FOUND if isinstance(error, NotFoundError) else Exit.CONDITION)
+
+
+def _follow(service: Service, waiting: dict[str, Mirror], *, unsafe: bool) -> dict[str, str]:
+    """Return once none of them is a mirror any more. Those whose planned promotion cannot end are taken out of
+    `waiting`, and returned with the reason. An unsafe promotion is ordered because of the problems that are known
+    already, so only new ones are printed."""
+    err = PlainConsole(stderr=True)
+    columns = (SpinnerColumn(), TextColumn("{task.description}", markup=False), TimeElapsedColumn())
+    told = {one["problem"] for one in waiting.values()} if unsafe else set[str]()
+    advice = "" if unsafe else f"; {CORRECT}"
+    stuck: dict[str, str] = {}
+    try:
+        with Progress(*columns, console=err, disable=not err.is_terminal, transient=True) as progress:
+            bar = progress.add_task("")
+            for found in answers(service, "mirrors"):
+                ids = {one["table_id"] for one in waiting.values()}
+                left = [one for one in found if one["table_id"] in ids]
+                if not unsafe:
+                    stuck |= {one["name"]: one["problem"] for one in left if one.get("only_unsafe")}
+                    left = [one for one in left if one["name"] not in stuck]
+                    for name in stuck.keys() & waiting.keys():
+                        del waiting[name]
+                if not left:
+                    break
+                progress.update(bar, description=printable("; ".join(map(_promotion, left[:3]))))
+                for text in _problems(one for one in left if one["problem"] not in told):
+                    progress.console.print(f"{text}{advice}", soft_wrap=True)
+                told |= {one["problem"] for one in left}
+    except KeyboardInterrupt:
+        fail("the promotion goes on", Exit.UNKNOWN, "`flotta mirror` shows how far it is; repeat the command to wait")
+    return stuck
+
+
+def _problems(mirrors: Iterable[Mirror]) -> list[str]:
+    """Why mirrors stand still."""
+    return [finding.text for finding in mirror_findings(map(report_of_json, mirrors))]
+
+
+def _tell(service: Service, orders: list[dict[str, Any]], refused: str = "{} is not promoted") -> None:
+    """Print the outcome of each order, and end the command with an exit code for all."""
+    codes = [one.pop("code") for one in orders if "refused" in one]
+    if service.prints_json:
+        print(json.dumps(orders, indent=2))
+    elif not orders:
+        print("there are no mirrors")
+    else:
+        for one in orders:
+            print(printable(one.get("message") or f"{refused.format(one['name'])}: {one['refused']}"))
+    if codes:
+        raise typer.Exit(max(codes))
+
+
+def _state(one: Mirror) -> str:
+    return state_of(report_of_json(one))
+
+
+def _promotion(one: Mirror) -> str:
+    return f"{one['name']}: {one['promotion'] or 'it is being promoted'}"
+
+
+def _lag(one: Mirror) -> str:
+    if not one["lag_changes"]:
+        if (silent_ms := silence_of(report_of_json(one))) >= SILENT_MS and not one.get("only_unsafe"):
+            return f"unknown, silent for {span(silent_ms)}"
+        return "nothing" if _state(one) == "FOLLOWING" and one["lag_changes"] == 0 else ""
+    return f"{count(one['lag_changes'], 'change')}, for {span(one['lag_ms'] or 0)}"
+
+
+def _behind(one: Mirror) -> str:
+    return behind(report_of_json(one))

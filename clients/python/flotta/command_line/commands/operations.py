@@ -1,0 +1,348 @@
+"""Commands that ask the admin service to change the cluster, or to explain it: `why`, `move`, `transfer`, `drain`,
+`rebalance`, `reshard`, `compact`, `ops`."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import re
+import time
+from collections.abc import Callable, Iterator
+from inspect import signature
+from pathlib import Path
+from typing import Annotated, Any
+
+import typer
+from rich.progress import BarColumn, Progress, TextColumn, TimeElapsedColumn
+from typer import Argument, Option
+
+from flotta._core.plain_text import printable
+from flotta.command_line.admin_api import AdminApi
+from flotta.command_line.commands.keys import Json, Timeout, with_parameters
+from flotta.command_line.support import NOT_FOUND_HINT, Exit, complete_from_map, duration_ms, explained, fail, find
+from flotta.command_line.tables import PlainConsole, coloured, console, joined, table
+from flotta.command_line.times import local_time
+from flotta.errors import FlottaError, NotFoundError, RateLimitedError, UnavailableError
+
+POLL_S = 0.5
+SILENCE_S = 30.0  # how long the admin service may be silent during `--wait`
+DECISIONS = 10
+SHARD = re.compile(r"shard-|[tg]\d+-\d+$")
+"""Ids of shards: `shard-3` in the table `default`, `t10012-3` in another table, `g10012-3` in a table with tags."""
+
+Admin = Annotated[
+    str | None, Option("--admin", "-a", metavar="URL", help="The admin service. Environment: FLOTTA_ADMIN.")
+]
+KeyFile = Annotated[
+    Path | None,
+    Option(
+        "--admin-key-file",
+        metavar="FILE",
+        help="File with the admin key. Environment: FLOTTA_ADMIN_API_KEY, or …_KEY_FILE.",
+    ),
+]
+Wait = Annotated[bool, Option("--wait", "-w", help="Show the progress until it has ended.")]
+
+
+def of_map(kind: str) -> Any:
+    return lambda incomplete: complete_from_map(kind, incomplete)
+
+
+ShardId = Annotated[str, Argument(metavar="SHARD", autocompletion=of_map("shards"), help="E.g. shard-7.")]
+NodeId = Annotated[str, Argument(metavar="NODE", autocompletion=of_map("nodes"), help="E.g. node-2.")]
+
+
+class Service:
+    """The admin service that the flags name. Errors end the command with an explanation. `about` says where to look if
+    something is missing, or exists already."""
+
+    def __init__(
+        self, admin: str | None, key_file: Path | None, timeout: str, about: str = "", *, prints_json: bool = False
+    ) -> None:
+        self.prints_json = prints_json
+        where = find(admin=admin, admin_key_file=key_file)
+        self.url = where.admin
+        named = f"name a running admin service with --admin (this address is from {where.admin_from})"
+        self.unreachable = f"see `flotta status`; start a cluster with `flotta dev`, or {named}"
+        self.unknown = "it may have been begun: look with `flotta ops` before you repeat it"
+        self.about = about or NOT_FOUND_HINT
+        self.not_now = about or "nothing was done; `flotta why SHARD|NODE` and `flotta ops` say what is in the way"
+        with explained(self.unreachable):
+            self.api = AdminApi(where.admin, where.admin_key, duration_ms(timeout, "--timeout"), where.tls, where.token)
+
+    def ask(self, method: str, *path: str, **how: Any) -> Any:
+        """The answer. An error ends the command."""
+        with explained(self.unreachable, self.unknown, self.not_now, self.about):
+            try:
+                return getattr(self.api, method)("admin", *path, **how)
+            except UnavailableError as error:
+                if self.api.answered:
+                    fail(str(error), Exit.UNAVAILABLE, "the admin service runs; see `flotta status`, then try again")
+                raise
+
+    def findings(self, about: str) -> list[Any]:
+        """Problems and remarks about a node or a shard. Earlier releases have none."""
+        with explained(self.unreachable, self.unknown), contextlib.suppress(NotFoundError):
+            found: list[Any] = self.api.get("admin", "cluster", "findings", about=about)["findings"]
+            return found
+        return []
+
+
+def admin_command(timeout: str, about: str = "") -> Callable[[Callable[..., None]], Callable[..., None]]:
+    """Gives a command the options that all commands for the admin service have. It gets them as its `service`.
+    `timeout` is the default of --timeout."""
+
+    def decorated(command: Callable[..., None]) -> Callable[..., None]:
+        def run(
+            admin: Admin = None, key_file: KeyFile = None, timeout: Timeout = timeout, json_: Json = False, **own: Any
+        ) -> None:
+            command(Service(admin, key_file, timeout, about, prints_json=json_), **own)
+
+        _, *own = signature(command, eval_str=True).parameters.values()
+        *shared, _ = signature(run, eval_str=True).parameters.values()
+        return with_parameters(run, command, [*own, *shared])
+
+    return decorated
+
+
+@admin_command("5s")
+def why(
+    service: Service,
+    subject: Annotated[str, Argument(metavar="SHARD|NODE", autocompletion=of_map("both"), help="A shard or a node.")],
+) -> None:
+    """Explain the state of a shard or a node: reasons, next steps and earlier decisions."""
+    is_shard = SHARD.match(subject) is not None
+    found = service.ask("get", "shards", subject, "explain") if is_shard else service.ask("get", "nodes", subject)
+    decisions = service.ask("get", "decisions", subject=subject, limit=DECISIONS)["decisions"]
+    findings = service.findings(subject)
+    if service.prints_json:
+        print(json.dumps(found | {"decisions": decisions, "findings": findings}, indent=2))
+        return
+    out = console()
+    if is_shard:
+        out.print(joined(f"{subject} is ", coloured(found["health"])))
+        for title, sentences in (("now", found["now"]), ("next", found["next"])):
+            for sentence in sentences:
+                out.print(f"{title}: {sentence}", soft_wrap=True)
+    else:
+        out.print(joined(f"{subject} is ", coloured(found["status"]), f" at {found['address']}"))
+    shown = table("when", "map", "kind", "decided because", "by")
+    for decision in decisions:
+        when = local_time(decision["time_ms"])
+        shown.add_row(when, str(decision["map_version"]), decision["kind"], decision["reason"], decision.get("by", ""))
+    if decisions:
+        out.print(shown)
+    for one in findings:
+        out.print(coloured("!", "yellow") if one["is_problem"] else "note:", one["text"], soft_wrap=True)
+
+
+@admin_command("10s")
+def move(
+    service: Service,
+    shard: ShardId,
+    from_node: Annotated[
+        str, Argument(metavar="FROM", autocompletion=of_map("nodes"), help="The node with the replica.")
+    ],
+    to_node: Annotated[str, Argument(metavar="TO", autocompletion=of_map("nodes"), help="The node that gets it.")],
+    wait: Wait = False,
+) -> None:
+    """Move one replica of a shard from one node to another. It usually stays there until the next rebalance."""
+    body = {"from_node_id": from_node, "to_node_id": to_node}
+    ordered(service, service.ask("post", "shards", shard, "move", body=body), wait)
+
+
+@admin_command("10s")
+def transfer(service: Service, shard: ShardId, node: NodeId) -> None:
+    """Transfer the leadership of a shard to another node, if the replica there can lead soon."""
+    found = service.ask("post", "shards", shard, "leader", text=node)
+    if service.prints_json:
+        print(json.dumps(found, indent=2))
+    else:
+        print(printable(f"{shard} is to be led by {node}; its leader is {found['leader'] or 'nobody'} now"))
+
+
+@admin_command("10s")
+def drain(
+    service: Service,
+    node: NodeId,
+    cancel: Annotated[bool, Option("--cancel", help="End the drain. The node gets replicas again soon.")] = False,
+    remove: Annotated[bool, Option("--remove", help="Remove the node from the cluster at the end, for good.")] = False,
+    yes: Annotated[bool, Option("--yes", "-y", help="Do not ask whether --remove is meant.")] = False,
+    wait: Wait = False,
+) -> None:
+    """Empty a node: its leaderships and replicas move away. It serves until the last one has moved."""
+    if cancel and (remove or wait):
+        fail("--cancel ends a drain at once", Exit.USAGE, "leave out --remove and --wait")
+    if remove and not yes:
+        typer.confirm(f"{node} can never come back under this name or with this data. Remove it?", abort=True, err=True)
+    if cancel:
+        answer = service.ask("delete", "nodes", node, "drain")
+    else:
+        answer = service.ask("post", "nodes", node, "decommission" if remove else "drain")
+    ordered(service, answer, wait)
+
+
+@admin_command("10s")
+def rebalance(service: Service, wait: Wait = False) -> None:
+    """Distribute replicas and leaderships evenly over the nodes, also shards that were moved by hand."""
+    ordered(service, service.ask("post", "cluster", "rebalance"), wait)
+
+
+@admin_command("10s")
+def reshard(
+    service: Service,
+    shards: Annotated[int, Argument(metavar="SHARDS", min=1, help="The new number of shards.")],
+    name: Annotated[str, Option("--table", help="The table that is changed.")] = "default",
+    wait: Wait = False,
+) -> None:
+    """Change the number of a table's shards while it serves. Shards split, merge, or first split and then merge."""
+    ordered(service, service.ask("post", "tables", name, "shards", body={"num_shards": shards}), wait)
+
+
+@admin_command("10s")
+def compact(
+    service: Service,
+    shards: Annotated[
+        list[str] | None,
+        Argument(metavar="[SHARD]…", autocompletion=of_map("shards"), help="Only these shards. Default: all."),
+    ] = None,
+    nodes: Annotated[
+        list[str] | None,
+        Option(
+            "--node",
+            metavar="NODE",
+            autocompletion=of_map("nodes"),
+            help="Only replicas on this node; may be repeated.",
+        ),
+    ] = None,
+    wait: Wait = False,
+) -> None:
+    """Free the space of deleted, expired and replaced rows: nodes rewrite the files of their replicas."""
+    service.ask("post", "ops", "compact", body={"target_shards": shards or [], "target_nodes": nodes or []})
+    number = service.api.begun
+    operation = service.ask("get", "ops", str(number)) if number is not None else None
+    message = "replicas are rewritten, one at a time on each node" if operation else "there is no replica to rewrite"
+    ordered(service, {"message": message, "operation": operation}, wait)
+
+
+@admin_command("5s")
+def ops(
+    service: Service,
+    number: Annotated[int | None, Argument(metavar="[NUMBER]", min=1, help="Only this one.")] = None,
+    cancel: Annotated[bool, Option("--cancel", help="Cancel it.")] = False,
+    wait: Wait = False,
+) -> None:
+    """List operations, or follow or cancel one."""
+    if number is None and (cancel or wait):
+        fail("--cancel and --wait need the number of an operation", Exit.USAGE, "`flotta ops` lists them")
+    if cancel and wait:
+        fail("--cancel ends the operation, so there is nothing to --wait for", Exit.USAGE, "leave it out")
+    if number is not None and cancel:
+        ordered(service, service.ask("post", "ops", str(number), "cancel"), wait=False)
+        return
+    if number is not None and wait:
+        _end(service, number)
+    found = service.ask("get", "ops")["operations"] if number is None else [service.ask("get", "ops", str(number))]
+    if service.prints_json:
+        print(json.dumps(found if number is None else found[0], indent=2))
+        return
+    shown = table("number", "what", "status", "done", "text", "by")
+    for one in found:
+        done = f"{one['steps_done']}/{one['steps_total']}"
+        text, by = one["outcome"] or one["text"], one.get("by", "")  # earlier releases do not tell who ordered it
+        shown.add_row(str(one["id"]), one["operation"], coloured(one["status"]), done, text, by)
+    out = console()
+    out.print(shown)
+    for one in found:
+        if reason := one.get("waits_for"):
+            out.print(coloured("!", "yellow"), _waiting(one["id"], reason), soft_wrap=True)
+
+
+def _waiting(number: int, reason: str) -> str:
+    return f"operation {number} cannot go on: {reason}"
+
+
+def ordered(service: Service, answer: Any, wait: bool) -> None:
+    """Print what an order has begun. With `wait`, follow the operation to its end, and end the command with its
+    outcome."""
+    operation = answer["operation"]
+    if wait and operation is not None:
+        if not service.prints_json:
+            print(printable(answer["message"]))
+        _end(service, operation["id"])
+    if service.prints_json:
+        print(json.dumps(answer, indent=2))
+        return
+    print(printable(answer["message"]))
+    if operation is not None and operation["status"] == "RUNNING":
+        number = operation["id"]
+        print(f"operation {number}: follow it with `flotta ops {number} --wait`{_how_to_cancel(operation)}")
+
+
+def _how_to_cancel(operation: Any) -> str:
+    """The end of a sentence about a running operation."""
+    cancel = f"`flotta ops {operation['id']} --cancel`"
+    if operation["operation"] == "recover":
+        return "; it cannot be cancelled"
+    if operation["operation"] == "shard-count":
+        return f"; {cancel} works while shards merge and no source is sealed; a split cannot be cancelled"
+    return f", end it with {cancel}"
+
+
+def waited(service: Service, number: int) -> Any:
+    """The operation once it has ended. Meanwhile a terminal shows its progress."""
+    err = PlainConsole(stderr=True)
+    count = TextColumn("{task.completed:.0f}/{task.total:.0f}")
+    columns = (TextColumn("{task.description}", markup=False), BarColumn(), count, TimeElapsedColumn())
+    seen: dict[str, Any] = {}  # the last state of the operation; empty before the first answer
+    try:
+        with Progress(*columns, console=err, disable=not err.is_terminal, transient=True) as progress:
+            return _followed(service, number, progress, seen)
+    except KeyboardInterrupt:
+        end = _how_to_cancel(seen) if seen else ""
+        fail(f"operation {number} goes on", Exit.UNKNOWN, f"follow it with `flotta ops {number} --wait`{end}")
+
+
+def _followed(service: Service, number: int, progress: Progress, seen: dict[str, Any]) -> Any:
+    bar = progress.add_task(f"operation {number}", total=1)
+    for found in answers(service, "ops", str(number)):
+        if found["status"] != "RUNNING":
+            return found
+        reason = found.get("waits_for")  # earlier releases do not tell
+        if reason and reason != seen.get("waits_for"):
+            progress.console.print(_waiting(number, reason), soft_wrap=True)
+        seen.update(found)
+        text, total = printable(found["text"]), found["steps_total"]
+        progress.update(bar, description=text, total=total, completed=found["steps_done"])
+    return None
+
+
+def answers(service: Service, *path: str) -> Iterator[Any]:
+    """Ask the admin service again and again. Once it takes no request for longer than `SILENCE_S`, its error ends the
+    command. Any other error does so at once."""
+    heard_s = time.monotonic()
+    while True:
+        try:
+            found = service.api.get("admin", *path)
+        except FlottaError as error:
+            passes = isinstance(error, UnavailableError | RateLimitedError)
+            if passes and time.monotonic() - heard_s <= SILENCE_S:
+                time.sleep(POLL_S)
+                continue
+            with explained(service.unreachable, service.unknown, service.not_now, service.about, in_parts=True):
+                raise
+        heard_s = time.monotonic()
+        yield found
+        time.sleep(POLL_S)
+
+
+def _end(service: Service, number: int) -> None:
+    """Follow an operation to its end, and end the command with its outcome."""
+    operation = waited(service, number)
+    if service.prints_json:
+        print(json.dumps(operation, indent=2))
+    else:
+        text = operation["outcome"] or operation["text"]
+        print(printable(f"operation {operation['id']} is {operation['status']}: {text}"))
+    codes = {"DONE": Exit.OK, "CANCELLED": Exit.CONDITION, "RUNNING": Exit.UNKNOWN}
+    raise typer.Exit(codes.get(operation["status"], Exit.FAILED))

@@ -1,0 +1,109 @@
+"""`flotta scan`: prints rows in key order, as they arrive."""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+from typing import Annotated
+
+from flotta_cluster.hashing import DEFAULT_TABLE
+from typer import Option
+
+from flotta._core.plain_text import on_a_line
+from flotta.command_line.commands.key_commands import client_of
+from flotta.command_line.commands.keys import Gateway, Json, Table, Timeout
+from flotta.command_line.support import (
+    Exit,
+    as_json,
+    explained,
+    fail,
+    find,
+    token_bytes,
+    token_text,
+    where_to_look,
+)
+from flotta.errors import FlottaError
+from flotta.models import Consistency, Entry
+
+Prefix = Annotated[str, Option("--prefix", "-p", metavar="KEY", help="Only keys with this prefix.")]
+Start = Annotated[str, Option("--start", metavar="KEY", help="Only keys from here on, this one included.")]
+End = Annotated[str, Option("--end", metavar="KEY", help="Only keys before this one.")]
+Limit = Annotated[int | None, Option("--limit", "-n", min=1, metavar="N", help="At most so many rows.")]
+Token = Annotated[
+    str,
+    Option("--token", metavar="TOKEN", help="Continue an earlier scan at the token that it printed."),
+]
+
+
+def scan(
+    prefix: Prefix = "",
+    start: Start = "",
+    end: End = "",
+    limit: Limit = None,
+    keys_only: Annotated[bool, Option("--keys-only", "-k", help="Print keys without values.")] = False,
+    count: Annotated[bool, Option("--count", help="Print only the number of keys.")] = False,
+    reverse: Annotated[bool, Option("--reverse", help="The greatest key first.")] = False,
+    eventual: Annotated[bool, Option("--eventual", help="Any replica may answer; it may lag behind.")] = False,
+    token: Token = "",
+    table: Table = DEFAULT_TABLE,
+    gateway: Gateway = None,
+    timeout: Timeout = "5s",
+    json_: Json = False,
+) -> None:
+    """Print the rows of a range in key order, one per line: key, tab, value. Without options: all rows of
+    `default`.
+
+    --timeout applies to each page of rows. With --json each line is a JSON object.
+    """
+    if count and (keys_only or reverse or limit is not None or token):
+        fail("--count prints a number", Exit.USAGE, "leave out --keys-only, --reverse, --limit and --token")
+    where = find(gateway=gateway)
+    consistency = Consistency.EVENTUAL if eventual else Consistency.STRONG
+    low, high, begins = os.fsencode(start), os.fsencode(end), os.fsencode(prefix)
+    reached = token_bytes(token, "--token")
+    with client_of(where, timeout) as client, explained(where_to_look(where), "the rows were not read; try again"):
+        if count:
+            number = client.table(table).count(begins, start=low, end=high, consistency=consistency)
+            print(json.dumps({"count": number}) if json_ else number)
+            return
+        rows = client.table(table).scan(
+            begins,
+            start=low,
+            end=high,
+            reverse=reverse,
+            limit=limit or 0,
+            keys_only=keys_only,
+            consistency=consistency,
+            token=reached,
+        )
+        since = 0  # rows printed since `reached`
+        try:
+            for page in rows.pages():
+                for entry in page.entries:
+                    since += 1
+                    print(_line(entry, keys_only, json_))
+                sys.stdout.flush()
+                reached, since = page.token, 0
+        except FlottaError as error:
+            if reached:
+                print(
+                    f"flotta: the printed rows are right; continue with --token {token_text(reached)}", file=sys.stderr
+                )
+            raise error
+        except KeyboardInterrupt:
+            on = f"continue with --token {token_text(reached)}" if reached else "run the command again for all rows"
+            if reached and since:
+                on = f"{on}, which prints the last {since} row{'s' * (since > 1)} again"
+            fail("interrupted", Exit.UNKNOWN, on)
+    if reached:
+        print(f"flotta: there may be more; continue with --token {token_text(reached)}", file=sys.stderr)
+
+
+def _line(entry: Entry, keys_only: bool, json_: bool) -> str:
+    if not json_:
+        key = on_a_line(entry.key)
+        return key if keys_only else f"{key}\t{on_a_line(entry.value)}"
+    facts = {"version": entry.version, "update_time_ms": entry.update_time_ms, "expire_time_ms": entry.expire_time_ms}
+    value = {} if keys_only else as_json("value", entry.value)
+    return json.dumps(as_json("key", entry.key) | value | facts)

@@ -1,0 +1,190 @@
+"""`flotta status`, `flotta cluster`, `flotta nodes` and `flotta shards`: the state of a cluster."""
+
+from __future__ import annotations
+
+import json
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import asdict
+from typing import Annotated
+
+import typer
+from flotta_cluster.hashing import DEFAULT_TABLE, table_of
+from flotta_cluster.health.mirror_reports import summary
+from flotta_cluster.health.overview import Overview
+from flotta_cluster.health.process_findings import CLUSTERS_MIXED
+from flotta_cluster.health.processes import OTHER_TLS, Peer
+from rich.console import Console
+from rich.text import Text
+from typer import Option
+
+from flotta.command_line.certificates import reasons
+from flotta.command_line.commands.keys import Gateway, Json, Timeout
+from flotta.command_line.mirror_status import with_told_mirrors
+from flotta.command_line.overview import gather
+from flotta.command_line.support import CERTIFICATE_HINT, Exit, complete_from_map, duration_ms, fail, find, run
+from flotta.command_line.tables import coloured, console, joined, node_table, shard_table, table
+
+Coordinators = Annotated[
+    str | None,
+    Option(
+        "--coordinators", "-c", metavar="HOST:PORT,…", help="Coordinators to ask. Environment: FLOTTA_COORDINATORS."
+    ),
+]
+NO_MAP_HINT = "see `flotta status`; start a cluster with `flotta dev`, or name its coordinators with --coordinators"
+TLS_HINT = "compare --tls-ca, --tls-cert and --tls-key with the TLS settings of these processes"
+SHARDS_SHOWN_MAX = 24
+"""If there are more shards, `status` shows only those without a leader or in a change, and no more than this number."""
+OnNode = Annotated[
+    str | None,
+    Option(
+        "--node",
+        metavar="NODE",
+        help="Only shards on this node.",
+        autocompletion=lambda incomplete: complete_from_map("nodes", incomplete),
+    ),
+]
+
+
+def status(
+    gateway: Gateway = None,
+    coordinators: Coordinators = None,
+    timeout: Timeout = "2s",
+    json_: Json = False,
+) -> None:
+    """Show coordinators, gateways, nodes and shards, and the problems of the cluster.
+
+    Exit code 0: no problem; 1: a problem, which is printed; 4: no answer.
+    """
+    where = find(gateway=gateway, coordinators=coordinators)
+    timeout_ms = duration_ms(timeout, "--timeout")
+    work = gather(where.gateway, where.coordinators, timeout_ms, where.tls, has_token=bool(where.token))
+    overview = with_told_mirrors(run(work, where), where, timeout_ms)
+    if json_:
+        print(json.dumps(overview.as_json(), indent=2))
+    elif overview.reachable:
+        _print(overview, console())
+    if not overview.reachable:
+        _fail_for_tls("nobody can be reached", (*overview.gateways, *overview.coordinators))
+        fail(
+            f"nobody answers at gateway {', '.join(where.gateway)} (from {where.gateway_from}) or coordinators "
+            f"{', '.join(where.coordinators)} (from {where.coordinators_from})",
+            Exit.UNAVAILABLE,
+            "start a cluster with `flotta dev`, or name one with --gateway and --coordinators",
+        )
+    raise typer.Exit(Exit.NOT_FOUND if overview.problems else Exit.OK)
+
+
+def cluster(coordinators: Coordinators = None, timeout: Timeout = "2s", json_: Json = False) -> None:
+    """Show the cluster in numbers: its map, nodes and shards by state, and coordinators."""
+    found = _map(coordinators, timeout)
+    facts = {
+        "cluster_id": found.cluster_id,
+        "map_version": found.map_version,
+        "num_shards": found.num_shards,
+        "replication_factor": found.replication_factor,
+        "nodes": dict(sorted(Counter(node.status for node in found.nodes).items())),
+        "shards": dict(sorted(Counter(shard.state for shard in found.shards).items())),
+        "shards_without_leader": sum(not shard.leader for shard in found.shards),
+        "coordinators": {peer.address: peer.state for peer in found.coordinators},
+    }
+    if json_:
+        print(json.dumps(facts | {"problems": found.problems, "remarks": found.remarks}, indent=2))
+        return
+    made = table("", "")
+    made.show_header = False
+    for name, value in facts.items():
+        if isinstance(value, dict):
+            parts = [joined(coloured(key), f" {count}") for key, count in value.items()]
+            if name == "coordinators":
+                parts = [joined(f"{peer.address} ", coloured(peer.state)) for peer in found.coordinators]
+            made.add_row(name.replace("_", " "), Text(", ").join(parts))
+        else:
+            made.add_row(name.replace("_", " "), str(value))
+    out = console()
+    out.print(made)
+    _print_findings(found, out)
+
+
+def nodes(coordinators: Coordinators = None, timeout: Timeout = "2s", json_: Json = False) -> None:
+    """List the storage nodes with their status, leaderships and replicas."""
+    found = _map(coordinators, timeout)
+    if json_:
+        print(json.dumps([asdict(node) for node in found.nodes], indent=2))
+    else:
+        console().print(node_table(found.nodes))
+
+
+def shards(
+    node: OnNode = None, coordinators: Coordinators = None, timeout: Timeout = "2s", json_: Json = False
+) -> None:
+    """List the shards, with their leaders and replicas."""
+    found = _map(coordinators, timeout)
+    if node is not None and node not in {one.node_id for one in found.nodes}:
+        fail(f"there is no node {node!r}", Exit.NOT_FOUND, "`flotta nodes` lists them")
+    chosen = tuple(shard for shard in found.shards if node is None or node in shard.replicas)
+    if json_:
+        print(json.dumps([asdict(shard) for shard in chosen], indent=2))
+    else:
+        console().print(shard_table(chosen))
+
+
+def _map(coordinators: str | None, timeout: str) -> Overview:
+    """The state that the coordinators report. Ends the command if none has a map, or if they belong to two clusters."""
+    where = find(coordinators=coordinators)
+    found = run(gather((), where.coordinators, duration_ms(timeout, "--timeout"), where.tls), where)
+    for finding in found.findings:
+        if finding.kind == CLUSTERS_MIXED:
+            fail(f"{where.coordinators_from}: {finding.text}", Exit.USAGE)
+    if not found.has_map:
+        _fail_for_tls("no coordinator returns the shard map", found.coordinators)
+        states = ", ".join(f"{peer.address} {peer.state}" for peer in found.coordinators)
+        fail(
+            f"no coordinator returns the shard map (addresses from {where.coordinators_from}): {states}",
+            Exit.UNAVAILABLE,
+            NO_MAP_HINT,
+        )
+    return found
+
+
+def _fail_for_tls(what: str, peers: Sequence[Peer]) -> None:
+    """End the command if certificates or TLS settings explain why these processes are not reached."""
+    if text := reasons(peers):
+        is_mismatch = any(peer.state == OTHER_TLS for peer in peers)
+        fail(f"{what}: {text}", Exit.UNAVAILABLE, TLS_HINT if is_mismatch else CERTIFICATE_HINT)
+
+
+def _print(overview: Overview, out: Console) -> None:
+    if overview.has_map:
+        shards = f"{overview.num_shards} shards, replication factor {overview.replication_factor}"
+        if any(table_of(shard.shard_id) != DEFAULT_TABLE for shard in overview.shards):
+            shards = (
+                f"{len(overview.shards)} shards; table {DEFAULT_TABLE} has {overview.num_shards} of them, "
+                f"with replication factor {overview.replication_factor}"
+            )
+        out.print(f"cluster {overview.cluster_id or '(no id)'}, map version {overview.map_version}, {shards}")
+    if mirrors := summary(overview.mirrors):
+        out.print(f"{mirrors} (`flotta mirror` lists them)")
+    peers = table("", "address", "state", "id", "term", "release")
+    groups = {"coordinator": overview.coordinators, "gateway": overview.gateways, "admin": overview.admins}
+    for kind, group in groups.items():
+        for peer in group:
+            peers.add_row(kind, peer.address, coloured(peer.state), peer.node_id, str(peer.term or ""), peer.release)
+    out.print(peers)
+    if overview.nodes:
+        out.print(node_table(overview.nodes))
+    shown = overview.shards
+    if len(shown) > SHARDS_SHOWN_MAX:
+        shown = tuple(shard for shard in shown if not (shard.leader and shard.state == "STABLE"))[:SHARDS_SHOWN_MAX]
+    if shown:
+        out.print(shard_table(shown))
+    if len(shown) < len(overview.shards):
+        out.print(f"{len(overview.shards) - len(shown)} more shards: `flotta shards` lists them")
+    _print_findings(overview, out)
+
+
+def _print_findings(overview: Overview, out: Console) -> None:
+    for remark in overview.remarks:
+        out.print("note:", remark)
+    for problem in overview.problems:
+        out.print(coloured("!", "yellow"), problem)

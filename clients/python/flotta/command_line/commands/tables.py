@@ -1,0 +1,158 @@
+"""`flotta table`: creates, lists, shows, changes and drops tables through a gateway."""
+
+from __future__ import annotations
+
+import json
+import sys
+from contextlib import AbstractContextManager
+from dataclasses import asdict
+from typing import Annotated
+
+import typer
+from flotta_cluster.health.overview import shard_row
+from flotta_cluster.table_options import options_in_words
+from flotta_proto.flotta import tables_pb2 as pb
+from typer import Argument, Option
+
+from flotta._core.plain_text import printable
+from flotta._sync import table_admin
+from flotta._sync.calls import Calls
+from flotta.command_line.commands.keys import Gateway, Json, Timeout
+from flotta.command_line.gateway_calls import gateway_calls
+from flotta.command_line.support import Exit, fail
+from flotta.command_line.tables import console, shard_table, table
+
+LIST_HINT = "`flotta table list` shows the tables that there are"
+
+group = typer.Typer(
+    no_args_is_help=True, help="Create, list, show, set and drop tables: keyspaces with their own shards."
+)
+Name = Annotated[str, Argument(metavar="NAME", help="The table: 1 to 200 characters, without /.")]
+
+
+@group.command()
+def create(
+    name: Name,
+    shards: Annotated[int, Option("--shards", min=1, metavar="N", help="How many it begins with.")] = 1,
+    replicas: Annotated[
+        int | None,
+        Option("--replicas", min=1, metavar="N", help="Replicas per shard. Default: 3, or what the coordinators set."),
+    ] = None,
+    tags: Annotated[bool, Option("--tags", help="The part of a key between { and } decides its shard.")] = False,
+    gateway: Gateway = None,
+    timeout: Timeout = "30s",
+    json_: Json = False,
+) -> None:
+    """Create a table, and wait until it can be used."""
+    with _calls(gateway, timeout) as calls:
+        made = table_admin.create(calls, name, shards, replicas, tags, None)
+    print(json.dumps(_facts(made.table) | {"message": made.message}, indent=2) if json_ else printable(made.message))
+
+
+@group.command("list")
+def list_(gateway: Gateway = None, timeout: Timeout = "5s", json_: Json = False) -> None:
+    """List the tables that you may read."""
+    with _calls(gateway, timeout) as calls:
+        found = table_admin.listed(calls, None)
+    if json_:
+        print(json.dumps([_facts(one) for one in found], indent=2))
+        return
+    shown = table("table", "id", "shards", "replicas", "options")
+    for one in found:
+        shown.add_row(one.name, one.table_id, str(one.num_shards), _replicas(one), _options(one))
+    console().print(shown)
+
+
+@group.command()
+def show(name: Name, gateway: Gateway = None, timeout: Timeout = "5s", json_: Json = False) -> None:
+    """Show the shards of a table, with their leaders and replicas."""
+    with _calls(gateway, timeout) as calls:
+        found = table_admin.described(calls, name, None)
+    rows = tuple(shard_row(shard, is_lost=shard.shard_id in found.lost_shards) for shard in found.shards)
+    if json_:
+        print(json.dumps(_facts(found) | {"placement": [asdict(row) for row in rows]}, indent=2))
+    else:
+        if options := _options(found):
+            print(printable(f"{name}: {options}"))
+        console().print(shard_table(rows))
+
+
+@group.command("set")
+def set_(
+    name: Name,
+    read_only: Annotated[
+        bool | None, Option("--read-only/--writable", help="Refuse or accept writes.", show_default=False)
+    ] = None,
+    value_bytes_max: Annotated[
+        int | None,
+        Option("--value-bytes-max", min=0, metavar="N", help="The largest value; 0: the limit of the nodes."),
+    ] = None,
+    yes: Annotated[
+        bool, Option("--yes", "-y", help="Do not ask, also if the table has moved to another cluster.")
+    ] = False,
+    gateway: Gateway = None,
+    timeout: Timeout = "30s",
+    json_: Json = False,
+) -> None:
+    """Change the options of a table, and wait until its live nodes enforce them."""
+    if read_only is None and value_bytes_max is None:
+        fail("nothing is to be changed", Exit.USAGE, "name an option: `flotta table set --help` shows them")
+    with _calls(gateway, timeout) as calls:
+        if read_only is False and not yes:
+            _ask_if_moved(table_admin.described(calls, name, None))
+        done = table_admin.set_options(calls, name, read_only, value_bytes_max, None)
+    print(json.dumps(_facts(done.table) | {"message": done.message}, indent=2) if json_ else printable(done.message))
+
+
+@group.command()
+def drop(
+    name: Name,
+    yes: Annotated[bool, Option("--yes", "-y", help="Do not ask whether this is meant.")] = False,
+    gateway: Gateway = None,
+    timeout: Timeout = "30s",
+    json_: Json = False,
+) -> None:
+    """Delete a table with all its rows."""
+    if not yes:
+        if not is_terminal():
+            fail("no terminal to confirm this in, so nothing was done", Exit.USAGE, "add --yes to drop it unasked")
+        typer.confirm(f"All rows of {printable(name)} will be gone for good. Drop it?", abort=True, err=True)
+    with _calls(gateway, timeout) as calls:
+        table_admin.drop(calls, name, None)
+    print(json.dumps({"name": name, "dropped": True}) if json_ else f"{printable(name)} is dropped")
+
+
+def _ask_if_moved(found: pb.Table) -> None:
+    """End the command unless the table is still the one to write to, or the user knows better."""
+    if not found.options.moved_to:
+        return
+    text = f"{printable(found.name)} has moved to cluster {found.options.moved_to}, and nothing merges two tables"
+    if not is_terminal():
+        fail(
+            f"{text}, so nothing was done",
+            Exit.USAGE,
+            "add --yes if that cluster has not taken it over, or is given up",
+        )
+    typer.confirm(f"{text}. Has that cluster not taken it over, or is it given up?", abort=True, err=True)
+
+
+def is_terminal() -> bool:
+    """Whether a person can be asked."""
+    return sys.stdin is not None and sys.stdin.isatty()
+
+
+def _calls(gateway: str | None, timeout: str) -> AbstractContextManager[Calls]:
+    return gateway_calls(gateway, timeout, f"it may have been done, or be under way: {LIST_HINT}", LIST_HINT)
+
+
+def _replicas(found: pb.Table) -> str:
+    wanted = str(found.replication_factor)
+    return f"{found.replicas} of {wanted}" if 0 < found.replicas < found.replication_factor else wanted
+
+
+def _options(found: pb.Table) -> str:
+    return ", ".join(options_in_words(found.table_id, found.options))
+
+
+def _facts(found: pb.Table) -> dict[str, str | int]:
+    return asdict(table_admin.info_of(found))

@@ -1,0 +1,75 @@
+"""`flotta watch-map`: prints changes of the shard map as they happen."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+from dataclasses import asdict
+from typing import Annotated
+
+from flotta_cluster.shard_map import ShardMap
+from typer import Option
+
+from flotta._async.channels import AsyncChannels
+from flotta._async.map_watch import AsyncMapWatch
+from flotta._core.arguments import tls_of
+from flotta.command_line.commands.keys import Json
+from flotta.command_line.commands.status import NO_MAP_HINT, Coordinators
+from flotta.command_line.endpoints import Endpoints
+from flotta.command_line.map_changes import changes
+from flotta.command_line.support import find, run
+from flotta.command_line.tables import console
+from flotta.errors import InvalidArgumentError, UnavailableError
+
+Count = Annotated[int | None, Option("--count", "-n", min=1, metavar="N", help="End after N updates of the map.")]
+
+
+def watch_map(count: Count = None, coordinators: Coordinators = None, json_: Json = False) -> None:
+    """Show changes of the shard map as they happen, until Ctrl-C. Quick changes may come as one.
+
+    With --json each line has the number of a version, and how nodes and shards changed since the line before.
+    """
+    where = find(coordinators=coordinators)
+    with contextlib.suppress(KeyboardInterrupt):
+        run(_follow(where, count, json_), where, NO_MAP_HINT)
+
+
+async def _follow(where: Endpoints, count: int | None, json_: bool) -> None:
+    news: asyncio.Queue[tuple[ShardMap, ShardMap]] = asyncio.Queue()
+    channels = AsyncChannels(tls_of(where.tls))
+    watch = AsyncMapWatch(
+        where.coordinators, channels, lambda before, after: news.put_nowait((before, after)), grace_s=0
+    )
+    try:
+        if not await watch.fetch():
+            if watch.mixed:
+                raise InvalidArgumentError(f"{where.coordinators_from}: {watch.mixed}")
+            source = f"(addresses from {where.coordinators_from})"
+            raise UnavailableError(f"no coordinator answers {source}: {watch.trouble}")
+        if watch.current.version:
+            news.get_nowait()
+        found = watch.current
+        if json_:
+            print(json.dumps({"map_version": found.version, "changes": []}), flush=True)
+        else:
+            console().print(f"map {found.version}: {len(found.nodes)} nodes, {len(found.shards)} shards; now waiting")
+        await watch.start()
+        while count is None or count > 0:
+            _show_changes(*await news.get(), json_)
+            count = None if count is None else count - 1
+    finally:
+        await watch.stop()
+        await channels.close()
+
+
+def _show_changes(before: ShardMap, after: ShardMap, json_: bool) -> None:
+    found = changes(before, after)
+    if json_:
+        print(json.dumps({"map_version": after.version, "changes": [asdict(one) for one in found]}), flush=True)
+        return
+    out = console()
+    for one in found or ():
+        out.print(f"map {after.version}: {f'{one.kind} {one.subject}'.strip()}: {one.text}", soft_wrap=True)
+    if not found:
+        out.print(f"map {after.version}: no change of a node or shard")

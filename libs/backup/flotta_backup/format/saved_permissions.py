@@ -1,0 +1,95 @@
+"""Permissions and credentials as a backup saves them. Of tokens it has only digests. Pure.
+
+A table's: `{"anonymous": {"right": "none"}, "app": {"right": "write", "rate": 100}}`. Only grants for this table are
+saved, not those for all tables. `anonymous` is the exception: its right is always saved, also if it comes from a grant
+for all tables. A table where everybody may do everything, without limits, has no saved rights at all.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Any, Final
+
+from flotta_cluster.permissions import ALL_TABLES, ANONYMOUS, CLUSTER, Right
+from flotta_cluster.table_options import is_read_only
+from flotta_proto.flotta import access_pb2 as access
+from flotta_proto.flotta import operator_pb2 as pb
+from flotta_proto.kvdb.coordinator_pb2 import TableRecord
+
+from flotta_backup.format.manifest import SavedCredential
+
+RULED: Final = ("read_only", "value_bytes_max")
+SCOPES: Final = {ALL_TABLES: access.ALL_TABLES, CLUSTER: access.CLUSTER}
+LIMITS: Final = ("rate", "bytes", "keys")
+LIMIT_MAX: Final = 1 << 50
+
+Rights = Mapping[str, Mapping[str, Any]]
+
+
+def rights_of(state: access.AccessState, table_id: str) -> dict[str, dict[str, Any]]:
+    """The rights for a table; empty if everybody may do everything, without limits."""
+    anonymous = grant_of_anonymous(state, table_id)
+    if anonymous.right == access.ADMIN and not _limits(anonymous):
+        return {}
+    grants = ((one.name, grant) for one in state.credentials for grant in one.grants)
+    found = {name: grant for name, grant in grants if (grant.scope, grant.table) == (access.TABLE, table_id)}
+    found[ANONYMOUS] = anonymous
+    return {name: _saved(grant) for name, grant in sorted(found.items())}
+
+
+def credentials_of(state: access.AccessState, now_ms: int) -> dict[str, SavedCredential]:
+    """The value of `Manifest.credentials`, which is plain JSON. `now_ms`: the wall time at which `state` was read."""
+    return {
+        credential.name: SavedCredential(
+            tokens={token.digest: now_ms + token.left_ms if token.left_ms else 0 for token in credential.tokens},
+            grants=grants_by_scope(credential),
+        )
+        for credential in state.credentials
+    }
+
+
+def grants_by_scope(credential: access.Credential) -> dict[str, dict[str, Any]]:
+    scopes = {number: scope for scope, number in SCOPES.items()}
+    return {scopes.get(grant.scope, grant.table): _saved(grant) for grant in credential.grants}
+
+
+def grant_of_anonymous(state: access.AccessState, table_id: str) -> access.Grant:
+    """The grant that applies to clients without a token."""
+    known = next((one for one in state.credentials if one.name == ANONYMOUS), None)
+    if known is None:  # the default, until an operator changes it
+        return access.Grant(scope=access.ALL_TABLES, right=access.ADMIN)
+    own = [grant for grant in known.grants if (grant.scope, grant.table) == (access.TABLE, table_id)]
+    of_all = [grant for grant in known.grants if grant.scope == access.ALL_TABLES]
+    return next(iter((*own, *of_all)), access.Grant())
+
+
+def saved_grants(rights: Rights) -> Iterable[pb.SavedGrant]:
+    """The grants for the coordinators. A generator, so damaged rights raise their ValueError or TypeError only while it
+    is read."""
+    for name, one in rights.items():
+        if not isinstance(one, Mapping):
+            raise ValueError(f"the saved right of {name!r:.100} is damaged")
+        right = {known.name.lower(): known for known in Right}.get(one["right"]) if "right" in one else None
+        limits = {limit: value for limit, value in one.items() if limit != "right"}
+        fits = all(limit in LIMITS and type(value) is int and 0 < value <= LIMIT_MAX for limit, value in limits.items())
+        if right is None or not fits:
+            raise ValueError(f"the saved right of {name!r:.100} is damaged")
+        yield pb.SavedGrant(credential=name, right=right, **limits)
+
+
+def _saved(grant: access.Grant) -> dict[str, Any]:
+    return {"right": Right(grant.right).name.lower()} | _limits(grant)
+
+
+def _limits(grant: access.Grant) -> dict[str, int]:
+    return {limit: value for limit in LIMITS if (value := getattr(grant, limit))}
+
+
+def options_of(table: TableRecord, state: access.AccessState) -> dict[str, Any]:
+    """The options of a table for its backup: those in `RULED`, and its rights unless everybody may do everything
+    without limits. A mirror is saved as an ordinary table."""
+    ruled = {field.name: value for field, value in table.options.ListFields() if field.name in RULED}
+    if not is_read_only(table.options):
+        ruled.pop("read_only", None)
+    rights = rights_of(state, table.table_id)
+    return {**ruled, **({"rights": rights} if rights else {})}

@@ -1,0 +1,215 @@
+"""What `flotta status` and the admin service report about a cluster: its problems, and facts worth knowing. Pure.
+
+Coordinators keep notes about what they cannot repair, and processes report notices about themselves. Each has a kind, a
+subject and a sentence. An unknown kind counts as a problem, so only a new kind without need for action has to be added
+here, to `HARMLESS_KINDS`.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from typing import Final, NamedTuple
+
+from flotta_proto.kvdb import coordinator_pb2 as pb
+
+from flotta_cluster.hashing import DEFAULT_TABLE, table_of
+from flotta_cluster.health.map_survey import MapSurvey, Quorum, ThinShard, survey
+from flotta_cluster.wording import count, name_some
+
+QUORUM_LOST: Final = "quorum-lost"
+REPLICAS_MISSING: Final = "replicas-missing"
+NO_SHARDS: Final = "no-shards"
+NODE_DRAINED: Final = "node-drained"
+NODE_CUT_OFF: Final = "node-cut-off"
+"""A node is DEAD for the coordinators, but its port answers."""
+NODE_TLS_MISMATCH: Final = "node-tls-mismatch"
+"""While TLS is being turned on or off, other processes cannot reach a node, now or in the next round."""
+NODE_FLAPPING: Final = "node-flapping"
+RESTORE_RUNNING: Final = "restore-running"
+RESTORE_INTERRUPTED: Final = "restore-interrupted"
+RESTORE_KINDS: Final = (RESTORE_RUNNING, RESTORE_INTERRUPTED)
+"""Kinds of notes about tables that still lack rows of a backup."""
+CERTIFICATE_ENDS: Final = "certificate-ends"
+CERTIFICATE_IS_SHORT: Final = "certificate-is-short"
+"""The certificate ends within weeks, because it was made for a short time."""
+MIRROR_STOPPED: Final = "mirror-stopped"
+MIRROR_LEFT_OUT: Final = "mirror-left-out"
+"""A table of the source is not mirrored, for example because a table here has its name."""
+PLAINTEXT_ACCEPTED: Final = "plaintext-accepted"
+"""A process with TLS also accepts connections without it, as its `tls_mode` says."""
+HARMLESS_KINDS: Final = frozenset(
+    {NODE_DRAINED, NODE_FLAPPING, RESTORE_RUNNING, CERTIFICATE_IS_SHORT, MIRROR_LEFT_OUT, PLAINTEXT_ACCEPTED}
+)
+"""Kinds of notes and notices that require no action."""
+
+
+class ClusterFinding(NamedTuple):
+    """One fact about a cluster that an operator should read."""
+
+    kind: str  # never changes: programs compare it
+    subject: str  # a node, table, shard, operation, backup or process; empty: the whole cluster
+    text: str  # what is wrong, and what to do
+    is_problem: bool = True  # False: no action is required
+
+
+def finding_of_notice(kind: str, subject: str, text: str) -> ClusterFinding:
+    """A note of the coordinators, or a notice of a process, as a finding."""
+    return ClusterFinding(kind, subject, text, kind not in HARMLESS_KINDS)
+
+
+def judge(
+    state: pb.ClusterState,
+    notes: Iterable[ClusterFinding] = (),
+    shards: MapSurvey | None = None,
+    running: Collection[str] = (),
+) -> tuple[ClusterFinding, ...]:
+    """The findings from the shard map, from the notices in its node records, and from the coordinators' notes, each
+    once. `shards`: the survey of the map, if the caller has kept it; then `state` need not have the shards. `running`:
+    nodes that are known to run, whatever the map says.
+
+    The map shows in every release which shards have no quorum. A note about a lost quorum is therefore left out if the
+    map shows the same.
+    """
+    shards = shards or survey(state)
+    without = tuple(_without_quorum(shards, running))
+    thin_tables = {shards.table_name(shard.shard_id) for shard in shards.thin}
+    told = {(one.kind, one.subject) for one in without}
+    standing = [_weighed(note, thin_tables) for note in notes if (note.kind, note.subject) not in told]
+    explained = {note.subject for note in standing if note.kind == REPLICAS_MISSING}
+    thin = [shard for shard in shards.thin if shards.table_name(shard.shard_id) not in explained]
+    return (
+        *_of_nodes(state, shards.held, running),
+        *([_no_shards(state)] if shards.is_empty else []),
+        *without,
+        *_leaderless(shards.without_leader),
+        *standing,
+        *_fewer_replicas(thin),
+    )
+
+
+def findings_about(state: pb.ClusterState, findings: Iterable[ClusterFinding], name: str) -> tuple[ClusterFinding, ...]:
+    """The findings that matter for one node or shard: those about itself, its table or its nodes, and those whose text
+    names it."""
+    names = {DEFAULT_TABLE: DEFAULT_TABLE} | {table.table_id: table.name for table in state.tables}
+    shards = [shard for shard in state.shards.values() if name in (shard.shard_id, *shard.replicas)]
+    subjects = {name, *(names.get(table_of(shard.shard_id), "") for shard in shards)}
+    if name in state.shards:
+        subjects.update(state.shards[name].replicas)
+    named = re.compile(rf"(?<![\w.-]){re.escape(name)}(?![\w-])")
+    kinds = RESTORE_KINDS if _restoring(state) & subjects else ()  # these findings have the backup as subject
+    return tuple(one for one in findings if one.subject in subjects or one.kind in kinds or named.search(one.text))
+
+
+def _restoring(state: pb.ClusterState) -> set[str]:
+    """Names of the tables that still lack rows of a backup."""
+    others = {table.name for table in state.tables if table.options.restoring}
+    return others | ({DEFAULT_TABLE} if state.partitioning.options.restoring else set())
+
+
+def quorum_lost_text(table: str, shards: Sequence[str], dead: Sequence[str], running: Collection[str] = ()) -> str:
+    advice = "start the nodes again with their data directories, or, if those are lost, see `flotta recover`"
+    if cut_off := [node_id for node_id in dead if node_id in running]:
+        advice = f"{_are(cut_off, 'still running')}, so restore the connection to the coordinators first"
+    return (
+        f"{count(len(shards), 'shard')} of {table} ({name_some(shards)}) lost the quorum, because {_are(dead, 'DEAD')}"
+        f": nothing can be written there, and nothing moved or mended; {advice}"
+    )
+
+
+def no_leader_finding(
+    silent: Sequence[str], asked: int, *, data_is_served: bool | None, unknown: Sequence[str] = ()
+) -> ClusterFinding:
+    """The finding when no coordinator returns the shard map. `silent`: the addresses that do not answer, of `asked`
+    ones. `data_is_served`: None if nobody is known who could tell. `unknown`: further addresses, of coordinators that
+    cannot be asked but may be running. They are no evidence of a lost quorum."""
+    answering = asked - len(silent) - len(unknown)
+    if answering > asked // 2:
+        what = f"no coordinator leads, though {answering} of {asked} answer"
+        advice = "if that lasts more than a few seconds, check that they reach each other and have the same TLS "
+        advice += "settings and internal token"
+    elif unknown:
+        what = f"no leading coordinator is found: {name_some(unknown)} may be running, but cannot be asked from here"
+        advice = "fix the connection to them first" + (f", and start {name_some(silent)} again" if silent else "")
+    else:
+        what = f"the coordinators lost their quorum: {answering} of {asked} {'answers' if answering == 1 else 'answer'}"
+        advice = f"start {name_some(silent)} again, or, if their disks are lost, see `flotta recover coordinators`"
+    served = (
+        "data is served meanwhile, where storage nodes run" if data_is_served else "no gateway says that it serves data"
+    )
+    if data_is_served is None:
+        served = "storage nodes and gateways that run go on serving data"
+    text = f"{what}; {served}; nodes, shards and tables cannot be shown, changed or mended before one leads; {advice}"
+    return ClusterFinding("no-coordinator-leads", "", text)
+
+
+def _no_shards(state: pb.ClusterState) -> ClusterFinding:
+    what = "there are no shards yet:" if state.nodes else "the cluster is empty: register storage nodes, then"
+    return ClusterFinding(NO_SHARDS, "", f"{what} POST /admin/config/shard-init")
+
+
+def _of_nodes(state: pb.ClusterState, held: Mapping[str, int], running: Collection[str]) -> Iterator[ClusterFinding]:
+    nodes = [state.nodes[name] for name in sorted(state.nodes)]
+    for node in nodes:
+        if node.status != pb.ALIVE:
+            advice = "" if node.node_id in running else ": look at its log, and start it again with its data directory"
+            yield ClusterFinding("node-away", node.node_id, _away(node, held.get(node.node_id, 0)) + advice)
+    for node in nodes:
+        yield from (finding_of_notice(notice.kind, node.node_id, notice.text) for notice in node.detail.notices)
+
+
+def _away(node: pb.NodeRecord, held: int) -> str:
+    has = f", which has replicas of {held} shards" if held > 1 else ""
+    status = pb.NodeStatus.Name(node.status)
+    return f"node {node.node_id} is {status}{has}"
+
+
+def _without_quorum(shards: MapSurvey, running: Collection[str]) -> Iterator[ClusterFinding]:
+    """Yields one finding per table for shards without a quorum, and one for shards that may be without one."""
+    tables: dict[str, dict[str, Quorum]] = {}
+    for shard_id, quorum in shards.without_quorum.items():
+        tables.setdefault(shards.table_name(shard_id), {})[shard_id] = quorum
+    for table, found in sorted(tables.items()):
+        lost = {shard_id: quorum for shard_id, quorum in found.items() if quorum.is_lost}
+        if lost:
+            dead = sorted({node_id for quorum in lost.values() for node_id in quorum.dead})
+            yield ClusterFinding(QUORUM_LOST, table, quorum_lost_text(table, list(lost), dead, running))
+        doubtful = {shard_id: quorum for shard_id, quorum in found.items() if quorum.is_doubtful}
+        if doubtful:
+            silent = sorted({node_id for quorum in doubtful.values() for node_id in quorum.silent})
+            text = (
+                f"{count(len(doubtful), 'shard')} of {table} ({name_some(list(doubtful))}) may be without a quorum, "
+                f"because {_are(silent, 'SUSPECT')}: writes wait there until more nodes answer"
+            )
+            yield ClusterFinding("quorum-in-doubt", table, text)
+
+
+def _leaderless(shards: Sequence[str]) -> Iterator[ClusterFinding]:
+    if shards:
+        one = shards[0]
+        many = f"{one} has no leader" if len(shards) == 1 else f"{len(shards)} shards have no leader"
+        yield ClusterFinding("no-leader", one, f"{many}, so nothing can be written there; `flotta why {one}` says why")
+
+
+def _weighed(note: ClusterFinding, thin_tables: Iterable[str]) -> ClusterFinding:
+    """A table may ask for more replicas than there are nodes. For tables other than `default`, that is a problem only
+    if they have fewer replicas than the nodes allow."""
+    if note.kind == REPLICAS_MISSING and note.subject not in thin_tables:
+        return note._replace(is_problem=False)
+    return note
+
+
+def _fewer_replicas(shards: Sequence[ThinShard]) -> Iterator[ClusterFinding]:
+    """Reports shards with fewer replicas than wanted: one more failure could stop them."""
+    if not shards:
+        return
+    factor = max(shard.wanted for shard in shards)
+    least = min(shards, key=lambda shard: shard.has)
+    many = f"{len(shards)} shards have" if len(shards) > 1 else f"{least.shard_id} has"
+    example = f"; {least.shard_id} has {least.has}" if len(shards) > 1 else f": {least.has}"
+    text = f"{many} fewer replicas than {factor}{example}; `flotta why {least.shard_id}` says what they wait for"
+    yield ClusterFinding(REPLICAS_MISSING, least.shard_id, text)
+
+
+def _are(nodes: Sequence[str], status: str) -> str:
+    return f"{name_some(nodes)} {'is' if len(nodes) == 1 else 'are'} {status}"

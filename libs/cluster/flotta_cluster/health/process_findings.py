@@ -1,0 +1,226 @@
+"""What the answers of gateways and coordinators say about a cluster, together with its map. Pure.
+
+`flotta status` asks the gateways that it is given, which must work, and all others. For the admin service all gateways
+are others.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from flotta_proto.kvdb import coordinator_pb2 as pb
+
+from flotta_cluster.cluster_ids import intended_cluster, mixed_clusters_reason
+from flotta_cluster.health.findings import CERTIFICATE_ENDS, ClusterFinding, finding_of_notice, judge, no_leader_finding
+from flotta_cluster.health.map_survey import MapSurvey
+from flotta_cluster.health.processes import (
+    OTHER_SERVICE,
+    OTHER_TLS,
+    SAID,
+    UNKNOWN,
+    UNRESOLVED,
+    CoordinatorAnswer,
+    GatewayAnswer,
+    Peer,
+)
+
+CLUSTERS_MIXED = "clusters-mixed"
+"""The kind of finding for addresses of two clusters."""
+TLS_ADVICE = "compare the TLS settings on both sides; a running cluster changes them in steps, with tls_mode"
+
+
+class AddressAdvice(NamedTuple):
+    """Advice about the addresses of the coordinators."""
+
+    correct: str  # if one of them is no coordinator
+    add: str  # if there may be others
+
+
+@dataclass(frozen=True, slots=True)
+class CoordinatorAnswers:
+    """The answers of all coordinators that were asked. Those of another cluster are only in `every` and `peers`."""
+
+    every: Sequence[CoordinatorAnswer]
+    answers: Sequence[CoordinatorAnswer]
+    mixed: str
+    """Why the addresses do not belong together; empty: they do."""
+    gateways: Mapping[str, str]
+    """The release of each gateway that reports to the coordinators, by its address."""
+    admins: tuple[Peer, ...]
+    silent: frozenset[str]
+    """Addresses of gateways and admin services that fell silent."""
+
+    @property
+    def peers(self) -> tuple[Peer, ...]:
+        return tuple(answer.peer for answer in self.every)
+
+
+def told_by(every: Sequence[CoordinatorAnswer], own_cluster: str = "") -> CoordinatorAnswers:
+    ids = {answer.peer.address: answer.cluster_id for answer in every}
+    answers = [answer for answer in every if answer.cluster_id in ("", intended_cluster(ids, own_cluster))]
+    lists = [answer.gateways for answer in answers if answer.gateways is not None]
+    admins = {one.address: one.release or UNKNOWN for there in lists for one in there.admins}
+    return CoordinatorAnswers(
+        every,
+        answers,
+        mixed_clusters_reason(ids, own_cluster),
+        {one.address: one.release or UNKNOWN for there in lists for one in there.gateways},
+        tuple(_reported(address, admins) for address in sorted(admins)),
+        frozenset(one for there in lists for one in there.silent_addresses),
+    )
+
+
+def gateway_peers(
+    told: CoordinatorAnswers, named: Sequence[GatewayAnswer], others: Sequence[GatewayAnswer], unasked: Sequence[str]
+) -> tuple[Peer, ...]:
+    """`unasked`: addresses of gateways that only the coordinators know."""
+    return (
+        *(one.peer for one in named),
+        *(one.peer if one.peer.answers else _reported(one.peer.address, told.gateways, one.peer.why) for one in others),
+        *(_reported(address, told.gateways) for address in unasked),
+    )
+
+
+def findings_of(
+    told: CoordinatorAnswers,
+    state: pb.ClusterState | None,
+    named: Sequence[GatewayAnswer],
+    others: Sequence[GatewayAnswer],
+    advice: AddressAdvice,
+    *,
+    is_served: bool | None,
+    probed: Sequence[ClusterFinding] = (),
+    shards: MapSurvey | None = None,
+) -> tuple[ClusterFinding, ...]:
+    """All findings about a cluster. `state`: the map with the nodes' notices; None: no coordinator tells it. With
+    `shards`, it need not have the shards. `is_served`: whether some process says that it serves data; None: nobody
+    could be asked. `probed`: findings about certificates and TLS settings. The subject of each is running."""
+    notes = _notes(told.answers, named)
+    return (
+        *([ClusterFinding(CLUSTERS_MIXED, "", told.mixed)] if told.mixed else ()),
+        *_of_gateways(named),
+        *_of_coordinators(told.answers, state, advice, is_served=is_served),
+        *(notes if state is None else judge(state, notes, shards, {one.subject for one in probed})),
+        *probed,
+        *_remarks(named, others, told.answers),
+    )
+
+
+def _reported(address: str, releases: Mapping[str, str], why: str = "") -> Peer:
+    return Peer(address, SAID, release=releases.get(address, UNKNOWN), why=why)
+
+
+def newest_map(answers: Sequence[CoordinatorAnswer]) -> pb.ClusterState | None:
+    """The newest map, with the notices of its nodes. It is empty if a coordinator says that there is none yet."""
+    told = [answer.map for answer in answers if answer.map is not None]
+    if not told:
+        return None
+    state = max((one.state for one in told), key=lambda state: state.map_version)
+    add_notices(state, answers)
+    return state
+
+
+def add_notices(state: pb.ClusterState, answers: Sequence[CoordinatorAnswer]) -> None:
+    """Give the nodes of a map the notices, the release and the last heartbeat that the leading coordinator heard of."""
+    heard = next((answer.nodes for answer in answers if answer.nodes is not None), pb.ListNodesResponse())
+    for node in heard.nodes:
+        if node.node_id in state.nodes:
+            known = state.nodes[node.node_id]
+            known.detail.CopyFrom(node.detail)
+            known.last_heartbeat_ms = max(known.last_heartbeat_ms, node.last_heartbeat_ms)
+
+
+def _notes(answers: Sequence[CoordinatorAnswer], gateways: Sequence[GatewayAnswer]) -> list[ClusterFinding]:
+    """Problems that the coordinators have on record, and problems of gateways that are not on record yet."""
+    told = next((answer.notes for answer in answers if answer.notes is not None), None)
+    notes = [] if told is None else [finding_of_notice(note.kind, note.subject, note.text) for note in told.notes]
+    texts = {note.text for note in notes}
+    said = ((peer.address, health.problem) for peer, health in gateways if health.problem not in ("", *texts))
+    return [*notes, *(finding_of_notice(CERTIFICATE_ENDS, address, text) for address, text in said)]
+
+
+def _of_gateways(answers: Sequence[GatewayAnswer]) -> Iterator[ClusterFinding]:
+    for peer, health in answers:
+        if not peer.up:
+            why = f": {health.not_ready}" if health.not_ready else ""
+            yield ClusterFinding(
+                "gateway-down", peer.address, f"gateway {peer.address}: {peer.state}{why}{_advice(peer)}"
+            )
+
+
+def _of_coordinators(
+    answers: Sequence[CoordinatorAnswer],
+    state: pb.ClusterState | None,
+    advice: AddressAdvice,
+    *,
+    is_served: bool | None,
+) -> Iterator[ClusterFinding]:
+    for answer in answers:
+        if answer.peer.state == OTHER_SERVICE:
+            text = f"what listens at {answer.peer.address} is not a coordinator: {advice.correct}"
+            yield ClusterFinding("coordinator-down", answer.peer.address, text)
+    answers = [answer for answer in answers if answer.peer.state != OTHER_SERVICE]
+    silent = [answer.peer for answer in answers if not answer.peer.up]
+    if state is None and answers:
+        down = [peer.address for peer in silent if peer.seems_down]
+        unknown = [peer.address for peer in silent if not peer.seems_down]
+        found = no_leader_finding(down, len(answers), data_is_served=is_served, unknown=unknown)
+        are_some = len(silent) not in (0, len(answers))
+        yield (found if are_some else found._replace(text=f"{found.text}; if there are others, {advice.add}"))
+    for peer in silent:
+        if state is not None or not peer.seems_down:
+            text = f"coordinator {peer.address}: {peer.state}{_advice(peer)}"
+            yield ClusterFinding("coordinator-down", peer.address, text)
+    for answer in answers:
+        address = answer.peer.address
+        if answer.not_ready and state is not None:
+            text = f"coordinator {address} takes no part: {answer.not_ready}; see whether the others reach it"
+            yield ClusterFinding("coordinator-not-ready", address, text)
+        yield from (finding_of_notice(notice.kind, address, notice.text) for notice in answer.notices)
+    if state is not None and all(answer.nodes is None for answer in answers):
+        yield ClusterFinding("nodes-unheard", "", "no coordinator could tell what the nodes say is wrong with them")
+
+
+def _remarks(
+    named: Sequence[GatewayAnswer], others: Sequence[GatewayAnswer], answers: Sequence[CoordinatorAnswer]
+) -> Iterator[ClusterFinding]:
+    """Remarks about all gateways, and the problems of those that the command does not name."""
+    for peer, health in (*named, *others):
+        if health.remark:
+            yield ClusterFinding("gateway-remark", peer.address, f"gateway {peer.address}: {health.remark}", False)
+    for peer, health in others:
+        if health.not_ready:
+            yield ClusterFinding(
+                "gateway-down", peer.address, f"gateway {peer.address}: {peer.state}: {health.not_ready}"
+            )
+        elif peer.state == OTHER_TLS:  # its clients may have other settings than the caller
+            text = f"gateway {peer.address} cannot be asked from here: it {peer.why}"
+            yield ClusterFinding("gateway-not-reached", peer.address, text, False)
+        elif peer.why:
+            text = f"gateway {peer.address}: {peer.state}{_advice(peer)}"
+            yield ClusterFinding("gateway-down", peer.address, text)
+        elif not peer.answers:
+            text = (
+                f"gateway {peer.address} runs, as it tells the coordinators, and is not reached from here: if clients "
+                "do not reach it either, start it with an address that they reach (--advertise HOST:PORT)"
+            )
+            yield ClusterFinding("gateway-not-reached", peer.address, text, False)
+    silent = {one.address: one.silent_ms for answer in answers if answer.gateways for one in answer.gateways.silent}
+    for address, silent_ms in sorted(silent.items()):
+        text = (
+            f"gateway {address} has said nothing for {silent_ms // 1000} s: if it still runs, it knows no revocation "
+            "since, for up to an hour"
+        )
+        yield ClusterFinding("gateway-silent", address, text, False)
+
+
+def _advice(peer: Peer) -> str:
+    if peer.state == OTHER_TLS:
+        return f": it {peer.why}; {TLS_ADVICE}"
+    if peer.state == UNRESOLVED:
+        return "; correct the address or the DNS record, which on Kubernetes exists only while the pod does"
+    if peer.why:
+        return f": {peer.why}; replace it, and no restart is needed"
+    return "; start it again, or look at its log" if peer.seems_down else ""

@@ -1,0 +1,1 @@
+"""Requests to storage nodes: their kinds, limits, validation and replies."""

@@ -1,0 +1,150 @@
+"""Refuses transactions with invalid fields. Storage nodes check each transaction before it is logged, and gateways
+those of most clients."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from typing import Any, Final, TypeVar
+
+from flotta_proto.flotta.storage_pb2 import READ_TXN
+from flotta_proto.flotta.txn_pb2 import Compare, DeleteStep, GetStep, Step, Txn
+
+from flotta_cluster.errors import InvalidArgument, PayloadTooLarge
+from flotta_cluster.requests.request_checks import RequestLimits, check_size, check_ttl
+from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
+from flotta_cluster.requests.row_digest import DIGEST_BYTES
+
+Part = TypeVar("Part", Compare, Step)
+
+STEPS_MAX: Final = 10_000
+"""Most compares and steps in one transaction."""
+RANGES_MAX: Final = 1_000
+"""Most ranges in the compares and steps of one transaction."""
+NUMBER_BYTES_MAX: Final = 20  # of the decimal number that an `add` stores
+_TARGETS: Final = frozenset(Compare.Target.values())
+_RELATIONS: Final = frozenset(Compare.Relation.values())
+_EXACT: Final = frozenset((Compare.EQUAL, Compare.NOT_EQUAL))
+_WRITES: Final = frozenset(("put", "delete", "add", "touch"))
+
+
+@dataclass(frozen=True, slots=True)
+class TxnEffects:
+    writes: bool
+    makes_rows: bool  # or rewrites existing ones
+
+
+def check_txn(txn: Txn, limits: RequestLimits) -> TxnEffects:
+    """Raises InvalidArgument or PayloadTooLarge, which name the field."""
+    count = len(txn.compares) + len(txn.success) + len(txn.failure)
+    if not count:
+        raise InvalidArgument("txn has neither compares nor steps")
+    if count > STEPS_MAX:
+        raise InvalidArgument(f"txn has {count} compares and steps; the limit is {STEPS_MAX}")
+    range_count = 0
+    writes = makes_rows = False
+    for field, compare in _named("compares", txn.compares):
+        _check_compare(field, compare)
+        _check_keys(field, compare)
+        range_count += compare.HasField("range_end")
+    for name in ("success", "failure"):
+        for field, step in _named(name, getattr(txn, name)):
+            kind = step.WhichOneof("step")
+            if kind is None:
+                raise InvalidArgument(f"{field} is empty, or of a kind that this release does not support")
+            found = getattr(step, kind)
+            ranged = kind in ("get", "delete") and found.HasField("range_end")
+            _check_keys(field, found, ranged=ranged)
+            _check_sizes(field, step, kind, limits)
+            range_count += ranged
+            writes = writes or kind in _WRITES
+            makes_rows = makes_rows or kind in ("put", "add", "touch")
+    if range_count > RANGES_MAX:
+        raise InvalidArgument(f"txn has {range_count} ranges; the limit is {RANGES_MAX}")
+    return TxnEffects(writes, makes_rows)
+
+
+def check_label(kind: int, effects: TxnEffects) -> None:
+    """Raise InvalidArgument for a transaction that writes under the kind READ_TXN, which needs only the permission to
+    read."""
+    if kind == READ_TXN and effects.writes:
+        raise InvalidArgument("txn has steps that write, so its kind must be TXN, not READ_TXN")
+
+
+def writes_rows(txn: Txn) -> bool:
+    """Whether the transaction may write: it has more than reads."""
+    return any(step.WhichOneof("step") != "get" for step in (*txn.success, *txn.failure))
+
+
+def first_key(txn: Txn) -> bytes:
+    """The key by which the shard of a transaction is found. An empty transaction has none, and is refused later."""
+    if txn.compares:
+        return txn.compares[0].key
+    for step in (*txn.success, *txn.failure):
+        kind = step.WhichOneof("step")
+        if kind is not None:
+            key: bytes = getattr(step, kind).key
+            return key
+    return b""
+
+
+def point_keys(txn: Txn) -> Iterator[bytes]:
+    """The keys of the single rows that the transaction may read or write."""
+    for compare in txn.compares:
+        if not compare.HasField("range_end"):
+            yield compare.key
+    for step in (*txn.success, *txn.failure):
+        kind = step.WhichOneof("step")
+        if kind is not None:
+            found = getattr(step, kind)
+            if kind not in ("get", "delete") or not found.HasField("range_end"):
+                yield found.key
+
+
+def key_ranges(txn: Txn) -> Iterator[tuple[bytes, bytes]]:
+    """The bounds of the ranges that the transaction may read or delete."""
+    for part in (
+        *txn.compares,
+        *(getattr(step, step.WhichOneof("step") or "get") for step in (*txn.success, *txn.failure)),
+    ):
+        if isinstance(part, Compare | GetStep | DeleteStep) and part.HasField("range_end"):
+            yield part.key, part.range_end
+
+
+def _named(name: str, parts: Sequence[Part]) -> Iterator[tuple[str, Part]]:
+    """Each part with its name for error messages, such as `txn.compares[0]`."""
+    return ((f"txn.{name}[{position}]", part) for position, part in enumerate(parts))
+
+
+def _check_compare(field: str, compare: Compare) -> None:
+    if compare.target not in _TARGETS:
+        raise InvalidArgument(f"{field}.target has the unknown value {compare.target}")
+    if compare.relation not in _RELATIONS:
+        raise InvalidArgument(f"{field}.relation has the unknown value {compare.relation}")
+    if compare.target in (Compare.EXISTS, Compare.ROWS) and compare.relation not in _EXACT:
+        target = Compare.Target.Name(compare.target)
+        raise InvalidArgument(f"{field}.relation must be EQUAL or NOT_EQUAL for {target}, which has no order")
+    if compare.target == Compare.ROWS and len(compare.value) != DIGEST_BYTES:
+        raise InvalidArgument(f"{field}.value has {len(compare.value)} bytes; a digest of rows has {DIGEST_BYTES}")
+
+
+def _check_keys(field: str, part: Any, *, ranged: bool | None = None) -> None:
+    """Only a range may begin with the empty key, which stands for the first row."""
+    is_range = part.HasField("range_end") if ranged is None else ranged
+    if not part.key and not is_range:
+        raise InvalidArgument(f"{field}.key must not be empty")
+    for name in ("key", "range_end") if is_range else ("key",):
+        # A range may begin just after the longest key, which takes one byte more.
+        check_size(f"{field}.{name}", len(getattr(part, name)), KEY_BYTES_MAX + is_range)
+    if is_range and part.range_end and part.key > part.range_end:
+        raise InvalidArgument(f"{field}.key comes after its range_end; a range has its smaller key first")
+
+
+def _check_sizes(field: str, step: Step, kind: str, limits: RequestLimits) -> None:
+    if kind == "put":
+        check_size(f"{field}.value", len(step.put.value), limits.value_bytes_max, PayloadTooLarge)
+    if kind == "add" and limits.value_bytes_max < NUMBER_BYTES_MAX:
+        text = f"{field}.value may need {NUMBER_BYTES_MAX} bytes, and the limit is {limits.value_bytes_max}"
+        raise PayloadTooLarge(text)
+    if kind in ("put", "touch"):
+        check_ttl(f"{field}.ttl_ms", getattr(step, kind).ttl_ms)

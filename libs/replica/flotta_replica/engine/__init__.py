@@ -1,0 +1,1 @@
+"""The storage engine: named spaces in one RocksDB."""

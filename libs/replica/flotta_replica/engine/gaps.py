@@ -1,0 +1,239 @@
+"""Remembers key ranges of a replica that have no rows: its *gaps*.
+
+RocksDB keeps a tombstone for every deleted row until a compaction, and a scan has to pass them all. A scan from the
+head of a queue or an index would therefore pass everything that was taken from there since the last compaction. So a
+replica remembers where a long search found nothing, and the next scan begins behind that range.
+
+Invariants: no row of the live state lies in a gap, because `wrote` sees every batch before the next scan. Another state
+(after a start or a restore) begins without gaps. Gaps never change what a scan finds.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections import deque
+from collections.abc import Iterator, Sequence
+from time import perf_counter_ns
+from typing import Final
+
+from flotta_replica.api import FrozenEngineView, LiveEngineView, Row, View
+from flotta_replica.engine.key_readahead import READAHEAD_ROWS, KeyReadahead
+
+GAPS_MAX: Final = 256  # most gaps that are remembered for one replica
+TOMBSTONE_NS: Final = 100  # the time that a scan takes to pass one deleted row
+LONG_SEARCH_NS: Final = 1_000_000
+"""When a search in a frozen state took this long, and the live state has changed since, that one is searched too."""
+RECHECKED_ROWS: Final = 8
+
+
+class Gaps:
+    """Disjoint ranges `low <= key < high` in order, no two of which touch. For one thread. `api.KnownGaps` describes
+    the methods that scans use.
+
+    At the limit, the gap with the lowest rank is dropped, which may be the newest. Each use ranks a gap at `_floor`
+    plus the time that it took to find it. `_floor` rises with each use and each drop, so unused gaps fall behind."""
+
+    __slots__ = ("_floor", "_highs", "_lows", "_ranks", "_worths", "readahead", "writes")
+
+    def __init__(self) -> None:
+        self._lows: list[bytes] = []
+        self._highs: list[bytes] = []
+        self._ranks: list[int] = []  # 0: a split has left this part of a gap, and no scan has used it since
+        self._worths: list[int] = []  # the time in ns that it took to find the gap
+        self._floor = 0
+        self.writes = 0
+        """The number of batches so far. A range that a view found empty is a gap only while this number stays the
+        same."""
+        self.readahead: KeyReadahead | None = None
+
+    def __len__(self) -> int:
+        return len(self._lows)
+
+    def is_live(self) -> bool:
+        return True
+
+    def learn(self, low: bytes, high: bytes, took_ns: int = 0) -> None:
+        if low >= high:
+            return
+        first, last = bisect_left(self._highs, low), bisect_right(self._lows, high)
+        if first < last:  # join the gaps that touch the new one
+            low, high = min(low, self._lows[first]), max(high, self._highs[last - 1])
+            took_ns = max(took_ns, sum(self._worths[first:last]))
+        self._lows[first:last] = [low]
+        self._highs[first:last] = [high]
+        self._worths[first:last] = [took_ns]
+        self._ranks[first:last] = [self._rank(took_ns)]
+        if len(self._lows) > GAPS_MAX:
+            least = min(self._ranks)
+            self._floor = max(self._floor, least)
+            self._forget(self._ranks.index(least))
+
+    def after(self, low: bytes) -> bytes:
+        at = bisect_right(self._lows, low) - 1
+        if at < 0 or self._highs[at] <= low:
+            return low
+        self._ranks[at] = self._rank(self._worths[at])
+        return self._highs[at]
+
+    def before(self, high: bytes) -> bytes:
+        at = bisect_left(self._lows, high) - 1
+        if at < 0 or self._highs[at] < high:
+            return high
+        self._ranks[at] = self._rank(self._worths[at])
+        return self._lows[at]
+
+    def above(self, low: bytes) -> tuple[bytes, bytes] | None:
+        at = bisect_left(self._lows, low)
+        return (self._lows[at], self._highs[at]) if at < len(self._lows) else None
+
+    def below(self, high: bytes) -> tuple[bytes, bytes] | None:
+        at = bisect_right(self._highs, high) - 1
+        return (self._lows[at], self._highs[at]) if at >= 0 else None
+
+    def cleared(self, stretches: Sequence[tuple[bytes, bytes]]) -> None:
+        """Called before `wrote` for a batch that deletes whole ranges."""
+        self.readahead = None
+        for low, high in stretches:
+            self.learn(low, high, LONG_SEARCH_NS)
+
+    def wrote(self, puts: Sequence[Row], deletes: Sequence[bytes]) -> None:
+        """Called after each batch. Its puts and deletes name different keys."""
+        self.writes += 1
+        if self.readahead is not None:
+            if self.readahead.holds(puts):
+                deletes = self.readahead.take(deletes)
+            else:
+                self.readahead = None
+        if not self._lows:
+            return
+        lows, highs = self._lows, self._highs
+        # Hardly any key touches a gap, so the others are filtered out as fast as Python can.
+        for key in [key for key, _ in puts if (at := bisect_right(lows, key)) and key < highs[at - 1]]:
+            at = bisect_right(lows, key) - 1
+            if at >= 0 and key < highs[at]:
+                self._split(at, key)
+        ends = len(highs)
+        for key in [key for key in deletes if (at := bisect_left(highs, key)) < ends and lows[at] <= key + b"\x00"]:
+            at = bisect_right(lows, key) - 1
+            if at < 0 or highs[at] <= key:
+                self._widen(at, key)
+
+    def _split(self, at: int, key: bytes) -> None:
+        """A new row lies in a gap. The gap splits into the parts before and behind it; at the limit, only the
+        part before stays. A gap with rank 0 keeps only the part behind: rows that arrive in key order would otherwise
+        leave a gap between any two."""
+        high, behind = self._highs[at], key + b"\x00"
+        if not self._ranks[at] or self._lows[at] == key:
+            if behind < high:
+                self._lows[at] = behind
+            else:
+                self._forget(at)
+            return
+        if behind < high and len(self._lows) < GAPS_MAX:
+            self._worths[at] //= 2  # nobody knows in which part the deleted rows were
+            self._lows.insert(at + 1, behind)
+            self._highs.insert(at + 1, high)
+            self._worths.insert(at + 1, self._worths[at])
+            self._ranks.insert(at + 1, 0)
+        self._highs[at] = key
+
+    def _widen(self, at: int, key: bytes) -> None:
+        """A deleted row lay in no gap; `at` is the last gap before it. Gaps that touch the row grow over it."""
+        behind = key + b"\x00"
+        follows = at + 1 < len(self._lows) and self._lows[at + 1] == behind
+        if at >= 0 and self._highs[at] == key:
+            self._worths[at] += TOMBSTONE_NS
+            self._highs[at] = self._highs[at + 1] if follows else behind
+            if follows:
+                self._worths[at] += self._worths[at + 1]
+                self._forget(at + 1)
+        elif follows:
+            self._worths[at + 1] += TOMBSTONE_NS
+            self._lows[at + 1] = key
+
+    def _forget(self, at: int) -> None:
+        del self._lows[at], self._highs[at], self._ranks[at], self._worths[at]
+
+    def _rank(self, worth_ns: int) -> int:
+        self._floor += 1
+        return self._floor + worth_ns
+
+
+class GapView:
+    """The live rows of a replica. A scan jumps over known gaps until the next write."""
+
+    __slots__ = ("_gaps", "_view", "get", "multi_get")
+
+    def __init__(self, view: LiveEngineView, gaps: Gaps) -> None:
+        self._view = view
+        self._gaps = gaps
+        self.get = view.get
+        self.multi_get = view.multi_get
+
+    def scan(self, low: bytes, high: bytes | None, *, reverse: bool = False, limit: int | None = None) -> Iterator[Row]:
+        gaps, writes = self._gaps, self._gaps.writes
+        return self._view.scan(
+            low, high, reverse=reverse, limit=limit, gaps=lambda: gaps if gaps.writes == writes else None
+        )
+
+    def due(self, low: bytes, high: bytes, end: bytes, limit: int) -> list[bytes]:
+        """The range before the first key of the index is a gap like any other."""
+        gaps, readahead = self._gaps, self._gaps.readahead
+        begin = gaps.after(low)
+        if begin >= high:
+            return []
+        if readahead is None or (found := readahead.first(low, high, limit)) is None:
+            keys: list[bytes] = []
+            if readahead is not None and readahead.low == low:
+                keys, begin = readahead.left(), max(begin, readahead.until)
+            began_ns = perf_counter_ns()
+            keys += self._view.first_keys(begin, end, limit + READAHEAD_ROWS)
+            gaps.readahead = KeyReadahead(low, keys)
+            gaps.learn(low, keys[0] if keys else end, perf_counter_ns() - began_ns)
+            found = keys[: min(limit, bisect_left(keys, high))]
+        elif not found:
+            gaps.learn(low, readahead.begin())
+        return found
+
+
+class FrozenGaps(Gaps):
+    """The gaps of a frozen state, while the live state changes. A range without rows is also reported to the live gaps
+    if nothing was written since the freeze. After a write, a range that took long to search is searched again in the
+    live state."""
+
+    __slots__ = ("_live", "_now")
+
+    def __init__(self, live: Gaps, now: View) -> None:
+        super().__init__()
+        self._lows, self._highs = list(live._lows), list(live._highs)
+        self._ranks, self._worths = list(live._ranks), list(live._worths)
+        self._floor, self.writes = live._floor, live.writes
+        self._live, self._now = live, now
+
+    def is_live(self) -> bool:
+        return self._live.writes == self.writes
+
+    def learn(self, low: bytes, high: bytes, took_ns: int = 0) -> None:
+        super().learn(low, high, took_ns)
+        if self.is_live():
+            self._live.learn(low, high, took_ns)
+        elif took_ns >= LONG_SEARCH_NS:  # this scan reports what it finds, and ends early if many rows have come since
+            deque(self._now.scan(low, high, limit=RECHECKED_ROWS), maxlen=0)
+
+
+class FrozenGapView:
+    """A frozen view whose scans use the gaps of its moment, and find new ones. Only for the thread that writes the
+    replica."""
+
+    __slots__ = ("_gaps", "_view", "close", "get", "multi_get")
+
+    def __init__(self, view: FrozenEngineView, now: View, gaps: Gaps) -> None:
+        """`view` must have been frozen just now. `now` and `gaps` belong to the live state."""
+        self._view = view
+        self._gaps = FrozenGaps(gaps, now)
+        self.get = view.get
+        self.multi_get = view.multi_get
+        self.close = view.close
+
+    def scan(self, low: bytes, high: bytes | None, *, reverse: bool = False, limit: int | None = None) -> Iterator[Row]:
+        return self._view.scan(low, high, reverse=reverse, limit=limit, gaps=lambda: self._gaps)

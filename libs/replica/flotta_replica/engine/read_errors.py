@@ -1,0 +1,101 @@
+"""Translates the errors of RocksDB.
+
+Every failed read of a space, from any thread, becomes a `StateDamaged`, and the engine remembers it. So the task that
+repairs replicas learns of it, although the reader itself can only refuse its request. Only storage nodes have this
+task. A coordinator or an embedded database ends at an entry that needs the damaged rows.
+"""
+
+from __future__ import annotations
+
+import errno
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager
+from itertools import islice
+
+from flotta_consensus.api import StateDamaged
+
+from flotta_replica.api import Row, View
+
+_MISUSE = "raw mode only support bytes"
+
+
+def disk_error(error: Exception, doing: str) -> OSError:
+    text = str(error)
+    number = errno.ENOSPC if "No space left" in text or "NoSpace" in text else errno.EIO
+    return OSError(number, f"RocksDB failed while {doing}: {text}")
+
+
+def translated(error: Exception, doing: str) -> Exception:
+    """The error to raise instead. rocksdict raises plain `Exception` for errors of RocksDB, and KeyError or ValueError
+    for rows that are not bytes. An engine's own KeyError and ValueError mean other things."""
+    if type(error) is Exception:
+        return disk_error(error, doing)
+    if isinstance(error, KeyError | ValueError) and error.args == (_MISUSE,):
+        return TypeError(f"keys and values are bytes ({doing})")
+    return error
+
+
+@contextmanager
+def disk_errors(doing: str, translate: Callable[[Exception, str], Exception] = translated) -> Iterator[None]:
+    """Raises what `translate` makes of an error inside. Too slow to be used once per row."""
+    try:
+        yield
+    except Exception as error:
+        if isinstance(error, OSError):  # raised from itself, it would keep its frames alive, and the views in them
+            raise
+        raise translate(error, doing) from error
+
+
+class ReadErrors:
+    """Translates the read errors of one space, and records them."""
+
+    __slots__ = ("_damaged", "_space")
+
+    def __init__(self, space: str = "", damaged: dict[str, str] | None = None) -> None:
+        """`damaged` belongs to the engine: the first error of each space that has one."""
+        self._space = space
+        self._damaged = {} if damaged is None else damaged
+
+    def translated(self, error: Exception, doing: str) -> Exception:
+        if type(error) is not Exception:
+            return translated(error, doing)
+        text = f"RocksDB failed while {doing}: {error}"
+        self._damaged.setdefault(self._space, text)
+        return StateDamaged(errno.EIO, text)
+
+    def reading(self, doing: str) -> AbstractContextManager[None]:
+        """Applies `translated` to everything inside. Too slow to be used once per row."""
+        return disk_errors(doing, self.translated)
+
+
+class DamagedView:
+    """A `View` that leaves out unreadable rows. Only the commands that a replica applies read through it, if no other
+    replica has these rows either (`Registry.spares_lost_rows`). Reads of clients still fail at such a row. The view
+    reads each row by itself, which is slow, so it is made only after a read has failed."""
+
+    def __init__(self, view: View) -> None:
+        self._view = view
+
+    def get(self, key: bytes) -> bytes | None:
+        try:
+            return self._view.get(key)
+        except StateDamaged:
+            return None
+
+    def multi_get(self, keys: Sequence[bytes]) -> list[bytes | None]:
+        return [self.get(key) for key in keys]
+
+    def scan(self, low: bytes, high: bytes | None, *, reverse: bool = False, limit: int | None = None) -> Iterator[Row]:
+        """The scan ends at the first damaged row, because nobody can say how far the damage goes."""
+        return islice(self._rows(low, high, reverse), limit)
+
+    def _rows(self, low: bytes, high: bytes | None, reverse: bool) -> Iterator[Row]:
+        rows = self._view.scan(low, high, reverse=reverse)
+        while True:
+            try:
+                row = next(rows, None)
+            except StateDamaged:
+                return
+            if row is None:
+                return
+            yield row

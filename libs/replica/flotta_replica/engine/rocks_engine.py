@@ -1,0 +1,426 @@
+"""The storage engine: named spaces in the column families of one RocksDB. A space has a family of its own, or, as a
+small one, a part of a shared family (`small_spaces.py`).
+
+RocksDB's own log is off (docs/adr/0020), because the Raft log already has every write. After a crash a space is at its
+last flushed memtable. A batch never spans two memtables, so that state contains whole writes only.
+
+After a compaction has found a first damaged file, RocksDB takes no more writes until the next start. From then on it
+goes on after such errors (`corrupt_files.py`).
+
+Invariants: `write` does not sync the disk. One thread writes a space; any thread may flush or compact it. Every failure
+of RocksDB itself becomes an OSError. After it the node must end, unless it is a StateDamaged, or an ENOSPC from
+`compact`, `reclaim` or `move_out`.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import re
+import threading
+from collections import deque
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from functools import partial
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from flotta_consensus.api import Failpoints, NoFailpoints, StateDamaged
+from flotta_consensus.durable_files import make_directory
+from flotta_runtime.errors import RestartNeeded
+from rocksdict import (
+    BottommostLevelCompaction,
+    Cache,
+    CompactOptions,
+    Rdict,
+    WriteBatch,
+)
+
+from flotta_replica.api import Row
+from flotta_replica.engine.column_families import DEFAULT_FAMILY, ColumnFamilies
+from flotta_replica.engine.corrupt_files import DamagedFiles
+from flotta_replica.engine.read_errors import disk_errors, translated
+from flotta_replica.engine.rocks_options import RocksTuning, options_of
+from flotta_replica.engine.rocks_views import Family, RocksFrozenView, RocksView
+from flotta_replica.engine.small_spaces import RESERVED, SHARED_FAMILY, SmallSpaces
+from flotta_replica.engine.small_views import SmallView
+from flotta_replica.engine.space_moves import copy_space, exclusive_bytes
+from flotta_replica.engine.spaces import PreparedBatch, SmallSpace, Space
+
+ROOM_TRIES = 10  # a failed try takes a second, and RocksDB checks for free space every five seconds
+
+
+class ScanCounts(NamedTuple):
+    """Counts over all searches for a next row since the engine was opened."""
+
+    returned: int  # rows found
+    passed: int  # deleted and replaced rows in between
+
+
+_RETURNED = re.compile(r"^rocksdb\.number\.db\.(?:seek|next|prev)\.found COUNT : (\d+)", re.MULTILINE)
+_PASSED = re.compile(r"^rocksdb\.number\.iter\.skip COUNT : (\d+)", re.MULTILINE)
+
+
+class RocksEngine:
+    """An `Engine` over one RocksDB directory. A lock file keeps other processes out."""
+
+    def __init__(
+        self, path: str | Path, *, tuning: RocksTuning | None = None, failpoints: Failpoints | None = None
+    ) -> None:
+        self._path = str(path)
+        self._tuning = tuning or RocksTuning()
+        self._failpoints = failpoints or NoFailpoints()
+        # The LRU cache has shards of half a MiB, too small for the index and the filter of a large file.
+        self._cache = Cache.new_hyper_clock_cache(self._tuning.block_cache_bytes, 0)
+        self._lock = threading.Lock()  # held while spaces are created or dropped, and while the engine closes
+        self._compacting = threading.Lock()  # one compaction at a time; taken before `_lock`
+        self._closing = False
+        self._is_closed = False
+        self.damaged: dict[str, str] = {}
+        """The first read error of each space that has one. Any thread may add an entry."""
+        make_directory(Path(path))
+        self._files = DamagedFiles(self._path)
+        self._options = partial(options_of, self._tuning, self._cache)
+        self._counting = self._options()
+        self._counting.enable_statistics()
+        with disk_errors(f"opening {self._path}"):
+            self._families = self._opened()
+            self._small = SmallSpaces(self._families, self.damaged)
+        own = {
+            name: Space(name, family, self.damaged)
+            for name, family in self._families.all().items()
+            if name[0] != RESERVED
+        }
+        self._spaces: dict[str, Space] = {**own, **self._small.take_found()}
+        self._sorted = sorted(self._spaces)  # kept, because machines ask for it often
+        self._find_damaged()
+
+    def _opened(self) -> ColumnFamilies:
+        """Open RocksDB, in the mode that ignores failed compactions if files are known to be damaged. That mode is not
+        the default, because on a broken disk it would retry flushes for ever."""
+        self._counting.set_paranoid_checks(not self._files.names)
+        try:
+            return ColumnFamilies(self._path, self._counting, self._options)
+        except Exception as error:
+            if self._files.names or not self._files.note(str(error)):
+                raise
+        self._counting.set_paranoid_checks(False)
+        return ColumnFamilies(self._path, self._counting, self._options)
+
+    def _find_damaged(self) -> None:
+        if not self._files.names:
+            return
+        self._forget_files()
+        families = {name: self._files.family_of(name) for name in sorted(self._files.names)}
+        self._small.left_out |= {family for family in families.values() if family and family.startswith(SHARED_FAMILY)}
+        for name, family in families.items():
+            for space in [one for one in self._spaces.values() if one.family.name == family]:
+                if isinstance(space, SmallSpace) and space.location.is_shared:
+                    self._is_readable(space)
+                else:
+                    self.damaged.setdefault(space.name, f"RocksDB found {name} damaged")
+
+    def note_damage(self, reason: str) -> None:
+        """Remember the file that a read error names, before a compaction meets it."""
+        with self._lock:
+            if self._files.note(reason):
+                families = map(self._files.family_of, self._files.names)
+                self._small.left_out |= {family for family in families if family and family.startswith(SHARED_FAMILY)}
+
+    @property
+    def has_damaged_files(self) -> bool:
+        return bool(self._files.names)
+
+    def _forget_files(self) -> None:
+        if self._files.names:
+            self._files.keep_only([str(file["name"]).lstrip("/") for file in self._families.db().live_files()])
+
+    def _is_readable(self, space: Space) -> bool:
+        """Read the whole space. Unreadable rows are recorded in `damaged`."""
+        try:
+            deque(space.view().scan(b"", None), maxlen=0)
+        except StateDamaged:
+            return False
+        return True
+
+    def spaces(self) -> list[str]:
+        self._families.db()
+        return list(self._sorted)
+
+    def create(self, space: str, *, small: bool = False) -> None:
+        self.create_many((space,), small=small)
+
+    def create_many(self, spaces: Sequence[str], *, small: bool = False) -> None:
+        with self._lock:
+            self._families.db()
+            for space in spaces:
+                if space in self._spaces or space == DEFAULT_FAMILY:
+                    raise ValueError(f"space {space!r} exists")
+                if space[:1] in ("", RESERVED):
+                    raise ValueError(f"space name {space!r} must not be empty or begin with {RESERVED!r}")
+            if len(set(spaces)) < len(spaces):
+                raise ValueError("space names must differ from each other")
+            self._failpoints.reach("engine.before_create")
+            with disk_errors(f"creating spaces {', '.join(spaces[:3])}"):
+                if small:
+                    self._spaces |= self._small.create(spaces)
+                else:
+                    for space in spaces:
+                        self._spaces[space] = Space(space, self._families.make(space), self.damaged)
+            self._sorted = sorted(self._spaces)
+            self._failpoints.reach("engine.after_create")
+
+    def drop(self, space: str) -> None:
+        with self._lock:
+            found = self._space(space)
+            self._failpoints.reach("engine.before_drop")
+            found.dropped = True
+            del self._spaces[space]
+            self.damaged.pop(space, None)
+            self._sorted = sorted(self._spaces)
+            with disk_errors(f"dropping space {space}"):
+                if isinstance(found, SmallSpace):
+                    self._small.drop(found)
+                else:
+                    self._families.drop(found.family)
+                self._forget_files()
+            self._failpoints.reach("engine.after_drop")
+
+    def view(self, space: str) -> RocksView | SmallView:
+        return self._space(space).view()
+
+    def freeze(self, space: str, high: bytes | None = None) -> RocksFrozenView:
+        found = self._space(space)
+        with disk_errors(f"freezing space {space}"):
+            return found.freeze(high)
+
+    def write(
+        self, space: str, puts: Sequence[Row], deletes: Sequence[bytes], cleared: Sequence[tuple[bytes, bytes]] = ()
+    ) -> None:
+        self.prepare(space, puts, deletes, cleared)()
+
+    def prepare(
+        self, space: str, puts: Sequence[Row], deletes: Sequence[bytes], cleared: Sequence[tuple[bytes, bytes]] = ()
+    ) -> Callable[[], None]:
+        found = self._space(space)
+        try:
+            return partial(self._write, found, found.prepared(puts, deletes, cleared))
+        except Exception as error:
+            raise translated(error, f"writing to space {space}") from error
+
+    def _write(self, found: Space, change: PreparedBatch) -> None:
+        self._failpoints.reach("engine.before_write")
+        if found.dropped:
+            raise KeyError(f"space {found.name!r} was dropped")
+        try:
+            change(self._families.write)
+        except Exception as error:
+            raise self._stopped(error, f"writing to space {found.name}") from error
+        self._failpoints.reach("engine.after_write")
+
+    def _stopped(self, error: Exception, doing: str) -> Exception:
+        """The error to raise for a failed write, after which RocksDB may take no more writes."""
+        if type(error) is Exception and self._files.note(str(error)):
+            return RestartNeeded(errno.EIO, f"RocksDB stopped while {doing}: {error}")
+        return translated(error, doing)
+
+    def flush(self, space: str) -> None:
+        found = self._space(space)
+        self._failpoints.reach("engine.before_flush")
+        try:
+            found.flush()
+        except Exception as error:
+            if found.dropped:
+                raise KeyError(f"space {space!r} was dropped while it was flushed") from None
+            raise self._stopped(error, f"flushing space {space}") from error
+        self._failpoints.reach("engine.after_flush")
+
+    def compact(self, space: str) -> None:
+        """Compact the column family of the space. For a small space, this does nothing if the family was compacted
+        since the space's last write."""
+        found = self._space(space)
+        family = found.family
+        try:
+            with self._at_compacting(f"compacting space {space}"):
+                if not isinstance(found, SmallSpace) or family.compacted <= found.last_write:
+                    began = family.draw()
+                    self._compact(family, f"compact space {space}")
+                    family.compacted = began
+        except OSError:
+            if found.dropped:
+                raise KeyError(f"space {space!r} was dropped while it was compacted") from None
+            raise
+
+    def reclaim(self) -> int:
+        """Delete the rows of dropped small spaces that no view shows any more, and free their disk space. Returns the
+        number of spaces. Blocks, and may be called from any thread."""
+        with self._at_compacting("deleting dropped spaces"):
+            with self._lock:
+                dropped = self._small.drop_left_out(self._spaces.values())
+                self._forget_files()
+                stretches = self._small.left()
+            if not stretches:
+                return dropped
+            self._need_room("delete dropped spaces", 0)
+            self._failpoints.reach("engine.before_reclaim")
+            for stretch in stretches:
+                self._families.write(stretch.deletion())
+            for family in {stretch.family for stretch in stretches}:
+                family.flush()
+            for family, low, high, _ in stretches:
+                if self._closing:
+                    return 0  # the next process continues
+                self._compact(family, "delete dropped spaces", low, high)
+            self._failpoints.reach("engine.reclaimed")
+            numbers = [number for stretch in stretches for number in stretch.numbers]
+            with self._lock:
+                self._small.forget(numbers)
+            return len(numbers) + dropped
+
+    def grown(self) -> list[str]:
+        """Small spaces for `move_out`: those that fill whole files, or share a family with a damaged file."""
+        sizes = exclusive_bytes(self._families.db().live_files())
+        return [
+            name
+            for name, space in list(self._spaces.items())
+            if isinstance(space, SmallSpace)
+            and (
+                space.family.name in self._small.left_out
+                or sizes.get(space.location.prefix, 0) >= self._tuning.target_file_bytes
+            )
+        ]
+
+    def move_out(self, space: str) -> bool:
+        """Move a small space to a column family of its own, or away from damaged files, while it is read and written.
+        False if it was dropped meanwhile, or if the engine closes. Blocks, and may be called from any thread."""
+        found = self._space(space)
+        if not isinstance(found, SmallSpace) or not found.location.is_shared:
+            raise ValueError(f"space {space!r} has a family of its own")
+        with self._at_compacting(f"moving space {space}"):
+            self._need_room(f"move space {space}", _table_bytes(found.family))
+            with self._lock:
+                location = self._small.new_location(found.location)
+            self._failpoints.reach("engine.before_move")
+            copied = copy_space(found, location, self._families.write, lambda: found.dropped or self._closing)
+            self._failpoints.reach("engine.move_copied")
+            with self._lock:
+                if copied and not found.dropped:
+                    self._small.move(found, location)
+                    self._failpoints.reach("engine.moved")
+                    return True
+                self._small.give_up(location)
+                return False
+
+    @contextmanager
+    def _at_compacting(self, doing: str) -> Iterator[None]:
+        with self._compacting:
+            if self._closing:
+                raise ValueError("the engine is closed")
+            with disk_errors(doing, self._stopped):
+                yield
+
+    def _compact(self, family: Family, to: str, low: bytes | None = None, high: bytes | None = None) -> None:
+        """Compact a family, or a range of it, and raise an error if that failed. RocksDB's C function returns no
+        result. After damage or a disk error, RocksDB refuses the next write, even an empty one, with the reason. If the
+        disk is full, it only increases a counter, and takes some seconds to notice free space again."""
+        # By default RocksDB moves a file that overlaps no other to the lowest level, with all deleted rows in it.
+        rewrite = CompactOptions()
+        rewrite.set_bottommost_level_compaction(BottommostLevelCompaction.force_optimized())
+        for _ in range(ROOM_TRIES):
+            errors = self._background_errors()
+            family.live().compact_range(low, high, rewrite)
+            self._families.write(WriteBatch(raw_mode=True))
+            if self._background_errors() == errors:
+                return
+            self._check_readable(family)
+            if self._closing or self._free_bytes() < _table_bytes(family):
+                break
+        raise self._no_room(to)
+
+    def _check_readable(self, family: Family) -> None:
+        """Raise StateDamaged if damage ended the compaction: another try would end in the same way."""
+        spaces = [space for space in list(self._spaces.values()) if space.family is family]
+        damaged = [space.name for space in spaces if not self._is_readable(space)]
+        if damaged:
+            raise StateDamaged(errno.EIO, self.damaged.get(damaged[0], f"rows of {damaged[0]} are damaged"))
+
+    def _free_bytes(self) -> int:
+        room = os.statvfs(self._path)
+        return room.f_bavail * room.f_frsize
+
+    def _need_room(self, to: str, file_bytes: int) -> None:
+        """Require space for new files and memtables. A flush that fails would end the process."""
+        if self._free_bytes() < file_bytes + 4 * self._tuning.write_buffer_bytes:
+            raise self._no_room(to)
+
+    def _no_room(self, to: str) -> OSError:
+        return OSError(errno.ENOSPC, f"RocksDB had no room to {to}: {self._free_bytes() >> 20} MiB are free")
+
+    def _background_errors(self) -> int:
+        return _property(self._families.db(), "rocksdb.background-errors")
+
+    def bytes_unflushed(self, space: str) -> int:
+        """The bytes written since the last explicit flush. A crash loses no more than that."""
+        return self._space(space).bytes_unflushed()
+
+    def writes(self, space: str) -> Space:
+        """Tells which writes to the space are on disk."""
+        return self._space(space)
+
+    def statistics(self) -> dict[str, int]:
+        """Sizes in bytes for metrics, and the number of background errors."""
+        self._families.db()
+        families = list(self._families.all().values())
+        tables = sum(map(_table_bytes, families))
+        memtables = sum(_property(family.live(), "rocksdb.size-all-mem-tables") for family in families)
+        return {
+            "memtable_bytes": memtables,
+            "block_cache_bytes": self._cache.get_usage(),
+            "table_bytes": tables,
+            "background_errors": self._background_errors(),
+        }
+
+    def bytes_of_spaces(self) -> dict[str, int]:
+        """The size of the files of each space. Files that several small spaces share do not count. Reads the list of
+        all files, and may be called from any thread."""
+        sizes = exclusive_bytes(self._families.db().live_files())
+        return {
+            name: sizes[space.location.prefix]
+            if isinstance(space, SmallSpace) and space.location.is_shared
+            else _table_bytes(space.family)
+            for name, space in list(self._spaces.items())
+        }
+
+    def looks(self) -> ScanCounts:
+        """RocksDB adds an iterator's counts when the iterator is closed."""
+        self._families.db()
+        text = self._counting.get_statistics() or ""
+        return ScanCounts(sum(map(int, _RETURNED.findall(text))), sum(map(int, _PASSED.findall(text))))
+
+    def close(self) -> None:
+        """Close the engine. A second call does nothing. Close frozen views and scans first: they keep the directory
+        locked."""
+        self._closing = True
+        # Closing flushes, and that flush would fail if a compaction was cancelled.
+        with self._compacting, self._lock:
+            if not self._is_closed:
+                self._is_closed = True
+                self._spaces.clear()
+                with disk_errors(f"closing {self._path}"):
+                    self._families.close()
+
+    def _space(self, space: str) -> Space:
+        found = self._spaces.get(space)
+        if found is None:
+            self._families.db()
+            raise KeyError(f"no space {space!r}")
+        return found
+
+
+def _table_bytes(family: Family) -> int:
+    return _property(family.live(), "rocksdb.total-sst-files-size")
+
+
+def _property(rows: Rdict, name: str) -> int:
+    value: Any = rows.property_int_value(name)
+    return int(value or 0)

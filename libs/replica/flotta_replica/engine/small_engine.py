@@ -1,0 +1,31 @@
+"""An engine whose new spaces are all small, for machines that do not ask for small ones."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from flotta_replica.api import Engine
+
+
+class SmallEngine:
+    """An `Engine` over another one, with the same spaces."""
+
+    def __init__(self, engine: Engine) -> None:
+        self._engine = engine
+        self.spaces = engine.spaces
+        self.drop = engine.drop
+        self.view = engine.view
+        self.freeze = engine.freeze
+        self.write = engine.write
+        self.prepare = engine.prepare
+        self.flush = engine.flush
+        self.compact = engine.compact
+        self.bytes_unflushed = engine.bytes_unflushed
+        self.writes = engine.writes
+        self.close = engine.close
+
+    def create(self, space: str, *, small: bool = True) -> None:
+        self._engine.create(space, small=True)
+
+    def create_many(self, spaces: Sequence[str], *, small: bool = True) -> None:
+        self._engine.create_many(spaces, small=True)

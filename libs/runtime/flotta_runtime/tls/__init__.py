@@ -1,0 +1,1 @@
+"""TLS: certificates, their reloading, and warnings before they expire."""

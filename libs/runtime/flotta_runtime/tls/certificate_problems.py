@@ -1,0 +1,90 @@
+"""Finds the certificate whose dates make a connection fail: the other side's, an authority's, or our own.
+
+TLS libraries only report "certificate has expired". If that is about the other side, a second connection asks it for
+its certificate, to name the date, and sends nothing.
+"""
+
+from __future__ import annotations
+
+import socket
+import ssl
+import time
+from collections.abc import Iterable
+
+from flotta_runtime.tls.certificate_dates import Certificate, certificates_in, date_text, read_certificate
+from flotta_runtime.tls.process_tls import Tls, is_refusal
+
+LOOK_S = 1.0  # to connect to each address of a name, and again for the TLS handshake
+CLOSED = "Socket closed"  # grpc's message
+_REFUSED_BY_US = ("certificate has expired", "certificate is not yet valid")
+_ALERT = "ALERT_CERTIFICATE"  # Python's ssl, when the other side refuses our certificate
+
+
+def certificate_problem(tls: Tls | None, address: str, details: str) -> str:
+    """A sentence that names the certificate and its date, as far as these are found; empty if no certificate is known
+    to be the reason. `details`: the TLS library's message about the connection to `address`. May block for some
+    seconds."""
+    if any(words in details for words in _REFUSED_BY_US):
+        return _of_the_other(tls, address, details)
+    if tls is not None and tls.content.cert and (is_refusal(details) or _ALERT in details):
+        return _of_ours(tls)
+    return ""
+
+
+def outdated_certificate_at(address: str) -> str:
+    """A sentence about the certificate of a process if its dates explain why the process does not answer. Empty if the
+    certificate is valid, or if none is shown. May block for some seconds."""
+    shown = certificate_shown_at(address)
+    reason = "" if shown is None else date_problem(shown, time.time())
+    return f"the certificate of {address} {reason}" if reason else ""
+
+
+def date_problem(one: Certificate, now_s: float) -> str:
+    """`expired on …` or `is not valid before …`; empty for a valid certificate."""
+    if one.ends_s <= now_s:
+        return f"expired on {date_text(one.ends_s)}"
+    return f"is not valid before {date_text(one.begins_s)}" if one.begins_s > now_s else ""
+
+
+def _of_the_other(tls: Tls | None, address: str, details: str) -> str:
+    now_s, shown = time.time(), certificate_shown_at(address)
+    if shown is not None and (reason := date_problem(shown, now_s)):
+        return f"the certificate of {address} {reason}"
+    authorities = [] if tls is None else certificates_in(tls.content.ca)
+    if shown is not None and any(one.subject == shown.issuer for one in authorities):
+        authorities = [one for one in authorities if one.subject == shown.issuer]
+    if tls is not None and (reason := _first_outdated(authorities, now_s)):
+        return f"{reason}; it is in tls_ca_file {tls.files.ca_file}, and {address} has a certificate of it"
+    return f"{address} is refused: a {next(words for words in _REFUSED_BY_US if words in details)}"
+
+
+def _of_ours(tls: Tls) -> str:
+    now_s, chain = time.time(), certificates_in(tls.content.cert)
+    for one in chain:
+        if reason := date_problem(one, now_s):
+            return f"our own certificate, tls_cert_file {tls.files.cert_file}, {reason}"
+    issuers = {one.issuer for one in chain}
+    reason = _first_outdated((one for one in certificates_in(tls.content.ca) if one.subject in issuers), now_s)
+    return f"{reason}; it has signed our own certificate, tls_cert_file {tls.files.cert_file}" if reason else ""
+
+
+def _first_outdated(authorities: Iterable[Certificate], now_s: float) -> str:
+    found = ((one, date_problem(one, now_s)) for one in authorities)
+    return next((f"the certificate of the authority {one.name!r} {reason}" for one, reason in found if reason), "")
+
+
+def certificate_shown_at(address: str) -> Certificate | None:
+    """The certificate that the other side shows, whoever signed it; None if it shows none."""
+    host, _, port = address.rpartition(":")
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE  # safe, since nothing is sent
+    context.set_alpn_protocols(["h2", "http/1.1"])
+    try:
+        with (
+            socket.create_connection((host.strip("[]"), int(port)), LOOK_S) as plain,
+            context.wrap_socket(plain) as secured,
+        ):
+            der = secured.getpeercert(binary_form=True)
+    except (OSError, ValueError):
+        return None
+    return None if der is None else read_certificate(der)

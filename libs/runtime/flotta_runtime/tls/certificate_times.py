@@ -1,0 +1,81 @@
+"""Reports when the certificates of a process end: as a metric, and as a notice weeks before.
+
+Each report reads the certificates in force, so a replaced file ends the notice.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterator
+
+from flotta_cluster.health.findings import CERTIFICATE_IS_SHORT
+from prometheus_client.core import GaugeMetricFamily, Metric
+from prometheus_client.registry import Collector
+
+from flotta_runtime.metrics import Metrics
+from flotta_runtime.notice_kinds import CERTIFICATE_ENDS
+from flotta_runtime.tls.certificate_warnings import (
+    CertificateWarnings,
+    UsedCertificate,
+    used_certificates,
+    warnings,
+)
+from flotta_runtime.tls.process_tls import Tls, TlsContent
+
+
+class CertificateTimes(Collector):
+    """`metrics`, if given, has the expiry of each certificate in use. `prefix` starts the names of the settings."""
+
+    def __init__(
+        self,
+        tls: Tls | None,
+        metrics: Metrics | None = None,
+        *,
+        prefix: str = "",
+        now_s: Callable[[], float] = time.time,
+    ) -> None:
+        self._now_s = now_s
+        self._watched: dict[str, Tls] = {}  # by prefix
+        self._parsed: tuple[list[TlsContent], list[UsedCertificate]] = ([], [])
+        self.add(tls, prefix)
+        if metrics is not None:
+            metrics.registry.register(self)
+
+    def add(self, tls: Tls | None, prefix: str) -> None:
+        """Also report the certificates of the settings that start with `prefix`, such as `mirror_tls_cert_file`."""
+        if tls is not None:
+            self._watched[prefix] = tls
+
+    def warnings(self) -> CertificateWarnings:
+        """Current warnings. Cheap enough for every heartbeat."""
+        return warnings(self._in_use(), self._now_s())
+
+    def notices(self) -> dict[str, str]:
+        """The warnings, by kind of notice."""
+        found = self.warnings()
+        told = {CERTIFICATE_ENDS: found.problem, CERTIFICATE_IS_SHORT: found.remark}
+        return {kind: text for kind, text in told.items() if text}
+
+    def notice(self, kind: str) -> str:
+        return self.notices().get(kind, "")
+
+    def collect(self) -> Iterator[Metric]:
+        family = GaugeMetricFamily(
+            "flotta_certificate_expiration_timestamp_seconds",
+            "When a certificate of this process ends, in seconds since 1970.",
+            labels=("file", "subject"),
+        )
+        ends: dict[tuple[str, str], float] = {}
+        for settings, one, _ in self._in_use():
+            for setting in settings:
+                ends[setting, one.name] = min(one.ends_s, ends.get((setting, one.name), one.ends_s))
+        for labels, ends_s in ends.items():
+            family.add_metric(labels, ends_s)
+        yield family
+
+    def _in_use(self) -> list[UsedCertificate]:
+        contents = [tls.content for tls in self._watched.values()]
+        if self._parsed[0] != contents:
+            used = map(used_certificates, contents, self._watched)
+            self._parsed = (contents, [certificate for some in used for certificate in some])
+        return self._parsed[1]

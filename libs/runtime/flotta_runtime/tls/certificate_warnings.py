@@ -1,0 +1,79 @@
+"""Warns about certificates that end soon. Clients use it, too.
+
+An expired certificate can stop a whole cluster at once, without any earlier symptom.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final, NamedTuple
+
+from flotta_runtime.tls.certificate_dates import Certificate, certificates_in, date_text
+from flotta_runtime.tls.process_tls import TlsContent
+
+WARN_S: Final = 28 * 86_400
+"""Time to replace a certificate. Automatic renewal happens a month before the end, and in the last third of the
+lifetime of certificates made for days or weeks."""
+LAST_PART: Final = 1 / 3
+AUTHORITIES_MAX: Final = 20
+"""A file with more authorities is the system's list of all public ones. Of these, only those that signed our
+certificate are in use."""
+
+
+class UsedCertificate(NamedTuple):
+    """A certificate, and the settings whose files contain it."""
+
+    settings: tuple[str, ...]
+    certificate: Certificate
+    is_own: bool  # it names this process; all others are those of authorities
+
+
+def used_certificates(content: TlsContent, prefix: str = "") -> list[UsedCertificate]:
+    """Our certificate chain, and the authorities that we trust. Of several trusted certificates of an authority, only
+    the one that ends last counts, because it renewed the others. `prefix` starts the names of the settings."""
+    chain = certificates_in(content.cert)
+    found = [UsedCertificate((f"{prefix}tls_cert_file",), one, is_own=n == 0) for n, one in enumerate(chain)]
+    issuers = {one.issuer for one in chain}
+    authorities: dict[bytes, UsedCertificate] = {}
+    for setting, pem in ((f"{prefix}tls_client_ca_file", content.client_ca), (f"{prefix}tls_ca_file", content.ca)):
+        there = certificates_in(pem)
+        if len(there) > AUTHORITIES_MAX:
+            there = [one for one in there if one.subject in issuers]
+        for one in there:
+            known = authorities.get(one.subject)
+            settings = () if known is None else known.settings
+            settings = settings if setting in settings else (*settings, setting)
+            last = one if known is None or known.certificate.ends_s < one.ends_s else known.certificate
+            authorities[one.subject] = UsedCertificate(settings, last, is_own=False)
+    return [*found, *authorities.values()]
+
+
+class CertificateWarnings(NamedTuple):
+    """Warnings about all certificates in use; empty if there are none."""
+
+    problem: str = ""
+    """Certificates that are not valid now, or that have less than `WARN_S` and less than `LAST_PART` of their lifetime
+    left."""
+    remark: str = ""
+    """Certificates that end within weeks because they were made for a short time."""
+
+
+def warnings(certificates: Iterable[UsedCertificate], now_s: float) -> CertificateWarnings:
+    problems, remarks = [], []
+    for settings, one, is_own in certificates:
+        files, ends = " and ".join(settings), date_text(one.ends_s)
+        if is_own:
+            what, advice = f"its certificate ({files})", "replace the file; no restart is needed"
+        else:
+            what = f"the certificate of the authority {one.name!r} ({files})"
+            advice = "replace it and what it has signed, or take it out of the file if nothing needs it"
+        left_s = one.ends_s - now_s
+        if left_s <= 0:
+            problems.append(f"{what} expired on {ends}, and others refuse connections: {advice}")
+        elif one.begins_s > now_s:
+            problems.append(f"{what} is not valid before {date_text(one.begins_s)}: {advice}, or set the clock")
+        elif left_s < min(WARN_S, (one.ends_s - one.begins_s) * LAST_PART):
+            problems.append(f"{what} expires on {ends}, and others refuse connections from then on: {advice}")
+        elif left_s < WARN_S:
+            remarks.append(f"{what} expires on {ends}: make sure that it is replaced by then")
+    return CertificateWarnings("; ".join(problems), "; ".join(remarks))

@@ -1,0 +1,44 @@
+"""Watches the TLS files of a running service."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import time
+from collections.abc import Callable
+
+from flotta_runtime.logging import get_logger
+from flotta_runtime.tls.certificate_times import CertificateTimes
+from flotta_runtime.tls.certificate_warnings import CertificateWarnings
+from flotta_runtime.tls.process_tls import Tls, TlsError
+
+LOOK_MS = 1_000
+REMIND_S = 86_400
+
+
+async def follow_files(
+    tls: Tls, look_ms: int = LOOK_MS, now_s: Callable[[], float] = time.time, *, prefix: str = ""
+) -> None:
+    """Puts replaced files into force for new connections, or logs why they cannot be used. Logs which certificates end
+    soon when that changes, and once a day. Runs until cancelled. `prefix` starts the names of the settings."""
+    log = get_logger("tls")
+    times = CertificateTimes(tls, prefix=prefix, now_s=now_s)
+    told, told_s = CertificateWarnings(), 0.0
+    while True:
+        found = times.warnings()
+        if found != told or now_s() - told_s >= REMIND_S:
+            told, told_s = found, now_s()
+            if found.problem:
+                log.warning("certificate", reason=found.problem)
+            if found.remark:
+                log.info("certificate", reason=found.remark)
+        await asyncio.sleep(look_ms / 1000)
+        try:
+            # Not in a thread: this costs a few stats, except in the rare case that a file changed.
+            replaced = tls.refresh()
+        except TlsError as error:
+            reason = re.sub(r"(?<![\w/.-])(?=tls_)", prefix, str(error))
+            log.error("the replaced TLS files cannot be used; the old ones stay in force", reason=reason)
+            continue
+        if replaced:
+            log.info("TLS files replaced; new connections use them")

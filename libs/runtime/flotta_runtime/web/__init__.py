@@ -1,0 +1,1 @@
+"""HTTP: the server that each service runs, and a client for outside services."""

@@ -1,0 +1,96 @@
+"""Asks processes of the cluster for their figures of the last hour.
+
+All are asked at once. Whoever does not answer in time is named, and the others' figures are shown.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+import grpc.aio
+from flotta_cluster.errors import NotFound, ServiceError, Unavailable
+from flotta_proto.flotta.figures_pb2 import ReadFiguresRequest, ReadFiguresResponse
+from flotta_proto.flotta.figures_pb2_grpc import FiguresStub
+from flotta_runtime.stats.recorder import FigureRecorder
+
+from flotta_admin.cluster.coordinator import CoordinatorClient
+from flotta_admin.cluster.probe import NodeOrders
+from flotta_admin.console.plots import OF_ADMIN, OF_CLUSTER, OF_COORDINATOR, OF_GATEWAY, OF_NODE, Measured, PlotKind
+
+CLUSTER: Final = "cluster"
+ADMIN: Final = "admin"
+LOOK_UP_S: Final = 1.5
+ANSWER_S: Final = 2.0
+
+
+@dataclass(frozen=True, slots=True)
+class FoundFigures:
+    """`missing`: a sentence for each process without figures."""
+
+    plots: Sequence[PlotKind]
+    processes: Sequence[Measured]
+    missing: Sequence[str]
+
+
+class FigureReader:
+    """`own`: the figures of this admin service."""
+
+    def __init__(self, coordinators: CoordinatorClient, calls: NodeOrders, own: FigureRecorder | None = None) -> None:
+        self._own = own
+        self._coordinators = coordinators
+        self._calls = calls
+        self._gateways: Sequence[str] = ()  # addresses that the coordinators told last
+        self._nodes: Mapping[str, str] = {}
+
+    async def read(self, subject: str) -> FoundFigures:
+        """`subject`: `CLUSTER`, `ADMIN`, the id of a storage node, or the address of a gateway or a coordinator. Raises
+        NotFound for any other, and Unavailable if no coordinator has ever told what there is."""
+        if subject == ADMIN and self._own is not None:
+            return FoundFigures(OF_ADMIN, [_measured(self._own.last_hour())], ())
+        if subject in self._coordinators.addresses:
+            return await self._ask(OF_COORDINATOR, {f"Coordinator {subject}": subject})
+        try:
+            async with asyncio.timeout(LOOK_UP_S):
+                await self._look_up()
+        except (ServiceError, TimeoutError) as error:  # plots help most while no coordinator leads
+            if not self._gateways and not self._nodes:
+                raise Unavailable("no coordinator tells which processes there are, so nobody can be asked") from error
+        if subject == CLUSTER:
+            return await self._ask(OF_CLUSTER, {f"Gateway {address}": address for address in self._gateways})
+        if subject in self._nodes:
+            return await self._ask(OF_NODE, {f"Storage node {subject}": self._nodes[subject]})
+        if subject in self._gateways:
+            return await self._ask(OF_GATEWAY, {f"Gateway {subject}": subject})
+        raise NotFound(f"there is no storage node {subject!r}, and no gateway or coordinator has this address")
+
+    async def _look_up(self) -> None:
+        listed, nodes = await asyncio.gather(self._coordinators.gateways(), self._coordinators.nodes())
+        self._gateways = tuple(dict.fromkeys(one.address for one in listed.gateways))
+        # Others were only registered: whoever did that chose the address, which must not get the internal token.
+        self._nodes = {node.node_id: node.address for node in nodes if node.detail.node_num}
+
+    async def _ask(self, plots: Sequence[PlotKind], addresses: Mapping[str, str]) -> FoundFigures:
+        answers = await asyncio.gather(*(self._answer(address) for address in addresses.values()))
+        missing = [f"{name} {one}." for name, one in zip(addresses, answers, strict=True) if isinstance(one, str)]
+        # Two addresses may lead to one process, which counts once.
+        found = {one.process_id: one for one in answers if not isinstance(one, str)}
+        return FoundFigures(plots, [_measured(one) for one in found.values()], missing)
+
+    async def _answer(self, address: str) -> ReadFiguresResponse | str:
+        """The process's answer, or why there is none."""
+        try:
+            async with asyncio.timeout(ANSWER_S), self._calls.connection(address) as connection:
+                return await FiguresStub(connection.grpc).Read(ReadFiguresRequest(), metadata=connection.metadata)
+        except TimeoutError:
+            return f"did not answer within {ANSWER_S:.0f} s"
+        except grpc.aio.AioRpcError as error:
+            if error.code() is grpc.StatusCode.UNIMPLEMENTED:
+                return "runs an earlier release, which keeps no figures"
+            return f"did not answer: {error.details() or error.code().name}"
+
+
+def _measured(answer: ReadFiguresResponse) -> Measured:
+    return Measured(answer.ages_ms, {one.name: one.values for one in answer.figures})

@@ -1,0 +1,60 @@
+"""The figures of the last hour: for the plots of `plots.html`, and as text."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from fastapi import APIRouter
+from flotta_cluster.errors import ServiceError
+from starlette.requests import Request
+from starlette.responses import JSONResponse, Response
+
+from flotta_admin.console.parts import Parts, Sees
+from flotta_admin.console.plots import Merged, PlotKind
+from flotta_admin.console.stats import CLUSTER, FigureReader
+
+
+def router(parts: Parts) -> APIRouter:
+    routes = APIRouter()
+    reader = FigureReader(parts.context.coordinators, parts.context.orders, parts.context.figures)
+
+    @routes.get("/figures")
+    async def figures(viewer: Sees, of: str = CLUSTER) -> Response:
+        """For `plots.js`. An error is a sentence among the notes."""
+        try:
+            found = await reader.read(of)
+        except ServiceError as error:
+            return JSONResponse({"notes": [error.message], "plots": []}, error.http_status)
+        merged = Merged(found.processes, parts.context.clock.wall_ms())
+        return JSONResponse(
+            {
+                "times": [time_ms // 1000 for time_ms in merged.times_ms],
+                "notes": found.missing,
+                "plots": [_plot(kind, merged) for kind in found.plots],
+            }
+        )
+
+    @routes.get("/plots")
+    async def plots(request: Request, viewer: Sees, of: str = CLUSTER) -> Response:
+        found = await reader.read(of)
+        merged = Merged(found.processes, parts.context.clock.wall_ms())
+        drawn = [(kind, merged.drawn(kind)) for kind in found.plots]
+        return parts.pages.show(request, viewer, "plots_text.html", of=of, plots=drawn, missing=found.missing)
+
+    return routes
+
+
+def _plot(kind: PlotKind, merged: Merged) -> dict[str, Any]:
+    lines = [
+        {
+            "name": drawn.line.name,
+            "colour": drawn.line.colour,
+            "dashed": drawn.line.is_dashed,
+            "values": drawn.values,
+            "now": drawn.now,
+            "least": drawn.least,
+            "greatest": drawn.greatest,
+        }
+        for drawn in merged.drawn(kind)
+    ]
+    return {"title": kind.title, "unit": kind.unit, "hint": kind.hint, "top": kind.top, "lines": lines}

@@ -1,0 +1,114 @@
+"""Reads and changes credentials. Tokens are made here and shown once; the cluster keeps only their digests. Signed
+tokens are made elsewhere."""
+
+from __future__ import annotations
+
+import secrets
+from dataclasses import dataclass
+from typing import Any, Final
+
+from flotta_cluster.permissions import ANONYMOUS
+from flotta_cluster.table_records import tables_of
+from flotta_proto.flotta import access_pb2 as pb
+from flotta_runtime.security.credentials import digest_of
+
+from flotta_admin.cluster.coordinator import CoordinatorClient
+from flotta_admin.models import credentials as models
+from flotta_admin.models.cluster import Decisions
+
+SCOPES: Final = {"table": pb.TABLE, "tables": pb.ALL_TABLES, "cluster": pb.CLUSTER}
+
+
+@dataclass(frozen=True, slots=True)
+class KnownCredentials:
+    """There can be thousands of credentials with a hundred thousand grants, so pages have only a few described."""
+
+    state: pb.AccessState
+    tables: dict[str, str]  # the names of all tables, by id
+
+    def all(self) -> list[models.Credential]:
+        return [_shown(one, self.tables) for one in self.state.credentials]
+
+    def find(self, name: str) -> models.Credential | None:
+        return next((_shown(one, self.tables) for one in self.state.credentials if one.name == name), None)
+
+    def page(self, q: str, after: str, limit: int) -> tuple[list[models.Credential], str]:
+        """The first credentials with `q` in their names, and the `after` of the next page; empty: there is none."""
+        wanted = [one for one in self.state.credentials if one.name != ANONYMOUS and q in one.name and one.name > after]
+        following = wanted[limit - 1].name if len(wanted) > limit else ""
+        return [_shown(one, self.tables) for one in wanted[:limit]], following
+
+    def token_ends(self, name: str) -> list[int]:
+        """For each token of a credential, how long it still counts in ms; 0: for good."""
+        return [token.left_ms for one in self.state.credentials if one.name == name for token in one.tokens]
+
+
+class CredentialOrders:
+    """`by`: who asks for a change, for the log of changes."""
+
+    def __init__(self, coordinators: CoordinatorClient) -> None:
+        self._coordinators = coordinators
+
+    async def known(self) -> KnownCredentials:
+        state = await self._coordinators.credentials()
+        tables = tables_of(await self._coordinators.state(all_tables=True))
+        return KnownCredentials(state, {one.table_id: one.name for one in tables})
+
+    async def log(self) -> Decisions:
+        return Decisions.model_validate(await self._coordinators.credential_log())
+
+    async def create(self, order: models.CreateCredentialRequest, by: str) -> models.NewToken:
+        token = "" if order.signed else new_token()
+        asked = pb.CreateRequest(name=order.name, digest=digest_of(token) if token else "", by=by)
+        return models.NewToken(name=order.name, token=token, message=await self._change("Create", asked))
+
+    async def grant(self, name: str, order: models.GrantRequest, by: str) -> models.CredentialChanged:
+        asked = pb.Grant(
+            scope=SCOPES[order.scope],
+            table=order.table,
+            right=pb.Right.Value(order.right.upper()),
+            rate=order.rate,
+            bytes=order.bytes,
+            keys=order.keys,
+        )
+        message = await self._change("Grant", pb.GrantRequest(name=name, grant=asked, by=by))
+        return models.CredentialChanged(name=name, message=message)
+
+    async def rotate(self, name: str, order: models.RotateRequest, by: str) -> models.NewToken:
+        token = new_token()
+        asked = pb.RotateRequest(name=name, digest=digest_of(token), keep_ms=order.keep_ms, by=by)
+        return models.NewToken(name=name, token=token, message=await self._change("Rotate", asked))
+
+    async def drop(self, name: str, by: str) -> models.CredentialChanged:
+        message = await self._change("Drop", pb.DropRequest(name=name, by=by))
+        return models.CredentialChanged(name=name, message=message)
+
+    async def _change(self, method: str, asked: Any) -> str:
+        return (await self._coordinators.change_credential(method, asked)).message
+
+
+def new_token() -> str:
+    """A random secret. It begins with `flotta_`, which scanners for leaked secrets can look for."""
+    return f"flotta_{secrets.token_urlsafe(32)}"
+
+
+def _shown(one: pb.Credential, tables: dict[str, str]) -> models.Credential:
+    """The credential without grants for tables that were dropped."""
+    scopes: dict[int, Any] = {number: name for name, number in SCOPES.items()}
+    return models.Credential(
+        name=one.name,
+        tokens=len(one.tokens),
+        created_ms=one.created_ms,
+        grants=[
+            models.Grant(
+                scope=scopes[grant.scope],
+                table=tables.get(grant.table, ""),
+                right=pb.Right.Name(grant.right).lower(),  # type: ignore[arg-type]  # one of the four
+                rate=grant.rate,
+                bytes=grant.bytes,
+                keys=grant.keys,
+            )
+            for grant in one.grants
+            if grant.scope != pb.TABLE or grant.table in tables
+        ],
+    )

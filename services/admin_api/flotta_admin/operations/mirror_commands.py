@@ -1,0 +1,76 @@
+"""Orders that change mirrors, for the HTTP routes and the console."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from flotta_cluster.errors import PreconditionFailed
+from flotta_cluster.health.mirror_reports import behind, reports_of_list, silence_of
+from flotta_cluster.table_options import is_read_only
+from flotta_cluster.table_records import table_or_mirror
+from flotta_proto.flotta import mirror_pb2 as pb
+from flotta_proto.kvdb.coordinator_pb2 import TableRecord
+
+from flotta_admin.cluster.coordinator import CoordinatorClient
+from flotta_admin.models.mirrors import MirrorChanged
+
+
+async def promote(coordinators: CoordinatorClient, name: str, *, unsafe: bool) -> MirrorChanged:
+    """Begin to make an ordinary table of a mirror."""
+    state = await coordinators.state(all_tables=True)
+    table = table_or_mirror(state, name)
+    if not table.options.HasField("mirror"):
+        message, read_only = f"{name} is an ordinary table already", is_read_only(table.options)
+        return MirrorChanged(name=name, message=message, map_version=state.map_version, read_only=read_only)
+    reports = reports_of_list(await coordinators.mirrors(), state) if unsafe else []
+    done = await _change(coordinators, name, table, "Promote", pb.PromoteMirrorRequest(name=name, unsafe=unsafe))
+    report = next((one for one in reports if one.table_id == table.table_id), None)
+    if report is None:
+        return done
+    silent_ms = None if report.lag_changes is None else silence_of(report)
+    return done.model_copy(update={"message": f"{done.message}; {behind(report)}", "silent_ms": silent_ms})
+
+
+async def rejoin(coordinators: CoordinatorClient, name: str, cluster_id: str) -> MirrorChanged:
+    """Make a mirror of a table that has rows, of the source that a gateway has reported."""
+    state = await coordinators.state(all_tables=True)
+    table = table_or_mirror(state, name)
+    if cluster_id and table.options.mirror.cluster_id == cluster_id:
+        message, read_only = f"{name} is a mirror of cluster {cluster_id} already", table.options.mirror.read_only
+        return MirrorChanged(name=name, message=message, map_version=state.map_version, read_only=read_only)
+    status = next((one for one in (await coordinators.mirrors()).mirrors if one.name == name), pb.MirrorStatus())
+    request = status.rejoin
+    if not request.HasField("source") or request.table_id != table.table_id:
+        why = status.problem or "no gateway reports a table with this name in another cluster"
+        raise PreconditionFailed(f"name: {name} cannot rejoin: {why}")
+    if request.cluster_id != cluster_id:
+        raise PreconditionFailed(f"cluster_id: the source of {name} would be cluster {request.cluster_id}")
+    request.confirmed = True
+    done = await coordinators.change_mirror("Rejoin", request)
+    read_only = table_or_mirror(await coordinators.state(all_tables=True), name).options.mirror.read_only
+    return MirrorChanged(name=name, message=done.message, map_version=done.map_version, read_only=read_only)
+
+
+async def cancel(coordinators: CoordinatorClient, name: str) -> MirrorChanged:
+    """End a planned promotion."""
+    table = table_or_mirror(await coordinators.state(all_tables=True), name)
+    if not table.options.HasField("mirror"):
+        raise PreconditionFailed(f"name: {name} is an ordinary table, so there is no promotion to cancel")
+    return await _change(coordinators, name, table, "Cancel", pb.MirrorRequest(table_id=table.table_id))
+
+
+async def copy(coordinators: CoordinatorClient, name: str) -> MirrorChanged:
+    """Copy all rows of a mirror anew."""
+    table = table_or_mirror(await coordinators.state(all_tables=True), name)
+    if not table.options.HasField("mirror"):
+        raise PreconditionFailed(f"name: {name} is an ordinary table, not a mirror")
+    request = pb.CopyMirrorRequest(table_id=table.table_id, copy=table.options.mirror.copy, by_operator=True)
+    return await _change(coordinators, name, table, "Copy", request)
+
+
+async def _change(
+    coordinators: CoordinatorClient, name: str, table: TableRecord, method: str, request: Any
+) -> MirrorChanged:
+    done = await coordinators.change_mirror(method, request)
+    read_only = is_read_only(table.options)
+    return MirrorChanged(name=name, message=done.message, map_version=done.map_version, read_only=read_only)

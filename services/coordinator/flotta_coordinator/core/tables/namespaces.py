@@ -1,0 +1,58 @@
+"""Namespaces of Primatomic's clients: tables with one shard that belong to one credential, or to everybody.
+
+Example: the credential `billing` creates the namespace `app`. That is the table `ns/app`, which clients without a token
+may neither read nor write.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from flotta_cluster.namespaces import namespace_name_fault, table_of_namespace
+from flotta_cluster.permissions import ALL_TABLES, CLUSTER, Right
+
+from flotta_coordinator.core import checks
+from flotta_coordinator.core.commands.table_commands import CreateNamespace
+from flotta_coordinator.core.draft import Draft
+from flotta_coordinator.core.results import Applied, CommandRefused, RejectCode
+from flotta_coordinator.core.state import Table
+from flotta_coordinator.core.tables.table_grants import give
+from flotta_coordinator.core.tables.table_transitions import check_free, check_not_mirrored, check_room, create
+
+SHARED_LEVEL: Final = 15
+"""The first release level that knows `CreateNamespace.shared`, and transient locks."""
+
+
+def create_namespace(draft: Draft, command: CreateNamespace) -> Applied:
+    """Create a namespace for `owner`. A namespace that exists stays as it is, and the reply is a success if the owner
+    may write there. Whoever may neither create a namespace nor read this one is not told whether it exists."""
+    if fault := namespace_name_fault(command.name):
+        raise checks.invalid("namespace", fault)
+    name = table_of_namespace(command.name)
+    owner = draft.credential(command.owner) if command.owner else draft.anonymous()
+    if owner is None:
+        raise checks.not_found("owner", f"there is no credential {checks.shown(command.owner)}")
+    known, anonymous = draft.base.table_named(name), draft.anonymous()
+
+    def right_on(scope: str) -> int:
+        return max(owner.right_on(scope), anonymous.right_on(scope))
+
+    right = right_on(known.table_id) if known is not None else Right.NONE
+    if right >= Right.WRITE or (command.shared and known is not None):
+        return draft.finish(f"there is a namespace {command.name}")
+    may_create = command.shared or right_on(CLUSTER) >= Right.WRITE or right_on(ALL_TABLES) >= Right.ADMIN
+    if right < Right.READ and not may_create:
+        text = f"namespace: {owner.name} needs the right to write on the cluster, or admin on all tables, to create one"
+        raise CommandRefused(RejectCode.PERMISSION_DENIED, "namespace", text)
+    if known is not None:
+        raise checks.already_exists("namespace", f"{checks.shown(command.name)} belongs to another credential")
+    check_free(draft.base, [name])
+    check_not_mirrored(draft.base, name)
+    check_room(draft)
+    table = Table(name, 1, command.replication_factor, number=draft.new_table_number())
+    if command.owner:
+        give(draft, owner, table.table_id, Right.ADMIN)
+        give(draft, draft.anonymous(), table.table_id, Right.NONE)
+        draft.log_access("credential-granted", owner.name, f"{owner.name} made namespace {command.name}, and owns it")
+    create(draft, table, draft.base.former.version_of(name), avoid=command.avoid)
+    return draft.finish(f"namespace {command.name} is created")

@@ -1,0 +1,148 @@
+"""Grants when tables are created, dropped and replaced.
+
+Example: clients without a token may not use `orders`, and the credential `search` may read every table but `orders`.
+If `orders` is dropped and created again, both limits hold for the new table. Rights that were greater than those on
+other tables end with the old one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import replace
+from typing import Final
+
+from flotta_cluster.permissions import ALL_TABLES, ANONYMOUS, CLUSTER, Right
+
+from flotta_coordinator.core.commands.copy_commands import RestoredTable
+from flotta_coordinator.core.credentials import Credential, Grant, is_closed
+from flotta_coordinator.core.draft import Draft
+from flotta_coordinator.core.state import Table
+
+FORMER_MAX: Final = 1_000  # limits on dropped tables that each credential keeps
+
+
+def close(draft: Draft, table_ids: Iterable[str]) -> None:
+    """Tell storage nodes, by an option of each table, which of these tables clients without a token may not write."""
+    anonymous = draft.anonymous()
+    for table_id in table_ids:
+        table = draft.tables.get(table_id) or draft.base.tables.get(table_id)
+        closed = is_closed(anonymous, table_id)
+        if table is not None and table.options.closed != closed:
+            draft.put_table(replace(table, options=replace(table.options, closed=closed)))
+
+
+def give(draft: Draft, known: Credential, table_id: str, right: Right) -> None:
+    """Grant a right on a table for which the credential has no grant yet."""
+    grants = (*known.grants, Grant(table_id, right))
+    draft.put_credential(replace(known, grants=tuple(sorted(grants, key=lambda grant: grant.scope))))
+
+
+def lower(draft: Draft, known: Credential, table_id: str, most: Right) -> bool:
+    """Reduce the credential's right on a table to `most`, keeping its rate limits. Returns whether it had more."""
+    if known.right_on(table_id) <= most:
+        return False
+    living = {ALL_TABLES, CLUSTER, *draft.base.tables, *draft.tables}
+    grants = {grant.scope: grant for grant in known.grants if grant.scope in living}
+    grants[table_id] = replace(grants.get(table_id) or grants[ALL_TABLES], scope=table_id, right=int(most))
+    draft.put_credential(replace(known, grants=tuple(grants[scope] for scope in sorted(grants))))
+    return True
+
+
+def copy_grants(draft: Draft, old_id: str, new_id: str) -> None:
+    """Grant everything on a new table that was granted on the table that it replaces. The old grants stay, since
+    gateways may know the old table for a moment longer."""
+    for name in draft.credentials():
+        known = draft.credential(name)
+        there = {grant.scope: grant for grant in known.grants} if known is not None else {}
+        if known is not None and old_id in there:
+            there[new_id] = replace(there[old_id], scope=new_id)
+            living = {ALL_TABLES, CLUSTER, new_id, *draft.base.tables}
+            draft.put_credential(replace(known, grants=tuple(there[one] for one in sorted(there) if one in living)))
+
+
+def keep_limits_of_name(draft: Draft, table: Table) -> None:
+    """Keep the limits of a table that is dropped. Credentials with fewer rights on it than on others get no more on the
+    next table with its name. A grant that limits only rates ends with the table."""
+    name = table.stands_for or table.name
+    if table.stands_for and draft.base.table_named(name) is not None:
+        return
+    for known in _all(draft):
+        left = [grant for grant in known.former if grant.scope != name]
+        own = next((grant for grant in known.grants if grant.scope == table.table_id), None)
+        if own is not None and own.right < (Right.ADMIN if known.name == ANONYMOUS else known.right_on(ALL_TABLES)):
+            left.append(replace(own, scope=name))
+        _keep_former(draft, known, left)
+
+
+def apply_limits_of_name(draft: Draft, table: Table) -> Table:
+    """Apply the limits that were kept for the table's name. Returns the table as storage nodes must know it."""
+    name = table.stands_for or table.name
+    living = {ALL_TABLES, CLUSTER, *draft.base.tables}
+    if table.restoring is not None:  # older commands drop the grants of other new tables, and a command never changes
+        living |= draft.tables.keys()
+    for known in _all(draft):
+        found = next((grant for grant in known.former if grant.scope == name), None)
+        if found is not None:
+            right = min(found.right, known.right_on(ALL_TABLES))  # no more than on any new table
+            there = {table.table_id: replace(found, scope=table.table_id, right=right)}
+            there |= {one.scope: one for one in known.grants if one.scope in living}
+            # Another table with this name may still be created before a staged table gets it.
+            left = [grant for grant in known.former if grant is not found or table.stands_for]
+            _keep_former(draft, replace(known, grants=tuple(there[scope] for scope in sorted(there))), left)
+    closed = is_closed(draft.anonymous(), table.table_id)
+    return replace(table, options=replace(table.options, closed=closed))
+
+
+def limit_restored_table(draft: Draft, table_id: str, copied: RestoredTable) -> None:
+    """Limit the rights on a table that a restore just created to those on the saved table, as far as they are known.
+    A credential with a grant of its own for the saved table gets that grant for the new one, too. If the grant has
+    changed since the backup, the lesser right counts.
+
+    If nobody knows who could use the saved table, clients without a token may use the copy only in a cluster without
+    any credentials, where all tables are open.
+    """
+    saved = {one.credential: one for one in copied.grants or ()}
+    living = {ALL_TABLES, CLUSTER, *draft.base.tables, *draft.tables}
+    for known in _all(draft):
+        now = known.right_on(table_id)
+        found = [grant for grant in known.grants if grant.scope == table_id]
+        if known.name in saved:
+            one = saved[known.name]
+            found.append(Grant(table_id, one.right, one.rate, one.bytes, one.keys))
+        if copied.source_id:  # the saved table is of this cluster
+            found += _of_source(draft, known, copied)
+        elif copied.grants is None and known.name == ANONYMOUS and draft.base.credentials:
+            found.append(Grant(table_id, Right.NONE))
+        if known.name == ANONYMOUS:
+            found.append(Grant(table_id, now))
+        if all(replace(grant, scope=table_id) == Grant(table_id, now) for grant in found):
+            continue
+        least = Grant(
+            *(table_id, min(grant.right for grant in found)),
+            rate=min((grant.rate for grant in found if grant.rate), default=0),
+            bytes=min((grant.bytes for grant in found if grant.bytes), default=0),
+            keys=min((grant.keys for grant in found if grant.keys), default=0),
+        )
+        there = {grant.scope: grant for grant in known.grants if grant.scope in living} | {table_id: least}
+        draft.put_credential(replace(known, grants=tuple(there[scope] for scope in sorted(there))))
+        reason = f"{copied.name} was restored: it may do with it what it could with the table that was saved"
+        draft.log_access("credential-granted", known.name, reason)
+    close(draft, [table_id])
+
+
+def _of_source(draft: Draft, known: Credential, copied: RestoredTable) -> list[Grant]:
+    """Grants on the saved table now. If it was dropped: the limits that were kept for its name."""
+    if copied.source_id in draft.base.tables:
+        own = [grant for grant in known.grants if grant.scope == copied.source_id]
+        return own or [Grant(copied.source_id, known.right_on(ALL_TABLES))]
+    return [grant for grant in known.former if grant.scope == copied.saved_name]
+
+
+def _all(draft: Draft) -> list[Credential]:
+    return [draft.anonymous(), *(one for name, one in draft.credentials().items() if name != ANONYMOUS)]
+
+
+def _keep_former(draft: Draft, known: Credential, former: list[Grant]) -> None:
+    changed = replace(known, former=tuple(former[-FORMER_MAX:]))
+    if changed != (draft.anonymous() if known.name == ANONYMOUS else draft.credential(known.name)):
+        draft.put_credential(changed)

@@ -1,0 +1,54 @@
+"""Options of tables that operators set: read-only, and the greatest size of values."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from flotta_cluster.requests.request_limits import VALUE_BYTES_MAX
+
+from flotta_coordinator.core import checks
+from flotta_coordinator.core.commands.table_commands import SetTableOptions
+from flotta_coordinator.core.draft import Draft
+from flotta_coordinator.core.results import Applied
+from flotta_coordinator.core.state import Table
+
+
+def set_table_options(draft: Draft, command: SetTableOptions) -> Applied:
+    table = draft.base.tables.get(command.table_id)
+    if table is None or table.dropping:
+        raise checks.not_found("table_id", f"there is no table {checks.shown(command.table_id)}")
+    checks.check_range("value_bytes_max", command.value_bytes_max or 0, 0, VALUE_BYTES_MAX)
+    if command.moved_to:
+        checks.check_id("moved_to", command.moved_to)
+    if command.dated and table.mirror is not None:  # a late request of the promotion before its rejoin
+        raise checks.unmet("moved_to", f"{table.name} is a mirror, so no cluster can take it over")
+    before = table.options
+    read_only = before.read_only if command.read_only is None else command.read_only
+    options = replace(
+        before,
+        read_only=read_only,
+        moved_to=(command.moved_to or before.moved_to) if read_only else "",
+        value_bytes_max=before.value_bytes_max if command.value_bytes_max is None else command.value_bytes_max,
+    )
+    if options.moved_to != before.moved_to:
+        options = replace(options, moved_at=0, was_read_only=options.was_read_only and read_only)
+    if command.dated and options.moved_to and not options.moved_at:
+        was_read_only = before.was_read_only if before.moved_to else before.read_only
+        options = replace(options, moved_at=draft.base.map_version + 1, was_read_only=was_read_only)
+    changed = replace(table, options=options)
+    if options != before:
+        draft.put_table(changed)
+        who = (
+            f"cluster {command.moved_to} takes {table.name} over, so" if command.moved_to else "an operator rules that"
+        )
+        draft.decide("table-options", table.table_id, f"{who} {described(changed)}")
+    return draft.finish(described(changed))
+
+
+def described(table: Table) -> str:
+    if table.options.read_only and table.mirror is not None:
+        return f"{table.name} will be read-only once it is promoted; its source takes writes until then"
+    if table.options.read_only:
+        return f"{table.name} is read-only"
+    limit = table.options.value_bytes_max
+    return f"{table.name} takes writes" + (f" of values up to {limit} bytes" if limit else "")

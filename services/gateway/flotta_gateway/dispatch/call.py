@@ -1,0 +1,160 @@
+"""One request on its way through the dispatcher, and the interfaces that the dispatcher needs. Most plain gets and puts
+go through the native router instead."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from typing import Any, Final, Protocol
+
+from flotta_cluster import retry
+from flotta_cluster.hashing import DEFAULT_TABLE, hashed_parts
+from flotta_cluster.requests.request_checks import RequestLimits
+from flotta_cluster.retry import AttemptHistory, Failure
+from flotta_cluster.shard_map import Route, ShardMap
+from flotta_native import key_hashes
+from flotta_proto.flotta.storage_pb2 import Operation, Reply
+from flotta_runtime.security.credentials import KnownCredential
+
+from flotta_gateway.storage_link import Attempt, StorageLink, Unanswered
+
+Caller = tuple[str, str]
+"""The tenant and the principal that a request names."""
+NOBODY: Final[Caller] = ("", "")
+Presented = str | KnownCredential | None
+"""The `authorization` that a client has sent, or None. A `KnownCredential`: the gateway itself makes the request, with
+rights that it has checked."""
+FROM_CONTEXT: Final = KnownCredential("", {})
+"""Stands for the `authorization` of the gRPC handler that submits the call."""
+
+
+class GatewayCall:
+    """One request on its way. Subclasses know the request for a storage node, and make the answer.
+
+    Most requests need few of the class attributes, so these are set on an instance only when they are needed.
+    """
+
+    table = DEFAULT_TABLE
+    began_ms = 0.0  # when the call came; 0 for most calls to the table `default`, where it is not needed
+    node_request: Operation | None = None  # None: the call is not submitted yet, or closed
+    size = 0  # bytes of its key and value while it is open; 0 for calls to the shards of one request
+    weight = 1  # how many requests of the client this call carries
+    any_replica = False
+    is_patient = False  # an attempt has all the time of the call, unless its connection breaks
+    route: Route | None = None
+    attempt: Attempt[GatewayCall] | None = None
+    link: AttemptLink | None = None
+    history: AttemptHistory = retry.NO_ATTEMPTS
+    last: Failure | None = None
+    resend: retry.Resend | None = None  # while the call waits for its next attempt
+    timer: asyncio.TimerHandle | None = None  # ends that wait
+    refused_ms = 0.0  # when the source of a mirror first refused it because of the table's state
+    presented: Presented = FROM_CONTEXT
+    ended: Callable[[str, str], None] | None = None  # called before `done` with the shard, and a failure's code or ""
+
+    def __init__(
+        self,
+        kind: int,
+        key: bytes,
+        deadline_ms: float,
+        answer: Callable[[bytes, Reply, int], Any],
+        done: Callable[[Any], None],
+    ) -> None:
+        self.kind = kind
+        self.key = key
+        self.deadline_ms = deadline_ms  # on the monotonic clock
+        self.answer = answer  # (key, the node's reply, number of shards when the shard was found) → the answer
+        self.done: Callable[[Any], None] | None = done  # takes the answer; None: answered or abandoned
+
+    def to_node_request(self, limits: RequestLimits) -> Operation:
+        """The request for a storage node. The dispatcher adds number, route and deadline to each attempt. Raises a
+        ServiceError for an invalid request."""
+        raise NotImplementedError
+
+    def refusal(self, failure: Failure) -> Any:
+        """The answer after a failure. Calls that answer a client make a response of it."""
+        return failure
+
+    def route_in(self, current: ShardMap) -> Route | None:
+        """The route to the call's shard by this map."""
+        table = current.table(self.table)
+        if table is None:
+            return None
+        return table.route_by(key_hashes(hashed_parts(table.table_id, (self.key,)))[0])
+
+    def caller(self) -> Caller:
+        return NOBODY
+
+    def session_shards(self) -> int:
+        """The number of shards when the session saw the revision that the request names; 0: unknown."""
+        return 0
+
+
+class AttemptLink(Protocol):
+    """The way to a storage node, or to the source of this cluster's mirrors."""
+
+    @property
+    def address(self) -> str: ...
+
+    def submit(self, attempts: Sequence[Attempt[GatewayCall]]) -> Unanswered[GatewayCall] | None:
+        """Take over `attempts`. Returns those that the link refuses; they were not sent."""
+        ...
+
+    def has_sent(self, attempt: Attempt[GatewayCall]) -> bool: ...
+
+    def forget(self, attempt: Attempt[GatewayCall]) -> bool:
+        """Stop waiting for an attempt. Returns whether it may have been done, or may still be."""
+        ...
+
+
+class Maps(Protocol):
+    """The newest shard map, and a way to ask for a newer one."""
+
+    @property
+    def current(self) -> ShardMap: ...
+
+    @property
+    def answered(self) -> bool:
+        """Whether any coordinator has answered since the start."""
+        ...
+
+    @property
+    def asked_ms(self) -> float:
+        """When the coordinator that answered last was asked. The current map is at least as new."""
+        ...
+
+    def refresh_soon(self) -> None: ...
+
+
+class StorageLinks(Protocol):
+    """Gives the link to a storage node."""
+
+    def link_to(self, address: str) -> StorageLink[GatewayCall]: ...
+
+
+class RateLimiter(Protocol):
+    """Holds callers to their rates."""
+
+    def admit(self, caller: Caller) -> None:
+        """Raise RateLimited if the caller is over its rate."""
+        ...
+
+
+class Traces(Protocol):
+    """Reports the requests that their clients trace."""
+
+    def follow(self, call: GatewayCall, node_request: Operation) -> None:
+        """Report the outcome of the call, and make its span the parent of what the node reports."""
+        ...
+
+
+class CallObserver(Protocol):
+    """Counts requests."""
+
+    def turn(self, size: int, table: str) -> None:
+        """Count `size` requests that were routed together. `table` is empty if the gateway knows no such table."""
+        ...
+
+    def answered(self, kind: int, code: int, count: int) -> None: ...
+
+    def resent(self, code: int) -> None: ...

@@ -1,0 +1,473 @@
+"""The way of a request through Python: from a face to a storage node, perhaps to further ones, and back with an answer.
+A write or transaction on a mirror may go to the mirror's source instead (`mirrors/forwarding.py`).
+The native router does most plain requests without this (`plain_requests.py`), and hands over those that it cannot end.
+
+`submit` takes the requests of a turn and finds their shards in one pass over the map. `Intake` checks each once.
+`_advance` takes each step of one request; its docstring says what happens when the map is old. `_send` hands each node
+its requests together. `replied` and `unanswered` take the outcomes.
+
+The dispatcher knows no transport and no face: faces submit `GatewayCall`s, and each makes its own answer of
+the outcome.
+
+Invariants:
+- Each submitted call is answered exactly once, within about 10 ms after its deadline at the latest, unless it was
+  abandoned.
+- Each attempt has its own number, and a link drops the reply to an attempt that was given up.
+- `flotta_cluster.retry` decides what to do after a failure. Only requests to mirrors have further rules.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from flotta_cluster import retry
+from flotta_cluster.errors import KvCode, RateLimited, ServiceError
+from flotta_cluster.hashing import DEFAULT_TABLE, hashed_parts, table_of
+from flotta_cluster.requests.request_checks import RequestLimits
+from flotta_cluster.requests.request_kinds import KINDS
+from flotta_cluster.retry import Failure, Fate
+from flotta_cluster.shard_map import Route
+from flotta_native import key_hashes
+from flotta_proto.flotta.storage_pb2 import DELETE, GET, PUT, READ_TXN, Operation, Reply
+from flotta_proto.kvdb.gateway_pb2 import LOW_LATENCY
+from flotta_runtime.clock import Clock
+from flotta_runtime.rpc.turn_service import NativeAttempt as RouterAttempt
+
+from flotta_gateway.core import routing
+from flotta_gateway.dispatch.attempt_failures import OVERLOAD_RETRY_AFTER_MS, SOURCE, late, no_node, no_reply
+from flotta_gateway.dispatch.call import AttemptLink, CallObserver, GatewayCall, Maps, RateLimiter, StorageLinks, Traces
+from flotta_gateway.dispatch.intake import TOO_MANY, Intake
+from flotta_gateway.dispatch.open_calls import OpenCalls
+from flotta_gateway.dispatch.plain_requests import PlainRequests
+from flotta_gateway.mirrors import forwarding
+from flotta_gateway.permissions import Permissions
+from flotta_gateway.settings import GatewaySettings
+from flotta_gateway.storage_link import Attempt, Reason, Unanswered
+
+OK = int(KvCode.OK)  # an int, because each reply is compared with it
+PLAIN = (GET, PUT, DELETE)
+_SENT_BY_ROUTER = retry.AttemptHistory(
+    in_doubt=True
+)  # the history of a call while the native router waits for its reply
+# After any other code, `retry.decide` sends a request again only if an earlier attempt is in doubt.
+_RETRIED = frozenset({KvCode.UNAVAILABLE, KvCode.TIMEOUT, KvCode.NOT_LEADER, KvCode.SHARD_MOVED})
+_Outgoing = dict[AttemptLink, list[Attempt[GatewayCall]]]
+RouterCall = tuple[GatewayCall, RouterAttempt | None, float]
+"""A call that the native router hands over: what became of its attempt (None: the router will say so later), and how
+many milliseconds ago the call came."""
+
+
+class Dispatcher:
+    """Runs on the event loop, and never awaits."""
+
+    def __init__(
+        self,
+        maps: Maps,
+        links: StorageLinks,
+        observer: CallObserver,
+        clock: Clock,
+        jitter: Callable[[], float],
+        settings: GatewaySettings,
+        admission: RateLimiter | None = None,
+        traces: Traces | None = None,
+        permissions: Permissions | None = None,
+        plain: PlainRequests | None = None,
+    ) -> None:
+        self._maps = maps
+        self._links = links
+        self._observer = observer
+        self._clock = clock
+        self._jitter = jitter
+        self._limits = RequestLimits(value_bytes_max=settings.value_bytes_max)
+        self._attempt_ms = settings.attempt_ms
+        self.permissions = permissions or Permissions()
+        self._plain = plain
+        self.source: forwarding.SourceLink | None = None  # None: this gateway has no `mirror_source`
+        self._open = OpenCalls(clock, self._due, self._resume)
+        room = settings.requests_max, settings.request_bytes_max
+        self._intake = Intake(self._open, self._limits, *room, admission, traces, self.permissions, plain)
+        self._number = 0  # the newest attempt's number
+        self._spread = 0  # grows with each attempt, and deals reads out over replicas
+
+    @property
+    def calls_open(self) -> int:
+        """Calls not yet answered, without those that the native router has by itself."""
+        return len(self._open.deadlines)
+
+    @property
+    def bytes_open(self) -> int:
+        """Bytes of the keys and values of these calls. Those from `submit_to_shards` count as 0."""
+        return self._open.bytes
+
+    def submit(self, calls: Sequence[GatewayCall], table: str = DEFAULT_TABLE) -> None:
+        """Take over the calls of a turn. All are for one table."""
+        now_ms = self._clock.monotonic_ms()
+        outgoing: _Outgoing = {}
+        current = self._maps.current
+        self._intake.begin_turn()
+        self._observer.turn(len(calls), table if table in current.others or table == DEFAULT_TABLE else "")
+        keys = [call.key for call in calls]
+        routes: Sequence[Route | None]
+        if table == DEFAULT_TABLE:
+            no_shards = self._maps.answered and not current.initialised
+            routes = current.routes_by(key_hashes(keys))
+        else:
+            no_shards, known = False, current.table(table)
+            for call in calls:
+                call.table, call.began_ms = table, now_ms
+            routes = [None] * len(calls)
+            if known is not None:
+                routes = known.routes_by(key_hashes(hashed_parts(known.table_id, keys)))
+        for call, route in zip(calls, routes, strict=True):
+            try:
+                self._intake.admit(call, route, no_shards, now_ms)
+            except ServiceError as error:
+                self._refuse_for(call, error)
+                continue
+            self._advance(call, route, now_ms, outgoing)
+        self._send(outgoing, now_ms)
+        self._open.start_ticker()
+
+    def _advance(
+        self,
+        call: GatewayCall,
+        route: Route | None,
+        now_ms: float,
+        outgoing: _Outgoing,
+        failure: Failure | None = None,
+        to: str = "",
+    ) -> None:
+        """Take the next step for a call: put an attempt into `outgoing`, let the call wait, or answer it.
+
+        `route` is where the map sends the key. `failure` is what the attempt before came to. `to` names the node to
+        ask instead of the leader in the map.
+
+        A gateway with an old map sends a request to a node that cannot serve it, and that node says why:
+        - NOT_LEADER with the address of the leader: the request goes there at once, unless the leader was asked since
+          the last pause.
+        - SHARD_MOVED, because the epoch is another one or the shard is elsewhere: the gateway asks the coordinators for
+          a newer map. The request waits until the map names another route for its key. If none comes within the
+          pause, the request goes to the node that the answer named, if it named one.
+
+        A node may also give no answer:
+        - The request was not sent, because the node cannot be reached: another replica is asked at once. Once all were
+          tried, the request waits for a pause.
+        - The request was sent: it waits for a pause, and then goes where the newest map sends it. A write is sent again
+          only if it has a request id, since it may have been done.
+        """
+        node_request = call.node_request
+        if node_request is None or call.done is None:
+            return  # answered or abandoned meanwhile
+        while True:
+            if failure is not None:
+                decision = retry.decide(
+                    call.history,
+                    failure,
+                    write=KINDS[call.kind].is_write,
+                    deduplicated=bool(node_request.request_id),
+                    alternatives=call.route.candidates() if call.route and failure.address != SOURCE else (),
+                    remaining_ms=call.deadline_ms - now_ms,
+                    jitter=self._jitter(),
+                )
+                if isinstance(decision, retry.FinalAnswer):
+                    self.refuse(call, decision.failure)
+                    return
+                self._observer.resent(int(failure.code))
+                call.history, call.last = decision.history, failure
+                if decision.refresh:
+                    self._maps.refresh_soon()
+                if decision.delay_ms:
+                    self._open.wait(call, decision)
+                    return
+                route, to = call.route_in(self._maps.current), decision.to
+            if route is not None and self.permissions.are_enforced:
+                try:
+                    failure = self._check_rights(call, node_request, route.shard_id)
+                except ServiceError as error:
+                    self._refuse_for(call, error)
+                    return
+                if failure is not None:
+                    continue
+            if node_request.session_revision and route and call.session_shards() not in (0, route.shard_count):
+                # Shards have split or merged: the revision that the session has seen may be that of another shard.
+                routing.make_strong(node_request)
+                call.any_replica = False
+            self._spread += 1
+            call.route = route
+            if route is not None:
+                if route.source and forwarding.is_for_source(node_request, self.source):
+                    if self.source is None or route.source.promoting:
+                        failure = forwarding.held_back(route)
+                        continue
+                    self._attempt(call, node_request, route, self.source, now_ms, outgoing)
+                    return
+                address = to or routing.next_address(route, call.any_replica, self._spread, call.history.tried)
+                if not to and call.any_replica and not call.history.tried and node_request.read_mode == LOW_LATENCY:
+                    address = self._least_busy(route, outgoing)
+                if address:
+                    self._attempt(call, node_request, route, self._links.link_to(address), now_ms, outgoing, to)
+                    return
+            self._maps.refresh_soon()
+            failure = no_node(call, route, self._maps, self.permissions)
+
+    def _attempt(
+        self,
+        call: GatewayCall,
+        node_request: Operation,
+        route: Route,
+        link: AttemptLink,
+        now_ms: float,
+        outgoing: _Outgoing,
+        to: str = "",
+    ) -> None:
+        """Put an attempt into `outgoing`. `to` is the address of its node if the last failure has named it."""
+        kind = KINDS[call.kind]
+        repeatable = (not kind.is_write or bool(node_request.request_id)) and not call.is_patient
+        expires_ms = min(call.deadline_ms, now_ms + self._attempt_ms) if repeatable else call.deadline_ms
+        # A function waits at the node for its turn, and a repeated call finds it there. So the node has all the time.
+        until_ms = call.deadline_ms if kind.waits_for_turn else expires_ms
+        self._number += 2  # the native router has the odd numbers
+        node_request.call = self._number
+        node_request.deadline_ms = max(1, int(until_ms - now_ms))
+        head = route.request_head
+        if to and call.last is not None and call.last.code == KvCode.SHARD_MOVED:
+            head = Operation(shard_id=route.shard_id).SerializeToString()  # without the map's epoch, which is wrong
+        attempt = Attempt(self._number, head + node_request.SerializeToString(), call)
+        if call.attempt is not None:
+            self._open.give_up_attempt(call)
+        call.attempt, call.link = attempt, link
+        self._open.deadlines.set(call, expires_ms)
+        outgoing.setdefault(link, []).append(attempt)
+
+    def _check_rights(self, call: GatewayCall, node_request: Operation, shard_id: str) -> Failure | None:
+        """Raise if the caller may not do this now. Returns a Failure while that is not certain yet."""
+        table_id = table_of(shard_id)
+        self.permissions.check(call, table_id)
+        if call.kind == READ_TXN and not self.permissions.may_write(call, table_id):
+            node_request.request_id = ""  # the shard would store it, and then refuse a write with the same id
+        table = self._maps.current.table(call.table)
+        closed = table is not None and table.options is not None and table.options.closed
+        if closed and self.permissions.allows_anonymous_write(call, table_id):
+            # The map and the credentials arrive separately, and one of them is late.
+            message = f"this gateway does not know for certain yet whether table {call.table} is closed"
+            return Failure(Fate.NOT_SENT, KvCode.UNAVAILABLE, message, shard_id=shard_id)
+        if self._plain is not None and call.kind in PLAIN and self.permissions.is_unlimited(call):
+            self._plain.allow(call)
+        return None
+
+    def _least_busy(self, route: Route, outgoing: _Outgoing) -> str:
+        def work(address: str) -> tuple[bool, int]:
+            link = self._links.link_to(address)
+            return not link.is_up, link.requests_open + len(outgoing.get(link, ()))
+
+        return routing.least_busy(route, self._spread, work)
+
+    def _send(self, outgoing: _Outgoing, now_ms: float) -> None:
+        """Hand each link its attempts. Those that a link refuses may go to others. This ends, because each call has a
+        bounded number of attempts."""
+        while outgoing:
+            link, attempts = outgoing.popitem()
+            refused = link.submit(attempts)
+            if refused is not None:
+                self._unanswered(link.address, refused, now_ms, outgoing)
+
+    def replied(self, address: str, answered: Sequence[tuple[Attempt[GatewayCall], Reply]]) -> None:
+        """Take the replies that a node has sent together."""
+        now_ms = self._clock.monotonic_ms()
+        outgoing: _Outgoing = {}
+        succeeded: dict[int, int] = {}
+        for attempt, reply in answered:
+            call = attempt.owner
+            if call.attempt is attempt:
+                call.attempt = None
+                shard_count = call.route.shard_count if call.route else 0
+                self._replied(call, reply, address, shard_count, now_ms, outgoing, succeeded)
+        for kind, count in succeeded.items():
+            self._observer.answered(kind, OK, count)
+        self._send(outgoing, now_ms)
+
+    def _replied(
+        self,
+        call: GatewayCall,
+        reply: Reply,
+        address: str,
+        shard_count: int,
+        now_ms: float,
+        outgoing: _Outgoing,
+        succeeded: dict[int, int],
+    ) -> None:
+        """Answer a call, or try again. `shard_count` is the number of shards by which its shard was found."""
+        if call.timer is not None:
+            self._open.stop_waiting(call)
+        if reply.code != OK:
+            failure = retry.failure_of_reply(reply, address, shard_count)
+            if failure.code is KvCode.PRECONDITION_FAILED:
+                failure = forwarding.unless_outdated(call, failure, self._maps, now_ms, forwards=bool(self.source))
+            if failure.code in _RETRIED or call.history.in_doubt:
+                self._advance(call, None, now_ms, outgoing, failure)
+            else:
+                self.refuse(call, failure)
+            return
+        done, call.done = call.done, None
+        self._open.close(call)
+        if done is not None:
+            succeeded[call.kind] = succeeded.get(call.kind, 0) + call.weight
+            if call.ended is not None:
+                call.ended(reply.shard_id, "")
+            done(call.answer(call.key, reply, shard_count))
+
+    def decided(self, attempt: Attempt[GatewayCall], reply: Reply) -> None:
+        """The source of a mirror has answered an attempt. `replied` follows once the shard here shows the answer, or
+        certainly will not in time. Until then the call is not sent again."""
+        call = attempt.owner
+        if call.attempt is attempt:
+            if call.timer is not None:
+                self._open.stop_waiting(call)
+            self._open.deadlines.set(call, call.deadline_ms)
+            if reply.code != OK:
+                call.last = retry.failure_of_reply(reply, SOURCE, 0)
+
+    def unanswered(self, address: str, unanswered: Unanswered[GatewayCall]) -> None:
+        """Take the attempts that a node will not answer."""
+        now_ms = self._clock.monotonic_ms()
+        outgoing: _Outgoing = {}
+        self._unanswered(address, unanswered, now_ms, outgoing)
+        self._send(outgoing, now_ms)
+
+    def _unanswered(
+        self, address: str, unanswered: Unanswered[GatewayCall], now_ms: float, outgoing: _Outgoing
+    ) -> None:
+        for attempt in unanswered.attempts:
+            call = attempt.owner
+            if call.attempt is attempt:
+                call.attempt = None
+                self._open.stop_waiting(call)
+                failure = no_reply(call, address, unanswered.reason, unanswered.message)
+                self._advance(call, None, now_ms, outgoing, failure)
+
+    def refuse(self, call: GatewayCall, failure: Failure) -> None:
+        """Answer a call that failed, and is not tried again."""
+        done = call.done
+        if done is None:
+            self._open.close(call)
+            return
+        self._observer.answered(call.kind, int(failure.code), call.weight)
+        if call.ended is not None:
+            call.ended(failure.shard_id, failure.code.name)
+        answer = call.refusal(failure)
+        call.done = None
+        self._open.close(call)
+        done(answer)
+
+    def _refuse_for(self, call: GatewayCall, error: ServiceError) -> None:
+        """Answer a call that this gateway itself refuses."""
+        self.refuse(call, retry.final_answer(call.history, retry.failure_of_error(error)).failure)
+
+    def abandon(self, call: GatewayCall) -> None:
+        """Forget a call whose client has gone. Requests that were sent may still be done."""
+        call.done = None
+        self._open.close(call)
+
+    # Time, and a changed map
+
+    def map_changed(self) -> None:
+        """Let each waiting call go on if its route has changed."""
+        self._open.map_changed(self._maps.current)
+
+    def _resume(self, calls: Sequence[GatewayCall]) -> None:
+        """Continue calls that have waited after a failure, by the newest map."""
+        now_ms = self._clock.monotonic_ms()
+        current = self._maps.current
+        outgoing: _Outgoing = {}
+        for call in calls:
+            resend, call.resend = call.resend, None
+            route = call.route_in(current)
+            if forwarding.is_cut_off(call, route):
+                self.refuse(call, forwarding.PROMOTED)
+                continue
+            # A changed route is newer than the hint in the last answer.
+            to = resend.hint if resend is not None and route is call.route else ""
+            self._advance(call, route, now_ms, outgoing, to=to)
+        self._send(outgoing, now_ms)
+
+    def _due(self, calls: Sequence[GatewayCall]) -> None:
+        """The time of these calls is up, or that of their running attempts."""
+        now_ms = self._clock.monotonic_ms()
+        outgoing: _Outgoing = {}
+        for call in calls:
+            if now_ms >= call.deadline_ms:
+                self._expire(call)
+                continue
+            reason = Reason.LOST if self._open.end_attempt(call) else Reason.NOT_SENT
+            self._advance(call, None, now_ms, outgoing, late(call, reason))
+        self._send(outgoing, now_ms)
+
+    def _expire(self, call: GatewayCall) -> None:
+        sent = self._open.give_up_attempt(call) or call.history is _SENT_BY_ROUTER
+        self.refuse(call, retry.out_of_time(call.history, call.last, write=KINDS[call.kind].is_write, sent=sent))
+
+    def close(self) -> None:
+        """Answer all open calls."""
+        for call in self._open.deadlines:
+            self._expire(call)
+        self._open.stop_ticker()
+
+    # Other ways in
+
+    def submit_to_shards(self, calls: Sequence[GatewayCall]) -> None:
+        """Take over the calls for the shards of one request, such as a scan. If there is no room for all of them, all
+        are refused. Each has its request for the storage node already."""
+        now_ms = self._clock.monotonic_ms()
+        self._intake.begin_turn()
+        if not self._intake.has_room(len(calls)):
+            for call in calls:
+                self._refuse_for(call, RateLimited(TOO_MANY, retry_after_ms=OVERLOAD_RETRY_AFTER_MS))
+            return
+        outgoing: _Outgoing = {}
+        spent: dict[str, ServiceError | None] = {}
+        for call in calls:
+            route = call.route_in(self._maps.current)
+            try:
+                self._intake.admit_to_shard(call, route, now_ms, spent)
+            except ServiceError as error:
+                self._refuse_for(call, error)
+                continue
+            self._advance(call, route, now_ms, outgoing)
+        self._send(outgoing, now_ms)
+        self._open.start_ticker()
+
+    def take_from_router(self, calls: Sequence[RouterCall]) -> None:
+        """Take over calls that the native router has begun, and leaves to Python. It may still wait for some of their
+        replies."""
+        now_ms = self._clock.monotonic_ms()
+        outgoing: _Outgoing = {}
+        succeeded: dict[int, int] = {}
+        for call, attempt, age_ms in calls:
+            if call.done is None:
+                continue
+            if call.node_request is None:
+                call.began_ms = now_ms - age_ms
+                call.node_request = node_request = call.to_node_request(self._limits)
+                call.any_replica = routing.any_replica_may_serve(node_request)
+                call.size = len(call.key) + len(node_request.value)
+                self._open.bytes += call.size
+                call.history = _SENT_BY_ROUTER
+                self._open.deadlines.set(call, call.deadline_ms)
+            if attempt is None:
+                continue
+            call.history = retry.NO_ATTEMPTS
+            call.route = call.route_in(self._maps.current)
+            _, address, shard_count, reply, why, was_sent = attempt
+            if reply is not None:
+                parsed = Reply.FromString(reply)
+                self._replied(call, parsed, address, shard_count, now_ms, outgoing, succeeded)
+            elif now_ms >= call.deadline_ms:
+                write = KINDS[call.kind].is_write
+                self.refuse(call, retry.out_of_time(call.history, None, write=write, sent=was_sent))
+            else:
+                reason = Reason.LOST if was_sent else Reason.NOT_SENT
+                self._advance(call, None, now_ms, outgoing, no_reply(call, address, reason, why))
+        for kind, count in succeeded.items():
+            self._observer.answered(kind, OK, count)
+        self._send(outgoing, now_ms)
+        self._open.start_ticker()

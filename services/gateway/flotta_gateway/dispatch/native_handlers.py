@@ -1,0 +1,161 @@
+"""Requests that name their keys, as clients of Flotta and KvDB send them: turned into calls, and answered.
+
+The native transport hands over all requests of a turn at once (`take`). They are routed in one pass. The answers that
+are ready in one turn leave together. Plain requests that the native router answers by itself (`plain_requests.py`)
+never come here. grpcio makes a task for each request, and the task waits for its answer (`_serve`). A face writes the
+handlers of its methods once, in `calls`, for both transports.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any, ClassVar, Final, NamedTuple
+
+from flotta_cluster.errors import InvalidArgument, ServiceError, Timeout
+from flotta_runtime.rpc.malformed import malformed_reason
+from flotta_runtime.rpc.turn_service import NativeAttempt, Replier, TurnCall
+from flotta_runtime.security.credentials import authorization_of
+from google.protobuf.descriptor import FileDescriptor
+from google.protobuf.message import DecodeError, Message
+from google.protobuf.message_factory import GetMessageClass
+
+from flotta_gateway.dispatch.call import GatewayCall
+from flotta_gateway.dispatch.dispatcher import RouterCall
+from flotta_gateway.dispatch.node_call import RequestCalls, response_to
+from flotta_gateway.face_context import FaceContext
+
+_FRESH: Final = (0.0, ())
+
+
+class UnaryMethod(NamedTuple):
+    """A unary method of a gRPC service, with the classes of its messages."""
+
+    path: str
+    request: type[Message]
+    response: type[Message]
+
+
+def methods_of(file: FileDescriptor, service: str, *names: str) -> tuple[UnaryMethod, ...]:
+    """The methods with these names of a service that `file` describes."""
+    described = file.services_by_name[service]
+    found = [described.methods_by_name[name] for name in names]
+    return tuple(
+        UnaryMethod(
+            f"/{described.full_name}/{one.name}", GetMessageClass(one.input_type), GetMessageClass(one.output_type)
+        )
+        for one in found
+    )
+
+
+class NativeHandlers:
+    """The handlers of `methods`. Implements `flotta_runtime.rpc.turn_service.TurnService` for the native transport, and
+    is the servicer for grpcio, with a function for each method."""
+
+    methods: ClassVar[tuple[UnaryMethod, ...]]
+
+    def __init__(self, gateway: FaceContext) -> None:
+        self._gateway = gateway
+        self._open: dict[int, Sequence[GatewayCall]] = {}
+        for number, method in enumerate(self.methods):
+            setattr(self, method.path.rpartition("/")[2], partial(self._serve, number))
+
+    @property
+    def paths(self) -> Sequence[str]:
+        return [method.path for method in self.methods]
+
+    def calls(
+        self, method: int, request: Any, size: int, deadline_ms: float, done: Callable[[bytes], None]
+    ) -> RequestCalls:
+        """The calls that answer a request of `size` bytes. `method` is its index in `methods`; `done` takes the
+        serialised response. Without any calls the response is empty. Raises InvalidArgument or PayloadTooLarge for a
+        request that is refused as a whole."""
+        raise NotImplementedError
+
+    def take(self, calls: Sequence[TurnCall], replier: Replier) -> None:
+        gateway, opened, methods = self._gateway, self._open, self.methods
+        now_ms, enforced = gateway.clock.monotonic_ms(), gateway.permissions.are_enforced
+        begun: list[GatewayCall] = []
+        from_router: list[RouterCall] = []
+        for number, method, message, metadata, remaining_ms, _, tried in calls:
+            age_ms, attempts = tried or _FRESH
+            if attempts and not message:  # further attempts of a request that the router has handed over before
+                if (known := opened.get(number)) is not None:
+                    from_router += [(known[attempt[0]], attempt, age_ms) for attempt in attempts]
+                continue
+            allowed_ms = None if remaining_ms is None else remaining_ms + age_ms
+            deadline_ms = gateway.deadline_limits.deadline_ms(now_ms - age_ms, allowed_ms)
+            presented = authorization_of(metadata)
+            try:
+                if enforced and not attempts:
+                    gateway.permissions.let_in(presented)
+                request = parsed(methods[method].request, message)
+                made, first = self.calls(
+                    method, request, len(message), deadline_ms, partial(self._answer, replier, number)
+                )
+            except ServiceError as error:
+                if attempts:  # the router has sent what is refused here, and some of it may have been done
+                    error = Timeout(f"the request may have been done, though it is refused: {error.message}")
+                replier.fail(number, error)
+                continue
+            if not made:
+                replier.reply(number, b"")
+                continue
+            for call in made:  # always, because rights may begin to be enforced before the calls are answered
+                call.presented = presented
+            opened[number] = made
+            if attempts:
+                ended: dict[int, NativeAttempt] = {attempt[0]: attempt for attempt in attempts}
+                from_router += [(call, ended.get(place), age_ms) for place, call in enumerate(made)]
+            else:
+                begun += first
+        if from_router:
+            gateway.dispatcher.take_from_router(from_router)
+        if begun:
+            self.submit(begun)
+
+    def submit(self, calls: Sequence[GatewayCall]) -> None:
+        """Give the dispatcher the calls of a turn. They are all for the table `default`."""
+        self._gateway.dispatcher.submit(calls)
+
+    def ended(self, calls: Sequence[int]) -> None:
+        for number in calls:
+            for call in self._open.pop(number, ()):
+                self._gateway.dispatcher.abandon(call)
+
+    def _answer(self, replier: Replier, number: int, response: bytes) -> None:
+        del self._open[number]
+        replier.reply(number, response)
+
+    async def _serve(self, method: int, request: Message, context: Any) -> Message:
+        def make(done: Callable[[bytes], None]) -> RequestCalls:
+            made = self.calls(method, request, request.ByteSize(), self._gateway.deadline_ms(context), done)
+            if not made[0]:
+                done(b"")
+            return made
+
+        response = await response_to(self._gateway.dispatcher, make, self.submit_single)
+        return self.methods[method].response.FromString(response)
+
+    def submit_single(self, calls: Sequence[GatewayCall]) -> None:
+        """Give the dispatcher the calls of a request that came through grpcio."""
+        self.submit(calls)
+
+
+class TableHandlers(NativeHandlers):
+    """Handlers of requests that name their table."""
+
+    def submit(self, calls: Sequence[GatewayCall]) -> None:
+        tables: dict[str, list[GatewayCall]] = {}
+        for call in calls:
+            tables.setdefault(call.table, []).append(call)
+        for table, found in tables.items():
+            self._gateway.dispatcher.submit(found, table)
+
+
+def parsed(cls: type[Message], message: bytes) -> Message:
+    """The parsed message. InvalidArgument names the field that is malformed."""
+    try:
+        return cls.FromString(message)
+    except DecodeError:
+        raise InvalidArgument(malformed_reason(cls, message)) from None

@@ -1,0 +1,86 @@
+"""Keeps the router of the native transport up to date, which answers most plain requests there without Python. Plain
+requests are gets, puts and deletes of single keys, and batches of these.
+
+At each change of the map, the router gets the new routes of the tables that clients may name. `storage_link.py` tells
+it which links are up.
+
+While credentials are enforced, the router learns a right when a request was allowed here. It forgets all rights when
+this gateway hears of changed credentials, for example of a revoked token. It also forgets each right after a second,
+because a token can expire without such a change. The next request is then checked here again. Requests of credentials
+with limits are always checked here.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from flotta_cluster.hashing import DEFAULT_TABLE, has_tags
+from flotta_cluster.shard_map import Route, ShardMap, TableRoutes
+from flotta_native import PlainRouter
+from flotta_proto.flotta.storage_pb2 import GET
+from flotta_runtime.metrics import LATENCY_BUCKETS_S
+
+from flotta_gateway.dispatch.call import GatewayCall
+from flotta_gateway.permissions import Permissions
+from flotta_gateway.settings import GatewaySettings
+
+
+def open_router(settings: GatewaySettings) -> PlainRouter:
+    return PlainRouter(
+        calls_max=settings.requests_max,
+        bytes_max=settings.request_bytes_max,
+        link_calls_max=settings.node_operations_max,
+        link_bytes_max=settings.node_bytes_max,
+        value_bytes_max=settings.value_bytes_max,
+        items_max=settings.batch_items_max,
+        batch_bytes_max=settings.batch_bytes_max,
+        attempt_ms=settings.attempt_ms,
+        default_ms=settings.deadline_default_ms,
+        longest_ms=settings.deadline_max_ms,
+        time_bounds_s=LATENCY_BUCKETS_S,
+        has_spans=settings.otlp_endpoint is not None,
+        tenant_rate=settings.tenant_rate_max,
+        principal_rate=settings.principal_rate_max,
+    )
+
+
+class PlainRequests:
+    def __init__(self, router: PlainRouter, permissions: Permissions) -> None:
+        self.router = router
+        self._permissions = permissions
+        self._routes: dict[str, tuple[Route | None, ...]] = {}  # the routes that the router has, by table
+        self.now_us: Callable[[], int | None] = lambda: None  # the simulator's time; None: the router's own clock
+
+    def map_changed(self, shard_map: ShardMap) -> None:
+        tables: dict[str, TableRoutes] = {DEFAULT_TABLE: shard_map}
+        # Names with a slash belong to namespaces and unfinished restores. Clients cannot use them.
+        tables.update((name, table) for name, table in shard_map.others.items() if "/" not in name)
+        for name in self._routes.keys() - tables.keys():
+            del self._routes[name]
+            self.router.drop_table(name)
+        for name, table in tables.items():
+            known = self._routes.get(name)
+            if known is not table.routes and known != table.routes:
+                self._routes[name] = table.routes
+                self._tell(name, table)
+        self.rights_changed()  # the map says, too, whether anonymous clients may write a table
+
+    def rights_changed(self) -> None:
+        """Let the router forget all rights, and tell it whether everybody may do everything."""
+        self.router.allow_everybody(self._permissions.is_open)
+
+    def allow(self, call: GatewayCall) -> None:
+        """Tell the router that this call was allowed."""
+        if call.presented is None or isinstance(call.presented, str):
+            self.router.allow(call.presented, call.table, writes=call.kind != GET, now_us=self.now_us())
+
+    def _tell(self, name: str, table: TableRoutes) -> None:
+        places: dict[str, int] = {}
+        routes: list[tuple[bytes, str, tuple[str, ...], int]] = []
+        for route in table.routes:
+            if route is not None and route.shard_id not in places:
+                places[route.shard_id] = len(routes)
+                routes.append((route.request_head, route.leader, route.replicas, route.shard_count))
+        by_residue = [None if route is None else places[route.shard_id] for route in table.routes]
+        is_mirror = any(route is not None and route.source for route in table.routes)
+        self.router.set_table(name, has_tags(table.table_id), routes, by_residue, is_mirror=is_mirror)

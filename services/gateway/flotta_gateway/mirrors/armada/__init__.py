@@ -1,0 +1,1 @@
+"""An Armada cluster as the source of mirrors."""

@@ -1,0 +1,1 @@
+"""This cluster as a mirror: copies the tables of its source, then follows their changes."""

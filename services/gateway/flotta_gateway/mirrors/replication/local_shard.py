@@ -1,0 +1,115 @@
+"""The mirror's shard in this cluster: its progress, and the steps that it takes."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Final, NamedTuple
+
+from flotta_cluster.errors import KvCode
+from flotta_cluster.retry import Failure
+from flotta_cluster.shard_map import Route, ShardMap
+from flotta_proto.flotta.mirror_pb2 import Progress, RequestIds, Step
+from flotta_proto.flotta.storage_pb2 import IMPORT_IDS, MIRROR, SCAN, Operation, Reply, ScanPart, ScanRange
+from flotta_proto.flotta.watch_pb2 import Row
+from flotta_proto.kvdb.gateway_pb2 import STRONG, KeyValue
+from flotta_runtime.clock import Clock
+from flotta_runtime.security.credentials import ALL_ALLOWED
+
+from flotta_gateway.dispatch.dispatcher import Dispatcher
+from flotta_gateway.dispatch.node_call import RequestFailed, answers_to, whole_reply
+from flotta_gateway.mirrors.replication.source_shard import row_of
+from flotta_gateway.scanner import ShardCall
+from flotta_gateway.watches.shard_requests import WatchedTable
+
+LAND_MS: Final = 20_000
+SCAN_ROWS: Final = 1_024
+SCAN_BYTES: Final = 1 << 20
+
+
+class Landed(NamedTuple):
+    """How far a shard has come, and a revision of it that shows this."""
+
+    progress: Progress
+    revision: int
+
+
+class _MirrorCall(ShardCall):
+    presented = ALL_ALLOWED  # the gateway itself asks
+    is_patient = True  # a step that was sent twice only costs time
+
+    def __init__(
+        self,
+        table: WatchedTable,
+        index: int,
+        request: Operation,
+        deadline_ms: float,
+        done: Callable[[Reply | Failure], None],
+    ) -> None:
+        super().__init__(table.name, index, request, deadline_ms, done, whole_reply)
+        self._table = table
+
+    def route_in(self, current: ShardMap) -> Route | None:
+        routes = self._table.routes_in(current)
+        return current.route_at(routes, self.index) if routes is not None else None
+
+
+class LocalShard:
+    """All methods raise RequestFailed. `first_copy`: as in `MirrorOf`."""
+
+    def __init__(
+        self, dispatcher: Dispatcher, table: WatchedTable, index: int, clock: Clock, first_copy: int = 0
+    ) -> None:
+        self.first_copy = first_copy
+        self._dispatcher = dispatcher
+        self._table = table
+        self._index = index
+        self._clock = clock
+
+    async def progress(self) -> Landed:
+        """How far the shard has come. This covers all steps that were taken before. If the table has rejoined, the
+        shard is reopened first: its earlier progress says nothing about the present source."""
+        try:
+            landed = await self._send(b"")
+            if landed.progress.copy >= self.first_copy:
+                return landed
+        except RequestFailed as refused:
+            if not self.first_copy or refused.failure.code is not KvCode.PRECONDITION_FAILED:  # clients wrote to it
+                raise
+        beginning = Progress(copy=self.first_copy)
+        return await self.take(Step(before=beginning, after=beginning, reopens=True))
+
+    async def take(self, step: Step) -> Landed:
+        """Offer a step to the shard, which takes it only if it is at `step.before`, or if the step begins a later copy.
+        Returns how far it is then."""
+        return await self._send(step.SerializeToString())
+
+    async def import_ids(self, page: RequestIds) -> None:
+        """Store request ids of the source. An empty page only finds out whether the shard could."""
+        await self._ask(Operation(kind=IMPORT_IDS, value=page.SerializeToString()))
+
+    async def newest_row(self, end: bytes = b"") -> Row | None:
+        """The row that was written last, without its value, among the keys before `end`; empty: among all. This scans
+        the shard."""
+        newest: tuple[int, int, bytes, bytes] | None = None
+        scan = ScanRange(end=end, rows_max=SCAN_ROWS, bytes_max=SCAN_BYTES, keys_only=True)
+        while True:
+            part = ScanPart.FromString((await self._ask(Operation(kind=SCAN, consistency=STRONG, scan=scan))).value)
+            for key, raw in zip(part.keys, part.entries, strict=True):
+                entry = KeyValue.FromString(raw)
+                if newest is None or (entry.update_time_ms, entry.version) > newest[:2]:
+                    newest = (entry.update_time_ms, entry.version, key, raw)
+            if not part.rest:
+                return None if newest is None else row_of(newest[2], KeyValue.FromString(newest[3]))
+            scan.start = part.rest
+
+    async def _send(self, value: bytes) -> Landed:
+        reply = await self._ask(Operation(kind=MIRROR, value=value))
+        return Landed(Progress.FromString(reply.value), reply.revision)
+
+    async def _ask(self, request: Operation) -> Reply:
+        deadline_ms = self._clock.monotonic_ms() + LAND_MS
+        answers: list[Reply] = await answers_to(
+            self._dispatcher, [partial(_MirrorCall, self._table, self._index, request, deadline_ms)]
+        )
+        return answers[0]

@@ -1,0 +1,339 @@
+"""Copies one shard of the source, and follows it.
+
+While the steps of one answer land, the next answer is fetched, except after the last page. The mirror's shard takes a
+step only if it is exactly where the step begins, or if the step begins a later copy. So nothing is lost if this gateway
+fails, or if two gateways follow the same shard: whoever comes late asks the shard how far it is.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import Final, NamedTuple
+
+from flotta_cluster.change_rate import ChangeRate
+from flotta_cluster.errors import KvCode, ServiceError
+from flotta_cluster.retry import pause_ms
+from flotta_proto.flotta.mirror_pb2 import Progress, Step, TermLog
+from flotta_proto.flotta.storage_pb2 import ShardChanges
+from flotta_proto.flotta.watch_pb2 import Change
+from flotta_runtime.clock import Clock
+from flotta_runtime.logging import get_logger
+
+from flotta_gateway.dispatch.node_call import RequestFailed
+from flotta_gateway.mirrors.failures import (
+    MirrorFailure,
+    MovedOn,
+    SourceDoubtful,
+    SourceForgot,
+    SourceLost,
+    SourceRefused,
+)
+from flotta_gateway.mirrors.replication.idle_waits import WAIT_MS, IdleWaits
+from flotta_gateway.mirrors.replication.local_shard import LocalShard
+from flotta_gateway.mirrors.replication.reached import ReachedRevisions
+from flotta_gateway.mirrors.replication.source_checks import newest_change, why_doubtful
+from flotta_gateway.mirrors.replication.source_proofs import check_newest_row, has_branched, prove_rows, prove_takeover
+from flotta_gateway.mirrors.replication.source_shard import (
+    ANSWER_MS,
+    CHANGES_BYTES,
+    SETTLE_MS,
+    FollowedShard,
+    check_history,
+    check_source,
+)
+from flotta_gateway.mirrors.replication.source_turns import SourceTurns
+from flotta_gateway.mirrors.replication.steps import fold
+
+CHANGES_BYTES_MAX: Final = 8 << 20  # that one turn keeps in memory, give or take an answer
+CHECK_AFTER_MS: Final = 2_000  # in a shorter silence, nobody has given the source other disks
+SHORT_MS: Final = 100  # a source that answers sooner without changes is asked again only after this time
+FAST_EVERY_MS: Final = 40
+"""So often at most the source is asked while mirrors change fast and nobody waits for a revision: each answer is a log
+entry."""
+TERMS_EVERY_MS: Final = 60_000  # how often a source without a term log is asked to start one, as after its upgrade
+TELL_AFTER_MS: Final = 5_000  # shorter problems end by themselves
+
+
+class _MirrorTurn(NamedTuple):
+    """`rows`: how many were copied. `is_last`: the source seemed to have no further changes."""
+
+    steps: Sequence[Step]
+    rows: int = 0
+    is_last: bool = True
+
+
+class ShardMirror:
+    """`copying` bounds the number of shards that are copied at a time. `rate` counts the changes of all mirrors.
+    `is_guarded`: no operator asked for this copy, so it begins only if the source once had the rows that are here."""
+
+    def __init__(
+        self,
+        copy: int,
+        source: FollowedShard,
+        local: LocalShard,
+        reached: ReachedRevisions,
+        copying: asyncio.Semaphore,
+        rate: ChangeRate,
+        waits: IdleWaits,
+        turns: SourceTurns,
+        clock: Clock,
+        jitter: Callable[[], float],
+        *,
+        is_guarded: bool = False,
+    ) -> None:
+        self._copy = copy
+        self._is_guarded = is_guarded
+        self._terms_due_ms: int | None = None  # None: the source keeps a term log
+        self._source = source
+        self._local = local
+        self._reached = reached
+        self._copying = copying
+        self._rate = rate
+        self._waits = waits
+        self._turns = turns
+        self._clock = clock
+        self._jitter = jitter
+        self._problem = ""
+        self._problem_ms = 0
+        self._asked_ms = 0  # when the source was last asked for changes
+        self._has_caught_up = False  # it had nothing new at all since this gateway last began to follow it
+        self._is_settled = False  # the source had nothing new when it last answered
+        self._heard_ms = clock.monotonic_ms()  # when the source last answered
+        self._behind_ms = clock.monotonic_ms()  # since when changes are missing here; 0: none is
+        self._newest = 0  # the newest revision of the source that is known here
+        self.at = Progress()
+        self.rows = 0  # that this copy has, as far as this gateway knows
+        self.stopped: SourceDoubtful | SourceForgot | None = None  # why it stands still until a new copy is ordered
+
+    @property
+    def is_whole(self) -> bool:
+        return self.at.whole and self.at.copy == self._copy
+
+    @property
+    def problem(self) -> str:
+        """Why the shard stands still, or empty. What may pass by itself is told after `TELL_AFTER_MS`."""
+        if self.stopped is not None:
+            return self.stopped.message
+        is_old = self._clock.monotonic_ms() - self._problem_ms >= TELL_AFTER_MS
+        return self._problem if is_old else ""
+
+    @property
+    def lag_changes(self) -> int:
+        return max(0, self._newest - max(self.at.revision, self._reached.covers))
+
+    @property
+    def lag_ms(self) -> int:
+        return max(0, self._clock.monotonic_ms() - self._behind_ms) if self._behind_ms else 0
+
+    @property
+    def silent_ms(self) -> int:
+        """For how long the shard has failed to get the source's changes; 0 while it follows them."""
+        if self.stopped is not None:
+            return self._clock.monotonic_ms() - self._heard_ms
+        return self.lag_ms if self._problem else 0
+
+    async def run(self) -> None:
+        """Copy and follow until the mirror has ended, or until `stopped` is set."""
+        pauses = 0
+        while True:
+            before = self.at
+            try:
+                await self._go_on()
+                return
+            except MovedOn:
+                pass  # after a short pause, so that one of the two gateways gets ahead
+            except (SourceDoubtful, SourceForgot) as failure:
+                get_logger("gateway.mirrors").warning("a mirror stands still", reason=failure.message)
+                self.stopped = failure
+                if isinstance(failure, SourceDoubtful):
+                    self._reached.give_up(failure.message)
+                    self._source.rest()
+                return
+            except (MirrorFailure, RequestFailed, ServiceError) as failure:
+                if isinstance(failure, SourceLost):
+                    self._turns.lost()
+                self._failed(str(failure))
+            except Exception as error:  # without another attempt, the mirror would stand still for ever
+                get_logger("gateway.mirrors").error("a mirror has failed", exc_info=error)
+                self._failed("this gateway failed to follow the source: its log says why")
+            pauses = pauses + 1 if self.at == before else 0
+            await asyncio.sleep(pause_ms(pauses, self._jitter()) / 1000)
+            await self._turns.wait()
+
+    def _failed(self, problem: str) -> None:
+        now_ms = self._clock.monotonic_ms()
+        if not self._problem:
+            self._problem_ms = now_ms
+        self._problem = problem
+        self._behind_ms = self._behind_ms or max(self._heard_ms, now_ms - WAIT_MS)  # it was there for most of the wait
+
+    async def _go_on(self) -> None:
+        async with self._turns.here:
+            landed = await self._local.progress()
+        self._reached.land(landed)
+        at = landed.progress
+        if at.ended_ms:
+            return
+        if at.copy > self._copy:
+            raise MirrorFailure("this gateway does not know yet that a new copy was ordered")
+        if at.copy < self._copy:
+            at = Progress(copy=self._copy)
+        self.at, self._is_settled, self._has_caught_up = at, False, False
+        if at.key:
+            self.rows = max(self.rows, 1)  # another gateway has copied some
+        try:
+            async with self._turns.there:
+                self._newest = await check_source(self._source, at)
+                log = await self._terms()
+            self._turns.answered()
+            if has_branched(at, log):
+                await self._prove(at)
+            elif log.terms and not newest_change(at) and (at.whole or at.key) and self._newest > at.revision:
+                async with self._copying:  # it scans the shard
+                    await check_newest_row(self._source, self._local, at, log)
+            if not at.whole:
+                async with self._copying:
+                    if self._is_guarded and not at.key and self._copy == self._local.first_copy:
+                        await prove_takeover(self._source, self._local)
+                    elif self._is_guarded and not at.key:
+                        await check_source(self._source, landed.progress)
+                        await prove_rows(self._source, self._local, landed.progress)
+                    at = await self._work(at, is_copying=True)
+            await self._work(at, is_copying=False)
+        except SourceForgot:
+            await check_source(self._source, self.at)  # older disks have forgotten, too
+            await self._prove(self.at)
+            raise
+
+    async def _prove(self, at: Progress) -> None:
+        """Raise SourceDoubtful unless the source once had the rows that this copy has brought."""
+        if at.whole or at.key:
+            await prove_rows(self._source, self._local, at, at.key)
+
+    async def _terms(self) -> TermLog:
+        """The source can prove later that it had a change only if its term log began before."""
+        log = await self._source.terms()
+        self._terms_due_ms = None if log.terms else self._clock.monotonic_ms() + TERMS_EVERY_MS
+        return log
+
+    async def _work(self, at: Progress, *, is_copying: bool) -> Progress:
+        """Take turns: until all rows are copied, or for ever. Returns where the shard is then."""
+        coming = self._begin_turn(at)
+        try:
+            while True:
+                turn = await coming
+                after = turn.steps[-1].after if turn.steps else at
+                is_end = is_copying and after.whole
+                if not is_end:
+                    coming = self._begin_turn(after)
+                await self._land(turn)
+                at = after
+                if is_end:
+                    return at
+        finally:
+            coming.cancel()
+
+    def _begin_turn(self, at: Progress) -> asyncio.Task[_MirrorTurn]:
+        turn = asyncio.create_task(self._follow(at) if at.whole else self._copy_page(at))
+        turn.add_done_callback(lambda ended: ended.cancelled() or ended.exception())  # nobody may wait for it
+        return turn
+
+    async def _land(self, turn: _MirrorTurn) -> None:
+        if turn.steps:
+            self._behind_ms = self._behind_ms or self._clock.monotonic_ms()
+        for step in turn.steps:
+            step.num_shards = self._source.num_shards
+            landed = await self._local.take(step)
+            self._reached.land(landed)
+            if landed.progress != step.after:
+                raise MovedOn("another gateway has moved the shard")
+            self.at = landed.progress
+        self.rows += turn.rows
+        self._problem = ""
+        if turn.is_last and self.at.whole:
+            self._behind_ms = 0
+
+    async def _follow(self, at: Progress) -> _MirrorTurn:
+        """Wait for the next changes."""
+        now_ms = self._clock.monotonic_ms()
+        if self._terms_due_ms is not None and now_ms >= self._terms_due_ms:
+            await self._terms()
+        rest_ms = self._asked_ms + FAST_EVERY_MS - now_ms
+        if rest_ms > 0 and self._rate.is_fast(now_ms) and not self._reached.lowest_wanted:
+            await asyncio.sleep(rest_ms / 1000)
+        self._asked_ms = self._clock.monotonic_ms()
+        found = await self._wait(at.revision)
+        _check_revision(at, found.upto)
+        # A source that was started again has forgotten its revisions until then. Those without a change must not count.
+        self._is_settled = self._has_caught_up and found.upto == at.revision
+        self._has_caught_up = self._has_caught_up or not found.changes
+        self._rate.add(len(found.changes))
+        self._heard_ms = self._clock.monotonic_ms()
+        waited_ms = self._heard_ms - self._asked_ms
+        if not found.changes and waited_ms < SHORT_MS:
+            await asyncio.sleep(SHORT_MS / 1000)
+        elif (found.changes or self._source.swaps_logs) and waited_ms >= CHECK_AFTER_MS:
+            await check_history(self._source, at)
+        is_last = found.ByteSize() < CHANGES_BYTES // 2
+        if not is_last and self._newest <= found.upto:
+            self._newest = await self._source.revision()
+        self._newest = max(self._newest, found.upto)
+        return _MirrorTurn(fold(at, found.changes, found.upto, mark=self._mark()), is_last=is_last)
+
+    async def _wait(self, revision: int) -> ShardChanges:
+        if not self._has_caught_up:  # the time of a wait may be too short for a large change
+            return await self._source.changes(revision, at_once=True)
+        wait_ms = self._waits.wait_ms(self._asked_ms) if self._is_settled else SETTLE_MS
+        try:
+            return await self._source.changes(revision, wait_ms=wait_ms)
+        except (SourceLost, SourceRefused) as failure:
+            now_ms = self._clock.monotonic_ms()
+            is_crowded = isinstance(failure, SourceRefused) and failure.code is KvCode.RATE_LIMITED
+            if is_crowded or now_ms - self._asked_ms > WAIT_MS:
+                self._waits.shorten(now_ms)
+            raise
+
+    async def _copy_page(self, at: Progress) -> _MirrorTurn:
+        """Read the next page, and then what changed since the last one. If that is too much for one turn, the page is
+        read again in the next one."""
+        page = await self._source.page(at.key, at.revision)
+        _check_revision(at, page.revision)
+        changes = [] if at.key else await self._last_change(page.revision)
+        size, upto, began_ms = 0, at.revision, self._clock.monotonic_ms()
+        while at.key and upto < page.revision:
+            found = await self._source.changes(upto, at_once=True)
+            if found.upto <= upto:
+                if self._clock.monotonic_ms() - began_ms >= ANSWER_MS:
+                    raise MirrorFailure("the source has rows of a newer state than the changes that it tells")
+                await asyncio.sleep(SHORT_MS / 1000)  # a replica that is behind has answered
+            changes += found.changes
+            size, upto = size + found.ByteSize(), max(upto, found.upto)
+            if size > CHANGES_BYTES_MAX:
+                return _MirrorTurn(fold(at, changes, upto, mark=self._mark()))
+        self._heard_ms = self._clock.monotonic_ms()
+        self._newest = max(self._newest, page.revision)
+        return _MirrorTurn(fold(at, changes, upto, page, mark=self._mark()), len(page.rows))
+
+    async def _last_change(self, revision: int) -> list[Change]:
+        """The source's last change up to a revision; none if it is forgotten. A copy begins with it, because a source
+        with other disks is recognised by it."""
+        back = 1
+        with suppress(SourceForgot):
+            while back < 2 * revision:
+                found = await self._source.changes(max(0, revision - back), at_once=True)
+                if known := [change for change in found.changes if change.revision <= revision]:
+                    return known[-1:]
+                back *= 2
+        return []
+
+    def _mark(self) -> int:
+        """A number that no other turn has, most likely."""
+        return int(self._jitter() * (1 << 52)) << 8
+
+
+def _check_revision(at: Progress, revision: int) -> None:
+    """Raise SourceDoubtful unless the source's shard may have come to this revision."""
+    if doubt := why_doubtful(at, revision):
+        raise SourceDoubtful(doubt)

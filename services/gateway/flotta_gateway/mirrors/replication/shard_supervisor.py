@@ -1,0 +1,201 @@
+"""One shard of a mirror, as this gateway sees it. This gateway follows the source, or leaves that to another one."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any, Final
+
+from flotta_cluster.change_rate import ChangeRate
+from flotta_cluster.errors import ServiceError
+from flotta_runtime.clock import Clock
+
+from flotta_gateway.dispatch.dispatcher import Dispatcher
+from flotta_gateway.dispatch.node_call import RequestFailed
+from flotta_gateway.mirrors.failures import (
+    MirrorFailure,
+    NotReached,
+    SourceChanging,
+    SourceDoubtful,
+    SourceForgot,
+    SourceLost,
+    SourceRefused,
+    StandsStill,
+)
+from flotta_gateway.mirrors.forwarding import ANY_REVISION
+from flotta_gateway.mirrors.replication.idle_waits import IdleWaits
+from flotta_gateway.mirrors.replication.local_shard import LocalShard
+from flotta_gateway.mirrors.replication.reached import ReachedRevisions
+from flotta_gateway.mirrors.replication.shard_copier import CHECK_AFTER_MS, ShardMirror
+from flotta_gateway.mirrors.replication.source_shard import check_source
+from flotta_gateway.mirrors.replication.source_turns import SourceTurns
+from flotta_gateway.mirrors.replication.table_plan import LocalMirror
+from flotta_gateway.mirrors.replication.table_sources import TableSource
+
+COPIED_AT_ONCE: Final = 8  # shards by one gateway; its others wait, so that the source need not remember their changes
+HELP_AFTER_MS: Final = 10  # most writes are shown sooner
+HELP_EVERY_MS_MAX: Final = 20
+STANDS_MS: Final = 1_000  # this gateway also follows a shard whose last step is older, if a write waits for it
+LINGER_MS: Final = 10_000  # and it stops this long after the last write
+
+
+@dataclass(frozen=True, slots=True)
+class MirrorParts:
+    """What all mirrors of a gateway share. `spawn` runs a task of the gateway."""
+
+    source: TableSource
+    dispatcher: Dispatcher
+    clock: Clock
+    jitter: Callable[[], float]
+    spawn: Callable[[str, Coroutine[Any, Any, None]], asyncio.Task[None]]
+    rate: ChangeRate
+    turns: SourceTurns
+    waits: IdleWaits = field(default_factory=IdleWaits)
+    copying: asyncio.Semaphore = field(default_factory=partial(asyncio.Semaphore, COPIED_AT_ONCE))
+    importing: asyncio.Semaphore = field(default_factory=partial(asyncio.Semaphore, COPIED_AT_ONCE))
+
+
+class MirrorShard:
+    def __init__(self, parts: MirrorParts, mirror: LocalMirror, index: int) -> None:
+        self._parts = parts
+        self._copy, self._is_guarded = mirror.of.copy, mirror.of.guarded
+        self._name = f"mirror {mirror.table.table_id}-{index}"
+        of, residue = mirror.of, (index, mirror.num_shards)
+        self.source = parts.source.shard(of.cluster_id, of.table_id, mirror.name, residue)
+        self.local = LocalShard(parts.dispatcher, mirror.table, index, parts.clock, of.first_copy)
+        self.reached = ReachedRevisions(parts.clock)
+        self.following: ShardMirror | None = None
+        self._task: asyncio.Task[None] | None = None
+        self._helper: asyncio.Task[None] | None = None
+        self._only_helps = False  # this gateway follows the source only because writes wait
+        self._stopped: MirrorFailure | None = None  # why the shard stood still when this gateway last looked
+        self._looked_ms = -CHECK_AFTER_MS  # when that was
+        self._looking: asyncio.Task[None] | None = None
+
+    def follow(self) -> None:
+        """Copy and follow the source from now on."""
+        self._only_helps = False
+        if self.following is None:
+            parts = self._parts
+            self.following = ShardMirror(
+                self._copy,
+                self.source,
+                self.local,
+                self.reached,
+                parts.copying,
+                parts.rate,
+                parts.waits,
+                parts.turns,
+                parts.clock,
+                parts.jitter,
+                is_guarded=self._is_guarded,
+            )
+            parts.waits.shards += 1
+            self._task = parts.spawn(self._name, self.following.run())
+
+    def leave(self) -> None:
+        """Let other gateways follow the source."""
+        if self.following is not None:
+            self._stopped = self.following.stopped
+            self.following = None
+            self._parts.waits.shards -= 1
+        if self._task is not None:
+            self._task.cancel()
+            self._task.add_done_callback(lambda _: self.source.rest())  # until then it may ask for more
+            self._task = None
+
+    def begin_copy(self, copy: int, *, is_guarded: bool = False) -> None:
+        """A new copy of all rows was ordered. This gateway makes it if it follows the source. Writes that wait for a
+        revision go on waiting."""
+        is_followed = self.following is not None
+        self.leave()
+        self._copy, self._is_guarded, self._stopped = copy, is_guarded, None
+        if is_followed:
+            self.follow()
+
+    def close(self) -> None:
+        self.leave()
+        for task in (self._helper, self._looking):
+            if task is not None:
+                task.cancel()
+
+    async def reach(self, revision: int, key: bytes | None, deadline_ms: float) -> int:
+        """Wait until the shard shows a revision of the source. Returns a local revision that shows it. Raises
+        NotReached at the deadline, or earlier if the shard stands still until it is copied anew."""
+        self._look_soon()
+        if self._stopped is not None:
+            await self._looked(deadline_ms)
+        self._raise_if_stopped()
+        if self._helper is None or self._helper.done():
+            self._helper = self._parts.spawn(f"{self._name} writes", self._help())
+        shown = await self.reached.wait((revision, key), deadline_ms)
+        if revision > ANY_REVISION:
+            # A source with older disks counts its revisions anew, so the shard seems to show them already.
+            await self._looked(deadline_ms)
+            self._raise_if_stopped()
+        return shown
+
+    def _raise_if_stopped(self) -> None:
+        stopped = (self.following.stopped if self.following is not None else None) or self._stopped
+        if stopped is not None:
+            raise (StandsStill if isinstance(stopped, SourceDoubtful) else NotReached)(stopped.message)
+
+    def _look_soon(self) -> None:
+        """Look at the source after a silence, while it does the first write, and now and then while the shard stands
+        still, because another gateway may follow the source with success."""
+        now_ms = self._parts.clock.monotonic_ms()
+        is_old = now_ms - self._looked_ms >= (CHECK_AFTER_MS if self._stopped is None else STANDS_MS)
+        if is_old and (self._looking is None or self._looking.done()):
+            self._looked_ms = now_ms
+            self._looking = self._parts.spawn(f"{self._name} check", self._look_at_source())
+
+    async def _looked(self, deadline_ms: float) -> None:
+        if self._looking is not None:
+            left_ms = deadline_ms - self._parts.clock.monotonic_ms()
+            await asyncio.wait((self._looking,), timeout=max(0.0, left_ms) / 1000)
+
+    async def _look_at_source(self) -> None:
+        """Find out whether the source still has what the shard has copied."""
+        with suppress(SourceLost, SourceRefused, SourceChanging, RequestFailed, ServiceError):  # nothing is known then
+            at = (await self.local.progress()).progress
+            try:
+                if at.copy == self._copy:
+                    await check_source(self.source, at)
+                    if at.whole and self._stopped is not None:
+                        await self.source.changes(at.revision, at_once=True, bytes_max=1)
+                self._stopped = None
+            except (SourceDoubtful, SourceForgot) as failure:
+                self._stopped = failure
+                if isinstance(failure, SourceDoubtful):
+                    self.reached.give_up(failure.message)
+
+    async def _help(self) -> None:
+        """Find out how far the shard is, as long as somebody waits."""
+        pause_ms, idle_ms = HELP_AFTER_MS, 0
+        while self.reached.lowest_wanted or (self._only_helps and idle_ms < LINGER_MS):
+            await asyncio.sleep(pause_ms / 1000)
+            pause_ms = min(2 * pause_ms, HELP_EVERY_MS_MAX)
+            if not self.reached.lowest_wanted:
+                idle_ms += pause_ms
+                continue
+            idle_ms = 0
+            with suppress(MirrorFailure, RequestFailed, ServiceError):  # the next look is soon
+                await self._look()
+            stands_ms = self._parts.clock.monotonic_ms() - self.reached.moved_ms
+            if self.reached.lowest_wanted and self.following is None and stands_ms >= STANDS_MS:
+                self.follow()
+                self._only_helps = True
+        if self._only_helps:
+            self.leave()
+
+    async def _look(self) -> None:
+        if self.following is None:
+            self.reached.land(await self.local.progress())
+        if self.reached.lowest_wanted and self.reached.is_whole:
+            after = self.reached.covers
+            found = await self.source.changes(after, at_once=True, bytes_max=1)
+            if not found.changes:
+                self.reached.cover(after, found.upto)

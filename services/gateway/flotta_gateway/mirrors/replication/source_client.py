@@ -1,0 +1,151 @@
+"""Asks the gateways of the source's cluster, one after the other until one answers.
+
+Invariants:
+- A request that may have been done is not sent to a second gateway. Only the caller knows whether it may be repeated.
+- The internal token of this cluster never leaves it.
+- Each request to a shard names the cluster that it is for. A gateway of another cluster, which has got the address
+  meanwhile, refuses it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+from typing import Any, Final, cast
+
+import grpc
+import grpc.aio
+from flotta_cluster.cluster_ids import cluster_metadata
+from flotta_cluster.errors import ServiceError, Timeout, Unavailable, UnexpectedError
+from flotta_cluster.grpc_errors import from_rpc_error
+from flotta_proto.flotta.mirror_pb2 import AskRequest, AskResponse, DescribeRequest, DescribeResponse
+from flotta_proto.flotta.mirror_pb2_grpc import SourcesStub
+from flotta_proto.flotta.storage_pb2 import Operation, Reply
+from flotta_proto.flotta.tables_pb2 import SetTableOptionsRequest, SetTableOptionsResponse
+from flotta_proto.flotta.tables_pb2_grpc import TablesStub
+from flotta_proto.kvdb.gateway_pb2 import Status
+from flotta_runtime.clock import Clock
+from flotta_runtime.rpc.server import Channels, Dial
+from flotta_runtime.security.credentials import HEADER
+
+from flotta_gateway.core.scans import Residue
+from flotta_gateway.mirrors.failures import SourceLost
+from flotta_gateway.mirrors.replication.source_shard import SourceShard
+
+CALLS_MAX: Final = 500  # on one connection: a server takes up calls beyond 1,000 later, and many calls wait for changes
+REACH_MS: Final = 2_000  # longest wait for a connection to one gateway
+OLDER: Final = "runs a release that knows no mirrors, or is no gateway"
+
+
+class _Connections:
+    """One connection to each gateway, and the number of calls on them."""
+
+    def __init__(self, dial: Dial) -> None:
+        self.channels = Channels(dial)
+        self.calls = 0
+
+
+class SourceClient:
+    """`dial` makes a connection without the internal token. `token` gives the token to show now; empty: none."""
+
+    def __init__(self, addresses: Sequence[str], dial: Dial, token: Callable[[], str], clock: Clock) -> None:
+        self.unfit: dict[str, str] = {}  # every table of a cluster of Flotta can be mirrored
+        self._addresses = tuple(addresses)
+        self._dial = dial
+        self._connections = [_Connections(dial)]
+        self._token = token
+        self._clock = clock
+        self._first = 0  # position of the gateway that is asked first
+
+    async def describe(
+        self, table_ids: Iterable[str], deadline_ms: float, known: bytes = b"", own_id: str = ""
+    ) -> DescribeResponse:
+        """The source's tables. `own_id`: of this cluster. `known`: wait until their `state` is another one, or until
+        shortly before the deadline. Raises SourceLost, or the ServiceError that a gateway has answered."""
+        request = DescribeRequest(table_ids=table_ids, known=known, cluster_id=own_id)
+        return cast("DescribeResponse", await self._call(SourcesStub, "Describe", request, "", deadline_ms))
+
+    async def ask(
+        self, cluster_id: str, table_id: str, shard_index: int, request: Operation, deadline_ms: float
+    ) -> Reply:
+        """The answer to one request to a table of the source. Raises SourceLost."""
+        wanted = AskRequest(table_id=table_id, shard_index=shard_index, request=request)
+        try:
+            answer: AskResponse = await self._call(SourcesStub, "Ask", wanted, cluster_id, deadline_ms)
+        except ServiceError as error:
+            code = cast("Any", int(error.kv_code))
+            return Reply(code=code, message=error.message, retry_after_ms=error.retry_after_ms)
+        if answer.reply.code == Status.RATE_LIMITED:
+            self._first = (self._first + 1) % len(self._addresses)  # the next request goes to another gateway
+        return answer.reply
+
+    def shard(self, cluster_id: str, table_id: str, _name: str, residue: Residue) -> SourceShard:
+        """One shard of a table of the source."""
+        return SourceShard(partial(self.ask, cluster_id, table_id), residue, self._clock)
+
+    async def forbid_writes(self, cluster_id: str, table: str, moved_to: str, deadline_ms: float) -> int:
+        """Make a table of the source read-only, because the cluster `moved_to` takes it over. Returns its `moved_at`.
+        Raises SourceLost, or the ServiceError that a gateway has answered."""
+        request = SetTableOptionsRequest(name=table, read_only=True, moved_to=moved_to)
+        answer: SetTableOptionsResponse = await self._call(TablesStub, "SetOptions", request, cluster_id, deadline_ms)
+        return answer.table.options.moved_at
+
+    async def close(self) -> None:
+        for one in self._connections:
+            await one.channels.close()
+
+    async def _call(
+        self, stub: Callable[[Any], Any], method: str, request: Any, cluster_id: str, deadline_ms: float
+    ) -> Any:
+        connections = next((one for one in self._connections if one.calls < CALLS_MAX), None)
+        if connections is None:
+            connections = _Connections(self._dial)
+            self._connections.append(connections)
+        connections.calls += 1
+        try:
+            return await self._call_on(connections.channels, stub, method, request, cluster_id, deadline_ms)
+        finally:
+            connections.calls -= 1
+
+    async def _call_on(
+        self,
+        channels: Channels,
+        stub: Callable[[Any], Any],
+        method: str,
+        request: Any,
+        cluster_id: str,
+        deadline_ms: float,
+    ) -> Any:
+        """The answer of the first gateway that takes the request. Raises the error that it has answered."""
+        token = self._token()
+        metadata = (*cluster_metadata(cluster_id), *(((HEADER, f"Bearer {token}"),) if token else ()))
+        refusal = "the deadline passed before a gateway of the source was asked"
+        for position in range(self._first, self._first + len(self._addresses)):
+            left_ms = deadline_ms - self._clock.monotonic_ms()
+            if left_ms <= 0:
+                break
+            address = self._addresses[position % len(self._addresses)]
+            channel = channels[address]
+            try:
+                await channel.reach(min(left_ms, REACH_MS) / 1000)
+                left_ms = max(1, deadline_ms - self._clock.monotonic_ms())
+                answer = await getattr(stub(channel.grpc), method)(request, timeout=left_ms / 1000, metadata=metadata)
+            except Unavailable as error:
+                refusal = error.message
+                continue
+            except grpc.aio.AioRpcError as failure:
+                self._first = (position + 1) % len(self._addresses)
+                if failure.code() is grpc.StatusCode.UNIMPLEMENTED:
+                    refusal = f"{address} {OLDER}"
+                    continue
+                answered = from_rpc_error(failure)
+                if isinstance(answered, Unavailable):
+                    refusal = f"{address}: {answered.message}"
+                    continue
+                if isinstance(answered, Timeout | UnexpectedError):
+                    raise SourceLost(True, f"{address}, a gateway of the source: {answered.message}") from failure
+                self._first = position % len(self._addresses)
+                raise answered from failure
+            self._first = position % len(self._addresses)
+            return answer
+        raise SourceLost(False, f"no gateway of the source takes requests: {refusal}")

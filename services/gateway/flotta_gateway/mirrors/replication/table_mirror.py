@@ -1,0 +1,129 @@
+"""One mirror, as this gateway sees it: its shards, and what to report about them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from flotta_cluster.wording import name_some
+from flotta_proto.flotta.mirror_pb2 import MirrorStatus, RejoinMirrorRequest
+
+from flotta_gateway.mirrors.armada.source import CLUSTER as ARMADA
+from flotta_gateway.mirrors.failures import SourceDoubtful, SourceForgot
+from flotta_gateway.mirrors.replication.shard_copier import ShardMirror
+from flotta_gateway.mirrors.replication.shard_supervisor import MirrorParts, MirrorShard
+from flotta_gateway.mirrors.replication.source_checks import newest_change
+from flotta_gateway.mirrors.replication.table_plan import LocalMirror
+
+TEXT_CHARS_MAX: Final = 400  # of a problem, in which the source may say anything
+PROBLEMS_MAX: Final = 5
+NAME_CHARS_MAX: Final = 50
+
+
+class TableMirror:
+    def __init__(self, parts: MirrorParts, mirror: LocalMirror) -> None:
+        self.mirror = mirror
+        self._clock = parts.clock
+        self.shards = [MirrorShard(parts, mirror, index) for index in range(mirror.num_shards)]
+        self.is_followed = False  # this gateway copies it
+        self.problem = ""  # of the whole table
+        self.is_source_gone = False  # it was dropped, for example, so only an unsafe promotion can end
+        self.rejoin: RejoinMirrorRequest | None = None  # if the gateway's source is another cluster by now
+        self.promotion = ""  # how far it is
+        self.is_committed = False  # this gateway has ended the planned part of the promotion
+
+    def is_same(self, mirror: LocalMirror) -> bool:
+        """Whether the mirror still has the same shards and the same source."""
+        known, now = self.mirror, mirror
+        sources = [(one.num_shards, one.of.cluster_id, one.of.table_id, one.of.first_copy) for one in (known, now)]
+        return sources[0] == sources[1]
+
+    def update(self, mirror: LocalMirror) -> None:
+        """Take over what the map says now. If it names a new copy, that begins, provided that this gateway follows the
+        mirror."""
+        if mirror.of.copy != self.mirror.of.copy:
+            for shard in self.shards:
+                shard.begin_copy(mirror.of.copy, is_guarded=mirror.of.guarded)
+        self.mirror = mirror
+
+    def fail(self, failure: Exception) -> None:
+        """Take over why an order or a promotion has failed."""
+        self.problem = str(failure)
+        self.is_source_gone |= isinstance(failure, SourceDoubtful)
+
+    def follow(self) -> None:
+        self.is_followed = True
+        for shard in self.shards:
+            shard.follow()
+
+    def leave(self) -> None:
+        self.is_followed = False
+        for shard in self.shards:
+            shard.leave()
+
+    def close(self) -> None:
+        self.is_followed = False
+        for shard in self.shards:
+            shard.close()
+
+    @property
+    def is_whole(self) -> bool:
+        """Whether this gateway knows that all rows of the present copy are here."""
+        return all(shard.following is not None and shard.following.is_whole for shard in self.shards)
+
+    @property
+    def forgotten(self) -> str:
+        """Why the source cannot tell the next changes of a shard that is followed here; empty if it can."""
+        stopped = (one.stopped for one in self._following())
+        return next((failure.message for failure in stopped if isinstance(failure, SourceForgot)), "")
+
+    @property
+    def only_unsafe(self) -> bool:
+        """Whether a planned promotion would wait for ever."""
+        return self.is_source_gone or any(isinstance(one.stopped, SourceDoubtful) for one in self._following())
+
+    @property
+    def trouble(self) -> str:
+        """Why the mirror, or a shard that is followed here, has stopped; empty if it has not. A transient problem
+        is reported only once it has lasted. A problem that needs an operator's decision comes first."""
+        shards = sorted(self._following(), key=lambda one: not isinstance(one.stopped, SourceDoubtful))
+        problems = (self.problem, *(one.problem for one in shards))
+        return next(filter(None, problems), "")[:TEXT_CHARS_MAX]
+
+    def status(self, source: str, silent_ms: int = 0) -> MirrorStatus:
+        """`source`: the addresses of its gateways. `silent_ms`: since one of them last answered."""
+        following = self._following()
+        has_times = self.mirror.of.cluster_id != ARMADA
+        changed_ms = max((one.at.changed_ms for one in following if has_times and newest_change(one.at)), default=0)
+        return MirrorStatus(
+            name=self.mirror.name,
+            table_id=self.mirror.table.table_id,
+            source=source,
+            cluster_id=self.mirror.of.cluster_id,
+            whole=self.is_whole,
+            rows=sum(one.rows for one in following),
+            lag_changes=sum(one.lag_changes for one in following),
+            lag_ms=max((one.lag_ms for one in following), default=0),
+            problem=self.trouble,
+            promotion=self.promotion,
+            only_unsafe=self.only_unsafe,
+            rejoin=self.rejoin,
+            silent_ms=max([silent_ms, *(one.silent_ms for one in following)]) if self.rejoin is None else None,
+            newest_change_age_ms=max(0, self._clock.wall_ms() - changed_ms) if changed_ms else 0,
+        )
+
+    def _following(self) -> list[ShardMirror]:
+        return [shard.following for shard in self.shards if shard.following is not None]
+
+
+def problems_in(troubles: Iterable[tuple[str, str]]) -> list[str]:
+    """One sentence for each of the first problems, with the names of some tables that have it. `troubles`: names of
+    tables, each with its problem or an empty text."""
+    names: dict[str, list[str]] = {}
+    for name, problem in troubles:
+        if problem:
+            short = name if len(name) <= NAME_CHARS_MAX else f"{name[:NAME_CHARS_MAX]}…"
+            names.setdefault(problem[:TEXT_CHARS_MAX], []).append(short)
+    found = [f"mirror{'s' if len(some) > 1 else ''} {name_some(some)}: {problem}" for problem, some in names.items()]
+    left = len(found) - PROBLEMS_MAX
+    return [*found[:PROBLEMS_MAX], f"mirrors have {left} other problems: see `flotta mirror`"] if left > 0 else found

@@ -1,0 +1,222 @@
+"""The requests that gateways of other clusters make to the tables of this one, on their way to a shard."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Final, cast
+
+from flotta_cluster.errors import InvalidArgument, NoTable, PreconditionFailed, RateLimited
+from flotta_cluster.hashing import hashed_parts
+from flotta_cluster.namespaces import is_of_namespace, is_restore_table
+from flotta_cluster.requests.request_checks import RequestLimits
+from flotta_cluster.requests.request_kinds import KINDS
+from flotta_cluster.requests.request_limits import MESSAGE_BYTES_MAX, VALUE_BYTES_MAX
+from flotta_cluster.retry import Failure
+from flotta_cluster.shard_map import Route, ShardMap
+from flotta_native import key_hashes
+from flotta_proto.flotta import storage_pb2 as pb
+from flotta_proto.flotta.mirror_pb2 import AskRequest
+from flotta_proto.flotta.storage_pb2 import Operation, Reply, ScanPart, ShardChanges
+from flotta_proto.kvdb.gateway_pb2 import Status
+from flotta_runtime.security.credentials import PRESENTED
+
+from flotta_gateway.dispatch.call import GatewayCall
+from flotta_gateway.dispatch.node_call import answers_to
+from flotta_gateway.face_context import FaceContext
+from flotta_gateway.mirrors.source.rules import TAKEN, WITH_KEY, check_request, hide_holders
+from flotta_gateway.watches.feeds import OTHER_REPLICA_WAIT_MS
+from flotta_gateway.watches.shard_requests import WatchedTable
+
+SCAN_BYTES_MAX: Final = 4 << 20
+SCAN_ROWS_MAX: Final = 1 << 16
+ENVELOPE_BYTES: Final = 64 << 10  # room for what a message has beside its value
+WAIT_LATER_MS: Final = 1_000
+CROWDED_WAIT_MS: Final = 10_000  # longest wait while half of the room for such requests is taken
+TOO_MANY_WAIT: Final = (
+    "too many shards of mirrors wait for changes at this gateway: name more gateways in mirror_source, or raise its "
+    "requests_max"
+)
+_OWN_FIELDS: Final = ("call", "shard_id", "epoch", "deadline_ms", "view")  # this gateway sets them, or nobody
+
+
+class SourceCall(GatewayCall):
+    """A request to the shard of its key, or else to the shard with an index. `address` names the replica to ask; empty:
+    the leader. The answer is the address of the node that answered, and its reply."""
+
+    def __init__(
+        self,
+        table: WatchedTable,
+        index: int,
+        node_request: Operation,
+        address: str,
+        deadline_ms: float,
+        weight: int,
+        done: Callable[[tuple[str, Reply] | Failure], None],
+    ) -> None:
+        super().__init__(node_request.kind, node_request.key, deadline_ms, self.answer_of, done)
+        self.table = table.name
+        self.weight = weight
+        self.is_patient = node_request.kind == pb.CHANGES
+        self._table = table
+        self._index = index
+        self._request = node_request
+        self._address = address
+        if node_request.kind not in WITH_KEY:
+            self.node_request = node_request
+
+    def to_node_request(self, limits: RequestLimits) -> Operation:
+        return self._request
+
+    def answer_of(self, _key: bytes, reply: Reply, _shard_count: int) -> tuple[str, Reply]:
+        return (self.link.address if self.link is not None else "", reply)
+
+    def route_in(self, current: ShardMap) -> Route | None:
+        routes = self._table.routes_in(current)
+        if routes is None:
+            return None
+        if self.kind in WITH_KEY:
+            return routes.route_by(key_hashes(hashed_parts(routes.table_id, (self.key,)))[0])
+        route = current.route_at(routes, self._index)
+        if route is None or not self._address:
+            return route
+        return Route(route.shard_id, route.epoch, self._address, (self._address,), route.shard_count)
+
+
+class SourceRequests:
+    """Requests that wait for changes take at most half of the gateway's room, so that clients get the rest."""
+
+    def __init__(self, gateway: FaceContext) -> None:
+        self._gateway = gateway
+        self._waiting = 0
+        self._waiting_max = max(1, gateway.settings.requests_max // 2)
+
+    async def reply_to(self, wanted: AskRequest, deadline_ms: float) -> Reply:
+        """The reply of the shard, or the failure that the request came to. Raises a ServiceError for a request that is
+        not taken."""
+        request, table = wanted.request, self._table_of(wanted)
+        for name in _OWN_FIELDS:
+            request.ClearField(name)
+        request.DiscardUnknownFields()  # a newer node might act on what this gateway cannot check
+        in_namespace = is_of_namespace(table.name)
+        weight = check_request(request, self._gateway.settings, in_namespace=in_namespace)
+        size, changes = 0, request.changes  # without `after`, they are asked for the newest revision
+        waits = request.kind == pb.CHANGES and changes.HasField("after") and not changes.at_once
+        if waits and self._waiting >= self._waiting_max:
+            raise RateLimited(TOO_MANY_WAIT, retry_after_ms=WAIT_LATER_MS)
+        if waits and self._waiting >= self._waiting_max // 2:  # those that are refused have a turn soon
+            deadline_ms = min(deadline_ms, self._gateway.clock.monotonic_ms() + CROWDED_WAIT_MS)
+        if request.kind == pb.SCAN:
+            request.scan.rows_max = min(request.scan.rows_max, SCAN_ROWS_MAX)
+            request.scan.bytes_max = min(request.scan.bytes_max, SCAN_BYTES_MAX)
+            size = request.scan.bytes_max or VALUE_BYTES_MAX
+            self._gateway.scanner.take(size)
+        self._waiting += waits
+        try:
+            address, reply = await self._ask(table, wanted.shard_index, request, "", deadline_ms, weight)
+            if request.kind == pb.CHANGES:
+                reply = await self._ask_others(table, wanted.shard_index, request, (address, reply), deadline_ms)
+                self._gateway.watches.memory.admit_answer(len(reply.value))
+        finally:
+            self._waiting -= waits
+            self._gateway.scanner.give_back(size)
+        self._count_rows(table, request, reply)
+        if in_namespace and reply.code == Status.OK:
+            hide_holders(request.kind, reply)
+        return reply
+
+    def _table_of(self, wanted: AskRequest) -> WatchedTable:
+        """The table of a request that may be made."""
+        kind, current = wanted.request.kind, self._gateway.scanner.maps.current
+        if kind not in TAKEN:
+            raise InvalidArgument(f"request.kind {kind} is none that other clusters may send")
+        found = current.table_by_id(wanted.table_id)
+        if found is None or found.table_id != wanted.table_id:
+            missing = self._gateway.permissions.missing_table(PRESENTED.get(), wanted.table_id[:64])
+            if isinstance(missing, NoTable):  # its advice is for the clients of this cluster
+                missing.message = "the table was dropped"
+            raise missing
+        # First, and by id: the errors below and those of the dispatcher name the table.
+        self._gateway.permissions.check_reader(PRESENTED.get(), found.table_id, found.table_id)
+        if kind not in WITH_KEY and wanted.shard_index >= max(len(found.routes), 1):
+            raise InvalidArgument(f"shard_index {wanted.shard_index} is too large: the table has {found.num_shards}")
+        record = current.tables.get(wanted.table_id)
+        name = record.name if record is not None else wanted.table_id
+        if KINDS[kind].is_write and found.options is not None and found.options.HasField("mirror"):
+            raise PreconditionFailed(f"table {name} is a mirror here: send writes to the cluster that it follows")
+        if is_restore_table(name):  # no client may see its rows yet
+            raise PreconditionFailed(f"table {found.table_id} is still being filled")
+        return WatchedTable(name, found.table_id)
+
+    async def _ask(
+        self, table: WatchedTable, index: int, request: Operation, address: str, deadline_ms: float, weight: int = 1
+    ) -> tuple[str, Reply]:
+        dispatcher = self._gateway.dispatcher
+        copy = Operation()
+        copy.CopyFrom(request)  # the dispatcher changes it
+        make = partial(SourceCall, table, index, copy, address, deadline_ms, weight)
+        submit = partial(dispatcher.submit, table=table.name) if request.kind in WITH_KEY else None
+        (answer,) = await answers_to(dispatcher, [make], submit, failures=True)
+        return (answer.address, reply_of(answer)) if isinstance(answer, Failure) else answer
+
+    async def _ask_others(
+        self, table: WatchedTable, index: int, request: Operation, first: tuple[str, Reply], deadline_ms: float
+    ) -> Reply:
+        """The reply of the first replica that still knows the changes. If none does, it is that of the leader."""
+        address, reply = first
+        if _knows_changes(reply) or not request.changes.HasField("after"):
+            return _short_enough(reply)
+        current, clock = self._gateway.scanner.maps.current, self._gateway.clock
+        routes = table.routes_in(current)
+        route = current.route_at(routes, index) if routes is not None else None
+        for other in route.candidates() if route is not None else ():
+            until_ms = min(deadline_ms, clock.monotonic_ms() + OTHER_REPLICA_WAIT_MS)
+            if other != address and until_ms > clock.monotonic_ms():
+                _, found = await self._ask(table, index, request, other, until_ms)
+                if found.code == Status.OK and _knows_changes(found):
+                    return _short_enough(found)
+        return reply
+
+    def _count_rows(self, table: WatchedTable, request: Operation, reply: Reply) -> None:
+        """Rows of scans and changes count as found keys for credentials with limits."""
+        permissions = self._gateway.permissions
+        if reply.code != Status.OK or not permissions.are_enforced or not permissions.caller().is_limited:
+            return
+        rows = 0
+        if request.kind == pb.SCAN:
+            rows = ScanPart.FromString(reply.value).count
+        elif request.kind == pb.CHANGES:
+            rows = sum(len(change.rows) for change in ShardChanges.FromString(reply.value).changes)
+        permissions.count_scanned(table.table_id, rows, self._gateway.clock.monotonic_ms())
+
+
+def _knows_changes(reply: Reply) -> bool:
+    """Whether a reply to CHANGES is worth passing on. A node of a release without watches answers INVALID_ARGUMENT."""
+    if reply.code != Status.OK:
+        return reply.code != Status.INVALID_ARGUMENT
+    return not ShardChanges.FromString(reply.value).compacted
+
+
+def _short_enough(reply: Reply) -> Reply:
+    """The reply, unless one change is larger than a message. Then the changes count as no longer known."""
+    if len(reply.value) <= MESSAGE_BYTES_MAX - ENVELOPE_BYTES:
+        return reply
+    found = ShardChanges.FromString(reply.value)
+    reason = f"the change after revision {found.changes[0].revision - 1} is too large to be sent"
+    told = ShardChanges(shard_index=found.shard_index, shard_count=found.shard_count, compacted=reason)
+    return Reply(code=Status.OK, value=told.SerializeToString(), revision=reply.revision)
+
+
+def reply_of(failure: Failure) -> Reply:
+    """The failure as a storage node would answer it, without hints to other nodes of this cluster. The message may
+    still name the address of a node."""
+    return Reply(
+        code=cast("Status.Code.ValueType", int(failure.code)),
+        message=failure.message,
+        shard_id=failure.shard_id,
+        retry_after_ms=failure.retry_after_ms,
+        revision=failure.revision,
+        untimely=failure.untimely,
+        time_ms=failure.time_ms,
+        decided=failure.decided,
+    )

@@ -1,0 +1,296 @@
+"""Copies replicas anew whose rows cannot be read, because a block of a file is damaged or lost.
+
+The engine remembers each failed read, whoever made it (`read_errors.py`). A damaged replica that leads
+its shard first hands leadership to another one. Then it asks the new leader for a snapshot, which takes the place of
+its files. It keeps its id, its votes and its log, so the members of the shard do not change, and no acknowledged write
+is at risk.
+
+Invariants:
+- A copy begins only while the other voters are a quorum, because the replica takes no entries until it is done. A shard
+  with two voters pauses for the copy instead.
+- Damaged replicas of one shard are copied at the same time only while the others are a quorum. Otherwise the one with
+  the smallest id comes first. This module hands the leadership to none of them. Nothing is copied from a damaged
+  leader, which could not send all rows.
+- If the shard has no other replica, it stays as it is, and serves what can be read.
+- Nothing more is copied to a disk that fails again and again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import re
+import time
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Final
+
+from flotta_consensus.api import Members
+from flotta_consensus.groups import Groups
+from flotta_proto.flotta import storage_pb2 as pb
+from flotta_replica.engine.rocks_engine import RocksEngine
+from flotta_runtime.clock import SYSTEM_CLOCK
+from flotta_runtime.logging import get_logger
+
+from flotta_storage.core.moves import next_leader
+from flotta_storage.corruption.limits import Damage, is_failing, others_suffice, recent, with_damage
+from flotta_storage.node_parts import NodeParts
+from flotta_storage.replicas.leader_duties import LeaderDuties
+from flotta_storage.replicas.replica_spaces import group_of_space
+from flotta_storage.replicas.replica_table import Replica
+
+LOOK_S: Final = 0.1
+ASK_AGAIN_S: Final = 1.0
+SURVEY_MS: Final = 1_000
+TOLD_S: Final = 60.0  # `flotta status` shows a copied replica for this time
+SHOWN_MAX: Final = 4
+DAMAGE_FILE: Final = "damage.json"  # it is outside of RocksDB, because that is what is damaged
+_FILE: Final = re.compile(r"\S+\.sst")
+
+
+@dataclass(slots=True)
+class _DamagedReplica:
+    """One damaged replica. `waits_for`: why it is not being copied yet."""
+
+    shard_id: str
+    reason: str
+    waits_for: str = ""
+    is_alone: bool = False  # the shard has no other voter
+    asked_s: float = -ASK_AGAIN_S  # when other nodes were last asked
+    ended_s: float | None = None  # when the replica was whole again; None: it is still damaged
+
+
+class Renewals:
+    """`run()` is its one task."""
+
+    def __init__(self, parts: NodeParts, engine: RocksEngine, host: Groups, duties: LeaderDuties) -> None:
+        self._engine = engine
+        self._host = host
+        self._duties = duties
+        self._replicas, self._model = parts.replicas, parts.model
+        self._nodes, self._folder = parts.asker.nodes, parts.directory.path
+        self._cases: dict[int, _DamagedReplica] = {}  # by group
+        self._known = _read_damage(self._folder)
+        self._log = get_logger("storage.damage")
+        self.found = 0
+        self.renewed = 0
+
+    async def run(self) -> None:
+        while True:
+            await self.look()
+            await asyncio.sleep(LOOK_S)
+
+    async def look(self) -> None:
+        """One round. It costs nothing while no replica is damaged."""
+        if not self._engine.damaged and not self._cases:
+            return
+        damaged = self._damaged()
+        for group, (space, reason) in damaged.items():
+            replica = self._replicas.kept(group)
+            if replica is not None:
+                case = await self._case(replica, space, reason)
+                await self._next_step(replica, case)
+        now_s = time.monotonic()
+        for group, case in list(self._cases.items()):
+            if group in damaged or self._host.is_damaged(group):
+                continue
+            if case.ended_s is None:
+                case.ended_s = now_s
+                self.renewed += 1
+                self._log.info("replica is whole again", shard=case.shard_id)
+            elif now_s - case.ended_s > TOLD_S:
+                del self._cases[group]
+
+    def _damaged(self) -> Mapping[int, tuple[str, str]]:
+        """The damaged spaces and their errors, by group. A space that was replaced since is left out; an old view of it
+        may still have been read."""
+        spaces = set(self._engine.spaces())
+        found = {}
+        for space, reason in list(self._engine.damaged.items()):
+            group = group_of_space(space)
+            if space not in spaces:
+                self._engine.damaged.pop(space, None)
+            elif group is not None:
+                found[group] = (space, reason)
+        return found
+
+    async def _case(self, replica: Replica, space: str, reason: str) -> _DamagedReplica:
+        """The case of a damaged replica. Records are written in a thread, because a failing disk may take long."""
+        case = self._cases.get(replica.group)
+        if case is None or case.ended_s is not None:
+            case = self._cases[replica.group] = _DamagedReplica(replica.shard_id, reason)
+            self.found += 1
+            await asyncio.to_thread(self._engine.note_damage, reason)
+            self._log.error("rows of a replica cannot be read", shard=replica.shard_id, reason=reason)
+            known = with_damage(self._known, Damage(space, replica.shard_id, SYSTEM_CLOCK.wall_ms()))
+            if known != self._known:
+                self._known = known
+                await asyncio.to_thread(_record_damage, self._folder, known)
+        return case
+
+    async def _next_step(self, replica: Replica, case: _DamagedReplica) -> None:
+        role = self._host.role(replica.group)
+        if role is None:
+            case.waits_for = "its shard has no leader"
+        elif role.is_leader and not self._is_time(case):
+            return
+        elif role.is_leader:
+            members = self._members(replica)
+            others = await self._others(replica, members)
+            damaged = {one for one, answer in others.items() if _tells_damage(answer)}
+            view = await self._duties.leader_view(replica)
+            # From the map, because a replica that could not be opened does not know its members.
+            candidates = Members(tuple(one for one in members if one not in damaged))
+            voter = next_leader(replace(view, members=candidates)) if view is not None else 0
+            case.is_alone = len(members) == 1
+            case.waits_for = "" if voter else "no other replica can lead the shard"
+            if voter:
+                self._duties.transfer(replica, voter)
+        elif is_failing(self._known, SYSTEM_CLOCK.wall_ms()):
+            case.waits_for = "the disk is failing"
+        elif not role.leader:
+            case.waits_for = "its shard has no leader"
+        elif self._is_time(case):
+            case.is_alone = False
+            waits_for = await self._obstacle(replica, role.leader)
+            if self._replicas.kept(replica.group) is not replica:
+                return  # it was removed meanwhile
+            case.waits_for = waits_for
+            if not waits_for:
+                self._host.renew(replica.group)
+
+    def _is_time(self, case: _DamagedReplica) -> bool:
+        """Whether other nodes may be asked again. If so, they count as asked now."""
+        now_s = time.monotonic()
+        if now_s - case.asked_s < ASK_AGAIN_S:
+            return False
+        case.asked_s = now_s
+        return True
+
+    async def _obstacle(self, replica: Replica, leader: int) -> str:
+        """Why the replica cannot be copied now, by the answers of the other voters; empty if it can. They have to
+        commit without it, and the leader has to send all rows."""
+        members = self._members(replica)
+        others = await self._others(replica, members)
+        if leader in others and _tells_damage(others[leader]):
+            return "the leader of its shard has unreadable rows, too"
+        there = [
+            one
+            for one, answer in others.items()
+            if answer.leader_replica == leader
+            and (
+                answer.copy == pb.SurveyResponse.NONE
+                or (answer.copy == pb.SurveyResponse.WANTED and one > replica.replica)
+            )
+        ]
+        return "" if others_suffice(len(members), len(there)) else "the other replicas are no quorum without it"
+
+    def copy_of(self, group: int) -> pb.SurveyResponse.Copy.ValueType:
+        """Whether a replica here is to get a copy: other nodes ask this before they copy theirs. NONE also for a
+        damaged replica on a failing disk."""
+        if self._host.is_damaged(group):
+            return pb.SurveyResponse.UNDER_WAY
+        is_wanted = self.is_damaged(group) and not is_failing(self._known, SYSTEM_CLOCK.wall_ms())
+        return pb.SurveyResponse.WANTED if is_wanted else pb.SurveyResponse.NONE
+
+    def is_damaged(self, group: int) -> bool:
+        """Whether a replica here has unreadable rows, so that it should not lead its shard."""
+        case = self._cases.get(group)
+        return self._host.is_damaged(group) or (case is not None and case.ended_s is None)
+
+    def _members(self, replica: Replica) -> Mapping[int, str]:
+        """The voters of its shard as the map has them, each with its node."""
+        shard = self._model.view.shards.get(replica.group)
+        return {} if shard is None else shard.members
+
+    async def _others(self, replica: Replica, members: Mapping[int, str]) -> dict[int, pb.SurveyResponse]:
+        """The answers of the other voters, by replica."""
+        request = pb.SurveyRequest(shard_id=replica.shard_id)
+        asked = {
+            one: self._nodes.ask(self._model.address(node_id), lambda stub: stub.Survey, request, SURVEY_MS)
+            for one, node_id in members.items()
+            if one != replica.replica
+        }
+        answers = zip(asked, await asyncio.gather(*asked.values()), strict=True)
+        return {one: answer for one, answer in answers if answer is not None and answer.replica_id == one}
+
+    # --- what operators are told
+
+    @property
+    def open(self) -> int:
+        return sum(case.ended_s is None for case in self._cases.values())
+
+    def problem(self) -> str:
+        """The notice about damaged replicas; empty while there are none."""
+        cases = list(self._cases.values())
+        if not cases:
+            return ""
+        alone = [case for case in cases if case.is_alone and case.ended_s is None]
+        if alone:
+            return (
+                f"rows of {_names(alone)} cannot be read, and no other replica has them: reads of them fail, all "
+                f"others are served; restore the table from a backup, and look at the disk ({_where(alone[0])})"
+            )
+        waiting = [case for case in cases if case.ended_s is None]
+        if not waiting:
+            return (
+                f"rows of {_names(cases)} could not be read, and were copied from another replica: nothing is lost; "
+                f"look at the disk ({_where(cases[0])})"
+            )
+        why = next((case.waits_for for case in waiting if case.waits_for), "")
+        then = f"are copied from another replica once that is possible: {why}" if why else "are being copied anew"
+        return f"rows of {_names(waiting)} cannot be read, and {then}; look at the disk ({_where(waiting[0])})"
+
+    def failing(self) -> str:
+        """The notice about a disk that has damaged too much; empty if all is well."""
+        now_ms = SYSTEM_CLOCK.wall_ms()
+        if not is_failing(self._known, now_ms):
+            return ""
+        times = len(recent(self._known, now_ms))
+        return (
+            f"the disk has damaged replicas {times} times within a day: nothing more is copied to it; empty "
+            "the node (`flotta drain NODE --remove`), replace the disk, and start it under another name"
+        )
+
+
+def _tells_damage(answer: pb.SurveyResponse) -> bool:
+    """Whether a replica has unreadable rows. Earlier releases do not tell it of a failing disk."""
+    return answer.damaged or answer.copy != pb.SurveyResponse.NONE
+
+
+def _read_damage(folder: Path) -> tuple[Damage, ...]:
+    """The recorded damage. An unreadable file counts as empty, because the records only serve to count damage."""
+    path = folder / DAMAGE_FILE
+    try:
+        found = json.loads(path.read_text())
+        return tuple(Damage(str(space), str(shard_id), int(time_ms)) for space, shard_id, time_ms in found)
+    except FileNotFoundError:
+        return ()
+    except (OSError, ValueError, TypeError) as error:
+        get_logger("storage.damage").warning("what was damaged before is not known", file=str(path), reason=str(error))
+        return ()
+
+
+def _record_damage(folder: Path, known: Sequence[Damage]) -> None:
+    """Record damage if the disk allows it. The process knows it in any case."""
+    path = folder / DAMAGE_FILE
+    part = path.with_suffix(".part")
+    try:
+        part.write_text(json.dumps(known))
+        os.replace(part, path)
+    except OSError as error:
+        get_logger("storage.damage").warning("damage is not recorded", file=str(path), reason=str(error))
+
+
+def _where(case: _DamagedReplica) -> str:
+    """The damaged file, as far as the error names it."""
+    found = _FILE.search(case.reason)
+    return f"damaged: {found[0]}" if found else case.reason
+
+
+def _names(cases: list[_DamagedReplica]) -> str:
+    names = sorted(case.shard_id for case in cases)
+    more = f" and {len(names) - SHOWN_MAX} more" if len(names) > SHOWN_MAX else ""
+    return ", ".join(names[:SHOWN_MAX]) + more

@@ -1,0 +1,67 @@
+"""Numbers that the engine counts, for metrics, and for a notice about deleted rows.
+
+RocksDB keeps a mark for each deleted or replaced row until a compaction drops it. A read that looks for the next row
+passes all marks before it, and nothing else shows why it is slow.
+
+A reading takes the event loop a millisecond or two. So there is one every few seconds, and metrics and heartbeats get
+the last one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from typing import Final
+
+from flotta_replica.engine.rocks_engine import RocksEngine, ScanCounts
+
+READ_S: Final = 5
+WINDOW_S: Final = 60
+MARKS_PER_ROW_MAX: Final = 1_000
+MARKS_MAX: Final = 20_000_000
+"""In one window. A mark takes about 0.15 µs, so these take 3 s, or 5 % of a core. Less is not worth an operator's time,
+however few rows were returned."""
+
+
+def too_many_marks(returned: int, passed: int) -> str:
+    """The notice about marks; empty if all is well. `returned` and `passed`: rows and marks of all reads in a
+    window."""
+    if passed <= MARKS_MAX or passed <= MARKS_PER_ROW_MAX * returned:
+        return ""
+    return f"reads of the last minute passed {passed:,} marks of deleted rows to return {returned:,} rows"
+
+
+class EngineFigures:
+    """`run()` is its one task."""
+
+    def __init__(self, engine: RocksEngine) -> None:
+        self._engine = engine
+        self._window: deque[ScanCounts] = deque(maxlen=WINDOW_S // READ_S + 1)
+        self.read()
+
+    async def run(self) -> None:
+        while True:
+            await asyncio.sleep(READ_S)
+            self.read()
+
+    def read(self) -> None:
+        self._window.append(self._engine.looks())
+        self.bytes = self._engine.statistics()  # by name; also the number of background errors
+
+    def bytes_of_spaces(self) -> dict[str, int]:
+        """The size of the files of each space, read now; empty once the engine is closed. Blocks."""
+        try:
+            return self._engine.bytes_of_spaces()
+        except ValueError:
+            return {}
+
+    @property
+    def looks(self) -> ScanCounts:
+        """The counts since the engine was opened, as of the last reading."""
+        return self._window[-1]
+
+    def problem(self) -> str:
+        """The notice for operators; empty while all is well."""
+        first, last = self._window[0], self._window[-1]
+        found = too_many_marks(last.returned - first.returned, last.passed - first.passed)
+        return found and f"{found}; a compaction of this node removes them (POST /admin/ops/compact with target_nodes)"

@@ -1,0 +1,199 @@
+"""A coordinator of the simulated cluster: the parts of `flotta_coordinator.app`, over a simulated host.
+
+Not here: the formation of the group (its members and the name of the cluster are given), TLS, metrics, HTTP.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING
+
+from flotta_consensus.api import Members
+from flotta_consensus.levels import LEVEL
+from flotta_coordinator import rows
+from flotta_coordinator.address_probe import AddressProbe
+from flotta_coordinator.api import (
+    access_service,
+    cluster_service,
+    gateways_service,
+    mirrors_service,
+    namespaces_service,
+    operator_service,
+    service,
+    staged_tables_service,
+    tables_service,
+    wire,
+)
+from flotta_coordinator.api.watch import Watchers
+from flotta_coordinator.app import SPACE
+from flotta_coordinator.caretaker import Caretaker
+from flotta_coordinator.core.state import ClusterState
+from flotta_coordinator.group import GROUP, Coordinators
+from flotta_coordinator.leadership import Leadership
+from flotta_coordinator.member import CoordinatorMember, Patience
+from flotta_coordinator.node_starts import NodeStarts
+from flotta_coordinator.pipeline import Pipeline
+from flotta_coordinator.settings import CoordinatorSettings
+from flotta_coordinator.store import MetadataStore
+from flotta_embedded.testing.cluster_node import ClusterNode, supervised
+from flotta_embedded.testing.directory import SimDirectory
+from flotta_embedded.testing.groups import SimGroups
+from flotta_embedded.testing.loop import SimLoop
+from flotta_embedded.testing.node import SimNode
+from flotta_embedded.testing.observed import ObservedMachine
+from flotta_embedded.testing.peer_links import PeerTransport
+from flotta_proto.flotta import (
+    access_pb2_grpc,
+    cluster_pb2_grpc,
+    gateways_pb2_grpc,
+    mirror_pb2_grpc,
+    operator_pb2_grpc,
+    raft_pb2_grpc,
+    tables_pb2_grpc,
+)
+from flotta_proto.kvdb import coordinator_pb2_grpc
+from flotta_replica.generations import current
+from flotta_replica.machine import Machine
+from flotta_replica.node.forwarding import Forwarder
+from flotta_replica.node.group import HostGroup, Role
+
+if TYPE_CHECKING:
+    from cluster_sim.world import Cluster
+
+
+@dataclass(slots=True)
+class Parts:
+    """What checks look at."""
+
+    store: MetadataStore
+    leadership: Leadership
+    machine: Machine
+
+
+RECOVER_AFTER_MS = 60_000  # nothing is recovered here
+
+
+class CoordinatorNode(ClusterNode):
+    def __init__(self, cluster: Cluster, number: int, settings: CoordinatorSettings, name: str = "") -> None:
+        super().__init__(cluster, number, name or settings.node_id, cluster.coordination)
+        self.settings = settings
+        self.members: Coordinators = settings.coordinators()
+        identity = replace(self.stored.identity, cluster_id=cluster.cluster_id, node_num=self.members.node_num)
+        self.stored = replace(self.stored, identity=identity)
+        self.parts: Parts | None = None
+
+    @property
+    def leader(self) -> bool:
+        """Leads, and is ready to."""
+        return self.parts is not None and self.parts.leadership.session is not None
+
+    def state(self) -> ClusterState | None:
+        return self.parts.store.state() if self.parts is not None else None
+
+    def replica_of(self, group: int) -> int:
+        return self.members.replica
+
+    def peer(self, node_num: int) -> SimNode | None:
+        return self.cluster.coordinators[node_num - 1]
+
+    def takes(self, node_num: int) -> bool:
+        return self._host is not None
+
+    def dropped(self) -> None:
+        super().dropped()
+        self.parts = None
+
+    def _observed(self, machine: Machine) -> ObservedMachine:
+        def digest() -> bytes:
+            return machine.view().get(rows.HEAD) or b""
+
+        return ObservedMachine(self.number, GROUP, machine, self.observer, digest)
+
+    def _open_machine(self, store: MetadataStore) -> Machine:
+        engine = self.durable.engine
+        if current(engine, SPACE) is not None:
+            return Machine.open(engine, SPACE, store.registry, failpoints=self.failpoints)
+        members = Members(voters=tuple(sorted(self.members.replicas)))
+        return Machine.create(engine, SPACE, store.registry, members=members, failpoints=self.failpoints)
+
+    async def main(self, loop: SimLoop) -> None:
+        settings, clock, role, group, store = (
+            self.settings,
+            self.clock,
+            Role(self.members),
+            HostGroup(GROUP),
+            MetadataStore(),
+        )
+        messages, replicas = wire.StateMessages(), self.cluster.replicas
+        watchers = Watchers(
+            store, messages, heartbeat_ms=settings.watch_heartbeat_ms, watchers_max=settings.watchers_max
+        )
+        pipeline = Pipeline(store, group, role, clock, commit_timeout_ms=settings.commit_timeout_ms)
+        leadership = Leadership(
+            store,
+            pipeline,
+            role,
+            clock,
+            timeouts=settings.timeouts(),
+            check_ms=settings.liveness_check_ms,
+            cluster_id=lambda: self.cluster.cluster_id,
+            level=lambda: LEVEL,
+        )
+        caretaker = Caretaker(store, pipeline, leadership, clock, settings.policy(), period_ms=settings.plan_every_ms)
+        member = CoordinatorMember(
+            self.members, role, group, store, pipeline, leadership, caretaker, watchers,
+            Forwarder(self.dial(), "coordinator"), messages, clock, Patience(), lambda: LEVEL,
+        )  # fmt: skip
+        add = coordinator_pb2_grpc.add_CoordinatorServicer_to_server
+        add(service.CoordinatorService(member), self.server)
+        address_probe = AddressProbe(store, pipeline, leadership, self.dial(), clock)
+        directory = SimDirectory(self)
+        transport = self.transport = PeerTransport(self, directory, self.members.address)
+        raft_pb2_grpc.add_RaftTransportServicer_to_server(transport.service, self.server)
+        starts = NodeStarts(store, pipeline, leadership, lambda: transport.identify, lambda: LEVEL, clock)
+        cluster = cluster_service.ClusterService(member, address_probe, starts)
+        cluster_pb2_grpc.add_ClusterServicer_to_server(cluster, self.server)
+        operator_pb2_grpc.add_OperatorServicer_to_server(
+            operator_service.OperatorService(member, RECOVER_AFTER_MS), self.server
+        )
+        tables_pb2_grpc.add_TablesServicer_to_server(tables_service.TablesService(member, replicas), self.server)
+        staging = staged_tables_service.StagedTablesService(member, replicas)
+        tables_pb2_grpc.add_StagedTablesServicer_to_server(staging, self.server)
+        gateways = gateways_service.GatewaysService(member)
+        gateways_pb2_grpc.add_GatewaysServicer_to_server(gateways, self.server)
+        mirrors = mirrors_service.MirrorsService(member, replicas)
+        mirror_pb2_grpc.add_MirrorsServicer_to_server(mirrors, self.server)
+        spaces = namespaces_service.NamespacesService(member, replicas)
+        tables_pb2_grpc.add_NamespacesServicer_to_server(spaces, self.server)
+        access = access_service.AccessService(member, settings.watch_heartbeat_ms)
+        access_pb2_grpc.add_AccessServicer_to_server(access, self.server)
+        directory.start.listen_at(self.address)
+        await transport.starts.check(directory.peers.numbers())
+        await transport.starts.announce(directory.peers.numbers())
+        machine = self._open_machine(store)
+        self.host_waits = True
+        driver = self.open_host(self.members.node_num, {GROUP: machine.applied_index()})
+        groups = SimGroups(self, lambda number, made: self._observed(machine))
+        known = set(self.host.groups())
+        if GROUP in known:
+            observed = self._observed(machine)
+            driver.open_group(GROUP, observed)
+            observed.report()
+        self.shipping.opened(known)
+        group.attach(groups)
+        store.attach(machine.view)
+        self.parts = Parts(store, leadership, machine)
+        groups.on_role(leadership.on_role)
+        supervisor = await supervised("coordinator", self)
+        supervisor.spawn("raft", groups.run())
+        if GROUP not in known:
+            await groups.create_group(GROUP, self.members.replica, self.members.replicas, machine)
+        supervisor.spawn("start", transport.starts.keep(directory.peers.numbers))
+        supervisor.spawn("pipeline", pipeline.run())
+        supervisor.spawn("leadership", leadership.run())
+        supervisor.spawn("planner", caretaker.run())
+        supervisor.spawn("address_probe", address_probe.run())
+        supervisor.spawn("starts", starts.run())
+        await supervisor.wait()
+        await asyncio.Event().wait()

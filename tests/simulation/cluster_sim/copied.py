@@ -1,0 +1,75 @@
+"""Processes of the simulated cluster that were started from a copy of another one's disk. Each must end with its
+sentence before it does any harm."""
+
+from __future__ import annotations
+
+from copy import copy
+from typing import TYPE_CHECKING
+
+from flotta_coordinator.settings import CoordinatorSettings
+from flotta_embedded.testing.checkers import Promises, SafetyViolation
+from flotta_embedded.testing.cluster_node import ClusterNode
+from flotta_embedded.testing.disk_image import ProcessImage
+from flotta_embedded.testing.failpoints import ProcessKilled
+from flotta_runtime.errors import StartupError
+from flotta_storage.settings import StorageSettings
+
+from cluster_sim.coordinator import CoordinatorNode
+from cluster_sim.storage import StorageProcess
+
+if TYPE_CHECKING:
+    from cluster_sim.world import Cluster
+
+SENTENCES = ("already runs", "is an older copy")
+
+
+class Copied(ClusterNode):
+    """What is the same for all of them."""
+
+    original: ClusterNode
+
+    def lay(self, original: ClusterNode, image: ProcessImage) -> None:
+        """Put the copied disk in. What the copy stands at is no promise of the original's; all else that it would do is
+        held to what is known of the cluster."""
+        self.original = original
+        self.refused = ""
+        self.observer = copy(self.observer)
+        self.observer.promises = Promises()
+        self.observer.on_applied = None
+        image.start_on(self)
+        del self.world.nodes[self.number]  # nobody mends it, or breaks it
+
+    def judged(self, error: BaseException) -> BaseException:
+        if not isinstance(error, StartupError):
+            return super().judged(error)
+        self.refused = str(error)
+        if not any(sentence in self.refused for sentence in SENTENCES):
+            return SafetyViolation(f"{self.name} ended without telling the operator why: {self.refused}")
+        self.note(self.refused)
+        self.world.transcript.count("copies_refused")
+        return ProcessKilled("a copy was refused")
+
+    async def run_host(self) -> None:
+        """It would vote, acknowledge and serve from here on."""
+        raise SafetyViolation(f"{self.name} was let in, and goes to work for {self.original.name}")
+
+
+class CopiedStorage(Copied, StorageProcess):
+    def __init__(
+        self, cluster: Cluster, number: int, original: StorageProcess, image: ProcessImage, settings: StorageSettings
+    ) -> None:
+        StorageProcess.__init__(self, cluster, number, settings, f"{original.name}-copy-{number}")
+        self.lay(original, image)
+
+
+class CopiedCoordinator(Copied, CoordinatorNode):
+    def __init__(
+        self,
+        cluster: Cluster,
+        number: int,
+        original: CoordinatorNode,
+        image: ProcessImage,
+        settings: CoordinatorSettings,
+    ) -> None:
+        CoordinatorNode.__init__(self, cluster, number, settings, f"{original.name}-copy-{number}")
+        self.lay(original, image)

@@ -1,0 +1,94 @@
+"""A gateway of the simulated cluster: the switchboard of a real one, with simulated links."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING
+
+from flotta_embedded.testing.checkers import SafetyViolation
+from flotta_embedded.testing.cluster_node import ClusterNode, supervised
+from flotta_embedded.testing.loop import SimLoop
+from flotta_embedded.testing.node import SimNode
+from flotta_gateway.gateway_core import GatewayCore
+from flotta_gateway.mirrors.mirrors import Mirrors
+from flotta_gateway.settings import GatewaySettings
+from flotta_proto.flotta.gateways_pb2 import Gateway
+from flotta_runtime.rpc.map_watch import MapWatch
+from flotta_runtime.rpc.server import Dial
+from flotta_runtime.security.credentials import Credentials
+
+from cluster_sim.links import SimLinks
+from cluster_sim.plain import PlainWay
+
+if TYPE_CHECKING:
+    from cluster_sim.world import Cluster
+
+
+class _Uncounted:
+    """Nobody counts here."""
+
+    def turn(self, size: int, table: str) -> None:
+        """Requests taken."""
+
+    def answered(self, kind: int, code: int, count: int) -> None:
+        """Requests answered."""
+
+    def resent(self, code: int) -> None:
+        """A further attempt."""
+
+
+class GatewayProcess(ClusterNode):
+    def __init__(self, cluster: Cluster, number: int, name: str, settings: GatewaySettings) -> None:
+        super().__init__(cluster, number, name, cluster.observer)
+        self.settings = settings
+        self.maps: MapWatch | None = None
+        self.credentials: Credentials | None = None
+        self.mirrors: Mirrors | None = None
+
+    def replica_of(self, group: int) -> int:
+        raise SafetyViolation(f"{self.name} has no replica of group {group}")
+
+    def peer(self, node_num: int) -> SimNode | None:
+        return None
+
+    def dropped(self) -> None:
+        super().dropped()
+        self.maps = self.mirrors = None
+
+    def dial_source(self) -> Dial:
+        """Makes connections to the cluster that this one mirrors."""
+        return self.dial(None)
+
+    async def main(self, loop: SimLoop) -> None:
+        supervisor = await supervised("gateway", self)
+        links = SimLinks(self.cluster.wires, self)
+        is_native = self.number % 2 == 1  # the others are as with grpcio
+        way = PlainWay(self.settings, links, self.clock, self.world.transcript.count) if is_native else None
+        core = GatewayCore(
+            self.settings,
+            supervisor,
+            self.dial(),
+            way or links,
+            lambda _: b"",
+            self.clock,
+            self.rng.random,
+            _Uncounted(),
+            router=way.router if way is not None else None,
+            dial_source=self.dial_source(),
+        )
+        for face in core.faces:
+            self.server.allow(face.rules, core.credentials)
+            for add, servicer, _ in face.services:
+                add(servicer, self.server)
+        if way is not None:
+            core.plain.now_us = way.now_us
+            way.serve(self.server, [turns for face in core.faces for turns in face.native_handlers])
+        self.maps = core.maps
+        self.credentials = core.credentials
+        self.mirrors = core.mirrors
+        core.follow_map()
+        if core.mirrors is not None:
+            own = Gateway(gateway_id=f"{self.name}-{self.incarnation}", address=self.address)
+            supervisor.spawn("other gateways", core.other_gateways.follow(own, mirrors=core.mirrors), critical=False)
+        await supervisor.wait()
+        await asyncio.Event().wait()

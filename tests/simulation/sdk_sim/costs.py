@@ -1,0 +1,54 @@
+"""What each fault may cost a program. Any other failed call or late change is a violation of liveness."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+
+from flotta_embedded.testing.checkers import LivenessViolation
+from flotta_embedded.testing.clock import US_PER_S
+from flotta_embedded.testing.world import World
+
+from sdk_sim.history import Operation, Write
+from sdk_sim.process import ClientProcess
+
+LAG_S = 5  # of a watch without a fault
+LINGERING_S = 31  # a dead connection that nobody uses stays in its pool for 30 s
+
+
+@dataclass(slots=True)
+class _Fault:
+    processes: Sequence[ClientProcess]
+    until_us: float
+    lag_until_us: float
+    may_fail: Callable[[Operation], bool]
+    charged: set[str] = field(default_factory=set)  # the callers that have lost their one call
+
+
+class Costs:
+    def __init__(self, world: World) -> None:
+        self._world = world
+        self._faults: list[_Fault] = []
+
+    def allow(
+        self, processes: Sequence[ClientProcess], for_s: float, lag_s: float, may_fail: Callable[[Operation], bool]
+    ) -> None:
+        """A fault begins, and lasts `for_s`. It may cost each caller one call for which `may_fail` is true, and stall
+        watches for `lag_s` from now."""
+        now_us = self._world.scheduler.now_us
+        until_us, lag_until_us = now_us + (for_s + LINGERING_S) * US_PER_S, now_us + (lag_s + LAG_S) * US_PER_S
+        self._faults.append(_Fault(processes, until_us, lag_until_us, may_fail))
+
+    def charge(self, process: ClientProcess, failed: Operation) -> None:
+        self._world.transcript.count("calls_lost")
+        for fault in self._faults:
+            is_hit = process in fault.processes and failed.called_us <= fault.until_us
+            if is_hit and fault.may_fail(failed) and failed.caller not in fault.charged:
+                fault.charged.add(failed.caller)
+                return
+        raise LivenessViolation(f"no fault explains the failure of {failed}")
+
+    def check_lag(self, process: ClientProcess, reader: str, missing: Write) -> None:
+        excuses = [fault.lag_until_us for fault in self._faults if process in fault.processes]
+        if self._world.scheduler.now_us > max([missing.applied_us + LAG_S * US_PER_S, *excuses]):
+            raise LivenessViolation(f"the {reader} of {process.name} still lacks {missing}")

@@ -1,0 +1,1 @@
+"""The simulator of storage nodes and their shards."""

@@ -1,0 +1,93 @@
+"""Plain puts to a simulated node by the native way: into the log without Python, and answered by the host."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from flotta_native import PlainPuts
+from flotta_proto.flotta.storage_pb2 import PUT, Operation, OperationFrame, ReplyFrame
+from flotta_replica.machine import Machine
+from flotta_storage.core.shard_state import read_state
+from flotta_storage.core.writes import Write, WriteKind, WriteResult
+from flotta_storage.requests.native_puts import MergedIds
+from sim.process import SimProcess
+
+from shard_sim.model import Answer
+
+LINK = 1
+VALUE_BYTES_MAX = 1 << 20
+
+Told = Callable[[Answer, int], None]
+"""Takes what a put came to, and its index."""
+
+
+class Lane:
+    """Of one incarnation of a process, for all of its groups."""
+
+    def __init__(self, process: SimProcess) -> None:
+        self._process = process
+        self._puts = PlainPuts()
+        self._puts.add_link(LINK)
+        self._brought_ids = MergedIds()
+        self._bases: dict[int, int] = {}  # by group: what revisions are more than indices
+        self._waiting: dict[int, tuple[int, Told, Callable[[], None]]] = {}
+        self._calls = 0
+        process.driver.on_answer = self._answered
+        process.driver.on_plain(_check)
+
+    def take(self, group: int, write: Write, told: Told, otherwise: Callable[[], None]) -> bool:
+        """Whether the host has it. `otherwise`: what to do if it gives it back."""
+        if write != Write(write.key, write.value, epoch=write.epoch, request_id=write.request_id) or not write.epoch:
+            return False
+        self._calls += 1
+        operation = Operation(call=self._calls, kind=PUT, shard_id=str(group), epoch=write.epoch, key=write.key)
+        operation.value, operation.request_id = write.value, write.request_id.decode()
+        self._waiting[self._calls] = (group, told, otherwise)
+        frame = OperationFrame(operations=[operation]).SerializeToString()
+        if self._puts.frame(self._process.host, LINK, frame, self._process.now_ms * 1_000):
+            del self._waiting[self._calls]
+            return False
+        self._process.wake()
+        return True
+
+    def open(self, group: int, machine: Machine, stamp_ms: int) -> None:
+        """For a moment, if the group is led here."""
+        role, state = self._process.driver.role(group), read_state(machine.view())
+        if role is None or not role.is_leader or state is None:
+            return
+        applied = machine.applied_index()
+        self._bases[group] = machine.revision(applied) - applied
+        self._puts.open_lane(
+            str(group),
+            group,
+            epoch=state.epoch,
+            applied=applied,
+            revision_base=self._bases[group],
+            group_ms=machine.group_time_ms(),
+            ids_until_ms=self._brought_ids.until_ms(group, state.epoch, machine),
+            time_ms=stamp_ms,
+            stamp_ms=stamp_ms,
+            value_bytes_max=VALUE_BYTES_MAX,
+            now_us=self._process.now_ms * 1_000,
+        )
+
+    def _answered(self, link: int, frame: bytes, is_request: bool) -> None:
+        count = self._process.world.transcript.count
+        if is_request:
+            for operation in OperationFrame.FromString(frame).operations:
+                self._waiting[operation.call][2]()
+                del self._waiting[operation.call]
+                count("puts_given_back")
+            return
+        for reply in ReplyFrame.FromString(frame).replies:
+            group, told, _ = self._waiting.pop(reply.call)
+            if reply.version:  # otherwise it was lost, or nobody knows: the client has a deadline of its own
+                count("puts_without_python")
+                told(Answer("OK", reply.revision, reply.version), reply.revision - self._bases[group])
+
+
+def _check(revisions: Sequence[int], results: Sequence[WriteResult]) -> None:
+    """What clients were told is what was done."""
+    for revision, result in zip(revisions, results, strict=True):
+        if result != WriteResult(WriteKind.OK, revision, revision):
+            raise RuntimeError(f"a put was answered with revision {revision}, and came to {result}")
