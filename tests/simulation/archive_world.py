@@ -64,7 +64,9 @@ class ArchiverProcess(Outsider):
         cluster.dead_loops.append(self.loop)
         dial = sim_dial(cluster.wires, self)
         addresses = cluster.coordinator_addresses
-        client = CoordinatorClient(addresses, dial, _admits, call_timeout_ms=2_000, request_timeout_ms=5_000)
+        client = CoordinatorClient(
+            addresses, dial, _admits, call_timeout_ms=2_000, request_timeout_ms=5_000, jitter=lambda: 0.5
+        )
         store = SimStore(world.bucket, world.rng, self._step)
         self.archiver = archiver.Archiver(store, client, addresses, dial, self, FULL_EVERY_MS, KEEP_MS)
         self.archiver._log = mock.Mock(error=self._logged)

@@ -1,10 +1,10 @@
-"""Decides whether a failed request is sent again, to which node and when. Pure; gateways and smart clients use it.
+"""Decides whether a failed request is retried, at which node and when. Pure; gateways and smart clients use it.
 
 Invariants:
 - A write is in doubt when it was sent and then got no reply, TIMEOUT or INTERNAL: it may have happened. The client gets
   the INTERNAL, and the write is not sent again. After the other two, a write with a request id is sent again, since the
   shard recognises the repetition by the id. The client of a write without an id gets TIMEOUT then.
-- Once an attempt of a write is in doubt, the client is told "it did not happen" only if the shard has logged that under
+- Once an attempt of a write is in doubt, the client gets "it did not happen" only if the shard has logged that under
   the request id.
 - A read can be repeated without harm.
 - `decide` sends a request again only after UNAVAILABLE, NOT_LEADER, SHARD_MOVED or TIMEOUT. A write in doubt with a
@@ -24,17 +24,18 @@ from typing import cast
 from flotta_proto.flotta.storage_pb2 import Reply
 from flotta_proto.kvdb.gateway_pb2 import Status
 
+from flotta_cluster.backoff import backoff
 from flotta_cluster.errors import KvCode, ServiceError
 
 BACKOFF_MS = 25
 BACKOFF_MS_MAX = 1000
 ATTEMPTS_MAX = 64
-# The pause that clients are told after UNAVAILABLE, NOT_LEADER and SHARD_MOVED, unless the node has named one.
+# The backoff that is returned to clients after UNAVAILABLE, NOT_LEADER and SHARD_MOVED, unless the node has named one.
 RETRY_AFTER_MS = 100
 PAUSE_MS_MIN = 2  # a pause leaves at least this time for the next attempt
 
 _CERTAINLY_NOT = frozenset({KvCode.UNAVAILABLE, KvCode.NOT_LEADER, KvCode.SHARD_MOVED})
-# A repeated write may also get these: after the first attempt, the load, its table or the client's rights may change.
+# A repeated write may also get these: after the first attempt, the load, its table or the client's access may change.
 _DID_NOT = _CERTAINLY_NOT | {
     KvCode.RATE_LIMITED,
     KvCode.NO_TABLE,
@@ -195,7 +196,7 @@ def decide(
 
 
 def _wait_out(history: AttemptHistory, overload: Failure, remaining_ms: float, jitter: float) -> Resend | FinalAnswer:
-    """Waits as long as an overloaded shard asks, or until its route changes: only the shard can tell whether an earlier
+    """Waits as long as an overloaded shard asks, or until its route changes: only the shard knows whether an earlier
     attempt of the write happened. If the deadline comes before that, the client is answered at once."""
     usual_ms = min(pause_ms(history.pauses, jitter), int(remaining_ms / 2))
     delay_ms = max(usual_ms, overload.retry_after_ms)
@@ -206,8 +207,7 @@ def _wait_out(history: AttemptHistory, overload: Failure, remaining_ms: float, j
 
 def pause_ms(pauses: int, jitter: float) -> int:
     """25 ms, doubled with each pause up to 1 s, plus up to a quarter at random."""
-    base = min(BACKOFF_MS << min(pauses, 10), BACKOFF_MS_MAX)
-    return int(base * (1 + 0.25 * jitter))
+    return int(backoff(pauses, BACKOFF_MS, BACKOFF_MS_MAX, jitter))
 
 
 def out_of_time(history: AttemptHistory, last: Failure | None, *, write: bool, sent: bool) -> Failure:

@@ -13,6 +13,7 @@ from flotta_cluster.errors import (
     NotLeader,
     PreconditionFailed,
     ServiceError,
+    Timeout,
     Unavailable,
     Unfinished,
 )
@@ -88,7 +89,11 @@ LEADERLESS = Unfinished(EARLIER.message)
         ([EARLIER], Unavailable, EARLIER.message),
         ([EARLIER, UNREACHED], Unavailable, EARLIER.message),
         ([LEADERLESS, UNREACHED, NotLeader(None)], Unfinished, LEADERLESS.message),
-        ([NotLeader(None)], Unavailable, "no coordinator leads yet: check that most of them run"),
+        (
+            [NotLeader(None)],
+            Unavailable,
+            "the coordinators have no leader yet: check that a majority of them is running",
+        ),
         ([UNREACHED, NotFound("no table orders")], NotFound, "no table orders"),
         ([PreconditionFailed("3 nodes, not 5")], PreconditionFailed, "3 nodes, not 5"),
     ],
@@ -112,5 +117,15 @@ async def test_a_coordinator_of_an_earlier_release_is_named() -> None:
 
     clock = ManualClock()
     coordinators = CoordinatorChannels(("a:1",), cast("Dial", lambda _: Older(clock, [BROKEN])), clock, lambda: 0.0)
-    with pytest.raises(PreconditionFailed, match="a:1 is not a coordinator, or one of an earlier release"):
+    with pytest.raises(PreconditionFailed, match="a:1 is not a coordinator, or runs an older release"):
         await coordinators.call(lambda channel: channel, "Ask", "this", DEADLINE_MS)
+
+
+async def test_after_a_timeout_the_next_call_begins_at_another_coordinator() -> None:
+    clock = ManualClock()
+    members = {"a:1": Coordinator(clock, [Timeout("hangs")]), "b:1": Coordinator(clock, ["answer"])}
+    coordinators = CoordinatorChannels(tuple(members), cast("Dial", members.get), clock, lambda: 0.0)
+    with pytest.raises(Timeout, match="hangs"):
+        await coordinators.call(lambda channel: channel, "Ask", "this", DEADLINE_MS)
+    assert members["b:1"].calls == 0
+    assert await coordinators.call(lambda channel: channel, "Ask", "this", 2 * DEADLINE_MS) == "answer to this"

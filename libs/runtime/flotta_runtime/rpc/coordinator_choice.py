@@ -1,8 +1,7 @@
 """Which coordinator a process asks next. Pure.
 
-The coordinator that answered last is asked first, until the process turns from it, as after a failure. Then it is the
-turn of the leader that was named, or else of the next coordinator in the configured list. Coordinators of another
-cluster are passed over while there are others.
+The coordinator that answered last is asked first. After it fails, the leader that it named is preferred, or else the
+next coordinator in the configured list. Coordinators of another cluster are skipped while there are others.
 """
 
 from __future__ import annotations
@@ -17,7 +16,7 @@ class CoordinatorChoice:
     def __init__(self, addresses: Sequence[str], is_foreign: Callable[[str], object] = lambda _: False) -> None:
         self._addresses = tuple(dict.fromkeys(addresses))
         self.is_foreign = is_foreign
-        self.preferred = self._addresses[0]
+        self.preferred = next(iter(self._addresses), "")
 
     def in_order(self) -> list[str]:
         """The coordinators in the order in which to ask them, without those of another cluster while there are

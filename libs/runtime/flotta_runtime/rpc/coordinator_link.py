@@ -1,36 +1,67 @@
-"""Calls to whichever coordinator answers.
+"""The client by which every service calls the coordinators, with failover, hedging and retries.
 
-Invariants: each attempt at a coordinator has a timeout, and the number of attempts of a call is bounded.
+A *round* asks the coordinators in turn, beginning with the one that answered last, and follows leader hints.
+
+Invariants: each attempt has a timeout, and the number of attempts in a round is bounded. A call that may have been
+carried out is retried only if the caller allows it.
 """
 
 from __future__ import annotations
 
 import asyncio
+import random
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
+from itertools import count
 from typing import Any, TypeVar
 
 import grpc.aio
-from flotta_cluster.errors import NotLeader, ServiceError, Unavailable
+from flotta_cluster.backoff import backoff
+from flotta_cluster.errors import NotLeader, PreconditionFailed, ServiceError, Timeout, Unavailable
 from flotta_cluster.grpc_errors import from_rpc_error
 
 from flotta_runtime.rpc.coordinator_choice import CoordinatorChoice
-from flotta_runtime.rpc.server import Channels, Dial
+from flotta_runtime.rpc.server import Channel, Channels, Dial
 
 S = TypeVar("S")
 T = TypeVar("T")
 
 RPC_TIMEOUT_MS = 1_500
+BACKOFF_S = 0.025
+BACKOFF_S_MAX = 0.4
+
+
+class NotServed(Exception):
+    """No coordinator served a call. It has the latest failure of each kind, from which the caller makes its error."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.last: ServiceError = Unavailable("no coordinator answers")
+        self.unknown: Timeout | None = None  # the call may have been carried out
+        self.refused: ServiceError | None = None  # a coordinator answered that it could not serve the call
+        self.unreached: Unavailable | None = None  # nothing was sent
+
+    def add(self, error: ServiceError) -> None:
+        self.last = error
+        if isinstance(error, Timeout):
+            self.unknown = error
+        elif error is not self.unreached:
+            self.refused = error
 
 
 class CoordinatorLink(CoordinatorChoice):
     """A connection to each coordinator, made when it is first used."""
 
     def __init__(
-        self, coordinators: Sequence[str], dial: Dial, is_foreign: Callable[[str], object] = lambda _: False
+        self,
+        coordinators: Sequence[str],
+        dial: Dial,
+        is_foreign: Callable[[str], object] = lambda _: False,
+        jitter: Callable[[], float] = random.random,
     ) -> None:
         super().__init__(coordinators, is_foreign)
         self.channels = Channels(dial)
+        self._jitter = jitter
         self._stubs: dict[tuple[str, Callable[[grpc.aio.Channel], Any]], tuple[grpc.aio.Channel, Any]] = {}
 
     def stub(self, kind: Callable[[grpc.aio.Channel], S], address: str) -> S:
@@ -53,27 +84,82 @@ class CoordinatorLink(CoordinatorChoice):
         hedge_ms: int = 0,
         avoid: str = "",
     ) -> T:
-        """The answer of the first coordinator that serves the call. `kind` is the class of the stub, and `method` picks
-        one of its methods. `timeout_ms` is the time for each attempt. After `hedge_ms` without an answer the next
-        coordinator is asked as well; 0: only after a failure, such as a timeout. In both cases several coordinators may
-        carry the call out. `avoid` is asked last.
+        """One round of an idempotent call. `kind` is the class of the stub, and `method` picks one of its methods.
+        `timeout_ms` is the time for each attempt. After `hedge_ms` without an answer the next coordinator is asked as
+        well; 0: only after a failure. `avoid` is asked last.
 
-        Unavailable if no coordinator has served the call, which may have been carried out; any other error is a
+        Raises Unavailable if no coordinator has served the call, which may have been carried out. Any other error is a
         coordinator's answer."""
+
+        async def attempt(address: str) -> T:
+            metadata = self.channels[address].metadata
+            return await method(self.stub(kind, address))(request, timeout=timeout_ms / 1000, metadata=metadata)
+
+        try:
+            return await self._round(attempt, NotServed(), hedge_ms=hedge_ms, avoid=avoid)
+        except NotServed as failures:
+            reason = failures.last.message
+        hint = "; it answers without TLS" if "WRONG_VERSION_NUMBER" in reason else ""  # BoringSSL's error
+        raise Unavailable(f"no coordinator could serve the call: {reason}{hint}")
+
+    async def call_until(
+        self,
+        call: Callable[[Channel, float], Awaitable[T]],
+        left_s: Callable[[], float],
+        *,
+        retry_unknown: tuple[type[Timeout], ...],
+        attempt_s: float = float("inf"),
+    ) -> T:
+        """Rounds of `call(channel, timeout_s)`, with backoff, until one is served or `left_s()` runs out. An attempt
+        takes at most `attempt_s`. After an unknown outcome, the call is retried only if `retry_unknown` has its class.
+
+        Raises NotServed if it stops retrying. Any other error is a coordinator's answer."""
+        failures = NotServed()
+
+        async def attempt(address: str) -> T:
+            channel = self.channels[address]
+            timeout_s = max(0.001, min(left_s(), attempt_s))
+            try:
+                await channel.reach(timeout_s)
+            except Unavailable as error:
+                failures.unreached = error
+                raise
+            try:
+                return await call(channel, timeout_s)
+            except grpc.aio.AioRpcError as error:
+                if error.code() is not grpc.StatusCode.UNIMPLEMENTED:
+                    raise
+                text = (
+                    f"{address} is not a coordinator, or runs an older release: correct `coordinators`, or upgrade it"
+                )
+                raise PreconditionFailed(text) from error
+
+        def may_retry() -> bool:
+            return left_s() > 0 and (failures.unknown is None or isinstance(failures.unknown, retry_unknown))
+
+        for rounds in count():
+            try:
+                return await self._round(attempt, failures, may_retry=may_retry)
+            except NotServed:
+                wait_s = backoff(rounds, BACKOFF_S, BACKOFF_S_MAX, self._jitter())
+            if not may_retry() or wait_s >= left_s():
+                break
+            await asyncio.sleep(wait_s)
+        raise failures
+
+    async def _round(
+        self,
+        attempt: Callable[[str], Awaitable[T]],
+        failures: NotServed,
+        *,
+        hedge_ms: int = 0,
+        avoid: str = "",
+        may_retry: Callable[[], bool] = lambda: True,
+    ) -> T:
         queue = sorted(self.in_order(), key=lambda address: address == avoid)
         addresses_max = 2 * len(queue)
         attempts = Counter[str]()
-        running: set[asyncio.Task[tuple[str, T | grpc.aio.AioRpcError]]] = set()
-        last: ServiceError = Unavailable("no coordinator answers")
-
-        async def attempt(address: str) -> tuple[str, T | grpc.aio.AioRpcError]:
-            metadata = self.channels[address].metadata
-            try:
-                asking = method(self.stub(kind, address))(request, timeout=timeout_ms / 1000, metadata=metadata)
-                return address, await asking
-            except grpc.aio.AioRpcError as error:
-                return address, error
-
+        running: set[asyncio.Task[tuple[str, T | ServiceError]]] = set()
         try:
             while queue or running:
                 if queue:
@@ -81,25 +167,36 @@ class CoordinatorLink(CoordinatorChoice):
                     if attempts[address] >= 2 or len(attempts) > addresses_max:
                         continue
                     attempts[address] += 1
-                    running.add(asyncio.create_task(attempt(address), name=f"coordinator {address}"))
+                    running.add(asyncio.create_task(_outcome(attempt, address), name=f"coordinator {address}"))
                 timeout_s = hedge_ms / 1000 if queue and hedge_ms else None
                 done, running = await asyncio.wait(running, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
                 for address, answer in (task.result() for task in done):
-                    if not isinstance(answer, grpc.aio.AioRpcError):
+                    if not isinstance(answer, ServiceError):
                         self.preferred = address
                         return answer
-                    last = from_rpc_error(answer)
-                    if isinstance(last, NotLeader):
-                        queue = [last.leader_hint, *queue] if last.leader_hint else queue
-                    elif answer.code() not in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED):
-                        raise last from answer
+                    if not isinstance(answer, NotLeader | Unavailable | Timeout):
+                        raise answer
+                    failures.add(answer)
+                    leader = (answer.leader_hint or "") if isinstance(answer, NotLeader) else ""
+                    self.turn_from(address, leader)
+                    queue = [] if not may_retry() else [leader, *queue] if leader else queue
         finally:
             for task in running:
                 task.cancel()
             await asyncio.gather(*running, return_exceptions=True)
-        hint = "; it answers without TLS" if "WRONG_VERSION_NUMBER" in last.message else ""  # BoringSSL's error
-        raise Unavailable(f"no coordinator could serve the call: {last.message}{hint}")
+        raise failures
 
     async def close(self) -> None:
         self._stubs.clear()
         await self.channels.close()
+
+
+async def _outcome(attempt: Callable[[str], Awaitable[T]], address: str) -> tuple[str, T | ServiceError]:
+    try:
+        return address, await attempt(address)
+    except ServiceError as error:
+        return address, error
+    except grpc.aio.AioRpcError as failure:
+        converted = from_rpc_error(failure)
+        converted.__cause__ = failure
+        return address, converted

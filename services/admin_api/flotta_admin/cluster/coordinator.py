@@ -1,14 +1,14 @@
-"""Most requests of the admin service to the coordinators. Any coordinator can be asked; `CoordinatorChoice` says which
-one is next, and tenacity repeats.
+"""Most requests of the admin service to the coordinators. `CoordinatorLink` does the failover and the retries.
 
-A request is repeated only if it was certainly not done (for example, the coordinator that was asked does not lead), or
-if doing it twice changes nothing more. Any other write with an unknown outcome is reported as such. The shard map that
-this client returns is never older than one that it has seen or written before, as long as the cluster is the same.
+A request is retried only if it is idempotent, or was certainly not carried out. Any other write with an unknown outcome
+is reported as such. The shard map that this client returns is never older than one that it has seen or written before,
+as long as the cluster is the same.
 """
 
 from __future__ import annotations
 
 import asyncio
+import random
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, TypeVar
 
@@ -17,7 +17,6 @@ from flotta_cluster.errors import (
     AlreadyExists,
     InvalidArgument,
     NotFound,
-    NotLeader,
     PermissionDenied,
     PreconditionFailed,
     ServiceError,
@@ -44,25 +43,19 @@ from flotta_proto.flotta import (
     tables_pb2_grpc,
 )
 from flotta_proto.kvdb import coordinator_pb2, coordinator_pb2_grpc
-from flotta_runtime.rpc.coordinator_choice import CoordinatorChoice
+from flotta_runtime.rpc.coordinator_link import CoordinatorLink, NotServed
 from flotta_runtime.rpc.server import Channel, Dial
 from flotta_runtime.security.requested_by import ORDERED_BY
-from tenacity import AsyncRetrying, RetryCallState, retry_if_exception
-
-from flotta_admin.cluster.connections import ChannelPool
 
 R = TypeVar("R")
 S = TypeVar("S")
 Call = Callable[[Channel, float], Awaitable[R]]
 """(connection, timeout in seconds) → reply"""
 
-CHANNELS_MAX = 16
-BACKOFF_MS = 25
-NOBODY_LEADS = (
-    "no coordinator leads, or none answers in time, so the cluster cannot be shown. Reads and writes of data go on. "
-    "Check that most coordinators run. The last answer was"
+NO_LEADER = (
+    "the coordinators have no leader or do not respond, so the cluster's state is unavailable. Data can still be read "
+    "and written. Check that a majority of the coordinators is running. The last error was"
 )
-BACKOFF_MS_MAX = 400
 _REJECTIONS: dict[str, type[ServiceError]] = {
     "INVALID_ARGUMENT": InvalidArgument,
     "NOT_FOUND": NotFound,
@@ -89,18 +82,18 @@ class CoordinatorClient:
         *,
         call_timeout_ms: int,
         request_timeout_ms: int,
+        jitter: Callable[[], float] = random.random,
     ) -> None:
-        self._choice = CoordinatorChoice(addresses)
+        self._link = CoordinatorLink(addresses, dial, jitter=jitter)
         self.addresses = addresses
         self._admits = admits
         self._call_timeout_s = call_timeout_ms / 1000
         self._request_timeout_s = request_timeout_ms / 1000
-        self._connections = ChannelPool(dial, CHANNELS_MAX)
         self._seen_version = 0
         self._seen_cluster = ""
 
     async def close(self) -> None:
-        await self._connections.close()
+        await self._link.close()
 
     @property
     def seen_version(self) -> int:
@@ -138,7 +131,7 @@ class CoordinatorClient:
                         return delta
             finally:
                 call.cancel()
-            raise Unavailable("the coordinator ended the watch of the map")
+            raise Unavailable("the coordinator closed the shard map watch")
 
         return await self._call(fetch, repeatable=True)
 
@@ -195,7 +188,7 @@ class CoordinatorClient:
         await self._send(coordinator_pb2_grpc.CoordinatorStub, lambda stub: stub.GetShardMap, request)
 
     async def announce(self, admin: gateways_pb2.AdminService, *, leaving: bool = False) -> None:
-        """Tell the coordinators that this admin service runs, or that it stops."""
+        """Notify the coordinators that this admin service runs, or that it stops."""
         request = gateways_pb2.AnnounceAdminRequest(admin=admin, leaving=leaving)
         await self._send(gateways_pb2_grpc.GatewaysStub, lambda stub: stub.AnnounceAdmin, request)
 
@@ -289,7 +282,7 @@ class CoordinatorClient:
             return mirror_pb2.ListMirrorsResponse()
 
     async def change_mirror(self, method: str, request: Any) -> mirror_pb2.MirrorResponse:
-        """Order a change of a mirror, which does nothing more if it is repeated. `method` is the name of a method of
+        """Request an idempotent change of a mirror. `method` is the name of a method of
         the service `Mirrors`."""
         reply: mirror_pb2.MirrorResponse = await self._send(
             mirror_pb2_grpc.MirrorsStub, lambda stub: getattr(stub, method), request, takes_long=True
@@ -297,7 +290,7 @@ class CoordinatorClient:
         return reply
 
     async def credentials(self) -> access_pb2.AccessState:
-        """The credentials and their rights. Changes of the last half second may be missing."""
+        """The credentials and their permissions. Changes of the last half second may be missing."""
         return (await self._access_news(access_pb2.WatchRequest())).state
 
     async def dated_credentials(self) -> access_pb2.AccessNews:
@@ -313,7 +306,7 @@ class CoordinatorClient:
                     return news
             finally:
                 call.cancel()
-            raise Unavailable("the coordinator ended the stream of credentials")
+            raise Unavailable("the coordinator closed the stream of credentials")
 
         return await self._call(fetch, repeatable=True)
 
@@ -328,13 +321,13 @@ class CoordinatorClient:
         return reply
 
     async def order(self, method: str, request: Any) -> Any:
-        """Send an operator's order. `method` is the name of a method of the service `Operator`. A refusal raises its
+        """Send an operator's command. `method` is the name of a method of the service `Operator`. A refusal raises its
         error."""
         return _accepted(await self._write(operator_pb2_grpc.OperatorStub, method, request))
 
     async def report(self, method: str, request: Any) -> Any:
         """Send a report about an operation to the service `Operator`. The reply says whether the operation still
-        runs. A report has no author, though an operator ordered the operation."""
+        runs. A report has no author, though an operator started the operation."""
         ordered_by = ORDERED_BY.set("")
         try:
             return await self._write(operator_pb2_grpc.OperatorStub, method, request)
@@ -382,81 +375,37 @@ class CoordinatorClient:
         return reply
 
     async def _call(self, call: Call[R], *, repeatable: bool, takes_long: bool = False) -> R:
-        """`repeatable` says that the request may be repeated whatever became of it, and `takes_long` that one attempt
-        may use all the time. A change that an earlier attempt may have made ends with that attempt's Timeout, not with
-        the Unavailable of a later one."""
+        """`repeatable`: the request is idempotent. `takes_long`: one attempt may use all the time, as it may for any
+        request that cannot be retried. A change that an attempt may have made fails with that attempt's Timeout, not
+        with the Unavailable of a later one."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + self._request_timeout_s
-        retrying = AsyncRetrying(
-            retry=retry_if_exception(lambda error: _may_retry(error, repeatable)),
-            stop=lambda state: loop.time() + state.upcoming_sleep >= deadline,
-            wait=self._pause,
-            reraise=True,
-        )
-        cut_short = repeatable and not takes_long
-        reason: ServiceError | None = None
-        unknown: Timeout | None = None
+        is_quick = repeatable and not takes_long
 
-        async def once() -> R:
-            nonlocal reason, unknown
-            last = deadline - loop.time() < self._call_timeout_s
+        async def attempt(connection: Channel, timeout_s: float) -> R:
             try:
-                return await self._once(call, deadline, cut_short)
-            except (NotLeader, Unavailable) as error:
-                reason = error
-                raise
-            except Timeout as error:
-                unknown = error
-                if cut_short and last and reason is not None:
-                    raise reason from None  # the reason for the earlier failures helps more than this timeout
-                raise
-
-        try:
-            result: R = await retrying(once)
-        except (NotLeader, Unavailable, Timeout) as error:
-            if not cut_short:
-                raise unknown or error from error.__cause__
-            # It does not matter whether such a request was done.
-            raise Unavailable(f"{NOBODY_LEADS}: {error.message}", leader_hint=error.leader_hint) from error
-        return result
-
-    async def _once(self, call: Call[R], deadline: float, cut_short: bool) -> R:
-        address = self._choice.preferred
-        timeout_s = max(0.001, deadline - asyncio.get_running_loop().time())
-        if cut_short:  # a write that times out has an unknown outcome, so it gets all the time
-            timeout_s = min(timeout_s, self._call_timeout_s)
-        try:
-            async with self._connections.to(address) as connection:
-                await connection.reach(timeout_s)
                 return await call(connection, timeout_s)
-        except grpc.aio.AioRpcError as failure:
-            if failure.code() is grpc.StatusCode.UNIMPLEMENTED:
-                text = (
-                    f"what listens at {address} is not a coordinator, or one of an earlier release: correct "
-                    "`coordinators`, or upgrade it"
-                )
-                raise PreconditionFailed(text) from failure
-            error = from_rpc_error(failure)
-            self._turn_from(address, error)
-            if isinstance(error, Unavailable | Timeout):
-                raise type(error)(f"coordinator {address}: {error.message}") from failure
-            if isinstance(error, Unauthenticated | PermissionDenied):
-                raise RefusedByCoordinator(f"coordinator {address} refuses this service's internal token") from failure
-            raise error from failure
-        except Unavailable as error:
-            self._turn_from(address, error)
-            raise
+            except grpc.aio.AioRpcError as failure:
+                error, who = from_rpc_error(failure), f"coordinator {connection.address}"
+                if isinstance(error, Unavailable | Timeout):
+                    raise type(error)(f"{who}: {error.message}") from failure
+                if isinstance(error, Unauthenticated | PermissionDenied):
+                    raise RefusedByCoordinator(f"{who} refuses this service's internal token") from failure
+                raise
 
-    def _turn_from(self, address: str, error: ServiceError) -> None:
-        if isinstance(error, NotLeader):
-            self._choice.turn_from(address, error.leader_hint or "")
-        elif isinstance(error, Unavailable | Timeout):
-            self._choice.turn_from(address)
-
-    def _pause(self, state: RetryCallState) -> float:
-        """No pause until each coordinator was asked once, then longer and longer ones."""
-        rounds = state.attempt_number - len(self.addresses)
-        return 0.0 if rounds < 0 else float(min(BACKOFF_MS_MAX, BACKOFF_MS * 2 ** min(rounds, 10))) / 1000
+        try:
+            return await self._link.call_until(
+                attempt,
+                lambda: deadline - loop.time(),
+                retry_unknown=(Timeout,) if repeatable else (),
+                attempt_s=self._call_timeout_s if is_quick else self._request_timeout_s,
+            )
+        except NotServed as failures:
+            if not is_quick:
+                raise failures.unknown or failures.last from None
+            # Whether such a request was carried out does not matter, and a refusal says more than a timeout.
+            reason = failures.refused or failures.unreached or failures.last
+            raise Unavailable(f"{NO_LEADER}: {reason.message}", leader_hint=reason.leader_hint) from None
 
 
 def _accepted(reply: Any) -> Any:
@@ -467,7 +416,3 @@ def _accepted(reply: Any) -> Any:
     raise _REJECTIONS.get(code, PreconditionFailed)(
         reply.message or "the coordinators refused the change without a reason"
     )
-
-
-def _may_retry(error: BaseException, repeatable: bool) -> bool:
-    return isinstance(error, Unavailable | NotLeader) or (repeatable and isinstance(error, Timeout))
