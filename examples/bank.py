@@ -1,6 +1,6 @@
-"""A bank on three nodes. Transfers go on while one node stops and comes back, and the total never changes.
+"""A bank on three nodes. Transfers continue while one node restarts, and the total never changes.
 
-All nodes run in this program, so that you can try it at once. Usually each has a process of its own.
+All nodes run in this program, so that it is easy to try. Normally each has its own process.
 """
 
 import asyncio
@@ -29,7 +29,7 @@ def transfer(txn: CommandTxn, source: bytes, target: bytes, amount: int) -> None
 
 
 async def customer(db: AsyncDatabase) -> int:
-    """Makes 200 transfers, and returns how many were refused."""
+    """Makes 200 transfers, and returns how many were rejected."""
     refused = 0
     for _ in range(200):
         source, target = random.sample(ACCOUNTS, 2)

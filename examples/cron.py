@@ -1,6 +1,6 @@
-"""Periodic work that exactly one of several processes does: a cron without a machine of its own.
+"""A periodic task that runs in exactly one of several processes: cron without a dedicated machine.
 
-Only the leader tries. Because the leader can change at any moment, a command decides who gets each tick.
+Only the leader attempts it. Leadership can change at any time, so each tick is claimed with a command.
 """
 
 import asyncio
@@ -14,7 +14,7 @@ TICK_MS = 100
 
 @cron.command("claim")
 def claim(txn: CommandTxn, node: str) -> int | None:
-    """Take the current tick. Returns None if a process has it already."""
+    """Claim the current tick. Returns None if it is already claimed."""
     tick = txn.now_ms // TICK_MS
     if int(txn.get(b"last") or 0) >= tick:
         return None

@@ -1,7 +1,7 @@
-"""A queue of jobs. A worker leases a job for some time; if it stops working, another one gets the job.
+"""A job queue. A worker leases a job; if the worker stalls or dies, another one gets the job.
 
-Each lease has a fencing token, which is higher than all tokens before it. A worker that was paused until its lease had
-expired cannot finish the job. Other systems can check the token, and refuse that worker, too.
+Each lease has a fencing token, which is higher than all earlier ones. A worker whose lease expired while it was
+paused cannot finish the job. Other systems can check the token and reject that worker too.
 """
 
 import time
@@ -38,7 +38,7 @@ def lease(txn: CommandTxn, for_ms: int) -> dict[str, object] | None:
 
 @queue.command("finish")
 def finish(txn: CommandTxn, job: bytes, token: int) -> bool:
-    """Delete a job that is done. Returns False if the lease has expired and another worker has the job."""
+    """Delete a finished job. Returns False if the lease has expired and another worker has the job."""
     held = txn.table("leases").get(job)
     if held is None or int(held.split()[0]) != token:
         return False

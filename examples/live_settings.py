@@ -1,7 +1,7 @@
-"""Settings of a web application with several workers, kept in a cluster. Each worker reads them from its own memory.
+"""Web application settings, stored in a cluster. Each worker reads them from its own memory.
 
-`flotta dev` starts a cluster. `uvicorn --workers 3 live_settings:app` starts three workers. A setting that one of them
-changes reaches the others within milliseconds, and those on other machines, too.
+`flotta dev` starts a cluster. `uvicorn --workers 3 live_settings:app` starts three workers. A change made by one
+worker reaches the others within milliseconds, even on other machines.
 """
 
 import os
@@ -15,7 +15,7 @@ from flotta import AlreadyExistsError, AsyncClient
 @asynccontextmanager
 async def lifespan(app: FastAPI) -> AsyncIterator[None]:
     async with AsyncClient() as client:
-        with suppress(AlreadyExistsError):  # another worker may have made it
+        with suppress(AlreadyExistsError):  # another worker may have created it
             await client.create_table("settings")
         app.state.table = client.table("settings")
         app.state.settings = await app.state.table.live("web:")

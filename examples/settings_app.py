@@ -1,7 +1,7 @@
-"""Settings of a web application, replicated among its three workers. Each worker reads its own copy.
+"""Web application settings, replicated across three workers. Each worker reads its own copy.
 
 `uvicorn --workers 3 settings_app:app` starts three processes with the same command. Each takes the first node whose
-directory no other process uses.
+directory is not in use.
 """
 
 from collections.abc import AsyncIterator

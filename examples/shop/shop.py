@@ -1,4 +1,4 @@
-"""A small shop, as docs/tutorial.md builds it. Start `flotta dev`, then `uvicorn --workers 2 shop:app`."""
+"""The shop from docs/tutorial.md. Start `flotta dev`, then `uvicorn --workers 2 shop:app`."""
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -85,7 +85,7 @@ async def order_of(order_id: str, shop: Shop) -> Order:
 
 
 async def charge(cents: int, idempotency_key: str) -> str:
-    """Stands for a payment provider, which charges once for each key. Returns a receipt."""
+    """A stand-in for a payment provider, which charges once per key. Returns a receipt."""
     return f"receipt-{idempotency_key}"
 
 
