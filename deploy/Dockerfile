@@ -1,4 +1,4 @@
-# One image for every service. The default build makes the wheels itself; WHEELS=host takes those of `make wheels`.
+# One image for every service. The default build builds the wheels; WHEELS=host uses those from `make wheels`.
 # Both base images are arguments, so a site can pin its own mirror or digest.
 ARG BASE_IMAGE=python:3.11.14-slim-bookworm
 ARG BUILD_IMAGE=rust:1.95.0-slim-bookworm
@@ -35,7 +35,7 @@ FROM ${BASE_IMAGE} AS runtime
 RUN python3 -m compileall -q -x '/(site-packages|tests?)/' \
     "$(python3 -c 'import sysconfig; print(sysconfig.get_path("stdlib"))')"
 COPY --from=install /opt/flotta /opt/flotta
-# A named volume takes the owner of the folder it is first mounted on.
+# A named volume inherits the owner of the directory it is first mounted on.
 RUN groupadd --gid 10001 flotta \
     && useradd --uid 10001 --gid 10001 --no-create-home --home-dir /var/lib/flotta flotta \
     && mkdir -p /var/lib/flotta /run/flotta \

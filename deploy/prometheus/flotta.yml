@@ -3,8 +3,8 @@
 # The target labels `namespace` and `flotta_cluster` identify a cluster, and every alert keeps them. A Prometheus that
 # scrapes a single cluster needs neither.
 #
-# critical: clients fail or soon will, or data is about to be lost. warning: it can wait until the next day.
-# The waits cover a restart of a few minutes, and a rolling upgrade.
+# critical: clients are failing or soon will, or data is about to be lost. warning: it can wait until the next day.
+# The waits allow for a restart of a few minutes, and a rolling upgrade.
 #
 # A target that leaves service discovery has no series, not even `up`. So the rules about missing processes and
 # samples start from what is still there, and subtract with `unless`.
@@ -23,10 +23,10 @@ groups:
     for: 2m
     labels: {severity: critical}
     annotations:
-      summary: Prometheus reaches no process of the cluster.
+      summary: Prometheus cannot reach any process of the cluster.
       description: >-
         Run `flotta status`. If the cluster is down, start its processes with their data directories. If it is up, check
-        the targets of Prometheus: other failures go unnoticed until they are scraped again.
+        the Prometheus targets: other failures go unnoticed until they are scraped again.
 
   - alert: FlottaNoGatewayReady
     expr: |-
@@ -37,8 +37,8 @@ groups:
     annotations:
       summary: No gateway is ready, so clients cannot use the cluster.
       description: >-
-        Start the gateways. If they run, their `/readyz` says what they wait for: a new gateway needs a leading
-        coordinator. If they are ready, Prometheus does not scrape them.
+        Start the gateways. If they are running, check their `/readyz`: a new gateway needs a leading coordinator. If
+        they are ready, Prometheus is not scraping them.
 
   - alert: FlottaNoCoordinatorLeads
     expr: |-
@@ -47,11 +47,11 @@ groups:
     for: 2m
     labels: {severity: critical}
     annotations:
-      summary: No coordinator leads, so nothing is repaired, and new gateways cannot serve.
+      summary: The coordinators have no leader: repairs stop, and new gateways cannot serve.
       description: >-
-        Do not restart gateways that still serve; with credentials, they stop after an hour. `flotta status` names
-        the coordinators that do not answer: start them. If their disks are lost, see "Disaster recovery" in
-        docs/operations.md. If it shows a leader, Prometheus does not scrape that coordinator.
+        Do not restart gateways that are still serving; with credentials, they stop after an hour. Start the
+        coordinators that `flotta status` reports as down. If their disks are lost, see "Disaster recovery" in
+        docs/operations.md. If it shows a leader, Prometheus is not scraping that coordinator.
 
   - alert: FlottaShardsWithoutLeader
     expr: max by (namespace, flotta_cluster) (flotta_coordinator_shards_without_leader) > 0
@@ -60,8 +60,8 @@ groups:
     annotations:
       summary: 'Shards without a leader: {{ $value }}. Their keys cannot be written.'
       description: >-
-        `flotta status` names the shards and the nodes that are down. Start these nodes. If their disks are lost, see
-        "Disaster recovery" in docs/operations.md.
+        Start the nodes that `flotta status` reports as down. If their disks are lost, see "Disaster recovery" in
+        docs/operations.md.
 
   - alert: FlottaRequestsFail
     expr: |-
@@ -100,9 +100,9 @@ groups:
     for: 5m
     labels: {severity: critical}
     annotations:
-      summary: 'Storage nodes that refuse puts for lack of disk space: {{ $value }}.'
+      summary: 'Storage nodes refusing puts for lack of disk space: {{ $value }}.'
       description: >-
-        `flotta status` names them. Grow their disks, or delete rows and run `flotta compact --node NODE`.
+        `flotta status` lists them. Grow their disks, or delete rows and run `flotta compact --node NODE`.
 
   # No wait: the mirror of a dropped table is itself dropped after five minutes.
   - alert: FlottaMirrorOnlyCopy
@@ -111,8 +111,8 @@ groups:
     annotations:
       summary: 'The mirror {{ $labels.table }} may have the only copy of rows: its source was dropped or may have lost them.'
       description: >-
-        `flotta mirror` says which. The mirror of a dropped table is deleted five minutes after its source. To keep the
-        rows, run `flotta mirror promote NAME --unsafe` before then.
+        `flotta mirror` shows the cause. The mirror of a dropped table is deleted five minutes after its source. To keep
+        the rows, run `flotta mirror promote NAME --unsafe` before then.
 
   - alert: FlottaDiskFills
     expr: |-
@@ -130,10 +130,10 @@ groups:
     for: 5m
     labels: {severity: warning}
     annotations:
-      summary: 'The process {{ $labels.instance }} does not answer Prometheus.'
+      summary: 'The process {{ $labels.instance }} cannot be scraped.'
       description: >-
-        Start it. If it exits at once, the last line of its log says why, and docs/troubleshooting.md what to do. If it
-        runs, the targets page of Prometheus shows the error.
+        Start it. If it exits immediately, look up the last line of its log in docs/troubleshooting.md. If it is
+        running, the Prometheus targets page shows the error.
 
   # Each successful scrape of a process in a crash loop resets the wait of FlottaProcessDown.
   - alert: FlottaProcessRestarts
@@ -142,15 +142,15 @@ groups:
     annotations:
       summary: 'The process {{ $labels.instance }} has restarted {{ $value }} times recently.'
       description: >-
-        The last log line before each start says why it exited. If there is none, check whether it ran out of memory.
+        The last log line before each start shows why it exited. If there is none, check whether it ran out of memory.
 
   - alert: FlottaProcessNotReady
     expr: flotta_ready == 0
     for: 15m
     labels: {severity: warning}
     annotations:
-      summary: 'The process {{ $labels.instance }} runs, but is not ready.'
-      description: Its `/readyz` says what it waits for. Run `flotta status` for the cause.
+      summary: 'The process {{ $labels.instance }} is running but not ready.'
+      description: Its `/readyz` shows what it is waiting for. Run `flotta status` for the cause.
 
   - alert: FlottaCoordinatorMissing
     expr: |-
@@ -161,7 +161,7 @@ groups:
     annotations:
       summary: 'Coordinators that are down or not scraped: {{ $value }}.'
       description: >-
-        `flotta status` names those that are down. Start them with their data directories. If a disk is lost, see
+        `flotta status` lists those that are down. Start them with their data directories. If a disk is lost, see
         "Disaster recovery" in docs/operations.md.
 
   # The Prometheus Operator has a target label `service`, which renames the metric's own to `exported_service`.
@@ -181,9 +181,9 @@ groups:
     for: 5m
     labels: {severity: warning}
     annotations:
-      summary: 'Storage nodes that send no heartbeats: {{ $value }}.'
+      summary: 'Storage nodes that are down: {{ $value }}.'
       description: >-
-        `flotta nodes` names them. Start them with their data directories, or repair the network. If a node will not
+        `flotta nodes` lists them. Start them with their data directories, or repair the network. If a node will not
         return, run `flotta drain NODE --remove`.
 
   - alert: FlottaShardsLackReplicas
@@ -193,8 +193,8 @@ groups:
     annotations:
       summary: 'Shards with too few replicas: {{ $value }}.'
       description: >-
-        Start the nodes that are down, or add one. `flotta status` names a shard, and `flotta why SHARD` says what it
-        waits for.
+        Start the nodes that are down, or add one. `flotta status` reports an affected shard, and `flotta why SHARD`
+        shows what it is waiting for.
 
   # The excluded kinds have alerts of their own.
   - alert: FlottaProblem
@@ -207,19 +207,19 @@ groups:
     labels: {severity: warning}
     annotations:
       summary: 'The cluster has a problem: {{ $labels.kind }}.'
-      description: '`flotta status` says what is wrong, and what to do.'
+      description: Run `flotta status` for details and advice.
 
   - alert: FlottaCertificateEnds
     expr: max by (namespace, flotta_cluster) (flotta_coordinator_problems{kind="certificate-ends"}) > 0
     for: 15m
     labels: {severity: warning}
     annotations:
-      summary: A TLS certificate expires soon, or is not valid now.
+      summary: A TLS certificate expires soon, or is invalid.
       description: >-
-        New connections fail while it is not valid. `flotta status` names the process and the setting. Replace the file;
+        New connections fail while it is invalid. `flotta status` shows the process and the setting. Replace the file;
         no restart is needed.
 
-  # Only requests for one key: batches, scans and lock waits may rightly take long.
+  # Only requests for one key: batches, scans and lock waits can legitimately be slow.
   - alert: FlottaRequestsSlow
     expr: |-
       histogram_quantile(0.99, sum by (namespace, flotta_cluster, method, le) (rate(flotta_rpc_call_seconds_bucket{
@@ -230,7 +230,7 @@ groups:
     annotations:
       summary: 'The 99th percentile latency of {{ $labels.method }} is {{ $value | humanizeDuration }}.'
       description: >-
-        Run `flotta status` first. The dashboard shows whether disks are slow, processes lack CPU time, or one node has
+        Run `flotta status` first. The dashboard shows whether disks are slow, processes are CPU-bound, or one node has
         most of the load. Then run `flotta rebalance`, or add a node.
 
   - alert: FlottaRequestsLimited
@@ -240,18 +240,18 @@ groups:
     for: 15m
     labels: {severity: warning}
     annotations:
-      summary: More than 1% of requests are refused because of a limit.
+      summary: More than 1% of requests are rate-limited.
       description: >-
-        `flotta status` says whether a disk is nearly full. Otherwise clients send more than a limit allows: add nodes,
-        or see docs/limits.md.
+        Check `flotta status` for a nearly full disk. Otherwise clients are exceeding a limit: add nodes, or see
+        docs/limits.md.
 
   - alert: FlottaLimitReached
     expr: sum by (namespace, flotta_cluster, instance, bound) (rate(flotta_rpc_refused_total[5m])) > 0
     for: 15m
     labels: {severity: warning}
     annotations:
-      summary: 'The gRPC port of {{ $labels.instance }} is at its limit of {{ $labels.bound }}, and refuses more.'
-      description: The log of the process names the client. See "Connections" in docs/limits.md.
+      summary: 'The gRPC port of {{ $labels.instance }} is at its limit of {{ $labels.bound }}, and is refusing more.'
+      description: The log of the process identifies the client. See "Connections" in docs/limits.md.
 
   - alert: FlottaDiskSlow
     expr: |-
@@ -261,8 +261,8 @@ groups:
     for: 15m
     labels: {severity: warning}
     annotations:
-      summary: 'The disk of {{ $labels.instance }} is slow: the 99th percentile of syncs is {{ $value | humanizeDuration }}.'
-      description: Check `iostat -x` on that machine, and move other programs off the disk.
+      summary: 'The disk of {{ $labels.instance }} is slow: the 99th percentile of fsyncs is {{ $value | humanizeDuration }}.'
+      description: Check `iostat -x` on that machine, and move other workloads off the disk.
 
   - alert: FlottaReplicaBehind
     expr: flotta_storage_apply_lag_entries > 1000
@@ -270,7 +270,7 @@ groups:
     labels: {severity: warning}
     annotations:
       summary: 'A replica on {{ $labels.instance }} is {{ $value }} log entries behind.'
-      description: Check that machine for a slow disk or a lack of CPU time.
+      description: Check that machine for a slow disk or CPU saturation.
 
   # increase() misses what a process counted before its first scrape.
   - alert: FlottaDamageFound
@@ -281,8 +281,8 @@ groups:
     annotations:
       summary: 'The disk of {{ $labels.instance }} returned corrupt data.'
       description: >-
-        The node copies the rows from another replica, if there is one. `flotta status` says whether that is done, or a
-        backup is needed. Check the disk with `smartctl -a`.
+        The node copies the rows from another replica, if there is one. `flotta status` shows whether that has finished,
+        or whether you need a backup. Check the disk with `smartctl -a`.
 
   - alert: FlottaClockWrong
     expr: flotta_storage_clock_out_of_bounds == 1
@@ -297,10 +297,10 @@ groups:
     for: 5m
     labels: {severity: warning}
     annotations:
-      summary: 'The gateway {{ $labels.instance }} gets no shard map from the coordinators.'
+      summary: 'The gateway {{ $labels.instance }} receives no shard map from the coordinators.'
       description: >-
-        Start the coordinators, or repair the network to them. Do not restart the gateway before that: it would lose the
-        last shard map, without which it cannot serve.
+        Start the coordinators, or repair the network. Do not restart the gateway until then: it would lose its cached
+        shard map, and stop serving.
 
   # A mirror that no gateway copies has no sample of its own. The leading coordinator lists all mirrors.
   - alert: FlottaMirrorStopped
@@ -311,8 +311,8 @@ groups:
     for: 10m
     labels: {severity: warning}
     annotations:
-      summary: 'The mirror {{ $labels.table }} does not follow its source.'
-      description: '`flotta mirror` says why, and docs/mirrors.md what to do.'
+      summary: 'The mirror {{ $labels.table }} has stopped following its source.'
+      description: Run `flotta mirror` for the cause, and see "Stopped mirrors" in docs/mirrors.md.
 
   - alert: FlottaMirrorSourceUnreachable
     expr: max by (namespace, flotta_cluster) (flotta_gateway_mirror_source_up) == 0
@@ -333,8 +333,8 @@ groups:
     annotations:
       summary: 'The mirror {{ $labels.table }} is up to {{ $value | humanizeDuration }} behind its source.'
       description: >-
-        Changes of that period would be lost with the source. `flotta mirror` shows the progress. Check the network
-        between the clusters.
+        These changes would be lost if the source failed. `flotta mirror` shows the progress. Check the network between
+        the clusters.
 
   - alert: FlottaNoBackup
     expr: |-
@@ -344,7 +344,7 @@ groups:
     for: 30m
     labels: {severity: warning}
     annotations:
-      summary: The admin service finds no complete backup.
+      summary: There is no complete backup.
       description: Run `flotta backup` every day, or turn on the archive. See docs/backups.md.
 
   - alert: FlottaBackupOld
@@ -362,5 +362,5 @@ groups:
     annotations:
       summary: 'The archive is {{ $value | humanizeDuration }} behind.'
       description: >-
-        Changes of that period would be lost with the cluster. `flotta archive` says what it waits for: often its disk
-        or its S3 store.
+        These changes would be lost if the cluster failed. `flotta archive` shows the cause, which is often its disk or
+        S3.

@@ -100,7 +100,7 @@ def test_upgrades_keep_the_secrets_and_refuse_what_would_break_the_cluster(tmp_p
     run_without_chart("rollback", "1")
     run_without_chart("rollback", "2")
     assert api("GET", SECRET)["data"] == replaced
-    with pytest.raises(Refused, match=r"coordinators\.replicas is 5, and this cluster was made with 3"):
+    with pytest.raises(Refused, match=r"coordinators\.replicas is 5, but this cluster was created with 3"):
         run("upgrade", coordinators={"replicas": 5})
 
     tls = {"existingSecret": "certificate"}

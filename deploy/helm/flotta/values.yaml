@@ -1,48 +1,48 @@
-# docs/kubernetes.md says how to use this chart. values.schema.json says what each value may be.
+# docs/kubernetes.md explains this chart. values.schema.json defines the allowed values.
 
 image:
-  # Required: a registry that your cluster reaches, and to which you have pushed the image.
+  # Required: the repository you pushed the image to. Your cluster must be able to reach it.
   repository: ""
-  # Empty: the release of this chart.
+  # Empty: the chart's appVersion.
   tag: ""
   pullPolicy: IfNotPresent
-  # Names of Secrets with the credentials of the registry.
+  # Names of Secrets with registry credentials.
   pullSecrets: []
 
-# A Secret with the keys internal-grpc-token and admin-api-key. Empty: the chart makes one at its installation, and keeps
-# it. The optional keys internal-grpc-token-also and admin-api-key-also are accepted too, while a secret is being changed.
+# A Secret with the keys internal-grpc-token and admin-api-key. Empty: the chart creates one on install, and keeps
+# it. The optional keys internal-grpc-token-also and admin-api-key-also are accepted too, for rotating a secret.
 existingSecret: ""
 
-# Names of further Secrets, for all services.
+# Names of additional Secrets for all services.
 # Each key is an environment variable, such as FLOTTA_GATEWAY_REGATTA_TABLES_TOKEN.
 secretVariables: ""
 # Each key is a file in /run/flotta-files, for settings such as mirror_token_file.
 secretFiles: ""
 
 tls:
-  # A Secret with tls.crt, tls.key and ca.crt, as cert-manager makes them. Empty: no TLS.
+  # A Secret with tls.crt, tls.key and ca.crt, as created by cert-manager. Empty: no TLS.
   existingSecret: ""
-  # allow, prefer or require. A running cluster turns TLS on in three upgrades, in this order.
+  # allow, prefer or require. A running cluster turns TLS on in three upgrades, one for each mode.
   mode: require
-  # Whether clients of gateways, storage nodes and coordinators must show a certificate of the same authority.
+  # Whether clients of gateways, storage nodes and coordinators must present a certificate from the same CA.
   clientCertificates: false
 
-# The shards of the first table. Later values have no effect: see `flotta reshard`.
+# The shards of the first table. Later changes have no effect: use `flotta reshard`.
 shards:
   count: 8
   replicas: 3
 
-# `settings` of a service are those of docs/configuration.md, for example {tick_ms: 100}.
-# Settings for memory follow from `memoryMiB`, which is both the request and the limit of the container.
+# A service's `settings` are listed in docs/configuration.md, for example {tick_ms: 100}.
+# Memory settings are derived from `memoryMiB`, which is both the container's request and its limit.
 
 coordinators:
-  # 1, 3 or 5; it can never be changed.
+  # 1, 3 or 5. Cannot be changed later.
   replicas: 3
   cpu: 250m
   memoryMiB: 512
   volume:
     sizeGiB: 10
-    # Empty: the default of the cluster.
+    # Empty: the default storage class.
     storageClass: ""
   settings: {}
 
@@ -75,26 +75,26 @@ backups:
   volume:
     sizeGiB: 100
     storageClass: ""
-  # A claim of your own instead, which the pod may write to.
+  # Use an existing claim instead. It must be writable by the pod.
   existingClaim: ""
-  # Archives all changes, for point-in-time restores. true: beside the backups. s3://bucket/folder: there, with the
+  # Archives all changes, for point-in-time restores. true: next to the backups. s3://bucket/folder: in S3, with the
   # s3_* settings of `admin` or the AWS_ variables of `secretVariables`.
   archive: false
 
 networkPolicy:
   enabled: true
-  # Who reaches what, as the `from` of a NetworkPolicy has it.
-  # Gateways. Empty: everybody.
+  # Allowed peers, in the format of a NetworkPolicy's `from`.
+  # Gateways. Empty: no restriction.
   clients: []
   # The admin service. Empty: only `kubectl port-forward`.
   operators: []
-  # Probes and metrics. Empty: everybody.
+  # Probes and metrics. Empty: no restriction.
   monitoring: []
 
 # For Prometheus Operator: a ServiceMonitor, and a PrometheusRule with alerts.
 monitoring:
   enabled: false
-  # By which your Prometheus chooses them, such as {release: kube-prometheus-stack}.
+  # The labels by which your Prometheus selects them, such as {release: kube-prometheus-stack}.
   labels: {}
 
 # Whether pods have only IPv6 addresses.

@@ -35,8 +35,8 @@ SHOP: Final = {"namespace": "shop", "flotta_cluster": "flotta"}
 UP: Final = 'up{job="flotta",instance="n1"}'
 SLOW_CALLS: Final = 'flotta_rpc_call_seconds_bucket{method="%s",instance="g1",le="%s"}'
 NO_GATEWAY: Final = "No gateway is ready, so clients cannot use the cluster."
-NO_LEADER: Final = "No coordinator leads, so nothing is repaired, and new gateways cannot serve."
-NO_BACKUP: Final = "The admin service finds no complete backup."
+NO_LEADER: Final = "The coordinators have no leader: repairs stop, and new gateways cannot serve."
+NO_BACKUP: Final = "There is no complete backup."
 UNITS: Final = {"": 1, "%": 0.01, "ms": 0.001, "s": 1, "min": 60, "days": 86_400}
 HEALTHY: Final = {
     UP: "1",
@@ -54,8 +54,8 @@ HEALTHY: Final = {
     "flotta_admin_backup_last_success_timestamp_seconds": "0",
 }
 FIRES: Final = (
-    Fires("FlottaClusterUnreachable", {UP: "0"}, "Prometheus reaches no process of the cluster."),
-    Fires("FlottaClusterUnreachable", {UP: "1 stale"}, "Prometheus reaches no process of the cluster."),
+    Fires("FlottaClusterUnreachable", {UP: "0"}, "Prometheus cannot reach any process of the cluster."),
+    Fires("FlottaClusterUnreachable", {UP: "1 stale"}, "Prometheus cannot reach any process of the cluster."),
     Fires("FlottaNoGatewayReady", {UP: "1", 'flotta_ready{instance="n1"}': "1"}, NO_GATEWAY),
     Fires(
         "FlottaNoGatewayReady",
@@ -83,7 +83,7 @@ FIRES: Final = (
     Fires(
         "FlottaNodeRefusesPuts",
         {'flotta_coordinator_problems{kind="disk-nearly-full"}': "2"},
-        "Storage nodes that refuse puts for lack of disk space: 2.",
+        "Storage nodes refusing puts for lack of disk space: 2.",
     ),
     Fires(
         "FlottaMirrorOnlyCopy",
@@ -94,7 +94,7 @@ FIRES: Final = (
     Fires(
         "FlottaMirrorStopped",
         {'flotta_coordinator_mirror_info{table="orders"}': "1"},
-        "The mirror orders does not follow its source.",
+        "The mirror orders has stopped following its source.",
         {"table": "orders"},
     ),
     Fires(
@@ -157,14 +157,14 @@ FIRES: Final = (
     Fires(
         "FlottaProcessDown",
         {'up{job="flotta-storage",instance="n1"}': "0", 'up{job="other",instance="n2"}': "0"},
-        "The process n1 does not answer Prometheus.",
+        "The process n1 cannot be scraped.",
         N1 | {"job": "flotta-storage"},
     ),
-    Fires("FlottaProcessNotReady", {'flotta_ready{instance="n1"}': "0"}, "The process n1 runs, but is not ready.", N1),
+    Fires("FlottaProcessNotReady", {'flotta_ready{instance="n1"}': "0"}, "The process n1 is running but not ready.", N1),
     Fires(
         "FlottaNodeDead",
         {'flotta_coordinator_nodes{status="DEAD"}': "2", 'flotta_coordinator_nodes{status="ALIVE"}': "3"},
-        "Storage nodes that send no heartbeats: 2.",
+        "Storage nodes that are down: 2.",
     ),
     Fires(
         "FlottaShardsLackReplicas",
@@ -184,7 +184,7 @@ FIRES: Final = (
     Fires(
         "FlottaCertificateEnds",
         {'flotta_coordinator_problems{kind="certificate-ends"}': "1"},
-        "A TLS certificate expires soon, or is not valid now.",
+        "A TLS certificate expires soon, or is invalid.",
     ),
     Fires(
         "FlottaRequestsLimited",
@@ -192,12 +192,12 @@ FIRES: Final = (
             'flotta_gateway_requests_total{code="OK"}': "0+98",
             'flotta_gateway_requests_total{code="RATE_LIMITED"}': "0+2",
         },
-        "More than 1% of requests are refused because of a limit.",
+        "More than 1% of requests are rate-limited.",
     ),
     Fires(
         "FlottaLimitReached",
         {'flotta_rpc_refused_total{bound="connections",instance="n1"}': "0+1"},
-        "The gRPC port of n1 is at its limit of connections, and refuses more.",
+        "The gRPC port of n1 is at its limit of connections, and is refusing more.",
         N1 | {"bound": "connections"},
     ),
     Fires(
@@ -207,7 +207,7 @@ FIRES: Final = (
             'flotta_log_sync_seconds_bucket{instance="n1",le="0.1"}': "0+100",
             'flotta_log_sync_seconds_bucket{instance="n1",le="+Inf"}': "0+100",
         },
-        "The disk of n1 is slow: the 99th percentile of syncs is 91ms.",
+        "The disk of n1 is slow: the 99th percentile of fsyncs is 91ms.",
         N1,
     ),
     Fires(
@@ -231,13 +231,13 @@ FIRES: Final = (
     Fires(
         "FlottaGatewayCutOff",
         {'flotta_gateway_map_watch_up{instance="g1"}': "0"},
-        "The gateway g1 gets no shard map from the coordinators.",
+        "The gateway g1 receives no shard map from the coordinators.",
         {"instance": "g1"},
     ),
     Fires(
         "FlottaMirrorStopped",
         {'flotta_gateway_mirror_stopped{table="orders",instance="g1"}': "1"},
-        "The mirror orders does not follow its source.",
+        "The mirror orders has stopped following its source.",
         {"table": "orders"},
     ),
     Fires(

@@ -337,7 +337,7 @@ def hosts_of(found: dict[str, Any]) -> list[str]:
         ({"gateways": {"settings": {"mirror_token": "x"}}}, "additional properties 'mirror_token' not allowed"),
         ({"gateways": {"service": {"type": "ExternalName"}}}, "'/gateways/service/type': value must be one of"),
         ({"coordinators": {"replicas": 2}}, "'/coordinators/replicas': value must be one of 1, 3, 5"),
-        ({"shards": {"replicas": 4}}, "shards.replicas is 4, and storage.replicas only 3"),
+        ({"shards": {"replicas": 4}}, "shards.replicas is 4, but storage.replicas is only 3"),
         ({"existingSecret": "Not A Name"}, "'/existingSecret': 'Not A Name' does not match"),
         ({"backups": {"archive": "yes"}}, "'/backups/archive': 'yes' does not match"),
         ({"tls": {"mode": "on"}}, "'/tls/mode': value must be one of 'allow', 'prefer', 'require'"),
@@ -352,5 +352,5 @@ def test_a_wrong_value_is_named(tmp_path: Path, values: dict[str, Any], said: st
 
 def test_an_upgrade_makes_no_new_secrets(tmp_path: Path) -> None:
     """`helm template` sees no cluster, so the Secret is missing."""
-    with pytest.raises(Refused, match="the Secret flotta-secrets is not there, and processes that run have its token"):
+    with pytest.raises(Refused, match="the Secret flotta-secrets is missing, but running processes use its token"):
         helm("template", "flotta", CHART, "--is-upgrade", values={}, folder=tmp_path)

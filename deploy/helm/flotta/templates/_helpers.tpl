@@ -9,7 +9,7 @@
 {{- end }}
 
 {{- define "flotta.image" -}}
-{{- $repository := required "image.repository is empty: push the image to a registry that the cluster reaches, and name it" .Values.image.repository -}}
+{{- $repository := required "image.repository is empty: push the image to a registry that the cluster can reach, and set its name" .Values.image.repository -}}
 {{- printf "%s:%s" $repository (.Values.image.tag | default .Chart.AppVersion) -}}
 {{- end }}
 
@@ -29,7 +29,7 @@ app.kubernetes.io/managed-by: {{ .root.Release.Service }}
 helm.sh/chart: {{ .root.Chart.Name }}-{{ .root.Chart.Version }}
 {{- end }}
 
-{{/* Addresses. They have no domain of the cluster, which the resolver adds. */}}
+{{/* Addresses. They omit the cluster domain, which the resolver adds. */}}
 {{- define "flotta.coordinators" -}}
 {{- $name := printf "%s-coordinator" (include "flotta.name" .) -}}
 {{- range $n := until (int .Values.coordinators.replicas) -}}
@@ -100,7 +100,7 @@ helm.sh/chart: {{ .root.Chart.Name }}-{{ .root.Chart.Version }}
 {{- end }}
 {{- end }}
 
-{{/* The settings of a service as variables. Arguments: service, chosen (by this chart), given (by the user, and first). */}}
+{{/* The settings of a service as variables. Arguments: service, chosen (by this chart), given (by the user; takes precedence). */}}
 {{- define "flotta.settings" -}}
 {{- $service := upper .service }}
 {{- range $key, $value := merge (dict) .given .chosen }}
@@ -115,7 +115,7 @@ helm.sh/chart: {{ .root.Chart.Name }}-{{ .root.Chart.Version }}
 {{- end }}
 {{- end }}
 
-{{/* What every container has besides. Arguments: root, values (cpu and memoryMiB). */}}
+{{/* Other fields that all containers share. Arguments: root, values (cpu and memoryMiB). */}}
 {{- define "flotta.container" -}}
 image: {{ include "flotta.image" .root | quote }}
 imagePullPolicy: {{ .root.Values.image.pullPolicy }}
@@ -182,7 +182,7 @@ securityContext:
 {{- end }}
 {{- end }}
 
-{{/* The user is that of the image. Variables of Services are off: FLOTTA_GATEWAY_PORT would pass for a setting. */}}
+{{/* The user matches the image. Service links are off: FLOTTA_GATEWAY_PORT would be mistaken for a setting. */}}
 {{- define "flotta.pod" -}}
 automountServiceAccountToken: false
 enableServiceLinks: false
@@ -213,7 +213,7 @@ tolerations:
 {{- end }}
 {{- end }}
 
-{{/* One pod on each machine while there are enough. Machines that take no pods do not count, else the rest would wait for
+{{/* One pod per machine while there are enough. Unschedulable machines do not count, or pods would wait for
 them. Arguments: root, component. */}}
 {{- define "flotta.spread" -}}
 topologySpreadConstraints:
@@ -267,7 +267,7 @@ readinessProbe:
   successThreshold: {{ add 1 (.pause | default 0) }}
 {{- end }}
 
-{{/* Twice the time after which a service ends by itself. */}}
+{{/* Twice the time after which a service exits on its own. */}}
 {{- define "flotta.grace" -}}
 terminationGracePeriodSeconds: {{ add 20 (div (mul 2 (int (.settings.stop_timeout_ms | default 5000))) 1000) }}
 {{- end }}

@@ -48,7 +48,7 @@ metadata:
 spec:
   replicas: 1
   strategy:
-    type: Recreate  # two pods cannot have the volume on two machines
+    type: Recreate  # the volume cannot be mounted on two machines at once
   selector:
     matchLabels:
       {{- include "flotta.selector" $which | nindent 6 }}
@@ -72,11 +72,11 @@ spec:
             - name: FLOTTA_GATEWAY
               value: {{ include "flotta.name" . }}-gateway.{{ .Release.Namespace }}.svc:7000
             {{- if .Values.tls.existingSecret }}
-            # Gateways are asked at their pods' addresses, which no certificate can name. All pods have the same certificate.
+            # Gateways are queried by pod IP, which no certificate can list. All pods share one certificate.
             - name: FLOTTA_TLS_SERVER_NAME
               value: {{ $name }}.{{ .Release.Namespace }}.svc
             {{- end }}
-            # Addresses tell little here: the API key and the NetworkPolicy decide who is let in.
+            # Source addresses mean little here: the API key and the NetworkPolicy control access.
             {{- include "flotta.settings" (dict "service" "admin" "chosen" $chosen "given" .Values.admin.settings) | nindent 12 }}
           {{- include "flotta.container" (dict "root" . "values" .Values.admin) | nindent 10 }}
           ports:

@@ -2,7 +2,7 @@
 {{- $which := dict "root" . "component" "coordinator" }}
 {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
 {{- if ne (int .spec.replicas) (int $.Values.coordinators.replicas) }}
-{{- fail (printf "coordinators.replicas is %v, and this cluster was made with %v, which can never be changed" $.Values.coordinators.replicas .spec.replicas) }}
+{{- fail (printf "coordinators.replicas is %v, but this cluster was created with %v, which cannot be changed" $.Values.coordinators.replicas .spec.replicas) }}
 {{- end }}
 {{- end }}
 {{- $chosen := dict

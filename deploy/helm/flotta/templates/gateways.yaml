@@ -39,7 +39,7 @@ spec:
       port: {{ . }}
     {{- end }}
 ---
-# The address of each gateway. Metrics have no place in a Service that may be open to the world.
+# The address of each gateway. Metrics must stay out of a Service that may be public.
 apiVersion: v1
 kind: Service
 metadata:
@@ -103,7 +103,7 @@ spec:
           lifecycle:
             preStop:
               exec:
-                command: [sleep, "5"]  # until no new connection is sent here
+                command: [sleep, "5"]  # until new connections stop arriving
           volumeMounts:
             {{- include "flotta.mounts" . | nindent 12 }}
       volumes:

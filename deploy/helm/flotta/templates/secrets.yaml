@@ -2,9 +2,9 @@
 {{- $name := include "flotta.secret" . }}
 {{- $there := lookup "v1" "Secret" .Release.Namespace $name }}
 {{- if and .Release.IsUpgrade (not $there) }}
-{{- fail (printf "the Secret %s is not there, and processes that run have its token: restore it, or name another one in existingSecret (for a dry run use --dry-run=server)" $name) }}
+{{- fail (printf "the Secret %s is missing, but running processes use its token: restore it, or set existingSecret to another one (for a dry run use --dry-run=server)" $name) }}
 {{- end }}
-{{- /* A hook is created once and is no part of the release, so `helm rollback` cannot bring a replaced secret back.
+{{- /* A hook is created once and is not part of the release, so `helm rollback` cannot bring a replaced secret back.
 A Secret that is part of the release already must stay in it under Helm 3, which cannot roll back to a revision with an
 object that exists but is missing from the current revision. */}}
 {{- $owner := dig "metadata" "annotations" "meta.helm.sh/release-name" "" $there }}

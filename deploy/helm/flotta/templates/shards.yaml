@@ -1,5 +1,5 @@
 {{- if gt (int .Values.shards.replicas) (int .Values.storage.replicas) }}
-{{- fail (printf "shards.replicas is %v, and storage.replicas only %v: each replica needs a storage node of its own" .Values.shards.replicas .Values.storage.replicas) }}
+{{- fail (printf "shards.replicas is %v, but storage.replicas is only %v: each replica needs its own storage node" .Values.shards.replicas .Values.storage.replicas) }}
 {{- end }}
 {{- define "flotta.shards" -}}
 metadata:
@@ -30,8 +30,8 @@ spec:
     {{- include "flotta.volumes" (dict "root" .) | nindent 4 }}
 {{- end }}
 {{- $pod := include "flotta.shards" . }}
-# Creates the first shards. A cluster that has shards is not changed. The name has a digest, because no Job can be changed.
-# It is no hook: `helm install --wait` waits for gateways, which are ready once there are shards, before it runs one.
+# Creates the first shards. A cluster that has shards is not changed. The name has a digest, because Jobs are immutable.
+# It cannot be a hook: `helm install --wait` waits for gateways, which are ready once there are shards, before it runs one.
 apiVersion: batch/v1
 kind: Job
 metadata:

@@ -54,7 +54,7 @@ spec:
       containers:
         - name: storage
           # The name of a node belongs to its volume: the cluster refuses a node that comes back without its data, so a pod
-          # with an empty volume is another node.
+          # with an empty volume is a new node.
           command: [sh, -ec]
           args:
             - |
@@ -68,7 +68,7 @@ spec:
               exec flotta-storage --node-id "$(cat node-id)" --zone "${ZONE:-local}"
           env:
             {{- include "flotta.variables" . | nindent 12 }}
-            # Kubernetes gives pods this label from release 1.35 on.
+            # Kubernetes gives pods this label from version 1.35.
             - name: ZONE
               valueFrom:
                 fieldRef:
