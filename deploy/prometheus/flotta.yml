@@ -47,7 +47,7 @@ groups:
     for: 2m
     labels: {severity: critical}
     annotations:
-      summary: The coordinators have no leader: repairs stop, and new gateways cannot serve.
+      summary: The coordinators have no leader, so repairs stop and new gateways cannot serve.
       description: >-
         Do not restart gateways that are still serving; with credentials, they stop after an hour. Start the
         coordinators that `flotta status` reports as down. If their disks are lost, see "Disaster recovery" in

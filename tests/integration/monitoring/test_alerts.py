@@ -35,7 +35,7 @@ SHOP: Final = {"namespace": "shop", "flotta_cluster": "flotta"}
 UP: Final = 'up{job="flotta",instance="n1"}'
 SLOW_CALLS: Final = 'flotta_rpc_call_seconds_bucket{method="%s",instance="g1",le="%s"}'
 NO_GATEWAY: Final = "No gateway is ready, so clients cannot use the cluster."
-NO_LEADER: Final = "The coordinators have no leader: repairs stop, and new gateways cannot serve."
+NO_LEADER: Final = "The coordinators have no leader, so repairs stop and new gateways cannot serve."
 NO_BACKUP: Final = "There is no complete backup."
 UNITS: Final = {"": 1, "%": 0.01, "ms": 0.001, "s": 1, "min": 60, "days": 86_400}
 HEALTHY: Final = {
@@ -160,7 +160,9 @@ FIRES: Final = (
         "The process n1 cannot be scraped.",
         N1 | {"job": "flotta-storage"},
     ),
-    Fires("FlottaProcessNotReady", {'flotta_ready{instance="n1"}': "0"}, "The process n1 is running but not ready.", N1),
+    Fires(
+        "FlottaProcessNotReady", {'flotta_ready{instance="n1"}': "0"}, "The process n1 is running but not ready.", N1
+    ),
     Fires(
         "FlottaNodeDead",
         {'flotta_coordinator_nodes{status="DEAD"}': "2", 'flotta_coordinator_nodes{status="ALIVE"}': "3"},
