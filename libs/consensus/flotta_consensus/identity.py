@@ -273,7 +273,7 @@ def _take_lock(path: Path) -> int:
         holder = os.pread(lock, 32, 0).decode(errors="replace").strip()
         os.close(lock)
         if holder == str(os.getpid()):
-            raise IdentityError(f"data directory {path} is in use by this very process: close it there first")
+            raise IdentityError(f"data directory {path} is already in use by this process: close it there first")
         by = f" (process {holder})" if holder.isdigit() else ""
         raise IdentityError(f"data directory {path} is in use by another process{by}")
     content = os.pread(lock, 32, 0)

@@ -83,7 +83,7 @@ def open_replicas(
             raise MissingMachine(
                 f"the log in {data_dir / 'raft'} has replicas whose state is missing "
                 f"({len(missing)} in all, the first is group {missing[0]}): "
-                "this data directory is damaged, replace the node"
+                "this data directory is corrupt, replace the node"
             )
         without_state = [group for group in known if not machines[group].applied_index()]
         statuses = host.status(without_state) if without_state else ()

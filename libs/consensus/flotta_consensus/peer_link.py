@@ -21,7 +21,7 @@ from flotta_consensus.peer_identity import PeerAnswer, PeerGuard, stream_metadat
 from flotta_consensus.transport import AddressBook
 
 PURPOSE = "raft"
-_ENDS = "this process ends the link"
+_ENDS = "this process is closing the link"
 
 
 @dataclass(frozen=True, slots=True)

@@ -100,7 +100,7 @@ class SnapshotFiles:
         if size != manifest.size_bytes or digest.digest() != manifest.sha256:
             sink.abort()
             raise SnapshotDamaged(
-                f"snapshot file {path} is damaged: it has {size} of {manifest.size_bytes} bytes, or another checksum; "
+                f"snapshot file {path} is corrupt: it has {size} of {manifest.size_bytes} bytes, or a wrong checksum; "
                 "replace this node's replica from another node"
             )
 

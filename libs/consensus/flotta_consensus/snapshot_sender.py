@@ -117,5 +117,5 @@ class SnapshotSender:
             finally:
                 call.cancel()
         if not isinstance(receipt, raft_pb2.SnapshotReceipt):
-            return "the node ended the stream without a receipt"
+            return "the node closed the stream without an acknowledgement"
         return "" if receipt.accepted else receipt.reason or "the node refused it without a reason"

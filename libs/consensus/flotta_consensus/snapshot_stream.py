@@ -25,7 +25,7 @@ from flotta_consensus.snapshot_space import has_room
 
 SLICE_BYTES = 512 << 10
 _SLICE_BYTES_MAX = 4 << 20
-NO_ROOM = "the disk has no room for it"
+NO_ROOM = "there is not enough disk space for it"
 
 
 class SnapshotRefused(Exception):
@@ -134,7 +134,7 @@ class SnapshotReceiver:
             self._groups[header.group_id] -= len(chunk.data)  # the file has taken this space
         if size != header.total_bytes or digest.digest() != header.sha256:
             raise SnapshotRefused(
-                f"the snapshot is damaged: {size} of {header.total_bytes} bytes came, or their checksum differs"
+                f"the snapshot is corrupt: {size} of {header.total_bytes} bytes arrived, or the checksum is wrong"
             )
         self._failpoints.reach("consensus.before_incoming_sync")
         await to_thread(os.fsync, descriptor)

@@ -41,5 +41,5 @@ def sentence(error: BaseException) -> str:
     try:
         text = str(error)
     except Exception as worse:
-        text = f"(its text cannot be had: {type(worse).__name__})"
+        text = f"(its message is unavailable: {type(worse).__name__})"
     return text[:SENTENCE_CHARS_MAX].encode("utf-8", "replace").decode()

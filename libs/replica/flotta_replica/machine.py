@@ -249,7 +249,7 @@ class Machine:
 
     def _check_alive(self) -> None:
         if self._dead is not None:
-            raise MachineError(f"machine {self.name} takes nothing more: {self._dead}")
+            raise MachineError(f"machine {self.name} accepts no more entries: {self._dead}")
 
     def _apply_bulk(self, entries: Sequence[LogEntry]) -> Sequence[Any] | None:
         """Apply all entries with the first bulk handler that can take them. None: no handler can, and nothing has

@@ -129,7 +129,7 @@ class SnapshotParser:
             return 0
         magic, version, length = _PREAMBLE.unpack_from(self._buffer)
         if magic != MAGIC:
-            raise ValueError("this is no snapshot: it does not begin with FLOTSNAP")
+            raise ValueError("this is not a snapshot: it does not begin with FLOTSNAP")
         if version != FORMAT:
             raise ValueError(f"snapshot format {version} is unknown, this build reads format {FORMAT}")
         if length > HEADER_BYTES_MAX:

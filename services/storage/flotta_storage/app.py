@@ -302,7 +302,7 @@ class StorageNode:
             return False, "the node is stopping"
         if self.backend is None:
             is_known = self.directory.identity.node_num != 0
-            return False, "the node opens its data" if is_known else "no coordinator has admitted this node yet"
+            return False, "the node is opening its data" if is_known else "no coordinator has admitted this node yet"
         if self.backend.heartbeats.removed:
             return False, self.backend.heartbeats.removed
         ready, reason = self.backend.health.readiness()

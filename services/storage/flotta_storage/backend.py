@@ -236,7 +236,7 @@ def open_backend(parts: NodeParts, transport: LinkTransport) -> Backend:
         raise StartupError(text + remedy(error, directory.path)) from error
     except ValueError as error:
         close_engine(engine)
-        raise StartupError(f"the Raft log and the rows in {directory.path} do not fit together: {error}") from error
+        raise StartupError(f"the Raft log and the rows in {directory.path} do not match: {error}") from error
     except BaseException:
         close_engine(engine)
         raise

@@ -145,7 +145,7 @@ class RequestPath:
         """Take requests that may add rows only while the disk has room for them."""
         reason = refusal(disk)
         if bool(reason) is not bool(self.handler.no_puts):
-            self._log.warning(reason or "there is room on the disk: puts are taken again")
+            self._log.warning(reason or "the disk has free space: puts are accepted again")
         self.handler.no_puts = self._backups.no_loads = reason
 
     async def leave(self) -> None:

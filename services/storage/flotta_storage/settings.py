@@ -44,22 +44,22 @@ class StorageSettings(TracedSettings):
     listen: ListenAddress = Field(default=f"0.0.0.0:{_PORT}", description="host:port of the node's gRPC services.")
     advertise: Address | None = Field(
         default=None,
-        description="host:port under which others reach this node. Without it they use `listen`, with localhost for a "
+        description="host:port at which other services reach this node. Defaults to `listen`, with localhost for a "
         "wildcard.",
     )
     coordinators: AddressList = COORDINATORS
     data_dir: Path = Field(
-        default=Path("data/node-1"), description="Directory of this node only, for its identity, Raft log and rows."
+        default=Path("data/node-1"), description="Directory for this node's identity, Raft log and rows. It must not be shared."
     )
     memory_bytes: MemoryBytes = Field(
         default=MEMORY_BYTES_DEFAULT,
-        description="Memory for RocksDB: its cache, and rows that are not on disk yet. The process takes 100 to 300MiB "
-        "more, and what `operation_bytes_max` allows. On a server of its own give it half of the memory: the operating "
-        "system caches files in the rest. With less than 512KiB for each replica of the node writes become slower.",
+        description="Memory for RocksDB: its cache, and rows that are not on disk yet. The process uses 100 to 300MiB "
+        "more, plus up to `operation_bytes_max`. On a dedicated server, set it to half of the memory: the operating "
+        "system caches files in the rest. Writes slow down with less than 512KiB per replica on the node.",
     )
     disk_reserve_bytes: SizeBytes = Field(
         default=512 << 20,
-        description="Free space on the disk of `data_dir` that is kept for deletes and compactions. With less, the "
+        description="Free space on the disk of `data_dir` reserved for deletes and compactions. Below it, the "
         "node refuses puts. At most half of the disk.",
     )
     zone: str = Field(
@@ -70,29 +70,29 @@ class StorageSettings(TracedSettings):
     value_bytes_max: SizeBytes = Field(
         default=VALUE_BYTES_MAX,
         le=VALUE_BYTES_MAX,
-        description="Longest value a write may carry; the same on all nodes of a cluster.",
+        description="Maximum size of a value. Must be the same on all nodes of a cluster.",
     )
     operations_max: int = Field(
         default=20_000,
         ge=1,
-        description="Most requests in work at once, without those that wait for changes. The node refuses others with "
+        description="Maximum number of in-flight requests, excluding watches. The node refuses further ones with "
         "RATE_LIMITED.",
     )
     operation_bytes_max: SizeBytes = Field(
         default=256 << 20,
-        description="Most bytes of requests in work and of unsent replies. Above that, the node refuses requests with "
+        description="Maximum bytes of in-flight requests and unsent replies. Above that, the node refuses requests with "
         "RATE_LIMITED.",
     )
     operation_timeout_ms: DurationMs = Field(
-        default=5_000, description="Time a request may take when its sender sets no deadline."
+        default=5_000, description="Timeout for requests that have no deadline."
     )
     operation_timeout_max_ms: DurationMs = Field(
-        default=60_000, description="Longest time a request may take, whatever deadline its sender sets."
+        default=60_000, description="Maximum timeout of a request, regardless of its deadline."
     )
     history_bytes: SizeBytes = Field(
         default=HISTORY_BYTES,
-        description="Memory for the last changes of all shards, from which clients that watch tables go on after an "
-        "interruption. With more, they may be away for longer before they have to read all rows anew.",
+        description="Memory for the recent changes of all shards, from which watches resume after an "
+        "interruption. With more, a client can be disconnected for longer before it must reread all rows.",
     )
     functions: str = Field(
         default="",
@@ -100,7 +100,7 @@ class StorageSettings(TracedSettings):
         description="Python module, found on the PYTHONPATH, whose `registry` has functions that clients may call; "
         "the same on all nodes.",
     )
-    function_ms: DurationMs = Field(default=1_000, description="Longest time that a call of such a function may take.")
+    function_ms: DurationMs = Field(default=1_000, description="Time limit for one call of such a function.")
     heartbeat_ms: DurationMs = Field(
         default=500, description="This node sends a heartbeat to the coordinators at least this often."
     )
@@ -114,39 +114,39 @@ class StorageSettings(TracedSettings):
     )
     map_idle_ms: DurationMs = Field(
         default=45_000,
-        description="If the coordinator has sent no change of the shard map for this long, another one is asked.",
+        description="If the coordinator sends no shard map update for this long, the node asks another one.",
     )
     duties_ms: DurationMs = Field(
         default=200,
-        description="How often a shard's leader continues moves, and looks if expired rows are due to be removed.",
+        description="How often a shard's leader continues moves, and checks for expired rows to remove.",
     )
     catch_up_entries: int = Field(
         default=256,
         ge=1,
-        description="A new replica becomes a voter only once it lacks at most this many entries of the leader's log, "
+        description="A new replica becomes a voter only once it is at most this many entries behind the leader, "
         "not counting those of the last `duties_ms`.",
     )
     regatta_metrics: bool = Field(
         default=False,
-        description="Also show metrics under the names of Armada and Regatta, which begin with `regatta_` and "
+        description="Also export metrics under the names of Armada and Regatta, which begin with `regatta_` and "
         "`raftnode_`.",
     )
     clock_skew_max_ms: DurationMs = Field(
         default=500,
-        description="`flotta status` names a node whose clock is further than this from most others.",
+        description="`flotta status` reports a node whose clock differs from most others by more than this.",
     )
     tick_ms: DurationMs = Field(default=50, description="Length of a Raft tick; a heartbeat is two ticks.")
     election_ticks: int = Field(
         default=10,
         ge=5,
         le=1_000,
-        description="Ticks without a leader after which a replica stands for election; at random up to twice as many.",
+        description="Ticks without a leader before a replica starts an election; randomised up to twice as many.",
     )
     apply_delay_ms: int = Field(
         default=20,
         ge=0,
         le=1_000,
-        description="Longest time a follower may wait before it learns of a commit, and again before it applies it, so "
+        description="Maximum time a follower may wait before it learns of a commit, and again before it applies it, so "
         "that it can apply more entries at once. A leader may wait as long before it applies puts that are answered "
         "already. EVENTUAL reads can be up to twice this much older. Writes and STRONG reads are not delayed.",
     )

@@ -32,7 +32,7 @@ def test_damage_met_by_an_entry_leaves_its_outcome_open_and_a_snapshot_mends_it(
     bench.commit((bench.proposed_ids()[0], b"a"))
     events = bench.driver.turn(1).events
     assert [(event.name, event.text) for event in events] == [("state_damaged", "[Errno 5] a bad block")]
-    assert bench.outcomes == [Unknown("the state is damaged")] and bench.driver.is_damaged(bench.group)
+    assert bench.outcomes == [Unknown("the state is corrupt")] and bench.driver.is_damaged(bench.group)
     reads: list[ReadOutcome] = []
     bench.driver.read_barrier(bench.group, reads.append, 1_000)
     bench.propose(b"b")

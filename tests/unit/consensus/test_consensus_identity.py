@@ -90,7 +90,7 @@ def test_a_client_that_looks_whether_the_directory_is_in_use_hinders_no_start(tm
         DataDirectory.open(tmp_path, "node-1").close()
         soon.join()
         fcntl.flock(looking, fcntl.LOCK_SH)
-        with pytest.raises(IdentityError, match="is in use by"):
+        with pytest.raises(IdentityError, match="is already in use by this process"):
             DataDirectory.open(tmp_path, "node-2")
 
 

@@ -86,7 +86,7 @@ def test_a_received_file_is_fed_whole_or_not_at_all(tmp_path: Path) -> None:
     for data in (DATA[:-1], DATA + b"x", b"oNe\ntwo\n"):
         (snapshots.incoming_dir / incoming_name(7, 9, manifest.sha256)).write_bytes(data)
         sink = machine.restore()
-        with pytest.raises(SnapshotDamaged, match="is damaged"):
+        with pytest.raises(SnapshotDamaged, match="is corrupt"):
             snapshots.feed(manifest, sink)
         assert sink.aborted
 
@@ -164,7 +164,7 @@ async def test_a_snapshot_that_does_not_fit_is_refused(tmp_path: Path, monkeypat
     needed = len(DATA) + 5 + len(DATA)  # the file, its rows, and what stays free
     leave_free(monkeypatch, needed - 1)
     receipts = [receipt async for receipt in receiver.take(offered(rows_bytes=5), tmp_path, 1, lambda message: None)]
-    assert [receipt.reason for receipt in receipts] == ["the disk has no room for it"]
+    assert [receipt.reason for receipt in receipts] == ["there is not enough disk space for it"]
     assert os.listdir(tmp_path) == []
     leave_free(monkeypatch, needed)
     receipts = [receipt async for receipt in receiver.take(offered(rows_bytes=5), tmp_path, 1, lambda message: None)]

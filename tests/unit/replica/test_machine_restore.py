@@ -186,7 +186,7 @@ DAMAGES: list[tuple[Callable[[bytes], bytes], str]] = [
     (damage_early, "ends early"),
     (damage_nothing_there, "ends early"),
     (damage_tail, "1 bytes after the end"),
-    (damage_magic, "this is no snapshot"),
+    (damage_magic, "this is not a snapshot"),
     (damage_version, "format 9 is unknown"),
     (damage_byte, "snapshot"),
     (damage_count, "says it has 1 rows"),

@@ -65,11 +65,11 @@ class Node:
 async def test_a_node_is_ready_once_every_barrier_has_come_true() -> None:
     node = Node()
     ready, reason = await node.ready()
-    assert not ready and "2 replicas lack 40 entries in all; shard-1 lacks 40 entries" in reason
+    assert not ready and "2 replicas are 40 entries behind in total; shard-1 is 40 entries behind" in reason
     assert node.health.lag_entries == 40 and node.health.notice.startswith("catching up")
     node.host.waiting.pop(2)(ReadReady(60))
     node.host.waiting.pop(1)(Unknown("deadline"))
-    assert await node.ready() == (False, "catching up: shard-1 lacks 40 entries")
+    assert await node.ready() == (False, "catching up: shard-1 is 40 entries behind")
     node.coming[1] = (120_000_000, 560_000_000)
     assert await node.ready() == (False, "catching up: shard-1 has received 120 of 560 MB")
     node.host.waiting.pop(1)(ReadReady(100))
@@ -80,7 +80,7 @@ async def test_operators_hear_of_a_leader_that_is_slow_to_answer_only_after_a_wh
     node = Node()
     node.host.told = {1: 60, 2: 60}
     notices = [node.health.notice for _ in range(PATIENCE_CHECKS + 1) if not (await node.ready())[0]]
-    assert notices == [*[""] * PATIENCE_CHECKS, node.health.notice] and "asks its leader" in notices[-1]
+    assert notices == [*[""] * PATIENCE_CHECKS, node.health.notice] and "asking its leader" in notices[-1]
 
 
 async def test_a_replica_is_asked_anew_after_it_had_no_leader_or_was_damaged() -> None:
@@ -97,7 +97,7 @@ async def test_a_replica_is_asked_anew_after_it_had_no_leader_or_was_damaged() -
     for group in (1, 2):
         node.host.waiting.pop(group)(ReadReady(100))
     node.host.damaged = {2}
-    assert await node.ready() == (False, "catching up: shard-2 is to be copied from another replica")
+    assert await node.ready() == (False, "catching up: shard-2 is waiting to be copied from another replica")
 
 
 @pytest.mark.parametrize("outcome", [ReadReady(100), Unknown("deadline")])
@@ -107,7 +107,7 @@ async def test_who_asks_gets_the_truth_of_this_moment(outcome: ReadOutcome) -> N
     for _ in range(2):  # the questions have tasks of their own
         await asyncio.sleep(0)
     node.host.waiting.pop(1)(outcome)
-    assert await asked == ({} if isinstance(outcome, ReadReady) else {"shard-1": "shard-1 lacks 40 entries"})
+    assert await asked == ({} if isinstance(outcome, ReadReady) else {"shard-1": "shard-1 is 40 entries behind"})
 
 
 def test_nothing_to_tell() -> None:

@@ -107,13 +107,13 @@ def test_the_operator_is_told_what_is_wrong_and_what_to_do(tmp_path: Path) -> No
         "disk-filling": "n: the disk fills up (600MiB of 100GiB free): enlarge it, or free space",
     }
     assert told(100 * MIB) == {
-        "disk-nearly-full": "n: the disk is nearly full (100MiB of 100GiB free): deletes are taken, puts are refused "
-        "until there is room; grow it, or delete rows and compact (POST /admin/ops/compact)",
+        "disk-nearly-full": "n: the disk is nearly full (100MiB of 100GiB free): deletes are accepted, puts are "
+        "refused until space is freed; enlarge it, or delete rows and compact (POST /admin/ops/compact)",
     }
     watch.look(lambda: ([0] * 12 + [3, 2, 1], 0, 0))
     assert told(50 * GIB) == {
         "log-syncs-slow": "n: syncs of the Raft log take seconds (3 in the last minute took over 1 s): look at its "
-        "disk (iostat -x); it is given no leaderships",
+        "disk (iostat -x); no leaders are placed on it",
     }
     clock.advance(2 * WINDOW_MS)
     watch.look(lambda: ([0] * 12 + [3, 2, 1], 0, 0))

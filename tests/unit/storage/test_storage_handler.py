@@ -202,7 +202,7 @@ def test_of_two_clocks_that_are_apart_the_earlier_one_counts() -> None:
     assert setup.stamps.now_ms() == setup.clock.wall_ms() - 3_600_000
     hear(setup, -3_600_000)
     assert setup.stamps.now_ms() == setup.clock.wall_ms()
-    assert setup.stamps.notice().endswith("it is 3600.0 s behind; run NTP on its machine")
+    assert setup.stamps.notice().endswith("it is 3600.0 s behind; run NTP on that machine")
 
 
 def test_a_shard_whose_time_is_ahead_takes_writes_and_keeps_rows_for_as_long_as_they_have() -> None:

@@ -43,13 +43,13 @@ class Stamps:
 async def test_a_node_whose_disk_hangs_is_not_ready_though_its_replicas_were(seconds: int, ready: bool) -> None:
     host = Host()
     health = HealthMonitor(cast(Any, host), ReplicaTable(), cast(Any, Stamps()))
-    assert health.readiness() == (False, "the replicas have not been looked at yet")
+    assert health.readiness() == (False, "the replicas have not been checked yet")
     await health.check()
     assert health.readiness()[0]
     host.under_way_ns = seconds * 10**9
     assert health.readiness()[0] == ready
     if not ready:
-        assert health.readiness()[1] == "the disk of the Raft log has not answered for 11 s"
+        assert health.readiness()[1] == "the disk of the Raft log has not responded for 11 s"
 
 
 async def test_the_coordinators_hear_of_replicas_that_know_no_leader_for_long() -> None:
@@ -68,6 +68,6 @@ async def test_the_coordinators_hear_of_replicas_that_know_no_leader_for_long() 
 
     host.groups = [replica(1, leader=0), replica(2, leader=0), replica(3, leader=2), replica(4, leader=0, voters=(2,))]
     assert await told(LEADERLESS_CHECKS - 1) == ""
-    assert (await told(1)).startswith("2 replicas here know no leader: see whether the other nodes run")
+    assert (await told(1)).startswith("2 replicas here know no leader: check that the other nodes are running")
     host.groups = [replica(1, leader=2)]
     assert await told(1) == ""

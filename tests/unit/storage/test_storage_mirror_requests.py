@@ -154,7 +154,7 @@ def test_a_first_step_that_was_not_taken_does_not_look_like_a_write_of_a_client(
 @pytest.mark.parametrize(
     ("value", "text"),
     [
-        (b"\xff", "value is no flotta.mirror.v1.Step"),
+        (b"\xff", "value is not a flotta.mirror.v1.Step"),
         (step(Progress(), Progress(revision=1)), "after.copy must be at least 1"),
         (
             step(Progress(copy=1), Progress(copy=2)),
@@ -294,7 +294,7 @@ def test_a_row_of_another_shard_is_named_as_the_reason() -> None:
     node = Node(shard_count=2)
     foreign = next(key for key in (b"%d" % number for number in range(99)) if shard_index(key, 2))
     reply = node.send(first_page([row(foreign)]))
-    text = "rows: one of them belongs to another shard than shard-0: the source does not have as many shards"
+    text = "rows: one of them does not belong to shard-0: the source has a different number of shards"
     assert (reply.code, reply.message) == (REFUSED, text)
 
 
@@ -320,7 +320,7 @@ def old_and_new(node: Node) -> tuple[str, str]:
 
 def check_refused(reply: pb.Reply, node: Node) -> None:
     """The SDK sends the write under another id then, unless an attempt is in doubt."""
-    text = "this write was first tried before its table was promoted, perhaps at the source; nothing was done here"
+    text = "this write was first tried before its table was promoted, perhaps at the source; it was not applied here"
     assert (reply.code, reply.message) == (Status.INVALID_ARGUMENT, text)
     assert reply.untimely and reply.time_ms == node.machine.group_time_ms()
 

@@ -60,7 +60,7 @@ def test_only_the_last_minute_counts() -> None:
     assert not figures.problem(), "nobody asks the engine but a reading"
     for _ in range(WINDOW_S // READ_S):
         figures.read()
-        assert "passed 25,000,000 marks of deleted rows to return 12 rows; a compaction" in figures.problem()
+        assert "skipped 25,000,000 tombstones to return 12 rows; a compaction" in figures.problem()
     figures.read()
     assert not figures.problem()
     assert figures.looks == engine.total

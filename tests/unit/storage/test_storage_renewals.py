@@ -91,7 +91,7 @@ async def test_a_leader_hands_over_first_and_is_then_copied(setup: Setup) -> Non
     assert (setup.transfers, setup.renewed, len(setup.noted)) == ([OTHER], [], 1)
     setup.is_leader = False
     await setup.look()
-    assert setup.renewed == [7] and "are being copied anew" in setup.renewals.problem()
+    assert setup.renewed == [7] and "are being copied again" in setup.renewals.problem()
     setup.damaged.clear()
     await setup.look()
     assert setup.renewals.renewed == 0, "the snapshot is not in place yet"
@@ -188,7 +188,7 @@ async def test_a_disk_that_damages_the_same_shard_again_and_again_gets_no_more_c
 def test_the_notice_about_a_failing_disk_counts_the_damage_of_a_day(setup: Setup) -> None:
     times_ms = [10**12 - DAY_MS, *range(10**12 - SAME_SHARD_MAX, 10**12 + 1)]
     setup.renewals._known = tuple(Damage(f"group-7@{time_ms}", "shard-0", time_ms) for time_ms in times_ms)
-    assert f"damaged replicas {SAME_SHARD_MAX + 1} times within a day" in setup.renewals.failing()
+    assert f"corrupted replicas {SAME_SHARD_MAX + 1} times within a day" in setup.renewals.failing()
 
 
 def test_damage_counts_once_for_each_copy_and_for_a_day() -> None:

@@ -151,7 +151,7 @@ def test_old_and_foreign_maps_decide_nothing(view: MapView, local: LocalState) -
 @pytest.mark.parametrize(
     ("view", "local", "words"),
     [
-        (cluster(shard()), node(1, tombstones=frozenset({rid(1, 1)})), "removed here for good"),
+        (cluster(shard()), node(1, tombstones=frozenset({rid(1, 1)})), "permanently removed from this node"),
         (cluster(shard(first_voters=placed(rid(1, 1), rid(1, 2)))), node(1), "on this one node"),
         (cluster(shard(first_voters={rid(2, 1): "node-1"})), node(1), "not numbered for node 1"),
     ],

@@ -123,7 +123,7 @@ def test_who_asks_at_once_does_not_wait_and_learns_of_refused_writes(monkeypatch
     assert told(node.ask(1, at_once=True)).upto == 2 and len(node.watches) == 0
     node.write(b"a")
     assert keys_of(node.ask(1, at_once=True)) == [b"a"]
-    assert told(node.ask(9, at_once=True)).compacted == "revision 9 never was: shard-0 is at 3"
+    assert told(node.ask(9, at_once=True)).compacted == "revision 9 does not exist: shard-0 is at 3"
 
 
 def test_many_changes_come_in_parts() -> None:
@@ -156,7 +156,7 @@ def test_a_revision_that_is_not_here_yet_is_waited_for_and_one_that_never_was_is
     assert waits == [] and len(node.groups.barriers) == 1
     node.write(b"b")
     assert keys_of(waits) == [b"b"]
-    assert told(node.ask(50)).compacted == "revision 50 never was: shard-0 is at 4"
+    assert told(node.ask(50)).compacted == "revision 50 does not exist: shard-0 is at 4"
     node.groups.read_outcome = Rejected(RejectReason.NO_LEADER)
     assert node.ask(50)[0].code == Status.NOT_LEADER
     node.groups.read_outcome = Unknown("deadline")

@@ -81,7 +81,7 @@ class Replicas:
             )
         if set(voters) != set(machine.members().voters):
             raise ValueError(
-                f"group {group}: the state machine has the voters {machine.members().voters}, expected are {voters}"
+                f"group {group}: the state machine has the voters {machine.members().voters}, expected {voters}"
             )
         self._host.create_group(group, replica, voters)
         self._groups[group] = self._new_group(group, machine, GroupPhase.CREATING)
@@ -114,7 +114,7 @@ class Replicas:
 
     def recover_group(self, group: int, recovery: UnsafeRecovery, done: Callable[[], None]) -> None:
         """Unsafe recovery: this replica gets the new id `recovery.replica`, and becomes the group's only voter. `done`
-        is called once that is durable. ValueError if the host refuses, if the state is damaged, or while the replica is
+        is called once that is durable. ValueError if the host refuses, if the state is corrupt, or while the replica is
         being created or installs a snapshot."""
         survivor = self._touch(self._open(group))
         if survivor.phase is not GroupPhase.OPEN:
@@ -200,7 +200,7 @@ class Replicas:
     def _give_up_state(self, group: Group) -> None:
         """Proposals are answered as unknown: they may commit, but nothing here will apply them."""
         group.phase, group.is_damaged = GroupPhase.DAMAGED, True
-        self._waiters.fail_group(group.number, Unknown("the state is damaged"))
+        self._waiters.fail_group(group.number, Unknown("the state is corrupt"))
         self._barriers.fail_group(group.number, refuse_damaged(group))
 
     def _touch(self, group: Group) -> Group:

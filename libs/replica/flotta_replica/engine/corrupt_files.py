@@ -75,4 +75,4 @@ class DamagedFiles:
             else:
                 self._list_path.unlink(missing_ok=True)
         except OSError as error:
-            get_logger("rocks").warning("damaged files are not recorded", list=str(self._list_path), reason=str(error))
+            get_logger("rocks").warning("cannot record the corrupt files", list=str(self._list_path), reason=str(error))

@@ -118,7 +118,7 @@ class RocksEngine:
                 if isinstance(space, SmallSpace) and space.location.is_shared:
                     self._is_readable(space)
                 else:
-                    self.damaged.setdefault(space.name, f"RocksDB found {name} damaged")
+                    self.damaged.setdefault(space.name, f"RocksDB found corruption in {name}")
 
     def note_damage(self, reason: str) -> None:
         """Remember the file that a read error names, before a compaction meets it."""
@@ -342,7 +342,7 @@ class RocksEngine:
         spaces = [space for space in list(self._spaces.values()) if space.family is family]
         damaged = [space.name for space in spaces if not self._is_readable(space)]
         if damaged:
-            raise StateDamaged(errno.EIO, self.damaged.get(damaged[0], f"rows of {damaged[0]} are damaged"))
+            raise StateDamaged(errno.EIO, self.damaged.get(damaged[0], f"rows of {damaged[0]} are corrupt"))
 
     def _free_bytes(self) -> int:
         room = os.statvfs(self._path)
@@ -354,7 +354,7 @@ class RocksEngine:
             raise self._no_room(to)
 
     def _no_room(self, to: str) -> OSError:
-        return OSError(errno.ENOSPC, f"RocksDB had no room to {to}: {self._free_bytes() >> 20} MiB are free")
+        return OSError(errno.ENOSPC, f"RocksDB had too little disk space to {to}: {self._free_bytes() >> 20} MiB are free")
 
     def _background_errors(self) -> int:
         return _property(self._families.db(), "rocksdb.background-errors")

@@ -346,7 +346,7 @@ class GroupNode:
             for space in engine.spaces():
                 engine.flush(space)
         except OSError as error:
-            self._log.warning("the state is not flushed: the next start takes longer", reason=str(error))
+            self._log.warning("the state is not flushed: the next start will take longer", reason=str(error))
         engine.close()
 
     def _wake_leave(self) -> None:

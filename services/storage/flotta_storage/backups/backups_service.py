@@ -63,7 +63,7 @@ class BackupsService(BackupsServicer):
         async with self._dumps:
             outcome = await host.read_barrier(replica.group, BARRIER_TIMEOUT_MS)
             if not isinstance(outcome, ReadReady):
-                raise Unavailable(f"no quorum of {request.shard_id} answers this replica", shard_id=request.shard_id)
+                raise Unavailable(f"this replica cannot reach a quorum of {request.shard_id}", shard_id=request.shard_id)
             async for part in dump(replica):
                 yield part
 
@@ -93,10 +93,10 @@ class BackupsService(BackupsServicer):
             rule = self._hints.rules.get(table_of(request.shard_id))
             # Checked last, since the table may take writes again at any time.
             if unfinished and (rule is None or not rule.read_only):
-                text = f"{request.shard_id} takes writes again, so nothing is restored into it"
+                text = f"{request.shard_id} accepts writes again, so nothing is restored into it"
                 raise PreconditionFailed(text, shard_id=request.shard_id)
             if unfinished and request.group_id != replica.group:  # `default` may be filled from another backup by now
-                text = f"{request.shard_id} is another shard by now, so nothing of this restore is loaded into it"
+                text = f"{request.shard_id} is now a different shard, so this restore loads nothing into it"
                 raise PreconditionFailed(text, shard_id=request.shard_id)
             payload = load_payload(max(self._stamp_ms(replica), request.group_time_ms), request.rows)
             outcome = await host.propose(replica.group, payload, LOAD_TIMEOUT_MS)
@@ -116,7 +116,7 @@ class BackupsService(BackupsServicer):
             if not isinstance(outcome, Committed):
                 raise self._not_committed(request.shard_id, outcome)
         elif not isinstance(await host.read_barrier(replica.group, BARRIER_TIMEOUT_MS), ReadReady):
-            raise Unavailable(f"no quorum of {request.shard_id} answers this replica", shard_id=request.shard_id)
+            raise Unavailable(f"this replica cannot reach a quorum of {request.shard_id}", shard_id=request.shard_id)
         return pb.WrittenResponse(written=replica.machine.group_time_ms() > 0)
 
     def _serving(self, shard_id: str) -> tuple[Groups, Replica]:
@@ -150,7 +150,7 @@ class BackupsService(BackupsServicer):
         if result.kind is LoadKind.MOVED:
             raise ShardMoved(shard_id, self._hints.new_node(shard_id) or None)
         if result.kind is LoadKind.CONFLICT:
-            raise AlreadyExists(f"rows: the key {_shown(result.key)} has another row already", shard_id=shard_id)
+            raise AlreadyExists(f"rows: the key {_shown(result.key)} already has a different row", shard_id=shard_id)
         if result.kind is LoadKind.TOO_NEW:
             text = f"rows: the key {_shown(result.key)} has a version above the revision of this shard"
             raise PreconditionFailed(text, shard_id=shard_id)
@@ -159,7 +159,7 @@ class BackupsService(BackupsServicer):
 
 def _check_free(slots: asyncio.Semaphore, what: str) -> None:
     if slots.locked():
-        raise RateLimited(f"this node has as many {what} under way as it allows", retry_after_ms=RETRY_AFTER_MS)
+        raise RateLimited(f"this node has reached its limit of concurrent {what}", retry_after_ms=RETRY_AFTER_MS)
 
 
 def _shown(key: bytes) -> str:

@@ -231,7 +231,7 @@ class Calls:
             reply = replies.unavailable
         except Exception as error:
             self._log.exception("calls failed", shard=shard_id)
-            text = f"the storage node failed: {type(error).__name__}; the call may have been done"
+            text = f"the storage node failed: {type(error).__name__}; the call may have been applied"
             reply = replies.failed
         for call in calls:
             call.answer(reply(call.as_request(), text))

@@ -103,7 +103,7 @@ class Rounds:
         if replica.level(self._shards.levels) < CALL_ENTRIES.level:  # a node has joined since the calls arrived
             for call in [*turn, *repeats]:
                 call.answer(
-                    replies.unavailable(call.as_request(), "a new node of the shard has not told its release yet")
+                    replies.unavailable(call.as_request(), "a new node of the shard has not reported its release yet")
                 )
             return None, []
         limits = self._shards.hints.limits_of(state.table, self._shards.limits)
@@ -156,7 +156,7 @@ class Rounds:
             if late and shard_id not in self._slow:
                 self._slow.add(shard_id)
                 names = sorted({call.prepared.function.name for call in calls})
-                self._log.warning("a function takes longer than its caller waits", shard=shard_id, one_of=names[:8])
+                self._log.warning("a function is still running after its caller's deadline", shard=shard_id, one_of=names[:8])
         for calls in waiting:
             self._open_calls(calls)
         self._out.send()

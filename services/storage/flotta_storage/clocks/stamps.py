@@ -70,7 +70,7 @@ class Stamps:
         """`problem`, with the difference and what to do about it."""
         side = "ahead" if self._ahead_ms > 0 else "behind"
         return (
-            self.problem and f"{self.problem}; it is {abs(self._ahead_ms) / 1000:.1f} s {side}; run NTP on its machine"
+            self.problem and f"{self.problem}; it is {abs(self._ahead_ms) / 1000:.1f} s {side}; run NTP on that machine"
         )
 
     def ahead_ms(self) -> int | None:

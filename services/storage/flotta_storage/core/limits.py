@@ -67,7 +67,7 @@ def check_writable(limits: Limits) -> Refusal | None:
         return None
     why = "is read-only"
     if limits.restoring:
-        why = "is being restored: it takes no writes before it has all rows"
+        why = "is being restored: it accepts no writes until it has all rows"
     elif limits.mirrored:
         why = "follows a table of another cluster: write through a gateway that has `mirror_source`"
     return Refusal("table", f"table {limits.table} {why}", unmet=True, mirrored=limits.mirrored)
@@ -97,7 +97,7 @@ def check_conditions(ttl_ms: int, if_version_equals: int, if_not_exists: bool, r
     if ttl_ms > TTL_MS_MAX:
         return Refusal("ttl_ms", f"ttl_ms is {ttl_ms}, the limit is {TTL_MS_MAX}")
     if if_version_equals and if_not_exists:
-        return Refusal("if_not_exists", "if_not_exists and if_version_equals exclude each other")
+        return Refusal("if_not_exists", "if_not_exists and if_version_equals are mutually exclusive")
     if len(request_id.encode()) > REQUEST_ID_BYTES_MAX:
         size = len(request_id.encode())
         return Refusal("request_id", f"request_id has {size} bytes, the limit is {REQUEST_ID_BYTES_MAX}")

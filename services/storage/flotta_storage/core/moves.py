@@ -137,19 +137,19 @@ def _change_voters(
 ) -> MoveStep:
     behind = sorted(replica for replica in targets - voters if not view.close(replica, catch_up_entries))
     if starved := sorted(view.starved.intersection(behind)):
-        return Wait(f"replicas {starved} cannot catch up: the writes that they lack do not fit on its disk")
+        return Wait(f"replicas {starved} cannot catch up: the writes that they are missing do not fit on its disk")
     if behind:
         return Wait(f"replicas {behind} are still catching up")
     near = [replica for replica in targets if view.close(replica, catch_up_entries)]
     if len(near) <= len(targets) // 2:
-        return Wait("too few of the voters that stay are close to the leader's log")
+        return Wait("too few of the remaining voters have caught up with the leader")
     leaving = voters - targets
     if view.replica in leaving:
         closest = _closest(view, voters & targets, catch_up_entries)
         if closest:
             return TransferLeader(closest)
         if voters & targets:
-            return Wait("no voter that stays is close enough to take over leadership")
+            return Wait("no remaining voter has caught up enough to take over leadership")
         leaving -= {view.replica}  # all voters leave: a new one leads in the next round, and removes this one
     changes = _sorted_changes("voter", targets - voters)
     return ChangeMembers(changes + _sorted_changes("remove", leaving))
@@ -160,7 +160,7 @@ def _lead(view: LeaderView, intent: Intent, voters: frozenset[int], catch_up_ent
         return Settled()
     if view.close(intent.leader, catch_up_entries):
         return TransferLeader(intent.leader)
-    return Wait(f"replica {intent.leader} should lead, but is not close to the leader's log")
+    return Wait(f"replica {intent.leader} should lead, but has not caught up with the leader")
 
 
 def next_leader(view: LeaderView, catch_up_entries: int = CATCH_UP_ENTRIES) -> int:

@@ -232,7 +232,7 @@ def _for_shard(shard: MappedShard, local: LocalState) -> list[Action]:
         return [Complain(shard.group, f"the map places replicas {ids} of shard {shard.shard_id} on this one node")]
     (replica,) = wanted
     if replica in local.tombstones:
-        return [Complain(shard.group, f"replica {replica} of shard {shard.shard_id} was removed here for good")]
+        return [Complain(shard.group, f"replica {replica} of shard {shard.shard_id} was permanently removed from this node")]
     if node_of(replica) != local.node_num:
         text = f"replica {replica} of shard {shard.shard_id} is not numbered for node {local.node_num}"
         return [Complain(shard.group, text)]

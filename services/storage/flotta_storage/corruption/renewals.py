@@ -99,7 +99,7 @@ class Renewals:
             if case.ended_s is None:
                 case.ended_s = now_s
                 self.renewed += 1
-                self._log.info("replica is whole again", shard=case.shard_id)
+                self._log.info("replica repaired", shard=case.shard_id)
             elif now_s - case.ended_s > TOLD_S:
                 del self._cases[group]
 
@@ -185,7 +185,7 @@ class Renewals:
                 or (answer.copy == pb.SurveyResponse.WANTED and one > replica.replica)
             )
         ]
-        return "" if others_suffice(len(members), len(there)) else "the other replicas are no quorum without it"
+        return "" if others_suffice(len(members), len(there)) else "the other replicas have no quorum without it"
 
     def copy_of(self, group: int) -> pb.SurveyResponse.Copy.ValueType:
         """Whether a replica here is to get a copy: other nodes ask this before they copy theirs. NONE also for a
@@ -230,18 +230,18 @@ class Renewals:
         alone = [case for case in cases if case.is_alone and case.ended_s is None]
         if alone:
             return (
-                f"rows of {_names(alone)} cannot be read, and no other replica has them: reads of them fail, all "
-                f"others are served; restore the table from a backup, and look at the disk ({_where(alone[0])})"
+                f"rows of {_names(alone)} cannot be read, and no other replica has them: reads of these rows fail, "
+                f"other reads work; restore the table from a backup, and check the disk ({_where(alone[0])})"
             )
         waiting = [case for case in cases if case.ended_s is None]
         if not waiting:
             return (
                 f"rows of {_names(cases)} could not be read, and were copied from another replica: nothing is lost; "
-                f"look at the disk ({_where(cases[0])})"
+                f"check the disk ({_where(cases[0])})"
             )
         why = next((case.waits_for for case in waiting if case.waits_for), "")
-        then = f"are copied from another replica once that is possible: {why}" if why else "are being copied anew"
-        return f"rows of {_names(waiting)} cannot be read, and {then}; look at the disk ({_where(waiting[0])})"
+        then = f"will be copied from another replica when possible: {why}" if why else "are being copied again"
+        return f"rows of {_names(waiting)} cannot be read, and {then}; check the disk ({_where(waiting[0])})"
 
     def failing(self) -> str:
         """The notice about a disk that has damaged too much; empty if all is well."""
@@ -250,7 +250,7 @@ class Renewals:
             return ""
         times = len(recent(self._known, now_ms))
         return (
-            f"the disk has damaged replicas {times} times within a day: nothing more is copied to it; empty "
+            f"the disk has corrupted replicas {times} times within a day: nothing more is copied to it; drain "
             "the node (`flotta drain NODE --remove`), replace the disk, and start it under another name"
         )
 
@@ -269,7 +269,7 @@ def _read_damage(folder: Path) -> tuple[Damage, ...]:
     except FileNotFoundError:
         return ()
     except (OSError, ValueError, TypeError) as error:
-        get_logger("storage.damage").warning("what was damaged before is not known", file=str(path), reason=str(error))
+        get_logger("storage.damage").warning("cannot read the record of earlier corruption", file=str(path), reason=str(error))
         return ()
 
 
@@ -281,7 +281,7 @@ def _record_damage(folder: Path, known: Sequence[Damage]) -> None:
         part.write_text(json.dumps(known))
         os.replace(part, path)
     except OSError as error:
-        get_logger("storage.damage").warning("damage is not recorded", file=str(path), reason=str(error))
+        get_logger("storage.damage").warning("cannot record the corruption", file=str(path), reason=str(error))
 
 
 def _where(case: _DamagedReplica) -> str:

@@ -46,7 +46,7 @@ LISTEN_MS: Final = 1_000
 LOOK_MS: Final = 1_000  # how often a keeper with claims checks that it still leads, and that its gateways are alive
 ROWS_A_TXN: Final = 2_000
 SHOWN_MAX: Final = 100  # holders that the description of a lock names
-_OVER: Final = "the locks have another keeper now"
+_OVER: Final = "another leader manages the locks now"
 
 
 @dataclass(slots=True, eq=False)

@@ -71,12 +71,12 @@ class Locks:
         try:
             request = LockRequest.FromString(operation.value)
         except DecodeError:
-            return replies.refused(operation, Refusal("lock", "the request about a lock is malformed"))
+            return replies.refused(operation, Refusal("lock", "the lock request is malformed"))
         what = request.WhichOneof("what")
         refusal = Refusal("lock", "this release does not know this kind of lock request") if not what else None
         rule = self._shards.hints.rules.get(table_of(replica.shard_id))
         if rule is not None and rule.moved:
-            text = f"{limits.table} is read-only because it moves to another cluster: use its locks there"
+            text = f"{limits.table} is read-only because it is moving to another cluster: use its locks there"
             refusal = refusal or Refusal("table", text, unmet=True)
         if what in _MAKES_ROWS or limits.mirrored:  # the locks of a mirror are kept at its source
             refusal = refusal or check_writable(limits)

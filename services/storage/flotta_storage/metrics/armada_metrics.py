@@ -26,7 +26,7 @@ from flotta_storage.replicas.replica_table import Replica, ReplicaTable
 
 FIRST_SHARD: Final = 10_000
 REPLICAS_MAX: Final = 1_000  # five series each
-_WHICH: Final = f"of the first {REPLICAS_MAX:,} replicas of a node"
+_WHICH: Final = f"for the first {REPLICAS_MAX:,} replicas of a node"
 
 
 class ArmadaMetrics(ReplicaMetrics):

@@ -28,7 +28,7 @@ def too_many_marks(returned: int, passed: int) -> str:
     window."""
     if passed <= MARKS_MAX or passed <= MARKS_PER_ROW_MAX * returned:
         return ""
-    return f"reads of the last minute passed {passed:,} marks of deleted rows to return {returned:,} rows"
+    return f"reads in the last minute skipped {passed:,} tombstones to return {returned:,} rows"
 
 
 class EngineFigures:

@@ -79,7 +79,7 @@ class NodeMetrics:
         gauge("flotta_storage_operations_in_work", "Requests admitted and not yet answered.").set_function(
             lambda: budget.requests + puts.in_work()[0]
         )
-        gauge("flotta_storage_bytes_in_work", "Bytes of requests in work and of unsent answers.").set_function(
+        gauge("flotta_storage_bytes_in_work", "Bytes of in-flight requests and unsent replies.").set_function(
             lambda: budget.bytes + puts.in_work()[1]
         )
         gauge(
@@ -105,22 +105,22 @@ class NodeMetrics:
         gauge("flotta_storage_shards_led", "Shards whose leader is on this node.").set_function(lambda: health.led)
         gauge(
             "flotta_storage_apply_lag_entries",
-            "Log entries that are committed and not yet applied, of the replica with the most.",
+            "Committed log entries not yet applied, on the replica that is furthest behind.",
         ).set_function(lambda: health.lag_entries)
         gauge("flotta_storage_log_bytes", "Bytes of live Raft log entries.").set_function(lambda: health.log_bytes)
         gauge(
             "flotta_storage_spill_bytes",
-            "Bytes on disk of log entries that are kept for replicas that catch up.",
+            "Bytes of log entries kept on disk for replicas that are catching up.",
         ).set_function(lambda: sum(status.spill_bytes for status in health.statuses.values()))
-        gauge("flotta_storage_compactions_waiting", "Replicas that an operator wants compacted.").set_function(
+        gauge("flotta_storage_compactions_waiting", "Replicas waiting for a requested compaction.").set_function(
             lambda: compactor.waiting
         )
         grown: tuple[tuple[str, str, Callable[[], int]], ...] = (
-            ("flotta_storage_rows_expired_total", "Rows swept by this node as a leader.", lambda: duties.swept),
-            ("flotta_storage_compactions_total", "Replicas compacted on an operator's order.", lambda: compactor.done),
+            ("flotta_storage_rows_expired_total", "Expired rows removed by this node as a leader.", lambda: duties.swept),
+            ("flotta_storage_compactions_total", "Replicas compacted at an operator's request.", lambda: compactor.done),
             (
                 "flotta_storage_leader_transfers_total",
-                "Leaderships handed over by this node.",
+                "Leadership transfers by this node.",
                 lambda: duties.transfers,
             ),
         )
@@ -131,7 +131,7 @@ class NodeMetrics:
                 lambda: renewals.open
             )
             self._metrics.read_counter(
-                "flotta_storage_damage_found_total", "Replicas that were found damaged.", lambda: renewals.found
+                "flotta_storage_damage_found_total", "Replicas found to be corrupt.", lambda: renewals.found
             )
         if backend.figures is not None:
             self._watch_engine(backend.figures)
@@ -140,7 +140,7 @@ class NodeMetrics:
         gauge, counter = self._metrics.gauge, self._metrics.read_counter
         returned = "Rows that RocksDB's iterators returned."
         counter("flotta_storage_rows_returned_total", returned, lambda: figures.looks.returned)
-        passed = "Marks of deleted and replaced rows that RocksDB's iterators passed."
+        passed = "Tombstones and overwritten rows that RocksDB's iterators skipped."
         counter("flotta_storage_marks_passed_total", passed, lambda: figures.looks.passed)
         gauge("flotta_storage_memtable_bytes", "Bytes of rows in memory, not yet in files.").set_function(
             lambda: figures.bytes["memtable_bytes"]
@@ -148,6 +148,6 @@ class NodeMetrics:
         gauge("flotta_storage_block_cache_bytes", "Bytes of files kept in memory.").set_function(
             lambda: figures.bytes["block_cache_bytes"]
         )
-        gauge("flotta_storage_table_bytes", "Bytes of RocksDB's files of rows.").set_function(
+        gauge("flotta_storage_table_bytes", "Bytes of RocksDB's data files.").set_function(
             lambda: figures.bytes["table_bytes"]
         )

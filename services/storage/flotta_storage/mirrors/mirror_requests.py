@@ -42,7 +42,7 @@ UNINFORMED_GAP: Final = 8 * PROMOTION_GAP
 """Revisions that the promotion of a shard skips if it knows no revision of its source. After a rejoin, the source is
 ahead by the gap of its own promotion, or by several if the last step of that was logged more than once."""
 WRITTEN: Final = "clients wrote to {} before it became a mirror, so nothing is copied into it"
-FOREIGN: Final = "rows: one of them belongs to another shard than {}: the source does not have as many shards"
+FOREIGN: Final = "rows: one of them does not belong to {}: the source has a different number of shards"
 
 
 class MirrorSteps:
@@ -73,7 +73,7 @@ class MirrorSteps:
         try:
             step = Step.FromString(request.value)
         except DecodeError:
-            return replies.refused(request, Refusal("value", "value is no flotta.mirror.v1.Step"))
+            return replies.refused(request, Refusal("value", "value is not a flotta.mirror.v1.Step"))
         refusal = check_step(step)
         if refusal is not None:
             return replies.refused(request, refusal)

@@ -73,10 +73,10 @@ class CatchingUp:
         if total:
             return f"{replica.shard_id} has received {here // MB:,} of {total // MB:,} MB"
         if self._host.is_damaged(replica.group):
-            return f"{replica.shard_id} is to be copied from another replica"
+            return f"{replica.shard_id} is waiting to be copied from another replica"
         lag = self.lag(replica)
         return (
-            f"{replica.shard_id} lacks {lag:,} entries" if lag else f"{replica.shard_id} asks its leader what it lacks"
+            f"{replica.shard_id} is {lag:,} entries behind" if lag else f"{replica.shard_id} is asking its leader how far behind it is"
         )
 
     async def confirm(self, replicas: Iterable[Replica]) -> dict[str, str]:
@@ -101,7 +101,7 @@ def starved_notice(starved: Mapping[int, Sequence[int]], replicas: ReplicaTable,
         return ""
     more = f" (and {len(names) - 1} more)" if len(names) > 1 else ""
     return (
-        f"the replica of {names[0]}{more} cannot catch up: the writes that it lacks do not fit on this node's disk. "
+        f"the replica of {names[0]}{more} cannot catch up: the missing writes do not fit on this node's disk. "
         "Add disk space here, check the disk and network of that node, or reduce writes until it has caught up"
     )
 
@@ -113,4 +113,4 @@ def summary(lacking: Mapping[int, str], lag_entries: int) -> str:
     first = next(iter(lacking.values()))
     if len(lacking) == 1:
         return f"catching up: {first}"
-    return f"catching up: {len(lacking)} replicas lack {lag_entries:,} entries in all; {first}"
+    return f"catching up: {len(lacking)} replicas are {lag_entries:,} entries behind in total; {first}"

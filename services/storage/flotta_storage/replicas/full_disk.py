@@ -24,17 +24,17 @@ def refusal(disk: DiskWatch) -> str:
     if not disk.room.is_reserve:
         return ""
     room = free_space_text(disk.room)
-    return f"the disk is nearly full ({room}): deletes are taken, puts are refused until there is room"
+    return f"the disk is nearly full ({room}): deletes are accepted, puts are refused until space is freed"
 
 
 def add_notices(notices: Notices, disk: DiskWatch) -> None:
     def full() -> str:
         told = refusal(disk)
-        return told and f"{told}; grow it, or delete rows and compact (POST /admin/ops/compact)"
+        return told and f"{told}; enlarge it, or delete rows and compact (POST /admin/ops/compact)"
 
     def slow() -> str:
         told = disk.slow()
-        return told and f"{told}; it is given no leaderships"
+        return told and f"{told}; no leaders are placed on it"
 
     notices.add("disk-filling", lambda: "" if refusal(disk) else disk.filling())
     notices.add(DISK_NEARLY_FULL, full)
@@ -46,7 +46,7 @@ def remedy(error: OSError, folder: Path) -> str:
     if error.errno != errno.ENOSPC and os.strerror(errno.ENOSPC) not in str(error):  # the native half gives no number
         return ""
     room = free_space_text(disk_room_of(folder, 0))
-    return f"; the disk is full ({room}): grow it, or make room, and start the node again"
+    return f"; the disk is full ({room}): enlarge it or free some space, then restart the node"
 
 
 def close_engine(engine: Engine) -> None:
@@ -56,4 +56,4 @@ def close_engine(engine: Engine) -> None:
     except OSError as error:
         if error.errno != errno.ENOSPC:
             raise
-        get_logger("storage").warning("the disk is full: the next start takes the newest rows from the Raft log")
+        get_logger("storage").warning("the disk is full: the next start will recover the newest rows from the Raft log")

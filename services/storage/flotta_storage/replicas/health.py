@@ -74,7 +74,7 @@ class HealthMonitor:
         self.behind = summary(lacking, sum(lags[group] for group in lacking))
         self._unanswered = self._unanswered + 1 if lacking else 0
         is_news = self._unanswered > PATIENCE_CHECKS or any(map(self.catching_up.is_behind, lacking))
-        self.notice = f"{self.behind}; restart no other node before that is done" if is_news else ""
+        self.notice = f"{self.behind}; do not restart another node until that is done" if is_news else ""
         self._problems = lagging(statuses, applied) + ([self.behind] if self.behind else [])
         self._leaderless = sum(one.replica in one.membership.voters and not one.leader for one in statuses)
         self._leaderless_checks = self._leaderless_checks + 1 if self._leaderless else 0
@@ -98,14 +98,14 @@ class HealthMonitor:
         if self._leaderless_checks < LEADERLESS_CHECKS:
             return ""
         replicas = "1 replica here knows" if self._leaderless == 1 else f"{self._leaderless} replicas here know"
-        return f"{replicas} no leader: see whether the other nodes run, and reach this one"
+        return f"{replicas} no leader: check that the other nodes are running and can reach this one"
 
     def readiness(self) -> tuple[bool, str]:
         _, _, under_way_ns = self._host.sync_times()
         if under_way_ns > SYNC_SECONDS_MAX * 1e9:
-            return False, f"the disk of the Raft log has not answered for {under_way_ns // 10**9} s"
+            return False, f"the disk of the Raft log has not responded for {under_way_ns // 10**9} s"
         if self._problems is None:
-            return False, "the replicas have not been looked at yet"
+            return False, "the replicas have not been checked yet"
         if self._problems:
             more = f" (and {len(self._problems) - 1} more)" if len(self._problems) > 1 else ""
             return False, self._problems[0] + more

@@ -153,7 +153,7 @@ class LeaderDuties:
             if intent is not None:
                 await self._move(replica, intent)
         except StateDamaged:
-            self._log.info("rows cannot be read; the next leader goes on", shard=replica.shard_id)
+            self._log.info("rows cannot be read; the next leader will continue", shard=replica.shard_id)
         finally:
             self._busy.discard(replica.group)
             self._seen.pop(replica.group, None)  # look again in the next round
@@ -241,7 +241,7 @@ class LeaderDuties:
         self._transferred_ms[replica.group] = now_ms
         self.transfers += 1
         self._host.transfer_leader(replica.group, to_replica)
-        self._log.info("leadership is handed over", shard=replica.shard_id, to_replica=to_replica)
+        self._log.info("transferring leadership", shard=replica.shard_id, to_replica=to_replica)
 
     async def leader_view(self, replica: Replica) -> LeaderView | None:
         """The shard as its leader sees it; None: this node does not lead it."""

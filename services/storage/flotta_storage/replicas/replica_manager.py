@@ -124,7 +124,7 @@ class ReplicaManager:
                 self._records.mark_removed(group)
             elif record.made:
                 raise StartupError(
-                    f"replica {record.replica} of shard {record.shard_id} was made here, but the Raft log does not "
+                    f"replica {record.replica} of shard {record.shard_id} was created here, but the Raft log does not "
                     "know it: the log was replaced; restore the data directory, or remove the node and add it again"
                 )
             elif record.origin is not Origin.SPLIT or group in machines:
@@ -171,7 +171,7 @@ class ReplicaManager:
                 replica = self._replicas.of_group(action.group)
                 if replica is not None and replica.replica == action.replica:
                     self._replicas.retire(replica)
-                    self._log.warning("replica given up: the shard went on without it", shard=replica.shard_id)
+                    self._log.warning("replica retired: the shard was recovered without it", shard=replica.shard_id)
             elif isinstance(action, Drop) and action.group not in self._records.begun:  # a later review removes it
                 await self._remove(action.group, view.version)
         questions = [action for action in actions if isinstance(action, AskMembership)]
@@ -228,7 +228,7 @@ class ReplicaManager:
         record, replica = self._records.state.replicas[group], self._replicas.kept(group)
         state = replica.state() if replica is not None else None
         if replica is None or state is None:
-            self._complain(Complain(group, f"{record.shard_id} cannot go on from here: its replica is still empty"))
+            self._complain(Complain(group, f"{record.shard_id} cannot be recovered from this node: its replica is still empty"))
             return
         self._records.record_recovery(group, survivor.replica, map_version)
         payloads = recovery_payloads(state, survivor.epoch_min)
@@ -237,14 +237,14 @@ class ReplicaManager:
                 group, UnsafeRecovery(survivor.from_replica, survivor.replica, survivor.term_min, payloads)
             )
         except ValueError as error:
-            self._complain(Complain(group, f"{record.shard_id} cannot go on from here yet: {error}"))
+            self._complain(Complain(group, f"{record.shard_id} cannot be recovered from this node yet: {error}"))
             return
         self._failpoints.reach("storage.taken_over")
         self._records.mark_recovered(group)
         self._serve(self._records.state.replicas[group], replica.machine)
         self._host.campaign(group)
         self._log.warning(
-            "replica goes on alone", shard=record.shard_id, replica=survivor.replica, was=survivor.from_replica
+            "replica continues as the only voter", shard=record.shard_id, replica=survivor.replica, was=survivor.from_replica
         )
 
     async def _make(self, records: Sequence[LocalReplica], machines: Sequence[Machine]) -> None:

@@ -44,7 +44,7 @@ class SharedFiles:
                         self._log.info("rows of a replica moved to other files", space=space)
             removed = await asyncio.to_thread(self._engine.reclaim)
         except StateDamaged as damage:  # the damaged replicas are copied anew, and the others leave their files
-            self._log.warning("files are damaged; rows of removed replicas stay for now", reason=str(damage))
+            self._log.warning("files are corrupt; rows of removed replicas stay for now", reason=str(damage))
         except OSError as error:
             if error.errno != errno.ENOSPC:
                 raise

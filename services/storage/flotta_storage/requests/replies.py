@@ -51,7 +51,7 @@ _WRITE_CODES: Final = {
     WriteKind.NOT_FOUND: (Status.NOT_FOUND, "key does not exist"),
     WriteKind.ALREADY_EXISTS: (Status.ALREADY_EXISTS, "key exists, and if_not_exists was set"),
     WriteKind.VERSION_MISMATCH: (Status.VERSION_MISMATCH, "the key's version is not if_version_equals"),
-    WriteKind.DEDUP_CONFLICT: (Status.INVALID_ARGUMENT, "request_id was used before with another payload"),
+    WriteKind.DEDUP_CONFLICT: (Status.INVALID_ARGUMENT, "request_id was already used with a different payload"),
 }
 
 
@@ -84,7 +84,7 @@ def decided(request: Operation, message: str, *, spreads: bool, revision: int = 
 
 
 def rate_limited(request: Operation) -> Reply:
-    text = "the storage node has too much in work"
+    text = "the storage node has too many requests in flight"
     return _reply(request, Status.RATE_LIMITED, text, retry_after_ms=RETRY_AFTER_MS)
 
 
@@ -106,7 +106,7 @@ def unreadable(request: Operation, replica: Replica) -> Reply:
     INTERNAL."""
     if len(replica.machine.members().voters) > 1:
         return unavailable(request, f"rows of {replica.shard_id} cannot be read on this node: ask another replica")
-    text = f"rows of {replica.shard_id} are damaged on disk, and no other replica has them: see `flotta status`"
+    text = f"rows of {replica.shard_id} are corrupt on disk, and no other replica has them: see `flotta status`"
     return failed(request, text)
 
 
@@ -153,7 +153,7 @@ def untimely(request: Operation, group_ms: int) -> Reply:
     when = f"{abs(off_ms) // 1000} s {'from now' if off_ms > 0 else 'ago'}"
     message = (
         f"by the clock of the machine that sent it, this write was first tried {when}: too far from the cluster's time "
-        "to be done exactly once, so nothing was done; check that clock"
+        "to be applied exactly once, so it was not applied; check that clock"
     )
     return _reply(request, Status.INVALID_ARGUMENT, message, time_ms=group_ms, untimely=True)
 
@@ -173,7 +173,7 @@ def refused_by_mirror(request: Operation, request_id: str, replica: Replica, ter
         return unavailable(request, f"the new leader of {replica.shard_id} has not applied all earlier entries yet")
     if not began_before(request_id, progress.ended_ms) or _is_recorded(replica, request.key, request_id):
         return None
-    message = "this write was first tried before its table was promoted, perhaps at the source; nothing was done here"
+    message = "this write was first tried before its table was promoted, perhaps at the source; it was not applied here"
     group_ms = replica.machine.group_time_ms()
     return _reply(request, Status.INVALID_ARGUMENT, message, time_ms=group_ms, untimely=True)
 

@@ -64,7 +64,7 @@ class ShardAccess:
         entries = kind.entries
         if entries is not None and replica.level(self.levels) < entries.level:
             text = (
-                f"a node of the shard runs a release that does not know {entries.name}, or has not told its release yet"
+                f"a node of the shard runs a release that does not know {entries.name}, or has not reported its release yet"
             )
             return replies.unavailable(request, text)
         return replica, state, limits

@@ -13,7 +13,7 @@ from flotta_storage.txns.txn_command import TxnKind, TxnOutcome
 from flotta_storage.txns.txn_steps import READ_BYTES_MAX, REWRITTEN_BYTES_MAX, ROWS_MAX, Why
 
 SPREAD: Final = (
-    "the keys of a transaction must be in one shard, and those of this one are not: use a table with one shard, or one "
+    "the keys of a transaction must be in one shard, but these are not: use a table with one shard, or one "
     "with tags and keys such as {ann}:name and {ann}:age"
 )
 
@@ -38,7 +38,7 @@ def txn_reply(request: Operation, outcome: TxnOutcome, hints: Hints, now_ms: int
     elif outcome.kind is TxnKind.SPREAD:
         reply.code, reply.message = Status.INVALID_ARGUMENT, SPREAD
     else:
-        reply.code, reply.message = Status.INVALID_ARGUMENT, "request_id was used before with another payload"
+        reply.code, reply.message = Status.INVALID_ARGUMENT, "request_id was already used with a different payload"
     return reply
 
 
@@ -47,7 +47,7 @@ def _refusal_text(said: bytes) -> str:
     return {
         Why.NO_NUMBER: f"the value of key {key!r} is not a whole number of at most 19 digits",
         Why.TOO_GREAT: f"the value of key {key!r} would be out of range: a number has 63 bits and a sign",
-        Why.TOO_MUCH_READ: f"the transaction looks at more than {ROWS_MAX} rows of ranges, or more than "
+        Why.TOO_MUCH_READ: f"the transaction scans more than {ROWS_MAX} rows of ranges, or more than "
         f"{READ_BYTES_MAX >> 20} MiB of rows, or touches more than {REWRITTEN_BYTES_MAX >> 20} MiB of values",
         Why.ANSWER_TOO_LARGE: "the answer to the transaction would be too large: get fewer rows, or get them alone",
     }[why]

@@ -146,7 +146,7 @@ class Transactions:
             txn = Txn.FromString(request.value)
             txn.DiscardUnknownFields()
             if txn.answer:
-                raise InvalidArgument("txn.answer is for functions alone")
+                raise InvalidArgument("txn.answer is only for functions")
             effects = check_txn(txn, request_limits(limits))
             check_label(request.kind, effects)
         except DecodeError:

@@ -37,7 +37,7 @@ IDLE_MS: Final = SNAPSHOT_IDLE_MS
 AGE_MS: Final = 3_600_000  # longest life of a view; a backup reads one from beginning to end
 LOOK_EVERY_MS: Final = 5_000
 GONE: Final = (
-    f"the snapshot does not exist any more: it ends after {AGE_MS // 60_000} minutes, "
+    f"the snapshot no longer exists: it expires after {AGE_MS // 60_000} minutes, "
     f"after {IDLE_MS // 1000} s without a read, and when a storage node stops"
 )
 

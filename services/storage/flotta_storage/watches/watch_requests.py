@@ -222,7 +222,7 @@ class ShardWatches:
                 return replies.moved(request, self._shards.hints)
             compacted = f"{request.shard_id} has split or merged since revision {after}"
         elif after > upto:
-            compacted = f"revision {after} never was: {request.shard_id} is at {upto}"
+            compacted = f"revision {after} does not exist: {request.shard_id} is at {upto}"
         elif seen < history.since:
             compacted = f"the history of {request.shard_id} begins after revision {history.since}, not after {after}"
         if compacted:
