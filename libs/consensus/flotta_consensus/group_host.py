@@ -115,7 +115,7 @@ class GroupHost(Groups):
             self._end("closed")
             loop.remove_reader(descriptor)
             self._transport.detach()
-            await self._stop_for_good()
+            await self._stop_permanently()
         if self._error is not None:
             raise self._error
 
@@ -136,7 +136,7 @@ class GroupHost(Groups):
 
     # -- inside -------------------------------------------------------------------------------------------------
 
-    async def _stop_for_good(self) -> None:
+    async def _stop_permanently(self) -> None:
         """Wait until the threads have ended, even if this is cancelled: only then may the caller close the machines."""
         stopping = to_thread(self._stop_threads)
         cancelled: asyncio.CancelledError | None = None

@@ -86,7 +86,7 @@ class LinkTransport:
         self._receiver: Receiver | None = None
         self._tasks: asyncio.TaskGroup | None = None
         self._heard_ms: dict[int, int] = {}  # by peer: the arrival of the newest frame whose clock was taken
-        self._tell_clock()
+        self._publish_clock()
         self.peer_clocks = _HubClocks(self._take_clocks)
         links.serve(PURPOSE, self._hello)
 
@@ -174,7 +174,7 @@ class LinkTransport:
         except ValueError as error:
             self._links.refuse(link, str(error))
             return
-        if not self._guard.right_token(metadata):
+        if not self._guard.has_valid_token(metadata):
             self._links.refuse(link, WRONG_TOKEN)
         elif self._tasks is None or self.service.target is None:
             self._links.refuse(link, NOT_READY)
@@ -206,10 +206,10 @@ class LinkTransport:
     async def _hear_clocks(self) -> None:
         while True:
             await asyncio.sleep(_CLOCKS_SECONDS)
-            self._tell_clock()
+            self._publish_clock()
             self._take_clocks()
 
-    def _tell_clock(self) -> None:
+    def _publish_clock(self) -> None:
         """Set the clock that the hub sends with each frame."""
         self._links.hub.tell_clock(max(0, self._wall_ms() - SYSTEM_CLOCK.monotonic_ms()))
 

@@ -158,7 +158,7 @@ AdmitStart = Callable[[Identity, Start | None, bool], Awaitable[None]]
 class PeerGuard:
     """Decides who may send to this process. An IdentityError is a refusal; its text is for the operators of both
     processes. An OSError means that the sender could not be recorded. A sender must also show one of `tokens`: callers
-    check that first, with `right_token`."""
+    check that first, with `has_valid_token`."""
 
     def __init__(self, directory: DataDirectory, tokens: Sequence[str], admit_start: AdmitStart) -> None:
         self._directory = directory
@@ -167,7 +167,7 @@ class PeerGuard:
         self._recording = asyncio.Lock()
         self.levels = PeerLevels(directory)
 
-    def right_token(self, metadata: Mapping[str, str]) -> bool:
+    def has_valid_token(self, metadata: Mapping[str, str]) -> bool:
         given = metadata.get(TOKEN_KEY, "").encode()
         right = [hmac.compare_digest(given, token) for token in self._tokens]  # all, so that the time tells nothing
         return any(right)

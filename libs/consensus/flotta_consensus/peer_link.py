@@ -122,7 +122,7 @@ class PeerLink:
             self._bound = False
             problem = await self._serve_once()
             attempt = 0 if self._bound else attempt + 1
-            self._say(problem)
+            self._report_once(problem)
             self._queue.clear()
             if self._has_met:  # otherwise connect again: the peer does not know the level of this release yet
                 self._wanted.clear()
@@ -171,9 +171,9 @@ class PeerLink:
         except RuntimeError as gone:
             raise _HostGone(str(gone)) from gone
         self._bound = self._has_met = True
-        self._say("")
+        self._report_once("")
 
-    def _say(self, text: str) -> None:
+    def _report_once(self, text: str) -> None:
         """Report a problem, unless it is the last one that was reported and no link was bound since."""
         if text != self._last_report:
             self._last_report = text

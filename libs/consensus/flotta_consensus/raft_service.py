@@ -104,7 +104,7 @@ class RaftTransportService(raft_pb2_grpc.RaftTransportServicer):
         return target
 
     async def _check_token(self, context: Context) -> None:
-        if not self._guard.right_token(readable(context.invocation_metadata())):
+        if not self._guard.has_valid_token(readable(context.invocation_metadata())):
             await context.abort(grpc.StatusCode.UNAUTHENTICATED, WRONG_TOKEN)
 
 

@@ -161,7 +161,7 @@ class StartGuard:
         `check`. Superseded if another process must go on instead.
 
         Peers that did not answer `check` are left out: the first link tells them."""
-        await self._show([number for number in node_nums if number not in self._silent])
+        await self._present_start([number for number in node_nums if number not in self._silent])
         await to_thread(self._directory.start.settle)
 
     def doubt(self) -> None:
@@ -184,13 +184,13 @@ class StartGuard:
                 async with asyncio.timeout_at(raise_at):
                     await self._doubted.wait()
             except TimeoutError:
-                await _if_room(self._directory.start.raise_number)
-                await _if_room(self._directory.peers.flush)
+                await _unless_disk_full(self._directory.start.raise_number)
+                await _unless_disk_full(self._directory.peers.flush)
                 raise_at = loop.time() + self._raise_every_ms / 1000
             self._doubted.clear()
-            await self._show(list(node_nums()))
+            await self._present_start(list(node_nums()))
 
-    async def _show(self, node_nums: list[int]) -> None:
+    async def _present_start(self, node_nums: list[int]) -> None:
         """Show these peers the start of this process until none objects, but no longer than `LINGER_MS`. Superseded if
         another process must go on instead."""
         loop = asyncio.get_running_loop()
@@ -212,7 +212,7 @@ class StartGuard:
         latest = max(others, key=lambda start: (start.number, start.start_id))
         if not outlasts(now, latest, len(known) - len(others), len(others)):
             return False
-        await _if_room(self._directory.start.raise_number, latest.number)
+        await _unless_disk_full(self._directory.start.raise_number, latest.number)
         return True
 
     async def _former(self) -> str:
@@ -260,7 +260,7 @@ class StartGuard:
         return found
 
 
-async def _if_room(write: Callable[P, None], *args: P.args, **named: P.kwargs) -> None:
+async def _unless_disk_full(write: Callable[P, None], *args: P.args, **named: P.kwargs) -> None:
     """Store a raised number. On a full disk this is skipped, since a process need not end for it."""
     try:
         await to_thread(write, *args, **named)

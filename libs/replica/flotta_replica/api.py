@@ -12,20 +12,8 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple, Protocol
 
 from flotta_replica.overlay import Layer
-
-Row = tuple[bytes, bytes]
-"""A key and its value."""
-
-
-class View(Protocol):
-    """The rows of one space, in the bytewise order of their keys."""
-
-    def get(self, key: bytes) -> bytes | None: ...
-
-    def multi_get(self, keys: Sequence[bytes]) -> list[bytes | None]: ...
-
-    def scan(self, low: bytes, high: bytes | None, *, reverse: bool = False, limit: int | None = None) -> Iterator[Row]:
-        """Rows with low <= key < high. With `high=None` the scan goes to the last row."""
+from flotta_replica.view import Row as Row
+from flotta_replica.view import View as View
 
 
 class LiveView(View, Protocol):

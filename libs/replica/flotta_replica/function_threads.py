@@ -80,7 +80,7 @@ class FunctionThreads:
         given = _Job(work)
         self._work.put(given)
         if given.wait(self._moment_s):
-            self._tell(given)
+            self._deliver(given)
         return given.answer
 
     def close(self) -> None:
@@ -95,9 +95,9 @@ class FunctionThreads:
         while (given := work.get()) is not None:
             given.run()
             if not given.finish() and not given.loop.is_closed():
-                given.loop.call_soon_threadsafe(self._tell, given)
+                given.loop.call_soon_threadsafe(self._deliver, given)
 
-    def _tell(self, given: _Job) -> None:
+    def _deliver(self, given: _Job) -> None:
         self._unfinished -= 1
         if given.answer.done():  # cancelled
             return

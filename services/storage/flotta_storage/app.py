@@ -51,7 +51,7 @@ from flotta_storage.calls.functions import load
 from flotta_storage.clocks.stamps import Stamps, SteadyClock
 from flotta_storage.cluster.hello import NodeRefused, ask_all, say_hello
 from flotta_storage.cluster.map_model import MapModel
-from flotta_storage.metrics.node_stats import NodeFigures
+from flotta_storage.metrics.node_stats import NodeStats
 from flotta_storage.node_parts import NodeParts
 from flotta_storage.replicas.full_disk import close_engine
 from flotta_storage.replicas.membership import MembershipAsker
@@ -128,7 +128,7 @@ class StorageNode:
         )
         self.handler = self._requests.handler
         self._figures = FigureRecorder()
-        self._figures.watch(NodeFigures(self._requests.telemetry, self.replicas, self._stamps).measure)
+        self._figures.watch(NodeStats(self._requests.telemetry, self.replicas, self._stamps).measure)
         self._server = build_server(
             [
                 *self._requests.services(self.directory.identity, self.request_stop),

@@ -40,10 +40,10 @@ from flotta_runtime.throttle import Throttle
 from flotta_storage.cluster.earlier_writes import EarlierWrites
 from flotta_storage.cluster.heartbeat import Heartbeats
 from flotta_storage.cluster.notices import Notices
-from flotta_storage.core.commands import new_registry
+from flotta_storage.command_registry import new_registry
 from flotta_storage.corruption.renewals import Renewals
 from flotta_storage.merge.source_pages import SourcePages
-from flotta_storage.metrics.engine_stats import EngineFigures
+from flotta_storage.metrics.engine_stats import EngineStats
 from flotta_storage.node_parts import NodeParts
 from flotta_storage.replicas.catching_up import CatchingUp, Coming, starved_notice
 from flotta_storage.replicas.compaction import Compactor
@@ -70,7 +70,7 @@ class Backend:
         registry: Registry,
         machines: Mapping[int, Machine],
         host: Groups,
-        figures: EngineFigures | None = None,
+        figures: EngineStats | None = None,
         disk: DiskWatch | None = None,
         upkeep: SharedFiles | None = None,
         meet: Callable[[Iterable[int]], None] = lambda node_nums: None,
@@ -247,7 +247,7 @@ def open_backend(parts: NodeParts, transport: LinkTransport) -> Backend:
         registry,
         machines,
         host,
-        EngineFigures(engine),
+        EngineStats(engine),
         disk,
         SharedFiles(engine),
         transport.meet,

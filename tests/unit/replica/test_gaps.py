@@ -12,8 +12,7 @@ import pytest
 from flotta_embedded.testing import SimEngine
 from flotta_replica.api import Engine
 from flotta_replica.engine import block_scans
-from flotta_replica.engine.gaps import GAPS_MAX, TOMBSTONE_NS, FrozenGapView, Gaps, GapView
-from flotta_replica.engine.key_readahead import READAHEAD_ROWS
+from flotta_replica.engine.gaps import GAPS_MAX, READAHEAD_ROWS, TOMBSTONE_NS, FrozenGapView, Gaps, GapView
 from flotta_replica.engine.rocks_engine import RocksEngine
 from hypothesis import given
 from hypothesis import strategies as st

@@ -29,7 +29,8 @@ from flotta_runtime.tracing import Tracer
 from flotta_storage.calls.call_requests import Calls
 from flotta_storage.clocks.stamps import Stamps, SteadyClock
 from flotta_storage.cluster.map_model import MapModel
-from flotta_storage.core.commands import new_registry, new_shard_rows
+from flotta_storage.command_registry import new_registry
+from flotta_storage.core.commands import new_shard_rows
 from flotta_storage.core.limits import Limits
 from flotta_storage.locks.lock_requests import Locks
 from flotta_storage.reads.turn_reads import TurnReads

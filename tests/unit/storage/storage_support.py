@@ -13,6 +13,7 @@ from flotta_replica.overlay import Layer
 from flotta_replica.registry import RAISE_WIRE
 from flotta_runtime.saved_rows import SavedRow, encode_row
 from flotta_storage.backups import restored_rows
+from flotta_storage.command_registry import new_registry, one_by_one
 from flotta_storage.core import commands
 from flotta_storage.core.keys import MERGE_KEY, SHARD_KEY
 from flotta_storage.core.shard_state import ShardState, decode_state
@@ -24,7 +25,7 @@ from flotta_storage.split import split_commands
 from kv_writes import encode_write
 from log_commands import decode_command
 
-_HANDLERS = commands.new_registry().handlers
+_HANDLERS = new_registry().handlers
 
 
 class DictView:
@@ -90,14 +91,14 @@ class ShardModel:
 
     def load(self, *rows: SavedRow, at_ms: int = 0) -> Any:
         """One batch."""
-        return self._run(commands.one_by_one(restored_rows.load_rows), [b"".join(map(encode_row, rows))], at_ms)[0]
+        return self._run(one_by_one(restored_rows.load_rows), [b"".join(map(encode_row, rows))], at_ms)[0]
 
     def split(self, split: split_commands.Split, at_ms: int = 0) -> Any:
         args = decode_command(split_commands.split_payload(at_ms, split)).args
-        return self._run(commands.one_by_one(split_commands.split_shard), [args], at_ms)[0]
+        return self._run(one_by_one(split_commands.split_shard), [args], at_ms)[0]
 
     def prune(self, rows_max: int = 100) -> Any:
-        return self._run(commands.one_by_one(split_commands.prune_rows), [rows_max.to_bytes(4, "big")], 0)[0]
+        return self._run(one_by_one(split_commands.prune_rows), [rows_max.to_bytes(4, "big")], 0)[0]
 
     def do(self, payload: bytes) -> Any:
         """One entry, whatever it calls."""

@@ -14,7 +14,8 @@ from flotta_proto.flotta.txn_pb2 import CommitResponse, Told
 from flotta_replica.machine import Machine
 from flotta_storage.calls.call_txn import CallTxn, Round, TooEarly
 from flotta_storage.calls.calls_command import RoundKind, RoundOutcome, calls_payload, done_of
-from flotta_storage.core.commands import new_registry, new_shard_rows
+from flotta_storage.command_registry import new_registry
+from flotta_storage.core.commands import new_shard_rows
 from flotta_storage.core.keys import SHARD_KEY
 from flotta_storage.core.rows import header_of
 from flotta_storage.core.shard_state import decode_state

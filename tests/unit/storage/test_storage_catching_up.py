@@ -10,7 +10,7 @@ from typing import Any, cast
 import pytest
 from flotta_consensus.api import ReadOutcome, ReadReady, Unknown, replica_id
 from flotta_storage.replicas.catching_up import CatchingUp, starved_notice, summary
-from flotta_storage.replicas.health import PATIENCE_CHECKS, HealthMonitor
+from flotta_storage.replicas.health import SILENT_CHECKS_MAX, HealthMonitor
 from flotta_storage.replicas.replica_table import Replica, ReplicaTable
 
 
@@ -79,8 +79,8 @@ async def test_a_node_is_ready_once_every_barrier_has_come_true() -> None:
 async def test_operators_hear_of_a_leader_that_is_slow_to_answer_only_after_a_while() -> None:
     node = Node()
     node.host.told = {1: 60, 2: 60}
-    notices = [node.health.notice for _ in range(PATIENCE_CHECKS + 1) if not (await node.ready())[0]]
-    assert notices == [*[""] * PATIENCE_CHECKS, node.health.notice] and "asking its leader" in notices[-1]
+    notices = [node.health.notice for _ in range(SILENT_CHECKS_MAX + 1) if not (await node.ready())[0]]
+    assert notices == [*[""] * SILENT_CHECKS_MAX, node.health.notice] and "asking its leader" in notices[-1]
 
 
 async def test_a_replica_is_asked_anew_after_it_had_no_leader_or_was_damaged() -> None:

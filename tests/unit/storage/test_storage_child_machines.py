@@ -13,8 +13,9 @@ from flotta_consensus.api import EntryKind, LogEntry, Members, NoFailpoints, rep
 from flotta_embedded.testing import SimEngine
 from flotta_replica.generations import generations
 from flotta_replica.machine import Machine
+from flotta_storage.command_registry import new_registry
 from flotta_storage.core import keys
-from flotta_storage.core.commands import new_registry, new_shard_rows
+from flotta_storage.core.commands import new_shard_rows
 from flotta_storage.core.replica_decisions import LocalReplica, Origin
 from flotta_storage.core.shard_state import decode_state
 from flotta_storage.core.writes import write_payload

@@ -9,8 +9,9 @@ import pytest
 from flotta_consensus.api import Members
 from flotta_embedded.testing import SimEngine, SimFrozenView
 from flotta_replica.machine import Machine
+from flotta_storage.command_registry import new_registry
 from flotta_storage.core import keys
-from flotta_storage.core.commands import new_registry, new_shard_rows
+from flotta_storage.core.commands import new_shard_rows
 from flotta_storage.core.rows import encode_row
 from flotta_storage.replicas.digest import digest
 from flotta_storage.replicas.replica_table import Replica

@@ -12,7 +12,7 @@ from flotta_runtime.rpc.native_stats import TIME_BOUNDS_S
 from flotta_runtime.stats.log_disk import LogDiskFigures
 from flotta_storage.clocks.stamps import Stamps, SteadyClock
 from flotta_storage.metrics.node_metrics import NodeMetrics
-from flotta_storage.metrics.node_stats import NodeFigures
+from flotta_storage.metrics.node_stats import NodeStats
 from manual_clock import ManualClock
 
 
@@ -32,7 +32,7 @@ def test_a_node_tells_what_it_did_though_replicas_come_and_go() -> None:
     clock, peers, telemetry = ManualClock(wall_ms=1_000_000), Peers(), NodeMetrics(Metrics("unit"))
     replicas = [replica(1, 1_000), replica(2, 50)]
     stamps = Stamps(SteadyClock(clock), peers, 500, "node-1")
-    figures = NodeFigures(telemetry, cast(Any, replicas), stamps)
+    figures = NodeStats(telemetry, cast(Any, replicas), stamps)
     assert isnan(figures.measure(0)["clock_ahead_ms"])  # nobody to compare with
     replicas[:] = [replica(2, 80), replica(3, 20)]
     telemetry.done(requests=300, absent=100)

@@ -16,8 +16,9 @@ from flotta_proto.flotta.storage_pb2 import ShardChanges
 from flotta_proto.flotta.watch_pb2 import Change
 from flotta_replica.machine import Machine
 from flotta_replica.registry import raise_revisions
+from flotta_storage.command_registry import new_registry
 from flotta_storage.core import keys
-from flotta_storage.core.commands import new_registry, new_shard_rows
+from flotta_storage.core.commands import new_shard_rows
 from flotta_storage.core.rows import encode_row, header_of, value_of
 from flotta_storage.core.shard_state import ShardState, Stage, decode_state, encode_state
 from flotta_storage.core.unsafe_recovery import epoch_payload

@@ -14,8 +14,10 @@ from flotta_proto.flotta.mirror_pb2 import Progress, Step
 from flotta_proto.flotta.watch_pb2 import Row
 from flotta_replica.machine import Machine
 from flotta_storage.clears.clear_command import FEW_BYTES, FEW_ROWS
+from flotta_storage.command_registry import new_registry
 from flotta_storage.core import keys
-from flotta_storage.core.commands import new_registry, new_shard_rows
+from flotta_storage.core.commands import new_shard_rows
+from flotta_storage.core.noted_changes import NotedChange
 from flotta_storage.core.rows import header_of, value_of
 from flotta_storage.core.shard_state import Stage, decode_state, encode_state
 from flotta_storage.core.writes import Write
@@ -24,7 +26,6 @@ from flotta_storage.mirrors.mirror_command import StepKind, begin_payload, mirro
 from flotta_storage.mirrors.mirror_progress import MirrorProgress, decode_progress, encode_progress
 from flotta_storage.split.open_splits import Child
 from flotta_storage.split.split_commands import Split, prune_payload, split_payload
-from flotta_storage.watches.noted_changes import NotedChange
 from kv_writes import encode_payload, encode_write
 from mirror_support import first_page, gone, row, step
 

@@ -16,7 +16,7 @@ from flotta_replica.engine.rocks_engine import ScanCounts
 from flotta_storage.cluster.heartbeat import Heartbeats
 from flotta_storage.cluster.map_model import MapModel
 from flotta_storage.cluster.notices import Notices
-from flotta_storage.metrics.engine_stats import MARKS_MAX, READ_S, WINDOW_S, EngineFigures, too_many_marks
+from flotta_storage.metrics.engine_stats import MARKS_MAX, READ_S, WINDOW_S, EngineStats, tombstone_notice
 from flotta_storage.replicas.replica_table import ReplicaTable
 from manual_clock import ManualClock
 
@@ -36,7 +36,7 @@ from manual_clock import ManualClock
 def test_marks_are_too_many_if_they_cost_time_and_hardly_any_row_came_of_it(
     returned: int, passed: int, told: bool
 ) -> None:
-    assert bool(too_many_marks(returned, passed)) is told
+    assert bool(tombstone_notice(returned, passed)) is told
 
 
 class Engine:
@@ -54,7 +54,7 @@ class Engine:
 
 def test_only_the_last_minute_counts() -> None:
     engine = Engine()
-    figures = EngineFigures(engine)
+    figures = EngineStats(engine)
     assert not figures.problem(), "what was before this node looked is not news"
     engine.total = ScanCounts(1_012, 10**12 + 25_000_000)
     assert not figures.problem(), "nobody asks the engine but a reading"

@@ -129,7 +129,7 @@ def test_keys_that_went_to_a_child_during_the_barrier_are_not_read() -> None:
 
 
 def test_no_answers_are_made_while_too_many_wait_to_be_sent(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(txn_requests, "TOLD_BYTES", 1)
+    monkeypatch.setattr(txn_requests, "REPLY_BATCH_BYTES", 1)
     setup, events = Setup(bytes_max=1 << 20), list[int]()
     setup.run(put(b"k"))
 

@@ -98,7 +98,7 @@ async def test_a_leader_hands_over_first_and_is_then_copied(setup: Setup) -> Non
     setup.is_renewing = False
     await setup.look()
     assert (setup.renewals.renewed, setup.renewals.open) == (1, 0) and "nothing is lost" in setup.renewals.problem()
-    setup.now_s += renewals.TOLD_S
+    setup.now_s += renewals.NOTICE_KEPT_S
     await setup.look()
     assert setup.renewals.problem() == ""
 

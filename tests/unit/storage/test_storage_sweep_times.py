@@ -7,7 +7,7 @@ from types import SimpleNamespace
 from typing import Any
 
 from flotta_storage.core.writes import Write
-from flotta_storage.expiry.sweep_times import SWEEP_EVERY_MS, SweepTimes
+from flotta_storage.replicas.leader_duties import SWEEP_EVERY_MS, SweepTimes
 from flotta_storage.replicas.replica_table import Replica
 from storage_support import DictView, ShardModel
 

@@ -21,8 +21,9 @@ from flotta_proto.flotta.txn_pb2 import (
     Txn,
 )
 from flotta_replica.machine import Machine
+from flotta_storage.command_registry import new_registry
 from flotta_storage.core import keys
-from flotta_storage.core.commands import new_registry, new_shard_rows
+from flotta_storage.core.commands import new_shard_rows
 from flotta_storage.core.shard_state import Stage, decode_state
 from flotta_storage.core.writes import Write
 from flotta_storage.expiry.expire_command import expire_payload

@@ -13,8 +13,9 @@ from flotta_embedded.testing import SimEngine, SimView
 from flotta_native import WriteRun
 from flotta_replica.machine import Machine
 from flotta_replica.registry import Registry
+from flotta_storage.command_registry import new_registry
 from flotta_storage.core import commands, keys
-from flotta_storage.core.commands import apply_members, apply_writes, new_registry
+from flotta_storage.core.commands import apply_members, apply_writes
 from flotta_storage.core.dedup import SKEW_MS, WINDOW_MS, dedup_row
 from flotta_storage.core.rows import encode_row
 from flotta_storage.core.shard_state import Stage, encode_state, new_shard_state

@@ -73,22 +73,22 @@ async def join(
     kind: NodeKind,
     dial: Dial,
     new_cluster_id: Callable[[], str],
-    tell: Callable[[str], object] = lambda text: None,
+    report: Callable[[str], object] = lambda text: None,
 ) -> Identity:
     """This node's identity in its cluster, durable at return. Only a node without a cluster waits until others answer.
-    It passes `tell` a text that says what it waits for, up to five times in a second."""
+    It passes `report` a text that says what it waits for, up to five times in a second."""
     mine = directory.identity
     if mine.cluster_id:
         await _recall(mine, founders, kind, dial)
         return directory.adopt(mine.cluster_id, mine.node_num or founders.node_num)
     while True:
-        answers = await _ask_all(mine, founders, kind, dial, tell)
+        answers = await _ask_all(mine, founders, kind, dial, report)
         if isinstance(answers, Admitted):
             return directory.adopt(answers.cluster_id, answers.node_num)
         cluster_id = agree(mine, founders, kind, answers, new_cluster_id)
         if cluster_id is not None:
             break
-        tell(f"waiting for {founders.name(1)} to name the cluster")
+        report(f"waiting for {founders.name(1)} to name the cluster")
         await asyncio.sleep(_ASK_AGAIN_MS / 1000)
     for number, answer in answers.items():
         directory.peers.record(number, answer.identity.node_id, answer.identity.store_id)
@@ -171,7 +171,7 @@ def agree(
 
 
 async def _ask_all(
-    mine: Identity, founders: Founders, kind: NodeKind, dial: Dial, tell: Callable[[str], object]
+    mine: Identity, founders: Founders, kind: NodeKind, dial: Dial, report: Callable[[str], object]
 ) -> dict[int, PeerAnswer] | Admitted:
     """Ask all other founders until every one has answered, or until a running cluster has admitted this node."""
     channels = {number: dial(address) for number, address in _others(founders).items()}
@@ -193,7 +193,7 @@ async def _ask_all(
                 return answers
             silent = [founders.name(number) for number in numbers if number not in answers]
             missing = f"{', '.join(silent)} to answer" if silent else f"the other {kind.one}s to admit {mine.node_id}"
-            tell(next((one.reason for one in later if one.reason), f"waiting for {missing}"))
+            report(next((one.reason for one in later if one.reason), f"waiting for {missing}"))
             if rounds % _SAY_EVERY == 0:
                 log.info(f"first start: waiting for the other {kind.one}s", silent=silent)
             rounds += 1

@@ -100,7 +100,7 @@ class GroupNode:
         self._clock = clock
         self._addresses = addresses
         self._log = get_logger(kind.one, node=founders.node_id)
-        self._tell = self._log.info if options.is_library else self._log.warning
+        self._log_peer_event = self._log.info if options.is_library else self._log.warning
         self._throttle = Throttle(clock)
         self._refused = asyncio.Event()
         self._refusal: StartupError | None = None
@@ -111,7 +111,7 @@ class GroupNode:
             unsent_bytes_max=LINK_BYTES_MAX,
             keepalive_ms=LINK_KEEPALIVE_MS,
             tls=linked_tls(options.tls),
-            report=lambda text: self._tell("link", reason=text),
+            report=lambda text: self._log_peer_event("link", reason=text),
         )
         self._engine: RocksEngine | None = None
         self.directory: DataDirectory
@@ -136,7 +136,7 @@ class GroupNode:
             tokens_also=self._options.tokens[1:],
             channels=partial(open_channel, self._options.tls),
             failpoints=self._failpoints,
-            report=lambda text: self._tell("peer", reason=text),
+            report=lambda text: self._log_peer_event("peer", reason=text),
         )
 
     async def listen(
@@ -175,11 +175,13 @@ class GroupNode:
         with `rows`, that of any other node is empty. This call and `open_log` raise StartupError if the data directory
         or another node prevents the start."""
 
-        def tell(text: str) -> None:
+        def report_wait(text: str) -> None:
             self.waits_for = text
 
         await self.transport.starts.listen_at(self.founders.address(self.founders.node_num) or "")
-        await formation.join(self.directory, self.founders, self._kind, self.dial, lambda: uuid.uuid4().hex, tell)
+        await formation.join(
+            self.directory, self.founders, self._kind, self.dial, lambda: uuid.uuid4().hex, report_wait
+        )
         self._own.join(self.directory.identity.cluster_id)
         await self.transport.starts.check(self.directory.peers.numbers())
         await self.transport.starts.announce(self.directory.peers.numbers())

@@ -63,7 +63,9 @@ class BackupsService(BackupsServicer):
         async with self._dumps:
             outcome = await host.read_barrier(replica.group, BARRIER_TIMEOUT_MS)
             if not isinstance(outcome, ReadReady):
-                raise Unavailable(f"this replica cannot reach a quorum of {request.shard_id}", shard_id=request.shard_id)
+                raise Unavailable(
+                    f"this replica cannot reach a quorum of {request.shard_id}", shard_id=request.shard_id
+                )
             async for part in dump(replica):
                 yield part
 
@@ -150,9 +152,9 @@ class BackupsService(BackupsServicer):
         if result.kind is LoadKind.MOVED:
             raise ShardMoved(shard_id, self._hints.new_node(shard_id) or None)
         if result.kind is LoadKind.CONFLICT:
-            raise AlreadyExists(f"rows: the key {_shown(result.key)} already has a different row", shard_id=shard_id)
+            raise AlreadyExists(f"rows: the key {_key_text(result.key)} already has a different row", shard_id=shard_id)
         if result.kind is LoadKind.TOO_NEW:
-            text = f"rows: the key {_shown(result.key)} has a version above the revision of this shard"
+            text = f"rows: the key {_key_text(result.key)} has a version above the revision of this shard"
             raise PreconditionFailed(text, shard_id=shard_id)
         return result
 
@@ -162,5 +164,5 @@ def _check_free(slots: asyncio.Semaphore, what: str) -> None:
         raise RateLimited(f"this node has reached its limit of concurrent {what}", retry_after_ms=RETRY_AFTER_MS)
 
 
-def _shown(key: bytes) -> str:
+def _key_text(key: bytes) -> str:
     return repr(key[:64])[1:]

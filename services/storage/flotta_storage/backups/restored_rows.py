@@ -16,9 +16,9 @@ from flotta_replica.codec import command_encoder
 from flotta_runtime.saved_rows import read_rows
 
 from flotta_storage.core import keys
+from flotta_storage.core.noted_changes import NotedChange
 from flotta_storage.core.rows import encode_row
 from flotta_storage.core.shard_state import Stage, read_state
-from flotta_storage.watches.noted_changes import NotedChange
 
 LOAD: Final = "kv.load"
 LOAD_VERSION: Final = 1

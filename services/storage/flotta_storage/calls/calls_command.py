@@ -29,10 +29,10 @@ from flotta_replica.codec import command_encoder
 from flotta_replica.dedup import fingerprint, row_key
 
 from flotta_storage.core import dedup, keys
+from flotta_storage.core.noted_changes import NotedChange
 from flotta_storage.core.rows import READ_AT_ONCE, header_of
 from flotta_storage.core.shard_state import ShardState, Stage, read_state
 from flotta_storage.txns.txn_command import TxnKind, TxnOutcome, add_to_history, earlier_outcome, kept_outcome
-from flotta_storage.watches.noted_changes import NotedChange
 
 CALLS: Final = "kv.calls"
 CALLS_VERSION: Final = 1

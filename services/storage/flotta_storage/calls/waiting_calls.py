@@ -139,7 +139,7 @@ class ManyAnswers:
     def is_complete(self) -> bool:
         return not self._results.left
 
-    def told(self, place: int) -> CallResponse:
+    def response(self, place: int) -> CallResponse:
         """The response to one call that is answered. Other calls of the request may still be open."""
         return CallResponse.FromString(self._results.at(place))
 
@@ -215,7 +215,7 @@ class CallOfMany(WaitingCall):
     def answers(self, repeat: WaitingCall) -> bool:
         if not self.is_answered:
             return super().answers(repeat)
-        told = self._answers.told(self._place)
+        told = self._answers.response(self._place)
         if told.status.code not in (Status.OK, Status.PAYLOAD_TOO_LARGE) and not told.decided:
             return False
         reply = Reply(

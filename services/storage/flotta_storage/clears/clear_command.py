@@ -18,9 +18,9 @@ from flotta_replica.api import Command, Overlay
 from flotta_replica.codec import command_encoder, decode_value, encode_value
 
 from flotta_storage.core import keys
+from flotta_storage.core.noted_changes import NotedChange
 from flotta_storage.core.rows import header_of
 from flotta_storage.core.shard_state import Stage, read_state
-from flotta_storage.watches.noted_changes import NotedChange
 
 CLEAR: Final = "kv.clear"
 CLEAR_VERSION: Final = 1

@@ -139,7 +139,7 @@ class Heartbeats:
         self._all_ms: int | None = None  # when all groups were looked at; None: the next heartbeat does it
         self._rules = parts.model.rules
         self._log = get_logger("storage.heartbeat", node=parts.directory.identity.node_id)
-        self._told = ""
+        self._logged_failure = ""
         self.accepted = 0  # number of heartbeats that the coordinators have accepted
         self.removed = ""  # why nobody sends requests here any more; empty: the node is on the map, as far as is known
 
@@ -203,7 +203,7 @@ class Heartbeats:
         try:
             answer = await self._parts.link.call(ClusterStub, lambda stub: stub.NodeHeartbeat, request)
         except ServiceError as error:
-            self._tell(error.message)
+            self._log_failure(error.message)
             return
         if answer.superseded:
             self._parts.directory.start.withdraw()
@@ -211,10 +211,10 @@ class Heartbeats:
         self.removed = answer.message if answer.removed else ""
         if answer.accepted:
             self._book.accepted(due, self._clock.monotonic_ms())
-            self._told = ""
+            self._logged_failure = ""
             self.accepted += 1
         else:
-            self._tell(answer.message)
+            self._log_failure(answer.message)
         self._on_version(answer.map_version)
 
     def _facts_of_led(self) -> dict[int, Facts]:
@@ -260,7 +260,7 @@ class Heartbeats:
         )
         return (self._roles.role(group), machine.kept_row(SHARD_KEY), members, moving, *followed)
 
-    def _tell(self, reason: str) -> None:
-        if reason != self._told:
-            self._told = reason
+    def _log_failure(self, reason: str) -> None:
+        if reason != self._logged_failure:
+            self._logged_failure = reason
             self._log.warning("heartbeat failed", reason=reason)

@@ -16,8 +16,8 @@ from flotta_replica.codec import command_encoder
 from flotta_replica.registry import raise_revisions
 
 from flotta_storage.core import keys
+from flotta_storage.core.noted_changes import HistoryBegins
 from flotta_storage.core.shard_state import ShardState, encode_state, read_state
-from flotta_storage.watches.noted_changes import HistoryBegins
 
 RECOVERY: Final = "shard.takeover"
 RECOVERY_VERSION: Final = 1

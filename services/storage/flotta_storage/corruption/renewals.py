@@ -44,7 +44,7 @@ from flotta_storage.replicas.replica_table import Replica
 LOOK_S: Final = 0.1
 ASK_AGAIN_S: Final = 1.0
 SURVEY_MS: Final = 1_000
-TOLD_S: Final = 60.0  # `flotta status` shows a copied replica for this time
+NOTICE_KEPT_S: Final = 60.0  # `flotta status` shows a copied replica for this time
 SHOWN_MAX: Final = 4
 DAMAGE_FILE: Final = "damage.json"  # it is outside of RocksDB, because that is what is damaged
 _FILE: Final = re.compile(r"\S+\.sst")
@@ -100,7 +100,7 @@ class Renewals:
                 case.ended_s = now_s
                 self.renewed += 1
                 self._log.info("replica repaired", shard=case.shard_id)
-            elif now_s - case.ended_s > TOLD_S:
+            elif now_s - case.ended_s > NOTICE_KEPT_S:
                 del self._cases[group]
 
     def _damaged(self) -> Mapping[int, tuple[str, str]]:
@@ -139,7 +139,7 @@ class Renewals:
         elif role.is_leader:
             members = self._members(replica)
             others = await self._others(replica, members)
-            damaged = {one for one, answer in others.items() if _tells_damage(answer)}
+            damaged = {one for one, answer in others.items() if _reports_corruption(answer)}
             view = await self._duties.leader_view(replica)
             # From the map, because a replica that could not be opened does not know its members.
             candidates = Members(tuple(one for one in members if one not in damaged))
@@ -174,7 +174,7 @@ class Renewals:
         commit without it, and the leader has to send all rows."""
         members = self._members(replica)
         others = await self._others(replica, members)
-        if leader in others and _tells_damage(others[leader]):
+        if leader in others and _reports_corruption(others[leader]):
             return "the leader of its shard has unreadable rows, too"
         there = [
             one
@@ -255,7 +255,7 @@ class Renewals:
         )
 
 
-def _tells_damage(answer: pb.SurveyResponse) -> bool:
+def _reports_corruption(answer: pb.SurveyResponse) -> bool:
     """Whether a replica has unreadable rows. Earlier releases do not tell it of a failing disk."""
     return answer.damaged or answer.copy != pb.SurveyResponse.NONE
 
@@ -269,7 +269,9 @@ def _read_damage(folder: Path) -> tuple[Damage, ...]:
     except FileNotFoundError:
         return ()
     except (OSError, ValueError, TypeError) as error:
-        get_logger("storage.damage").warning("cannot read the record of earlier corruption", file=str(path), reason=str(error))
+        get_logger("storage.damage").warning(
+            "cannot read the record of earlier corruption", file=str(path), reason=str(error)
+        )
         return ()
 
 

@@ -19,9 +19,9 @@ from flotta_replica.codec import command_encoder
 from flotta_replica.dedup import sweep as sweep_dedup
 
 from flotta_storage.core import dedup, keys
+from flotta_storage.core.noted_changes import NotedChange
 from flotta_storage.core.rows import headers_of
 from flotta_storage.core.shard_state import read_state
-from flotta_storage.watches.noted_changes import NotedChange
 
 EXPIRE: Final = "kv.expire"
 EXPIRE_ROWS_MAX: Final = 4096

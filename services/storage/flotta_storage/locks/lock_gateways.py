@@ -49,7 +49,7 @@ class LockGateways:
         gateway.heard_ms = now_ms
         return gateway
 
-    def tell(self, gateway: LockGateway, claim_id: str, token: int, ttl_ms: int) -> None:
+    def queue_grant(self, gateway: LockGateway, claim_id: str, token: int, ttl_ms: int) -> None:
         """Queue a grant for the gateway. Token 0: the claim gets no lock."""
         self._grants += 1
         gateway.grants.append(Grant(number=self._grants, claim=claim_id, token=token, ttl_ms=ttl_ms))

@@ -245,7 +245,9 @@ class LockKeeper:
         if listen.keeper == self._name:
             gateway.has_heard(listen.heard)
         elif not listen.all:
-            self._tell(caller, gateway)  # the gateway learns who the keeper is, and then names all of its claims
+            self._reply_with_grants(
+                caller, gateway
+            )  # the gateway learns who the keeper is, and then names all of its claims
             return
         if listen.all:
             named = {*listen.claims, *(one.claim for one in listen.waiting)}
@@ -259,11 +261,11 @@ class LockKeeper:
                 self._wait_again(one, gateway, turn, now_ms, time_ms)
         before = self._listening.pop(gateway, None)
         if before is not None:
-            self._tell(before[1], gateway)
+            self._reply_with_grants(before[1], gateway)
         if lost:  # answered once it is durable, like all else
             turn.answers.append((caller, LockAnswer(keeper=self._name, lost=lost)))
         elif gateway.grants:
-            self._tell(caller, gateway)
+            self._reply_with_grants(caller, gateway)
         else:
             # Well before the gateway asks again.
             self._listening[gateway] = (now_ms + min(LISTEN_MS, caller.request.deadline_ms // 2 or LISTEN_MS), caller)
@@ -279,7 +281,7 @@ class LockKeeper:
         elif code != LockAnswer.WAITS:
             turn.refused.append((gateway, request.claim))
 
-    def _tell(self, caller: OpenLockRequest, gateway: LockGateway) -> None:
+    def _reply_with_grants(self, caller: OpenLockRequest, gateway: LockGateway) -> None:
         told = LockAnswer(keeper=self._name, grants=gateway.grants)
         caller.answer(replies.done(caller.request, told.SerializeToString()))
 
@@ -354,7 +356,7 @@ class LockKeeper:
             self._turns.popleft()
             for caller, answer in told.answers:
                 caller.answer(replies.done(caller.request, answer.SerializeToString()))
-            self._tell_outcomes(told)
+            self._deliver_outcomes(told)
 
     def _applied(self) -> int:
         """The number of this keeper's last entry in the rows, which has all earlier ones before it. 0: another keeper
@@ -370,19 +372,19 @@ class LockKeeper:
         self._turns.remove(turn)
         self._fail([caller for caller, _ in turn.answers], outcomes)
 
-    def _tell_outcomes(self, turn: _Turn) -> None:
+    def _deliver_outcomes(self, turn: _Turn) -> None:
         told: dict[LockGateway, None] = {}
         for claim in turn.granted:
             for gateway in self._gateways.of(claim.claim_id):
-                self._gateways.tell(gateway, claim.claim_id, claim.token, claim.ttl_ms)
+                self._gateways.queue_grant(gateway, claim.claim_id, claim.token, claim.ttl_ms)
                 told[gateway] = None
         for gateway, claim_id in turn.refused:
-            self._gateways.tell(gateway, claim_id, 0, 0)
+            self._gateways.queue_grant(gateway, claim_id, 0, 0)
             told[gateway] = None
         for gateway in told:
             listening = self._listening.pop(gateway, None)
             if listening is not None:
-                self._tell(listening[1], gateway)
+                self._reply_with_grants(listening[1], gateway)
 
     # --- time
 
@@ -418,7 +420,7 @@ class LockKeeper:
         for gateway, (until_ms, caller) in list(self._listening.items()):
             if now_ms >= until_ms:
                 del self._listening[gateway]
-                self._tell(caller, gateway)
+                self._reply_with_grants(caller, gateway)
         try:
             self._drop(self._gateways.silent(now_ms), now_ms, time_ms)
             self._table.expire(now_ms, time_ms)

@@ -4,9 +4,13 @@ Claims get a lock in the order in which they came. Only a claim that a new leade
 lose its turn. Later claims wait behind a waiting one, even if they could share the lock now. A read-write lock may have
 any number of readers at once.
 
-Invariants: the tokens of a lock only grow (`fencing_token.py`). `changes` has every row that must be stored before
-anybody is told. Waiting claims are not stored: the gateways name them to the next leader, each with its place in the
-queue. A lock in use is in memory; any other is read from its row when it is needed.
+Each grant has a fencing token: the shard's time in milliseconds, or the last token plus one if that is greater. So
+tokens rise even when a backup brings back a lock with an older token. A resource that refuses tokens below the highest
+it has seen is safe from clients that have lost the lock.
+
+Invariants: the tokens of a lock only grow. `changes` has every row that must be stored before any client gets a reply,
+so the next leader continues from the last token. Waiting claims are not stored: the gateways name them to the next
+leader, each with its place in the queue. A lock in use is in memory; any other is read from its row when it is needed.
 
 A *transient* lock has a row only while it is held. Then it is *retired*: its row is deleted, and one row that all
 retired locks share keeps the greatest of their tokens. Each new lock starts from that token.
@@ -26,8 +30,6 @@ from typing import Final, NamedTuple
 
 from flotta_cluster import namespace_rows
 from flotta_proto.flotta.locks_pb2 import LockAnswer, StoredClaim, StoredLock
-
-from flotta_storage.locks.fencing_token import next_token
 
 RESTS_MS: Final = 1_000
 """After a change of the leader, a lock that is held goes to no other claim for this time, so that waiting claims can
@@ -324,7 +326,7 @@ class LockTable:
 
     def _grant(self, claim: Claim, now_ms: int, time_ms: int) -> None:
         lock = claim.lock
-        claim.token = lock.token = next_token(lock.token, time_ms)
+        claim.token = lock.token = max(lock.token + 1, time_ms)
         self._add_holder(claim, now_ms)
         self._store(lock)
         stored = StoredClaim(claim=claim.claim_id, session=claim.session, reads=claim.reads, ttl_ms=claim.ttl_ms)

@@ -21,13 +21,13 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from flotta_replica.api import Command, Overlay, View
-from flotta_replica.codec import command_encoder, decode_value, encode_value
+from flotta_replica.codec import command_encoder, decode_value
 from flotta_replica.machine_header import read_header
 
 from flotta_storage.core import keys
+from flotta_storage.core.noted_changes import HistoryEnds
 from flotta_storage.core.shard_state import Stage, decode_state, encode_state, read_state
 from flotta_storage.split.open_splits import SLICE_BYTES, SLICE_ROWS, row_kinds
-from flotta_storage.watches.noted_changes import HistoryEnds
 
 START_HISTORY: Final = "kv.follow"
 SEAL: Final = "kv.seal"
@@ -76,11 +76,6 @@ end_history_payload = _without_arguments(END_HISTORY)
 def token_of(row: bytes) -> int:
     """The token in the row under `HISTORY_KEY`."""
     return int(_TOKEN.unpack(row)[0])
-
-
-def add_to_history(overlay: Overlay, revision: int, data_key: bytes, dedup_key: bytes) -> None:
-    """Note the rows that a write may have changed. `dedup_key`: empty if the write has no request id."""
-    overlay.put(keys.change_key(revision), encode_value([data_key, dedup_key]))
 
 
 def start_history(overlay: Overlay, command: Command) -> bool:

@@ -28,10 +28,10 @@ from flotta_replica.api import Command, Overlay
 from flotta_replica.codec import command_encoder, decode_value, encode_value
 
 from flotta_storage.core import keys
+from flotta_storage.core.noted_changes import HistoryBegins
 from flotta_storage.core.shard_state import ShardState, Stage, decode_state, encode_state
 from flotta_storage.merge.merge_source import CopyPhase, SourcePage
 from flotta_storage.split.open_splits import DATA, DEDUP, OpenSplit, encode_open_split
-from flotta_storage.watches.noted_changes import HistoryBegins
 
 START_MERGE: Final = "kv.absorb"
 COPY: Final = "kv.copy"

@@ -23,7 +23,7 @@ MARKS_MAX: Final = 20_000_000
 however few rows were returned."""
 
 
-def too_many_marks(returned: int, passed: int) -> str:
+def tombstone_notice(returned: int, passed: int) -> str:
     """The notice about marks; empty if all is well. `returned` and `passed`: rows and marks of all reads in a
     window."""
     if passed <= MARKS_MAX or passed <= MARKS_PER_ROW_MAX * returned:
@@ -31,7 +31,7 @@ def too_many_marks(returned: int, passed: int) -> str:
     return f"reads in the last minute skipped {passed:,} tombstones to return {returned:,} rows"
 
 
-class EngineFigures:
+class EngineStats:
     """`run()` is its one task."""
 
     def __init__(self, engine: RocksEngine) -> None:
@@ -63,5 +63,5 @@ class EngineFigures:
     def problem(self) -> str:
         """The notice for operators; empty while all is well."""
         first, last = self._window[0], self._window[-1]
-        found = too_many_marks(last.returned - first.returned, last.passed - first.passed)
+        found = tombstone_notice(last.returned - first.returned, last.passed - first.passed)
         return found and f"{found}; a compaction of this node removes them (POST /admin/ops/compact with target_nodes)"

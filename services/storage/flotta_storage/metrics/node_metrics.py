@@ -14,7 +14,7 @@ from prometheus_client.registry import Collector
 from flotta_storage.backend import Backend
 from flotta_storage.clocks.stamps import Stamps
 from flotta_storage.metrics.armada_metrics import ArmadaMetrics
-from flotta_storage.metrics.engine_stats import EngineFigures
+from flotta_storage.metrics.engine_stats import EngineStats
 from flotta_storage.metrics.table_metrics import TableMetrics
 from flotta_storage.replicas.replica_table import ReplicaTable
 from flotta_storage.requests.budget import Budget
@@ -116,8 +116,16 @@ class NodeMetrics:
             lambda: compactor.waiting
         )
         grown: tuple[tuple[str, str, Callable[[], int]], ...] = (
-            ("flotta_storage_rows_expired_total", "Expired rows removed by this node as a leader.", lambda: duties.swept),
-            ("flotta_storage_compactions_total", "Replicas compacted at an operator's request.", lambda: compactor.done),
+            (
+                "flotta_storage_rows_expired_total",
+                "Expired rows removed by this node as a leader.",
+                lambda: duties.swept,
+            ),
+            (
+                "flotta_storage_compactions_total",
+                "Replicas compacted at an operator's request.",
+                lambda: compactor.done,
+            ),
             (
                 "flotta_storage_leader_transfers_total",
                 "Leadership transfers by this node.",
@@ -136,7 +144,7 @@ class NodeMetrics:
         if backend.figures is not None:
             self._watch_engine(backend.figures)
 
-    def _watch_engine(self, figures: EngineFigures) -> None:
+    def _watch_engine(self, figures: EngineStats) -> None:
         gauge, counter = self._metrics.gauge, self._metrics.read_counter
         returned = "Rows that RocksDB's iterators returned."
         counter("flotta_storage_rows_returned_total", returned, lambda: figures.looks.returned)

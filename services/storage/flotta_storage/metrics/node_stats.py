@@ -17,7 +17,7 @@ FAILED: Final = frozenset((Status.RATE_LIMITED, Status.UNAVAILABLE, Status.TIMEO
 """Requests that the node could not serve. Gateways repeat many of them."""
 
 
-class NodeFigures:
+class NodeStats:
     def __init__(self, telemetry: NodeMetrics, replicas: ReplicaTable, stamps: Stamps) -> None:
         self._telemetry = telemetry
         self._replicas = replicas

@@ -32,6 +32,7 @@ from flotta_replica.codec import command_encoder
 
 from flotta_storage.clears.clear_command import FEW_BYTES, FEW_ROWS, delete_range, few_rows
 from flotta_storage.core import keys
+from flotta_storage.core.noted_changes import NotedChange
 from flotta_storage.core.rows import READ_AT_ONCE, encode_row, header_of
 from flotta_storage.core.shard_state import Stage, read_state
 from flotta_storage.mirrors.mirror_progress import (
@@ -42,7 +43,6 @@ from flotta_storage.mirrors.mirror_progress import (
     of_message,
     takes,
 )
-from flotta_storage.watches.noted_changes import NotedChange
 
 MIRROR: Final = "kv.mirror"
 MIRROR_VERSION: Final = 1

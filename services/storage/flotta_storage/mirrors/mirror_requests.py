@@ -57,7 +57,7 @@ class MirrorSteps:
                 continue
             replica, state, _ = found
             if not request.value:
-                self._tell(request, replica, answer)
+                self._reply_with_progress(request, replica, answer)
                 continue
             step = self._checked(request, replica, no_puts)
             size = OVERHEAD_BYTES + len(request.value)
@@ -90,7 +90,7 @@ class MirrorSteps:
             return replies.no_room(request, no_puts)
         return step
 
-    def _tell(self, request: Operation, replica: Replica, answer: Answer) -> None:
+    def _reply_with_progress(self, request: Operation, replica: Replica, answer: Answer) -> None:
         """Answer how far the shard has come, after a read barrier."""
 
         def done(state: ShardState | Reply) -> None:
@@ -104,17 +104,17 @@ class MirrorSteps:
         elif one.replica.mirror_progress() is None:
             self._propose(one, [begin_payload(one.epoch)], partial(self._begun, one))
         else:
-            self._go_on(one)
+            self._continue(one)
 
     def _begun(self, one: _Step, outcomes: list[Outcome]) -> None:
         outcome = outcomes[0]
         # ELSEWHERE: another request has made the shard a mirror's.
         if isinstance(outcome, Committed) and outcome.result.kind in (StepKind.DONE, StepKind.ELSEWHERE):
-            self._go_on(one)
+            self._continue(one)
         else:
             self._done(one, outcomes)
 
-    def _go_on(self, one: _Step) -> None:
+    def _continue(self, one: _Step) -> None:
         """Log the step, after an entry that raises the shard's revisions above those of the source if need be. The
         versions of its rows are not enough: deleted keys had versions too. A step that certainly cannot land any more
         is not logged."""

@@ -18,7 +18,7 @@ from flotta_storage.replicas.catching_up import CatchingUp, summary
 from flotta_storage.replicas.replica_table import ReplicaTable
 
 CHECK_MS = 500
-PATIENCE_CHECKS = 6  # checks for which a leader may be silent before operators get a notice
+SILENT_CHECKS_MAX = 6  # checks for which a leader may be silent before operators get a notice
 LAG_ENTRIES_MAX = 1_000  # committed entries that a replica of a ready node may still have to apply
 SYNC_SECONDS_MAX = 10  # a longer sync of the Raft log means that its disk does not answer
 LEADERLESS_CHECKS = 20  # checks in a row that find replicas without a leader before operators get a notice
@@ -73,7 +73,7 @@ class HealthMonitor:
         lags = {replica.group: self.catching_up.lag(replica) for replica in self._replicas}
         self.behind = summary(lacking, sum(lags[group] for group in lacking))
         self._unanswered = self._unanswered + 1 if lacking else 0
-        is_news = self._unanswered > PATIENCE_CHECKS or any(map(self.catching_up.is_behind, lacking))
+        is_news = self._unanswered > SILENT_CHECKS_MAX or any(map(self.catching_up.is_behind, lacking))
         self.notice = f"{self.behind}; do not restart another node until that is done" if is_news else ""
         self._problems = lagging(statuses, applied) + ([self.behind] if self.behind else [])
         self._leaderless = sum(one.replica in one.membership.voters and not one.leader for one in statuses)

@@ -20,6 +20,7 @@ from flotta_replica.api import Command, Overlay
 from flotta_replica.codec import command_encoder, decode_value, encode_value
 
 from flotta_storage.core import keys
+from flotta_storage.core.noted_changes import HistoryBegins
 from flotta_storage.core.shard_state import ShardState, Stage, decode_state, encode_state, read_state
 from flotta_storage.split.open_splits import (
     Child,
@@ -29,7 +30,6 @@ from flotta_storage.split.open_splits import (
     row_kinds,
     some_rows,
 )
-from flotta_storage.watches.noted_changes import HistoryBegins
 
 SPLIT: Final = "kv.split"
 SPLIT_VERSION: Final = 1

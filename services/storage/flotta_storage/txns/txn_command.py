@@ -29,6 +29,7 @@ from flotta_replica.dedup import CONFLICT, FINGERPRINT_BYTES, FRESH, DedupRun, f
 from flotta_replica.overlay import Layer
 
 from flotta_storage.core import dedup, keys
+from flotta_storage.core.noted_changes import NotedChange
 from flotta_storage.core.shard_state import ShardState, Stage, read_state
 from flotta_storage.txns.txn_steps import (
     ANSWER_BYTES_MAX,
@@ -39,7 +40,6 @@ from flotta_storage.txns.txn_steps import (
     TxnRows,
     holds,
 )
-from flotta_storage.watches.noted_changes import NotedChange
 
 TXN: Final = "kv.txn"
 TXN_VERSION: Final = 1

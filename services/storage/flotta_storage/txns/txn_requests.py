@@ -33,7 +33,7 @@ from flotta_storage.txns.txn_replies import SPREAD, txn_reply
 ANSWER_BYTES: Final = 16 << 10
 """Bytes that a transaction takes of the budget for its reply, whose size is not known yet."""
 
-TOLD_BYTES: Final = 1 << 20
+REPLY_BATCH_BYTES: Final = 1 << 20
 """Replies to reading transactions are collected up to this size, and then sent."""
 
 _ByShard = dict[tuple[int, int], tuple[Replica, list[Admitted]]]
@@ -115,7 +115,7 @@ class Transactions:
                     continue
                 told.append(reply)
                 taken, told_bytes = taken + size, told_bytes + len(reply.value)
-                if told_bytes >= TOLD_BYTES:
+                if told_bytes >= REPLY_BATCH_BYTES:
                     answer(told, taken)
                     told, taken, told_bytes = [], 0, 0
         if told:

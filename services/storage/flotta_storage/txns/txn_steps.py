@@ -152,7 +152,7 @@ class TxnRows:
         self._layer.delete(keys.data_key(key))
         self.changed[keys.data_key(key)] = None
 
-    def shown(self, key: bytes, header: RowHeader, value: bytes) -> KeyValue:
+    def reply_row(self, key: bytes, header: RowHeader, value: bytes) -> KeyValue:
         """The row as the answer shows it."""
         self._answer_bytes -= len(key) + len(value)
         if self._answer_bytes < 0:
@@ -209,7 +209,7 @@ def _get(rows: TxnRows, step: Any) -> StepResult:
         if one is not None:
             result.count = 1
             if not get.count_only:
-                result.rows.append(rows.shown(get.key, one[0], b"" if get.keys_only else value_of(one[1])))
+                result.rows.append(rows.reply_row(get.key, one[0], b"" if get.keys_only else value_of(one[1])))
         return result
     size = 0
     for key, header, raw in rows.range(get.key, get.range_end, reverse=get.reverse):
@@ -221,7 +221,7 @@ def _get(rows: TxnRows, step: Any) -> StepResult:
             break
         result.count += 1
         if not get.count_only:
-            result.rows.append(rows.shown(key, header, value))
+            result.rows.append(rows.reply_row(key, header, value))
     return result
 
 
@@ -229,7 +229,7 @@ def _put(rows: TxnRows, step: Any) -> StepResult:
     put: PutStep = step.put
     result = StepResult()
     if put.previous and (one := rows.row(put.key)) is not None:
-        result.rows.append(rows.shown(put.key, one[0], value_of(one[1])))
+        result.rows.append(rows.reply_row(put.key, one[0], value_of(one[1])))
     rows.put(put.key, put.value, put.ttl_ms)
     return result
 
@@ -247,7 +247,7 @@ def _delete(rows: TxnRows, step: Any) -> StepResult:
         found = [] if one is None else [(delete.key, one[0], value_of(one[1]))]
     for key, header, value in found:
         if delete.previous:
-            result.rows.append(rows.shown(key, header, value))
+            result.rows.append(rows.reply_row(key, header, value))
         rows.delete(key, header)
     result.count = len(found)
     return result

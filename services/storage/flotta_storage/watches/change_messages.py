@@ -10,10 +10,10 @@ from flotta_proto.flotta.storage_pb2 import ShardChanges
 from flotta_proto.flotta.watch_pb2 import Change, Range, Row
 
 from flotta_storage.core.keys import DATA_PREFIX
+from flotta_storage.core.noted_changes import NotedChange
 from flotta_storage.core.rows import header_of, value_of
 from flotta_storage.core.shard_state import ShardState
 from flotta_storage.watches.history import NoteRecord, Record
-from flotta_storage.watches.noted_changes import NotedChange
 
 PREFIX_BYTES: Final = len(DATA_PREFIX)
 

@@ -23,8 +23,8 @@ from typing import Any, Final, NamedTuple, Protocol
 
 from flotta_replica.recorder import Recorder
 
+from flotta_storage.core.noted_changes import HistoryBegins, HistoryEnds, NotedChange
 from flotta_storage.core.write_runs import WriteResults
-from flotta_storage.watches.noted_changes import HistoryBegins, HistoryEnds, NotedChange
 
 HISTORY_BYTES: Final = 64 << 20
 SLACK: Final = 64  # a full memory is cleared by this share of it at a time
@@ -97,7 +97,7 @@ class History:
                 size += sum(map(len, note.cleared or ()))
                 self._records.append(NoteRecord(note.revision, size, note))
                 self._grow(size)
-        self._share.tell(self._group)
+        self._share.notify(self._group)
 
     def applied_in_bulk(self, revision: int, now_ms: int, payloads: Sequence[bytes], results: Sequence[Any]) -> None:
         if type(results) is not WriteResults:
@@ -115,7 +115,7 @@ class History:
 
     def replaced(self) -> None:
         self._begin(self.revision())
-        self._share.tell(self._group)
+        self._share.notify(self._group)
 
     def end(self) -> None:
         self._machine.record(None)
@@ -164,12 +164,12 @@ class Histories:
         self._forget(group)
         history = self._by_group[group] = History(group, machine, self)
         machine.record(history)
-        self.tell(group)
+        self.notify(group)
 
     def end(self, group: int) -> None:
         """The replica serves no requests any more."""
         self._forget(group)
-        self.tell(group)
+        self.notify(group)
 
     def keep_sealed(self, group: int, history: History, revision: int) -> None:
         self._sealed.append(history)
@@ -182,7 +182,7 @@ class Histories:
     def of(self, group: int) -> History | None:
         return self._by_group.get(group)
 
-    def tell(self, group: int) -> None:
+    def notify(self, group: int) -> None:
         if group in self.awaited:
             self.on_news(group)
 

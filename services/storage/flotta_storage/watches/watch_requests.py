@@ -103,7 +103,7 @@ class ShardWatches:
             elif request.changes.HasField("after"):
                 self._begin(request, partial(self._dated, answer) if request.changes.strong else answer)
             else:
-                self._tell_revision(request, answer)
+                self._reply_with_revision(request, answer)
 
     def close(self) -> None:
         """Answer all requests, so that gateways turn to other nodes."""
@@ -118,20 +118,20 @@ class ShardWatches:
 
     # --- requests
 
-    def _tell_revision(self, request: Operation, answer: Answer) -> None:
+    def _reply_with_revision(self, request: Operation, answer: Answer) -> None:
         found = self._shards.admit(request, has_key=False)
         if isinstance(found, Reply):
             answer([found], 0)
             return
 
-        def tell() -> None:
+        def reply() -> None:
             replica, state = self._shard_of(request)
             if replica is None or state is None:
                 answer([replies.moved(request, self._shards.hints)], 0)
             else:
                 answer([_done(request, state, replica.applied_revision())], 0)
 
-        self._after_barrier(found[0], request, answer, tell)
+        self._after_barrier(found[0], request, answer, reply)
 
     def _begin(self, request: Operation, answer: Answer) -> None:
         replica, state = self._shard_of(request)
@@ -162,10 +162,10 @@ class ShardWatches:
         role = self._groups.role(replica.group)
         return None if role is not None and role.is_leader else replies.not_leader(request, self._shards.hints, role)
 
-    def _after_barrier(self, replica: Replica, request: Operation, answer: Answer, tell: Callable[[], None]) -> None:
+    def _after_barrier(self, replica: Replica, request: Operation, answer: Answer, then: Callable[[], None]) -> None:
         def done(outcome: ReadOutcome) -> None:
             if isinstance(outcome, ReadReady):
-                tell()
+                then()
             else:
                 answer([replies.without_result(request, outcome, self._shards.hints)], 0)
 
@@ -255,9 +255,9 @@ class ShardWatches:
         is_first = not self._changed
         self._changed[group] = None
         if is_first:
-            self._later(self._tell)
+            self._later(self._answer_changed)
 
-    def _tell(self) -> None:
+    def _answer_changed(self) -> None:
         changed, self._changed, self._step_bytes = self._changed, {}, 0
         for group in changed:
             self._look(group, self._reply)

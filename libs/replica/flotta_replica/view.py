@@ -1,0 +1,20 @@
+"""Read access to rows: the interface that engines and overlays share."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Protocol
+
+Row = tuple[bytes, bytes]
+"""A key and its value."""
+
+
+class View(Protocol):
+    """The rows of one space, in the bytewise order of their keys."""
+
+    def get(self, key: bytes) -> bytes | None: ...
+
+    def multi_get(self, keys: Sequence[bytes]) -> list[bytes | None]: ...
+
+    def scan(self, low: bytes, high: bytes | None, *, reverse: bool = False, limit: int | None = None) -> Iterator[Row]:
+        """Rows with low <= key < high. With `high=None` the scan goes to the last row."""

@@ -1,0 +1,60 @@
+"""The registry of all commands in a shard's log. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from flotta_replica.api import Command, Overlay, VectorHandler
+from flotta_replica.registry import Registry
+
+from flotta_storage.backups.restored_rows import LOAD, LOAD_VERSION, load_rows
+from flotta_storage.calls.calls_command import CALLS, CALLS_VERSION, apply_calls
+from flotta_storage.clears.clear_command import CLEAR, CLEAR_VERSION, apply_clears
+from flotta_storage.core import keys
+from flotta_storage.core.commands import apply_members, apply_writes
+from flotta_storage.core.unsafe_recovery import RECOVERY, RECOVERY_VERSION, apply_recoveries
+from flotta_storage.core.write_runs import apply_write_runs
+from flotta_storage.core.writes import WRITE, WRITE_VERSION
+from flotta_storage.expiry.expire_command import EXPIRE, apply_careful_expiries, apply_expiries
+from flotta_storage.merge import merge_source, merge_target
+from flotta_storage.mirrors.mirror_command import MIRROR, MIRROR_VERSION, REOPEN, REOPEN_VERSION, apply_steps, reopen
+from flotta_storage.mirrors.request_ids import IMPORT, IMPORT_VERSION, import_ids
+from flotta_storage.mirrors.term_log import TERM, TERM_VERSION, record_term
+from flotta_storage.split.split_commands import PRUNE, PRUNE_VERSION, SPLIT, SPLIT_VERSION, prune_rows, split_shard
+from flotta_storage.txns.txn_command import TXN, TXN_VERSION, apply_txns
+
+
+def new_registry() -> Registry:
+    registry = Registry(spares_lost_rows=True)
+    registry.vector(WRITE, version=WRITE_VERSION)(apply_writes)
+    registry.vector(EXPIRE, version=1)(apply_expiries)
+    registry.vector(EXPIRE, version=2)(apply_careful_expiries)
+    registry.vector(CLEAR, version=CLEAR_VERSION)(apply_clears)
+    registry.vector(MIRROR, version=MIRROR_VERSION)(apply_steps)
+    registry.vector(REOPEN, version=REOPEN_VERSION)(one_by_one(reopen))
+    registry.vector(IMPORT, version=IMPORT_VERSION)(one_by_one(import_ids))
+    registry.vector(TERM, version=TERM_VERSION)(one_by_one(record_term))
+    registry.vector(TXN, version=TXN_VERSION)(apply_txns)
+    registry.vector(CALLS, version=CALLS_VERSION)(apply_calls)
+    registry.vector(LOAD, version=LOAD_VERSION)(one_by_one(load_rows))
+    registry.vector(SPLIT, version=SPLIT_VERSION)(one_by_one(split_shard))
+    registry.vector(PRUNE, version=PRUNE_VERSION)(one_by_one(prune_rows))
+    registry.vector(RECOVERY, version=RECOVERY_VERSION)(apply_recoveries)
+    registry.vector(merge_source.START_HISTORY, version=merge_source.VERSION)(one_by_one(merge_source.start_history))
+    registry.vector(merge_source.SEAL, version=merge_source.VERSION)(one_by_one(merge_source.seal))
+    registry.vector(merge_source.END_HISTORY, version=merge_source.VERSION)(one_by_one(merge_source.end_history))
+    registry.vector(merge_target.START_MERGE, version=merge_target.VERSION)(one_by_one(merge_target.start_merge))
+    registry.vector(merge_target.COPY, version=merge_target.VERSION)(one_by_one(merge_target.copy))
+    registry.vector(merge_target.MERGE, version=merge_target.VERSION)(one_by_one(merge_target.merge))
+    registry.vector(merge_target.CANCEL_MERGE, version=merge_target.VERSION)(one_by_one(merge_target.cancel_merge))
+    registry.bulk(apply_write_runs)
+    registry.on_members(apply_members)
+    for row_key in (keys.SHARD_KEY, keys.SPLIT_KEY, keys.HISTORY_KEY, keys.MERGE_KEY, keys.MIRROR_KEY, keys.TERMS_KEY):
+        registry.keep_row(row_key)
+    return registry
+
+
+def one_by_one(apply: Callable[[Overlay, Command], Any]) -> VectorHandler:
+    """The handler of a run of entries that are applied one after the other."""
+    return lambda overlay, commands: [apply(overlay, command) for command in commands]
