@@ -51,8 +51,8 @@ class EntryKind(enum.IntEnum):
 
 @dataclass(slots=True)
 class LogEntry:
-    """A committed entry of the log. Nobody changes it. It is not a frozen class, since those take four times as long to
-    create."""
+    """A committed entry of the log. It must not be changed. It is not a frozen class, since those take four times as
+    long to create."""
 
     index: int
     term: int
@@ -91,7 +91,7 @@ class EntryRun(Sequence[LogEntry]):
 
 
 class SnapshotSource(Protocol):
-    """A frozen view of a replica's state at `index`. One worker thread reads and closes it, while the machine goes on
+    """A frozen view of a replica's state at `index`. One worker thread reads and closes it, while the machine keeps
     applying entries."""
 
     index: int
@@ -154,7 +154,7 @@ class StateMachine(Protocol):
     def restore(self) -> SnapshotSink: ...
 
     def destroy(self) -> None:
-        """Delete the state for good. The log has the replica's tombstone by then."""
+        """Delete the state permanently. The log has the replica's tombstone by then."""
 
 
 class RejectReason(enum.Enum):
@@ -209,8 +209,8 @@ class Rejected:
 
 @dataclass(frozen=True, slots=True)
 class Unknown:
-    """Nobody here knows the outcome; `reason` says why. A proposal may have been committed, or may still be. A read
-    barrier only had no answer in time."""
+    """This node does not know the outcome; `reason` says why. A proposal may have been committed, or may still be. A
+    read barrier only had no answer in time."""
 
     reason: str
 
@@ -229,11 +229,11 @@ ReadOutcome = ReadReady | Rejected | Unknown
 
 
 class UnsafeRecovery(NamedTuple):
-    """The arguments of `RaftHost.recover_group`: one replica goes on alone after its group has lost its quorum."""
+    """The arguments of `RaftHost.recover_group`: one replica continues alone after its group has lost its quorum."""
 
     from_replica: int  # the present id of that replica
     replica: int  # the new id that it gets
-    term_min: int  # it goes on in a greater term than this
+    term_min: int  # it continues in a term above this one
     payloads: Sequence[bytes]  # entries that follow its log, committed at once
 
 

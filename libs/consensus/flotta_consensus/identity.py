@@ -173,7 +173,7 @@ class DataDirectory:
 @dataclass(frozen=True, slots=True)
 class PeerRecord:
     """`level` is None until the peer has connected to this node; a peer of an early release then has level 0. `start`
-    is None until the peer has told it, which early releases never do."""
+    is None until the peer has reported it, which early releases never do."""
 
     node_id: str
     store_id: str

@@ -102,7 +102,7 @@ class LinkTransport:
         self._close_incoming()
 
     def end_streams(self) -> None:
-        """End the links and streams of peers, and tell the peers to come back later. Otherwise a server that stops
+        """Close the links and streams of peers, and ask the peers to retry later. Otherwise a server that stops
         would wait for them."""
         self.service.end_streams()
         self._close_incoming()

@@ -38,8 +38,8 @@ class HostOptions:
     entry_bytes_max: int = 32 << 20
     snapshot_timeout_ticks: int = 600  # a snapshot for a follower is given up after so long without progress
     timer_ms: int = 25  # how often deadlines are looked at while requests wait
-    # A follower learns of a commit up to this much late. Each replica, the leader too, applies an entry that nobody
-    # waits for up to this much after it knows of the commit.
+    # A follower learns of a commit up to this much late. Each replica, the leader too, applies an entry with no
+    # waiter up to this much after it knows of the commit.
     apply_delay_ms: int = 0
     limits: DriverLimits = field(default_factory=DriverLimits)  # `entry_bytes_max` above replaces the one in it
 

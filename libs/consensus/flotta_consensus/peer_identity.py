@@ -71,7 +71,7 @@ class PeerAnswer:
 
 Identify = Callable[[str, raft_pb2.Identity, int], Awaitable[PeerAnswer | None]]
 """(address, own identity, timeout in ms): asks the process at an address for its identity. An empty message does not
-tell who asks. The result is None without a valid answer in time."""
+identify the sender. The result is None without a valid answer in time."""
 
 
 def start_in_message(message: raft_pb2.Start) -> Start | None:
@@ -169,7 +169,7 @@ class PeerGuard:
 
     def has_valid_token(self, metadata: Mapping[str, str]) -> bool:
         given = metadata.get(TOKEN_KEY, "").encode()
-        right = [hmac.compare_digest(given, token) for token in self._tokens]  # all, so that the time tells nothing
+        right = [hmac.compare_digest(given, token) for token in self._tokens]  # all, to prevent timing attacks
         return any(right)
 
     async def admit_stream(self, metadata: Mapping[str, str]) -> int:

@@ -3,7 +3,7 @@
 The peer sends its identity when it accepts the link. After that is checked the link is *bound*: the Raft host's frames
 go to it without Python. Earlier frames wait here in a bounded queue, which drops the oldest first. After a failed
 attempt to connect, and at the end of a link, all are dropped, since Raft repeats what still matters. Each time the host
-is told that the peer is unreachable.
+is notified that the peer is unreachable.
 """
 
 from __future__ import annotations
@@ -108,7 +108,7 @@ class PeerLink:
         self._wanted.set()
 
     def close(self, reason: str) -> None:
-        """End the present link. `run` goes on."""
+        """Close the current link. `run` continues."""
         link, self._link = self._link, None
         if link is not None:
             self._links.close(link, reason)

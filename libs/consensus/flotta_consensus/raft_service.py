@@ -42,7 +42,7 @@ class RaftTransportService(raft_pb2_grpc.RaftTransportServicer):
         self.target = None
 
     def end_streams(self) -> None:
-        """End the streams of peers, and tell them to come back later."""
+        """Close the streams of peers, and ask them to retry later."""
         self.detach()
         for stream in self._streams:
             stream.cancel()

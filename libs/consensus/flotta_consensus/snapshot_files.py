@@ -78,7 +78,7 @@ class SnapshotFiles:
         return SnapshotManifest(group, source.index, size, digest.digest(), path.name)
 
     def delete_built(self, group: int, first_kept: int) -> None:
-        """Delete the files of states before `first_kept`; 0: all. Streams go on reading files that they have opened."""
+        """Delete the files of states before `first_kept`; 0: all. Streams keep reading files that they have opened."""
         for entry in self.built_dir.iterdir():
             if is_superseded(entry.name, group, first_kept):
                 entry.unlink(missing_ok=True)

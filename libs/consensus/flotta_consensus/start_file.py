@@ -72,7 +72,7 @@ class StartFile:
     def withdraw(self) -> None:
         """Restore the file and never write it again, since peers refused this start as that of a copy. Otherwise a copy
         that is started again and again would overtake the original."""
-        with self._writing, suppress(OSError):  # the process ends with the refusal, which tells what to do
+        with self._writing, suppress(OSError):  # the process exits with the refusal, which says what to do
             self._is_withdrawn = True
             if self._last is None:
                 self._files.delete(self._path)

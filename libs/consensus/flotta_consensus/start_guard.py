@@ -1,7 +1,7 @@
 """Ends one of two processes that work with copies of the same data directory, since disks and machines get copied.
 Their peers find out once they hear from both.
 
-A process asks its peers whether it may work (`check`), tells them that it does (`announce`), and repeats that every
+A process asks its peers whether it may work (`check`), announces that it does (`announce`), and repeats that every
 minute (`keep`). As a peer it lets others in (`admit`).
 
 Invariants:
@@ -52,7 +52,7 @@ AT_ONCE = 32  # questions at a time
 
 
 class Superseded(StartupError):
-    """This process must end: its data directory is an older copy, or another process goes on with a copy."""
+    """This process must exit: its data directory is an older copy, or another process continues with a copy."""
 
 
 class Objection(NamedTuple):
@@ -63,7 +63,7 @@ class Objection(NamedTuple):
 
 
 class StartGuard:
-    """`restarted` is called with the number of each peer that was restarted. `is_linked` tells whether a peer has a
+    """`restarted` is called with the number of each peer that was restarted. `is_linked` returns whether a peer has a
     link to this process."""
 
     def __init__(
@@ -143,7 +143,7 @@ class StartGuard:
 
     async def check(self, node_nums: Iterable[int]) -> None:
         """Ask these peers, and the process at the former address, whether this process may work. Superseded if one of
-        them objects for good, or still objects after the previous process had time to end."""
+        them objects permanently, or still objects after the previous process had time to exit."""
         loop = asyncio.get_running_loop()
         give_up = loop.time() + CONFLICT_MS / 1000
         while sentence := await self._former():
@@ -157,10 +157,10 @@ class StartGuard:
             await asyncio.sleep(AGAIN_MS / 1000)
 
     async def announce(self, node_nums: Iterable[int]) -> None:
-        """Tell these peers that this process votes and leads from now on. They record its start. Call this after
-        `check`. Superseded if another process must go on instead.
+        """Announce to these peers that this process votes and leads from now on. They record its start. Call this after
+        `check`. Superseded if another process must continue instead.
 
-        Peers that did not answer `check` are left out: the first link tells them."""
+        Peers that did not answer `check` are left out: they learn it from the first link."""
         await self._present_start([number for number in node_nums if number not in self._silent])
         await to_thread(self._directory.start.settle)
 
@@ -174,8 +174,8 @@ class StartGuard:
         return Superseded(text)
 
     async def keep(self, node_nums: Callable[[], Iterable[int]]) -> None:
-        """Raise the number of this start every minute, and show it to the peers. Raises Superseded if another process
-        must go on instead."""
+        """Raise the number of this start every minute, and send it to the peers. Raises Superseded if another process
+        must continue instead."""
         loop = asyncio.get_running_loop()
         raise_at = loop.time() + self._raise_every_ms / 1000
         while True:
@@ -191,8 +191,8 @@ class StartGuard:
             await self._present_start(list(node_nums()))
 
     async def _present_start(self, node_nums: list[int]) -> None:
-        """Show these peers the start of this process until none objects, but no longer than `LINGER_MS`. Superseded if
-        another process must go on instead."""
+        """Send these peers the start of this process until none objects, but no longer than `LINGER_MS`. Superseded if
+        another process must continue instead."""
         loop = asyncio.get_running_loop()
         give_up = loop.time() + LINGER_MS / 1000
         while problem := self._objection(answers := await self._ask(node_nums)):
@@ -203,7 +203,8 @@ class StartGuard:
             await asyncio.sleep(AGAIN_MS / 1000)
 
     async def _outlasts(self, answers: list[PeerAnswer]) -> bool:
-        """Whether this process goes on, though a peer knows a later start. It then raises its number above that one."""
+        """Whether this process continues, though a peer knows a later start. It then raises its number above that
+        one."""
         now = self._directory.start.now
         known = [answer.known_start for answer in answers if answer.known_start is not None]
         others = [start for start in known if start.start_id != now.start_id]

@@ -1,8 +1,8 @@
 """The interface of transports, which carry Raft frames and snapshots between processes.
 
 - Frames to a node may be lost, and a few may overtake others. Snapshots travel apart from them.
-- A transport never blocks its caller. Its queues are bounded: the oldest frames are dropped, and the host is told that
-  the node is unreachable.
+- A transport never blocks its caller. Its queues are bounded: the oldest frames are dropped, and the host is notified
+  that the node is unreachable.
 - A transport delivers frames of a peer only after it has checked and recorded the peer's identity.
 """
 
@@ -33,7 +33,7 @@ class Transport(Protocol):
     """Frames that are sent before `run` wait in a queue. `run` serves until it is cancelled."""
 
     def attach(self, receiver: Receiver, incoming_dir: Path, host: flotta_native.RaftHost) -> None:
-        """Deliver to `receiver` until `detach`. At other times peers are told to come back later. The transport may
+        """Deliver to `receiver` until `detach`. At other times peers are asked to retry later. The transport may
         exchange frames with `host` directly; the caller passes those that `host.poll` returns to `send`."""
 
     def detach(self) -> None: ...

@@ -82,13 +82,14 @@ class FrozenEngineView(EngineView, FrozenView, Protocol): ...
 
 
 class Writes(Protocol):
-    """Tells which writes to a space are on disk. Each write has a number, higher than those of all writes before it."""
+    """Tracks which writes to a space are on disk. Each write has a number, higher than those of all writes before
+    it."""
 
     def last(self) -> int:
         """The number of the last write; 0 if this process has made none."""
 
     def flushed(self) -> int:
-        """All writes up to this number are on disk, whoever ordered the flush."""
+        """All writes up to this number are on disk, whatever triggered the flush."""
 
 
 class Engine(Protocol):

@@ -8,7 +8,7 @@ SENTENCE_CHARS_MAX: Final = 500
 
 
 class MachineError(RuntimeError):
-    """An invariant of the state machine is broken. The process must end; no code may catch this error and go on."""
+    """An invariant of the state machine is broken. The process must exit; no code may catch this error and continue."""
 
 
 class UnknownCommandError(MachineError):
@@ -37,7 +37,7 @@ class CommandError(Exception):
 
 
 def sentence(error: BaseException) -> str:
-    """The text of an error of somebody else's function, limited and safe to encode."""
+    """The message of an error in a user's function, limited and safe to encode."""
     try:
         text = str(error)
     except Exception as worse:

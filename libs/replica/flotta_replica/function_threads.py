@@ -13,7 +13,7 @@ from collections.abc import Callable
 from queue import SimpleQueue
 from typing import Any, Final, TypeVar
 
-THREADS: Final = 4  # a function that hangs in native code occupies one for good
+THREADS: Final = 4  # a function that hangs in native code occupies one permanently
 T = TypeVar("T")
 
 
@@ -69,8 +69,8 @@ class FunctionThreads:
         self._unfinished = 0
 
     def begin(self, work: Callable[[], T]) -> asyncio.Future[T]:
-        """Run a function as soon as a thread is free, and return a future of its result. Cancel the future if nobody
-        waits for it any more: the function still runs, and its result is dropped."""
+        """Run a function as soon as a thread is free, and return a future of its result. Cancel the future if it is no
+        longer needed: the function still runs, and its result is dropped."""
         self._unfinished += 1
         if len(self._threads) < min(self._unfinished, self._most):
             self._threads.append(

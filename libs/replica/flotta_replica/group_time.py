@@ -1,7 +1,7 @@
 """The time of a replicated group, which may be ahead of the clocks. No clock is read here.
 
-Group time never goes back. If it is ahead, for example because a clock was wrong, it goes on from there at the speed of
-real time. So expiry times keep their distance, and nobody waits until the clocks have caught up.
+Group time never goes back. If it is ahead, for example because a clock was wrong, it advances from there at the speed
+of real time. So expiry times keep their distance, and nothing has to wait for the clocks to catch up.
 """
 
 from __future__ import annotations

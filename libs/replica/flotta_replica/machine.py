@@ -192,7 +192,7 @@ class Machine:
         self._on_kept = changed
 
     def record(self, recorder: Recorder | None) -> None:
-        """Tell `recorder` of all changes from now on. None: tell nobody."""
+        """Report all changes to `recorder` from now on. None: stop reporting."""
         self._recorder = recorder
 
     def freeze(self) -> FrozenView:
@@ -306,7 +306,7 @@ class Machine:
             return self._executor.execute(DamagedView(self._view), self._kept, self._header, entries)
 
     def _spares_lost_rows(self) -> bool:
-        """Whether commands go on without damaged rows, because no other replica has them either."""
+        """Whether commands continue without corrupt rows, because no other replica has them either."""
         members = self._header.members
         is_alone = len(members.voters) == 1 and not members.learners and not members.outgoing
         return is_alone and self._registry.spares_lost_rows

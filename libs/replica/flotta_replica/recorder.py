@@ -1,6 +1,6 @@
-"""The recorder of a machine, which is told everything that its entries have changed.
+"""The recorder of a machine, which is notified of everything that its entries change.
 
-The recorder is told in the same step, right after the engine's write. So a change that it knows can be read, and no
+The recorder is notified in the same step, right after the engine's write. So a change that it knows can be read, and no
 change is missing that can be read. Invariant: the machine works the same with and without a recorder.
 """
 

@@ -3,7 +3,7 @@ tasks.
 
 `open_backend` opens the records of replicas, then their state machines, then the Raft log, and refuses what does not
 fit together. If there are replicas, `Backend.run` first waits for the coordinators to say what has become of their
-shards, and goes on without an answer after two seconds. It starts the Raft host, and finishes what a crash has
+shards, and continues without an answer after two seconds. It starts the Raft host, and finishes what a crash has
 interrupted. Invariant: requests are taken only while the host runs.
 """
 
@@ -148,7 +148,7 @@ class Backend:
         supervisor.spawn("heartbeats", self.heartbeats.run())
         supervisor.spawn("health", self.health.run())
         supervisor.spawn("compaction", self.compactor.run())
-        for name, part in (("engine figures", self.figures), ("renewals", self.renewals), ("upkeep", self._upkeep)):
+        for name, part in (("engine stats", self.figures), ("renewals", self.renewals), ("upkeep", self._upkeep)):
             if part is not None:
                 supervisor.spawn(name, part.run())
 
@@ -174,7 +174,7 @@ class Backend:
         self._connect_to_members()
 
     def _connect_to_members(self) -> None:
-        """Connect to all nodes that have replicas of the same shards. Nodes tell each other their release level when
+        """Connect to all nodes that have replicas of the same shards. Nodes exchange their release levels when
         they first connect, and a new leader has to know the level of every member at once, even if one is away by
         then."""
         view, mine = self._parts.model.view, self._parts.directory.identity.node_num

@@ -49,7 +49,8 @@ class StorageSettings(TracedSettings):
     )
     coordinators: AddressList = COORDINATORS
     data_dir: Path = Field(
-        default=Path("data/node-1"), description="Directory for this node's identity, Raft log and rows. It must not be shared."
+        default=Path("data/node-1"),
+        description="Directory for this node's identity, Raft log and rows. It must not be shared.",
     )
     memory_bytes: MemoryBytes = Field(
         default=MEMORY_BYTES_DEFAULT,
@@ -80,12 +81,10 @@ class StorageSettings(TracedSettings):
     )
     operation_bytes_max: SizeBytes = Field(
         default=256 << 20,
-        description="Maximum bytes of in-flight requests and unsent replies. Above that, the node refuses requests with "
-        "RATE_LIMITED.",
+        description="Maximum bytes of in-flight requests and unsent replies. Above that, the node refuses requests "
+        "with RATE_LIMITED.",
     )
-    operation_timeout_ms: DurationMs = Field(
-        default=5_000, description="Timeout for requests that have no deadline."
-    )
+    operation_timeout_ms: DurationMs = Field(default=5_000, description="Timeout for requests that have no deadline.")
     operation_timeout_max_ms: DurationMs = Field(
         default=60_000, description="Maximum timeout of a request, regardless of its deadline."
     )

@@ -18,7 +18,7 @@ HEARD_MS = 10_000
 
 def out_of_bounds(wall_ms: int, peer_wall_ms: Sequence[int], skew_max_ms: int) -> bool:
     """Whether `wall_ms` differs by more than `skew_max_ms` from more than half of the peers' clocks. Without peers it
-    is never out of bounds. A storage node whose clock is out of bounds tells its operators, and serves as before."""
+    is never out of bounds. A storage node whose clock is out of bounds raises a notice, and serves as before."""
     apart = sum(abs(wall_ms - peer_ms) > skew_max_ms for peer_ms in peer_wall_ms)
     return 2 * apart > len(peer_wall_ms)
 

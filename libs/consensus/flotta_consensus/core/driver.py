@@ -289,7 +289,7 @@ class Driver(GroupSnapshots):
                 group.built = None
                 group.want_snapshot(value)
         if name == "outcome_unknown":
-            # A snapshot replaced the entry at the proposal's index: nobody here knows whose entry that was.
+            # A snapshot replaced the entry at the proposal's index: this node cannot know whose entry that was.
             self._waiters.resolve(value, Unknown(text))
         else:
             self._effects.events.append(HostEvent(number, name, value, text))

@@ -34,13 +34,14 @@ from flotta_consensus.core.read_barriers import GroupReads
 _NORMAL = EntryKind.NORMAL
 HostApply = tuple[int, int, int, int, int, Any]
 """(group, index, term, request id, kind, payload), as `RaftHost.poll` returns it. The kinds are in `HostCodes`. Plain
-puts have the revision that their client was told in place of the request id."""
+puts have the revision that their client received in place of the request id."""
 PlainApplied = Callable[[Sequence[int], Sequence[Any]], None]
-"""(revisions, results): the revisions that the host told clients, and the state machine's results for their entries."""
+"""(revisions, results): the revisions that the host returned to clients, and the state machine's results for their
+entries."""
 
 
 class GroupError(RuntimeError):
-    """An invariant is broken. The host must end, since going on could spread the damage."""
+    """An invariant is broken. The host must stop, since continuing could spread corruption."""
 
 
 class GroupPhase(enum.Enum):
@@ -168,7 +169,7 @@ class Applier:
         size = 0
         codes = self._codes
         normal, told, plain = codes.apply_normal, codes.apply_told, codes.apply_plain
-        answered: dict[int, int] = {}  # plain puts: the revision that the client was told, by index
+        answered: dict[int, int] = {}  # plain puts: the revision that the client received, by index
         for position, (_, index, term, request_id, kind, payload) in enumerate(items):
             if index < next_index:
                 if kind == codes.apply_snapshot:
@@ -185,7 +186,7 @@ class Applier:
                 entries.append(LogEntry(index, term, _NORMAL, payload))
                 size += len(payload)
                 if kind == told:
-                    request_id = -request_id  # tells `Waiters.committed` that the client has its answer
+                    request_id = -request_id  # signals to `Waiters.committed` that the client has its answer
                 elif kind == plain:
                     answered[index], request_id = request_id, 0
             elif kind == codes.apply_conf:
@@ -224,7 +225,7 @@ class Applier:
                 yield group, index + place, term, revision and revision + place, kind, payload
 
     def _apply_run(self, group: Group, entries: EntryRun, revision: int) -> None:
-        """`revision`: what the client of the first entry was told; 0: the host has answered none of these entries."""
+        """`revision`: what the client of the first entry received; 0: the host has answered none of these entries."""
         for start in range(0, len(entries), self._entries_max):
             batch = entries[start : start + self._entries_max]
             results = self._apply_batch(group, batch)

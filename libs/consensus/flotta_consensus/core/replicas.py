@@ -103,7 +103,7 @@ class Replicas:
         self._groups[group] = opened
 
     def remove_group(self, group: int, done: Callable[[], None]) -> None:
-        """Remove a replica for good: its id gets a durable tombstone, then its state is destroyed, then `done` is
+        """Remove a replica permanently: its id gets a durable tombstone, then its state is destroyed, then `done` is
         called. Requests that wait for it are answered now."""
         removing = self._touch(self._open(group))
         removing.phase = GroupPhase.REMOVING

@@ -89,7 +89,7 @@ def judge(known: Start | None, shown: Start | None) -> Judgement:
 
 
 def objection(witness: str, mine: str, known: Start | None, shown: Start) -> str:
-    """Why the process of node `mine` may not go on; empty if it may. The process has shown its start to the node
+    """Why the process of node `mine` may not continue; empty if it may. The process has presented its start to the node
     `witness`, which has answered with the start `known`. If the witness lets the process in, `known` is the start that
     was shown. Otherwise it is another one, which the witness remembers. So an ordinary restart gets no objection."""
     if known is None or known.start_id == shown.start_id:
@@ -98,12 +98,12 @@ def objection(witness: str, mine: str, known: Start | None, shown: Start) -> str
 
 
 def outlasts(mine: Start, other: Start, with_me: int, with_others: int) -> bool:
-    """Whether this process goes on, though some peers remember `other` as the newest start of its data directory. Both
-    processes work, since a network failure hid them from each other when the second one began.
+    """Whether this process continues, though some peers remember `other` as the newest start of its data directory.
+    Both processes work, since a network failure hid them from each other when the second one began.
 
-    The process with the greater number goes on at first, so that at most one of them ends. The one with the smaller
-    number goes on if more peers remember it, or if as many do and its `start_id` is smaller. Then it raises its number
-    above that of `other`, which makes the other process end."""
+    The process with the greater number continues at first, so that at most one of them exits. The one with the smaller
+    number continues if more peers remember it, or if as many do and its `start_id` is smaller. Then it raises its
+    number above that of `other`, which makes the other process exit."""
     if (mine.number, mine.start_id) > (other.number, other.start_id):
         return True
     return with_me > with_others or (with_me == with_others and mine.start_id < other.start_id)

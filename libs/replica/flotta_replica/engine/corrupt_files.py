@@ -1,8 +1,8 @@
 """Remembers which files of a RocksDB directory are damaged.
 
 After a compaction has met such a file, RocksDB takes no more writes, for any space, and it would meet the same file
-again after each start. So the next start opens RocksDB in a mode that goes on after such errors, until the damaged file
-is gone together with its column family.
+again after each start. So the next start opens RocksDB in a mode that continues after such errors, until the damaged
+file is gone together with its column family.
 
 Invariant: a file that stops RocksDB is recorded before the error about it is raised, unless the disk cannot take the
 record. After a read error, only `RocksEngine.note_damage` records the file.
@@ -51,7 +51,7 @@ class DamagedFiles:
             self._keep(self.names.intersection(there))
 
     def family_of(self, name: str) -> str | None:
-        """The column family that a table file belongs to; None if the file is too damaged to tell."""
+        """The column family that a table file belongs to; None if the file is too corrupt to identify."""
         try:
             with (self._path / name).open("rb") as file:
                 file.seek(max(0, file.seek(0, os.SEEK_END) - _PROPERTIES_BYTES))

@@ -49,7 +49,7 @@ class KeyReadahead:
 
     def first(self, low: bytes, high: bytes, limit: int) -> list[bytes] | None:
         """The first keys from `low` on that are below `high`. None: `low` is not that of the keys in memory, or these
-        are not enough to tell."""
+        are not enough to decide."""
         if low != self.low:
             return None
         keys, gone = self._keys, self._gone
@@ -194,7 +194,7 @@ class Gaps:
                 self._forget(at)
             return
         if behind < high and len(self._lows) < GAPS_MAX:
-            self._worths[at] //= 2  # nobody knows in which part the deleted rows were
+            self._worths[at] //= 2  # it is unknown in which part the deleted rows were
             self._lows.insert(at + 1, behind)
             self._highs.insert(at + 1, high)
             self._worths.insert(at + 1, self._worths[at])

@@ -86,7 +86,7 @@ class DamagedView:
         return [self.get(key) for key in keys]
 
     def scan(self, low: bytes, high: bytes | None, *, reverse: bool = False, limit: int | None = None) -> Iterator[Row]:
-        """The scan ends at the first damaged row, because nobody can say how far the damage goes."""
+        """The scan stops at the first corrupt row, because the extent of the corruption is unknown."""
         return islice(self._rows(low, high, reverse), limit)
 
     def _rows(self, low: bytes, high: bytes | None, reverse: bool) -> Iterator[Row]:

@@ -5,7 +5,7 @@ RocksDB's own log is off (docs/adr/0020), because the Raft log already has every
 last flushed memtable. A batch never spans two memtables, so that state contains whole writes only.
 
 After a compaction has found a first damaged file, RocksDB takes no more writes until the next start. From then on it
-goes on after such errors (`corrupt_files.py`).
+continues after such errors (`corrupt_files.py`).
 
 Invariants: `write` does not sync the disk. One thread writes a space; any thread may flush or compact it. Every failure
 of RocksDB itself becomes an OSError. After it the node must end, unless it is a StateDamaged, or an ENOSPC from
@@ -354,7 +354,9 @@ class RocksEngine:
             raise self._no_room(to)
 
     def _no_room(self, to: str) -> OSError:
-        return OSError(errno.ENOSPC, f"RocksDB had too little disk space to {to}: {self._free_bytes() >> 20} MiB are free")
+        return OSError(
+            errno.ENOSPC, f"RocksDB had too little disk space to {to}: {self._free_bytes() >> 20} MiB are free"
+        )
 
     def _background_errors(self) -> int:
         return _property(self._families.db(), "rocksdb.background-errors")
@@ -364,7 +366,7 @@ class RocksEngine:
         return self._space(space).bytes_unflushed()
 
     def writes(self, space: str) -> Space:
-        """Tells which writes to the space are on disk."""
+        """Tracks which writes to the space are on disk."""
         return self._space(space)
 
     def statistics(self) -> dict[str, int]:

@@ -95,9 +95,9 @@ EXTRA_NICE: Final = 5
 
 
 def lower_compaction_priority(tasks: Path = Path("/proc/self/task")) -> None:
-    """Let compactions wait while the process needs the cores, because it is somebody else's program. A compaction takes
-    seconds of a core. Call this once an engine is open. Threads with a higher nice value keep it. Only Linux has nice
-    values for threads; on other systems nothing changes."""
+    """Let compactions wait while the process needs the cores, because Flotta is embedded in an application. A
+    compaction takes seconds of a core. Call this once an engine is open. Threads with a higher nice value keep it. Only
+    Linux has nice values for threads; on other systems nothing changes."""
     if not tasks.exists():
         return
     nice = min(os.getpriority(os.PRIO_PROCESS, 0) + EXTRA_NICE, 19)

@@ -190,7 +190,8 @@ class SmallSpaces:
         return [*runs, run] if run else runs
 
     def forget(self, numbers: Sequence[int]) -> None:
-        """Strike out locations whose rows the caller has deleted for good, or deletes now with their whole family."""
+        """Strike out locations whose rows the caller has permanently deleted, or deletes now with their whole
+        family."""
         self._change((), [_LEFT + _PLACE.pack(self._shared_of[number], number) for number in numbers])
         for number in numbers:
             self._left.pop(number, None)

@@ -50,7 +50,7 @@ class Addresses(Protocol):
         """host:port; None if it is unknown."""
 
     def name(self, node_num: int) -> str:
-        """Empty if nobody has the number."""
+        """Empty if no member has the number."""
 
 
 @dataclass(frozen=True, slots=True)

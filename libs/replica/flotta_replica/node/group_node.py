@@ -72,7 +72,7 @@ class NodeOptions:
     election_timeout_ms: int
     heartbeat_ms: int
     stop_timeout_ms: int
-    is_library: bool = False  # in somebody else's program: it logs events of peers as info, and compacts with less CPU
+    is_library: bool = False  # embedded in an application: it logs peer events as info, and compacts with less CPU
     write_buffer_bytes: int = RocksTuning().write_buffer_bytes
 
 
@@ -260,7 +260,7 @@ class GroupNode:
 
     @property
     def ended(self) -> str:
-        """Why the node cannot go on; empty while it runs."""
+        """Why the node cannot continue; empty while it runs."""
         failure = self._refusal or self.tasks.failure
         return "" if failure is None else str(failure)
 
@@ -286,8 +286,8 @@ class GroupNode:
         return ""
 
     def level(self) -> int:
-        """The highest level of commands that all members know; `NOT_HEARD` if one of them has never told its own; 0
-        before `open_log`. A member ends at a command that it does not know."""
+        """The highest level of commands that all members know; `NOT_HEARD` if one of them has never reported its own; 0
+        before `open_log`. A member exits at a command that it does not know."""
         if self.host is None:
             return 0
         return self.transport.levels.least(self.machine.members().nodes())

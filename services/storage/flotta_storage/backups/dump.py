@@ -1,8 +1,8 @@
 """The rows of a replica as a stream, for a backup: its state at one index.
 
-The rows are read from one frozen view, so that writes go on. The event loop gets a turn after every few rows. Further
-rows are read only while the connection to the receiver has room. The stream has no rows that had expired by its group
-time, no records of request ids, and no foreign keys.
+The rows are read from one frozen view, so that writes can continue. The event loop gets a turn after every few rows.
+Further rows are read only while the connection to the receiver has room. The stream has no rows that had expired by its
+group time, no records of request ids, and no foreign keys.
 """
 
 from __future__ import annotations

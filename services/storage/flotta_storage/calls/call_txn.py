@@ -1,8 +1,8 @@
 """The reads and writes of operators' functions, over a state that does not change. Pure.
 
 A `Round` has several calls that run one after the other. Each sees what the calls before it wrote, and all are logged
-as one entry (`calls_command.py`). The round remembers what was read, by which the entry tells whether it has changed,
-and the rows to write.
+as one entry (`calls_command.py`). The round remembers what was read, so that the entry can detect a change (optimistic
+concurrency control), and the rows to write.
 
 `CallTxn` has `get`, `put`, `delete`, `scan` and `now_ms` like the transactions of `flotta_embedded`, so a function that
 needs no more runs in both. Its writes join the round when the function returns. A function that fails or exceeds a
@@ -136,7 +136,7 @@ class CallTxn:
         self._written: dict[bytes, bytes | None] = {}
         self._gone: set[bytes] = set()
         self._rows, self._read_bytes = its_round.rows, its_round.read_bytes  # counts before this call
-        self._too_much = ""  # why further reads were refused; the function goes on without them
+        self._too_much = ""  # why further reads were refused; the function continues without them
         self._is_over = False
         self.is_early = False  # it has to run again once the round before is done
 

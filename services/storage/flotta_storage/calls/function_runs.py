@@ -5,7 +5,7 @@ all, nor is the second, unless it has read none of those writes. A function that
 
 Invariants: a round never has a call together with its repeat, which has the same key and request id. A call that
 raises, or runs for longer than functions may, writes nothing. If the deadline of a call passes while its round runs,
-its caller gets TIMEOUT, and the round goes on: the call may still write.
+its caller gets TIMEOUT, and the round continues: the call may still write.
 """
 
 from __future__ import annotations
@@ -156,7 +156,9 @@ class Rounds:
             if late and shard_id not in self._slow:
                 self._slow.add(shard_id)
                 names = sorted({call.prepared.function.name for call in calls})
-                self._log.warning("a function is still running after its caller's deadline", shard=shard_id, one_of=names[:8])
+                self._log.warning(
+                    "a function is still running after its caller's deadline", shard=shard_id, one_of=names[:8]
+                )
         for calls in waiting:
             self._open_calls(calls)
         self._out.send()

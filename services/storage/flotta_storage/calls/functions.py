@@ -1,6 +1,6 @@
 """Operators' functions: how they are loaded and run, and what stops one that takes too long or returns too much.
 
-A function's refusal goes into the log like a result. Only the log can tell that the rows which the function has read
+A function's refusal goes into the log like a result. Only the log can confirm that the rows which the function has read
 are unchanged, and that the call was not done before.
 """
 
@@ -51,7 +51,7 @@ class Prepared(NamedTuple):
     """A call of a known function with valid arguments."""
 
     function: _Function
-    arguments: Sequence[Value]  # each run decodes them anew, since a function may change its arguments
+    arguments: Sequence[Value]  # each run decodes them again, since a function may change its arguments
 
 
 class Functions:

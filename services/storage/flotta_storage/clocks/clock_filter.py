@@ -1,8 +1,8 @@
 """Filters leaps out of a node's clock. The caller reads the clocks. Pure.
 
-Group time cannot be taken back, and expired rows are gone for good. So when a clock leaps ahead while the node runs,
-the leap counts only once it has lasted: most wrong leaps are corrected within seconds. A step back counts at once,
-because a shard whose time is ahead goes on from there (`flotta_replica/group_time.py`).
+Group time cannot be taken back, and expired rows cannot be brought back. So when a clock leaps ahead while the node
+runs, the leap counts only once it has lasted: most wrong leaps are corrected within seconds. A step back counts at
+once, because a shard whose time is ahead continues from there (`flotta_replica/group_time.py`).
 """
 
 from __future__ import annotations

@@ -5,8 +5,8 @@ lately; of two clocks, the earlier one. A leap ahead of the own clock counts onl
 (`clock_filter.py`). So one clock that is far ahead does not get its time into a log, from which nothing could take it
 back. But a node that hears from no other one goes by its own clock.
 
-Stamps go on from a shard's group time if that is more than 2 s ahead of the cluster's time (`group_time.py`). Otherwise
-stamps are the cluster's time, and may be less than group time, which then waits for the clocks.
+Stamps continue from a shard's group time if that is more than 2 s ahead of the cluster's time (`group_time.py`).
+Otherwise stamps are the cluster's time, and may be less than group time, which then waits for the clocks.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ class SteadyClock:
 
 
 class Stamps:
-    """`problem`: what operators are told about this node's clock; empty while it agrees with most peers."""
+    """`problem`: the notice about this node's clock; empty while it agrees with most peers."""
 
     def __init__(self, clock: SteadyClock, peers: PeerWalls, skew_max_ms: int, node_id: str) -> None:
         self._clock = clock

@@ -1,6 +1,6 @@
 """Which version of the map this node may confirm to the coordinators.
 
-An order that makes a table read-only succeeds once the nodes of the table have confirmed the map that says so; DEAD
+A request to make a table read-only succeeds once the nodes of the table have confirmed the map that says so; DEAD
 ones only if they lead. From then on STRONG reads see no new write of a client, though locks in use can still change
 hands unless the table has moved to another cluster. But a write that a leader took before may still be on its way
 through its log. So the leader logs an empty entry, and confirms the map once that entry is decided, and all earlier
@@ -64,7 +64,7 @@ class EarlierWrites:
         if isinstance(outcome, Unknown) and self._leads(group):
             self._log_entry(group)
             return
-        # A leader also refuses entries while it hands the shard over, and may go on leading.
+        # A leader also refuses entries while it hands the shard over, and may remain the leader.
         is_refused = isinstance(outcome, Rejected) and outcome.reason in (
             RejectReason.OVERLOADED,
             RejectReason.NOT_LEADER,

@@ -1,5 +1,5 @@
-"""Heartbeats: a node tells the coordinators that it is alive, where it is, what is wrong with it, and the state of the
-shards that it leads.
+"""Heartbeats: a node reports to the coordinators that it is alive, where it is, what is wrong with it, and the state of
+the shards that it leads.
 
 Invariants: a report whose `Facts` have changed goes with the next regular heartbeat at the latest, and an unchanged one
 every `report_ms`. A new leader, or a committed change of a single member, is reported at once. Only the leader of a
@@ -86,7 +86,8 @@ Facts = tuple[object, ...]
 
 
 class ReportBook:
-    """Tells which shards are due: their facts have changed since the last accepted report, or it is `report_ms` old."""
+    """Tracks which shards are due: their facts have changed since the last accepted report, or it is `report_ms`
+    old."""
 
     def __init__(self, report_ms: int) -> None:
         self._report_ms = report_ms
@@ -113,7 +114,7 @@ class ReportBook:
 
 class Heartbeats:
     """`run()` is its one task. It raises NodeRefused once the coordinators know another start of the data directory. A
-    node that was removed from the map goes on. `on_version` is called with the coordinators' map version."""
+    node that was removed from the map keeps running. `on_version` is called with the coordinators' map version."""
 
     def __init__(
         self,
@@ -141,7 +142,7 @@ class Heartbeats:
         self._log = get_logger("storage.heartbeat", node=parts.directory.identity.node_id)
         self._logged_failure = ""
         self.accepted = 0  # number of heartbeats that the coordinators have accepted
-        self.removed = ""  # why nobody sends requests here any more; empty: the node is on the map, as far as is known
+        self.removed = ""  # why the node no longer gets requests; empty: it is on the map, as far as is known
 
     def news(self) -> None:
         """Send a heartbeat at once, because something to report may have changed."""
@@ -221,7 +222,7 @@ class Heartbeats:
         """The facts of every group that is led here. A node may lead a thousand idle groups, so an unchanged one costs
         only a comparison."""
         before, self._seen = self._seen, {}
-        is_reshaping = self._model.is_reshaping  # children and targets have news that their own logs do not tell
+        is_reshaping = self._model.is_reshaping  # children and targets have news that is not in their own logs
         for group in self._roles.led():
             replica = self._replicas.of_group(group)
             if replica is None:

@@ -36,7 +36,7 @@ async def say_hello(
     link: CoordinatorLink, directory: DataDirectory, zone: str, votes: Callable[[], bool] = lambda: False
 ) -> pb.NodeHelloResponse:
     """Say hello until a coordinator has decided; NodeRefused if it refuses. Each attempt reads the number of the start
-    anew, since `StartGuard.keep` may have raised it meanwhile.
+    again, since `StartGuard.keep` may have raised it meanwhile.
 
     A node that was removed from the map stays as long as it `votes`: a shard may have put a replica on it just before,
     and may elect no leader without its vote. The report of that leader brings the node back onto the map."""
@@ -47,7 +47,7 @@ async def say_hello(
         try:
             answer: pb.NodeHelloResponse = await link.call(ClusterStub, lambda stub: stub.NodeHello, request)
         except ServiceError as error:
-            # A new node loses nothing by stopping. A known one goes on serving, and its operator finds the reason in
+            # A new node loses nothing by stopping. A known one keeps serving, and its operator finds the reason in
             # the log.
             if isinstance(error, Unauthenticated) and not request.cluster_id:
                 raise NodeRefused(
@@ -102,7 +102,7 @@ async def ask_early(link: CoordinatorLink, request: pb.NodeHelloRequest) -> bool
 
 async def ask_all(link: CoordinatorLink, directory: DataDirectory, zone: str, starts: StartGuard) -> None:
     """Ask the coordinators and the peers whether a known node may serve. The coordinators record this start only when
-    nobody has objected, because from then on they refuse an earlier start of the same directory that still runs."""
+    no peer has objected, because from then on they refuse an earlier start of the same directory that still runs."""
     question = hello_of(directory, zone)
     question.is_starting = True
     answered = await ask_early(link, question)

@@ -110,7 +110,7 @@ class MapModel:
                 by_group.pop(gone.group, None)
         for shard in told:
             before = shards.get(shard.shard_id)
-            if before is not None and before.group != shard.group:  # merged away, and made anew by a later split
+            if before is not None and before.group != shard.group:  # merged away, and recreated by a later split
                 by_group.pop(before.group, None)
             shards[shard.shard_id] = shard
         by_group.update((shard.group, shard) for shard in told if shard.group)

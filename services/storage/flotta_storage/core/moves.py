@@ -1,7 +1,7 @@
 """The next step of a shard's leader towards the voters and the leader that the map wants.
 
 `next_step` is pure, and is called whenever something may have changed. It names one step at most, and the next call
-sees what that step has committed. The order is: remove learners that are no longer wanted, add new replicas as
+sees what that step has committed. The sequence is: remove learners that are no longer wanted, add new replicas as
 learners, wait until they have caught up, hand leadership to a voter that stays if this one leaves, promote and remove
 replicas in one change, and at last hand leadership to the voter that the map wants.
 

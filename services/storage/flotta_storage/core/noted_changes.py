@@ -1,8 +1,8 @@
 """What the handlers of commands note for a shard's history (`watches/history.py`).
 
-The notes of an entry say how it changed the stored rows of the keys that the shard owns. Invariant: whoever applies
-them to the rows before the entry has the rows after it. An expired row counts until it is deleted, so a reader is told
-of each row that goes.
+The notes of an entry say how it changed the stored rows of the keys that the shard owns. Invariant: applying them to
+the rows before the entry gives the rows after it. An expired row counts until it is deleted, so a reader sees each
+deletion.
 """
 
 from __future__ import annotations
@@ -21,8 +21,8 @@ class NotedChange(NamedTuple):
 
 
 class HistoryBegins(NamedTuple):
-    """Earlier changes say nothing about the keys that the shard has from here on, or may be others than those that
-    readers were told."""
+    """Earlier changes say nothing about the keys that the shard has from here on, or may differ from those that
+    readers received."""
 
     revision: int
 

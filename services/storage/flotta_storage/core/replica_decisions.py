@@ -10,11 +10,11 @@
   (`flotta_consensus/identity.py`).
 - A shard has at most one replica here, and a replica id that was removed here is never created again.
 - Nothing is deleted because the map lacks it. The node asks the shard's leader, and only the leader's committed answer
-  removes a replica. But if the map says that a group is gone for good, because its shard was merged or its table
+  removes a replica. But if the map says that a group is permanently gone, because its shard was merged or its table
   dropped, each replica of it goes: there may be no leader to ask.
-- A shard that has lost its quorum for good may go on from one survivor, which gets a new replica id. All other replicas
-  with a sequence number below `replica_floor` serve nobody once their nodes have the map that says so. The sequence
-  number is the lower half of a replica id.
+- A shard that has permanently lost its quorum may continue from one survivor, which gets a new replica id. All other
+  replicas with a sequence number below `replica_floor` stop serving once their nodes have the map that says so. The
+  sequence number is the lower half of a replica id.
 - A map that is older than one already acted upon, or of another cluster, decides nothing.
 """
 
@@ -29,8 +29,8 @@ from flotta_consensus.api import node_of, sequence_of
 
 @dataclass(frozen=True, slots=True)
 class RecoverySurvivor:
-    """The replica from which a shard goes on after an unsafe recovery. Its term has to exceed `term_min`, and its epoch
-    has to reach `epoch_min`."""
+    """The replica from which a shard continues after an unsafe recovery. Its term has to exceed `term_min`, and its
+    epoch has to reach `epoch_min`."""
 
     node_id: str
     replica: int  # its new id
@@ -87,8 +87,7 @@ class MapView:
     dropped: tuple[tuple[int, int], ...] = ()  # groups of dropped tables, first and last of each range
 
     def gone_for_good(self, groups: Iterable[int]) -> frozenset[int]:
-        """The groups that are gone for good: the target of a merge has their keys, or their table was
-        dropped."""
+        """The groups that are permanently gone: a merge's target has their keys, or their table was dropped."""
         lacking = frozenset(groups) - self.shards.keys()
         if not lacking:
             return lacking
@@ -129,7 +128,7 @@ class LocalReplica:
 
 @dataclass(frozen=True, slots=True)
 class LocalState:
-    """What this node has durably recorded of its replicas. `tombstones`: ids of those that were removed for good."""
+    """What this node has durably recorded of its replicas. `tombstones`: ids of those that were permanently removed."""
 
     node_id: str
     node_num: int
@@ -146,7 +145,7 @@ class Create:
 
 @dataclass(frozen=True, slots=True)
 class Survive:
-    """Let the replica here go on alone, as the survivor."""
+    """Let the replica here continue alone, as the survivor."""
 
     group: int
     survivor: RecoverySurvivor
@@ -154,7 +153,7 @@ class Survive:
 
 @dataclass(frozen=True, slots=True)
 class Retire:
-    """Serve nobody from this replica any more."""
+    """Stop serving from this replica."""
 
     group: int
     replica: int
@@ -172,14 +171,14 @@ class AskMembership:
 
 @dataclass(frozen=True, slots=True)
 class Drop:
-    """Remove the replica: its shard is gone for good."""
+    """Remove the replica: its shard is permanently gone."""
 
     group: int
 
 
 @dataclass(frozen=True, slots=True)
 class Complain:
-    """Log an error: this node cannot do what the map asks for, for now or ever. No notice tells of it."""
+    """Log an error: this node cannot do what the map asks for, for now or ever. No notice reports it."""
 
     group: int
     reason: str
@@ -232,7 +231,9 @@ def _for_shard(shard: MappedShard, local: LocalState) -> list[Action]:
         return [Complain(shard.group, f"the map places replicas {ids} of shard {shard.shard_id} on this one node")]
     (replica,) = wanted
     if replica in local.tombstones:
-        return [Complain(shard.group, f"replica {replica} of shard {shard.shard_id} was permanently removed from this node")]
+        return [
+            Complain(shard.group, f"replica {replica} of shard {shard.shard_id} was permanently removed from this node")
+        ]
     if node_of(replica) != local.node_num:
         text = f"replica {replica} of shard {shard.shard_id} is not numbered for node {local.node_num}"
         return [Complain(shard.group, text)]
@@ -263,7 +264,7 @@ def _wanted(shard: MappedShard, node_id: str) -> dict[int, Origin]:
     wanted = {replica: Origin.EMPTY for replica, node in (shard.targets or shard.members).items() if node == node_id}
     if shard.first_shard_count and shard.survivor is None:
         # A first voter that this node has not created yet. Until it has caught up, the shard lacks its vote, and may
-        # lose its quorum for good with the next node. So it is created even if it is to leave again. After an unsafe
+        # permanently lose its quorum with the next node. So it is created even if it is to leave again. After an unsafe
         # recovery, these replicas are left behind.
         late = shard.first_voters.keys() & shard.members.keys()
         wanted |= {

@@ -6,7 +6,7 @@ The record changes only through the shard's log. Invariants:
   raise it further.
 - `conf_index` is the log index of the newest applied configuration.
 - A shard owns the keys whose hash modulo `shard_count` is `shard_index`. In a table with tags, only a part of the key
-  is hashed; the id in `table` tells whether it has tags. A sealed shard owns no keys, and is sealed for good.
+  is hashed; the id in `table` shows whether it has tags. A sealed shard owns no keys, and is never reopened.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The log entries with which the survivor of an unsafe recovery goes on.
+"""The log entries that the survivor of an unsafe recovery writes first.
 
 Invariants: no revision that the lost voters may have given is given again, and no epoch that the shard map has had. The
 entry for the epoch has the epoch itself, not a difference, so it may be repeated.
@@ -46,5 +46,5 @@ def apply_recoveries(overlay: Overlay, commands: Sequence[Command]) -> list[Any]
         if state is not None:
             (epoch,) = _EPOCH.unpack(command.args)
             overlay.put(keys.SHARD_KEY, encode_state(replace(state, epoch=epoch)))
-            overlay.note(HistoryBegins(command.revision))  # the lost voters may have told readers of other changes
+            overlay.note(HistoryBegins(command.revision))  # the lost voters may have sent watchers other changes
     return [None] * len(commands)

@@ -70,7 +70,7 @@ class WriteResult:
 
 
 def fingerprint(flags: int, ttl_ms: int, if_version_equals: int, key: bytes, request_id: bytes, value: bytes) -> bytes:
-    """Tells two payloads under one request id apart. The epoch is no part of the payload, since a repeat may have
+    """Distinguishes two payloads under one request id. The epoch is not part of the payload, since a retry may have
     another one."""
     header = HEADER.pack(flags, 0, ttl_ms, if_version_equals, len(key), len(request_id))
     return hashlib.blake2b(b"".join((header, key, request_id, value)), digest_size=FINGERPRINT_BYTES).digest()

@@ -1,1 +1,1 @@
-"""Replicas whose rows cannot be read: found, and copied anew from another replica."""
+"""Replicas whose rows cannot be read: detection, and repair by copying from another replica."""

@@ -1,6 +1,6 @@
-"""Copies replicas anew whose rows cannot be read, because a block of a file is damaged or lost.
+"""Repairs replicas whose rows cannot be read, because a block of a file is corrupt or lost.
 
-The engine remembers each failed read, whoever made it (`read_errors.py`). A damaged replica that leads
+The engine remembers every failed read (`read_errors.py`). A damaged replica that leads
 its shard first hands leadership to another one. Then it asks the new leader for a snapshot, which takes the place of
 its files. It keeps its id, its votes and its log, so the members of the shard do not change, and no acknowledged write
 is at risk.
@@ -216,7 +216,7 @@ class Renewals:
         answers = zip(asked, await asyncio.gather(*asked.values()), strict=True)
         return {one: answer for one, answer in answers if answer is not None and answer.replica_id == one}
 
-    # --- what operators are told
+    # --- notices for operators
 
     @property
     def open(self) -> int:
@@ -256,7 +256,7 @@ class Renewals:
 
 
 def _reports_corruption(answer: pb.SurveyResponse) -> bool:
-    """Whether a replica has unreadable rows. Earlier releases do not tell it of a failing disk."""
+    """Whether a replica has unreadable rows. Earlier releases do not report this for a failing disk."""
     return answer.damaged or answer.copy != pb.SurveyResponse.NONE
 
 

@@ -50,7 +50,7 @@ def expire_payload(stamp_ms: int, rows_max: int = EXPIRE_ROWS_MAX, *, careful: b
 
 def sweep_payload(view: View, stamp_ms: int, *, know_clears: bool | None) -> bytes:
     """The entry that sweeps a shard. `know_clears`: whether the releases of all its replicas know `kv.clear`. None: a
-    new node has yet to tell its level; then nothing is swept, because a clear may be on its way through the log."""
+    new node has yet to report its level; then nothing is swept, because a clear may be on its way through the log."""
     if know_clears:
         return expire_payload(stamp_ms, careful=True)
     may_sweep = know_clears is False and view.get(keys.CLEARED_KEY) is None

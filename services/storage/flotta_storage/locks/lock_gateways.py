@@ -2,7 +2,7 @@
 
 Several gateways may speak for one claim, since a client that loses its gateway turns to another. A claim ends at the
 latest when no gateway speaks for it any more: each has given it up, was silent for `SILENT_MS`, or left it out of a
-list of all its claims. Its `ttl_ms` may end it earlier (`lock_table.py`). A gateway is told what became of a claim that
+list of all its claims. Its `ttl_ms` may end it earlier (`lock_table.py`). A gateway is sent the outcome of a claim that
 has waited, until it confirms that or counts as silent.
 """
 
@@ -62,7 +62,7 @@ class LockGateways:
         self._by_claim.setdefault(claim_id, {})[gateway] = None
 
     def given_up(self, gateway: LockGateway, claim_id: str) -> bool:
-        """Note that the gateway speaks for the claim no more. Returns whether nobody else does."""
+        """Note that the gateway speaks for the claim no more. Returns whether no other gateway does."""
         gateway.claims.pop(claim_id, None)
         others = self._by_claim.get(claim_id, {})
         others.pop(gateway, None)
@@ -75,12 +75,12 @@ class LockGateways:
 
     def left_out(self, gateway: LockGateway, named: Collection[str], number: int) -> list[str]:
         """Note that the gateway has `named` all of its claims in this request. It speaks for no others, except for
-        those that a later request has named. Returns the claims that nobody speaks for any more."""
+        those that a later request has named. Returns the claims that no gateway speaks for any more."""
         unnamed = [claim_id for claim_id, known in gateway.claims.items() if known < number and claim_id not in named]
         return [claim_id for claim_id in unnamed if self.given_up(gateway, claim_id)]
 
     def silent(self, now_ms: int) -> list[str]:
-        """Forget the silent gateways. Returns the claims that nobody speaks for any more."""
+        """Forget the silent gateways. Returns the claims that no gateway speaks for any more."""
         gone = [name for name, gateway in self._gateways.items() if now_ms - gateway.heard_ms >= SILENT_MS]
         gateways = [self._gateways.pop(name) for name in gone]
         return [

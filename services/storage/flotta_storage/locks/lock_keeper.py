@@ -4,12 +4,12 @@ its memory, with the claims that wait for them. Any other lock is read from its 
 The changes of requests that arrive together become one `kv.txn`, or several if there are more than `ROWS_A_TXN` rows.
 So the first part of these changes can be committed without the rest. The requests are answered when all of them are
 committed. If nothing changes, they are answered after a read barrier. A `listen` may be answered at once, since it
-tells of earlier changes.
+reports earlier changes.
 
 Each entry names the one before it, so all entries after a failed one fail, too. Then this keeper ends. The next one
 logs a first entry, which comes after all that may still be in the log, and then reads the held locks from their rows.
 
-Invariants: nobody is told of a change that is not durable. After a failed entry or read barrier, the keeper refuses all
+Invariants: no change is reported before it is durable. After a failed entry or read barrier, the keeper refuses all
 later requests. Once the table has moved to another cluster, the keeper neither renews a lock nor logs a change. The
 rows of the holders stay, so the keeper of the other cluster waits until their leases have run out.
 """
@@ -271,7 +271,7 @@ class LockKeeper:
             self._listening[gateway] = (now_ms + min(LISTEN_MS, caller.request.deadline_ms // 2 or LISTEN_MS), caller)
 
     def _wait_again(self, request: LockRequest, gateway: LockGateway, turn: _Turn, now_ms: int, time_ms: int) -> None:
-        """Renew a claim that has waited at another leader, or that has its lock and was not told."""
+        """Renew a claim that has waited at another leader, or that has its lock and was not notified."""
         lock = self._lock_of(request)
         code = LockAnswer.NO_LOCK
         if lock is not None:

@@ -79,7 +79,7 @@ class Lock:
     waiting: dict[str, Claim] = field(default_factory=dict)
     queue: list[tuple[int, str]] = field(default_factory=list)  # a heap of places in the queue; some claims may be gone
     sessions: dict[str, Claim] = field(default_factory=dict)  # each session has at most one claim on the lock
-    rests_ms: int = 0  # it is given to nobody before this time
+    rests_ms: int = 0  # it is not granted before this time
 
     def is_open_to(self, claim: Claim) -> bool:
         """Whether the claim could share the lock with its holders."""
@@ -218,7 +218,7 @@ class LockTable:
         return LockAnswer.DONE
 
     def force(self, lock: Lock, release_id: str, now_ms: int, time_ms: int) -> int:
-        """Take the lock from all holders. Returns their number; for a repeat 1, if only the lock's row tells it."""
+        """Take the lock from all holders. Returns their number; for a retry 1, if only the lock's row records it."""
         earlier = self._releases.get((lock.name, release_id))
         if earlier is not None:
             return earlier.holders
@@ -236,8 +236,8 @@ class LockTable:
         return (name, release_id) in self._releases or release_id in self._retired.releases
 
     def _note_release(self, lock: Lock, release_id: str, now_ms: int, holders: int = 1) -> None:
-        """Remember a release for its repeats. The next leader knows only the stored ones: those of this turn, which
-        nobody has been told of yet, and some before them. A release that found no holder is not stored."""
+        """Remember a release for its retries. The next leader knows only the stored ones: those of this turn, which
+        have not been acknowledged yet, and some before them. A release that found no holder is not stored."""
         while self._releases:
             oldest = next(iter(self._releases))
             if now_ms - self._releases[oldest].time_ms < RELEASE_KEPT_MS and len(self._releases) < RELEASES_KEPT_MAX:
@@ -273,7 +273,7 @@ class LockTable:
             self._grant_to_waiting(claim.lock, now_ms, time_ms)
 
     def tidy(self) -> None:
-        """Forget locks that nobody uses, if there are many. All changes must be stored, because these locks are read
+        """Forget unused locks, if there are many. All changes must be stored, because these locks are read
         from their rows again."""
         if len(self._locks) > KEPT_MAX:
             # Not by `sessions`: all holders that a promoted mirror has copied share one.
@@ -388,7 +388,7 @@ def _row_of(claim: Claim) -> bytes:
 
 
 def in_chunks(changes: dict[bytes, bytes | None], most: int) -> Iterator[list[tuple[bytes, bytes | None]]]:
-    """The changes in their order, in pieces that fit into one log entry."""
+    """The changes in order, in chunks that fit into one log entry."""
     rows = list(changes.items())
     for start in range(0, len(rows), most):
         yield rows[start : start + most]

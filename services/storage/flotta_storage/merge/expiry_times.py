@@ -28,7 +28,7 @@ _RECORDED: Final = struct.Struct(">Q")
 
 def time_difference_ms(page: SourcePage, asked_ms: int, got_ms: int) -> int:
     """How much earlier the times of a page must become; negative: later. 0: both shards go by the same clocks, as
-    nearly always, or the source's release does not tell its time. The target's time was `asked_ms` when it asked for
+    nearly always, or the source's release does not report its time. The target's time was `asked_ms` when it asked for
     the page, and `got_ms` when it got it."""
     if not page.time_ms or asked_ms - AHEAD_MS <= page.time_ms <= got_ms + AHEAD_MS:
         return 0

@@ -6,8 +6,8 @@ copied whole.
 
 Each step is an entry that the shard's own records check (`merge_source.py`, `merge_target.py`). So a step that is
 repeated, or that a former leader takes, does no harm. Invariant: after `ROUND_MS`, a round of copying does not go
-through the sources again. The next one, here or at another leader, goes on with what is missing. Only if a source has
-broken its history, the merge begins anew.
+through the sources again. The next one, here or at another leader, continues with what is missing. Only if a source has
+broken its history does the merge start from scratch.
 """
 
 from __future__ import annotations
@@ -131,7 +131,7 @@ class Merging:
         if rule is None or not rule.mirror_copy or replica.mirror_progress() or replica.machine.group_time_ms():
             return True
         if replica.level(self._levels) < MIRROR_ENTRIES.level:
-            return False  # a node has not told its release yet
+            return False  # a node has not reported its release yet
         return await self._propose(replica, begin_payload(state.epoch)) is not None
 
     async def _cancel_merge(self, replica: Replica, open_merge: OpenMerge) -> None:
@@ -186,7 +186,7 @@ class Merging:
             by_ms = self._differences_ms.setdefault(
                 (source.group, page.token), time_difference_ms(page, asked_ms, got_ms)
             )
-            # An empty page of a shard that nobody wrote to does not count as a write to the target.
+            # An empty page of a shard that was never written to does not count as a write to the target.
             stamp_ms = got_ms if page.rows or page.group_time_ms else self._upkeep_stamp_ms(replica)
             payload = copy_payload(stamp_ms, order, source, with_earlier_times(page, by_ms))
             landed = await self._propose(replica, payload)

@@ -2,7 +2,7 @@
 
 A step follows from the shard's committed records and the newest map alone, so it may be repeated, even by another
 leader. Invariants: a shard that the map lacks takes no step. A shard is sealed only when the map says so, because the
-merge can no longer be cancelled then. A shard of a dropped table becomes a source that nobody copies, because only
+merge can no longer be cancelled then. A shard of a dropped table becomes a source that is never copied, because only
 sources can be sealed.
 """
 

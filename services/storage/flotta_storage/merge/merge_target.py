@@ -5,8 +5,8 @@ Example: a table has 4 shards, and is to have 2. Shard 1 has the keys whose hash
 hash modulo 4 is 3. Shard 1 is the target. It takes the keys of shard 3, and has all keys whose hash modulo 2 is 1.
 
 The sources' rows come through the target's own log, page by page (`merge_source.py`). At first they are foreign keys,
-which nobody sees. When each source is sealed and copied whole, one entry, `kv.merge`, makes the target the owner of
-their keys.
+which clients do not see. When each source is sealed and copied whole, one entry, `kv.merge`, makes the target the owner
+of their keys.
 
 Invariants:
 - A page is applied only at the cursor and under the token for which it was asked. So no page is applied twice, and none
@@ -216,7 +216,7 @@ def merge(overlay: Overlay, command: Command) -> MergeKind:
 def cancel_merge(overlay: Overlay, command: Command) -> bool:
     """`kv.let_go@1`. Returns whether it cancelled the merge. The reason is not checked here. The coordinators give up a
     merge only while no source is sealed. The target's leader also cancels one whose source has broken its history, and
-    then begins it anew."""
+    then restarts it."""
     state, found = _read(overlay)
     if state is None or found is None or found.order != decode_value(command.args):
         return False

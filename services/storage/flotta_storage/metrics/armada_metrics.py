@@ -1,11 +1,11 @@
-"""Metrics of this node's replicas under the names of Armada and Regatta, for dashboards and alarms made for them.
+"""Metrics of this node's replicas under the names of Armada and Regatta, for dashboards and alerts made for them.
 Replicas of the table `default` are left out, and so are all after the first `REPLICAS_MAX`.
 
 A shard's number is 10,000 more than that of its Raft group. So the first shard of a table has the id of the table.
 Clients of Armada and Regatta see this id in all headers about the table, even if another of its shards has the key.
 
 `regatta_replication_index` compares a table with its mirror, whose nodes have the role `follower`. The first shard
-stands for the table. Each node tells what its own replica has applied, so the maximum counts.
+stands for the table. Each node reports what its own replica has applied, so the maximum counts.
 """
 
 from __future__ import annotations

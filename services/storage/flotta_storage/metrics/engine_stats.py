@@ -1,7 +1,7 @@
 """Numbers that the engine counts, for metrics, and for a notice about deleted rows.
 
-RocksDB keeps a mark for each deleted or replaced row until a compaction drops it. A read that looks for the next row
-passes all marks before it, and nothing else shows why it is slow.
+RocksDB keeps a tombstone for each deleted or replaced row until a compaction drops it. A read that looks for the next
+row skips all tombstones before it, and nothing else shows why it is slow.
 
 A reading takes the event loop a millisecond or two. So there is one every few seconds, and metrics and heartbeats get
 the last one.
@@ -19,12 +19,12 @@ READ_S: Final = 5
 WINDOW_S: Final = 60
 MARKS_PER_ROW_MAX: Final = 1_000
 MARKS_MAX: Final = 20_000_000
-"""In one window. A mark takes about 0.15 µs, so these take 3 s, or 5 % of a core. Less is not worth an operator's time,
-however few rows were returned."""
+"""In one window. A tombstone takes about 0.15 µs, so these take 3 s, or 5 % of a core. Less is not worth an operator's
+time, however few rows were returned."""
 
 
 def tombstone_notice(returned: int, passed: int) -> str:
-    """The notice about marks; empty if all is well. `returned` and `passed`: rows and marks of all reads in a
+    """The notice about tombstones; empty if all is well. `returned` and `passed`: rows and tombstones of all reads in a
     window."""
     if passed <= MARKS_MAX or passed <= MARKS_PER_ROW_MAX * returned:
         return ""

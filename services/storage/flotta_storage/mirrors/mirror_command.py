@@ -7,15 +7,15 @@ client ever wrote to it.
 Invariants:
 - A step is taken only if the shard is exactly at its `before`, or if it begins a later copy of the table. So a page
   that comes late, or a second time, changes nothing.
-- A step that tells the source's number of shards is taken only if this table has as many. After a merge, the shard is
+- A step that carries the source's number of shards is taken only if this table has as many. After a merge, the shard is
   as at the beginning of its copy, but a page from before lacks the rows of the other shards.
 - No step is taken after the one that ends the mirror. Only `kv.reopen@1` undoes that, for a later copy.
 - A shard takes only rows that it owns.
 - All versions in a shard are lower than its next revision. So the writes that follow a promotion have greater versions.
 - Rows keep their versions and times. Only a creation or update time that is still to come in this shard becomes its
   present time, because the clocks of two clusters differ. The expiry time always stays.
-- Only rows that differ are written. So a copy of rows that are here already costs next to nothing, and watchers are
-  told of real changes alone. An exception are ranges with so many old rows that they are deleted unread.
+- Only rows that differ are written. So a copy of rows that are here already costs next to nothing, and watchers
+  see only real changes. An exception are ranges with so many old rows that they are deleted unread.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """The steps of mirrors, from the request of a gateway to its reply.
 
-A request without a step asks how far the shard has come. Each reply that is OK tells that, also if the step was not
+A request without a step asks how far the shard has come. Each reply that is OK reports that, even if the step was not
 taken because the shard is elsewhere: the gateway compares. So a gateway may send a step again.
 
 Invariant: a shard takes steps only if no client ever wrote to it before the first one. A node refuses clients' writes

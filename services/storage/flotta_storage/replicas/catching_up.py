@@ -1,8 +1,8 @@
 """Which replicas of this node may still lack entries that their shards have committed.
 
-A leader tells a replica that was away only of commits that are in the replica's own log, so by itself the replica looks
-up to date at once. Only a read barrier tells what it lacks: the barrier names an index, and is done when the state has
-it.
+A leader sends a replica that was away only the commits that are in the replica's own log, so by itself the replica
+looks up to date at once. Only a read barrier reveals what it is missing: the barrier names an index, and is done when
+the state has it.
 
 Invariant: a replica counts as caught up only after a barrier, and until `look` finds it damaged or without a leader.
 """
@@ -76,7 +76,9 @@ class CatchingUp:
             return f"{replica.shard_id} is waiting to be copied from another replica"
         lag = self.lag(replica)
         return (
-            f"{replica.shard_id} is {lag:,} entries behind" if lag else f"{replica.shard_id} is asking its leader how far behind it is"
+            f"{replica.shard_id} is {lag:,} entries behind"
+            if lag
+            else f"{replica.shard_id} is asking its leader how far behind it is"
         )
 
     async def confirm(self, replicas: Iterable[Replica]) -> dict[str, str]:

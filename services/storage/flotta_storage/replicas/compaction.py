@@ -1,9 +1,9 @@
 """Compacts replicas on an operator's order, one at a time, beside everything else.
 
-RocksDB compacts by itself. An order is for space that is needed at once, after many deletes. Invariants: the queue has
-a replica at most once. A replica that is ordered while it is being compacted is compacted again, because rows may have
-been deleted since. Damaged rows end the order of their replica, a full disk ends all orders, and `failure` says so. Any
-other failure of the disk ends the process.
+RocksDB compacts by itself. A manual compaction is for space that is needed at once, after many deletes. Invariants: the
+queue has a replica at most once. A replica that is requested while it is being compacted is compacted again, because
+rows may have been deleted since. Damaged rows end the order of their replica, a full disk ends all orders, and
+`failure` says so. Any other failure of the disk ends the process.
 """
 
 from __future__ import annotations
@@ -31,11 +31,11 @@ class Compactor:
         self._news = asyncio.Event()
         self._log = get_logger("storage.compaction")
         self.done = 0
-        self.run_id = secrets.randbits(63) | 1  # callers see by a new one that their orders are lost
+        self.run_id = secrets.randbits(63) | 1  # callers see by a new one that their requests are lost
 
     @property
     def waiting(self) -> int:
-        """The number of ordered replicas that are not compacted yet, with the present one."""
+        """The number of requested replicas that are not compacted yet, with the present one."""
         return len(self._waiting)
 
     def order(self, shard_ids: Collection[str]) -> int:
@@ -56,7 +56,7 @@ class Compactor:
         return next((self._failed[group] for group in self._groups_of(shard_ids) if group in self._failed), "")
 
     def drop(self, shard_ids: Collection[str]) -> int:
-        """Drop the orders that wait. Returns the number of these replicas that are being compacted."""
+        """Drop the queued requests. Returns the number of these replicas that are being compacted."""
         chosen = self._groups_of(shard_ids)
         for group in chosen - {self._current}:
             self._waiting.pop(group, None)

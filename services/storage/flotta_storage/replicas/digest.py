@@ -1,7 +1,7 @@
 """The digest of a replica: replicas with the same contents at the same log position have the same digest.
 
-The rows are read from one frozen view in slices, so that writes and the event loop go on. Expired rows, swept or not,
-are left out, and so are foreign keys.
+The rows are read from one frozen view in slices, so that writes and the event loop are not blocked. Expired rows, swept
+or not, are left out, and so are foreign keys.
 """
 
 from __future__ import annotations

@@ -29,12 +29,12 @@ def refusal(disk: DiskWatch) -> str:
 
 def add_notices(notices: Notices, disk: DiskWatch) -> None:
     def full() -> str:
-        told = refusal(disk)
-        return told and f"{told}; enlarge it, or delete rows and compact (POST /admin/ops/compact)"
+        text = refusal(disk)
+        return text and f"{text}; enlarge it, or delete rows and compact (POST /admin/ops/compact)"
 
     def slow() -> str:
-        told = disk.slow()
-        return told and f"{told}; no leaders are placed on it"
+        text = disk.slow()
+        return text and f"{text}; no leaders are placed on it"
 
     notices.add("disk-filling", lambda: "" if refusal(disk) else disk.filling())
     notices.add(DISK_NEARLY_FULL, full)

@@ -31,7 +31,7 @@ def lagging(
     found = []
     for status in statuses:
         if status.replica not in status.membership.voters:
-            continue  # still catching up as a learner: nobody depends on it yet
+            continue  # still catching up as a learner: nothing depends on it yet
         behind = status.committed - applied.get(status.group, 0)
         if not status.leader:
             found.append(f"group {status.group} has no known leader")
@@ -41,7 +41,7 @@ def lagging(
 
 
 class HealthMonitor:
-    """`run()` looks at all replicas now and then; `readiness` tells what it saw last."""
+    """`run()` looks at all replicas now and then; `readiness` returns what it saw last."""
 
     def __init__(
         self, host: Groups, replicas: ReplicaTable, stamps: Stamps, catching_up: CatchingUp | None = None

@@ -129,7 +129,7 @@ class LeaderDuties:
         """One round. It keeps no replica in a variable afterwards, because one may be removed."""
         clocks_ms, now_ms = self._stamps.now_ms(), self._clock.monotonic_ms()
         for replica in self._to_look_at(number):
-            stamp_ms = self._stamps.of(replica, clocks_ms)  # for followers, too: a new leader goes on from there
+            stamp_ms = self._stamps.of(replica, clocks_ms)  # for followers, too: a new leader continues from it
             if replica.group in self._busy:
                 continue
             if not self.leads(replica):

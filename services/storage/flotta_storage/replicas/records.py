@@ -85,14 +85,14 @@ class NodeRecords:
         self._write(replace(self.state, replicas=kept, acted_version=version), [group])
 
     def mark_recovered(self, group: int) -> None:
-        """The replica has its new id, and the earlier one is gone for good."""
+        """The replica has its new id, and the earlier one is never used again."""
         before = self.state.replicas[group]
         kept = {**self.state.replicas, group: replace(before, replica=before.survivor, survivor=0)}
         tombstones = self.state.tombstones | {before.replica}
         self._write(replace(self.state, replicas=kept, tombstones=tombstones), [group])
 
     def mark_removed(self, group: int, map_version: int = 0) -> None:
-        """The replica is gone for good. `map_version`: of the map that said so; 0: none did."""
+        """The replica is permanently removed. `map_version`: of the map that said so; 0: none did."""
         left = {number: replica for number, replica in self.state.replicas.items() if number != group}
         tombstones = self.state.tombstones | {self.state.replicas[group].replica}
         version = max(self.state.acted_version, map_version)

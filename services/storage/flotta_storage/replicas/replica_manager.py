@@ -4,7 +4,7 @@ crash after any of them can be repaired.
   the replica is made.
 - Removing: begins only when the shard's leader says that the replica is no member, or the map says that the shard is
   gone. The log gets a tombstone, the state is destroyed, and a tombstone takes the place of the record.
-- Unsafe recovery: the record notes the new id, then the log goes on under it, then it becomes the id in the record.
+- Unsafe recovery: the record notes the new id, then the log continues under it, then it becomes the id in the record.
 
 After a crash, `recover` finishes what was begun. Replicas that still lack the rows of a shard that split, and unsafe
 recoveries that the log does not know yet, are left to `review`. Invariant: a record is there before its replica, and
@@ -211,7 +211,7 @@ class ReplicaManager:
                 machines = await make_children_in_thread(
                     self._engine, frozen, records, self._registry, self._failpoints
                 )
-            except StateDamaged as damage:  # a later review makes them of the rows that the parent gets anew
+            except StateDamaged as damage:  # a later review makes them of the rows of the repaired parent
                 self._complain(
                     Complain(group, f"the children of {parent.shard_id} wait for its rows: {damage.strerror}")
                 )
@@ -221,14 +221,16 @@ class ReplicaManager:
         await self._make(found.empty, await self._new_machines(found.empty))
 
     async def _survive(self, action: Survive, map_version: int) -> None:
-        """Let a replica go on alone after an unsafe recovery. ValueError of the host means "not yet": the next review
-        tries again."""
+        """Let a replica continue alone after an unsafe recovery. ValueError of the host means "not yet": the next
+        review tries again."""
         group, survivor = action.group, action.survivor
         self._unsettled.add(group)
         record, replica = self._records.state.replicas[group], self._replicas.kept(group)
         state = replica.state() if replica is not None else None
         if replica is None or state is None:
-            self._complain(Complain(group, f"{record.shard_id} cannot be recovered from this node: its replica is still empty"))
+            self._complain(
+                Complain(group, f"{record.shard_id} cannot be recovered from this node: its replica is still empty")
+            )
             return
         self._records.record_recovery(group, survivor.replica, map_version)
         payloads = recovery_payloads(state, survivor.epoch_min)
@@ -244,7 +246,10 @@ class ReplicaManager:
         self._serve(self._records.state.replicas[group], replica.machine)
         self._host.campaign(group)
         self._log.warning(
-            "replica continues as the only voter", shard=record.shard_id, replica=survivor.replica, was=survivor.from_replica
+            "replica continues as the only voter",
+            shard=record.shard_id,
+            replica=survivor.replica,
+            was=survivor.from_replica,
         )
 
     async def _make(self, records: Sequence[LocalReplica], machines: Sequence[Machine]) -> None:
@@ -283,7 +288,7 @@ class ReplicaManager:
         self._log.info("replica removed", shard=record.shard_id, replica=record.replica)
 
     def _serve(self, record: LocalReplica, machine: Machine) -> None:
-        """Take requests for a replica, unless the newest map says that its shard went on without it."""
+        """Take requests for a replica, unless the newest map says that its shard was recovered without it."""
         self._rewritten.append(record.group)
         machine.watch_kept(partial(self._kept_changed, record.group))
         replica = Replica(record.shard_id, record.group, record.replica, machine)

@@ -1,7 +1,7 @@
 """The replicas of this process, as requests find them.
 
 Invariant: a replica is in the table from the moment its group can take requests until its removal begins. If its shard
-goes on without it, it is kept aside, where no request of a client finds it.
+is recovered without it, it is kept aside, where no request of a client finds it.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from flotta_storage.split.open_splits import OpenSplit, decode_open_split
 from flotta_storage.watches.history import HISTORY_BYTES, Histories
 
 Levels = Callable[[Iterable[int]], int]
-"""The lowest level that the releases of these nodes know, by the nodes' numbers; below 0: one has told none."""
+"""The lowest level that the releases of these nodes know, by the nodes' numbers; below 0: one has reported none."""
 
 
 @dataclass(slots=True, eq=False)

@@ -39,11 +39,11 @@ class SharedFiles:
     async def once(self) -> None:
         try:
             for space in await asyncio.to_thread(self._engine.grown):
-                with contextlib.suppress(KeyError, StateDamaged):  # removed meanwhile, or about to be made anew
+                with contextlib.suppress(KeyError, StateDamaged):  # removed meanwhile, or about to be recreated
                     if await asyncio.to_thread(self._engine.move_out, space):
                         self._log.info("rows of a replica moved to other files", space=space)
             removed = await asyncio.to_thread(self._engine.reclaim)
-        except StateDamaged as damage:  # the damaged replicas are copied anew, and the others leave their files
+        except StateDamaged as damage:  # corrupt replicas are copied again, and the others leave their files
             self._log.warning("files are corrupt; rows of removed replicas stay for now", reason=str(damage))
         except OSError as error:
             if error.errno != errno.ENOSPC:

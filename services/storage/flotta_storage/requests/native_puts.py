@@ -3,7 +3,7 @@ the read barriers of most plain gets, whose rows Python then reads (`reads/plain
 such a request comes to it on the shard's leader. The lane closes after a second at the latest.
 
 Invariant: the host takes no put whose request id the shard may have seen. The host knows the newest ids in its log.
-Python tells it up to which time there may be others, from merges or from the time when the table was a mirror.
+Python gives it the time up to which there may be others, from merges or from the time when the table was a mirror.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ class Lanes:
         try:
             ids_until_ms = self._merged_ids.until_ms(replica.group, epoch, replica.machine)
         except StateDamaged:
-            return  # puts go on coming to Python
+            return  # puts keep coming to Python
         self._lanes.open_lane(
             replica.shard_id,
             replica.group,

@@ -152,7 +152,7 @@ class RequestHandler:
 
     def plain_applied(self, revisions: Sequence[int], results: Sequence[WriteResult]) -> None:
         """Compare puts that the Raft host took and answered by itself with what they came to. RuntimeError if one
-        differs. `revisions`: those that the clients were told."""
+        differs. `revisions`: those that the clients received."""
         if not (isinstance(results, WriteResults) and results.revisions_if_done() == revisions):
             for revision, result in zip(revisions, results, strict=True):
                 if result.kind is not WriteKind.OK or result.revision != revision or result.duplicate:
@@ -176,7 +176,7 @@ class RequestHandler:
         self._lanes = Lanes(lanes)
 
     def close_lanes(self) -> None:
-        """Close all open lanes, since what the host was told may no longer hold. The next request for a shard comes
+        """Close all open lanes, since the host's copy of their state may be stale. The next request for a shard comes
         here, and may open its lane again."""
         if self._lanes is not None:
             self._lanes.close()

@@ -1,5 +1,5 @@
 """The checks before a shard takes a transaction, a call, a lock request, the deletion of a range, a step of a mirror or
-a new view, and before it tells its revision to a watch."""
+a new view, and before it reports its revision to a watch."""
 
 from __future__ import annotations
 
@@ -63,9 +63,7 @@ class ShardAccess:
                 return refused
         entries = kind.entries
         if entries is not None and replica.level(self.levels) < entries.level:
-            text = (
-                f"a node of the shard runs a release that does not know {entries.name}, or has not reported its release yet"
-            )
+            text = f"a node of the shard runs a release that does not know {entries.name}, or has not reported one yet"
             return replies.unavailable(request, text)
         return replica, state, limits
 

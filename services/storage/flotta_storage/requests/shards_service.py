@@ -153,7 +153,7 @@ class ShardsService(ShardsServicer):
             raise Unavailable(f"rows cannot be read: {damage.strerror}", shard_id=request.shard_id) from damage
 
     async def Survey(self, request: pb.SurveyRequest, context: object) -> pb.SurveyResponse:
-        """The state of this node's replica, whoever leads the shard."""
+        """The state of this node's replica, whether or not it leads the shard."""
         backend, replica = self._open_backend(), self._replicas.kept_of_shard(request.shard_id)
         status = await backend.host.status(replica.group) if replica is not None else None
         map_version, renewals = backend.watch.current.version, backend.renewals

@@ -2,7 +2,7 @@
 
 Invariants:
 - All rows come from one state, in which the shard owns them. Rows that have expired by group time are left out.
-- Each step reads some rows, or ends the piece. `rest` is where the unread rows begin, so a scan that goes on there
+- Each step reads some rows, or ends the piece. `rest` is where the unread rows begin, so a scan that resumes there
   misses no row and gets none twice.
 - With `wall_ms`, a row that has expired by this clock, but not by group time, ends the piece as `overdue`. No row of
   the piece may be shown then.

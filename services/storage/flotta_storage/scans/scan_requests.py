@@ -1,4 +1,4 @@
-"""Scans, one small step in each pass of the event loop, so that all other requests go on.
+"""Scans, one small step in each pass of the event loop, so that other requests are not blocked.
 
 Each request asks one shard for one piece of a scan. Invariants:
 - A STRONG piece comes from a state that was frozen after a read barrier, which began after the request had arrived. It
@@ -125,7 +125,7 @@ class ShardScanner:
                 self._running.append(scan)
         except StateDamaged:
             self._answer(scan, replies.unreadable(scan.request, scan.replica))
-        except Exception as error:  # an error of the node itself: the sender gets a reply, and other scans go on
+        except Exception as error:  # the node's own error: the sender gets a reply, and other scans continue
             self._answer(scan, replies.failed(scan.request, f"the storage node failed: {type(error).__name__}"))
             raise
         finally:

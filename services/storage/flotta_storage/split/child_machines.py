@@ -1,7 +1,7 @@
 """Makes the state machines of children from the rows of a shard that has split, in one pass over them.
 
 Blocking, for a worker thread. No child is visible before it is whole (`flotta_replica/new_machine.py`). The rows come
-from a frozen view, so the shard goes on serving, and may even be pruned meanwhile. `make_children_in_thread` never
+from a frozen view, so the shard keeps serving, and may even be pruned meanwhile. `make_children_in_thread` never
 returns while its thread still uses the view or the engine, not even when it is cancelled.
 """
 
@@ -60,7 +60,7 @@ async def make_children_in_thread(
             with contextlib.suppress(asyncio.CancelledError):
                 await asyncio.wait({work})
         if not work.cancelled():
-            work.exception()  # marks the exception as seen, even if nobody awaits it
+            work.exception()  # marks the exception as seen, even if it is never awaited
         frozen.view.close()
 
 

@@ -3,7 +3,7 @@ Pure.
 
 Example: a table has 2 shards, and is to have 4. Shard 0 keeps the keys whose hash modulo 4 is 0, and its child, shard
 2, gets those whose hash modulo 4 is 2. The entry that splits the shard changes only who owns which key. The child's
-rows stay where they are until every child is whole or gone for good, and are pruned then.
+rows stay where they are until every child is complete or permanently gone, and are pruned then.
 
 Invariants: from the split until the pruning begins (`cursor` is empty), the rows that the shard does not own stay
 exactly as they were at the entry, and nothing is swept. So a child follows from the open split and these rows, and is

@@ -3,7 +3,7 @@ or that a cancelled merge has left. Pure.
 
 One `kv.split` entry decides the whole split, in constant time. From its revision on, the shard owns fewer keys, under
 the next epoch, and an open split (`open_splits.py`) says who gets the others. A `kv.prune` entry does bounded work. Its
-proposer has waited until every voter of every child has its rows, or the child is gone for good.
+proposer has waited until every voter of every child has its rows, or the child is permanently gone.
 
 Invariants: a split takes effect once, and only in the configuration that its proposer saw; a repeat changes nothing. A
 prune deletes no row that the shard owns.

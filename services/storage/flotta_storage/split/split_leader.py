@@ -6,7 +6,7 @@ leaders, or after `TURN_MS`. So keys that move to a child hardly wait for the ro
 
 Invariants: while a split may be in the log, or is open, the shard keeps its voters (`holds_members`). So the nodes that
 make the children are those that have the rows. Pruning begins only when the map says that every voter of every child
-has been heard from, or that the child is gone for good.
+has reported, or that the child is permanently gone.
 """
 
 from __future__ import annotations
@@ -157,7 +157,7 @@ class Splitting:
                 self._groups.campaign(child.group)
 
     def _all_whole(self, open_split: OpenSplit) -> bool:
-        """Whether every child is whole. A child that the map lacks is not on it yet, unless it is gone for good."""
+        """Whether every child is whole. A child that the map lacks is not on it yet, unless it is permanently gone."""
         view = self._model.view
         found = {child.group: view.shards.get(child.group) for child in open_split.children}
         missing = {group for group, shard in found.items() if shard is None}
@@ -170,7 +170,7 @@ class Splitting:
         while replica.open_split() is not None:
             outcome = await self._groups.propose(replica.group, prune_payload(NO_STAMP), PRUNE_TIMEOUT_MS)
             if not isinstance(outcome, Committed):
-                return  # the next round goes on, here or at another leader
+                return  # the next round continues, here or at another leader
             deleted += outcome.result.rows
             await asyncio.sleep(PRUNE_PAUSE_MS / 1000)
         self._log.info("rows of children pruned", shard=replica.shard_id, rows=deleted)

@@ -197,7 +197,7 @@ def holds(rows: TxnRows, compare: Compare) -> bool:
             if not relation(header.version, compare.version):
                 return False
         elif not relation(raw[HEADER_BYTES : HEADER_BYTES + len(compare.value) + 1], compare.value):
-            return False  # one byte more than the given value is enough to tell
+            return False  # one byte more than the given value decides it
     return there or (target == Compare.VERSION and not is_range and relation(0, compare.version))
 
 

@@ -1,7 +1,7 @@
 """The last changes of each replica, in memory, for clients that watch tables.
 
 Invariants:
-- Whoever reads a history after a revision that is at least `since` finds every later change, each once and whole. The
+- A reader of a history after a revision that is at least `since` finds every later change, each once and whole. The
   histories of two replicas may begin at different revisions, but have the same changes.
 - A change is here only once it is stored.
 - All histories of a node together have at most `bytes_max`, give or take a 64th. The longest one lets go first, so a
@@ -9,8 +9,8 @@ Invariants:
 - The history of a sealed shard outlives its replica, until `forget_sealed`: an archive needs the last writes of a table
   that is dropped.
 
-Writes are kept as they were applied, and taken apart only when somebody reads them (`change_messages.py`). Each batch
-of writes comes here, whether somebody reads or not, so `applied_in_bulk` does as little as possible.
+Writes are kept as they were applied, and taken apart only when they are read (`change_messages.py`). Each batch
+of writes comes here, with or without readers, so `applied_in_bulk` does as little as possible.
 """
 
 from __future__ import annotations
@@ -147,8 +147,8 @@ class History:
 class Histories:
     """The histories of a node's replicas, by group.
 
-    For the groups in `awaited`, `on_news(group)` is called in the step that applies entries, and when a history begins
-    anew or ends. `on_sealed(group, history, revision)` takes over the history of a sealed shard."""
+    For the groups in `awaited`, `on_news(group)` is called in the step that applies entries, and when a history
+    restarts or ends. `on_sealed(group, history, revision)` takes over the history of a sealed shard."""
 
     def __init__(self, bytes_max: int = HISTORY_BYTES) -> None:
         self.bytes_max = bytes_max

@@ -1,4 +1,4 @@
-"""Requests for what changes in a shard (`CHANGES`), which can wait until there is something to tell.
+"""Long polling for a shard's changes (`CHANGES`): a request can wait until there is something to return.
 
 A gateway has one such request for each shard that its clients watch, and more while some of them lack older changes.
 It sends the next one after each answer. Any replica answers a request that names a revision, if its history reaches
@@ -17,7 +17,7 @@ Invariants:
 - A `strong` request waits only at a leader. For `SEALED_MS` after a shard was sealed, it gets the shard's last changes,
   also if the replica is gone.
 - While a request waits, the shard's next change is applied at once, which is otherwise delayed (`apply_delay_ms`). If
-  the node's watched shards change fast, they are applied as if nobody waited.
+  the node's watched shards change fast, they are applied as if no request were waiting.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ class _Sealed(NamedTuple):
 
 
 class _Waiting:
-    """`seen`: up to this revision there is nothing to tell."""
+    """`seen`: up to this revision there is nothing to return."""
 
     __slots__ = ("answer", "request", "seen", "until_ms")
 
@@ -149,7 +149,7 @@ class ShardWatches:
             one = _Waiting(request, answer, until_ms)
             if request.changes.after <= replica.applied_revision() and not request.changes.strong:
                 self._answer_or_wait(replica.group, one)
-            else:  # unless it is strong: this replica is behind, or the revision never was
+            else:  # unless it is strong: this replica is behind, or the revision does not exist
                 self._after_barrier(replica, request, answer, partial(self._answer_or_wait, replica.group, one))
 
     def _dated(self, answer: Answer, answers: list[Reply], taken: int) -> None:
@@ -190,7 +190,7 @@ class ShardWatches:
         self._hurry(group)
 
     def _reply(self, one: _Waiting) -> Reply | None:
-        """The answer to a request; None: there is nothing to tell yet."""
+        """The answer to a request; None: there is nothing to return yet."""
         request = one.request
         replica, state = self._shard_of(request)
         if replica is None or state is None:
@@ -309,7 +309,7 @@ class ShardWatches:
             self._timer(max(at_ms - self._groups.now_ms(), 1) / 1000, lambda: self._end_late(at_ms))
 
     def _end_late(self, at_ms: int) -> None:
-        """Tell the requests whose deadline is near how far the shard is."""
+        """Answer the requests whose deadline is near with the shard's revision."""
         if at_ms != self._wakes_ms:
             return  # an earlier look was planned since
         self._wakes_ms = self._step_bytes = 0
