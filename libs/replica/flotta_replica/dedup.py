@@ -1,5 +1,5 @@
-"""Makes retried writes take effect once. Each write with a request id stores a row: (table, key, request id) with the
-outcome of its first run.
+"""Idempotency keys: retried writes take effect once. Each write with a request id stores a row: (table, key, request
+id) with the outcome of its first run.
 
 A row answers repeats for `window_ms` of group time. After that it counts as absent, even while it is still stored.
 Later writes with request ids remove a few such outdated rows each, and `sweep` removes many; an index ordered by time

@@ -1,5 +1,5 @@
-"""Read barriers, which make STRONG reads linearizable. The native half makes those of most plain gets
-(`raft/reads.rs`).
+"""Read barriers (Raft's ReadIndex), which make STRONG reads linearizable. The native half makes those of most plain
+gets (`raft/reads.rs`).
 
 The way of a barrier:
 1. It waits for the next ReadIndex request of its group, which all barriers of a turn share.

@@ -289,7 +289,7 @@ def _record_damage(folder: Path, known: Sequence[Damage]) -> None:
 def _where(case: _DamagedReplica) -> str:
     """The damaged file, as far as the error names it."""
     found = _FILE.search(case.reason)
-    return f"damaged: {found[0]}" if found else case.reason
+    return f"corrupt file: {found[0]}" if found else case.reason
 
 
 def _names(cases: list[_DamagedReplica]) -> str:

@@ -264,7 +264,7 @@ class ReplicaManager:
             self._serve(record, machine)
             if self._should_lead(record):
                 self._first_leaders.stand(record.group)
-            self._log.info("replica made", shard=record.shard_id, replica=record.replica, origin=record.origin.value)
+            self._log.info("replica created", shard=record.shard_id, replica=record.replica, origin=record.origin.value)
 
     def _should_lead(self, record: LocalReplica) -> bool:
         if record.origin is Origin.SPLIT:

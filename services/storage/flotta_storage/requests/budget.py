@@ -1,4 +1,4 @@
-"""The requests that a storage node has in work at once, and their bytes, over all connections.
+"""Admission control: a storage node's in-flight requests and their bytes, across all connections.
 
 Invariants: what a request takes is given back exactly once. A reply counts until it is sent or about to be. So clients
 that do not read their replies take room from all others. `connection.UNSENT_BYTES_MAX` limits what one of them takes.
