@@ -106,7 +106,7 @@ def test_a_crash_reports_what_it_took() -> None:
 
 def test_every_failpoint_of_the_package_is_declared() -> None:
     simulated_engine = Path(flotta_embedded.__file__).parent / "testing" / "engine.py"
-    sources = [*Path(flotta_replica.__file__).parent.glob("*.py"), simulated_engine]
+    sources = [*Path(flotta_replica.__file__).parent.rglob("*.py"), simulated_engine]
     reached = {name for source in sources for name in re.findall(r'reach\("([a-z_.]+)"\)', source.read_text())}
     assert reached == set(FAILPOINTS)
     assert len(FAILPOINTS) == len(set(FAILPOINTS))

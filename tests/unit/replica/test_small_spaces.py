@@ -259,7 +259,7 @@ def test_directories_of_before_get_new_families_only_with_the_first_small_space(
 
 KILLED = """
 import os, signal, sys
-from flotta_replica import spaces
+from flotta_replica.engine import spaces
 from flotta_replica.engine.column_families import names_in
 from flotta_replica.engine.rocks_engine import RocksEngine
 engine = RocksEngine(sys.argv[1])
