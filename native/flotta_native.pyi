@@ -170,7 +170,7 @@ def armada_rows(
 @final
 class WriteRun:
     """Consecutive entries `kv.write@1` of one shard, which are applied together. The result is that of applying them
-    one by one. This is only for a shard that serves requests and whose history nobody reads."""
+    one by one. This is only for a shard that serves requests and whose history has no readers."""
 
     @staticmethod
     def of(entries: Sequence[bytes], table: bytes, epoch: int, now_ms: int) -> WriteRun | None:
@@ -248,7 +248,7 @@ class LogCorruption(Exception):
     """The log is damaged before its end. The text names file and offset. A torn last frame is no damage."""
 
 class HostFailed(Exception):
-    """The host has ended, after `stop`, a failed write, a panic or a broken invariant. The process may go on without
+    """The host has ended, after `stop`, a failed write, a panic or a broken invariant. The process may continue without
     it."""
 
 class FailpointReached(Exception):
@@ -664,7 +664,7 @@ class RpcServer:
     def park(self, call: int) -> None:
         """A unary call waits for something that may take long. Other calls of its connection do not wait for it."""
     def drain(self) -> None:
-        """Take no new connections or calls. Open calls go on, and then their connections end."""
+        """Accept no new connections or calls. Open calls finish, and then their connections close."""
     def stop(self, grace_ms: int) -> None:
         """`drain`, and end the remaining calls after `grace_ms`. Blocks. Other threads can answer calls meanwhile."""
     def stats(self) -> RpcStats: ...
@@ -777,8 +777,8 @@ class LinkHub:
         """End the bound links. `RaftHost.poll` returns all frames again. This also happens when the host ends."""
     def bind_raft(self, link: int, node_num: int) -> None:
         """Send the host's frames to a node by this outgoing link, beginning with those that were not polled. The link
-        bound before is closed. If more than `unsent_bytes_max` are unsent, the oldest frames are lost. The host is told
-        that the node is unreachable when frames are lost, and when the link ends. An ended link is ignored.
+        bound before is closed. If more than `unsent_bytes_max` are unsent, the oldest frames are lost. The host is
+        notified that the node is unreachable when frames are lost, and when the link ends. An ended link is ignored.
         RuntimeError without a host."""
     def accept_raft(self, link: int, greeting: bytes, node_num: int) -> None:
         """`accept`, and pass the link's Raft frames to the host. Frames that are not from this node are refused.
@@ -824,7 +824,7 @@ class RaftHost:
 
         - `applied`: the durable applied index of each group's state machine. So much is certainly committed.
         - `apply_delay_ms`: longest time until a follower learns of a commit, and again until its `poll` has the
-          entry. Entries that somebody waits for are not delayed. In manual mode the time is that given to `drive`.
+          entry. Entries with a waiter are not delayed. In manual mode the time is that given to `drive`.
         - `unapplied_bytes_max`: a follower drops appends while it installs a snapshot and its log is larger than this.
           It drops appends of committed entries while more than this waits for `poll`.
         - `poll_bytes_max`: one `poll` returns at most so many bytes of entries, or one larger entry.
@@ -840,7 +840,7 @@ class RaftHost:
         """End the thread after its current round."""
     def groups(self) -> list[int]: ...
     def tombstones(self) -> dict[int, list[int]]:
-        """By group: the ids of this node's replicas that were removed for good."""
+        """By group: the ids of this node's replicas that were permanently removed."""
     def status(self, groups: Sequence[int] | None = None) -> list[GroupStatus]:
         """The status of these groups, or of all. Groups that do not exist are left out. Waits for the current round."""
     def pending_install(self, group: int) -> tuple[int, int, Membership, bytes] | None:
@@ -859,7 +859,7 @@ class RaftHost:
         Membership changes that it had not applied are dropped. The old replica id can never be used again. ValueError
         if this is not possible."""
     def remove_group(self, group: int) -> None:
-        """Remove a replica for good, durably at the event `removed`."""
+        """Remove a replica permanently, durably at the event `removed`."""
     def propose_many(
         self,
         proposals: Sequence[tuple[int, int, bytes]],

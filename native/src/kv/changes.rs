@@ -14,8 +14,8 @@ pub struct Record<'a> {
     pub before_ms: u64,
 }
 
-/// What the reader wants. `shard_index` and `shard_count` are told in each change. `bytes`: the room for keys and
-/// values. `is_empty`: its answer has no change yet, so the first one fits whatever its length is.
+/// What the reader wants. `shard_index` and `shard_count` are included in each change. `bytes`: the capacity for keys
+/// and values. `is_empty`: its answer has no change yet, so the first one fits whatever its length is.
 pub struct Wanted {
     pub after: u64,
     pub shard_index: u32,

@@ -210,7 +210,7 @@ pub mod tests {
         for end in 0..whole.len() {
             assert_eq!(Write::of(&whole[..end]), None, "cut at {end}");
         }
-        // The format, the name and its length, and the flags that nobody knows.
+        // The format, the name and its length, and the unknown flags.
         let heads = [0].into_iter().chain(NAME_AT - 1..ARGS_AT).map(|at| (at, 0));
         for (at, first_bit) in heads.chain([(ARGS_AT, 2)]) {
             for bit in first_bit..8 {

@@ -2,9 +2,9 @@
 //!
 //! - Writes: `writes` applies a run of them. `entry` reads their log entries, `rows` changes users' rows, `ids`
 //!   answers repeated requests, and `stored` has the formats of the stored rows.
-//! - Other entries: `effects` tells what an entry may change, and `calls` has the rows of calls.
+//! - Other entries: `effects` computes what an entry may change, and `calls` has the rows of calls.
 //! - Scans: `scan` makes the messages of clients, and `armada` those of Armada's clients.
-//! - Watches: `changes` makes the messages for clients that are told what changes.
+//! - Watches: `changes` makes the messages that report changes to clients.
 
 pub mod armada;
 pub mod calls;

@@ -39,7 +39,7 @@ enum Stage {
 /// Why a link ended, for LINK_DOWN.
 pub struct Ended {
     reason: String,
-    /// The peer is told with a BYE, if it can take one at once.
+    /// The peer is notified with a BYE, if it can take one at once.
     tell: bool,
 }
 
@@ -107,7 +107,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Connection<IO> {
         connection.finish(ended);
     }
 
-    /// Report the end before the socket is closed: whoever sees the closed socket can rely on the report.
+    /// Report the end before the socket is closed: code that sees the closed socket can rely on the report.
     fn finish(self, ended: Ended) {
         if self.incoming && matches!(self.stage, Stage::Preface | Stage::Hello) {
             // The application does not know of this link.

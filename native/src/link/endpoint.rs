@@ -123,7 +123,7 @@ impl Link {
         frames.into_iter().map(|frame| state.queue.put_raft(frame, unsent_bytes_max)).sum()
     }
 
-    /// Go on to another phase. False: the link is being closed, which no frame of the peer changes.
+    /// Move to another phase. False: the link is being closed, which no frame of the peer changes.
     pub fn enter(&self, phase: Phase) -> bool {
         let mut state = self.lock();
         if state.phase >= Phase::Closing {
@@ -194,7 +194,7 @@ impl Link {
             return self.paused.load(Ordering::SeqCst);
         }
         self.paused.store(true, Ordering::SeqCst);
-        // The application may have polled between the two lines. Nobody would wake the task then.
+        // The application may have polled between the two lines. Nothing would wake the task then.
         if self.unread_bytes.load(Ordering::SeqCst) <= unread_bytes_max / 2 {
             self.paused.store(false, Ordering::SeqCst);
         }

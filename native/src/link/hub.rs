@@ -85,7 +85,7 @@ pub struct Hub {
     pub counters: Counters,
     pub raft: RaftLinks,
     pub taker: OnceLock<Arc<dyn FrameTaker>>,
-    /// Peers are told the monotonic clock plus this. 0: they are told the wall clock.
+    /// Peers are sent the monotonic clock plus this. 0: they are sent the wall clock.
     told_ahead_ms: AtomicU64,
     links: Mutex<Links>,
     outbox: Mutex<Outbox>,
@@ -114,7 +114,7 @@ impl Hub {
         Ok(hub)
     }
 
-    /// Tell peers a clock that is this much ahead of the monotonic one.
+    /// Send peers a clock that is this much ahead of the monotonic one.
     pub fn tell_clock(&self, ahead_ms: u64) {
         self.told_ahead_ms.store(ahead_ms, Ordering::Relaxed);
     }
@@ -278,7 +278,8 @@ impl Hub {
         self.kick(self.link(number).filter(|link| link.refuse(super::wire::short(reason))));
     }
 
-    /// Write the frames that were taken, tell the peer the reason, and end the link after `keepalive_timeout` at most.
+    /// Write the frames that were taken, send the peer the reason, and close the link after `keepalive_timeout` at
+    /// most.
     pub fn close(&self, number: u64, reason: &str) {
         self.kick(self.link(number).filter(|link| link.close(super::wire::short(reason))));
     }

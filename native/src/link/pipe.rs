@@ -81,7 +81,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Pipe<IO> {
         Poll::Ready(Ok(()))
     }
 
-    /// Tell the peer that nothing more will be written. An error only means that the peer is gone.
+    /// Signal to the peer that nothing more will be written. An error only means that the peer is gone.
     pub fn shut_down(&mut self, cx: &mut Context<'_>) {
         if !self.shut {
             self.shut = Pin::new(&mut self.io).poll_shutdown(cx).is_ready();

@@ -1,8 +1,9 @@
 //! The frames that wait to be written on one link.
 //!
 //! Control frames go first, then Raft frames, then data frames; each class keeps its order. A data frame that does not
-//! fit is refused, and its sender keeps it or tells whoever waits. A new Raft frame pushes out the oldest ones instead,
-//! because Raft repeats those that still matter. The rest of a half-written frame goes before all others (`resume`).
+//! fit is refused, and its sender keeps it or notifies the waiting caller. A new Raft frame pushes out the oldest ones
+//! instead, because Raft repeats those that still matter. The rest of a half-written frame goes before all others
+//! (`resume`).
 
 use super::wire::{self, Kind};
 use bytes::{Bytes, BytesMut};

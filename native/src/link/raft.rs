@@ -2,8 +2,9 @@
 //!
 //! The thread that drives the Raft host puts its frames into the outgoing link to their node. The application polls
 //! frames to a node without such a link. The frames that an incoming link reads in a turn go to the mailbox of the host
-//! together. A link carries Raft frames in one direction only, and ends with the host. The host is told that a node is
-//! unreachable when its link loses frames, or ends and was not replaced: it then probes the node instead of sending on.
+//! together. A link carries Raft frames in one direction only, and ends with the host. The host is notified that a node
+//! is unreachable when its link loses frames, or ends and was not replaced: it then probes the node instead of sending
+//! on.
 
 use super::endpoint::{Link, Role};
 use super::hub::Hub;
@@ -19,7 +20,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
-/// The host is told at most this often that frames to a node were lost.
+/// The host is notified at most this often that frames to a node were lost.
 const UNREACHABLE_EVERY: Duration = Duration::from_millis(100);
 
 #[derive(Default)]
@@ -74,7 +75,7 @@ impl Links for HubLinks {
 type Frames = Vec<(u64, Vec<u8>)>;
 
 /// Join answers by link. Returns the frames for the application, then those for the peers. Requests with barriers have
-/// a frame of their own. `plain::lanes` has counted the puts already, and the frame tells the application so.
+/// a frame of their own. `plain::lanes` has counted the puts already, and the frame signals this to the application.
 fn joined(answers: Vec<Answer>) -> (Frames, Frames) {
     let mut replies: BTreeMap<u64, Vec<u8>> = BTreeMap::new();
     let mut requests: BTreeMap<(u64, bool), Vec<u8>> = BTreeMap::new();

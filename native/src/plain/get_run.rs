@@ -114,7 +114,7 @@ fn read_barrier(message: &[u8]) -> Option<(u64, u64)> {
 }
 
 impl Part {
-    /// Make the replies. `rows`: the rows of `keys`, in their order. `group_ms`: the group time. `wall_ms`: the time
+    /// Make the replies. `rows`: the rows of `keys`, in order. `group_ms`: the group time. `wall_ms`: the time
     /// of the clocks, if it is known. `None`: a row has an unknown format, or may have expired although the group time
     /// has not reached its end.
     pub fn replies<'a>(

@@ -238,7 +238,7 @@ impl FrameTaker for HostLanes {
     fn frame(&self, link: u64, body: Bytes) -> Bytes {
         let Some(host) = self.host.get() else { return body };
         let sorted = self.lock().sort(link, body, self.now_us());
-        // The process ends with its host, so nobody waits for an answer.
+        // The process exits with its host, so no answer is needed.
         let rest = sorted.rest.clone();
         let _ = sorted.send(|command| host.send(command));
         rest

@@ -6,8 +6,8 @@
 //! Python with the attempts so far.
 //!
 //! Invariants: each call is answered or given to Python once, unless its client or its deadline ends it first. Attempts
-//! of the router have odd numbers and those of Python even ones, so the number in a reply tells who waits for it. The
-//! open calls and their bytes are bounded.
+//! of the router have odd numbers and those of Python even ones, so the number in a reply identifies which of them
+//! waits for it. The open calls and their bytes are bounded.
 
 use super::counts::{Counts, Times};
 use super::job::{CallAttempts, Fate, Job, Part};
@@ -84,8 +84,8 @@ pub struct Router<T> {
     /// The bytes of the open attempts, without those of calls that Python has.
     pub bytes: usize,
     done: Vec<Done<T>>,
-    /// Calls with news for Python. The news of a turn are told together, because a batch may lose all its requests at
-    /// once.
+    /// Calls with news for Python. The news of a turn is delivered together, because a batch may lose all its requests
+    /// at once.
     changed: Vec<u64>,
     /// Calls that Python has, with attempts that are still open here.
     given: usize,

@@ -61,8 +61,8 @@ impl Answer {
         self.refusal(9, "the storage node refused the request: lost") // UNAVAILABLE
     }
 
-    /// The answer if the outcome stays unknown: a snapshot has replaced the index, or the replica goes, or it goes on
-    /// alone after an unsafe recovery. A change of leaders alone decides nothing.
+    /// The answer if the outcome stays unknown: a snapshot has replaced the index, the replica is removed, or it
+    /// continues alone after an unsafe recovery. A change of leaders alone decides nothing.
     pub fn unknown(&self) -> Answer {
         self.ticket.iter().for_each(Ticket::note_unknown);
         self.refusal(10, "the deadline passed; the write may have happened") // TIMEOUT

@@ -1,6 +1,6 @@
 //! Commands of the application and messages of other hosts, except proposals and unsafe recoveries. Each changes groups
 //! at once, and the next round sends the results. A refused command changes nothing. The reason, if there is one to
-//! tell, is in `Out`, or in the inner error of the result.
+//! report, is in `Out`, or in the inner error of the result.
 
 use super::error::Fatal;
 use super::failpoints as points;

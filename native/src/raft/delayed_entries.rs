@@ -1,11 +1,11 @@
-//! Committed entries that nobody waits for. They are delivered up to `apply_delay_ms` later, since applying many
+//! Committed entries without a waiter. They are delivered up to `apply_delay_ms` later, since applying many
 //! entries at once costs little more than applying one.
 //!
 //! These are the entries of followers, and those of leaders whose clients already have their answers. As soon as
-//! somebody waits for an entry of a group, all delayed ones of that group are delivered with it. Those of other groups
+//! a caller waits for an entry of a group, all delayed ones of that group are delivered with it. Those of other groups
 //! still wait.
 //!
-//! Somebody may also wait for whatever comes next, such as a client that watches the shard. The next entries of that
+//! A caller may also wait for whatever comes next, such as a client that watches the shard. The next entries of that
 //! group leave at once, and later ones are delayed again.
 //!
 //! Invariants:

@@ -35,7 +35,7 @@ impl fmt::Display for OpenError {
     }
 }
 
-/// The host cannot go on. A failed write or sync is not retried, since its effect on the disk is unknown.
+/// The host cannot continue. A failed write or sync is not retried, since its effect on the disk is unknown.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Fatal {
     Disk(String),

@@ -39,9 +39,9 @@ pub struct Group {
     pub is_commit_due: bool,
     /// The last term in which this leader began to send its heartbeats together with the host's other leaders.
     in_step: u64,
-    /// The role, the term and the leader that the application was last told.
+    /// The role, the term and the leader that were last reported to the application.
     pub seen: Option<(u8, u64, u64)>,
-    /// How often the term or the role has changed. Each time the election timeout is drawn anew.
+    /// How often the term or the role has changed. Each time the election timeout is randomised again.
     rolls: u64,
     /// The term and the role of the last draw.
     rolled_for: (u64, u8),

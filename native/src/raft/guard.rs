@@ -11,7 +11,7 @@
 //! - A term of 0 marks a local message, for which the core skips all checks of terms.
 //! - The core reads the first entry of a forwarded read without checking that there is one.
 //! - A membership change during another one silently becomes an empty entry. An invalid change is noticed only when it
-//!   is committed. A leader that removes itself goes on leading and drops proposals. All these are refused. `round`
+//!   is committed. A leader that removes itself keeps leading and drops proposals. All these are refused. `round`
 //!   deposes a leader that was elected during a change that removes it.
 //! - The entry that ends a joint change is appended, but not sent. `round` sends it.
 //! - A heartbeat with a commit index above the follower's last entry panics. A leader puts only acknowledged indexes

@@ -273,7 +273,7 @@ fn store_of(replayed: Replayed) -> Store {
 }
 
 /// The state of a group's first voters: index 1, term 1. So the log lacks entry 1, and each replica that joins later
-/// gets a snapshot, which tells it the members.
+/// gets a snapshot, which contains the members.
 pub(super) fn first_state(voters: &[u64]) -> (Base, Hard) {
     let conf = super::store::sorted(ConfState { voters: voters.to_vec(), ..Default::default() });
     (Base { index: 1, term: 1, conf }, Hard { term: 1, vote: 0, commit: 1 })

@@ -11,7 +11,7 @@
 //! - The first frame of a segment begins with a checkpoint: the states of all groups, and all tombstones. So older
 //!   segments are needed only for their entries. They are deleted only after the checkpoint is durable.
 //! - Groups without writes do not keep old segments for ever: while the log is long and less than half of it is needed,
-//!   each new segment begins with some of the oldest entries, written anew.
+//!   each new segment begins with some of the oldest entries, written again.
 //! - After a failed write or sync the host ends. Nothing is retried.
 
 use super::error::{Fatal, OpenError};

@@ -160,7 +160,7 @@ mod tests {
         tail.begin(2, 14); // the core appended one by itself
         assert!(tail.append(&write, Some(&asked(13))).is_none());
         assert!(tail.append(&write, Some(&asked(14))).is_some());
-        tail.begin(4, 16); // it led again, after somebody else
+        tail.begin(4, 16); // it led again, after another replica
         assert!(tail.append(&write, Some(&asked(15))).is_none());
     }
 

@@ -53,7 +53,7 @@ struct Inbox {
     commands: Vec<Command>,
     bytes: u64,
     stop: bool,
-    /// The application has polled a crowded outbox, so rounds may go on.
+    /// The application has polled a crowded outbox, so rounds may continue.
     resume: bool,
 }
 

@@ -71,7 +71,7 @@ pub struct Dropped {
     /// The id of a proposal or of a read.
     pub request: u64,
     pub reason: Reason,
-    /// The id of the leading replica; 0: unknown, or not told with this reason.
+    /// The id of the leading replica; 0: unknown, or not reported with this reason.
     pub leader: u64,
 }
 
@@ -154,7 +154,7 @@ impl Out {
         self.wanted.insert(group);
     }
 
-    /// Groups whose entries must not be delayed: somebody waits for one, or there is another item of the group, which
+    /// Groups whose entries must not be delayed: a caller waits for one, or there is another item of the group, which
     /// describes a state with these entries.
     pub fn wanted_groups(&self) -> BTreeSet<u64> {
         let roles = self.roles.iter().map(|role| role.group);
@@ -214,8 +214,8 @@ impl Out {
         self.answers.extend(dropped.gets.into_iter().map(PlainGets::unasked));
     }
 
-    /// Another entry was committed at the index of a proposal. The application tells its client. The host tells the
-    /// client of a put that it took by itself (request id 0).
+    /// Another entry was committed at the index of a proposal. The application notifies its client. The host notifies
+    /// the client of a put that it took by itself (request id 0).
     pub fn lost(&mut self, group: u64, request: u64, answer: Option<Answer>) {
         match answer {
             Some(answer) if request == 0 => self.answers.push(answer.lost()),

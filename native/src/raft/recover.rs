@@ -2,8 +2,8 @@
 //!
 //! At most one frame of the log is unsynced. So after the last valid frame there is either nothing or a torn frame,
 //! which is cut off. A valid frame after an invalid one was written only after that one was durable. So the invalid one
-//! was damaged later, and the start stops. Damage to the last frame cannot be told from a torn write, unless it is the
-//! first one left after older segments were deleted.
+//! was corrupted later, and the start stops. Corruption of the last frame cannot be distinguished from a torn write,
+//! unless it is the first one left after older segments were deleted.
 
 use super::error::OpenError;
 use super::files::Files;

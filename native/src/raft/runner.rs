@@ -66,7 +66,7 @@ impl Runner {
             mailbox.publish(host.out());
             let whole = reason == Fatal::Stopped;
             mailbox.fail(reason);
-            // After an error nobody may use the host any more.
+            // After an error the host must not be used.
             let _ = sender.send(whole.then_some(host));
         };
         let handle = std::thread::Builder::new()
@@ -211,7 +211,7 @@ fn run(host: &mut Host, mailbox: &Mailbox, tick: Duration) -> Result<(), Fatal> 
         let stalled = host.backlog_bytes > OUTBOX_BYTES_MAX;
         if now >= next_tick {
             next_tick = if now - next_tick > tick { now + tick } else { next_tick + tick };
-            // While the application leaves so much output unpolled, time stands still for this host.
+            // While the application leaves so much output unpolled, this host's clock is paused.
             if !stalled {
                 host.tick();
             }

@@ -265,7 +265,7 @@ impl Calls {
         due
     }
 
-    /// Tell the clients of pipelines that the server stops.
+    /// Notify the clients of pipelines that the server is stopping.
     pub fn leave(&mut self, server: &Server) {
         if !std::mem::replace(&mut self.is_leaving, true) {
             for slot in 0..self.wakers.len() as u32 {

@@ -43,7 +43,7 @@ const REMEMBERED_RESETS: usize = 1_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum End {
-    /// Tell the peer the reason.
+    /// Send the peer the reason.
     Goodbye(Reason),
     Cut,
 }
@@ -108,7 +108,7 @@ impl Conn {
         }
     }
 
-    /// Tell the client to begin no more calls. Those that it has begun go on.
+    /// Ask the client to start no more calls. Those that it has started continue.
     pub fn drain(&self) {
         self.order(|orders| orders.drain = true);
     }
@@ -246,7 +246,7 @@ struct Driver<T> {
     conn: Arc<Conn>,
     wire: Wire<T>,
     draining: bool,
-    /// The window that h2 was told.
+    /// The window that h2 was given.
     window_bytes: u32,
     ending: Option<Pin<Box<Sleep>>>,
     keepalive: Keepalive,

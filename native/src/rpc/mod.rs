@@ -7,7 +7,7 @@
 //! - The way to Python: `unary`, `inbox`, `fair`.
 //! - Limits: `limits`, `share`.
 //!
-//! Invariants: Python answers each call that it was given, or is told that the call has ended. `limits` bounds the
+//! Invariants: Python answers each call that it was given, or is notified that the call has ended. `limits` bounds the
 //! memory that clients can occupy. A call ends after `stall_ms` if its client leaves a message unfinished or a reply
 //! unread. An unread stream ends so early only if other clients need the room.
 

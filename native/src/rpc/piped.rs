@@ -90,8 +90,8 @@ impl PipedRequests {
         }
     }
 
-    /// Remove a request that is over. Returns its origin and connection. `reply_bytes`: None if nobody has
-    /// answered the request.
+    /// Remove a request that is over. Returns its origin and connection. `reply_bytes`: None if the request
+    /// was not answered.
     pub fn close(
         &mut self,
         server: &Server,

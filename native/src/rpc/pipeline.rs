@@ -144,7 +144,7 @@ pub struct Pipeline {
     gathering: Gathering,
     /// The replies wait for others (`gathering`).
     is_gathering: bool,
-    /// The limit for open requests, until the client is told.
+    /// The limit for open requests, until it is sent to the client.
     greeting: Option<u32>,
     is_leaving: bool,
     /// The client does not know yet that the server stops.

@@ -49,7 +49,7 @@ pub enum Command {
     Park(u64),
     /// Give Python a call that the router of plain requests could not answer.
     Back(u64, Box<Unary>),
-    /// Tell Python of further attempts that the router has made for such a call.
+    /// Notify Python of further attempts that the router has made for such a call.
     More(u64, Box<CallAttempts>),
 }
 
@@ -187,14 +187,14 @@ impl Server {
         self.draining.load(SeqCst)
     }
 
-    /// Accept no connections except those that wait already, and tell all clients to begin no more calls.
+    /// Accept no connections except those that wait already, and ask all clients to start no more calls.
     pub fn drain(&self) {
         self.draining.store(true, SeqCst);
         self.listening.close();
         for conn in lock(&self.connections).values() {
             conn.drain();
         }
-        self.wake_pump(); // which tells pipelines
+        self.wake_pump(); // which notifies pipelines
     }
 
     /// Drain, wait for the calls in flight for up to `grace`, then cut all connections except links. Blocks.

@@ -1,7 +1,7 @@
 //! A unary request from its complete message to its outcome. The router of plain requests or Python answers it, unless
 //! it ends earlier, such as at its deadline.
 //!
-//! Invariant: Python answers each request that it was given, or is told that the request has ended.
+//! Invariant: Python answers each request that it was given, or is notified that the request has ended.
 
 use super::connection::Conn;
 use super::headers::Metadata;
@@ -65,8 +65,8 @@ impl UnaryRequest {
         }
     }
 
-    /// Tell Python how further attempts of the router at storage nodes have ended. Python has the request already, and
-    /// gets them as the same request without a message.
+    /// Report to Python how further attempts of the router at storage nodes have ended. Python has the request already,
+    /// and gets them as the same request without a message.
     pub fn show_more(&self, server: &Server, call: u64, tried: CallAttempts) {
         if self.is_shown {
             let (method, conn) = (self.method, self.conn.clone());

@@ -146,7 +146,7 @@ impl Writer {
     ) -> Poll<Result<(), Lost>> {
         loop {
             if let Some(job) = &mut self.packing {
-                // A job fails only if the runtime ends, and then nobody waits for an answer.
+                // A job fails only if the runtime ends, and then no answer is needed.
                 let packed = ready!(Pin::new(job).poll(cx)).map_err(|_| Lost)?;
                 self.packing = None;
                 self.count_packed(server, &packed);

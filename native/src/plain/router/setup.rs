@@ -1,4 +1,4 @@
-//! The methods, tables and links that Python tells the router, and the counts that Python reads for metrics.
+//! The methods, tables and links that Python gives the router, and the counts that Python reads for metrics.
 
 use super::super::counts::{Counts, Times};
 use super::super::links::Links;
