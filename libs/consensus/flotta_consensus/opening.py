@@ -38,8 +38,8 @@ class HostOptions:
     entry_bytes_max: int = 32 << 20
     snapshot_timeout_ticks: int = 600  # a snapshot for a follower is given up after so long without progress
     timer_ms: int = 25  # how often deadlines are looked at while requests wait
-    # A follower learns of a commit up to this much late. Each replica, the leader too, applies an entry that nobody
-    # waits for up to this much after it knows of the commit.
+    # A follower learns of a commit up to this much late. Each replica, the leader too, applies an entry with no
+    # waiter up to this much after it knows of the commit.
     apply_delay_ms: int = 0
     limits: DriverLimits = field(default_factory=DriverLimits)  # `entry_bytes_max` above replaces the one in it
 
@@ -83,7 +83,7 @@ def open_replicas(
             raise MissingMachine(
                 f"the log in {data_dir / 'raft'} has replicas whose state is missing "
                 f"({len(missing)} in all, the first is group {missing[0]}): "
-                "this data directory is damaged, replace the node"
+                "this data directory is corrupt, replace the node"
             )
         without_state = [group for group in known if not machines[group].applied_index()]
         statuses = host.status(without_state) if without_state else ()

@@ -71,7 +71,7 @@ class PeerAnswer:
 
 Identify = Callable[[str, raft_pb2.Identity, int], Awaitable[PeerAnswer | None]]
 """(address, own identity, timeout in ms): asks the process at an address for its identity. An empty message does not
-tell who asks. The result is None without a valid answer in time."""
+identify the sender. The result is None without a valid answer in time."""
 
 
 def start_in_message(message: raft_pb2.Start) -> Start | None:
@@ -158,7 +158,7 @@ AdmitStart = Callable[[Identity, Start | None, bool], Awaitable[None]]
 class PeerGuard:
     """Decides who may send to this process. An IdentityError is a refusal; its text is for the operators of both
     processes. An OSError means that the sender could not be recorded. A sender must also show one of `tokens`: callers
-    check that first, with `right_token`."""
+    check that first, with `has_valid_token`."""
 
     def __init__(self, directory: DataDirectory, tokens: Sequence[str], admit_start: AdmitStart) -> None:
         self._directory = directory
@@ -167,9 +167,9 @@ class PeerGuard:
         self._recording = asyncio.Lock()
         self.levels = PeerLevels(directory)
 
-    def right_token(self, metadata: Mapping[str, str]) -> bool:
+    def has_valid_token(self, metadata: Mapping[str, str]) -> bool:
         given = metadata.get(TOKEN_KEY, "").encode()
-        right = [hmac.compare_digest(given, token) for token in self._tokens]  # all, so that the time tells nothing
+        right = [hmac.compare_digest(given, token) for token in self._tokens]  # all, to prevent timing attacks
         return any(right)
 
     async def admit_stream(self, metadata: Mapping[str, str]) -> int:

@@ -8,7 +8,7 @@ SENTENCE_CHARS_MAX: Final = 500
 
 
 class MachineError(RuntimeError):
-    """An invariant of the state machine is broken. The process must end; no code may catch this error and go on."""
+    """An invariant of the state machine is broken. The process must exit; no code may catch this error and continue."""
 
 
 class UnknownCommandError(MachineError):
@@ -37,9 +37,9 @@ class CommandError(Exception):
 
 
 def sentence(error: BaseException) -> str:
-    """The text of an error of somebody else's function, limited and safe to encode."""
+    """The message of an error in a user's function, limited and safe to encode."""
     try:
         text = str(error)
     except Exception as worse:
-        text = f"(its text cannot be had: {type(worse).__name__})"
+        text = f"(its message is unavailable: {type(worse).__name__})"
     return text[:SENTENCE_CHARS_MAX].encode("utf-8", "replace").decode()

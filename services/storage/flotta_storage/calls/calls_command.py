@@ -29,10 +29,10 @@ from flotta_replica.codec import command_encoder
 from flotta_replica.dedup import fingerprint, row_key
 
 from flotta_storage.core import dedup, keys
+from flotta_storage.core.noted_changes import NotedChange
 from flotta_storage.core.rows import READ_AT_ONCE, header_of
 from flotta_storage.core.shard_state import ShardState, Stage, read_state
 from flotta_storage.txns.txn_command import TxnKind, TxnOutcome, add_to_history, earlier_outcome, kept_outcome
-from flotta_storage.watches.noted_changes import NotedChange
 
 CALLS: Final = "kv.calls"
 CALLS_VERSION: Final = 1
@@ -132,7 +132,7 @@ def _revision_of(overlay: Overlay, name: bytes) -> int:
 
 
 def _is_as_read(overlay: Overlay, wanted: ReadRange, now_ms: int) -> bool:
-    """Whether a range has the same rows and versions as when it was read. One surplus row is enough to tell."""
+    """Whether a range has the same rows and versions as when it was read. One extra row decides it."""
     high = keys.data_key(wanted.range_end) if wanted.range_end else keys.DATA_END
     versions = []
     for place, (row, raw) in enumerate(overlay.pass_over(keys.data_key(wanted.key), high)):

@@ -1,4 +1,4 @@
-"""The log entries with which the survivor of an unsafe recovery goes on.
+"""The log entries that the survivor of an unsafe recovery writes first.
 
 Invariants: no revision that the lost voters may have given is given again, and no epoch that the shard map has had. The
 entry for the epoch has the epoch itself, not a difference, so it may be repeated.
@@ -16,8 +16,8 @@ from flotta_replica.codec import command_encoder
 from flotta_replica.registry import raise_revisions
 
 from flotta_storage.core import keys
+from flotta_storage.core.noted_changes import HistoryBegins
 from flotta_storage.core.shard_state import ShardState, encode_state, read_state
-from flotta_storage.watches.noted_changes import HistoryBegins
 
 RECOVERY: Final = "shard.takeover"
 RECOVERY_VERSION: Final = 1
@@ -46,5 +46,5 @@ def apply_recoveries(overlay: Overlay, commands: Sequence[Command]) -> list[Any]
         if state is not None:
             (epoch,) = _EPOCH.unpack(command.args)
             overlay.put(keys.SHARD_KEY, encode_state(replace(state, epoch=epoch)))
-            overlay.note(HistoryBegins(command.revision))  # the lost voters may have told readers of other changes
+            overlay.note(HistoryBegins(command.revision))  # the lost voters may have sent watchers other changes
     return [None] * len(commands)

@@ -1,6 +1,6 @@
-"""Copies replicas anew whose rows cannot be read, because a block of a file is damaged or lost.
+"""Repairs replicas whose rows cannot be read, because a block of a file is corrupt or lost.
 
-The engine remembers each failed read, whoever made it (`read_errors.py`). A damaged replica that leads
+The engine remembers every failed read (`read_errors.py`). A damaged replica that leads
 its shard first hands leadership to another one. Then it asks the new leader for a snapshot, which takes the place of
 its files. It keeps its id, its votes and its log, so the members of the shard do not change, and no acknowledged write
 is at risk.
@@ -44,7 +44,7 @@ from flotta_storage.replicas.replica_table import Replica
 LOOK_S: Final = 0.1
 ASK_AGAIN_S: Final = 1.0
 SURVEY_MS: Final = 1_000
-TOLD_S: Final = 60.0  # `flotta status` shows a copied replica for this time
+NOTICE_KEPT_S: Final = 60.0  # `flotta status` shows a copied replica for this time
 SHOWN_MAX: Final = 4
 DAMAGE_FILE: Final = "damage.json"  # it is outside of RocksDB, because that is what is damaged
 _FILE: Final = re.compile(r"\S+\.sst")
@@ -99,8 +99,8 @@ class Renewals:
             if case.ended_s is None:
                 case.ended_s = now_s
                 self.renewed += 1
-                self._log.info("replica is whole again", shard=case.shard_id)
-            elif now_s - case.ended_s > TOLD_S:
+                self._log.info("replica repaired", shard=case.shard_id)
+            elif now_s - case.ended_s > NOTICE_KEPT_S:
                 del self._cases[group]
 
     def _damaged(self) -> Mapping[int, tuple[str, str]]:
@@ -139,7 +139,7 @@ class Renewals:
         elif role.is_leader:
             members = self._members(replica)
             others = await self._others(replica, members)
-            damaged = {one for one, answer in others.items() if _tells_damage(answer)}
+            damaged = {one for one, answer in others.items() if _reports_corruption(answer)}
             view = await self._duties.leader_view(replica)
             # From the map, because a replica that could not be opened does not know its members.
             candidates = Members(tuple(one for one in members if one not in damaged))
@@ -174,7 +174,7 @@ class Renewals:
         commit without it, and the leader has to send all rows."""
         members = self._members(replica)
         others = await self._others(replica, members)
-        if leader in others and _tells_damage(others[leader]):
+        if leader in others and _reports_corruption(others[leader]):
             return "the leader of its shard has unreadable rows, too"
         there = [
             one
@@ -185,7 +185,7 @@ class Renewals:
                 or (answer.copy == pb.SurveyResponse.WANTED and one > replica.replica)
             )
         ]
-        return "" if others_suffice(len(members), len(there)) else "the other replicas are no quorum without it"
+        return "" if others_suffice(len(members), len(there)) else "the other replicas have no quorum without it"
 
     def copy_of(self, group: int) -> pb.SurveyResponse.Copy.ValueType:
         """Whether a replica here is to get a copy: other nodes ask this before they copy theirs. NONE also for a
@@ -216,7 +216,7 @@ class Renewals:
         answers = zip(asked, await asyncio.gather(*asked.values()), strict=True)
         return {one: answer for one, answer in answers if answer is not None and answer.replica_id == one}
 
-    # --- what operators are told
+    # --- notices for operators
 
     @property
     def open(self) -> int:
@@ -230,18 +230,18 @@ class Renewals:
         alone = [case for case in cases if case.is_alone and case.ended_s is None]
         if alone:
             return (
-                f"rows of {_names(alone)} cannot be read, and no other replica has them: reads of them fail, all "
-                f"others are served; restore the table from a backup, and look at the disk ({_where(alone[0])})"
+                f"rows of {_names(alone)} cannot be read, and no other replica has them: reads of these rows fail, "
+                f"other reads work; restore the table from a backup, and check the disk ({_where(alone[0])})"
             )
         waiting = [case for case in cases if case.ended_s is None]
         if not waiting:
             return (
                 f"rows of {_names(cases)} could not be read, and were copied from another replica: nothing is lost; "
-                f"look at the disk ({_where(cases[0])})"
+                f"check the disk ({_where(cases[0])})"
             )
         why = next((case.waits_for for case in waiting if case.waits_for), "")
-        then = f"are copied from another replica once that is possible: {why}" if why else "are being copied anew"
-        return f"rows of {_names(waiting)} cannot be read, and {then}; look at the disk ({_where(waiting[0])})"
+        then = f"will be copied from another replica when possible: {why}" if why else "are being copied again"
+        return f"rows of {_names(waiting)} cannot be read, and {then}; check the disk ({_where(waiting[0])})"
 
     def failing(self) -> str:
         """The notice about a disk that has damaged too much; empty if all is well."""
@@ -250,13 +250,13 @@ class Renewals:
             return ""
         times = len(recent(self._known, now_ms))
         return (
-            f"the disk has damaged replicas {times} times within a day: nothing more is copied to it; empty "
+            f"the disk has corrupted replicas {times} times within a day: nothing more is copied to it; drain "
             "the node (`flotta drain NODE --remove`), replace the disk, and start it under another name"
         )
 
 
-def _tells_damage(answer: pb.SurveyResponse) -> bool:
-    """Whether a replica has unreadable rows. Earlier releases do not tell it of a failing disk."""
+def _reports_corruption(answer: pb.SurveyResponse) -> bool:
+    """Whether a replica has unreadable rows. Earlier releases do not report this for a failing disk."""
     return answer.damaged or answer.copy != pb.SurveyResponse.NONE
 
 
@@ -269,7 +269,9 @@ def _read_damage(folder: Path) -> tuple[Damage, ...]:
     except FileNotFoundError:
         return ()
     except (OSError, ValueError, TypeError) as error:
-        get_logger("storage.damage").warning("what was damaged before is not known", file=str(path), reason=str(error))
+        get_logger("storage.damage").warning(
+            "cannot read the record of earlier corruption", file=str(path), reason=str(error)
+        )
         return ()
 
 
@@ -281,13 +283,13 @@ def _record_damage(folder: Path, known: Sequence[Damage]) -> None:
         part.write_text(json.dumps(known))
         os.replace(part, path)
     except OSError as error:
-        get_logger("storage.damage").warning("damage is not recorded", file=str(path), reason=str(error))
+        get_logger("storage.damage").warning("cannot record the corruption", file=str(path), reason=str(error))
 
 
 def _where(case: _DamagedReplica) -> str:
     """The damaged file, as far as the error names it."""
     found = _FILE.search(case.reason)
-    return f"damaged: {found[0]}" if found else case.reason
+    return f"corrupt file: {found[0]}" if found else case.reason
 
 
 def _names(cases: list[_DamagedReplica]) -> str:

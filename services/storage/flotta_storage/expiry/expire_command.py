@@ -19,9 +19,9 @@ from flotta_replica.codec import command_encoder
 from flotta_replica.dedup import sweep as sweep_dedup
 
 from flotta_storage.core import dedup, keys
+from flotta_storage.core.noted_changes import NotedChange
 from flotta_storage.core.rows import headers_of
 from flotta_storage.core.shard_state import read_state
-from flotta_storage.watches.noted_changes import NotedChange
 
 EXPIRE: Final = "kv.expire"
 EXPIRE_ROWS_MAX: Final = 4096
@@ -50,7 +50,7 @@ def expire_payload(stamp_ms: int, rows_max: int = EXPIRE_ROWS_MAX, *, careful: b
 
 def sweep_payload(view: View, stamp_ms: int, *, know_clears: bool | None) -> bytes:
     """The entry that sweeps a shard. `know_clears`: whether the releases of all its replicas know `kv.clear`. None: a
-    new node has yet to tell its level; then nothing is swept, because a clear may be on its way through the log."""
+    new node has yet to report its level; then nothing is swept, because a clear may be on its way through the log."""
     if know_clears:
         return expire_payload(stamp_ms, careful=True)
     may_sweep = know_clears is False and view.get(keys.CLEARED_KEY) is None

@@ -4,9 +4,13 @@ Claims get a lock in the order in which they came. Only a claim that a new leade
 lose its turn. Later claims wait behind a waiting one, even if they could share the lock now. A read-write lock may have
 any number of readers at once.
 
-Invariants: the tokens of a lock only grow (`fencing_token.py`). `changes` has every row that must be stored before
-anybody is told. Waiting claims are not stored: the gateways name them to the next leader, each with its place in the
-queue. A lock in use is in memory; any other is read from its row when it is needed.
+Each grant has a fencing token: the shard's time in milliseconds, or the last token plus one if that is greater. So
+tokens rise even when a backup brings back a lock with an older token. A resource that refuses tokens below the highest
+it has seen is safe from clients that have lost the lock.
+
+Invariants: the tokens of a lock only grow. `changes` has every row that must be stored before any client gets a reply,
+so the next leader continues from the last token. Waiting claims are not stored: the gateways name them to the next
+leader, each with its place in the queue. A lock in use is in memory; any other is read from its row when it is needed.
 
 A *transient* lock has a row only while it is held. Then it is *retired*: its row is deleted, and one row that all
 retired locks share keeps the greatest of their tokens. Each new lock starts from that token.
@@ -26,8 +30,6 @@ from typing import Final, NamedTuple
 
 from flotta_cluster import namespace_rows
 from flotta_proto.flotta.locks_pb2 import LockAnswer, StoredClaim, StoredLock
-
-from flotta_storage.locks.fencing_token import next_token
 
 RESTS_MS: Final = 1_000
 """After a change of the leader, a lock that is held goes to no other claim for this time, so that waiting claims can
@@ -77,7 +79,7 @@ class Lock:
     waiting: dict[str, Claim] = field(default_factory=dict)
     queue: list[tuple[int, str]] = field(default_factory=list)  # a heap of places in the queue; some claims may be gone
     sessions: dict[str, Claim] = field(default_factory=dict)  # each session has at most one claim on the lock
-    rests_ms: int = 0  # it is given to nobody before this time
+    rests_ms: int = 0  # it is not granted before this time
 
     def is_open_to(self, claim: Claim) -> bool:
         """Whether the claim could share the lock with its holders."""
@@ -216,7 +218,7 @@ class LockTable:
         return LockAnswer.DONE
 
     def force(self, lock: Lock, release_id: str, now_ms: int, time_ms: int) -> int:
-        """Take the lock from all holders. Returns their number; for a repeat 1, if only the lock's row tells it."""
+        """Take the lock from all holders. Returns their number; for a retry 1, if only the lock's row records it."""
         earlier = self._releases.get((lock.name, release_id))
         if earlier is not None:
             return earlier.holders
@@ -234,8 +236,8 @@ class LockTable:
         return (name, release_id) in self._releases or release_id in self._retired.releases
 
     def _note_release(self, lock: Lock, release_id: str, now_ms: int, holders: int = 1) -> None:
-        """Remember a release for its repeats. The next leader knows only the stored ones: those of this turn, which
-        nobody has been told of yet, and some before them. A release that found no holder is not stored."""
+        """Remember a release for its retries. The next leader knows only the stored ones: those of this turn, which
+        have not been acknowledged yet, and some before them. A release that found no holder is not stored."""
         while self._releases:
             oldest = next(iter(self._releases))
             if now_ms - self._releases[oldest].time_ms < RELEASE_KEPT_MS and len(self._releases) < RELEASES_KEPT_MAX:
@@ -271,7 +273,7 @@ class LockTable:
             self._grant_to_waiting(claim.lock, now_ms, time_ms)
 
     def tidy(self) -> None:
-        """Forget locks that nobody uses, if there are many. All changes must be stored, because these locks are read
+        """Forget unused locks, if there are many. All changes must be stored, because these locks are read
         from their rows again."""
         if len(self._locks) > KEPT_MAX:
             # Not by `sessions`: all holders that a promoted mirror has copied share one.
@@ -324,7 +326,7 @@ class LockTable:
 
     def _grant(self, claim: Claim, now_ms: int, time_ms: int) -> None:
         lock = claim.lock
-        claim.token = lock.token = next_token(lock.token, time_ms)
+        claim.token = lock.token = max(lock.token + 1, time_ms)
         self._add_holder(claim, now_ms)
         self._store(lock)
         stored = StoredClaim(claim=claim.claim_id, session=claim.session, reads=claim.reads, ttl_ms=claim.ttl_ms)
@@ -386,7 +388,7 @@ def _row_of(claim: Claim) -> bytes:
 
 
 def in_chunks(changes: dict[bytes, bytes | None], most: int) -> Iterator[list[tuple[bytes, bytes | None]]]:
-    """The changes in their order, in pieces that fit into one log entry."""
+    """The changes in order, in chunks that fit into one log entry."""
     rows = list(changes.items())
     for start in range(0, len(rows), most):
         yield rows[start : start + most]

@@ -5,8 +5,8 @@ Example: a table has 4 shards, and is to have 2. Shard 1 has the keys whose hash
 hash modulo 4 is 3. Shard 1 is the target. It takes the keys of shard 3, and has all keys whose hash modulo 2 is 1.
 
 The sources' rows come through the target's own log, page by page (`merge_source.py`). At first they are foreign keys,
-which nobody sees. When each source is sealed and copied whole, one entry, `kv.merge`, makes the target the owner of
-their keys.
+which clients do not see. When each source is sealed and copied whole, one entry, `kv.merge`, makes the target the owner
+of their keys.
 
 Invariants:
 - A page is applied only at the cursor and under the token for which it was asked. So no page is applied twice, and none
@@ -28,10 +28,10 @@ from flotta_replica.api import Command, Overlay
 from flotta_replica.codec import command_encoder, decode_value, encode_value
 
 from flotta_storage.core import keys
+from flotta_storage.core.noted_changes import HistoryBegins
 from flotta_storage.core.shard_state import ShardState, Stage, decode_state, encode_state
 from flotta_storage.merge.merge_source import CopyPhase, SourcePage
 from flotta_storage.split.open_splits import DATA, DEDUP, OpenSplit, encode_open_split
-from flotta_storage.watches.noted_changes import HistoryBegins
 
 START_MERGE: Final = "kv.absorb"
 COPY: Final = "kv.copy"
@@ -216,7 +216,7 @@ def merge(overlay: Overlay, command: Command) -> MergeKind:
 def cancel_merge(overlay: Overlay, command: Command) -> bool:
     """`kv.let_go@1`. Returns whether it cancelled the merge. The reason is not checked here. The coordinators give up a
     merge only while no source is sealed. The target's leader also cancels one whose source has broken its history, and
-    then begins it anew."""
+    then restarts it."""
     state, found = _read(overlay)
     if state is None or found is None or found.order != decode_value(command.args):
         return False

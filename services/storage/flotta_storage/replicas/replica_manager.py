@@ -4,7 +4,7 @@ crash after any of them can be repaired.
   the replica is made.
 - Removing: begins only when the shard's leader says that the replica is no member, or the map says that the shard is
   gone. The log gets a tombstone, the state is destroyed, and a tombstone takes the place of the record.
-- Unsafe recovery: the record notes the new id, then the log goes on under it, then it becomes the id in the record.
+- Unsafe recovery: the record notes the new id, then the log continues under it, then it becomes the id in the record.
 
 After a crash, `recover` finishes what was begun. Replicas that still lack the rows of a shard that split, and unsafe
 recoveries that the log does not know yet, are left to `review`. Invariant: a record is there before its replica, and
@@ -124,7 +124,7 @@ class ReplicaManager:
                 self._records.mark_removed(group)
             elif record.made:
                 raise StartupError(
-                    f"replica {record.replica} of shard {record.shard_id} was made here, but the Raft log does not "
+                    f"replica {record.replica} of shard {record.shard_id} was created here, but the Raft log does not "
                     "know it: the log was replaced; restore the data directory, or remove the node and add it again"
                 )
             elif record.origin is not Origin.SPLIT or group in machines:
@@ -171,7 +171,7 @@ class ReplicaManager:
                 replica = self._replicas.of_group(action.group)
                 if replica is not None and replica.replica == action.replica:
                     self._replicas.retire(replica)
-                    self._log.warning("replica given up: the shard went on without it", shard=replica.shard_id)
+                    self._log.warning("replica retired: the shard was recovered without it", shard=replica.shard_id)
             elif isinstance(action, Drop) and action.group not in self._records.begun:  # a later review removes it
                 await self._remove(action.group, view.version)
         questions = [action for action in actions if isinstance(action, AskMembership)]
@@ -211,7 +211,7 @@ class ReplicaManager:
                 machines = await make_children_in_thread(
                     self._engine, frozen, records, self._registry, self._failpoints
                 )
-            except StateDamaged as damage:  # a later review makes them of the rows that the parent gets anew
+            except StateDamaged as damage:  # a later review makes them of the rows of the repaired parent
                 self._complain(
                     Complain(group, f"the children of {parent.shard_id} wait for its rows: {damage.strerror}")
                 )
@@ -221,14 +221,16 @@ class ReplicaManager:
         await self._make(found.empty, await self._new_machines(found.empty))
 
     async def _survive(self, action: Survive, map_version: int) -> None:
-        """Let a replica go on alone after an unsafe recovery. ValueError of the host means "not yet": the next review
-        tries again."""
+        """Let a replica continue alone after an unsafe recovery. ValueError of the host means "not yet": the next
+        review tries again."""
         group, survivor = action.group, action.survivor
         self._unsettled.add(group)
         record, replica = self._records.state.replicas[group], self._replicas.kept(group)
         state = replica.state() if replica is not None else None
         if replica is None or state is None:
-            self._complain(Complain(group, f"{record.shard_id} cannot go on from here: its replica is still empty"))
+            self._complain(
+                Complain(group, f"{record.shard_id} cannot be recovered from this node: its replica is still empty")
+            )
             return
         self._records.record_recovery(group, survivor.replica, map_version)
         payloads = recovery_payloads(state, survivor.epoch_min)
@@ -237,14 +239,17 @@ class ReplicaManager:
                 group, UnsafeRecovery(survivor.from_replica, survivor.replica, survivor.term_min, payloads)
             )
         except ValueError as error:
-            self._complain(Complain(group, f"{record.shard_id} cannot go on from here yet: {error}"))
+            self._complain(Complain(group, f"{record.shard_id} cannot be recovered from this node yet: {error}"))
             return
         self._failpoints.reach("storage.taken_over")
         self._records.mark_recovered(group)
         self._serve(self._records.state.replicas[group], replica.machine)
         self._host.campaign(group)
         self._log.warning(
-            "replica goes on alone", shard=record.shard_id, replica=survivor.replica, was=survivor.from_replica
+            "replica continues as the only voter",
+            shard=record.shard_id,
+            replica=survivor.replica,
+            was=survivor.from_replica,
         )
 
     async def _make(self, records: Sequence[LocalReplica], machines: Sequence[Machine]) -> None:
@@ -259,7 +264,7 @@ class ReplicaManager:
             self._serve(record, machine)
             if self._should_lead(record):
                 self._first_leaders.stand(record.group)
-            self._log.info("replica made", shard=record.shard_id, replica=record.replica, origin=record.origin.value)
+            self._log.info("replica created", shard=record.shard_id, replica=record.replica, origin=record.origin.value)
 
     def _should_lead(self, record: LocalReplica) -> bool:
         if record.origin is Origin.SPLIT:
@@ -283,7 +288,7 @@ class ReplicaManager:
         self._log.info("replica removed", shard=record.shard_id, replica=record.replica)
 
     def _serve(self, record: LocalReplica, machine: Machine) -> None:
-        """Take requests for a replica, unless the newest map says that its shard went on without it."""
+        """Take requests for a replica, unless the newest map says that its shard was recovered without it."""
         self._rewritten.append(record.group)
         machine.watch_kept(partial(self._kept_changed, record.group))
         replica = Replica(record.shard_id, record.group, record.replica, machine)

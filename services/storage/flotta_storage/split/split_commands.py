@@ -3,7 +3,7 @@ or that a cancelled merge has left. Pure.
 
 One `kv.split` entry decides the whole split, in constant time. From its revision on, the shard owns fewer keys, under
 the next epoch, and an open split (`open_splits.py`) says who gets the others. A `kv.prune` entry does bounded work. Its
-proposer has waited until every voter of every child has its rows, or the child is gone for good.
+proposer has waited until every voter of every child has its rows, or the child is permanently gone.
 
 Invariants: a split takes effect once, and only in the configuration that its proposer saw; a repeat changes nothing. A
 prune deletes no row that the shard owns.
@@ -20,6 +20,7 @@ from flotta_replica.api import Command, Overlay
 from flotta_replica.codec import command_encoder, decode_value, encode_value
 
 from flotta_storage.core import keys
+from flotta_storage.core.noted_changes import HistoryBegins
 from flotta_storage.core.shard_state import ShardState, Stage, decode_state, encode_state, read_state
 from flotta_storage.split.open_splits import (
     Child,
@@ -29,7 +30,6 @@ from flotta_storage.split.open_splits import (
     row_kinds,
     some_rows,
 )
-from flotta_storage.watches.noted_changes import HistoryBegins
 
 SPLIT: Final = "kv.split"
 SPLIT_VERSION: Final = 1

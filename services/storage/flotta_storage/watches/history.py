@@ -1,7 +1,7 @@
 """The last changes of each replica, in memory, for clients that watch tables.
 
 Invariants:
-- Whoever reads a history after a revision that is at least `since` finds every later change, each once and whole. The
+- A reader of a history after a revision that is at least `since` finds every later change, each once and whole. The
   histories of two replicas may begin at different revisions, but have the same changes.
 - A change is here only once it is stored.
 - All histories of a node together have at most `bytes_max`, give or take a 64th. The longest one lets go first, so a
@@ -9,8 +9,8 @@ Invariants:
 - The history of a sealed shard outlives its replica, until `forget_sealed`: an archive needs the last writes of a table
   that is dropped.
 
-Writes are kept as they were applied, and taken apart only when somebody reads them (`change_messages.py`). Each batch
-of writes comes here, whether somebody reads or not, so `applied_in_bulk` does as little as possible.
+Writes are kept as they were applied, and taken apart only when they are read (`change_messages.py`). Each batch
+of writes comes here, with or without readers, so `applied_in_bulk` does as little as possible.
 """
 
 from __future__ import annotations
@@ -23,8 +23,8 @@ from typing import Any, Final, NamedTuple, Protocol
 
 from flotta_replica.recorder import Recorder
 
+from flotta_storage.core.noted_changes import HistoryBegins, HistoryEnds, NotedChange
 from flotta_storage.core.write_runs import WriteResults
-from flotta_storage.watches.noted_changes import HistoryBegins, HistoryEnds, NotedChange
 
 HISTORY_BYTES: Final = 64 << 20
 SLACK: Final = 64  # a full memory is cleared by this share of it at a time
@@ -97,7 +97,7 @@ class History:
                 size += sum(map(len, note.cleared or ()))
                 self._records.append(NoteRecord(note.revision, size, note))
                 self._grow(size)
-        self._share.tell(self._group)
+        self._share.notify(self._group)
 
     def applied_in_bulk(self, revision: int, now_ms: int, payloads: Sequence[bytes], results: Sequence[Any]) -> None:
         if type(results) is not WriteResults:
@@ -115,7 +115,7 @@ class History:
 
     def replaced(self) -> None:
         self._begin(self.revision())
-        self._share.tell(self._group)
+        self._share.notify(self._group)
 
     def end(self) -> None:
         self._machine.record(None)
@@ -147,8 +147,8 @@ class History:
 class Histories:
     """The histories of a node's replicas, by group.
 
-    For the groups in `awaited`, `on_news(group)` is called in the step that applies entries, and when a history begins
-    anew or ends. `on_sealed(group, history, revision)` takes over the history of a sealed shard."""
+    For the groups in `awaited`, `on_news(group)` is called in the step that applies entries, and when a history
+    restarts or ends. `on_sealed(group, history, revision)` takes over the history of a sealed shard."""
 
     def __init__(self, bytes_max: int = HISTORY_BYTES) -> None:
         self.bytes_max = bytes_max
@@ -164,12 +164,12 @@ class Histories:
         self._forget(group)
         history = self._by_group[group] = History(group, machine, self)
         machine.record(history)
-        self.tell(group)
+        self.notify(group)
 
     def end(self, group: int) -> None:
         """The replica serves no requests any more."""
         self._forget(group)
-        self.tell(group)
+        self.notify(group)
 
     def keep_sealed(self, group: int, history: History, revision: int) -> None:
         self._sealed.append(history)
@@ -182,7 +182,7 @@ class Histories:
     def of(self, group: int) -> History | None:
         return self._by_group.get(group)
 
-    def tell(self, group: int) -> None:
+    def notify(self, group: int) -> None:
         if group in self.awaited:
             self.on_news(group)
 

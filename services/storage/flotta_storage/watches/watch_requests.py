@@ -1,4 +1,4 @@
-"""Requests for what changes in a shard (`CHANGES`), which can wait until there is something to tell.
+"""Long polling for a shard's changes (`CHANGES`): a request can wait until there is something to return.
 
 A gateway has one such request for each shard that its clients watch, and more while some of them lack older changes.
 It sends the next one after each answer. Any replica answers a request that names a revision, if its history reaches
@@ -17,7 +17,7 @@ Invariants:
 - A `strong` request waits only at a leader. For `SEALED_MS` after a shard was sealed, it gets the shard's last changes,
   also if the replica is gone.
 - While a request waits, the shard's next change is applied at once, which is otherwise delayed (`apply_delay_ms`). If
-  the node's watched shards change fast, they are applied as if nobody waited.
+  the node's watched shards change fast, they are applied as if no request were waiting.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ class _Sealed(NamedTuple):
 
 
 class _Waiting:
-    """`seen`: up to this revision there is nothing to tell."""
+    """`seen`: up to this revision there is nothing to return."""
 
     __slots__ = ("answer", "request", "seen", "until_ms")
 
@@ -103,7 +103,7 @@ class ShardWatches:
             elif request.changes.HasField("after"):
                 self._begin(request, partial(self._dated, answer) if request.changes.strong else answer)
             else:
-                self._tell_revision(request, answer)
+                self._reply_with_revision(request, answer)
 
     def close(self) -> None:
         """Answer all requests, so that gateways turn to other nodes."""
@@ -118,20 +118,20 @@ class ShardWatches:
 
     # --- requests
 
-    def _tell_revision(self, request: Operation, answer: Answer) -> None:
+    def _reply_with_revision(self, request: Operation, answer: Answer) -> None:
         found = self._shards.admit(request, has_key=False)
         if isinstance(found, Reply):
             answer([found], 0)
             return
 
-        def tell() -> None:
+        def reply() -> None:
             replica, state = self._shard_of(request)
             if replica is None or state is None:
                 answer([replies.moved(request, self._shards.hints)], 0)
             else:
                 answer([_done(request, state, replica.applied_revision())], 0)
 
-        self._after_barrier(found[0], request, answer, tell)
+        self._after_barrier(found[0], request, answer, reply)
 
     def _begin(self, request: Operation, answer: Answer) -> None:
         replica, state = self._shard_of(request)
@@ -149,7 +149,7 @@ class ShardWatches:
             one = _Waiting(request, answer, until_ms)
             if request.changes.after <= replica.applied_revision() and not request.changes.strong:
                 self._answer_or_wait(replica.group, one)
-            else:  # unless it is strong: this replica is behind, or the revision never was
+            else:  # unless it is strong: this replica is behind, or the revision does not exist
                 self._after_barrier(replica, request, answer, partial(self._answer_or_wait, replica.group, one))
 
     def _dated(self, answer: Answer, answers: list[Reply], taken: int) -> None:
@@ -162,10 +162,10 @@ class ShardWatches:
         role = self._groups.role(replica.group)
         return None if role is not None and role.is_leader else replies.not_leader(request, self._shards.hints, role)
 
-    def _after_barrier(self, replica: Replica, request: Operation, answer: Answer, tell: Callable[[], None]) -> None:
+    def _after_barrier(self, replica: Replica, request: Operation, answer: Answer, then: Callable[[], None]) -> None:
         def done(outcome: ReadOutcome) -> None:
             if isinstance(outcome, ReadReady):
-                tell()
+                then()
             else:
                 answer([replies.without_result(request, outcome, self._shards.hints)], 0)
 
@@ -190,7 +190,7 @@ class ShardWatches:
         self._hurry(group)
 
     def _reply(self, one: _Waiting) -> Reply | None:
-        """The answer to a request; None: there is nothing to tell yet."""
+        """The answer to a request; None: there is nothing to return yet."""
         request = one.request
         replica, state = self._shard_of(request)
         if replica is None or state is None:
@@ -222,7 +222,7 @@ class ShardWatches:
                 return replies.moved(request, self._shards.hints)
             compacted = f"{request.shard_id} has split or merged since revision {after}"
         elif after > upto:
-            compacted = f"revision {after} never was: {request.shard_id} is at {upto}"
+            compacted = f"revision {after} does not exist: {request.shard_id} is at {upto}"
         elif seen < history.since:
             compacted = f"the history of {request.shard_id} begins after revision {history.since}, not after {after}"
         if compacted:
@@ -255,9 +255,9 @@ class ShardWatches:
         is_first = not self._changed
         self._changed[group] = None
         if is_first:
-            self._later(self._tell)
+            self._later(self._answer_changed)
 
-    def _tell(self) -> None:
+    def _answer_changed(self) -> None:
         changed, self._changed, self._step_bytes = self._changed, {}, 0
         for group in changed:
             self._look(group, self._reply)
@@ -309,7 +309,7 @@ class ShardWatches:
             self._timer(max(at_ms - self._groups.now_ms(), 1) / 1000, lambda: self._end_late(at_ms))
 
     def _end_late(self, at_ms: int) -> None:
-        """Tell the requests whose deadline is near how far the shard is."""
+        """Answer the requests whose deadline is near with the shard's revision."""
         if at_ms != self._wakes_ms:
             return  # an earlier look was planned since
         self._wakes_ms = self._step_bytes = 0
