@@ -1,4 +1,4 @@
-"""The Python client of Flotta, and its command line.
+"""Flotta's Python client and command line.
 
 >>> from flotta import Client
 >>> with Client("localhost:7000") as client:
@@ -6,7 +6,7 @@
 ...     client.get("greeting").value
 b'hello'
 
-`AsyncClient` is the same for asyncio.
+`AsyncClient` offers the same API for asyncio.
 """
 
 from importlib import import_module

@@ -1,4 +1,4 @@
-"""A change of a table, as watches tell it."""
+"""A change to a table, as delivered by a watch."""
 
 from __future__ import annotations
 
@@ -16,22 +16,22 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Change(Generic[V]):
-    """What one write changed among the watched keys of a shard, unless `revision` is 0: a put, a whole transaction,
-    functions that were called at the same time, or the keys that expired together. First the ranges in `cleared` were
-    deleted, then `rows` were written."""
+    """The effect of one write on the watched keys of one shard (unless `revision` is 0). A write is a put, a whole
+    transaction, a group of functions called at the same time, or a set of keys that expired together. The ranges in
+    `cleared` were deleted first, then `rows` were written."""
 
     revision: int
-    """Grows with each change of a shard. Only a watch with `present` tells changes with revision 0: the rows that are
-    there when it begins, and then an empty change. If the connection is lost before that, a change clears the rows that
-    were told, and all come anew."""
+    """Increases with each change to a shard. Revision 0 occurs only in a watch with `present`: for the rows that
+    existed when it started, and for the empty change that follows them. If the connection drops before that, a change
+    clears the delivered rows and all rows are sent again."""
     time_ms: int
-    """When it happened, in milliseconds since 1970 by the time of the shard; 0 if `revision` is 0."""
+    """When the change happened, in Unix milliseconds on the shard's clock; 0 if `revision` is 0."""
     rows: list[tuple[bytes, V | None]]
-    """Each key with its new value; None: the key was deleted, or has expired."""
+    """Each key with its new value, or None if the key was deleted or expired."""
     cleared: list[tuple[bytes, bytes | None]]
-    """Deleted ranges, low <= key < high; None: to the end. Only the keys of this shard were deleted."""
+    """Deleted ranges, low <= key < high; a high of None is unbounded. Only this shard's keys were deleted."""
     shard_index: int = 0
-    """The shard has the keys whose hash, modulo `shard_count`, is this."""
+    """The shard's index: it holds the keys whose hash modulo `shard_count` equals this number."""
     shard_count: int = 1
     _has_tags: bool = field(default=False, repr=False)  # whether only the part of a key between { and } is hashed
     # For each row its version, and when it was created, updated and expires. No messages: each would keep a whole
@@ -40,7 +40,7 @@ class Change(Generic[V]):
 
     @property
     def entries(self) -> list[Entry[V]]:
-        """The rows that were written, with their versions and times, as `get` returns them. Deleted keys are only in
+        """The rows that were written, with their versions and times, as `get` returns them. Deleted keys appear only in
         `rows` and `cleared`."""
         return [
             Entry(key, value, *times)
@@ -65,7 +65,7 @@ class Change(Generic[V]):
         return shard_index(tag_of(key) if self._has_tags else key, self.shard_count) == self.shard_index
 
     def update(self, copy: MutableMapping[bytes, V]) -> None:
-        """Make the same change to `copy`, a dict of keys and values."""
+        """Apply this change to `copy`, a dict of keys and values."""
         if self.cleared:
             for key in [key for key in copy if self.clears(key)]:
                 del copy[key]

@@ -1,8 +1,8 @@
-"""The errors of the client. Their classes say what the caller can conclude.
+"""The client's errors. Each class says what the caller can conclude about the request.
 
-Every error except `OutcomeUnknownError` and `InternalError` promises that a write was not done. Calls that write in
-several steps, such as `put_many` and `delete_range`, promise it only for the step that failed: earlier steps are done.
-A missing key is no error: `get` and `delete` return None for it.
+Every error except `OutcomeUnknownError` and `InternalError` guarantees that the write was not applied. For calls that
+write in several steps, such as `put_many` and `delete_range`, this holds only for the step that failed: earlier steps
+were applied. A missing key is not an error: `get` and `delete` return None.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 class FlottaError(Exception):
-    """Base class of all errors of this client. `shard_id` is set if the answer named a shard."""
+    """Base class for all client errors. `shard_id` is set if the response identified a shard."""
 
     def __init__(self, message: str, *, shard_id: str = "") -> None:
         super().__init__(message)
@@ -22,7 +22,7 @@ class FlottaError(Exception):
 
 
 class InvalidArgumentError(FlottaError):
-    """The request cannot succeed as it is. The message says what to change."""
+    """The request is invalid. The message says what to change."""
 
 
 class PayloadTooLargeError(InvalidArgumentError):
@@ -30,25 +30,25 @@ class PayloadTooLargeError(InvalidArgumentError):
 
 
 class OutOfRangeError(InvalidArgumentError):
-    """Some of the bytes to read are beyond the end of a region."""
+    """The requested bytes extend past the end of a region."""
 
 
 class NoTableError(FlottaError):
-    """There is no table with that name."""
+    """The table does not exist."""
 
 
 class AlreadyExistsError(FlottaError):
-    """A key exists although `if_absent` was set, or a new table has the name of another one."""
+    """`if_absent` was set but the key exists, or a new table's name is already taken."""
 
 
 class VersionMismatchError(FlottaError):
-    """The key does not have the version that `if_version` demands. If there is no such key, only a put raises this: a
-    delete returns None."""
+    """The key's version does not match `if_version`. For a missing key, only a put raises this; a delete returns
+    None."""
 
 
 class DecodeError(FlottaError):
-    """The stored value of `key` does not fit the type of the table. From a watch, `change` has the change in bytes, and
-    the watch continues after it."""
+    """The stored value of `key` does not match the table's type. When raised by a watch, `change` holds the undecoded
+    change, and the watch continues after it."""
 
     def __init__(self, message: str, *, key: bytes = b"") -> None:
         super().__init__(message)
@@ -61,12 +61,12 @@ class PermissionDeniedError(FlottaError):
 
 
 class PreconditionFailedError(FlottaError):
-    """The cluster or the data are not in the state that the request needs, or a called function has failed. The message
-    says why."""
+    """The cluster or the data is not in the state that the request requires, or a server-side function failed. The
+    message has the details."""
 
 
 class RateLimitedError(FlottaError):
-    """The cluster is overloaded, or a limit of the credential is reached. Try again after `retry_after_ms`."""
+    """The cluster is overloaded, or the credential has hit one of its limits. Retry after `retry_after_ms`."""
 
     def __init__(self, message: str, *, shard_id: str = "", retry_after_ms: int = 0) -> None:
         super().__init__(message, shard_id=shard_id)
@@ -74,37 +74,41 @@ class RateLimitedError(FlottaError):
 
 
 class CompactedError(FlottaError):
-    """A watch cannot go on where it was, because the cluster cannot tell all changes since. Read the rows anew:
+    """A watch cannot resume because the cluster no longer has all changes since its position. Reload the rows with
     `watch(present=True)`."""
 
 
 class UnavailableError(FlottaError):
-    """Nothing was done within the timeout. The same call may succeed later, unless the client or watch is closed."""
+    """The call could not be served within the timeout and had no effect. A retry may succeed, unless the client or
+    watch is closed."""
 
 
 class CertificateError(UnavailableError):
-    """No connection can be made, because a certificate has expired or is not valid yet. The message names it."""
+    """The client cannot connect because a certificate has expired or is not yet valid. The message identifies the
+    certificate."""
 
 
 class OutcomeUnknownError(FlottaError):
-    """No answer came in time. A write may have been done, or may still be done. A read was just not answered."""
+    """No response arrived in time. A write may have been applied, or may still be applied later. A read simply timed
+    out."""
 
 
 class LockTimeoutError(FlottaError):
-    """`lock` did not get the lock in time, so its block did not run."""
+    """`lock` timed out waiting for the lock, so its block did not run."""
 
 
 class LockLostError(FlottaError):
-    """The block of `lock` has run, but the lock was lost before its end. Another client may have held it meanwhile."""
+    """The `lock` block ran, but the lock was lost before the block finished. Another client may have held it in the
+    meantime."""
 
 
 class InternalError(FlottaError):
-    """Something in the cluster is broken. Its logs say more."""
+    """An internal error occurred in the cluster. Check its logs."""
 
 
 class NotFoundError(FlottaError):
-    """The admin service does not know what the request names, such as a node, shard or operation."""
+    """The admin service cannot find the requested node, shard, operation or other resource."""
 
 
 class NotAllowedError(InvalidArgumentError):
-    """The admin service refuses this caller."""
+    """The admin service denied access to this caller."""

@@ -1,11 +1,12 @@
 """Finds the cluster that `flotta dev` runs in a data directory, by the file `endpoints.json`.
 
-The process holds a lock on that file while it runs. If nobody holds the lock, the cluster is stopped, and another one
+The process holds a lock on that file while it runs. If the file is not locked, the cluster is stopped, and another one
 may use its ports by now. Clusters of earlier releases, and those of `make up`, lock only the directories of their
 members.
 
 Invariant, where files can be locked: a new client that takes its addresses from FLOTTA_DATA gets the cluster in that
-directory, or an error, and never another cluster. FLOTTA_GATEWAY and FLOTTA_COORDINATORS go before FLOTTA_DATA.
+directory, or an error, and never another cluster. FLOTTA_GATEWAY and FLOTTA_COORDINATORS take precedence over
+FLOTTA_DATA.
 
 A client keeps the addresses that it got when it was made. If it outlives its cluster, it may reach another one that
 uses the same ports.
@@ -135,7 +136,7 @@ def publish(directory: Path, addresses: Mapping[str, str]) -> IO[str]:
 
 
 def _can_lock(file: IO[str], kind: str) -> bool:
-    """Lock the file: LOCK_EX to hold it, LOCK_SH to see whether nobody does. Also False if the system has no locks."""
+    """Lock the file: LOCK_EX to hold it, LOCK_SH to check that it is free. Also False if the system has no locks."""
     try:
         import fcntl
 

@@ -11,7 +11,7 @@ from typing import Any, Generic
 from typing_extensions import TypeVar
 
 Data = str | bytes | bytearray | memoryview
-"""Keys and values; a `str` is taken as UTF-8."""
+"""Keys and values; a `str` is encoded as UTF-8."""
 Duration = float | timedelta
 """A number of milliseconds, or a timedelta."""
 V = TypeVar("V", default=bytes)
@@ -19,35 +19,35 @@ V = TypeVar("V", default=bytes)
 
 
 class Consistency(enum.IntEnum):
-    """How fresh the answer to a read must be. A mirror adds the time by which it is behind its source."""
+    """How fresh a read must be. On a mirror, the replication lag comes on top."""
 
     STRONG = 1
     """Linearizable: the read sees every write that was acknowledged before it began."""
     EVENTUAL = 2
-    """The state of any replica, which may be old."""
+    """Served by any replica, so possibly stale."""
 
 
 class Guarantee(enum.IntEnum):
-    """How fresh the answer to a read is. It may be fresher than was asked for. A mirror may be behind its source."""
+    """How fresh a read actually was, which may be fresher than requested. A mirror may lag its source."""
 
     UNKNOWN = 0
-    """The cluster did not tell how fresh the answer is."""
+    """The cluster did not report a guarantee."""
     LINEARIZABLE = 1
-    """The answer contains every write that was acknowledged before the read began."""
+    """The read reflects every write acknowledged before it began."""
     SESSION = 2
-    """The answer contains everything that the session had seen."""
+    """The read reflects everything the session had seen."""
     BOUNDED = 3
-    """The answer is at most `max_staleness_ms` old."""
+    """The read is at most `max_staleness_ms` stale."""
     ANY = 4
-    """The answer is some committed state, of any age."""
+    """The read reflects some committed state, of any age."""
 
 
 @dataclass(frozen=True, slots=True)
 class Entry(Generic[V]):
-    """A key with its value. If only metadata was read, `value` is empty, or None in a typed table.
+    """A key and its value. If only metadata was read, `value` is empty, or None in a typed table.
 
-    `guarantee`, `shard_id` and `revision` tell how a `get` read the entry. Comparisons ignore them. Entries of a scan
-    have only `guarantee`; `Page.revisions` has the revisions.
+    `guarantee`, `shard_id` and `revision` describe how `get` read the entry, and are ignored in comparisons. Entries
+    from a scan have only `guarantee`; their revisions are in `Page.revisions`.
     """
 
     key: bytes
@@ -56,7 +56,7 @@ class Entry(Generic[V]):
     create_time_ms: int
     update_time_ms: int
     expire_time_ms: int
-    """When the key expires, in milliseconds since 1970; 0: never."""
+    """When the key expires, in Unix milliseconds; 0 means never."""
     guarantee: Guarantee = field(default=Guarantee.UNKNOWN, compare=False)
     shard_id: str = field(default="", compare=False)
     revision: int = field(default=0, compare=False)
@@ -65,25 +65,25 @@ class Entry(Generic[V]):
 
 @dataclass(frozen=True, slots=True)
 class Page(Generic[V]):
-    """Some entries of a scan, in key order."""
+    """One page of a scan's entries, in key order."""
 
     entries: tuple[Entry[V], ...]
     token: bytes
-    """Where the next page begins; empty if there is none."""
+    """Where the next page starts; empty on the last page."""
     revisions: Mapping[str, int] = field(default_factory=dict, compare=False)
-    """The revision of each shard at the time when this page read it."""
+    """The revision at which each shard was read for this page."""
 
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """The result of a conditional commit. It is true if the conditions held."""
+    """The result of a conditional commit. It is truthy if the conditions held."""
 
     succeeded: bool
     """Whether all conditions held."""
     results: list[Any]
-    """The result of each step of the branch that was done."""
+    """The result of each step in the branch that ran."""
     version: int
-    """The version of all keys that it wrote."""
+    """The new version of every key that the commit wrote."""
 
     def __bool__(self) -> bool:
         return self.succeeded
@@ -95,21 +95,21 @@ class TableInfo:
 
     name: str
     table_id: str
-    """No other table ever has this id, not even one with the same name."""
+    """A unique id that is never reused, even by a table with the same name."""
     shards: int
-    """The number of shards; while they split or merge, the smaller of the old and the new number."""
+    """The number of shards. During a split or merge, the smaller of the old and new counts."""
     replicas: int
-    """The wanted number of copies of each shard. There are fewer while the cluster has fewer nodes: see
+    """The configured replication factor. Shards have fewer replicas while the cluster has too few nodes: see
     `replicas_now`."""
     read_only: bool = False
     value_bytes_max: int = 0
-    """The largest value that the table accepts; 0: the limit of the cluster."""
+    """The maximum value size; 0 means the cluster's limit."""
     tags: bool = False
-    """Whether the part of a key between `{` and `}` decides its shard."""
+    """Whether hash tags are enabled: the part of a key between `{` and `}` determines its shard."""
     replicas_now: int = 0
-    """The smallest number of copies that a shard has at present; 0: the cluster's release does not tell."""
+    """The lowest current replica count of any shard; 0 if the cluster's release does not report it."""
     mirror: bool = False
-    """Whether the table follows a table of another cluster, which gets its writes."""
+    """Whether the table mirrors a table in another cluster. Writes go to that source table."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,21 +117,21 @@ class LockInfo:
     """The current state of a lock."""
 
     held_by: tuple[str, ...]
-    """The credential of each holder, with host and process if its client tells them, such as `billing at web-3:4711`;
-    at most a hundred. It may be empty while a cluster is upgraded."""
+    """Each holder's credential, with its host and process if the client reports them, such as `billing at web-3:4711`.
+    Lists at most 100 holders, and may be empty during a cluster upgrade."""
     holders: int
-    """The number of holders; 0: the lock is free."""
+    """The number of holders; 0 if the lock is free."""
     waiting: int
-    """The number of clients that wait for the lock."""
+    """The number of clients waiting for the lock."""
     token: int
-    """The token of the newest holder; 0: nobody has held the lock yet."""
+    """The most recent holder's fencing token; 0 if the lock has never been held."""
     ttl_ms: int
-    """A holder that does not renew the lock loses it after this time, or when its client falls silent; 0: only then.
-    For a holder that gave a `ttl_ms` of its own to `lock`, that counts instead."""
+    """A holder that does not renew the lock loses it after this time, or when its heartbeats stop; with 0, only when
+    they stop. A `ttl_ms` passed to `lock` overrides this for that holder."""
 
 
 class AnyRequest:
-    """Base class of `Get`, `Put` and `Delete`. Type checkers give a list of several kinds this type."""
+    """Base class of `Get`, `Put` and `Delete`. Type checkers infer it for a list that mixes them."""
 
     __slots__ = ()
     key: Data
@@ -184,6 +184,6 @@ class Call:
 
 
 Request = Get | Put | Delete
-"""One request of a batch. Signatures call the same `AnyRequest`."""
+"""One request in a batch. Signatures refer to it as `AnyRequest`."""
 Operation = Request
-"""The name of `Request` in earlier releases."""
+"""An alias of `Request`, kept for backward compatibility."""

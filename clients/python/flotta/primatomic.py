@@ -1,4 +1,4 @@
-"""For programs of Primatomic: `from flotta import primatomic` instead of `import primatomic`."""
+"""A Primatomic-compatible client. Replace `import primatomic` with `from flotta import primatomic`."""
 
 from __future__ import annotations
 

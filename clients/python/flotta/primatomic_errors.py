@@ -1,4 +1,4 @@
-"""The errors of Primatomic's client, which have gRPC's names."""
+"""The errors of the Primatomic client, named after gRPC status codes."""
 
 from __future__ import annotations
 
@@ -8,25 +8,25 @@ from flotta import errors
 
 
 class PrimatomicError(Exception):
-    """Base class of all errors of this client. One of this class itself: something in the cluster is broken."""
+    """Base class for all errors of this client. Raised directly for an internal error in the cluster."""
 
     code: ClassVar[str] = "INTERNAL"
 
 
 class InvalidArgument(PrimatomicError):
-    """The request cannot succeed as it is. The message says why."""
+    """The request is invalid. The message says why."""
 
     code = "INVALID_ARGUMENT"
 
 
 class OutOfRange(PrimatomicError):
-    """Some of the bytes to read are beyond the end of the region."""
+    """The requested bytes extend past the end of the region."""
 
     code = "OUT_OF_RANGE"
 
 
 class NotFound(PrimatomicError):
-    """There is no such key, lock or region."""
+    """The key, lock or region does not exist."""
 
     code = "NOT_FOUND"
 
@@ -44,20 +44,20 @@ class PermissionDenied(PrimatomicError):
 
 
 class FailedPrecondition(PrimatomicError):
-    """The cluster is not in the state that the call needs. Example: another client holds the lock."""
+    """The cluster is not in the state that the call requires; for example, another client holds the lock."""
 
     code = "FAILED_PRECONDITION"
 
 
 class Unavailable(PrimatomicError):
-    """Nothing was done within the timeout. The same call may succeed later."""
+    """The call could not be served within the timeout and had no effect. A retry may succeed."""
 
     code = "UNAVAILABLE"
 
 
 class DeadlineExceeded(PrimatomicError):
-    """No answer came in time. If the call changes something, that may have been done, or may still be done. Or a lock
-    was not available in time, or was lost before the client knew that it had it."""
+    """No response arrived in time; a write may have been applied, or may still be applied later. Also raised if a lock
+    was not acquired in time, or expired before the client learned that it held it."""
 
     code = "DEADLINE_EXCEEDED"
 
@@ -83,8 +83,8 @@ def primatomic_error(error: errors.FlottaError) -> PrimatomicError:
 
 
 def namespace_error(error: errors.FlottaError) -> PrimatomicError:
-    """Like `primatomic_error`, for a request about the table of a namespace. The error does not tell whether there is a
-    namespace that the client may not use."""
+    """Like `primatomic_error`, for a request about the table of a namespace. The error does not reveal whether a
+    namespace that the client may not use exists."""
     if isinstance(error, errors.NoTableError):
         error = errors.PermissionDeniedError("there is no such namespace for this credential")
     return primatomic_error(error)

@@ -43,7 +43,8 @@ def is_url(address: object) -> bool:
 
 
 def split_url(url: str) -> tuple[str, str]:
-    """The URL without its path, for a `Client`, and the table that the path names; empty if there is none."""
+    """Split a URL into the part to pass to `Client` and the table name in its path, which is empty if there is no
+    path."""
     table, parts = parse_url(url).table, _parts(url)
     return parts["origin"] + parts["query"], table
 

@@ -20,14 +20,14 @@ _PROBLEMS_MAX = 3  # in one message
 
 
 class Codec(Protocol[T]):
-    """Any object with these two methods can be given to `Client.table` in place of a type."""
+    """Any object with these two methods can be passed to `Client.table` in place of a type."""
 
     def encode(self, value: T, /) -> bytes:
-        """The bytes to store. An exception becomes an InvalidArgumentError."""
+        """Return the bytes to store. Exceptions are re-raised as InvalidArgumentError."""
         ...
 
     def decode(self, data: bytes, /) -> T:
-        """The value for stored bytes. An exception becomes a DecodeError."""
+        """Return the value for the stored bytes. Exceptions are re-raised as DecodeError."""
         ...
 
 

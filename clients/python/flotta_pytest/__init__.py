@@ -35,7 +35,7 @@ _OTHER_CLUSTERS = (
 
 @pytest.fixture(scope="session")
 def flotta_url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """The URL of a `flotta dev` on free ports, which runs until the last test has ended."""
+    """The URL of a `flotta dev` cluster on free ports, which runs for the whole test session."""
     from importlib.util import find_spec
 
     from flotta.local_cluster import look
@@ -68,7 +68,8 @@ def flotta_url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 
 @pytest.fixture
 def flotta_client(flotta_url: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[Client]:
-    """A client of a cluster that has only the empty table `default`. FLOTTA_URL names that cluster during the test."""
+    """A client for a cluster that contains only the empty table `default`. FLOTTA_URL points to that cluster during the
+    test."""
     from flotta import Client
 
     for name in _OTHER_CLUSTERS:

@@ -1,4 +1,4 @@
-"""The errors that an embedded database raises in its program."""
+"""The errors raised by the embedded database."""
 
 from __future__ import annotations
 
@@ -34,28 +34,28 @@ class Rejection:
 
 
 class DatabaseError(Exception):
-    """The base of an embedded database's own errors, except `CommandError` and `MachineError`."""
+    """Base class for the embedded database's errors, except `CommandError` and `MachineError`."""
 
     def __reduce__(self) -> tuple[Any, ...]:
         return reduce_error(self)
 
 
 class CannotStart(DatabaseError):
-    """This node cannot start. The text names the problem: its directory, its port, or the objection of another node."""
+    """This node cannot start. The message gives the cause: its directory, its port, or a rejection by another node."""
 
 
 class CommandUnavailable(DatabaseError):
-    """The leader has no such command, or the command does not take these arguments. This call did nothing."""
+    """The leader has no such command, or the command does not accept these arguments. This call had no effect."""
 
 
 class Unavailable(DatabaseError):
-    """The database could not do this in time, for example because no node leads. This call did nothing. An earlier one
-    with the same `request_id` may have been done."""
+    """The call timed out, for example because there is no leader, and had no effect. An earlier call with the same
+    `request_id` may have been applied."""
 
 
 class OutcomeUnknown(DatabaseError):
-    """The command may have been done, or may still be. Call it again with this error's `request_id` within ten minutes
-    of the first call: it is never done twice."""
+    """The command may have been applied, or may still be applied later. Retry it with this error's `request_id` within
+    ten minutes of the first call: it is never applied twice."""
 
     def __init__(self, request_id: str, message: str) -> None:
         super().__init__(f"{message}; its request id is {request_id}")
@@ -64,8 +64,8 @@ class OutcomeUnknown(DatabaseError):
 
 
 class Compacted(DatabaseError):
-    """The history no longer has the revision that was asked for; it begins after revision `since`. Read the state, and
-    watch from its revision on."""
+    """The requested revision is no longer in the history, which starts after revision `since`. Read a snapshot, then
+    watch from its revision."""
 
     def __init__(self, since: int, message: str) -> None:
         super().__init__(message)
@@ -73,13 +73,13 @@ class Compacted(DatabaseError):
 
 
 class ReadOnlyError(DatabaseError, TypeError):
-    """A snapshot cannot be written to. Call a command instead."""
+    """Snapshots are read-only. Call a command instead."""
 
 
 class WrongLoop(DatabaseError, RuntimeError):
-    """An `AsyncDatabase` was used from another event loop than the one that started it. Nothing was done."""
+    """An `AsyncDatabase` was used from a different event loop than the one that started it. The call had no effect."""
 
 
 class DatabaseClosed(DatabaseError):
-    """The database was closed or not started, or its node cannot go on. The text says why. A command that was under way
-    may have been done."""
+    """The database is closed or was never started, or its node has failed. The message says why. A command that was in
+    progress may have been applied."""

@@ -28,9 +28,9 @@ _HOLDERS = service(pb, "HolderService", "client.lock")
 
 
 class AsyncHeldLock:
-    """A lock during the block of `client.lock`.
+    """The lock held inside a `client.lock` block.
 
-    `name` is the name of the lock. `token` is a fencing token: it is greater than that of every earlier holder.
+    `name` is the lock's name. `token` is a fencing token: it is greater than the token of every earlier holder.
     """
 
     def __init__(self, held: locks.AsyncHeldLock) -> None:
@@ -40,8 +40,8 @@ class AsyncHeldLock:
 
     @property
     def is_held(self) -> bool:
-        """Whether this client still holds the lock. It turns false before another client can get the lock, unless the
-        lock is released by force."""
+        """Whether this client still holds the lock. Becomes False before another client can acquire the lock, unless
+        the lock is force-released."""
         return self._held.is_held
 
     def __repr__(self) -> str:

@@ -1,8 +1,8 @@
 """Locks of Primatomic's client.
 
-While a client holds locks, it tells the cluster so every few seconds. If it is silent for 10 s, or for the lock's
-`ttl_ms` if that is less, the cluster gives the lock to others. Each `lock(...)` counts as a client of its own, so
-threads that share a client exclude each other.
+While a client holds locks, it sends a heartbeat every few seconds. If it is silent for 10 s, or for the lock's `ttl_ms`
+if that is less, the cluster gives the lock to others. Each `lock(...)` counts as a client of its own, so threads that
+share a client exclude each other.
 
 Invariants: a client takes the lock of a `lock(...)` for lost no later than the cluster may give it to others, unless
 `force_release_lock` ended it: of that the client learns from the next heartbeat. An acquisition carries an id
@@ -42,9 +42,10 @@ _HOLDERS = service(pb, "HolderService", "locks")
 
 
 class AsyncHeldLock:
-    """A lock that this client holds. Writes through it are done only while no other client can hold the lock.
+    """A lock held by this client. Writes made through it are applied only while no other client can hold the lock.
 
-    `token` grows with each new holder. Other systems can use it to refuse writes of earlier holders.
+    `token` is a fencing token: it increases with each new holder, so other systems can reject writes from earlier
+    holders.
     """
 
     def __init__(self, locks: AsyncLocks, lease: Lease) -> None:
@@ -61,12 +62,13 @@ class AsyncHeldLock:
 
     @property
     def lost(self) -> bool:
-        """Whether the cluster has reported the loss. Prefer `is_held`, which also covers a cluster that is silent."""
+        """Whether the cluster has reported the lock as lost. Prefer `is_held`, which also covers an unreachable
+        cluster."""
         return self._lease.lost
 
     @property
     def is_held(self) -> bool:
-        """Whether this client still holds the lock, as far as it can know."""
+        """Whether this client still holds the lock, to the best of its knowledge."""
         return self._lease.is_held
 
     @property
@@ -76,20 +78,21 @@ class AsyncHeldLock:
 
     @property
     def is_renewed(self) -> bool:
-        """Whether `left_s` begins anew with each heartbeat that the cluster confirms."""
+        """Whether each heartbeat that the cluster confirms resets `left_s`."""
         return self._lease.is_renewed
 
     async def put_key(self, key: str, value_bytes: Data, ttl_ms: Duration | None = None) -> None:
-        """Set a value, as the client does. FailedPrecondition if the lock is lost; then nothing is written."""
+        """Like the client's `put_key`, but raises FailedPrecondition and writes nothing if the lock was lost."""
         put = {"namespace": self.namespace, "key": key, "value": value_bytes, "ttl_ms": ttl_ms}
         await self._write("PutKey", pb.GuardedPutRequest, put=put)
 
     async def delete_key(self, key: str) -> None:
-        """Delete a key, if it exists. FailedPrecondition if the lock is lost; then nothing is deleted."""
+        """Delete a key if it exists. Raises FailedPrecondition and deletes nothing if the lock was lost."""
         await self._write("DeleteKey", pb.GuardedDeleteRequest, delete={"namespace": self.namespace, "key": key})
 
     async def release(self) -> None:
-        """Release the lock. FailedPrecondition if it was lost before: others may have held it already."""
+        """Release the lock. Raises FailedPrecondition if it was already lost, in which case another client may have
+        held it."""
         await self._locks._release(self._lease)
 
     async def _write(self, method: str, kind: Any, **fields: Any) -> None:
@@ -114,45 +117,47 @@ class AsyncLocks(ABC):
         return {**self.__dict__, "_heartbeats": {}}
 
     async def create_lock(self, namespace: str, key: str, ttl_ms: Duration | None = None) -> None:
-        """Create a lock, if it does not exist; one that exists keeps its `ttl_ms`. With `ttl_ms`, a client loses the
-        lock this long after it has acquired it, unless `lock` renews it."""
+        """Create a lock if it does not exist; an existing lock keeps its `ttl_ms`. With `ttl_ms`, a client loses the
+        lock that long after acquiring it, unless `lock` renews it."""
         await self._order("CreateLock", pb.CreateLockRequest, namespace, key, ttl_ms=ttl_ms)
 
     async def create_rw_lock(self, namespace: str, key: str, ttl_ms: Duration | None = None) -> None:
-        """Create a read-write lock, which many clients may hold to read, or one to write. `ttl_ms` is that of
+        """Create a read-write lock, which can be held by many readers or by one writer. `ttl_ms` works as in
         `create_lock`."""
         await self._order("CreateRWLock", pb.CreateLockRequest, namespace, key, ttl_ms=ttl_ms)
 
     async def acquire_lock(self, namespace: str, key: str, timeout_ms: Duration | None = None) -> int:
-        """Wait for the lock, for `timeout_ms` at most; None: without end. Returns its token, or 0 if it was not
-        available in time. DeadlineExceeded if the answer took longer than the lock lasts, so that it is lost.
-        FailedPrecondition if this client has the lock already, or waits for it."""
+        """Wait up to `timeout_ms` for the lock; None waits indefinitely. Returns the lock's token, or 0 on timeout.
+        Raises DeadlineExceeded if the lock expired before the response arrived, and FailedPrecondition if this client
+        already holds the lock or is waiting for it."""
         return await self._acquire_once(namespace, key, timeout_ms, read_write=False, write=True)
 
     async def acquire_rw_lock(
         self, namespace: str, key: str, timeout_ms: Duration | None = None, *, write: bool = False
     ) -> int:
-        """Wait for a read-write lock, to read or to write. Returns and raises what `acquire_lock` does."""
+        """Acquire a read-write lock for reading or writing. The result and errors are those of `acquire_lock`."""
         return await self._acquire_once(namespace, key, timeout_ms, read_write=True, write=write)
 
     async def release_lock(self, namespace: str, key: str) -> None:
-        """Release the lock. FailedPrecondition if this client does not hold it."""
+        """Release the lock. Raises FailedPrecondition if this client does not hold it."""
         await self._release_once("ReleaseLock", namespace, key, read_write=False)
 
     async def release_rw_lock(self, namespace: str, key: str) -> None:
-        """Release a read-write lock. FailedPrecondition if this client does not hold it."""
+        """Release a read-write lock. Raises FailedPrecondition if this client does not hold it."""
         await self._release_once("ReleaseRWLock", namespace, key, read_write=True)
 
     async def describe_lock(self, namespace: str, key: str) -> LockInfo:
-        """Who holds the lock, and how many clients wait for it. NotFound if there is no such lock."""
+        """Return the lock's holder and the number of waiting clients. Raises NotFound if the lock does not exist."""
         return await self._describe("DescribeLock", namespace, key)
 
     async def describe_rw_lock(self, namespace: str, key: str) -> LockInfo:
-        """Who holds a read-write lock, and how many clients wait for it. NotFound if there is no such lock."""
+        """Return a read-write lock's holders and the number of waiting clients. Raises NotFound if the lock does not
+        exist."""
         return await self._describe("DescribeRWLock", namespace, key)
 
     async def force_release_lock(self, namespace: str, key: str) -> bool:
-        """Take the lock from its holder. Returns whether it had one. Not for read-write locks."""
+        """Release the lock regardless of who holds it. Returns whether it was held. Read-write locks are not
+        supported."""
         found = await self._order("ForceReleaseLock", pb.ForceReleaseLockRequest, namespace, key)
         return bool(found.released)
 
@@ -165,13 +170,14 @@ class AsyncLocks(ABC):
         timeout_ms: Duration | None = None,
         on_lost: Callable[[], object] | None = None,
     ) -> AsyncLockContext:
-        """Hold a lock for a block: `async with client.lock("app", "jobs") as held`.
+        """Hold a lock for the duration of a block: `async with client.lock("app", "jobs") as held`.
 
-        The lock is created if it does not exist, and renewed during the block. If the program stops renewing it, others
-        get the lock after 10 s, or after `ttl_ms` if that is less. Without `ttl_ms`, that of the lock
-        counts. DeadlineExceeded if it is not available within `timeout_ms`.
+        The lock is created if it does not exist, and renewed while the block runs. If renewals stop, it expires after
+        10 s, or after `ttl_ms` if that is shorter. `ttl_ms` defaults to the lock's own. Raises DeadlineExceeded if the
+        lock is not acquired within `timeout_ms`.
 
-        `on_lost` is called without arguments, once, if the client finds during the block that others may have the lock.
+        `on_lost` is called once, with no arguments, if the client detects during the block that another client may hold
+        the lock.
         """
         given = checked(namespace=namespace, key=key, ttl_ms=ttl_ms, timeout_ms=timeout_ms, on_lost=on_lost)
         return AsyncLockContext(self, **given)

@@ -51,7 +51,7 @@ _CLUSTER_FAILURES = (UnavailableError, OutcomeUnknownError, RateLimitedError, In
 
 
 class AsyncTransaction(Generic[V]):
-    """Reads and writes of a function that `transact` runs. Writes are kept back until the function has returned."""
+    """The transaction that `transact` passes to its function. Writes are buffered until the function returns."""
 
     def __init__(self, calls: AsyncCalls, attempts: Attempts, turn: AsyncTurn) -> None:
         self._calls = calls.of_table(calls.table)  # reads stay bytes, so that a change to a value changes no later read
@@ -67,11 +67,11 @@ class AsyncTransaction(Generic[V]):
         self._committed: bool | FlottaError | None = None  # None: no commit has begun; False: there was a conflict
 
     async def get(self, key: Data) -> Entry[V] | None:
-        """The entry under `key`, or None. An entry that this transaction has written has version 0."""
+        """Return the entry for `key`, or None. An entry written by this transaction has version 0."""
         return (await self._get_all([arguments.data("key", key)]))[0]
 
     async def get_many(self, keys: Iterable[Data]) -> list[Entry[V] | None]:
-        """The entry or None for each key, in their order."""
+        """Return the entry, or None, for each key, in the order given."""
         return await self._get_all(arguments.keys(keys))
 
     async def _get_all(self, keys: list[bytes]) -> list[Entry[V] | None]:
@@ -117,8 +117,8 @@ class AsyncTransaction(Generic[V]):
     async def scan(
         self, prefix: Data = b"", *, start: Data = b"", end: Data = b"", limit: int = 0, reverse: bool = False
     ) -> list[Entry[V]]:
-        """The entries whose keys begin with `prefix` and lie in [start, end), in key order. The writes that this
-        transaction made before the call are included."""
+        """Scan the entries whose keys start with `prefix` and lie in [start, end), in key order. The scan includes this
+        transaction's earlier writes."""
         limit, _ = sizes(limit, 0)
         request = scan_request(prefix, start, end, reverse=reverse, consistency=Consistency.STRONG)
         low, high = bounds_of(request.prefix, request.start, request.end)
@@ -156,10 +156,10 @@ class AsyncTransaction(Generic[V]):
             self._written[key] = step
 
     async def commit(self, *, write: bool = True) -> bool:
-        """Commit now, and end the transaction. Functions need not call this: `transact` commits when they return.
+        """Commit now and end the transaction. This is optional: `transact` commits when the function returns.
 
-        False: something that was read has changed, nothing is written, and the function will run again. With
-        `write=False` the reads are only checked, and the transaction stays open.
+        Returns False on a conflict: something that was read has changed, nothing is written, and the function will be
+        retried. With `write=False`, only the reads are validated and the transaction stays open.
         """
         with self._open():
             if write:

@@ -1,10 +1,10 @@
 """Watches: the changes of a table's keys, as they happen.
 
-Invariant: after a lost connection the watch goes on at the next gateway that answers, and each change is told once,
-those of a shard in their order. Present rows come anew if the connection is lost among them. A loop that waits looks
-for a gateway for as long as the watch is open; only the first connection has a timeout. If the cluster no longer knows
-all changes, or shards have split or merged, the loop raises CompactedError. An interrupt at any line, such as Ctrl-C
-or a cancellation, ends only that call: the next one continues with the same change.
+Invariant: after a lost connection the watch resumes at the next gateway that answers, and each change is delivered
+once, in order within its shard. The existing rows are sent again if the connection drops partway through them. A loop
+that waits looks for a gateway for as long as the watch is open; only the first connection has a timeout. If the cluster
+no longer knows all changes, or shards have split or merged, the loop raises CompactedError. An interrupt at any line,
+such as Ctrl-C or a cancellation, ends only that call: the next one continues with the same change.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ _LOG = logging.getLogger("flotta")
 
 
 class AsyncWatch(Generic[V]):
-    """A watch, as `AsyncTable.watch` returns it. It begins when you enter it. Iterate over it for changes."""
+    """A watch, returned by `AsyncTable.watch`. It starts when you enter it. Iterate over it to receive changes."""
 
     def __init__(self, calls: AsyncCalls, progress: WatchProgress, timeout_ms: Duration | None = None) -> None:
         self._calls = calls
@@ -54,7 +54,7 @@ class AsyncWatch(Generic[V]):
         self._next_search_s = 0.0  # no gateway is looked for before this time
         self._is_searching = False  # and the log says so
         self._closed = Event()
-        self._is_awaited = False  # whether somebody waits for the next change
+        self._is_awaited = False  # whether a caller is waiting for the next change
         self._process = os.getpid()
 
     async def __aenter__(self) -> Self:
@@ -88,11 +88,12 @@ class AsyncWatch(Generic[V]):
         raise StopAsyncIteration
 
     async def next(self, timeout_ms: Duration | None = None) -> Change[V] | None:
-        """The next change; None if none comes within `timeout_ms`. Without `timeout_ms` this waits for ever. `token`
-        may have moved on meanwhile.
+        """Return the next change, or None if none arrives within `timeout_ms`. Without `timeout_ms`, waits
+        indefinitely. `token` may advance even if None is returned.
 
-        While no gateway can be reached, this may take a second longer. If one is reached and says nothing, it may take
-        up to the timeout of a call. Raises UnavailableError once the watch or its client is closed."""
+        The call can overrun `timeout_ms` by a second while no gateway is reachable, or by up to the call timeout if a
+        gateway is reachable but unresponsive. Raises UnavailableError once the watch or its client is closed.
+        """
         wait_s = math.inf if timeout_ms is None else arguments.timeout_ms(timeout_ms) / 1000
         given = self._given()
         try:
@@ -108,7 +109,7 @@ class AsyncWatch(Generic[V]):
     def _given(self) -> int:
         """The count to return to if an exception keeps the next change from the program. Only the outermost frame can
         know that, so each public method does it."""
-        if self._is_awaited:  # both would be told the same changes
+        if self._is_awaited:  # both would receive the same changes
             raise InvalidArgumentError("another loop already waits for changes of this watch: give each loop its own")
         return self._progress.given
 
@@ -131,20 +132,21 @@ class AsyncWatch(Generic[V]):
 
     @property
     def has_all_rows(self) -> bool:
-        """Whether the watch has told all rows that were there when it began. True from the start without `present`."""
+        """Whether the watch has delivered all rows that existed when it started. Always True without `present`."""
         return self._progress.is_whole
 
     @property
     def token(self) -> bytes:
-        """The place behind the last change that the loop was given. Store it once that change is dealt with. A later
-        watch goes on there with `after=token`, in another process, too.
+        """The resume token: the position just after the last delivered change. Save it once you have processed that
+        change, and pass it as `after=token` to resume there, even from another process.
 
-        It also moves on while nothing changes. It is empty until all present rows have come.
+        The token also advances while nothing changes. With `present`, it is empty until all existing rows have been
+        delivered.
         """
         return self._progress.token
 
     async def close(self) -> None:
-        """End the watch. A loop over it ends, too, before the next change."""
+        """Close the watch. A loop that is iterating over it exits before the next change."""
         self._stop()
 
     def _stop(self) -> None:
@@ -196,8 +198,8 @@ class AsyncWatch(Generic[V]):
                 self._next_search_s = time.monotonic() + PAUSE_S
 
     async def _begin(self, attempts: Attempts, search: Attempts) -> None:
-        """Have a gateway tell the changes from here on, and take its first message. `search` is the time to reach one,
-        and `attempts` the time in which it must answer."""
+        """Open a stream from the current position, and read its first message. `search` is the time to reach one, and
+        `attempts` the time in which it must answer."""
         gateways = cast("AsyncGateways", self._gateways)
         request = self._progress.request()
         trouble: FlottaError | None = None
@@ -208,12 +210,13 @@ class AsyncWatch(Generic[V]):
             found = await self._read(gateways.share_s(attempts))
             if found is None:
                 return
-            trouble = trouble or found  # the last attempt is short, so the first reason tells more
+            trouble = trouble or found  # the last attempt is short, so the first reason is more informative
             if self._is_over() or not await gateways.rest(search):
                 raise trouble
 
     async def _read(self, timeout_s: float) -> FlottaError | None:
-        """Take the next message, if one comes in time. Returns the reason if only another gateway may tell more."""
+        """Read the next message, if one arrives in time. Returns the reason if the watch must move to another
+        gateway."""
         messages, address = self._messages, self._address
         if messages is None or self._is_over():
             self._drop()

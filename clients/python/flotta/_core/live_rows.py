@@ -61,7 +61,7 @@ class LiveRows(Mapping[Key, V]):
     def get(self, key: Data, default: Default, /) -> V | Default: ...
 
     def get(self, key: Data, default: Default | None = None, /) -> V | Default | None:
-        """The value of a key, or `default` if there is no such key."""
+        """Return a key's value, or `default` if the key does not exist."""
         name, rows = data("key", key), self._current()
         with self._writing:  # a change first deletes ranges, and then writes some of their keys again
             value: Any = rows.get(name)
@@ -81,19 +81,19 @@ class LiveRows(Mapping[Key, V]):
         return iter(self._stored())
 
     def keys(self) -> KeysView[Key]:
-        """The keys of this moment."""
+        """A snapshot of the current keys."""
         return self._stored().keys()
 
     def values(self) -> ValuesView[V]:
-        """The values of this moment."""
+        """A snapshot of the current values."""
         return self.copy().values()
 
     def items(self) -> ItemsView[Key, V]:
-        """The keys and values of this moment."""
+        """A snapshot of the current keys and values."""
         return self.copy().items()
 
     def copy(self) -> dict[Key, V]:
-        """A dict of all rows of this moment, which later changes leave alone."""
+        """Copy the current rows into a dict, which later changes do not affect."""
         rows: dict[Key, Any] = self._stored()
         if (values := self._values) is None:
             return rows

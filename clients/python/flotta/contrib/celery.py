@@ -216,8 +216,8 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]
         return f"    . db -> {_masked(self._url)}"
 
     def tick(self) -> float:
-        """Sends what is due, and returns the seconds to sleep. Celery's heap of next runs is not used, since other
-        beats change their order."""
+        """Sends what is due, and returns the seconds to sleep. Celery's heap of next runs is not used, because other
+        beats reorder them."""
         entries = {fit_key(f"celery-beat-{name}"): entry for name, entry in self.schedule.items()}
         try:
             rows = self._table.run(lambda table: table.get_many(entries))

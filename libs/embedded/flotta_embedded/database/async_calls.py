@@ -33,30 +33,30 @@ class AsyncDatabaseCalls(ABC):
         return work(self._open())
 
     async def command(self, name: str, *arguments: Any, timeout_ms: int = TIMEOUT_MS, request_id: str = "") -> Any:
-        """Have a command done once, by whatever node leads, and return its result. Later reads here show everything
-        that it wrote, unless they are "stale".
+        """Run a command exactly once on the leader and return its result. Later reads on this node see its writes,
+        unless they are "stale".
 
-        - `CommandError`: the command refused or failed, and changed nothing.
-        - `CommandUnavailable`: the leader has no such command, or the command does not take these arguments.
-        - `Unavailable`: the command could not be done in time, for example because no node leads. This call did
-          nothing.
-        - `OutcomeUnknown`: the command may have been done. Call it again with the error's `request_id` within ten
-          minutes of the first call, and it is done once.
+        - `CommandError`: the command rejected the call or failed, and changed nothing.
+        - `CommandUnavailable`: the leader has no such command, or the command does not accept these arguments.
+        - `Unavailable`: the command could not run in time, for example because there is no leader. This call had no
+          effect.
+        - `OutcomeUnknown`: the command may have been applied. Retry it with the error's `request_id` within ten minutes
+          of the first call, and it is applied only once.
 
-        `request_id` can also be a name of your own, such as "order 17". For ten minutes after the command has written,
-        it is not done again under this name, and a call with the same name and other arguments is refused.
+        `request_id` can also be your own idempotency key, such as "order 17". For ten minutes after the command writes,
+        it does not run again under that id, and a call with the same id but different arguments is rejected.
         """
         return await self._run(lambda core: core.client.command(name, arguments, timeout_ms, request_id))
 
     async def command_many(self, calls: Sequence[Sequence[Any]], *, timeout_ms: int = TIMEOUT_MS) -> list[Any]:
-        """Run up to 10,000 commands, each given as name and arguments: `[("sell", b"tea", 1), ("sell", b"milk", 2)]`.
-        They run in this order, each in its own transaction, and other commands may run in between. Returns each result,
-        or the error that `command` would raise."""
+        """Run up to 10,000 commands, each given as a name and arguments: `[("sell", b"tea", 1), ("sell", b"milk", 2)]`.
+        They run in order, each in its own transaction, and other commands may run in between. Returns each result, or
+        the error that `command` would raise."""
         return await self._run(lambda core: core.client.command_many(calls, timeout_ms))
 
     async def outcome(self, request_id: str) -> tuple[Any] | None:
-        """The result of an earlier command that has written, in a tuple of one. It is kept for at least ten minutes.
-        None if there is none with this `request_id`."""
+        """Return the result of an earlier command that wrote data, as a one-element tuple, or None if no result is
+        stored for `request_id`. Results are kept for at least ten minutes."""
         number = request_id_of(request_id)
         async with self.read("linearizable") as now:
             row = stored_outcome(now.row, number)
@@ -69,22 +69,22 @@ class AsyncDatabaseCalls(ABC):
     async def put_many(
         self, rows: Mapping[bytes, bytes] | Iterable[tuple[bytes, bytes]], *, table: str = "", timeout_ms: int = 60_000
     ) -> None:
-        """Store all rows, or none. Some thousand rows at a time are the fastest way to import many."""
+        """Store all rows atomically. The fastest way to import data is a few thousand rows per call."""
         pairs = rows.items() if isinstance(rows, Mapping) else rows
         given = [[checked_key(key), checked_value(value)] for key, value in pairs]
         await self.command("db.put_many", table, given, timeout_ms=timeout_ms)
 
     async def put_if_absent(self, key: bytes, value: bytes, *, table: str = "") -> bool:
-        """Store a value if the key has none. Returns whether it was stored."""
+        """Store a value if the key does not exist. Returns whether it was stored."""
         return bool(await self.command("db.put_if_absent", table, checked_key(key), checked_value(value)))
 
     async def compare_and_swap(self, key: bytes, expected: bytes | None, value: bytes, *, table: str = "") -> bool:
-        """Replace the value if it is `expected`, or store it if `expected` is None and there is none. Returns whether
-        that happened."""
+        """Replace the value if it equals `expected`; if `expected` is None, store it only if the key does not exist.
+        Returns whether the value was written."""
         return bool(await self.command("db.compare_and_swap", table, checked_key(key), expected, checked_value(value)))
 
     async def compare_and_remove(self, key: bytes, expected: bytes, *, table: str = "") -> bool:
-        """Delete a row if its value is `expected`. Returns whether that happened."""
+        """Delete a row if its value is `expected`. Returns whether it was deleted."""
         return bool(await self.command("db.compare_and_remove", table, checked_key(key), expected))
 
     async def remove(self, key: bytes, *, table: str = "") -> bool:
@@ -92,20 +92,20 @@ class AsyncDatabaseCalls(ABC):
         return bool(await self.command("db.remove", table, checked_key(key)))
 
     async def barrier(self) -> int:
-        """Write an empty entry to the log and wait for it. Returns its revision: a state that has it also has every
-        command that was done before this call."""
+        """Append an empty entry to the log and wait for it. Returns its revision; any state at or after that revision
+        includes every command completed before this call."""
         return int(await self.command("db.barrier"))
 
     def read(
         self, consistency: Consistency = "session", *, after: int = 0, timeout_ms: int = TIMEOUT_MS
     ) -> ReadContext:
-        """Read the state as it is at this moment, from this node's copy: `async with db.read() as now:`.
+        """Open a snapshot of this node's copy: `async with db.read() as now:`. `consistency` is one of:
 
-        - "session": contains every write that was acknowledged to this process.
-        - "linearizable": contains every write that was acknowledged to anybody before this call.
-        - "stale": the copy as it is, without asking another node.
+        - "session": includes every write acknowledged to this process.
+        - "linearizable": includes every write acknowledged to any process before this call.
+        - "stale": the local copy as it is, without contacting another node.
 
-        `after`: wait until the copy has at least this revision.
+        With `after`, the call waits until the copy has reached that revision.
         """
         return ReadContext(self, consistency, after, timeout_ms)
 
@@ -124,21 +124,21 @@ class AsyncDatabaseCalls(ABC):
         return self._open().snapshot_now()
 
     async def keep_history(self, seconds: float = KEEP_MS / 1000) -> int:
-        """Keep every change for the next `seconds`, so that a watch can begin after a snapshot that you take later.
-        Changes that are older than an hour, or come before the last 64 MiB, are deleted all the same. Returns the
-        revision after which the history is complete. A watch calls this itself when it begins."""
+        """Retain every change for the next `seconds`, so that a watch can start from a snapshot you take later. The
+        history is still limited to the last hour and the last 64 MiB. Returns the revision after which the history is
+        complete. Watches call this automatically when they start."""
         return int(await self.command("db.keep_history", int(seconds * 1000)))
 
     def watch(self, prefix: bytes = b"", *, table: str = "", after: int | None = None) -> AsyncIterator[Change]:
-        """Follow the changes, revision by revision and without a gap: `async for change in db.watch(b"user:")`.
+        """Iterate over changes in revision order, without gaps: `async for change in db.watch(b"user:")`.
 
-        `after` is the revision after which the watch begins, for example that of a snapshot, or the last one of an
-        earlier watch. By default it begins with the loop. `Compacted` is raised if the history begins later. Within
-        the limits of `keep_history`, the history is kept while anybody takes the changes of a watch, and for more than
-        a minute afterwards.
+        The watch starts after revision `after`, such as a snapshot's revision or the last one that an earlier watch
+        delivered. By default it starts when iteration begins. Raises `Compacted` if the history does not go back that
+        far. Within the limits of `keep_history`, history is retained while any watch is being consumed, and for over a
+        minute afterwards.
 
-        A timeout, a cancellation or Ctrl-C ends only the wait for the next change. The watch then continues, and loses
-        and repeats nothing.
+        A timeout, a cancellation or Ctrl-C interrupts only the wait for the next change. You can keep iterating, and no
+        change is lost or duplicated.
         """
         return AsyncWatch(self._watch(prefix, table, after))
 
@@ -150,8 +150,8 @@ class AsyncDatabaseCalls(ABC):
 
     @property
     def is_leader(self) -> bool:
-        """Whether this node leads, as far as it knows, and so runs the commands. After a network failure two nodes may
-        believe this for a moment."""
+        """Whether this node believes that it is the leader, which runs the commands. After a network failure, two nodes
+        may briefly both believe so."""
         try:
             return self._open().role.is_leader
         except DatabaseClosed:
@@ -159,7 +159,7 @@ class AsyncDatabaseCalls(ABC):
 
     @property
     def leader(self) -> str | None:
-        """The name of the leading node, as far as this one knows; None if it knows none."""
+        """The name of the leader as known to this node, or None if it knows of no leader."""
         try:
             return self._open().role.leader_id or None
         except DatabaseClosed:

@@ -91,25 +91,25 @@ class Member:
 class AsyncDatabase(AsyncDatabaseCalls):
     """A replicated, durable database inside this process.
 
-    - `path`: the node's own directory.
-    - `node`: the node's name.
-    - `peers`: the names and addresses (host:port) of all nodes, this one included. They become the members of a new
-      database; later they only say where the nodes are. Without `peers` this process is the only node, and opens no
+    - `path`: this node's data directory.
+    - `node`: this node's name.
+    - `peers`: the names and addresses (host:port) of all nodes, including this one. They are the initial members of a
+      new database; after that, they only supply addresses. Without `peers`, this process is the only node and opens no
       port.
     - `registry`: the commands.
-    - `listen`: the host:port to bind. By default the port of this node's address, on all interfaces, or only on the
-      loopback interface if the address is there.
-    - `token`: a secret that all nodes share. Required unless the addresses of all nodes are loopback ones.
+    - `listen`: the host:port to bind. Defaults to the port of this node's address on all interfaces, or on loopback
+      only if that is a loopback address.
+    - `token`: a secret shared by all nodes. Required unless all nodes have loopback addresses.
     - `tls`: certificates for the port and all connections.
-    - `services`: the program's own gRPC services on the same port, each as (generated function that adds it, servicer,
+    - `services`: your own gRPC services to serve on the same port, each as (generated registration function, servicer,
       "package.Service"). `token` does not protect them.
-    - `command_limit_ms`: while this node leads, a command that runs for longer fails.
+    - `command_limit_ms`: while this node is the leader, a command that runs longer than this fails.
     - `start_timeout_ms`: `start` raises `Unavailable` after this time.
-    - `election_timeout_ms`: the others elect a new leader when they have not heard from the old one for this time,
-      or for up to twice as long.
-    - `unsafe_survivor`: go on alone with the data of this node, because most nodes are lost for good. Acknowledged
-      writes that only the lost nodes had are gone. Set it for one start only, and never start the directories of the
-      lost nodes again.
+    - `election_timeout_ms`: the other nodes elect a new leader after the current one has been silent for between one
+      and two times this long.
+    - `unsafe_survivor`: continue alone with this node's data after a majority of the nodes is permanently lost.
+      Acknowledged writes that only the lost nodes had are gone. Set it for one start only, and never start a node from
+      the lost nodes' directories again.
     """
 
     def __init__(
@@ -167,8 +167,8 @@ class AsyncDatabase(AsyncDatabaseCalls):
         self._closed = "it was not started: use `async with`, or call `start`"
 
     async def start(self) -> None:
-        """Start this node. Returns once it takes part and its state is current. Raises `Unavailable` if that takes too
-        long, for example while most nodes are down, and `CannotStart` if this node has a problem of its own."""
+        """Start this node and wait until it has joined and caught up. Raises `Unavailable` on timeout, for example
+        while a majority of the nodes is down, and `CannotStart` if the problem is with this node."""
         if self._node is not None:
             raise RuntimeError("this database runs already")
         self._generation = forks.begin_opening()
@@ -243,8 +243,8 @@ class AsyncDatabase(AsyncDatabaseCalls):
             await asyncio.sleep(0.02)
 
     async def close(self) -> None:
-        """Hand leadership to another node, end this node, and release the directory. Calls that still run may get an
-        error. Close all snapshots first: they keep the directory locked. A second call does nothing."""
+        """Transfer leadership to another node, stop this node, and release its directory. Calls in progress may fail.
+        Close all snapshots first, because they keep the directory locked. Closing twice is harmless."""
         node = self._node
         if node is None or forks.generation() != self._generation:
             return
@@ -285,7 +285,7 @@ class AsyncDatabase(AsyncDatabaseCalls):
 
     @property
     def trouble(self) -> str:
-        """Why this node cannot serve, or needs attention; empty if all is well. For health checks."""
+        """Why this node cannot serve or needs attention; empty if it is healthy. Use it for health checks."""
         node = self._node
         return (
             self._closed
@@ -294,7 +294,7 @@ class AsyncDatabase(AsyncDatabaseCalls):
         )
 
     def members(self) -> list[Member]:
-        """All nodes, as far as this one knows."""
+        """The members of the database, as known to this node."""
         core = self._open()
         voters = core.machine.members().voters
         return [
@@ -308,19 +308,19 @@ class AsyncDatabase(AsyncDatabaseCalls):
         ]
 
     async def add_member(self, name: str, address: str, *, timeout_ms: int = TIMEOUT_MS) -> None:
-        """Add a node. Then start it with an empty directory, and with `peers` that name this node too. Does nothing if
-        the member exists at the same address."""
+        """Add a node. Then start it with an empty directory and with `peers` that include the new node itself. Does
+        nothing if the member already exists at the same address."""
         check_address(address)
         if not self._listen:
             raise ValueError("this node has no port, so no other can join: start it with `peers` that name its address")
         await self._open().client.command("db.add_member", (name, address), timeout_ms)
 
     async def remove_member(self, name: str, *, timeout_ms: int = TIMEOUT_MS) -> None:
-        """Remove a node, whether it runs or not. A running one refuses all calls once it has noticed."""
+        """Remove a node, whether or not it is running. A running node rejects all calls once it notices."""
         await self._open().client.command("db.remove_member", (name,), timeout_ms)
 
     async def transfer_leadership(self, to: str) -> None:
-        """Ask another node to lead, and return before it does. Only the leader can do this."""
+        """Ask another node to take over as leader, without waiting for it to do so. Must be called on the leader."""
         core, row = self._open(), self._members.rows().get(to)
         core.client.home.check()
         if row is None:
@@ -330,7 +330,7 @@ class AsyncDatabase(AsyncDatabaseCalls):
         core.groups.transfer_leader(GROUP, row.replica)
 
     async def compact(self) -> None:
-        """Free the disk space that deleted and replaced rows take on this node."""
+        """Reclaim the disk space used by deleted and overwritten rows on this node."""
         await to_thread(self._open().machine.compact())
 
     def _open(self) -> DatabaseCore:

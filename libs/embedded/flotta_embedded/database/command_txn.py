@@ -35,7 +35,7 @@ class TxnTable:
         self._end = end
 
     def get(self, key: bytes) -> bytes | None:
-        """The value; None if there is no such row."""
+        """Return a key's value, or None if the key does not exist."""
         return self._txn._live().get(self._prefix + checked_key(key))
 
     def multi_get(self, keys: Sequence[bytes]) -> list[bytes | None]:
@@ -70,8 +70,8 @@ class TxnTable:
         return True
 
     def clear(self, low: bytes = b"", high: bytes | None = None, *, prefix: bytes = b"") -> None:
-        """Delete all rows with low <= key < high that begin with `prefix`. This takes the same time for any number of
-        rows that the command has not used yet."""
+        """Delete all rows with low <= key < high that start with `prefix`. The cost does not depend on the number of
+        rows, except for those that the command has already accessed."""
         first, last = bounds(self._prefix, self._end, low, high, prefix)
         if last is None or first < last:
             self._txn._count(len(first) + len(last or b""), 0)
@@ -92,10 +92,11 @@ class TxnTable:
 
 
 class CommandTxn(TxnTable):
-    """The transaction of a command. Its own methods use the default table; `table` gives the others.
+    """A command's transaction. Its methods use the default table; call `table` for the others.
 
-    `now_ms` is the leader's time since 1970. It never goes back: after a clock that was ahead, it goes on from there.
-    `revision` is that of the state with these changes. Commands that run together share both.
+    `now_ms` is the leader's time in Unix milliseconds. It never decreases: if a clock was ahead, time continues from
+    that value. `revision` is the revision that will contain these changes. Commands that run together share both
+    values.
     """
 
     __slots__ = ("_below", "_layer", "_puts", "_request_id", "_rows", "_too_much", "_written", "now_ms", "revision")
@@ -113,11 +114,11 @@ class CommandTxn(TxnTable):
 
     @property
     def request_id(self) -> str:
-        """The request id, by which repeats of this call are recognised."""
+        """The request id, which is used to deduplicate retries of this call."""
         return text_of(self._request_id)
 
     def table(self, name: str) -> TxnTable:
-        """Another table. It exists as long as it has rows."""
+        """Access another table. A table exists as long as it has rows."""
         if self._below is None:
             self._live()
         prefix = prefix_of(name)

@@ -30,7 +30,7 @@ class ReadTable:
         self._end = prefix_end(prefix)
 
     def get(self, key: bytes) -> bytes | None:
-        """The value; None if there is no such row."""
+        """Return a key's value, or None if the key does not exist."""
         return self._get(self._prefix + key)
 
     def multi_get(self, keys: Sequence[bytes]) -> list[bytes | None]:
@@ -47,8 +47,8 @@ class ReadTable:
         reverse: bool = False,
         limit: int | None = None,
     ) -> Iterator[Row]:
-        r"""Rows with low <= key < high that begin with `prefix`, in the order of their keys. To continue after a page,
-        scan from `last_key + b"\x00"`, or with `reverse` up to `last_key`."""
+        """Rows with low <= key < high that begin with `prefix`, in key order. To continue after a page, scan from
+        `last_key + b"\x00"`, or with `reverse` up to `last_key`."""
         if limit is not None and limit < 0:
             raise ValueError(f"limit is {limit}; it must be at least 0")
         first, last = bounds(self._prefix, self._end, low, high, prefix)
@@ -62,8 +62,8 @@ class ReadTable:
 
 
 class Snapshot(ReadTable):
-    """The state at one moment. Its own methods read the default table; `table` gives the others. Close it, or use it as
-    a context manager: while it is open, the disk keeps everything that it shows."""
+    """A point-in-time view of the database. Its methods read the default table; call `table` for the others. Close it
+    or use it as a context manager: while it is open, the disk space of the rows it contains cannot be reclaimed."""
 
     __slots__ = ("revision",)
 
@@ -92,7 +92,7 @@ class Snapshot(ReadTable):
 
 class OpenSnapshots:
     """The views that programs may still hold. They keep the directory locked. The database calls `close` only when
-    top-level code, such as a notebook's cell, runs again and opens the directory anew. All other code must close its
+    top-level code, such as a notebook's cell, runs again and opens the directory again. All other code must close its
     snapshots before it opens the directory again.
 
     Adding a view to a `WeakSet` would take half as long as a whole read. If several threads add views at the same

@@ -3,8 +3,8 @@
 A watch has the history kept for some time, and asks for more long before that time ends. It cannot ask while the
 program is busy with a change, so a program that is slow for over a minute may get `Compacted`. So may one that falls
 behind the limits of `keep_history`. After an interruption the watch can continue on any node from the last revision
-that it gave, unless the history begins later by then. After a start with `unsafe_survivor` it must begin anew, because
-later changes may get the revisions of lost ones.
+that it gave, unless the history begins later by then. After a start with `unsafe_survivor` it must start from scratch,
+because later changes may get the revisions of lost ones.
 """
 
 from __future__ import annotations
@@ -29,8 +29,8 @@ READ_AT_ONCE: Final = 32
 
 
 class Change(NamedTuple):
-    """What one revision changed under the prefix of the watch. First the ranges in `cleared` were deleted, then `rows`
-    were written."""
+    """The changes that one revision made under the watch's prefix. The ranges in `cleared` were deleted first, then
+    `rows` were written."""
 
     revision: int
     time_ms: int

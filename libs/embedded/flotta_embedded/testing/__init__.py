@@ -1,10 +1,10 @@
-"""A simulated cluster in one thread, for tests of programs that have a database in them: see `Cluster`.
+"""A simulated cluster in one thread, for tests of programs that embed a database: see `Cluster`.
 
 Production code runs here over a simulated host, engine, network and disk. Every random choice comes from a named stream
 of the seed, and every delay is an event of one virtual clock. No real clock, disk or network is read. So a seed always
-gives the same run, and a failing one can be repeated step by step.
+gives the same run, and a failing one can be replayed step by step.
 
-Flotta's own simulators stand on the same parts.
+Flotta's own simulators are built from the same parts.
 """
 
 from __future__ import annotations

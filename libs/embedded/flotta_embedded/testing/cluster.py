@@ -1,4 +1,4 @@
-"""A simulated cluster of programs that have a database in them, for the tests of such programs."""
+"""A simulated cluster for testing programs that embed a database."""
 
 from __future__ import annotations
 
@@ -55,13 +55,13 @@ class Cluster:
             cluster.run(scenario())
     ```
 
-    `registry` has the commands. `nodes` is the number of nodes, which are then named "a", "b" and so on, or a list of
-    names. `cluster["a"]` has the calls of `AsyncDatabase` for a program on that node.
+    `registry` holds the commands. `nodes` is the number of nodes, which are then named "a", "b" and so on, or a list of
+    names. `cluster["a"]` has the methods of `AsyncDatabase` for a program on that node.
 
     A minute on the cluster's clock takes a fraction of a second. The same `seed` always gives the same run: try many
-    seeds, and repeat one that fails. For this to work, scenarios and commands must take random numbers from
-    `random.Random(seed)`. Scenarios take the time from `cluster.time`, commands from `txn.now_ms`. A command that
-    takes ten real seconds is ended, so the speed of the machine can make a difference there.
+    seeds, and replay one that fails. For this to work, scenarios and commands must take random numbers from
+    `random.Random(seed)`. Scenarios take the time from `cluster.time`, commands from `txn.now_ms`. A command that takes
+    ten real seconds is aborted, so the speed of the machine can make a difference there.
     """
 
     weather = NetworkProfile(tick_us=US_PER_S)
@@ -106,7 +106,7 @@ class Cluster:
         """Run a scenario, and return its result. Tasks that it leaves behind are cancelled.
 
         Raises TimeoutError if it takes longer than `limit_s` on the cluster's clock, and any exception of a task that
-        nobody awaited.
+        was never awaited.
         """
         if asyncio._get_running_loop() is not None:
             scenario.close()
@@ -182,24 +182,24 @@ class Cluster:
         self._end(name, power=True, why="the test cut its power")
 
     def restart(self, name: str) -> None:
-        """Start a node again. If it is up, it is killed first. Its coroutines wait until it takes part, and raise
+        """Start a node again. If it is up, it is killed first. Its coroutines wait until it has joined, and raise
         Unavailable if that takes too long. `revision`, `is_caught_up` and `snapshot_now` do not wait: they raise
         DatabaseClosed until then."""
         self._end(name, power=False, why="the test restarted it")
         self._node(name).start()
 
     def pause(self, name: str) -> None:
-        """Stop a process without ending it, as if it were swapped out or in a debugger. Its coroutines wait. All other
-        calls still answer, from the state in which it stopped."""
+        """Suspend a process, as if it were swapped out or in a debugger. Its coroutines wait. All other calls still
+        answer, from the state in which it stopped."""
         self._node(name).pause()
 
     def resume(self, name: str) -> None:
-        """Let a paused process go on."""
+        """Resume a paused process."""
         self._node(name).resume()
 
     def set_clock(self, name: str, ahead_s: float) -> None:
-        """Make the wall clock of a node wrong by this much, until it is set again. Commands see the clock of the
-        leader, except that their time never goes back."""
+        """Skew a node's wall clock by this much, until it is set again. Commands see the clock of the leader, except
+        that their time never goes back."""
         self._node(name).wall_offset_ms = int(ahead_s * 1000)
 
     def partition(self, *sides: Iterable[str]) -> None:
