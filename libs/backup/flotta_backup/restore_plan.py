@@ -48,7 +48,7 @@ class Target:
 
 
 def targets(manifest: Manifest, ordered: RestoreOrder) -> list[Target]:
-    """The tables to make in an empty cluster. A ServiceError for an order that is impossible even there."""
+    """The tables to create in an empty cluster. Raises ServiceError for a request that is impossible even there."""
     there = {table.name: table for table in manifest.tables}
     chosen = list(there) if ordered.tables is None else list(dict.fromkeys(ordered.tables))
     for name in chosen:

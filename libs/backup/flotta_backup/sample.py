@@ -31,7 +31,7 @@ BYTES_MAX: Final = 16 << 20  # of one table, except that each shard has a row
 
 @dataclass(frozen=True, slots=True)
 class SampledTable:
-    """`all_rows`: how many rows the table has; None: more than `rows`, but nobody has counted them."""
+    """`all_rows`: how many rows the table has; None: more than `rows`, but not counted."""
 
     name: str
     rows: int
@@ -40,8 +40,9 @@ class SampledTable:
 
 @dataclass(frozen=True, slots=True)
 class Sample:
-    """`backup` is what `trials.identity` tells. `ended_ms`: the moment of the rows. `lacking`: the end of a sentence
-    about changes that an archive lacks. `damaged`: files of an archive that the restore had to do without."""
+    """`backup` is what `trials.identity` returns. `ended_ms`: the point in time of the rows. `lacking`: the end of a
+    sentence about changes that an archive lacks. `damaged`: corrupt archive files that the restore had to do
+    without."""
 
     tables: list[SampledTable]
     backup: str

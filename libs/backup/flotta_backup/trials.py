@@ -20,7 +20,7 @@ BYTES_MAX: Final = 64 << 10
 
 @dataclass(frozen=True, slots=True)
 class Trial:
-    """`backup` is what `identity` tells. `ended_ms`: the moment whose rows were tried; 0 if none could be read.
+    """`backup` is what `identity` returns. `ended_ms`: the point in time that was tested; 0 if none could be read.
     `problem` is empty after a success."""
 
     backup: str

@@ -1,7 +1,7 @@
 """Checks that a server can be reached before a request is sent.
 
 gRPC ends a call with UNAVAILABLE both when there was no connection and when one broke after the request had left. Only
-its messages tell these apart, and they change between releases. So a caller that must know sends a health check first
+its messages distinguish these, and they change between releases. So a caller that must know sends a health check first
 while the channel has no connection. If that fails, the request was never sent. This costs one round trip per new
 connection.
 """

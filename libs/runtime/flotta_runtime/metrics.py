@@ -22,7 +22,7 @@ from prometheus_client.registry import Collector
 from flotta_runtime.release import release
 from flotta_runtime.scraping import MetricRegistry, rendered
 
-disable_created_metrics()  # type: ignore[no-untyped-call]  # a second time series per metric, which nobody reads
+disable_created_metrics()  # type: ignore[no-untyped-call]  # a second time series per metric, never read
 
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 

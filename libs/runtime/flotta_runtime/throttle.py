@@ -16,7 +16,7 @@ class Throttle:
     def __init__(self, clock: Clock, period_ms: int = 10_000) -> None:
         self._clock = clock
         self._period_ms = period_ms
-        self._told: dict[Hashable, tuple[int, int]] = {}  # key -> (when last told, left out since)
+        self._told: dict[Hashable, tuple[int, int]] = {}  # key -> (when last logged, number suppressed since)
 
     def admit(self, key: Hashable) -> int | None:
         """None: do not log this event. Otherwise log it, with this number of equal events left out since the last."""

@@ -1,7 +1,7 @@
 """The connections of a client, kept apart for each event loop (AsyncClient) or process (Client).
 
-An event loop or process is the *owner* of the connections that were made in it. Nobody else uses or closes them. Those
-of a closed event loop are forgotten when another one makes its own. A pickled client has no connections.
+An event loop or process is the *owner* of the connections that were made in it. Only the owner uses or closes them.
+Those of a closed event loop are forgotten when another one makes its own. A pickled client has no connections.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ class AsyncConnections:
         self._closed = False
 
     async def close(self) -> None:
-        """Close the connections of the current owner, and make no new ones. Other owners go on using theirs."""
+        """Close the connections of the current owner, and make no new ones. Other owners keep using theirs."""
         self._closed = True
         while self.on_close:
             self.on_close.pop()()

@@ -72,7 +72,7 @@ class AsyncGateways:
         return response
 
     async def call_many(self, table: str, requests: Sequence[Request], attempts: Attempts) -> list[Response]:
-        """The response to each request of a batch, in their order."""
+        """The response to each request of a batch, in order."""
         items = [kv_pb2.BatchItem(**{_METHODS[type(one)].lower(): cast("Any", one)}) for one in requests]
         if table == DEFAULT_TABLE:
             answer = await self.exchange(_DEFAULT_TABLE["Batch"], kv_pb2.BatchRequest(items=items), attempts, requests)

@@ -2,8 +2,8 @@
 reads go to any replica of the shard, all other requests to its leader if one is known.
 
 Invariants:
-- Requests of a batch about one key are sent one after the other, in their order. If the outcome of one is unknown, or
-  it could still succeed when it is sent again, the later ones about that key are not sent.
+- Requests of a batch about one key are sent one at a time, in order. If the outcome of one is unknown, or it could
+  still succeed when it is sent again, the later ones about that key are not sent.
 - A request that follows a node's hint carries no epoch: the node checks that it owns the key.
 - A table counts as missing only if it is not on a map that was asked for after the call began: the table may be new.
 """
@@ -45,7 +45,7 @@ _DECIDED = (
     *(Status.OK, Status.NOT_FOUND, Status.ALREADY_EXISTS, Status.VERSION_MISMATCH, Status.PRECONDITION_FAILED),
     *(Status.INVALID_ARGUMENT, Status.PAYLOAD_TOO_LARGE),
 )
-"""Codes after which later requests about the same key go on."""
+"""Codes after which later requests about the same key are still sent."""
 
 _Sent = tuple[Item, Route]
 
@@ -76,7 +76,7 @@ class AsyncLeaders:
         return (await self.call_many(table, [request], attempts))[0]
 
     async def call_many(self, table: str, requests: Sequence[Request], attempts: Attempts) -> list[Response]:
-        """The response to each request of a batch, in their order."""
+        """The response to each request of a batch, in order."""
         began_s = time.monotonic()
         await self.ping(attempts)
         items = [item_of(request) for request in requests]

@@ -83,7 +83,7 @@ class AsyncLockHeartbeat:
         self._ending[held] = work
 
     async def stop(self) -> list[Lease]:
-        """End this heartbeat for good. Returns the locks that the caller has to release."""
+        """Stop this heartbeat permanently. Returns the locks that the caller has to release."""
         self._is_over = True
         for run in self._runs:
             await run.stop()

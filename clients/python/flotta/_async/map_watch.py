@@ -1,9 +1,9 @@
 """Keeps the newest shard map: follows a coordinator's watch, and fetches the map when the watch has a gap.
 
 Invariants:
-- `current` never goes back to an older map, whoever answered. `on_change` is called for each newer one.
-- Any coordinator tells the map, and only the leader serves the watch. A leader that one names is asked next; one that
-  does not answer is skipped.
+- `current` never goes back to an older map, whichever coordinator responded. `on_change` is called for each newer one.
+- Any coordinator can return the map, and only the leader serves the watch. A leader that one names is asked next; one
+  that does not answer is skipped.
 - Callers that fetch at about the same time share one answer.
 - Calls for keys wait for a coordinator only while the map does not show where their keys are.
 - Before the first map, all coordinators are asked which cluster they belong to. If they name several clusters, no map
@@ -101,8 +101,8 @@ class AsyncMapWatch:
             self._refreshing = Background(self.fetch)
 
     async def fetch(self) -> bool:
-        """Get the newest map from a coordinator. False: none tells it, or it is not certain yet which cluster's map to
-        follow; `trouble` has the reason."""
+        """Get the newest map from a coordinator. False: none returns it, or it is not certain yet which cluster's map
+        to follow; `trouble` has the reason."""
         came_s = time.monotonic()
         async with self._fetching:
             if self._fetched_s > came_s - FETCH_PAUSE_S:
@@ -143,7 +143,7 @@ class AsyncMapWatch:
 
     async def _cluster_of(self, address: str, failures: list[tuple[str, str]]) -> str | None:
         """The id of a coordinator's cluster. Empty: it does not answer, or belongs to no cluster yet. None: its release
-        tells no id."""
+        reports no id."""
         try:
             leader = await self._request(address, "GetCoordinatorLeader", pb.GetCoordinatorLeaderRequest())
             self._named.update(leader.peers)

@@ -40,7 +40,7 @@ def from_any_thread(function: Callable[..., None]) -> Callable[..., None]:
     loop = asyncio.get_running_loop()
 
     def schedule(*arguments: object) -> None:
-        with contextlib.suppress(RuntimeError):  # the loop is closed, so nobody waits for the call
+        with contextlib.suppress(RuntimeError):  # the loop is closed, so no caller is waiting
             loop.call_soon_threadsafe(function, *arguments)
 
     return schedule

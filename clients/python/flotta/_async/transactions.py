@@ -77,7 +77,7 @@ async def increment(calls: AsyncCalls, key: Data, by: int, ttl_ms: Duration, tim
     name, ttl = arguments.one_key(key), arguments.ttl_ms(ttl_ms)
     add = pb.Step(add=pb.AddStep(key=name, number=arguments.number("by", by)))
     txn = pb.Txn(success=[add])
-    if ttl:  # an AddStep keeps the life span of its row, so a new row must have one before
+    if ttl:  # an AddStep keeps its row's TTL, so a new row must get one first
         made = pb.Step(put=pb.PutStep(key=name, value=b"0", ttl_ms=ttl))
         txn = pb.Txn(compares=[pb.Compare(key=name)], success=[add], failure=[made, add])
     response = await commit(calls, txn, calls.attempts(timeout_ms))
@@ -93,7 +93,8 @@ async def touch(calls: AsyncCalls, key: Data, ttl_ms: Duration, timeout_ms: Dura
 async def put_many(
     calls: AsyncCalls, entries: Mapping[Any, Any], ttl_ms: Duration, if_absent: bool, timeout_ms: Duration | None
 ) -> None:
-    """Store the entries of each shard atomically. The client does not know the shards: a refusal tells their number."""
+    """Store the entries of each shard atomically. The client does not know the shards: a rejection reports their
+    number."""
     ttl = arguments.ttl_ms(ttl_ms)
     values = arguments.entries(entries, None if calls.values is None else calls.encode)
     most, when = (STEPS_MAX // 2, " with if_absent") if if_absent else (STEPS_MAX, "")

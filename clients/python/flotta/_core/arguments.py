@@ -234,7 +234,7 @@ def duration_ms(name: str, given: Duration, most: int = UINT64_MAX) -> int:
 
 
 def ttl_ms(given: Duration) -> int:
-    """The life span of a key; 0: endless."""
+    """The TTL of a key; 0 means no expiry."""
     return duration_ms("ttl_ms", given, TTL_MS_MAX)
 
 

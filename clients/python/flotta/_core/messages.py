@@ -71,7 +71,7 @@ def request_of(operation: Operation, ids: WriteIds | None) -> Request:
         put.value = arguments.value(operation.value)
         return put
     if version == 0:
-        # Deleting a missing key changes nothing, so a read tells whether the condition holds.
+        # Deleting a missing key changes nothing, so a read is enough to check whether the condition holds.
         return pb.GetRequest(key=key, head_only=True, options=pb.ReadOptions(consistency=pb.STRONG))
     delete = pb.DeleteRequest(key=key)
     _write_options(delete, version, operation.request_id, ids)

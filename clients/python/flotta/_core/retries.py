@@ -7,9 +7,9 @@ An attempt ends in one of three ways:
   (RATE_LIMITED), a gateway does not know the new token of a file yet, or a shard refuses a write only for the time in
   its request id (`untimely`). A read is sent again after the first two, and in a session if the replica lags behind it.
   A call of a function is also sent again if it was done, but its result found no room in the answer.
-- **In doubt.** The request was sent, and the connection broke before the answer came. Only a read, an order about a
-  table, or a write with a request id is sent again (`is_repeatable`). The write's shard remembers the outcome under
-  that id, and answers with it.
+- **In doubt.** The request was sent, and the connection broke before the answer came. Only a read, a table management
+  request, or a write with a request id is retried (`is_repeatable`). The write's shard remembers the outcome under that
+  id, and answers with it.
 
 Shards forget request ids after ten minutes. An id that names its time (`write_ids`) is refused afterwards. With an id
 of the caller's own the write could be done twice, so it is not sent again (`is_forgotten`).
@@ -68,7 +68,7 @@ def renewed_id(
 
 
 def raise_in_doubt(response: pb.PutResponse | pb.DeleteResponse | CommitResponse | CallResponse) -> None:
-    """After an attempt in doubt: raise OutcomeUnknownError unless the response tells what became of the write."""
+    """After an attempt in doubt: raise OutcomeUnknownError unless the response settles the outcome of the write."""
     if isinstance(response, CallResponse) and response.decided:
         return
     status = response.status

@@ -107,7 +107,7 @@ def raise_transport(
 
 
 def passing_trouble(error: RpcError, address: str, *, has_answered: bool) -> errors.FlottaError:
-    """Why a watch ended at the gateway at `address`, if it can go on. Otherwise raise the error.
+    """Why a watch ended at the gateway at `address`, if it can resume. Otherwise raise the error.
 
     `has_answered`: the gateway had accepted the watch. Then another attempt is worth it also if the token was refused,
     which may have expired since, or if a proxy between them has cut the connection.

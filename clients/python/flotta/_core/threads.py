@@ -1,8 +1,8 @@
 """Waiting and waking for threads, safe against interrupts and in signal handlers.
 
 `threading.Event` has a lock inside: an exception can leave it locked, and a signal handler can find it held by its own
-thread. Here nobody ever waits for a lock that another caller must give back. gevent and eventlet patch all that is
-used, so this also works for greenlets.
+thread. No code here waits for a lock that another caller must release. gevent and eventlet patch all that is used, so
+this also works for greenlets.
 """
 
 from __future__ import annotations

@@ -1,10 +1,10 @@
-"""How far a watch has come: which changes it has told, and where the next stream goes on.
+"""A watch's progress: which changes it has delivered, and where the next stream resumes.
 
 Invariants:
 - The position covers a change only once the change was given to the program.
-- A change that came in pieces is given as a whole. If the connection is lost between two pieces, it comes anew.
-- Present rows are given piece by piece. If the connection is lost before all of them have come, they all come anew. If
-  some were given already, a change that clears the prefix comes first.
+- A change that came in pieces is given as a whole. If the connection is lost between two chunks, it is sent again.
+- Present rows are given piece by piece. If the connection is lost before all of them have arrived, they are all sent
+  again. If some were given already, a change that clears the prefix comes first.
 - An exception at any line loses and repeats nothing. A message is taken in one assignment, and a change is given by
   counting it in `given`, which the caller sets back if the change did not reach the program.
 """
@@ -47,7 +47,7 @@ class _Batch(NamedTuple):
 
 
 class WatchProgress:
-    """`after`: the token to go on from. `present`: the rows that are there come first."""
+    """`after`: the token to resume from. `present`: the existing rows come first."""
 
     def __init__(self, table: str, prefix: bytes = b"", *, after: bytes | None = None, present: bool = False) -> None:
         if present and after is not None:
@@ -63,13 +63,14 @@ class WatchProgress:
 
     @property
     def is_whole(self) -> bool:
-        """Whether the watch has a position. If it began with the present rows, all of them have been told then."""
+        """Whether the watch has a position. If it began with the existing rows, this means that all of them were
+        delivered."""
         batch = self._batch
         return bool((batch.after if self.given - batch.first == len(batch.changes) else batch.before).revisions)
 
     @property
     def token(self) -> bytes:
-        """The position up to which all changes were told; empty if there is none yet."""
+        """The position up to which all changes were delivered; empty if there is none yet."""
         batch, known = self._batch, self._written
         count = min(self.given - batch.first, len(batch.changes))
         cluster_id, table_id, revisions = batch.after if count == len(batch.changes) else batch.before
@@ -89,7 +90,8 @@ class WatchProgress:
         return self._batch.after.table_id, self._batch.after.revisions.copy()
 
     def request(self) -> pb.WatchRequest:
-        """The request for everything that is still to be told. Call this when all changes that came were given out."""
+        """The request for everything that is still to be delivered. Call this when all changes received so far have
+        been handed out."""
         batch = self._batch
         self._batch = batch._replace(source=None, pieces={}, must_clear=batch.has_rows and not self.is_whole)
         request = pb.WatchRequest(table=self.table, prefix=self._prefix)
@@ -114,7 +116,7 @@ class WatchProgress:
             else:
                 changes.append(self._change([*pieces.pop(_shard_of(piece), ()), piece] if pieces else (piece,), tags))
         if self._present and not self.is_whole and reached.shards:
-            changes.append(_of_rows())  # tells the program that it has all present rows
+            changes.append(_of_rows())  # signals that all existing rows were delivered
         revisions = last.after.revisions.copy()
         revisions |= {(one.shard_index, one.shard_count): one.revision for one in changes if one.revision}
         revisions |= {_shard_of(one): one.revision for one in reached.shards if _shard_of(one) not in pieces}
@@ -125,7 +127,7 @@ class WatchProgress:
         )
 
     def next(self) -> Change | None:
-        """The next change to tell; None: none is ready."""
+        """The next change to deliver, or None if none is ready."""
         batch = self._batch
         count = self.given - batch.first
         if count == len(batch.changes):
@@ -162,7 +164,7 @@ class WatchProgress:
 
 
 def _of_rows(cleared: Sequence[tuple[bytes, bytes | None]] = ()) -> Change:
-    """A change without rows: it clears ranges, or tells that all present rows have come."""
+    """A change without rows: it clears ranges, or signals that all existing rows were delivered."""
     return Change(revision=0, time_ms=0, rows=[], cleared=[*cleared])
 
 

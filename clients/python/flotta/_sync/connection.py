@@ -7,7 +7,7 @@ Calls need no thread of the SDK. The calling threads share two roles, each held 
 - The *poller* sleeps until the socket is ready. When its own reply has come, it wakes another thread to take over.
 
 Invariants:
-- Nobody waits for a role, so an exception or a signal handler at any line cannot cause a deadlock. A handler's call
+- No thread waits for a role, so an exception or a signal handler at any line cannot cause a deadlock. A handler's call
   takes another connection if its thread has a role on this one.
 - A worker that is interrupted leaves the core in an unknown state. It ends the connection, and nothing reads the core's
   buffers again. An interrupt anywhere else ends only that call.

@@ -54,7 +54,7 @@ def call_back(function: Callable[[], object], name: str) -> None:
     def run() -> None:
         try:
             function()
-        except BaseException:  # nobody else would learn of a sys.exit
+        except BaseException:  # a sys.exit would otherwise go unnoticed
             _LOG.exception("%s failed", name)
 
     try:

@@ -5,7 +5,7 @@ needs 40 µs for the frames of one request and its reply.
 
 Invariants:
 - Never more is sent than the flow-control windows allow, and streams with large messages take turns.
-- A stream whose messages nobody takes holds at most one window and one message, and delays no other stream.
+- A stream that is not being read holds at most one window and one message, and delays no other stream.
 - A stream's status says "not sent" only if a GOAWAY has declared that the server never began the stream.
 """
 

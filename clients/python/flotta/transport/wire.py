@@ -109,7 +109,7 @@ class Wire:
         return other is not None and other.fileno() in dict(ready)
 
     def close(self) -> None:
-        """Nobody may be using the socket, because the next one can get the same descriptor."""
+        """The socket must not be in use, because the next one can get the same descriptor."""
         self.core.end("the connection is closed")
         if self.process == os.getpid():
             with suppress(OSError):  # it has ended already

@@ -36,7 +36,7 @@ from flotta_backup.format.manifest import (
 FIRST_LINE: Final = b"flotta shard rows 1\n"
 READ_BYTES: Final = 256 << 10
 MADE_FILE: Final = "made-for-a-restore"
-"""Tells a backup that a restore has made for itself from those of operators, and what the backup lacks."""
+"""Marks a backup as made by a restore rather than by an operator, and records what it lacks."""
 
 
 class BackupDamaged(PreconditionFailed):

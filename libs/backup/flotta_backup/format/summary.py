@@ -44,7 +44,7 @@ def append_catalog(catalogs: list[Catalog], catalog: Catalog) -> None:
 
 
 class Summarizer:
-    """Takes the parts of a file in their order."""
+    """Takes the parts of a file in order."""
 
     def __init__(self, cluster_id: str = "") -> None:
         self._cluster_id = cluster_id

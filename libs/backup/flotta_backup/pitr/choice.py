@@ -1,4 +1,4 @@
-"""Finds the backup that an order restores: one that is there, or one that is first made from an archive. Blocks."""
+"""Finds the backup for a restore request: an existing one, or one that is first made from an archive. Blocks."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def choose_backup(
 ) -> ChosenBackup:
     """`path`: a backup or an archive; with `remote`, the stand-in of the archive there. `state`: the tables of this
     cluster. `unfinished`: the names of partly restored tables, by the name of their backup's folder. A ServiceError if
-    there is no such backup or moment. The tables of the order are checked only for an archive. `waits`: see
+    there is no such backup or moment. The tables in the request are checked only for an archive. `waits`: see
     `survey_for`."""
     store = remote or FolderStore(path)
     try:
@@ -103,7 +103,7 @@ def made_backups(path: Path, directories: Collection[Path]) -> list[Path]:
 
 
 def _begun(path: Path, ordered: RestoreOrder, unfinished: Mapping[str, Collection[str]]) -> Path | None:
-    """The backup of an interrupted restore that this order continues."""
+    """The backup of an interrupted restore that this request resumes."""
     wanted = {ordered.names.get(name, name) for name in ordered.tables or ()}
     for folder, names in unfinished.items():
         is_same = wanted <= set(names) if wanted else not ordered.names

@@ -13,7 +13,7 @@ _END_MS = (datetime(9000, 1, 1, tzinfo=UTC) - EPOCH) // timedelta(milliseconds=1
 
 @dataclass(frozen=True, slots=True)
 class Moment:
-    """A moment, and the time zone of whoever named it."""
+    """A point in time, with the time zone in which it was given."""
 
     ms: int
     zone: tzinfo = UTC

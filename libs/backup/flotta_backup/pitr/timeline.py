@@ -22,7 +22,7 @@ CLOCKS_DIFFER_MS: Final = 500  # between correct clocks of two machines, at most
 
 
 class Listing(NamedTuple):
-    """A catalog. The first three fields give its order."""
+    """A catalog. The first three fields are its sort key."""
 
     map_version: int
     access_version: int

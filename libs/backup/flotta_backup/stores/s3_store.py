@@ -165,7 +165,7 @@ class S3Store:
 
 
 class _S3File:
-    """Its parts are in the store as soon as they are full. Nobody waits until those of a discarded file are deleted."""
+    """Its parts are in the store as soon as they are full. Those of a discarded file are deleted in the background."""
 
     def __init__(self, told: Callable[[], AbstractContextManager[None]], file: WritableFile) -> None:
         self._told = told

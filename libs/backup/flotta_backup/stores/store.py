@@ -74,7 +74,7 @@ class FolderStore:
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
-        self._folders = Lock()  # no folder is deleted while somebody makes a file in it
+        self._folders = Lock()  # no folder is deleted while a file is being created in it
 
     @property
     def place(self) -> str:
@@ -148,7 +148,7 @@ class _FolderFile:
                 make_directory(path.parent)
         for one in missing:
             sync_directory(one.parent)
-        self._file = make_file(self._growing)  # fails while somebody else writes this file
+        self._file = make_file(self._growing)  # fails while another writer has this file
 
     def write(self, piece: bytes) -> None:
         self._file.write(piece)

@@ -31,7 +31,7 @@ class AppliedRevision:
         machine.watch_kept(self._look)
 
     def close(self) -> None:
-        """The state no longer changes. Whoever waits for a later revision gets DatabaseClosed."""
+        """The state no longer changes. Callers waiting for a later revision get DatabaseClosed."""
         self._is_closed = True
         for _, _, future in self._waiting:
             if not future.done():
@@ -53,7 +53,7 @@ class AppliedRevision:
         return True
 
     def require(self, revision: int) -> None:
-        """A program was told of a command with this revision, so its later session reads must contain it."""
+        """A command with this revision was acknowledged to the program, so its later session reads must contain it."""
         self.required = max(self.required, revision)
 
     def _look(self) -> None:

@@ -210,7 +210,7 @@ class Database:
                     raise DatabaseClosed(f"the database is closed: {self._database.trouble}")
                 self._loop.call_soon_threadsafe(call.begin)
             call.finished.get()
-        except BaseException:  # such as Ctrl-C: nobody waits for the answer any more
+        except BaseException:  # such as Ctrl-C: the caller is no longer waiting
             with self._lock:
                 if not self._has_ended:
                     self._loop.call_soon_threadsafe(call.cancel)

@@ -222,7 +222,7 @@ class CommandClient:
                         if batch and size + len(self._away[0][0].arguments) > SENT_BYTES:
                             break  # a large command travels alone, because a message has a limited size
                         one = self._away.popleft()
-                        if not one[2].done():  # the caller may have been told already that nothing was done
+                        if not one[2].done():  # the caller may already have received an error saying that nothing was done
                             batch.append(one)
                             size += len(one[0].arguments)
                     if not batch:

@@ -62,7 +62,7 @@ class QueuedCommand(CommandCall):
 
 class _LoggedRound:
     """A round that waits for the log, or for a read barrier if it only read. `settled` becomes True once it is done,
-    and False if it is not, or if nobody knows."""
+    and False if it is not, or if its outcome is unknown."""
 
     __slots__ = ("calls", "reason", "results", "settled", "state")
 
@@ -181,7 +181,7 @@ class CommandQueue:
         return None
 
     def add_many(self, calls: Sequence[QueuedCommand]) -> None:
-        """Queue commands in this order. Answers AGAIN if the queue is full or closed."""
+        """Queue commands in order. Answers AGAIN if the queue is full or closed."""
         if self._is_closed or len(self._waiting) + len(calls) > WAITING_MAX:
             text = "the database is closed" if self._is_closed else f"{WAITING_MAX} commands wait already"
             for call in calls:

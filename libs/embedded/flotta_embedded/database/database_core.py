@@ -42,8 +42,8 @@ LATE_MS: Final = 60_000  # outcomes alone wait so much longer for an upkeep, so 
 
 
 class AgeTracker:
-    """Tells what is at least `window_ms` old by a steady clock. Stored times are group time, which jumps when somebody
-    sets the clocks. The promise to keep outcomes for ten minutes must not end early because of that. So this class
+    """Determines what is at least `window_ms` old by a monotonic clock. Stored times are group time, which jumps when
+    the clocks are set. The promise to keep outcomes for ten minutes must not end early because of that. So this class
     remembers which group time belongs to which time of the steady clock."""
 
     def __init__(self, window_ms: int) -> None:
@@ -145,7 +145,7 @@ class DatabaseCore:
 
     def _is_due(self, old_ms: int) -> bool:
         """Whether there are outcomes or history that may be old. `old_ms` is for outcomes alone. Group time decides how
-        old history is, so history may end early when somebody sets the clocks ahead."""
+        old history is, so history may end early when the clocks are set ahead."""
         view, now_ms = self.machine.view(), self.queue.now_ms()
         if any(view.scan(*outcomes_before(old_ms - LATE_MS), limit=1)):
             return True

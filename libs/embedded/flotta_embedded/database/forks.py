@@ -4,9 +4,10 @@ RocksDB starts its threads once for a process, and a fork has none of them. So i
 that the fork opens would wait for these threads for ever. At the end of a process RocksDB joins its threads, which
 would crash a fork. So a fork that this module has noticed exits before that, if its C library is glibc.
 
-Servers written in C, such as uWSGI, fork without telling Python. Therefore this module has a page of memory that Linux
-clears in each fork since version 4.14. Such a fork is noticed at its first call. It must be refused before a thread is
-started: the child's GIL still counts the parent's waiting threads, and two threads that share it can deadlock.
+Servers written in C, such as uWSGI, fork without notifying Python. Therefore this module has a page of memory that
+Linux clears in each fork since version 4.14. Such a fork is noticed at its first call. It must be refused before a
+thread is started: the child's GIL still counts the parent's waiting threads, and two threads that share it can
+deadlock.
 """
 
 from __future__ import annotations

@@ -110,7 +110,7 @@ def decode_members(row: bytes | None) -> tuple[dict[str, MemberRow], int]:
 
 
 def outcome_key(request_id: bytes) -> bytes:
-    """Request ids begin with their time, or with `request_ids.NAMED`. Outcomes are in this order."""
+    """Request ids begin with their time, or with `request_ids.NAMED`. Outcomes are sorted by id."""
     return OUTCOMES + request_id
 
 

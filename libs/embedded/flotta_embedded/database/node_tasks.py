@@ -1,6 +1,5 @@
-"""The tasks of a node besides serving commands: it finds the other members, tells them its address, compares its state
-with theirs, and ends once it was removed.
-"""
+"""The tasks of a node besides serving commands: it finds the other members, sends them its address, compares its state
+with theirs, and stops once it is removed."""
 
 from __future__ import annotations
 
@@ -68,7 +67,7 @@ class NodeTasks:
             node.tasks.spawn("agreement", self._compare(core))
 
     async def recover_from_survivor(self, core: DatabaseCore, group: int) -> None:
-        """Unsafe recovery: go on without the other members, which are lost for good. Continues an interrupted
+        """Unsafe recovery: continue without the other members, which are permanently lost. Resumes an interrupted
         recovery."""
         identity, voters = self._node.directory.identity, core.machine.members().voters
         if {node_of(voter) for voter in voters} != {identity.node_num}:
@@ -108,7 +107,7 @@ class NodeTasks:
                 await asyncio.sleep(LOOK_S)
 
     async def _compare(self, core: DatabaseCore) -> None:
-        """End this node, for good, if its state differs from that of most others."""
+        """Stop this node permanently if its state differs from that of most others."""
         node = self._node
         while True:
             await asyncio.sleep(COMPARE_S)
@@ -124,7 +123,8 @@ class NodeTasks:
                 return
 
     async def _watch_removal(self, core: DatabaseCore) -> None:
-        """End this node after its removal, but not before the others go on without it: they may still need its vote."""
+        """Stop this node after its removal, but not before the others can continue without it: they may still need its
+        vote."""
         node = self._node
         number = node.directory.identity.node_num
         while True:
@@ -189,8 +189,8 @@ class Comparison(NamedTuple):
 
 def compare_digests(mine: StateDigests, others: Sequence[StateDigests], members: int) -> Comparison:
     """Compare states at the revision that the greatest number of nodes have a digest of; of several such revisions, at
-    the newest. A node that differs from a majority must not go on. If no majority agrees, nobody knows who is right,
-    and all go on. `members` is the size of the group, including nodes that did not answer."""
+    the newest. A node that differs from a majority must stop. If no majority agrees, the correct state is unknown, and
+    all nodes keep running. `members` is the size of the group, including nodes that did not answer."""
     common = {revision: sum(revision in marks for marks in others) for revision in mine}
     newest = max(((count, revision) for revision, count in common.items() if count), default=None)
     if newest is None:

@@ -26,7 +26,7 @@ ANSWERED_BYTES: Final = 8 << 20
 
 
 class DatabaseService(database_pb2_grpc.DatabaseServicer):
-    """The core comes once the state is open. Until then no command runs here, and nobody is admitted."""
+    """The core comes once the state is open. Until then no command runs here, and no node is admitted."""
 
     def __init__(self, members: MemberList) -> None:
         self._members = members
@@ -37,7 +37,7 @@ class DatabaseService(database_pb2_grpc.DatabaseServicer):
         self._core, self._cluster_id = core, cluster_id
 
     async def Run(self, request: pb.RunRequest, context: Any) -> pb.RunReply:
-        """Run the commands, if this node leads. The outcomes are in their order."""
+        """Run the commands, if this node leads. The outcomes are in the same order."""
         core = self._core
         if core is None or not core.role.is_leader:
             again = pb.Outcome(kind=pb.Outcome.AGAIN, text="the node that got the command does not lead")

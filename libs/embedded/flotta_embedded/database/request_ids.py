@@ -6,7 +6,7 @@ the id.
 
 Outcomes are stored under these ids, in the order of their times, for at least `WINDOW_MS` after the first attempt.
 Names have no time, so their outcomes have a range of their own, and last as long after the write. A command has no
-stored outcome if neither it nor another one of its batch wrote anything: its repeat runs anew. So does a refused
+stored outcome if neither it nor another one of its batch wrote anything: a retry runs it again. So does a refused
 command of a batch, if it is repeated alone.
 """
 

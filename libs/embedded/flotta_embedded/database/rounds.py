@@ -59,7 +59,7 @@ _RUNNING: Final = threading.local()
 @dataclass(slots=True, eq=False)
 class CommandCall:
     function: RegisteredCommand
-    arguments: bytes | tuple[Any, ...]  # packed, or as they are if nobody can change them
+    arguments: bytes | tuple[Any, ...]  # packed, or as they are if they are immutable
     request_id: bytes
     is_new: bool  # no earlier attempt can exist
     fingerprint: bytes  # from `fingerprint_of`

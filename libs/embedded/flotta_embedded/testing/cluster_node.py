@@ -41,7 +41,7 @@ class Surroundings(Protocol):
 
 
 class SuddenDeath(SimFailpoints):
-    """Failpoints that kill the whole process at once. Otherwise its other coroutines could go on for a while."""
+    """Failpoints that kill the whole process at once. Otherwise its other coroutines could keep running for a while."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -97,7 +97,7 @@ class ClusterNode(SimNode):
         self.loop: SimLoop | None = None
         self.ends: dict[End, None] = {}
         self.powered = True  # after a power cut connections get no answer; after a crash they are refused
-        self.gone = False  # the machine is lost for good
+        self.gone = False  # the machine is permanently lost
         self.dismissed = False  # the cluster no longer accepts the process
         self.sudden = SuddenDeath()
         self.sudden.on_death = self.doom
@@ -134,7 +134,7 @@ class ClusterNode(SimNode):
             super().start()
 
     def destroy(self) -> None:
-        """Lose the machine with its disks for good: this node never starts again."""
+        """Permanently lose the machine and its disks: this node never starts again."""
         self.gone = True
         if self.alive:
             self.crash(power=True, why="destroyed")
@@ -142,7 +142,7 @@ class ClusterNode(SimNode):
 
     def _open(self) -> None:
         self.powered = True
-        loop = self.loop = SimLoop(  # type: ignore[abstract]  # nobody needs the rest
+        loop = self.loop = SimLoop(  # type: ignore[abstract]  # the other methods are unused
             self.world.scheduler, self.wake, lambda work: self.later(1, 8, work), rate=self._rate
         )
         self.server = SimServer(self, loop)

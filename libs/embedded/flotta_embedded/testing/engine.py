@@ -171,7 +171,7 @@ class SimFrozenView(SimView):
 class SimEngine:
     """An `Engine`. `crash` ends one process and starts the next one.
 
-    `background_flush_one_in`: with 100, one write in 100 is followed by a flush that nobody ordered; 0 means none.
+    `background_flush_one_in`: with 100, one write in 100 is followed by an unrequested flush; 0 means none.
     """
 
     def __init__(

@@ -97,8 +97,8 @@ class SimLoop(asyncio.AbstractEventLoop):
         return list(self._tasks)
 
     def unseen(self) -> list[BaseException]:
-        """The exceptions that nobody has looked at, of tasks that have failed since the last call. Set `keeps_failed`
-        first: without it the list is always empty."""
+        """The unretrieved exceptions of tasks that have failed since the last call. Set `keeps_failed` first: without
+        it the list is always empty."""
         failed, self._failed = self._failed, []
         return [task._exception for task in failed if task._log_traceback and task._exception is not None]
 
@@ -161,7 +161,7 @@ class SimLoop(asyncio.AbstractEventLoop):
     def create_future(self) -> SimFuture:
         return SimFuture(self)
 
-    def create_task(  # type: ignore[override]  # typeshed names generators too, which nobody passes here
+    def create_task(  # type: ignore[override]  # typeshed names generators too, never passed here
         self, coro: Coroutine[Any, Any, Any], *, name: str | None = None, context: Context | None = None
     ) -> SimTask:
         task = SimTask(coro, self, name, context)
@@ -193,7 +193,7 @@ class SimLoop(asyncio.AbstractEventLoop):
         return future
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
-        """Exceptions of tasks that nobody awaits are left to `unseen`; production only logs them."""
+        """Exceptions of tasks that are never awaited are left to `unseen`; production only logs them."""
 
     get_debug = bool  # returns False without running Python code: each handle, future and task calls it
 

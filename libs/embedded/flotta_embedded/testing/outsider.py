@@ -23,7 +23,7 @@ class Outsider:
         self.powered = True
         self._scheduler = scheduler
         self._woken = False
-        self.loop = SimLoop(scheduler, self._wake, self._later)  # type: ignore[abstract]  # nobody needs the rest
+        self.loop = SimLoop(scheduler, self._wake, self._later)  # type: ignore[abstract]  # the other methods are unused
 
     def accept(self, end: End, greeting: Any) -> None:
         raise RuntimeError("nobody calls a client")

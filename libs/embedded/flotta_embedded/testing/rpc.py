@@ -35,7 +35,7 @@ def status_error(code: grpc.StatusCode, details: str, trailing: Iterable[tuple[s
 
 
 def broken_error(reason: str, address: str) -> Exception:
-    """Worded like grpcio's own errors, which tell a call that was never sent from one that may have arrived."""
+    """Worded like grpcio's own errors, which distinguish a call that was never sent from one that may have arrived."""
     if reason == REFUSED:
         return status_error(grpc.StatusCode.UNAVAILABLE, f"failed to connect to all addresses; last error: {address}")
     return status_error(grpc.StatusCode.UNAVAILABLE, f"the connection to {address} broke: {reason}")
@@ -144,7 +144,7 @@ class SimChannel:
         return call
 
     def stream_unary(self, path: str, **_: Any) -> None:
-        """Returns nothing: stubs ask for these methods, too, and nobody in the simulation calls them."""
+        """Returns nothing: stubs ask for these methods, too, and the simulation never calls them."""
 
     def stream_stream(self, path: str, request_serializer: Any, response_deserializer: Any, **_: Any) -> Any:
         def call(metadata: Iterable[Any] = ()) -> _BothWays:
@@ -154,8 +154,8 @@ class SimChannel:
         return call
 
     async def reach(self, timeout_s: float) -> None:
-        """Never waits. Raises Unavailable if the process is down and its machine is up. Otherwise returns, even if
-        nobody will answer."""
+        """Never waits. Raises Unavailable if the process is down and its machine is up. Otherwise returns, even if no
+        response will come."""
         target = self._wires.endpoints.get(self.address)
         if target is not None and target.loop is None and target.powered:
             raise Unavailable(f"{self.address} cannot be reached: {REFUSED}")

@@ -4,7 +4,7 @@ A lost message is sent again for a while, as TCP does. Then the sender's end bre
 pings stay unanswered. A process that dies resets its connections. A machine that loses power sends nothing, and its
 peers notice by themselves.
 
-Invariants: the messages to an end arrive in order and once, or not at all. An end is told at most once that it has
+Invariants: the messages to an end arrive in order and once, or not at all. An end is notified at most once that it has
 ended, and gets nothing after that.
 """
 
@@ -81,19 +81,19 @@ class End:
             self._taken += 1
 
     def broken(self, reason: str) -> None:
-        """The connection has ended: tell its user."""
+        """The connection has ended: notify its user."""
         if self.open:
             self._leave()
             if self._loop is not None and not self._loop.killed:
                 self._loop.call_soon(self.on_end, reason)
 
     def given_up(self) -> None:
-        """Nobody has acknowledged the messages, so this end breaks. The other side notices later."""
+        """The messages were not acknowledged, so this end breaks. The other side notices later."""
         self.broken(SILENT)
         self._wires.world.scheduler.after(UNANSWERED_US, self.missed)
 
     def missed(self) -> None:
-        """The other side notices that nobody answers."""
+        """The other side notices that it gets no response."""
         if self.peer is not None:
             self.peer.broken(SILENT)
 
@@ -129,8 +129,8 @@ class Wires:
         self.endpoints: dict[str, Endpoint] = {}
 
     def connect(self, owner: Endpoint, address: str, greeting: Any) -> End:
-        """Open a connection, and give `greeting` to the process that accepts it. If nobody is there, the returned end
-        breaks, unless the refusal is lost (`carry_back`)."""
+        """Open a connection, and give `greeting` to the process that accepts it. If nothing is listening, the returned
+        end breaks, unless the refusal is lost (`carry_back`)."""
         target = self.endpoints.get(address)
         end = End(self, owner, target.number if target is not None else 0)
         if target is None:

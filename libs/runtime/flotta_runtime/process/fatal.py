@@ -1,4 +1,4 @@
-"""Ends the process at once, or begins it anew, when continuing could do harm.
+"""Exits or restarts the process immediately when continuing could do harm.
 
 No cleanup runs: data that must survive is on disk already, and data in memory can no longer be trusted.
 """

@@ -37,7 +37,7 @@ _STREAM_GONE = ("_ServerStoppedError", "ExecuteBatchError")
 
 
 class StreamGone(grpc.aio.BaseError):
-    """The client of a stream has left, or the server has stopped, so nobody reads further messages."""
+    """The client of a stream has left, or the server has stopped, so further messages would not be read."""
 
 
 class HandlerWrapper:
@@ -176,7 +176,8 @@ def log_unexpected(method: str, error: BaseException, on_fatal: fatal.OnFatal) -
 
 
 def stream_is_gone(error: BaseException) -> bool:
-    """Whether the error only means that nobody waits for an answer. grpc does not export these classes."""
+    """Whether the error only means that the client is no longer waiting for a response. grpc does not export these
+    classes."""
     if isinstance(error, StreamGone):
         return True
     return isinstance(error, grpc.aio.BaseError) and type(error).__name__ in _STREAM_GONE

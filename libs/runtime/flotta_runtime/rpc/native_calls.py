@@ -116,7 +116,7 @@ class CallContext:
         self._callbacks.append(callback)
 
     def mark_gone(self) -> None:
-        """Nobody waits for the answer any more."""
+        """The client is no longer waiting for the response."""
         self._gone = True
 
     def mark_ended(self) -> None:

@@ -221,7 +221,7 @@ class NativePort:
         context.mark_ended()
 
     def _drop(self, number: int) -> None:
-        """Cancel the handler of a call that nobody waits for any more."""
+        """Cancel the handler of an abandoned call."""
         context, task = self._running.get(number, (None, None))
         if context is not None and task is not None:
             context.mark_gone()

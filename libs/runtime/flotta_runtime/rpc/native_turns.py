@@ -133,7 +133,7 @@ class TurnServices:
                     self._answers.put((call.call, CODE_NUMBERS["INTERNAL"], text, None, None))
 
     def ended(self, calls: Iterable[int]) -> list[int]:
-        """Tell each service which of its calls ended without an answer. Returns the calls that belong to no turn
+        """Notify each service of its calls that ended without a response. Returns the calls that belong to no turn
         service."""
         groups: dict[int, list[int]] = {}
         others: list[int] = []

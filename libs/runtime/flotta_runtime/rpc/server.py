@@ -121,7 +121,7 @@ def client_options() -> list[tuple[str, Any]]:
 
 class Channel:
     """A client connection: `.grpc` for stubs, and `.metadata` (the internal token, the caller's cluster, and who
-    ordered the call) to pass with each call.
+    requested the call) to pass with each call.
 
     Read `.grpc` again for each call: after certificates were replaced, or after a failure, it may be a new connection.
     Running calls stay on the old one.

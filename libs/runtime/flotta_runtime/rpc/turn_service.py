@@ -84,6 +84,6 @@ class TurnService(Protocol):
     def take(self, calls: Sequence[TurnCall], replier: Replier) -> None: ...
 
     def ended(self, calls: Sequence[int]) -> None:
-        """Nobody waits for these calls any more: they were cancelled, their deadline passed, or the client left. May
-        name calls that were answered in this turn."""
+        """These calls were abandoned: they were cancelled, their deadline passed, or the client left. May name calls
+        that were answered in this turn."""
         ...

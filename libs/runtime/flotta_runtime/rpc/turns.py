@@ -1,9 +1,9 @@
 """Groups the work of one turn: everything that arrived in one wake-up of the event loop.
 
 Code that takes in events (frames of links, calls, results of the Raft host) does so inside `with turns:`. Actions of
-`soon` run when the outermost such block ends, in their order. Actions of `at_end` run after all of those, so that one
-call can send everything that the turn produced. Both run in the same callback of the event loop, so a single request
-never waits for the next pass. Outside of a turn they run together in the next pass.
+`soon` run when the outermost such block ends, in order. Actions of `at_end` run after all of those, so that one call
+can send everything that the turn produced. Both run in the same callback of the event loop, so a single request never
+waits for the next pass. Outside of a turn they run together in the next pass.
 
 Invariants: every action runs exactly once. If one raises, the `with` block that ends the turn raises its error. After
 that, or an error inside the block, the remaining actions run in the next pass. For one event loop.

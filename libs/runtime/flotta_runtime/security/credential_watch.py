@@ -1,6 +1,6 @@
 """Keeps the credentials of a process current, through a stream from a coordinator. When the stream ends or is silent,
-another coordinator is asked. If none answers for an hour, a process that knows credentials lets nobody in, except with
-the key of the admin API."""
+another coordinator is asked. If none answers for an hour, a process that knows credentials rejects all requests, except
+those with the admin API key."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Checks the credentials of users: who shows a token, and what they may do.
+"""Authenticates users by their tokens, and checks their permissions.
 
 Invariants:
 - While no credential exists, `holder` ignores tokens, and gives everybody the rights of `ALL_ALLOWED`. The admin API
@@ -83,8 +83,8 @@ class KnownCredential:
         return "some tables" if any(right >= Right.WRITE for right in self._rights.values()) else ""
 
     def require(self, right: Right, table_id: str, table: str) -> None:
-        """Raises PermissionDenied, or Unauthenticated if the caller showed no token. `table` is the table's name, for
-        the message."""
+        """Raises PermissionDenied, or Unauthenticated if the caller sent no token. `table` is the table's name, for the
+        message."""
         if self.right_on(table_id) < right:
             on = "all tables" if table_id == ALL_TABLES else f"table {table}"
             self._refuse(f"{right.name.lower()} on {on}")

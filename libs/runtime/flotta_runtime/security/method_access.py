@@ -58,7 +58,7 @@ RULES: Final[AccessRules] = {
     "kvdb.coordinator.Coordinator": open_to_all(
         "GetShardMap", "WatchShardMap", "ResolveShard", "GetNode", "ListNodes", "GetCoordinatorLeader", "Heartbeat"
     ),
-    # Probes show no token, because the address may not be that of a node.
+    # Probes send no token, because the address may not be that of a node.
     "kvdb.kvstore.KVService": open_to_all("Ping"),
     "kvdb.raft.RaftService": {},
     "kvdb.replication.ReplicationService": {},

@@ -1,1 +1,1 @@
-"""An hour of figures in the memory of each process, so that the console has plots when an incident begins."""
+"""An hour of statistics kept in each process's memory, so that the console has plots when an incident begins."""

@@ -14,7 +14,7 @@ class Rate:
         self._read_ms: int | None = None
 
     def at(self, now_ms: int, total: float) -> float:
-        """The mean rate since the last call; NaN at the first one. A counter that begins anew has had no growth."""
+        """The mean rate since the last call; NaN at the first one. A counter that was reset counts as unchanged."""
         grown, before_ms = total - self._total, self._read_ms
         self._total, self._read_ms = total, now_ms
         return nan if before_ms is None or now_ms <= before_ms else max(0.0, grown) * 1000 / (now_ms - before_ms)

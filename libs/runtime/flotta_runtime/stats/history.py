@@ -1,6 +1,6 @@
-"""Keeps the figures of the last hour. Pure: the caller says what time it is.
+"""Keeps the last hour of statistics. Pure: the caller says what time it is.
 
-A figure takes 8 bytes for each of 360 times, so twelve of them and their times take 37 KiB.
+A series takes 8 bytes for each of its 360 samples, so twelve series and their timestamps take 37 KiB.
 """
 
 from __future__ import annotations

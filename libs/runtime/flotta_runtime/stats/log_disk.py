@@ -1,4 +1,4 @@
-"""Figures of a Raft log and its disk, which storage nodes and coordinators have alike."""
+"""Statistics of a Raft log and its disk, common to storage nodes and coordinators."""
 
 from __future__ import annotations
 

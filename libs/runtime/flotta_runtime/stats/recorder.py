@@ -1,4 +1,4 @@
-"""Records the figures of a service every ten seconds, and serves them to its cluster."""
+"""Records a service's statistics every ten seconds, and serves them to its cluster."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ LOOK_S: Final = 2.5
 _PAGE_BYTES: Final = os.sysconf("SC_PAGE_SIZE")
 
 Measure = Callable[[int], Mapping[str, float]]
-"""Returns figures by name. It gets the present time, for `Rate.at`."""
+"""Returns statistics by name. It receives the current time, for `Rate.at`."""
 
 
 class FigureRecorder(FiguresServicer):
@@ -39,8 +39,8 @@ class FigureRecorder(FiguresServicer):
         self.watch(self._of_process)
 
     def watch(self, measure: Measure) -> None:
-        """Record these figures, too. `measure` is called at once, so that rates begin now, and then at each record. It
-        must be quick."""
+        """Record these statistics, too. `measure` is called at once, so that rates begin now, and then for each sample.
+        It must be quick."""
         measure(self._clock.elapsed_ms())
         self._measures.append(measure)
 

@@ -34,7 +34,7 @@ class Certificate:
 
 
 def certificates_in(pem: bytes) -> list[Certificate]:
-    """All certificates whose dates can be read, in their order."""
+    """All certificates whose dates can be read, in order."""
     return [one for one in map(read_certificate, certificate_ders(pem)) if one is not None]
 
 

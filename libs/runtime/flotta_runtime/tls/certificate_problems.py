@@ -74,7 +74,7 @@ def _first_outdated(authorities: Iterable[Certificate], now_s: float) -> str:
 
 
 def certificate_shown_at(address: str) -> Certificate | None:
-    """The certificate that the other side shows, whoever signed it; None if it shows none."""
+    """The certificate that the peer presents, trusted or not; None if it presents none."""
     host, _, port = address.rpartition(":")
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE  # safe, since nothing is sent

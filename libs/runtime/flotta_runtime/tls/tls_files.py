@@ -45,5 +45,5 @@ def _stamp(path: str | os.PathLike[str] | None) -> object:
         found = os.stat(path)
     except OSError as error:
         return error.errno
-    # The last one also tells a change of the rights to read the file.
+    # The last one also reveals a change to the file's permissions.
     return found.st_mtime_ns, found.st_size, found.st_ino, found.st_ctime_ns
