@@ -5,7 +5,7 @@ from __future__ import annotations
 import enum
 
 import pytest
-from flotta._async.node_stream import FRAME_BYTES_MAX, next_frame
+from flotta._async.leaders import FRAME_BYTES_MAX, next_frame
 from flotta._core import routing
 from flotta._core.request_ids import REMEMBERED_MS
 from flotta._core.routing import Item, item_of

@@ -8,7 +8,7 @@ import pytest
 from flotta import errors
 from flotta._async.calls import AsyncCalls
 from flotta._async.connections import AsyncConnections
-from flotta._async.functions import invoke_many
+from flotta._async.transactions import invoke_many
 from flotta._core.attempts import Attempts
 from flotta._core.request_ids import WriteIds
 from flotta.models import Call

@@ -162,9 +162,9 @@ class AsyncTable(AsyncKeyCalls[V]):
         key does not exist, the function receives a copy of `default`; without a default, nothing is written and None is
         returned. The key keeps its TTL, to within a few milliseconds, unless `ttl_ms` sets a new one.
         """
-        from flotta._async import updates
+        from flotta._async import transact
 
-        updated: V | None = await updates.update(self._calls, key, function, default, ttl_ms, timeout_ms)
+        updated: V | None = await transact.update(self._calls, key, function, default, ttl_ms, timeout_ms)
         return updated
 
     def conditional(self) -> AsyncConditional[V]:
@@ -182,9 +182,9 @@ class AsyncTable(AsyncKeyCalls[V]):
         dicts of these. `key` selects the shard to run on, and is optional for a single-shard table. If the function
         raises an exception, nothing is written and this call raises PreconditionFailedError.
         """
-        from flotta._async import functions
+        from flotta._async import transactions
 
-        return await functions.invoke(self._calls, Call(function, *arguments, key=key), timeout_ms)
+        return await transactions.invoke(self._calls, Call(function, *arguments, key=key), timeout_ms)
 
     async def call_many(self, calls: Iterable[Call], *, timeout_ms: Duration | None = None) -> list[Any]:
         """Make many calls in one request, which is cheaper for the cluster. Returns, in order, what `call` would return
@@ -193,9 +193,9 @@ class AsyncTable(AsyncKeyCalls[V]):
 
         By default a gateway accepts 1000 calls and 16.5 MiB per request.
         """
-        from flotta._async import functions
+        from flotta._async import transactions
 
-        return await functions.invoke_many(self._calls, calls, timeout_ms)
+        return await transactions.invoke_many(self._calls, calls, timeout_ms)
 
     async def put_many(
         self,

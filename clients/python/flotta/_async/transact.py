@@ -1,4 +1,4 @@
-"""`transact`: optimistic concurrency control for a function of the program.
+"""`transact` and `update`: optimistic concurrency control for a function of the program.
 
 The function's writes are buffered, and committed together with a comparison of everything that it has read.
 
@@ -9,7 +9,6 @@ Invariants:
 """
 
 from __future__ import annotations
-
 import copy
 import sys
 import threading
@@ -17,37 +16,106 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import contextmanager, nullcontext
 from dataclasses import replace
 from typing import Any, Generic, TypeVar
-
 from flotta_cluster.ranges import bounds_of
 from flotta_cluster.requests.row_digest import digest_of_rows
 from flotta_cluster.requests.txn_checks import STEPS_MAX
 from flotta_proto.flotta import txn_pb2 as pb
-
 from flotta._async import transactions
 from flotta._async.calls import AsyncCalls
 from flotta._async.primitives import cancellations, returned_by
 from flotta._async.scans import AsyncPager, AsyncScan
-from flotta._async.turns import AsyncTurn
 from flotta._core import arguments
 from flotta._core.attempts import Attempts
 from flotta._core.interruptions import is_interruption
 from flotta._core.messages import entry_in, get_request, raise_unless_ok, scan_request, sizes
 from flotta._core.retries import nothing_written
-from flotta.errors import (
-    FlottaError,
-    InternalError,
-    InvalidArgumentError,
-    OutcomeUnknownError,
-    RateLimitedError,
-    UnavailableError,
-)
+from flotta.errors import FlottaError, InternalError, InvalidArgumentError, OutcomeUnknownError, RateLimitedError, UnavailableError
 from flotta.models import Consistency, Data, Duration, Entry, Get, V
+import time
+from collections.abc import Container
+from flotta._async.primitives import Event, current_caller
+from flotta.models import Entry
+import os
+from collections.abc import Callable
+from typing import Any
+from flotta._core.messages import raise_unless_ok
+from flotta.models import Data, Duration
 
 R = TypeVar("R")
 CONFLICTS_AT_ONCE = 3  # conflicts after which a function runs again without a pause
 _NOT_WRITTEN = "nothing was written"
 _IN_DOUBT = "what the function wrote may have been committed"
 _CLUSTER_FAILURES = (UnavailableError, OutcomeUnknownError, RateLimitedError, InternalError)
+
+TURN_S_MAX = 2.0  # for one turn: its caller may be waiting for a later one, or have been interrupted in `leave`
+Place = tuple[str, bytes]
+"""Table and key."""
+
+REMEMBERED_KEYS = 1_000
+DRIFT_MS_MAX = 50
+PROBES_MAX = 2
+
+
+class TurnQueue:
+    """Lets the transactions of one process take turns at a key that they all write.
+
+    A queue exists only from a conflict until its last caller has left, and only functions that have written the key
+    join it, so readers never wait. Turns are only an optimisation: every commit still checks its reads, and a caller
+    that keeps its turn for too long loses it.
+    """
+
+    def __init__(self) -> None:
+        self.callers: dict[Event, object] = {}  # the first one has the turn
+        self.writers: set[object] = set()  # the code of the functions that join
+        self.entry: Entry | None = None  # as the last caller has committed it, so that the next one need not read
+        self.moved_s = time.monotonic()  # when the turn began
+
+    def remove(self, caller: Event, entry: Entry | None) -> None:
+        if list(self.callers)[:1] == [caller]:
+            self.entry, self.moved_s = entry, time.monotonic()
+        self.callers.pop(caller, None)
+        for following in list(self.callers)[:1]:
+            following.set()
+
+
+class AsyncTurn:
+    """The place of one `transact` call in a queue. `leave` must be called."""
+
+    def __init__(self, queues: dict[Place, TurnQueue], function: object) -> None:
+        self._code = getattr(getattr(function, "func", function), "__code__", type(function))
+        self.place: Place | None = None
+        self.queue = TurnQueue()
+        self._queues = queues
+        self._mine = Event()
+
+    async def take(self, place: Place, until_s: float, *, only_if_queued: bool) -> None:
+        existing = self._queues.get(place)
+        if self.place is not None or (only_if_queued and (existing is None or self._code not in existing.writers)):
+            return
+        queue, caller = self._queues.setdefault(place, self.queue), current_caller()
+        if caller in list(queue.callers.values()):  # a transaction inside another, or in a signal handler
+            return
+        self.place, self.queue = place, queue
+        if not queue.callers:
+            queue.moved_s = time.monotonic()
+        queue.writers.add(self._code)
+        queue.callers[self._mine] = caller
+        while (head := list(queue.callers)[:1]) != [self._mine] and self._mine in queue.callers:
+            if (now_s := time.monotonic()) >= until_s:
+                return
+            if now_s - queue.moved_s >= TURN_S_MAX:
+                queue.remove(head[0], None)
+            else:
+                await self._mine.wait(min(until_s, queue.moved_s + TURN_S_MAX) - now_s)
+
+    def leave(self, entry: Entry | None, written: Container[bytes]) -> None:
+        """`entry`: the key as this caller has committed it, if that is known. `written`: the keys of its last run."""
+        if self.place is not None:
+            if self.place[1] not in written:
+                self.queue.writers.discard(self._code)
+            self.queue.remove(self._mine, entry)
+            if not self.queue.callers and self._queues.get(self.place) is self.queue:
+                self._queues.pop(self.place, None)
 
 
 class AsyncTransaction(Generic[V]):
@@ -303,3 +371,63 @@ async def transact(
                 await turn.take((calls.table, key), attempts.deadline_s, only_if_queued=False)
     finally:
         turn.leave(transaction._passed_on, transaction._written)
+
+
+async def update(
+    calls: AsyncCalls,
+    key: Data,
+    function: Callable[[Any], Any],
+    default: Any,
+    ttl_ms: Duration | None,
+    timeout_ms: Duration | None,
+) -> Any:
+    """Read, change and write one key atomically, and keep its TTL.
+
+    A write can only set a TTL, not an expiry time. So the remaining time is computed from the shard's clock, which is
+    exact to within the difference of two requests' latencies. A process remembers the expiry time that it aimed at, so
+    that this error does not accumulate over its updates of one key.
+    """
+    name, ttl = arguments.one_key(key), None if ttl_ms is None else arguments.ttl_ms(ttl_ms)
+    arguments.callback("function", function, "that takes the value and returns a new one")
+    expiries = calls.cluster.expiries
+
+    async def change(t: AsyncTransaction[Any]) -> Any:
+        entry = await t.get(name)
+        if entry is None and default is None:
+            return None
+        value = function(copy.deepcopy(default) if entry is None else entry.value)
+        data, left_ms = calls.encode(name, value), ttl or 0
+        if ttl is None and entry is not None and entry.expire_time_ms:
+            expiry_ms = _aimed_expiry_ms(expiries, (calls.table, name, entry.create_time_ms), entry.expire_time_ms)
+            left_ms = max(1, expiry_ms - await _shard_time_ms(calls, t, name))
+        t._write(name, pb.Step(put=pb.PutStep(key=name, value=data, ttl_ms=left_ms)))
+        return data if calls.values is None else value
+
+    return await transact(calls, change, timeout_ms)
+
+
+def _aimed_expiry_ms(expiries: dict[object, int], row: object, stored_ms: int) -> int:
+    """The expiry time that this process first saw, unless the row has been given another TTL since."""
+    if abs((aimed_ms := expiries.get(row, 0)) - stored_ms) <= DRIFT_MS_MAX:
+        return aimed_ms
+    if len(expiries) >= REMEMBERED_KEYS:
+        expiries.clear()
+    expiries[row] = stored_ms
+    return stored_ms
+
+
+async def _shard_time_ms(calls: AsyncCalls, t: AsyncTransaction[Any], key: bytes) -> int:
+    """The shard's time when a request that is sent now will arrive. A shard reports it only to requests with an id."""
+    request = pb.CommitRequest(
+        table=calls.table, txn=pb.Txn(success=[pb.Step(get=pb.GetStep(key=key, keys_only=True))])
+    )
+    for _ in range(PROBES_MAX):  # after a slow answer it is not known when the shard looked at its clock
+        request.ctx.request_id, sent_s = os.urandom(12).hex(), time.monotonic()
+        with nothing_written():
+            response = await transactions.until_known(
+                calls, transactions.COMMIT, request, t._new_attempts(), writes=False
+            )
+        raise_unless_ok(response.status)
+        if (took_ms := round((time.monotonic() - sent_s) * 1000)) <= DRIFT_MS_MAX:
+            break
+    return int(response.time_ms) + min(took_ms, DRIFT_MS_MAX)

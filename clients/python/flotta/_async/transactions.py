@@ -1,21 +1,19 @@
-"""Sends transactions, and has the calls that are built on them: counters, `put_many` and deletions of ranges.
+"""Sends the requests that a shard runs as one transaction: commits, counters, `put_many`, range deletions, and calls
+of functions that are registered on the storage nodes.
 
 All keys and ranges of a transaction must be in one shard. The cluster refuses any other transaction.
 """
 
 from __future__ import annotations
-
 import copy
 from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Any
-
 from flotta_cluster.hashing import table_key_hash, table_of
 from flotta_cluster.ranges import bounds_of
 from flotta_cluster.requests.txn_checks import STEPS_MAX
 from flotta_proto.flotta import txn_pb2 as pb
 from flotta_proto.kvdb.gateway_pb2 import Status
-
 from flotta._async.calls import AsyncCalls
 from flotta._async.primitives import run_all
 from flotta._async.scans import AsyncPager, AsyncScan
@@ -26,13 +24,25 @@ from flotta._core.retries import raise_in_doubt, renewed_id
 from flotta.errors import AlreadyExistsError, FlottaError, InvalidArgumentError, OutcomeUnknownError
 from flotta.models import Data, Delete, Duration
 from flotta.transport.methods import Method, service
+from collections.abc import Iterable, Sequence
+from typing import Any, cast
+from flotta_cluster.values import python_of, value_of
+from flotta._core.messages import raise_unless_ok
+from flotta._core.tracing import add_trace
+from flotta.errors import FlottaError, InternalError, InvalidArgumentError, OutcomeUnknownError
+from flotta.models import Call, Duration
+from flotta.transport.methods import service
 
 COMMIT = service(pb, "Transactions", "transactions")["Commit"]
 _CLEAR = service(pb, "Ranges", "deletions of whole ranges")["Clear"]
 
 SHARDS_AT_ONCE = 16
-PIECE_ROWS = 500
+CHUNK_ROWS = 500
 TXN_ROWS_MAX = 10_000
+
+_FUNCTIONS = service(pb, "Functions", "functions")
+
+_RESULT_TOO_LARGE = "the call was done, but its result did not fit into one response with those of the others"
 
 
 async def commit(calls: AsyncCalls, txn: pb.Txn, attempts: Attempts) -> pb.CommitResponse:
@@ -138,10 +148,10 @@ async def delete_range(calls: AsyncCalls, prefix: Data, start: Data, end: Data, 
         return 0
     attempts = calls.attempts(timeout_ms)
     request.keys_only = True
-    scan: AsyncScan = AsyncScan(AsyncPager(calls, attempts=attempts), request, 0, PIECE_ROWS)
+    scan: AsyncScan = AsyncScan(AsyncPager(calls, attempts=attempts), request, 0, CHUNK_ROWS)
     rows = 0
     async for _ in scan.pages():
-        rows += PIECE_ROWS
+        rows += CHUNK_ROWS
         if rows > TXN_ROWS_MAX:
             break
     else:
@@ -152,7 +162,7 @@ async def delete_range(calls: AsyncCalls, prefix: Data, start: Data, end: Data, 
     await _clear(calls, pb.ClearRequest(table=calls.table, start=b"\0", end=b"\0"), attempts, changes=False)
     total = 0
     async for page in scan.pages():
-        total += await _delete_piece(calls, [entry.key for entry in page.entries], attempts)
+        total += await _delete_chunk(calls, [entry.key for entry in page.entries], attempts)
     return total
 
 
@@ -185,7 +195,7 @@ async def _delete_at_once(calls: AsyncCalls, low: bytes, high: bytes, attempts: 
     return response.results[0].count
 
 
-async def _delete_piece(calls: AsyncCalls, keys: Sequence[bytes], attempts: Attempts) -> int:
+async def _delete_chunk(calls: AsyncCalls, keys: Sequence[bytes], attempts: Attempts) -> int:
     if not keys:
         return 0
     count = await _delete_at_once(calls, keys[0], keys[-1] + b"\0", attempts)
@@ -197,3 +207,64 @@ async def _delete_piece(calls: AsyncCalls, keys: Sequence[bytes], attempts: Atte
             raise result
         count += result is not None
     return count
+
+
+def _call_request(call: Call) -> pb.CallRequest:
+    try:
+        given = [value_of(one) for one in call.arguments]
+    except (TypeError, ValueError) as error:
+        raise InvalidArgumentError(f"arguments: {error}") from error
+    invocation = pb.Invocation(function=arguments.text("function", call.function), arguments=given)
+    request = pb.CallRequest(call=invocation, key=arguments.data("key", call.key))
+    add_trace(request)
+    return request
+
+
+async def invoke(calls: AsyncCalls, call: Call, timeout_ms: Duration | None) -> Any:
+    request = _call_request(call)
+    request.table = calls.table
+    attempts = calls.attempts(timeout_ms)
+    response: pb.CallResponse = await until_known(calls, _FUNCTIONS["Call"], request, attempts, writes=True)
+    raise_unless_ok(response.status)
+    return python_of(response.result)
+
+
+async def invoke_many(calls: AsyncCalls, given: Iterable[Call], timeout_ms: Duration | None) -> list[Any]:
+    """The result of each call, or the error that the call would raise alone. An error that concerns all calls is
+    raised.
+
+    PAYLOAD_TOO_LARGE in a response: the call was done, and only its result did not fit beside the others. With a
+    request id, the call is sent again for the result. Otherwise the caller gets an OutcomeUnknownError for it.
+    """
+    requests = [_call_request(call) for call in arguments.invocations(given)]
+    attempts, cluster, ids = calls.attempts(timeout_ms), calls.cluster, calls.ids
+    if ids is not None:
+        for request in requests:
+            request.ctx.request_id = ids.new()
+
+    done: set[int] = set()  # calls that were done, and whose result is not known yet
+
+    async def send(positions: Sequence[int]) -> Sequence[pb.CallResponse]:
+        batch = pb.CallManyRequest(table=calls.table, calls=[requests[position] for position in positions])
+        safe = ids is not None
+        answer = await cluster.exchange(_FUNCTIONS["CallMany"], batch, attempts, changes=True, safe=safe)
+        if len(answer.results) != len(positions):
+            raise InternalError(f"the gateway gave {len(answer.results)} results for {len(positions)} calls")
+        return cast("Sequence[pb.CallResponse]", answer.results)
+
+    def settle(position: int, response: pb.CallResponse) -> tuple[Any, bool]:
+        if response.status.code == Status.PAYLOAD_TOO_LARGE:
+            done.add(position)
+            return OutcomeUnknownError(_RESULT_TOO_LARGE, shard_id=response.status.shard_id), ids is not None
+        try:
+            if attempts.in_doubt or position in done:
+                raise_in_doubt(response)
+            raise_unless_ok(response.status)
+            result = python_of(response.result)
+        except FlottaError as error:
+            result = error
+        if ids is None or position in done:
+            return result, False
+        return result, renewed_id(ids, requests[position], response, attempts)
+
+    return await calls.send_all(len(requests), send, settle, attempts)

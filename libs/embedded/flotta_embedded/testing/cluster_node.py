@@ -94,6 +94,7 @@ class ClusterNode(SimNode):
 
     def __init__(self, cluster: Surroundings, number: int, name: str, observer: InvariantChecker) -> None:
         self.cluster = cluster
+        self.wires = cluster.wires
         self.loop: SimLoop | None = None
         self.ends: dict[End, None] = {}
         self.powered = True  # after a power cut connections get no answer; after a crash they are refused

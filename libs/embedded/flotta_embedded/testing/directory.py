@@ -5,14 +5,14 @@ process.
 from __future__ import annotations
 
 import errno
+import random
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from flotta_consensus.identity import DataDirectory, Stored
 from flotta_consensus.start_file import StartFile
 
-if TYPE_CHECKING:
-    from flotta_embedded.testing.cluster_node import ClusterNode
+from flotta_embedded.testing.failpoints import SimFailpoints
 
 PLACE = Path("/nonexistent")
 
@@ -46,10 +46,19 @@ class SimSmallFiles:
         self._content = dict(other._content)
 
 
+class DirectoryOwner(Protocol):
+    """What a directory uses of its process."""
+
+    rng: random.Random
+    failpoints: SimFailpoints
+    small_files: SimSmallFiles
+    stored: Stored
+
+
 class SimDirectory(DataDirectory):
     """The directory during one life of the process. `process.stored` keeps the identity."""
 
-    def __init__(self, process: ClusterNode) -> None:
+    def __init__(self, process: DirectoryOwner) -> None:
         self._process = process
         start = StartFile.begin(PLACE, lambda: f"{process.rng.getrandbits(64):016x}", process.small_files)
         super().__init__(

@@ -10,7 +10,10 @@ import asyncio
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, cast
+import random
+from typing import Any, Protocol, cast
+import flotta_native
+from flotta_consensus.core.driver import Driver
 
 from flotta_consensus.link_transport import LinkTransport
 from flotta_consensus.peer_link import PeerLinkOptions
@@ -18,16 +21,39 @@ from flotta_consensus.transport import AddressBook
 from flotta_runtime.links import Acceptor, LinkOwner, Links
 
 from flotta_embedded.testing.rpc import TOKEN, SimChannel
-from flotta_embedded.testing.wires import End
+from flotta_embedded.testing.wires import End, Endpoint, Wires
 
-if TYPE_CHECKING:
-    from flotta_embedded.testing.cluster_node import ClusterNode
-    from flotta_embedded.testing.directory import SimDirectory
+from flotta_embedded.testing.directory import SimDirectory
+from flotta_embedded.testing.failpoints import SimFailpoints
+from flotta_embedded.testing.world import World
 
 PEER = "peer"
 RAISE_EVERY_MS = 4_000
 """How often a process raises the number of its start (`flotta_consensus.core.starts`): more often than the minute of
 production, because most runs are shorter than a minute."""
+
+
+class LinkedProcess(Endpoint, Protocol):
+    """What the links use of their process."""
+
+    world: World
+    wires: Wires
+    rng: random.Random
+    failpoints: SimFailpoints
+
+    @property
+    def host(self) -> flotta_native.RaftHost: ...
+
+    @property
+    def driver(self) -> Driver: ...
+
+    def wall_ms(self) -> int: ...
+
+    def elapsed_ms(self) -> int: ...
+
+    def note(self, what: str) -> None: ...
+
+    def send_packet(self, way: End, frame: bytes) -> None: ...
 
 
 @dataclass(slots=True)
@@ -41,7 +67,7 @@ class PeerLinks:
     """The links during one life of a process. Implements those parts of `flotta_runtime.links.Links`, and of its hub,
     that `LinkTransport` uses."""
 
-    def __init__(self, process: ClusterNode) -> None:
+    def __init__(self, process: LinkedProcess) -> None:
         self.hub = self
         self._process = process
         self._links: dict[int, _Link] = {}
@@ -57,7 +83,7 @@ class PeerLinks:
         self._acceptor = acceptor
 
     def connect(self, address: str, purpose: str, hello: bytes, owner: LinkOwner, timeout_ms: int) -> int:
-        end = self._process.cluster.wires.connect(self._process, address, (PEER, hello))
+        end = self._process.wires.connect(self._process, address, (PEER, hello))
         link = self._add(end)
         found = self._links[link]
         found.owner = owner
@@ -173,7 +199,7 @@ class PeerLinks:
 class PeerTransport(LinkTransport):
     """The transport of a simulated process, over its `PeerLinks`."""
 
-    def __init__(self, process: ClusterNode, directory: SimDirectory, addresses: AddressBook) -> None:
+    def __init__(self, process: LinkedProcess, directory: SimDirectory, addresses: AddressBook) -> None:
         self.links = PeerLinks(process)
         super().__init__(
             directory,
@@ -181,7 +207,7 @@ class PeerTransport(LinkTransport):
             cast("Links", self.links),
             token=TOKEN,
             options=PeerLinkOptions(draw=process.rng.random),
-            channels=lambda address, _: cast("Any", SimChannel(process.cluster.wires, process, address, None)),
+            channels=lambda address, _: cast("Any", SimChannel(process.wires, process, address, None)),
             failpoints=process.failpoints,
             report=lambda text: process.note(f"peer: {text}"),
             wall_ms=process.wall_ms,
@@ -199,7 +225,7 @@ class PeerTransport(LinkTransport):
 class _Host:
     """Implements `flotta_consensus.transport.Receiver`."""
 
-    def __init__(self, process: ClusterNode) -> None:
+    def __init__(self, process: LinkedProcess) -> None:
         self._process = process
 
     def receive(self, frame: bytes) -> None:
