@@ -88,7 +88,7 @@ def no_cluster(directory: Path, missing: str, name: str) -> str:
     instead."""
     return (
         f"{DATA_VARIABLE} names {directory}, but {missing}: start it with `flotta dev --data {directory}`, correct "
-        f"{DATA_VARIABLE}, or say {name}"
+        f"{DATA_VARIABLE}, or specify {name}"
     )
 
 
@@ -114,7 +114,7 @@ def named_in(environ: Mapping[str, str], kind: str) -> Named:
     except LocalClusterError as error:
         raise InvalidArgumentError(str(error)) from error
     if missing or kind not in addresses:
-        raise InvalidArgumentError(no_cluster(directory, missing or f"it tells no {kind}", variable))
+        raise InvalidArgumentError(no_cluster(directory, missing or f"it lists no {kind}", variable))
     tls = TlsFiles(ca_file=Path(addresses["tls_ca"])) if "tls_ca" in addresses else None
     return Named(DATA_VARIABLE, addresses[kind], tls)
 

@@ -62,7 +62,7 @@ def parse_url(url: str) -> Url:
         name, _, value = option.partition("=")
         if name not in _OPTIONS:  # it may be a part of a token with a `?`
             shown = f" {name!r}" if "@" not in parts["query"] and re.fullmatch(r"[a-z_]{1,20}", name) else ""
-            raise InvalidArgumentError(f"the URL has an unknown option{shown}; known are {', '.join(_OPTIONS)}")
+            raise InvalidArgumentError(f"the URL has an unknown option{shown}; valid options are {', '.join(_OPTIONS)}")
         if not value or name in options:
             raise InvalidArgumentError(f"the URL's option {name} must have exactly one value")
         options[name] = unquote(value)
@@ -70,7 +70,9 @@ def parse_url(url: str) -> Url:
     if timeout is not None and not (re.fullmatch(r"[0-9]{1,12}", timeout) and int(timeout)):
         raise InvalidArgumentError("the URL's option timeout_ms must be a whole number above 0")
     if re.search("[,@]|://", parts["token"] or "") or "%40" in parts["hosts"]:
-        raise InvalidArgumentError("the URL's token must stand once, alone, before one `@` and all hosts")
+        raise InvalidArgumentError(
+            "the URL's token must appear once, on its own, followed by one `@` and then the hosts"
+        )
     if not parts["hosts"]:
         raise InvalidArgumentError("the URL has no host")
     tls = None

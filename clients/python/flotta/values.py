@@ -130,7 +130,7 @@ def _json_of(key: _Type) -> tuple[Callable[[Any], bytes], Callable[[bytes], Any]
     def encode(value: Any) -> bytes:
         data = adapter.dump_json(value, by_alias=False, round_trip=True, warnings="error")
         if (again := decode(data)) != value and (where := _first_change(value, again, "the value")):
-            raise TypeError(f"{where} would not come back as it is")
+            raise TypeError(f"{where} would not survive a round trip")
         return data
 
     return encode, decode

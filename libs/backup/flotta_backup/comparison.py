@@ -13,9 +13,9 @@ from flotta_backup.format.manifest import SavedTable
 FIELDS: Final = {
     "value": "value",
     "version": "version",
-    "create_ms": "time of creation",
-    "update_ms": "time of change",
-    "expire_ms": "time of expiry",
+    "create_ms": "creation time",
+    "update_ms": "update time",
+    "expire_ms": "expiry time",
 }
 
 
@@ -41,7 +41,9 @@ def differences(name: str, saved: dict[bytes, SavedRow], restored: dict[bytes, S
     if before is None or after is None:
         what = "is missing" if after is None else "was not in the backup"
     else:
-        what = "has another " + next(text for field, text in FIELDS.items() if _of(before, field) != _of(after, field))
+        what = "has a different" + next(
+            text for field, text in FIELDS.items() if _of(before, field) != _of(after, field)
+        )
     key = wrong[0].decode("utf-8", "backslashreplace")
     return [f"{name}: {len(wrong)} of {len(expected)} rows differ after the restore; the first, {key!r:.200}, {what}"]
 

@@ -58,7 +58,7 @@ def targets(manifest: Manifest, ordered: RestoreOrder) -> list[Target]:
             if type(value) is not OPTIONS.get(option):
                 text = f"tables: {name} has the option {option}, which this release does not know"
                 raise PreconditionFailed(f"{text}; upgrade it, or restore the other tables")
-        _check_rights(there[name])
+        _check_permissions(there[name])
     for name in ordered.names:
         if name not in chosen:
             raise InvalidArgument(f"names: {name!r:.100} is not among the tables to restore")
@@ -91,8 +91,8 @@ def targets(manifest: Manifest, ordered: RestoreOrder) -> list[Target]:
     ]
 
 
-def _check_rights(table: SavedTable) -> None:
+def _check_permissions(table: SavedTable) -> None:
     try:
         list(saved_grants(table.options.get("rights", {})))
     except (ValueError, TypeError) as error:
-        raise PreconditionFailed(f"tables: the backup is damaged: {table.name}: {error}") from error
+        raise PreconditionFailed(f"tables: the backup is corrupt: {table.name}: {error}") from error

@@ -111,7 +111,7 @@ class Unpacker:
         while len(packed) - at >= 4:
             kind, size = packed[at], int.from_bytes(packed[at + 1 : at + 4], "little")
             if kind < 2 and size > _CHUNK_PACKED_MAX:
-                raise ValueError(f"it is damaged after {self._records} rows: a chunk claims {size} bytes")
+                raise ValueError(f"it is corrupt after {self._records} rows: a chunk claims {size} bytes")
             if at + 4 + size > len(packed):
                 break
             at += 4 + size
@@ -123,7 +123,7 @@ class Unpacker:
         try:
             self._raw += snappy_unpack(IDENTIFIER + whole if self._begun else whole, chunks * _CHUNK)
         except ValueError as error:
-            raise ValueError(f"it is damaged after {self._records} rows: {error}") from error
+            raise ValueError(f"it is corrupt after {self._records} rows: {error}") from error
         self._begun = True
 
     def _rows(self) -> list[ArmadaRow]:
@@ -131,7 +131,7 @@ class Unpacker:
         while len(raw) - at >= _LENGTH.size:
             (size,) = _LENGTH.unpack_from(raw, at)
             if size > RECORD_BYTES_MAX:
-                raise ValueError(f"it is damaged after {self._records} rows: a row claims {size} bytes")
+                raise ValueError(f"it is corrupt after {self._records} rows: a row claims {size} bytes")
             begin = at + _LENGTH.size
             if begin + size > len(raw):
                 break
@@ -145,7 +145,7 @@ class Unpacker:
 
     def _row(self, record: bytes) -> ArmadaRow | None:
         """None for the records without a row or key that Armada's servers leave in snapshots."""
-        where = f"it is damaged after {self._records} rows"
+        where = f"it is corrupt after {self._records} rows"
         try:
             command = Command.FromString(record)
         except DecodeError as error:

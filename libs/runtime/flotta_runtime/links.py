@@ -250,7 +250,7 @@ class Links:
         self._pending.add(link)
         acceptor = self._acceptors.get(purpose)
         if acceptor is None:
-            self.refuse(link, f"this process takes no links for {purpose[:40]!r}")
+            self.refuse(link, f"this process accepts no links for {purpose[:40]!r}")
         else:
             self._guard(link, acceptor, link, hello, peer)
 

@@ -133,13 +133,15 @@ class Metrics:
         ProcessCollector(registry=self.registry)
         PlatformCollector(registry=self.registry)
         GCCollector(registry=self.registry)
-        self.gauge("flotta_service_info", "Which service and node this is; always 1.", ("service", "node")).labels(
+        self.gauge("flotta_service_info", "Identifies the service and node; always 1.", ("service", "node")).labels(
             service, node
         ).set(1)
         self.gauge("flotta_build_info", "The release that the process runs; always 1.", ("version",)).labels(
             release()
         ).set(1)
-        self.gauge("flotta_asyncio_tasks", "Unfinished tasks of the event loop that is scraped.").set_function(_tasks)
+        self.gauge("flotta_asyncio_tasks", "Pending tasks on the event loop that serves the scrape.").set_function(
+            _tasks
+        )
 
     def counter(self, name: str, documentation: str, labels: Sequence[str] = ()) -> Counter:
         return Counter(name, documentation, labels, registry=self.registry)

@@ -24,7 +24,9 @@ class RequestRates:
 
     def __init__(self, per_second: float, burst: int, *, names_max: int = NAMES_MAX) -> None:
         if per_second <= 0 or burst < 1 or names_max < 1:
-            raise ValueError(f"{per_second} requests a second, {burst} at once, {names_max} names: nobody is let in")
+            raise ValueError(
+                f"{per_second} requests a second, {burst} at once, {names_max} names: no request would be admitted"
+            )
         self._interval_ms = 1000 / per_second
         self._ahead_ms = (burst - 1) * self._interval_ms
         self._names_max = names_max

@@ -18,7 +18,7 @@ class ReleaseLevels(Collector):
     def collect(self) -> Iterator[Metric]:
         family = GaugeMetricFamily(
             "flotta_release_level",
-            "What the release of each node knows, as the node told; 0: an earlier release, which tells nothing.",
+            "The release level that each node reported; 0 if its release does not report one.",
             labels=("peer",),
         )
         for node_id, level in self._levels().items():

@@ -16,17 +16,17 @@ class Throttle:
     def __init__(self, clock: Clock, period_ms: int = 10_000) -> None:
         self._clock = clock
         self._period_ms = period_ms
-        self._told: dict[Hashable, tuple[int, int]] = {}  # key -> (when last logged, number suppressed since)
+        self._last_logged: dict[Hashable, tuple[int, int]] = {}  # key -> (when last logged, number suppressed since)
 
     def admit(self, key: Hashable) -> int | None:
         """None: do not log this event. Otherwise log it, with this number of equal events left out since the last."""
         now_ms = self._clock.monotonic_ms()
-        told = self._told.get(key)
+        told = self._last_logged.get(key)
         if told is not None and now_ms - told[0] < self._period_ms:
-            self._told[key] = (told[0], told[1] + 1)
+            self._last_logged[key] = (told[0], told[1] + 1)
             return None
-        self._told.pop(key, None)
-        if len(self._told) >= EVENTS_MAX:
-            del self._told[next(iter(self._told))]
-        self._told[key] = (now_ms, 0)
+        self._last_logged.pop(key, None)
+        if len(self._last_logged) >= EVENTS_MAX:
+            del self._last_logged[next(iter(self._last_logged))]
+        self._last_logged[key] = (now_ms, 0)
         return told[1] if told is not None else 0

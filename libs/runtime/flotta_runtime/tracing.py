@@ -73,13 +73,13 @@ class Tracer:
     def watch(self, metrics: Metrics) -> None:
         metrics.read_counter(
             "flotta_trace_spans_sent_total",
-            "Spans that the collector took.",
+            "Spans accepted by the collector.",
             lambda: self.sent,
             formerly="flotta_trace_spans_sent",
         )
         metrics.read_counter(
             "flotta_trace_spans_dropped_total",
-            "Spans that nobody took.",
+            "Spans that were dropped.",
             lambda: self.dropped,
             formerly="flotta_trace_spans_dropped",
         )

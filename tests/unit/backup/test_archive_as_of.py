@@ -128,7 +128,7 @@ def test_a_time_before_the_oldest_full_backup_is_refused(tmp_path: Path) -> None
     shutil.rmtree(*archive.folder.glob("full-*"))
     archive.save(T0 + 20_000, T0 + 20_010)
     assert refusal(archive, T0 + 5_000) == (
-        "orders cannot be restored to 2026-12-24 09:30:05 UTC: the archive has no full backup of it from before; "
+        "orders cannot be restored to 2026-12-24 09:30:05 UTC: the archive has no earlier full backup of it; "
         "the nearest time that works is 2026-12-24 09:30:19.001 UTC"
     )
 
@@ -172,7 +172,7 @@ def test_a_harmed_file_is_a_gap(tmp_path: Path, harm: Callable[[Path], object], 
     assert restored(archive, T0 + 11_000) == ({"orders": table.at(T0 + 11_000)}, "")
     harm(paths[3])  # with the changes of the seconds 7 and 8
     said = refusal(archive, T0 + 11_000)
-    cause = "a file is missing" if why is None else f"{paths[3].name} is damaged: {why}"
+    cause = "a file is missing" if why is None else f"{paths[3].name} is corrupt: {why}"
     assert said.startswith(
         f"orders cannot be restored to 2026-12-24 09:30:11 UTC: {cause}; the nearest time that works"
     )
@@ -210,7 +210,7 @@ def test_only_the_asked_tables_are_needed(tmp_path: Path) -> None:
     archive.tables.append(young)
     archive.end_round(T0 + 20_000)
     archive.end_round(T0 + 21_500)
-    text = "young cannot be restored to 2026-12-24 09:30:21 UTC: the archive has no full backup of it from before"
+    text = "young cannot be restored to 2026-12-24 09:30:21 UTC: the archive has no earlier full backup of it"
     assert refusal(archive, T0 + 21_000) == f"{text}; you can restore orders; --partial restores what is there"
     assert restored(archive, None) == (
         {"orders": table.at(T0 + 21_000)},
@@ -230,10 +230,10 @@ def test_an_older_full_backup_replaces_a_damaged_one(tmp_path: Path, harm: Calla
     table.put(T0 + 22_000, b"later", b"value")
     archive.end_round(T0 + 23_000)
     harm(newer / "t10009-00000.rows")
-    remark = f"; these files are damaged or missing: {newer.name}/t10009-00000.rows"
+    remark = f"; these files are corrupt or missing: {newer.name}/t10009-00000.rows"
     assert restored(archive, None) == ({"orders": table.at(T0 + 23_000)}, remark)
     shutil.rmtree(min(archive.folder.glob("full-*")))
-    assert f"{newer.name}/t10009-00000.rows is damaged: " in refusal(archive, None)
+    assert f"{newer.name}/t10009-00000.rows is corrupt: " in refusal(archive, None)
 
 
 def test_a_disk_that_is_too_small_is_not_filled_up(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -260,7 +260,7 @@ def test_a_table_that_was_dropped_before_its_last_changes_were_archived(tmp_path
 def test_a_file_that_ends_between_two_blocks_is_damaged(tmp_path: Path) -> None:
     archive, _, paths = archived_minute(tmp_path / "archive")
     paths[-1].write_bytes(FIRST_LINE + next(frames_in([paths[-1].read_bytes()])))
-    assert f"{paths[-1].name} is damaged: it ends too early" in refusal(archive, None)
+    assert f"{paths[-1].name} is corrupt: it ends too early" in refusal(archive, None)
 
 
 @pytest.mark.parametrize(

@@ -96,7 +96,7 @@ def test_an_ordinary_backup_has_no_other_moment(archive: MadeArchive) -> None:
     full = min(archive.folder.glob("full-*"))
     order = RestoreOrder()
     assert choose_backup(full, order, None, HERE, {}, NOW).wanted is None
-    with pytest.raises(InvalidArgument, match="is the backup of one moment, and no archive; leave it out"):
+    with pytest.raises(InvalidArgument, match="is a single backup, not an archive; omit this option"):
         choose_backup(full, order, Moment(T0), HERE, {}, NOW)
     with pytest.raises(NotFound, match="there is no complete backup in"):
         choose_backup(archive.folder.with_name("none"), order, Moment(T0), HERE, {}, NOW)

@@ -51,7 +51,7 @@ class Array:
 @pytest.mark.parametrize(
     ("call", "message"),
     [
-        (lambda c: c.put("k", None), 'value is None; it must be str or bytes; write "" if it is to be empty'),
+        (lambda c: c.put("k", None), 'value is None; it must be str or bytes; write "" for an empty one'),
         (lambda c: c.put("k", 5), "value is 5; it must be str or bytes"),
         (lambda c: c.put("k", {"a": 1}), "value is of type dict; it must be str or bytes"),
         (lambda c: c.put(None, "v"), "key is None"),
@@ -165,9 +165,9 @@ async def test_bytes_of_every_kind_and_times_of_every_kind_are_taken(client, gat
 async def test_version_0_is_that_of_a_key_that_is_not_there(client, gateway):
     """`if_version=entry.version if entry else 0` loses no update."""
     version = await client.put("k", "1", if_version=0)
-    with pytest.raises(flotta.VersionMismatchError, match="if_version is 0, and there is such a key"):
+    with pytest.raises(flotta.VersionMismatchError, match="if_version is 0, but the key exists"):
         await client.put("k", "2", if_version=0)
-    with pytest.raises(flotta.VersionMismatchError, match=f"if_version is 0, and the key has version {version}"):
+    with pytest.raises(flotta.VersionMismatchError, match=f"if_version is 0, but the key has version {version}"):
         await client.delete("k", if_version=0)
     assert (await client.get("k")).value == b"1"
     assert await client.delete("absent", if_version=0) is None
@@ -208,14 +208,14 @@ def test_a_refusal_about_a_table_keeps_its_words():
 
 def test_a_call_that_is_not_answered_says_where_to_look():
     late = RpcError(Code.DEADLINE_EXCEEDED, "Deadline Exceeded")
-    with pytest.raises(OutcomeUnknownError, match=r"a:7000: the time for the call is over; `flotta status` says"):
+    with pytest.raises(OutcomeUnknownError, match=r"a:7000: the call timed out; run `flotta status` to check"):
         raise_transport(late, "a:7000")
 
 
 @pytest.mark.parametrize(
     ("reason", "words"),
     [
-        ("the server broke the protocol: it speaks HTTP/1", "name the port of a gateway"),
+        ("the server violated the protocol: it speaks HTTP/1", "name the port of a gateway"),
         ("[SSL: CERTIFICATE_VERIFY_FAILED] self-signed certificate", "use the CA file of this cluster"),
         ("[SSL: CERTIFICATE_VERIFY_FAILED] certificate is not valid for 'a'.", "set tls_server_name to a name in it"),
         ("[SSL: WRONG_VERSION_NUMBER] wrong version number", "it does not use TLS; leave out tls_ca_file"),
@@ -261,7 +261,7 @@ def test_addresses_are_read_as_people_write_them(text, found):
         ("http://a:7000", "'http://a:7000' is not an address"),
         ("::1", r'is ambiguous; write "\[::1\]:7000"'),
         ("x[::1]:7000", "is not an address"),
-        ("", "there is not an address"),
+        ("", "no address was given"),
         (7000, "7000 is not an address"),
         (None, "None is not an address"),
     ],
@@ -273,9 +273,9 @@ def test_what_is_no_address_is_refused(text, message):
 
 def test_a_client_refuses_addresses_when_it_is_made(monkeypatch):
     for wrong in [("db1", 7000), (None,), ("a:99999",), ("",)]:
-        with pytest.raises(InvalidArgumentError, match=r"(is not an|there is no) address"):
+        with pytest.raises(InvalidArgumentError, match=r"is not an address|no address was given"):
             Client(*wrong)
-    with pytest.raises(InvalidArgumentError, match=r"(is not an|there is no) address"):
+    with pytest.raises(InvalidArgumentError, match=r"is not an address|no address was given"):
         Client.smart("db1:x", internal_token="t")
     monkeypatch.setenv("FLOTTA_GATEWAY", "db1:x")
     with pytest.raises(InvalidArgumentError, match="FLOTTA_GATEWAY: 'db1:x' is not an address"):

@@ -144,7 +144,7 @@ async def test_what_can_never_be_is_said_at_once(client: AsyncClient, gateway: F
             client.scan(**fields)  # type: ignore[arg-type]
     assert asked(gateway) == []
     async with AsyncClient.smart(gateway.address, internal_token="t") as smart:
-        with pytest.raises(flotta.InvalidArgumentError, match="client of a gateway"):
+        with pytest.raises(flotta.InvalidArgumentError, match="use a gateway client"):
             await smart.count()
 
 

@@ -198,7 +198,9 @@ async def test_a_gateway_of_an_earlier_release_is_named() -> None:
     async with AsyncClient(gateway.address) as client:
         orders = client.table("orders")
         for call in (client.create_table("orders"), client.tables(), orders.put("k", "v"), orders.count()):
-            with pytest.raises(flotta.InvalidArgumentError, match=f"{gateway.address} knows no tables; upgrade it"):
+            with pytest.raises(
+                flotta.InvalidArgumentError, match=f"{gateway.address} does not support tables; upgrade it"
+            ):
                 await call
         assert await client.put("k", "v") == 1
     await gateway.kill()

@@ -102,7 +102,7 @@ async def test_short_waits_end_while_no_gateway_is_there(
         async with asyncio.timeout(30):
             for _ in range(20):
                 assert await changes.next(timeout_ms=20) is None
-        assert caplog.text.count("waits for a gateway") == 1
+        assert caplog.text.count("is waiting for a gateway") == 1
         await gateways[1].start(ports[1])
         await watches.change({b"a": b"1"})
         async with asyncio.timeout(30):
@@ -225,7 +225,7 @@ async def test_a_loop_in_another_task_ends(client: AsyncClient, watches: FakeWat
 @pytest.mark.parametrize(
     ("said", "kind", "words"),
     [
-        (StatusCode.UNIMPLEMENTED, flotta.InvalidArgumentError, "knows no watches; upgrade it"),
+        (StatusCode.UNIMPLEMENTED, flotta.InvalidArgumentError, "does not support watches; upgrade it"),
         (StatusCode.OUT_OF_RANGE, flotta.CompactedError, "as the test wants it"),
         (StatusCode.PERMISSION_DENIED, flotta.PermissionDeniedError, "as the test wants it"),
         (StatusCode.NOT_FOUND, flotta.NoTableError, "as the test wants it"),
@@ -249,7 +249,7 @@ async def test_a_watch_that_gets_no_first_message_says_so(client: AsyncClient, w
     with pytest.raises(flotta.NoTableError):  # connects to both gateways, which may take longer than the timeout below
         async with client.watch():
             pass
-    with pytest.raises(flotta.UnavailableError, match="said nothing for"):
+    with pytest.raises(flotta.UnavailableError, match="sent nothing for"):
         async with client.watch(timeout_ms=300):
             pass
     assert not watches.open
@@ -257,7 +257,9 @@ async def test_a_watch_that_gets_no_first_message_says_so(client: AsyncClient, w
 
 async def test_a_gateway_of_an_earlier_release_says_that_it_knows_no_watches(gateway: FakeGateway) -> None:
     async with AsyncClient(gateway.address) as client:
-        with pytest.raises(flotta.InvalidArgumentError, match=rf"{gateway.address} knows no watches; upgrade it"):
+        with pytest.raises(
+            flotta.InvalidArgumentError, match=rf"{gateway.address} does not support watches; upgrade it"
+        ):
             async with client.watch():
                 pass
 
@@ -278,7 +280,7 @@ async def test_wrong_use_is_explained(client: AsyncClient, watches: FakeWatches)
     with pytest.raises(flotta.InvalidArgumentError, match="prefix is 5"):
         client.watch(5)  # type: ignore[arg-type]
     async with AsyncClient.smart("127.0.0.1:1", internal_token="t") as smart:
-        with pytest.raises(flotta.InvalidArgumentError, match="a smart client has only"):
+        with pytest.raises(flotta.InvalidArgumentError, match="a smart client supports only"):
             async with smart.watch():
                 pass
     assert not watches.seen
@@ -366,7 +368,7 @@ async def test_a_watch_is_for_one_loop(client: AsyncClient, watches: FakeWatches
     async with client.watch() as changes:
         first = asyncio.create_task(anext(changes))
         await asyncio.sleep(0)
-        with pytest.raises(flotta.InvalidArgumentError, match="another loop already waits"):
+        with pytest.raises(flotta.InvalidArgumentError, match="another loop is already waiting"):
             await anext(changes)
         await watches.change({b"a": b"1"})
         await watches.change({b"a": b"2"})
@@ -386,7 +388,7 @@ def test_threads_do_not_share_a_watch(served: tuple[LoopThread, FakeGateway, Fak
         waiting.start()
         while not changes._is_awaited:
             waiting.join(0.001)
-        with pytest.raises(flotta.InvalidArgumentError, match="another loop already waits"):
+        with pytest.raises(flotta.InvalidArgumentError, match="another loop is already waiting"):
             next(changes)
         changes.close()
         waiting.join(30)

@@ -244,7 +244,7 @@ def test_a_grpc_status_that_is_not_defined_is_unknown(wired, status):
 @pytest.mark.parametrize(
     ("data", "code", "words"),
     [
-        (b"<html>", Code.INTERNAL, "no gRPC message"),
+        (b"<html>", Code.INTERNAL, "not a gRPC message"),
         (b"\1\0\0\0\1x", Code.INTERNAL, "compressed"),
         ((MESSAGE_BYTES_MAX + 1).to_bytes(5, "big"), Code.RESOURCE_EXHAUSTED, "larger than max"),
         (framed(b"complete"), Code.UNAVAILABLE, "without a status"),

@@ -170,7 +170,7 @@ async def test_a_copy_ends_with_its_client(
 async def test_rows_that_do_not_come_in_time(gateway: FakeGateway, watches: FakeWatches) -> None:
     watches.script = [StatusCode.UNAVAILABLE] * 1_000
     async with AsyncClient(gateway.address, timeout_ms=200) as client:
-        with pytest.raises(flotta.UnavailableError, match=r"did not come within 2 s: .* as the test wants it"):
+        with pytest.raises(flotta.UnavailableError, match=r"did not arrive within 2 s: .* as the test wants it"):
             await client.live(timeout_ms=2_000)
     assert not watches.open
 

@@ -190,7 +190,7 @@ def test_a_stream_without_replies_is_finished_and_still_delivers_them(wired):
 def test_a_frame_that_cannot_be_parsed_ends_the_connection(wired):
     wired.peer.send(wired.peer.pipelines[0], b"\xff")
     wired.settle()
-    assert "broke the protocol" in wired.core.ended
+    assert "violated the protocol" in wired.core.ended
 
 
 @pytest.mark.parametrize(

@@ -312,12 +312,12 @@ async def test_a_table_that_does_not_exist_is_missing_only_once_a_coordinator_sa
         assert sum(coordinator.gets for coordinator in cluster.coordinators) > fetched
     for coordinator in cluster.coordinators:
         coordinator.hang = True
-    with pytest.raises(flotta.UnavailableError, match="no coordinator says whether there is a table 'nothing'"):
+    with pytest.raises(flotta.UnavailableError, match="no coordinator could confirm whether table 'nothing' exists"):
         await nothing.put("k", "v", timeout_ms=400)
     assert not cluster.shards.rows
 
 
 async def test_tables_are_ordered_from_gateways(client: AsyncClient) -> None:
     for call in (client.create_table("orders"), client.tables(), client.drop_table("orders")):
-        with pytest.raises(flotta.InvalidArgumentError, match="use a client of a gateway"):
+        with pytest.raises(flotta.InvalidArgumentError, match="use a gateway client"):
             await call

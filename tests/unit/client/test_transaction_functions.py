@@ -114,4 +114,4 @@ async def test_the_functions_own_error_arrives_when_the_gateway_is_gone(gateway)
     async with AsyncClient(gateway.address, timeout_ms=500) as client:
         with pytest.raises(ValueError, match="no more") as raised:
             await client.transact(fail)
-    assert "nothing was written; whether others changed" in raised.value.__notes__[0]
+    assert "nothing was written; it is unknown whether other clients changed" in raised.value.__notes__[0]

@@ -122,7 +122,7 @@ def test_what_is_no_token_is_refused(token: bytes) -> None:
 
 
 def test_present_and_after_contradict_each_other() -> None:
-    with pytest.raises(InvalidArgumentError, match="give one of them"):
+    with pytest.raises(InvalidArgumentError, match="pass only one"):
         WatchProgress("t", after=position(3).SerializeToString(), present=True)
 
 

@@ -99,7 +99,7 @@ def test_what_was_done_alone_is_not_done_again_together():
 
 def test_the_id_of_one_of_many_survives_as_text():
     assert [request_id_of(text_of(request_id)) for request_id in (ALL, SECOND)] == [ALL, SECOND]
-    with pytest.raises(ValueError, match="was given by no database"):
+    with pytest.raises(ValueError, match="was not issued by a database"):
         request_id_of(text_of(SECOND) + "zz")
 
 

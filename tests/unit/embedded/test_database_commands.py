@@ -115,14 +115,14 @@ async def test_a_command_that_refuses_says_why_and_leaves_nothing(db: AsyncDatab
         ("raises", (), "raises@1 raised KeyError: 'no such account'"),
         ("ends", (), "ends@1 raised SystemExit: 3"),
         ("loops", (), f"loops@1 took more than {LIMIT_MS} ms"),
-        ("returns", (), "returns@1 raised TypeError: can not serialize 'object' object; possible are None"),
+        ("returns", (), "returns@1 raised TypeError: can not serialize 'object' object; supported types are None"),
         ("floods", (False,), "wrote more than 20 MiB"),
         ("floods", (True,), "wrote more than 20 MiB"),
         ("text", (), "a key must be bytes, not str"),
         ("db.put", ("", b"", b"x"), "a key has 0 bytes; it must have 1 to 1024"),
         ("db.put", ("", b"k" * 1025, b"x"), "a key has 1025 bytes; it must have 1 to 1024"),
         ("db.put", ("", b"k", bytes((16 << 20) + 1)), "the limit is 16777216"),
-        ("db.put", ("flotta.head", b"k", b"x"), "are the database's own"),
+        ("db.put", ("flotta.head", b"k", b"x"), "are reserved for the database"),
     ],
 )
 @together

@@ -307,7 +307,7 @@ async def test_a_database_that_was_closed_opens_again(tmp_path: Path) -> None:
     db = AsyncDatabase(tmp_path, registry=registry)
     for number in range(1, 4):
         await db.start()
-        with pytest.raises(RuntimeError, match="runs already"):
+        with pytest.raises(RuntimeError, match="is already running"):
             await db.start()
         async with asyncio.timeout(60):
             await asyncio.gather(*(db.command("slow") for _ in range(3)))

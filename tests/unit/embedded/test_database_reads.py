@@ -86,9 +86,9 @@ def test_each_consistency_shows_what_it_promises(db: Database) -> None:
             assert now.get(b"c") == b"1"
     with db.read(after=db.revision) as now:
         assert now.get(b"c") == b"1"
-    with pytest.raises(Unavailable, match="did not come in time"):
+    with pytest.raises(Unavailable, match="did not arrive in time"):
         db.read(after=db.revision + 1, timeout_ms=20)
-    with pytest.raises(ValueError, match="none of session, linearizable and stale"):
+    with pytest.raises(ValueError, match="not one of session, linearizable or stale"):
         db.read("strong")  # type: ignore[arg-type]
 
 

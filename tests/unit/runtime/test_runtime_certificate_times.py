@@ -81,7 +81,7 @@ def test_an_authority_ends_too_unless_it_was_renewed(authority: Authority, tmp_p
     both.write_bytes(authority.cert.read_bytes() + old.cert.read_bytes())
     tls = Tls(TlsFiles(pair.cert, pair.key, both, both))
     problem = times(tls, 50 * DAY_S).warnings().problem
-    assert "the certificate of the authority 'old' (tls_client_ca_file and tls_ca_file) expires on" in problem
+    assert "the CA certificate 'old' (tls_client_ca_file and tls_ca_file) expires on" in problem
     renewed = Authority(tmp_path / "renewed", "old", days=600)
     both.write_bytes(both.read_bytes() + renewed.cert.read_bytes())
     assert "'old'" not in times(Tls(TlsFiles(ca_file=both)), 50 * DAY_S).warnings().problem
@@ -159,4 +159,4 @@ async def test_who_is_refused_is_told_which_certificate_is_the_reason(
     assert (await reason(good, ended)).startswith(f"our own certificate, tls_cert_file {ended.cert}, expired on ")
     assert (await reason(good, early)).startswith(f"our own certificate, tls_cert_file {early.cert}, is not valid")
     by_gone = gone.sign("by gone")
-    assert (await reason(by_gone, by_gone, gone)).startswith("the certificate of the authority 'gone' expired on ")
+    assert (await reason(by_gone, by_gone, gone)).startswith("the CA certificate 'gone' expired on ")

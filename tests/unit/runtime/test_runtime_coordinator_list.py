@@ -51,7 +51,7 @@ async def test_a_list_that_is_all_wrong_is_told_once_and_then_rarely(monkeypatch
     assert [await process.warnings_after(seconds) for seconds in times_s] == [0, 0, 1, 1, 1, 2]
     process.log.warning.assert_called_with(
         "no coordinator has answered yet: check `coordinators`",
-        reason="a:1: UNAVAILABLE there; b:2: it is no coordinator",
+        reason="a:1: UNAVAILABLE there; b:2: it is not a coordinator",
     )
 
 

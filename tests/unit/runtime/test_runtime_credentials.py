@@ -70,7 +70,7 @@ def test_a_token_lets_in_whom_it_is_of() -> None:
 @pytest.mark.parametrize(
     ("presented", "text"),
     [
-        (None, "Unauthenticated: this needs a token that has a right to anything"),
+        (None, "Unauthenticated: this needs a token that has any permission"),
         ("", "Unauthenticated: authorization must be: Bearer TOKEN"),
         ("Basic bmV3", "Unauthenticated: authorization must be: Bearer TOKEN"),
         ("Bearer", "Unauthenticated: authorization must be: Bearer TOKEN"),
@@ -104,7 +104,7 @@ def test_who_hears_no_coordinator_goes_on_for_an_hour() -> None:
     assert credentials.holder("Bearer new").name == "billing" and "in 0 min" not in credentials.remark()
     clock.advance(1)
     for presented in ("Bearer new", None):
-        with pytest.raises(Unavailable, match="cannot say who may do what"):
+        with pytest.raises(Unavailable, match="cannot check permissions"):
             credentials.holder(presented)
     credentials.heard()
     assert credentials.holder("Bearer new").name == "billing" and credentials.remark() == ""
@@ -254,7 +254,7 @@ def test_clocks_may_differ_by_the_leeway(signers: SignedTokens) -> None:
     ("text", "told"),
     [
         ("", "neither a JWK set nor a key in PEM"),
-        ("[]", "it is no JWK set"),
+        ("[]", "it is not a JWK set"),
         ('{"keys": []}', "it has no key for HS256, RS256, ES256"),
         ('{"keys": [{"kty": "oct", "k": "c2hvcnQ"}]}', "minimum recommended length of 32 bytes"),
         ('{"keys": [{"kty": "RSA", "kid": "a"}]}', "key 'a' cannot be used"),

@@ -45,6 +45,6 @@ def test_it_is_said_once(authority: Authority, capsys: pytest.CaptureFixture[str
     log_exposure("gateway", "0.0.0.0:7000", tls, writes="all keys", http="127.0.0.1:17000")
     assert capsys.readouterr().err == ""
     log_exposure("gateway", "0.0.0.0:7000", None, writes="all keys", http="0.0.0.0:17000")
-    assert capsys.readouterr().err.count("open to strangers") == 1
+    assert capsys.readouterr().err.count("open to unauthenticated clients") == 1
     log_exposure("gateway", "0.0.0.0:7000", tls, writes="all keys", http="0.0.0.0:17000")
-    assert "whoever reaches 0.0.0.0:17000 can read /metrics; set http_tls" in capsys.readouterr().err
+    assert "anyone who reaches 0.0.0.0:17000 can read /metrics; set http_tls" in capsys.readouterr().err

@@ -90,7 +90,7 @@ async def test_links_come_to_whoever_serves_their_purpose(setup: Setup) -> None:
     setup.hub.hello(2, "cats", b"me")
     await setup.settle()
     assert requests == [(1, b"me")]
-    assert setup.hub.refused == {2: "this process takes no links for 'cats'"}
+    assert setup.hub.refused == {2: "this process accepts no links for 'cats'"}
     owner = Owner()
     assert setup.links.accept(1, b"hi", owner)
     assert not setup.links.accept(1, b"hi", Owner()), "it has an owner already"

@@ -79,6 +79,6 @@ def test_a_program_that_has_to_begin_anew_does_so_once_in_the_same_process() -> 
     )
     output, errors = process.communicate(timeout=60)
     assert (output, process.returncode) == ("ready\nready\n", 70), errors
-    assert errors.count("the process begins anew: task work failed: RestartNeeded: a file is damaged") == 1
+    assert errors.count("the process is restarting: task work failed: RestartNeeded: a file is damaged") == 1
     started = [line for line in errors.splitlines() if '"event": "started"' in line]
     assert [f'"pid": {process.pid}' in line for line in started] == [True, True]

@@ -287,7 +287,7 @@ async def test_health_watches_have_places_of_their_own(transport: Transport, mon
         watches = [stub.Watch(request) for _ in range(2)]
         for watch in watches:
             assert (await watch.read()).status == health_pb2.HealthCheckResponse.SERVING
-        assert await refusal(stub.Watch(request)) == "2 streams of this kind are open already"
+        assert await refusal(stub.Watch(request)) == "2 streams of this kind are already open"
         assert (await stub.Check(request)).status == health_pb2.HealthCheckResponse.SERVING
         assert (await made.get(b"k")).value == b"k"
         watches[0].cancel()

@@ -253,14 +253,14 @@ async def test_the_files_of_a_service_are_followed(
         async with asyncio.timeout(20):
             pair.cert.unlink()
             text = ""
-            while "stay in force" not in text:
+            while "keeping the old ones" not in text:
                 await asyncio.sleep(0.01)
                 text += capsys.readouterr().err
             replace(pair, authority.sign("second"))
             await taken.wait()
     finally:
         task.cancel()
-    assert text.count("stay in force") == 1
+    assert text.count("keeping the old ones") == 1
     assert f"mirror_tls_cert_file {pair.cert}" in text
 
 
@@ -289,8 +289,8 @@ SERVER_ONLY = x509.ExtendedKeyUsage([x509.ExtendedKeyUsageOID.SERVER_AUTH])
 @pytest.mark.parametrize(
     ("extensions", "words"),
     [
-        ((AUTHORITY,), "belongs to an authority (CA:TRUE)"),
-        ((AUTHORITY, NAMED), "belongs to an authority (CA:TRUE)"),
+        ((AUTHORITY,), "is a CA certificate (CA:TRUE)"),
+        ((AUTHORITY, NAMED), "is a CA certificate (CA:TRUE)"),
         ((NO_AUTHORITY,), "names no host; it needs a subjectAltName"),
         ((NO_AUTHORITY, NAMED, CLIENT_ONLY), "must have serverAuth"),
         ((NO_AUTHORITY, NAMED, SERVER_ONLY), "must have clientAuth"),
@@ -373,7 +373,7 @@ async def test_mutual_tls_refuses_who_shows_nothing_or_a_strangers_certificate(
         assert await get(server.port, authority.files(client)) == b"k"
         assert "tls_cert_file is not set" in str(await get(server.port, authority.files(None)))
         mixed = TlsFiles(imposter.cert, imposter.key, None, authority.cert)
-        assert "trust the authority that signed our tls_cert_file" in str(await get(server.port, mixed))
+        assert "trust the CA that signed our tls_cert_file" in str(await get(server.port, mixed))
     finally:
         await server.stop(0)
 

@@ -33,7 +33,7 @@ def test_a_request_says_who_asks() -> None:
 def test_an_answer_that_trickles_ends_at_the_limit(answer) -> None:
     with (
         web_answers(answer) as server,
-        pytest.raises(OSError, match=r"did not come within 0\.3 s|more than 100 headers"),
+        pytest.raises(OSError, match=r"did not arrive within 0\.3 s|more than 100 headers"),
     ):
         fetch_url(server.url, limit_s=0.3, bytes_max=1 << 20)
 
@@ -44,7 +44,7 @@ def test_a_proxy_that_trickles_ends_at_the_limit(monkeypatch: pytest.MonkeyPatch
         monkeypatch.setenv("https_proxy", proxy.url)
         monkeypatch.delenv("no_proxy", raising=False)
         monkeypatch.delenv("NO_PROXY", raising=False)
-        with pytest.raises(TimeoutError, match=r"did not come within 2 s"):
+        with pytest.raises(TimeoutError, match=r"did not arrive within 2 s"):
             fetch_url("https://nobody.invalid/keys", limit_s=2, bytes_max=100)
     assert proxy.heads[0].startswith("CONNECT nobody.invalid:443 ")
 
@@ -92,7 +92,7 @@ def test_a_server_with_tls_is_checked_and_bounded_as_well(tmp_path: Path, monkey
         monkeypatch.setenv("SSL_CERT_FILE", str(authority.cert))
         assert fetch_url(server.url, limit_s=30, bytes_max=100) == b"found"
         server.answer = endless(OK + b"\r\n", b".", 0.02)
-        with pytest.raises(OSError, match="did not come within"):
+        with pytest.raises(OSError, match="did not arrive within"):
             fetch_url(server.url, limit_s=0.3, bytes_max=1 << 20)
 
 

@@ -96,9 +96,9 @@ class AsyncClientLocks(primatomic.AsyncClient):
     async def create_lock(self, namespace: str, key: str, ttl_ms: Duration | None = None) -> None:
         """Nothing to do: the acquisition creates the lock."""
 
-    async def _order(self, method: str, kind: Any, namespace: str, key: str, **fields: Any) -> Any:
+    async def _lock_call(self, method: str, kind: Any, namespace: str, key: str, **fields: Any) -> Any:
         if method != "AcquireLock":
-            return await super()._order(method, kind, namespace, key, **fields)
+            return await super()._lock_call(method, kind, namespace, key, **fields)
         fields |= {"namespace": namespace, "key": key}
         return await self._call("AcquireTransientLock", kind, methods=_HOLDERS, changes=True, **fields)
 

@@ -89,7 +89,7 @@ class AsyncConnection(BaseConnection):
                 for call in finished:
                     _wake(call)
                 if self._is_writing != bool(wire.unsent):
-                    self._watch_for_room()
+                    self._watch_writable()
                 if self._timer is None and not core.is_idle:
                     self._set_timer(math.inf)
         except BaseException:
@@ -99,7 +99,7 @@ class AsyncConnection(BaseConnection):
         if core.ended:
             self._end()
 
-    def _watch_for_room(self) -> None:
+    def _watch_writable(self) -> None:
         self._is_writing = not self._is_writing
         if self._is_writing:
             self._loop.add_writer(self._wire.socket.fileno(), _on_ready, weakref.ref(self))

@@ -58,7 +58,7 @@ class AsyncGateways:
         """Return once a gateway says that it serves."""
         while await self.exchange(HEALTH, ASK, attempts) != SERVING:
             if not await self.rest(attempts):
-                raise UnavailableError(f"the gateway at {self._address} says that it does not serve")
+                raise UnavailableError(f"the gateway at {self._address} reports that it is not serving")
 
     async def call(self, table: str, request: Request, attempts: Attempts) -> Response:
         """The response to a request about one key."""
@@ -80,7 +80,7 @@ class AsyncGateways:
             batch = kv_tables_pb2.BatchRequest(table=table, items=items)
             answer = await self.exchange(_NAMED_TABLE["Batch"], batch, attempts, requests, table=table)
         if len(answer.results) != len(requests):
-            raise InternalError(f"the gateway gave {len(answer.results)} results for {len(requests)} requests")
+            raise InternalError(f"the gateway returned {len(answer.results)} results for {len(requests)} requests")
         return [response_of(result) for result in answer.results]
 
     async def scan(self, table: str, request: kv_pb2.ScanRequest, attempts: Attempts) -> Any:
@@ -143,7 +143,7 @@ class AsyncGateways:
                         continue
                     raise self._not_reached(address, error, attempts.in_doubt) from None
                 if not error.was_sent and not attempts.in_doubt:
-                    raise UnavailableError(f"the gateway at {address} took no request in time") from error
+                    raise UnavailableError(f"the gateway at {address} did not accept the request in time") from error
                 if not (safe and all(map(is_repeatable, requests)) and error.code in LOST):
                     if (attempts.in_doubt or outlasts_overload) and is_overload(error) and await self.rest(attempts):
                         continue  # only an answer ends the doubt

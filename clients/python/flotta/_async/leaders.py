@@ -9,36 +9,34 @@ Invariants:
 """
 
 from __future__ import annotations
+
+import itertools
+import math
 import random
 import time
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, NoReturn
+
 from flotta_cluster import retry
 from flotta_cluster.cluster_ids import cluster_metadata
 from flotta_cluster.errors import KvCode, NoTable
 from flotta_cluster.retry import Failure, Fate
 from flotta_cluster.shard_map import Route, TableRoutes
+from flotta_proto.flotta import storage_pb2
+from flotta_proto.flotta.storage_pb2 import Operation, OperationFrame, Reply
 from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_runtime.clock import SYSTEM_CLOCK
 from flotta_runtime.tls.process_tls import Tls
-from flotta._async.channels import CLOSED, AsyncChannels
+
+from flotta._async.channels import CLOSED, AsyncChannels, AsyncStream
 from flotta._async.map_watch import AsyncMapWatch
-from flotta._async.primitives import Lock, run_all
+from flotta._async.primitives import Background, Event, Lock, run_all
 from flotta._core.attempts import Attempts
 from flotta._core.messages import Request, Response
 from flotta._core.routing import Item, Outcome, item_of, settle
 from flotta.errors import CertificateError, InvalidArgumentError, UnavailableError
-from flotta.transport.status import not_sent
-import itertools
-import math
-from collections.abc import Callable, Sequence
-from flotta_proto.flotta import storage_pb2
-from flotta_proto.flotta.storage_pb2 import Operation, OperationFrame, Reply
-from flotta._async.channels import AsyncChannels, AsyncStream
-from flotta._async.primitives import Background, Event
-from flotta._core.routing import Outcome
 from flotta.transport.calls import Kind, Metadata, Rpc
 from flotta.transport.dial import CONNECT_S
 from flotta.transport.methods import service
@@ -226,7 +224,7 @@ class AsyncLeaders:
     async def exchange(self, *_: Any, **__: Any) -> NoReturn:
         """Scans, watches, transactions, functions, snapshots and tables are the work of gateways."""
         raise InvalidArgumentError(
-            "a smart client has only get, put, delete and batch; use a client of a gateway for everything else: "
+            "a smart client supports only get, put, delete and batch; use a gateway client for everything else: "
             'Client("host:7000")'
         )
 
@@ -299,7 +297,7 @@ def _without_table(name: str, items: Sequence[Item], is_settled: bool) -> Sequen
         for item in items:
             item.answer(retry.failure_of_error(NoTable(name)))
         return ()
-    message = f"no coordinator says whether there is a table {name!r}"
+    message = f"no coordinator could confirm whether table {name!r} exists"
     for item in items:
         item.last = Failure(Fate.NOT_SENT, KvCode.UNAVAILABLE, message)
     return items

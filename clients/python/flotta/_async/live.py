@@ -147,7 +147,7 @@ class AsyncLive(LiveRows[Key, V]):
         try:
             self._following = Background(partial(self._follow, self._known.set), self._interrupt)
             if not await self._known.wait(timeout_s):
-                text = f"the rows did not come within {timeout_s:g} s"
+                text = f"the rows did not arrive within {timeout_s:g} s"
                 raise UnavailableError(f"{text}: {self._trouble}" if self._trouble else text)
             self._current()  # raises the error that has ended it
             return self
@@ -189,7 +189,7 @@ class AsyncLive(LiveRows[Key, V]):
             while not self._closed.is_set() and process == os.getpid():
                 pause_s = PAUSE_S
                 try:
-                    await self._read_anew(on_known)
+                    await self._reload(on_known)
                 except (CompactedError, UnavailableError, RateLimitedError) as error:
                     self._trouble = str(error)
                 except FlottaError as error:
@@ -217,7 +217,7 @@ class AsyncLive(LiveRows[Key, V]):
                 self._end(end)
                 on_known()
 
-    async def _read_anew(self, on_known: Callable[[], None]) -> None:
+    async def _reload(self, on_known: Callable[[], None]) -> None:
         """Replace all rows, and follow their changes until the watch ends."""
         progress = WatchProgress(self._calls.table, self._prefix, present=True)
         self._watch = AsyncWatch(self._calls, progress)

@@ -74,7 +74,7 @@ class AsyncLockHeartbeat:
         if not self._held:
             self._changed.set()
 
-    def let_go_beside(self, held: Lease, work: Background) -> None:
+    def release_in_background(self, held: Lease, work: Background) -> None:
         """Leave out a lock whose acquisition failed, or whose release was cancelled. `work` releases it in the
         background."""
         self.remove(held)

@@ -119,12 +119,12 @@ class AsyncLocks(ABC):
     async def create_lock(self, namespace: str, key: str, ttl_ms: Duration | None = None) -> None:
         """Create a lock if it does not exist; an existing lock keeps its `ttl_ms`. With `ttl_ms`, a client loses the
         lock that long after acquiring it, unless `lock` renews it."""
-        await self._order("CreateLock", pb.CreateLockRequest, namespace, key, ttl_ms=ttl_ms)
+        await self._lock_call("CreateLock", pb.CreateLockRequest, namespace, key, ttl_ms=ttl_ms)
 
     async def create_rw_lock(self, namespace: str, key: str, ttl_ms: Duration | None = None) -> None:
         """Create a read-write lock, which can be held by many readers or by one writer. `ttl_ms` works as in
         `create_lock`."""
-        await self._order("CreateRWLock", pb.CreateLockRequest, namespace, key, ttl_ms=ttl_ms)
+        await self._lock_call("CreateRWLock", pb.CreateLockRequest, namespace, key, ttl_ms=ttl_ms)
 
     async def acquire_lock(self, namespace: str, key: str, timeout_ms: Duration | None = None) -> int:
         """Wait up to `timeout_ms` for the lock; None waits indefinitely. Returns the lock's token, or 0 on timeout.
@@ -158,7 +158,7 @@ class AsyncLocks(ABC):
     async def force_release_lock(self, namespace: str, key: str) -> bool:
         """Release the lock regardless of who holds it. Returns whether it was held. Read-write locks are not
         supported."""
-        found = await self._order("ForceReleaseLock", pb.ForceReleaseLockRequest, namespace, key)
+        found = await self._lock_call("ForceReleaseLock", pb.ForceReleaseLockRequest, namespace, key)
         return bool(found.released)
 
     def lock(
@@ -203,7 +203,7 @@ class AsyncLocks(ABC):
         try:
             return held.token if await self._take(held, wait_ms, write=write) else 0
         except BaseException:
-            self._give_up_beside(held)
+            self._give_up_in_background(held)
             raise
 
     async def _take(self, held: Lease, timeout_ms: int | None, *, write: bool = True) -> bool:
@@ -233,7 +233,7 @@ class AsyncLocks(ABC):
         while True:
             left_ms = most_ms if until_s is None else max(0, int((until_s - now_s()) * 1000))
             wait_ms = min(left_ms, most_ms)
-            found: pb.AcquireLockResponse = await self._order(
+            found: pb.AcquireLockResponse = await self._lock_call(
                 *(method, kind, held.namespace, held.key), wait_ms=wait_ms, timeout_ms=wait_ms, **fields
             )
             if found.acquired:
@@ -257,7 +257,7 @@ class AsyncLocks(ABC):
                 await self._release(held)
                 return
         metadata = (("primatomic-session", here.session),)
-        await self._order(method, pb.ReleaseLockRequest, **lock, metadata=metadata)
+        await self._lock_call(method, pb.ReleaseLockRequest, **lock, metadata=metadata)
 
     async def _release(self, held: Lease) -> None:
         if held.process != os.getpid():
@@ -266,29 +266,29 @@ class AsyncLocks(ABC):
             self._here().remove(held)
             held.on_lost.clear()
             held.lost = True
-            await self._let_go(held)
+            await self._send_release(held)
         except PrimatomicError:
             raise
         except BaseException:  # cancelled, or Ctrl-C
-            self._give_up_beside(held)
+            self._give_up_in_background(held)
             raise
 
-    async def _let_go(self, held: Lease) -> None:
+    async def _send_release(self, held: Lease) -> None:
         method = "ReleaseRWLock" if held.read_write else "ReleaseLock"
-        await self._order(method, pb.ReleaseLockRequest, held.namespace, held.key, metadata=held.metadata)
+        await self._lock_call(method, pb.ReleaseLockRequest, held.namespace, held.key, metadata=held.metadata)
 
     async def _give_up(self, held: Lease) -> None:
         """Release whatever the acquisition has reached: a place in the queue, the lock, or nothing."""
         try:
-            await self._let_go(held)
+            await self._send_release(held)
         except PrimatomicError:
             return  # the cluster releases the lock after a while of silence
 
-    def _give_up_beside(self, held: Lease) -> None:
+    def _give_up_in_background(self, held: Lease) -> None:
         """Do `_give_up` in the background."""
         held.on_lost.clear()
         held.lost = True
-        self._here().let_go_beside(held, Background(lambda: self._give_up(held)))
+        self._here().release_in_background(held, Background(lambda: self._give_up(held)))
 
     async def _release_all(self) -> None:
         """Release the locks of this event loop or process. Others keep theirs."""
@@ -302,7 +302,7 @@ class AsyncLocks(ABC):
         for held in await here.stop():
             held.lose()
             try:
-                await self._let_go(held)
+                await self._send_release(held)
             except (Unavailable, DeadlineExceeded):
                 return  # no gateway answers; the cluster releases the locks soon
             except PrimatomicError:
@@ -326,7 +326,7 @@ class AsyncLocks(ABC):
                 lease.confirm(sent_s)
         return [lease for lease in leases if lease.claim in lost]
 
-    async def _order(self, method: str, kind: Any, namespace: str, key: str, **fields: Any) -> Any:
+    async def _lock_call(self, method: str, kind: Any, namespace: str, key: str, **fields: Any) -> Any:
         fields |= {"namespace": namespace, "key": key}
         return await self._call(method, kind, methods=_LOCKS, changes=True, **fields)
 
@@ -360,7 +360,7 @@ class AsyncLockContext:
                 self._entered[lease] = current_caller()
                 return AsyncHeldLock(locks, lease)
         except BaseException:
-            locks._give_up_beside(lease)
+            locks._give_up_in_background(lease)
             self._entered.pop(lease, None)
             raise
         raise DeadlineExceeded(f"the lock {self.key!r} was not available within {self.timeout_ms} ms")

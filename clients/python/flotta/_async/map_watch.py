@@ -39,7 +39,7 @@ from flotta.transport.status import Code, RpcError
 FETCH_TIMEOUT_S = 1.5
 FETCH_PAUSE_S = 0.1
 GRACE_S = 3.0  # for coordinators that are just starting, before the first map
-PATIENCE_MS = 10**12  # a watch is tried again for as long as the client lives
+RETRY_FOR_MS = 10**12  # a watch is tried again for as long as the client lives
 
 _COORDINATOR = service(pb, "Coordinator")
 _LOG = logging.getLogger("flotta")
@@ -168,7 +168,7 @@ class AsyncMapWatch:
             reason = error.details if error.trailers.get("x-flotta-error") == OtherCluster.name else ""
         if reason and address not in self._logged:
             self._logged.add(address)
-            _LOG.error("the coordinator at %s is passed over: %s; correct the list", address, reason)
+            _LOG.error("the coordinator at %s is ignored: %s; correct the list", address, reason)
         return hint
 
     async def _ask(self, address: str) -> str | None:
@@ -190,14 +190,14 @@ class AsyncMapWatch:
     async def _follow(self) -> None:
         """Keep a watch open until `stop`, at one coordinator after the other."""
         address, successors = self._coordinators[0], dict(pairwise(dict.fromkeys(self._coordinators)))
-        attempts = Attempts(PATIENCE_MS)
+        attempts = Attempts(RETRY_FOR_MS)
         process = os.getpid()  # a forked child inherits greenlets
         while not self._stopping.is_set() and process == os.getpid():
             await self.fetch()
             version = self.current.version
             hint = await self._watch(address) if self._is_decided else ""
             if self.current.version > version:
-                attempts = Attempts(PATIENCE_MS)
+                attempts = Attempts(RETRY_FOR_MS)
             address = hint or successors.get(address, self._coordinators[0])
             await self._stopping.wait(attempts.next_pause_s())
 

@@ -96,7 +96,7 @@ class AsyncKeyCalls(Generic[V]):
             with suppress(VersionMismatchError):
                 if await self._calls.write(Delete(key, entry.version), attempts.left_s() * 1000) is not None:
                     return entry
-        raise UnavailableError("nothing was done: others changed the key until the time was up")
+        raise UnavailableError("nothing was done: other clients kept changing the key until the timeout")
 
     async def batch(
         self, operations: Iterable[AnyRequest], *, timeout_ms: Duration | None = None

@@ -9,37 +9,40 @@ Invariants:
 """
 
 from __future__ import annotations
+
 import copy
+import os
 import sys
 import threading
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+import time
+from collections.abc import Awaitable, Callable, Container, Iterable, Iterator
 from contextlib import contextmanager, nullcontext
 from dataclasses import replace
 from typing import Any, Generic, TypeVar
+
 from flotta_cluster.ranges import bounds_of
 from flotta_cluster.requests.row_digest import digest_of_rows
 from flotta_cluster.requests.txn_checks import STEPS_MAX
 from flotta_proto.flotta import txn_pb2 as pb
+
 from flotta._async import transactions
 from flotta._async.calls import AsyncCalls
-from flotta._async.primitives import cancellations, returned_by
+from flotta._async.primitives import Event, cancellations, current_caller, returned_by
 from flotta._async.scans import AsyncPager, AsyncScan
 from flotta._core import arguments
 from flotta._core.attempts import Attempts
 from flotta._core.interruptions import is_interruption
 from flotta._core.messages import entry_in, get_request, raise_unless_ok, scan_request, sizes
 from flotta._core.retries import nothing_written
-from flotta.errors import FlottaError, InternalError, InvalidArgumentError, OutcomeUnknownError, RateLimitedError, UnavailableError
+from flotta.errors import (
+    FlottaError,
+    InternalError,
+    InvalidArgumentError,
+    OutcomeUnknownError,
+    RateLimitedError,
+    UnavailableError,
+)
 from flotta.models import Consistency, Data, Duration, Entry, Get, V
-import time
-from collections.abc import Container
-from flotta._async.primitives import Event, current_caller
-from flotta.models import Entry
-import os
-from collections.abc import Callable
-from typing import Any
-from flotta._core.messages import raise_unless_ok
-from flotta.models import Data, Duration
 
 R = TypeVar("R")
 CONFLICTS_AT_ONCE = 3  # conflicts after which a function runs again without a pause
@@ -248,7 +251,7 @@ class AsyncTransaction(Generic[V]):
     def _new_attempts(self) -> Attempts:
         """For one request. Requests run concurrently, so they share only the deadline."""
         if self._attempts.is_over():
-            raise UnavailableError("nothing was done: the time was up before the transaction could commit")
+            raise UnavailableError("nothing was done: the transaction timed out before it could commit")
         return copy.copy(self._attempts)
 
     async def _run(self, function: Callable[[AsyncTransaction[Any]], Awaitable[R]]) -> R:
@@ -288,7 +291,7 @@ class AsyncTransaction(Generic[V]):
                 if self._ranges or len(self._read) > 1:
                     raise
                 # No gateway is left to ask, and a single get shows one moment.
-                unknown = "whether others changed what the function had read is unknown"
+                unknown = "it is unknown whether other clients changed what the function read"
                 error.add_note(f"{_NOT_WRITTEN}; {unknown}: {unreached}")
                 return True
             raise_unless_ok(response.status)

@@ -5,15 +5,19 @@ All keys and ranges of a transaction must be in one shard. The cluster refuses a
 """
 
 from __future__ import annotations
+
 import copy
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
-from typing import Any
+from typing import Any, cast
+
 from flotta_cluster.hashing import table_key_hash, table_of
 from flotta_cluster.ranges import bounds_of
 from flotta_cluster.requests.txn_checks import STEPS_MAX
+from flotta_cluster.values import python_of, value_of
 from flotta_proto.flotta import txn_pb2 as pb
 from flotta_proto.kvdb.gateway_pb2 import Status
+
 from flotta._async.calls import AsyncCalls
 from flotta._async.primitives import run_all
 from flotta._async.scans import AsyncPager, AsyncScan
@@ -21,20 +25,13 @@ from flotta._core import arguments
 from flotta._core.attempts import Attempts
 from flotta._core.messages import raise_unless_ok, scan_request
 from flotta._core.retries import raise_in_doubt, renewed_id
-from flotta.errors import AlreadyExistsError, FlottaError, InvalidArgumentError, OutcomeUnknownError
-from flotta.models import Data, Delete, Duration
-from flotta.transport.methods import Method, service
-from collections.abc import Iterable, Sequence
-from typing import Any, cast
-from flotta_cluster.values import python_of, value_of
-from flotta._core.messages import raise_unless_ok
 from flotta._core.tracing import add_trace
-from flotta.errors import FlottaError, InternalError, InvalidArgumentError, OutcomeUnknownError
-from flotta.models import Call, Duration
-from flotta.transport.methods import service
+from flotta.errors import AlreadyExistsError, FlottaError, InternalError, InvalidArgumentError, OutcomeUnknownError
+from flotta.models import Call, Data, Delete, Duration
+from flotta.transport.methods import Method, service
 
 COMMIT = service(pb, "Transactions", "transactions")["Commit"]
-_CLEAR = service(pb, "Ranges", "deletions of whole ranges")["Clear"]
+_CLEAR = service(pb, "Ranges", "range deletions")["Clear"]
 
 SHARDS_AT_ONCE = 16
 CHUNK_ROWS = 500
@@ -42,7 +39,7 @@ TXN_ROWS_MAX = 10_000
 
 _FUNCTIONS = service(pb, "Functions", "functions")
 
-_RESULT_TOO_LARGE = "the call was done, but its result did not fit into one response with those of the others"
+_RESULT_TOO_LARGE = "the call succeeded, but its result did not fit in the response with the other results"
 
 
 async def commit(calls: AsyncCalls, txn: pb.Txn, attempts: Attempts) -> pb.CommitResponse:
@@ -249,7 +246,7 @@ async def invoke_many(calls: AsyncCalls, given: Iterable[Call], timeout_ms: Dura
         safe = ids is not None
         answer = await cluster.exchange(_FUNCTIONS["CallMany"], batch, attempts, changes=True, safe=safe)
         if len(answer.results) != len(positions):
-            raise InternalError(f"the gateway gave {len(answer.results)} results for {len(positions)} calls")
+            raise InternalError(f"the gateway returned {len(answer.results)} results for {len(positions)} calls")
         return cast("Sequence[pb.CallResponse]", answer.results)
 
     def settle(position: int, response: pb.CallResponse) -> tuple[Any, bool]:

@@ -110,7 +110,7 @@ class AsyncWatch(Generic[V]):
         """The count to return to if an exception keeps the next change from the program. Only the outermost frame can
         know that, so each public method does it."""
         if self._is_awaited:  # both would receive the same changes
-            raise InvalidArgumentError("another loop already waits for changes of this watch: give each loop its own")
+            raise InvalidArgumentError("another loop is already waiting on this watch: use one watch per loop")
         return self._progress.given
 
     async def _next(self, until_s: float) -> Change[Any] | None:
@@ -193,7 +193,7 @@ class AsyncWatch(Generic[V]):
                 return
             except (UnavailableError, RateLimitedError) as error:
                 if not self._is_searching and not self._is_over():
-                    _LOG.warning("a watch of table %s waits for a gateway: %s", self._progress.table, error)
+                    _LOG.warning("a watch of table %s is waiting for a gateway: %s", self._progress.table, error)
                 self._is_searching = True
                 self._next_search_s = time.monotonic() + PAUSE_S
 
@@ -238,7 +238,7 @@ class AsyncWatch(Generic[V]):
                 return None
             if self._has_heard and self._silent_s() < SILENT_S:
                 return None
-            trouble = UnavailableError(f"the gateway at {address} said nothing for {self._silent_s():.1f} s")
+            trouble = UnavailableError(f"the gateway at {address} sent nothing for {self._silent_s():.1f} s")
         self._drop()
         cast("AsyncGateways", self._gateways).turn_from(address)
         return trouble

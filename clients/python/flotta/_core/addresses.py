@@ -34,7 +34,7 @@ def parse(text: object, port: int) -> tuple[str, ...]:
     parts = [part.strip() for part in text.strip().removeprefix(SCHEME).rstrip("/").split(",")]
     found = tuple(_one(part.removeprefix(SCHEME), port) for part in parts if part)
     if not found:
-        raise AddressError('there is not an address; write "host:port"')
+        raise AddressError('no address was given; write "host:port"')
     return found
 
 

@@ -37,10 +37,10 @@ def data(name: str, given: object) -> bytes:
     if type(given) is bytes:  # nearly always, so it comes first
         return given
     if isinstance(given, str):
-        return _utf8(name, given, "; give it as bytes")
+        return _utf8(name, given, "; pass it as bytes")
     if isinstance(given, _BYTES):
         return bytes(given)
-    empty = '; write "" if it is to be empty' if given is None else ""
+    empty = '; write "" for an empty one' if given is None else ""
     if given is not None and name.startswith(("value", "the value")):
         empty = f"; a typed table stores other values: client.table(name, {type(given).__name__})"
     raise InvalidArgumentError(f"{name} is {_shown(given)}; it must be str or bytes{empty}")
@@ -260,7 +260,7 @@ def wait_ms(name: str, given: Duration) -> int:
 
 def version(given: int | None) -> int | None:
     """The value of `if_version`. None: no condition. 0: the key must not exist."""
-    wanted = "a version, 0 for a key that is not there, or None for no condition"
+    wanted = "a version, 0 for a missing key, or None for no condition"
     return None if given is None else _whole("if_version", given, wanted, most=UINT64_MAX)
 
 

@@ -135,18 +135,18 @@ def answer_to(operation: Operation, response: Response) -> Response:
     status = response.status
     if isinstance(response, pb.GetResponse):
         if status.code == pb.Status.OK:
-            message = f"if_version is 0, and the key has version {response.kv.version}"
+            message = f"if_version is 0, but the key has version {response.kv.version}"
             status = pb.Status(code=pb.Status.VERSION_MISMATCH, message=message, shard_id=status.shard_id)
         return pb.DeleteResponse(status=status)
     if status.code == pb.Status.ALREADY_EXISTS and isinstance(operation, Put) and not operation.if_absent:
-        status.code, status.message = pb.Status.VERSION_MISMATCH, "if_version is 0, and there is such a key"
+        status.code, status.message = pb.Status.VERSION_MISMATCH, "if_version is 0, but the key exists"
     return response
 
 
 def response_of(result: kv_pb2.BatchResult) -> Response:
     name = result.WhichOneof("response")
     if name is None:
-        raise errors.InternalError("the gateway answered an item of the batch with nothing")
+        raise errors.InternalError("the gateway returned an empty response for a batch item")
     response: Response = getattr(result, name)
     return response
 

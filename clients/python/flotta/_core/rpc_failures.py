@@ -27,7 +27,7 @@ _PLAIN = {
     "speaks HTTP/1": "what listens there speaks HTTP/1, as the admin service does; name the port of a gateway",
     "certificate is not valid for": "its certificate is for another name; use an address that the certificate has, or "
     "set tls_server_name to a name in it",
-    "CERTIFICATE_VERIFY_FAILED": "no authority in tls_ca_file signed its certificate (CERTIFICATE_VERIFY_FAILED); use "
+    "CERTIFICATE_VERIFY_FAILED": "no CA in tls_ca_file signed its certificate (CERTIFICATE_VERIFY_FAILED); use "
     "the CA file of this cluster",
     "WRONG_VERSION_NUMBER": "it does not use TLS; leave out tls_ca_file",
 }
@@ -79,7 +79,7 @@ def raise_transport(
     code, details = error.code, error.details
     if in_doubt and code in _PROVE_NOTHING:
         raise errors.OutcomeUnknownError(
-            f"an earlier attempt may have been carried out; the gateway at {address} refused its repeat: {details}"
+            f"an earlier attempt may have been carried out; the gateway at {address} refused the retry: {details}"
         ) from error
     if code is Code.RESOURCE_EXHAUSTED and "larger than" in details:
         if sizes := _OVERSIZE.search(details):
@@ -88,7 +88,7 @@ def raise_transport(
     if code is Code.RESOURCE_EXHAUSTED:
         raise errors.RateLimitedError(details) from error
     if code is Code.DEADLINE_EXCEEDED and "Deadline Exceeded" in details:  # the client's own deadline
-        details = "the time for the call is over; `flotta status` says whether a quorum is lost"
+        details = "the call timed out; run `flotta status` to check for a lost quorum"
     if is_refusal(error) and not in_doubt and not changes:
         raise errors.UnavailableError(f"the gateway at {address} cannot serve this now: {details}") from error
     if code in UNANSWERED:
@@ -100,7 +100,7 @@ def raise_transport(
             details = _FIELD.sub(lambda found: _ARGUMENTS[found[1]], details)
         raise kind(details) from error
     if code is Code.UNIMPLEMENTED and later:
-        raise errors.InvalidArgumentError(f"the gateway at {address} knows no {later}; upgrade it") from error
+        raise errors.InvalidArgumentError(f"the gateway at {address} does not support {later}; upgrade it") from error
     if code is Code.UNIMPLEMENTED:
         raise errors.InvalidArgumentError(f"what listens at {address} is not a Flotta gateway: {details}") from error
     raise errors.InternalError(f"the gateway at {address} answered {code.name}: {details}") from error

@@ -21,7 +21,7 @@ from flotta_proto.kvdb.gateway_pb2 import Status
 
 from flotta._core.messages import Request, Response
 
-_TELLING = (Status.OK, Status.NOT_FOUND, Status.ALREADY_EXISTS, Status.VERSION_MISMATCH)
+_DATA_DEPENDENT = (Status.OK, Status.NOT_FOUND, Status.ALREADY_EXISTS, Status.VERSION_MISMATCH)
 """Codes of answers that depend on the rows of the shard."""
 
 
@@ -52,7 +52,7 @@ class SessionRevisions:
         code, count, revision = response.status.code, response.shard_count, response.revision
         if code in (Status.TIMEOUT, Status.INTERNAL) and not isinstance(request, pb.GetRequest):
             self.forget(request.key)
-        if code in _TELLING:
+        if code in _DATA_DEPENDENT:
             table_id = table_of(response.status.shard_id)
             index = table_key_hash(table_id, request.key) % (count or 1)
             if not count or not revision or response.status.shard_id != shard_name(table_id, index):

@@ -52,7 +52,7 @@ class TokenFile:
             token, self._trouble = self._read(self._path), ""
         except InvalidArgumentError as error:
             if str(error) != self._trouble:
-                _LOG.error("the replaced token cannot be used; the old one stays in force: %s", error)
+                _LOG.error("the replaced token cannot be used; keeping the old one: %s", error)
             self._trouble = str(error)
             return
         if token != self._token:

@@ -51,7 +51,7 @@ class WatchProgress:
 
     def __init__(self, table: str, prefix: bytes = b"", *, after: bytes | None = None, present: bool = False) -> None:
         if present and after is not None:
-            raise InvalidArgumentError("present and after contradict each other: give one of them")
+            raise InvalidArgumentError("present and after are mutually exclusive: pass only one")
         self.table = table
         self.given = 0
         self._prefix = prefix
@@ -179,7 +179,7 @@ def _shard_of(one: pb.Change | pb.ShardPosition) -> _Shard:
 def _position_in(token: bytes) -> pb.Position:
     if not token:
         raise InvalidArgumentError(
-            "after is empty: that watch ended before it had told all present rows; begin anew with present=True"
+            "after is empty: that watch ended before it delivered all existing rows; start again with present=True"
         )
     try:
         found = pb.Position.FromString(token)

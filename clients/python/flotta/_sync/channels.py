@@ -189,7 +189,7 @@ class Channels:
         try:
             tls.refresh()
         except TlsError as error:
-            _LOG.error("the replaced TLS files cannot be used; the old ones stay in force: %s", error)
+            _LOG.error("the replaced TLS files cannot be used; keeping the old ones: %s", error)
         if (generation := tls.generation) != self._generation:  # another client may have refreshed the same files
             self._retire(*Kind)
             self._generation = generation

@@ -41,7 +41,7 @@ class _Unnamed(str):
 
 
 class _NoGateway(str):
-    """The address in a smart client, which shows no token of a credential."""
+    """The address in a smart client, which sends no credential token."""
 
 
 class _Unset(int):
@@ -56,28 +56,28 @@ TABLE_TIMEOUT_MS = 30_000  # the shards of a new table have to elect their leade
 
 
 class Client(Table[bytes]):
-    """A connection to a cluster through its gateways. `smart` makes one that needs no gateway.
+    """A client that connects to a cluster through its gateways. See `smart` for one that needs no gateway.
 
     Use it as `with Client("host:7000") as client`.
 
-    An address is `host` or `host:port`. With several addresses, the client talks to one gateway, and fails over to the
-    next when that one does not answer. The first may also be a URL, over which other arguments win:
-    `flottas://TOKEN@a:7000,b:7000?ca=ca.pem&timeout_ms=500`. Without an address, the client uses the first that is set
-    of FLOTTA_URL, FLOTTA_GATEWAY, and the cluster that `flotta dev` runs in the directory FLOTTA_DATA; otherwise
-    localhost:7000.
+    An address is `host` or `host:port`. Given several addresses, the client uses one gateway and fails over to the next
+    if it stops responding. The first argument may also be a URL, such as
+    `flottas://TOKEN@a:7000,b:7000?ca=ca.pem&timeout_ms=500`; the other arguments override it. Without an address, the
+    client tries FLOTTA_URL, FLOTTA_GATEWAY, and the `flotta dev` cluster in the directory FLOTTA_DATA, in that order.
+    If none is set, it uses localhost:7000.
 
-    `timeout_ms` is the longest time of a call that has no timeout of its own.
+    `timeout_ms` is the default timeout for calls.
 
-    `idempotent_writes`: writes carry an id by which the cluster recognises them. So a write whose answer was lost can
-    be sent again, and is done once. With False, such a write raises OutcomeUnknownError, unless it has a `request_id`
-    of yours.
+    With `idempotent_writes`, each write carries an id that the cluster uses for deduplication, so a write whose
+    response was lost is retried and applied only once. If False, such a write raises OutcomeUnknownError unless you
+    gave it a `request_id`.
 
-    `tls` makes the client speak TLS: `TlsFiles(ca_file=…)`, with `cert_file` and `key_file` if the gateways require a
+    `tls` enables TLS: pass `TlsFiles(ca_file=…)`, and add `cert_file` and `key_file` if the gateways require a client
     certificate. When the files are replaced, new connections use the new ones.
 
-    `token` is the token of a credential, or a function that returns it, for tokens that expire. Without it, the client
-    uses FLOTTA_TOKEN, or the file that FLOTTA_TOKEN_FILE names. Calls that the credential does not allow raise
-    PermissionDeniedError.
+    `token` is a credential's token or, for tokens that expire, a function that returns one. It defaults to
+    FLOTTA_TOKEN, or to the contents of the file named by FLOTTA_TOKEN_FILE. Calls that the credential does not permit
+    raise PermissionDeniedError.
     """
 
     _locks: ClientLocks | None = None  # until the first `lock`
@@ -111,12 +111,13 @@ class Client(Table[bytes]):
         idempotent_writes: bool = True,
         tls: TlsFiles | None = None,
     ) -> Self:
-        """A client that needs no gateway. It follows the shard map of the coordinators, and sends each request to the
-        leader of its shard, or an EVENTUAL read to any replica.
+        """Create a client that bypasses the gateways. It follows the coordinators' shard map and sends each request
+        straight to the shard's leader; EVENTUAL reads go to any replica.
 
-        It is a part of the cluster: it must reach all nodes, and know the internal token. It has `get`, `put`,
-        `delete`, `batch` and `session`, also for each `table`. All other requests need a gateway, also those that
-        manage tables. Without an address it uses FLOTTA_COORDINATORS, the cluster in FLOTTA_DATA, or localhost:9001.
+        A smart client acts as part of the cluster: it needs the internal token and network access to all nodes. It
+        supports `get`, `put`, `delete`, `batch` and `session`, on any `table`. Everything else, including table
+        management, needs a gateway. Without an address it uses FLOTTA_COORDINATORS, the cluster in FLOTTA_DATA, or
+        localhost:9001.
         """
         from flotta._sync.leaders import Leaders  # most programs have a gateway
 
@@ -135,16 +136,17 @@ class Client(Table[bytes]):
         self.close()
 
     def close(self) -> None:
-        """Close the connections of this event loop or process. Calls that wait on them fail, and later calls raise
-        UnavailableError until the client is entered again. Other event loops or processes keep their connections.
-        Locks that this event loop or process holds are released first."""
+        """Release the locks held by this event loop or process, then close its connections. Pending calls fail, and
+        later calls raise UnavailableError until the client is entered again. Other event loops or processes keep their
+        connections."""
         if self._locks is not None:
             self._locks._release_all()
         self._calls.connections.close()
 
     def ping(self) -> bool:
-        """Return True once a gateway says that it serves; for a smart client, once there is a shard map.
-        UnavailableError if none is reached or serves, or OutcomeUnknownError if one does not answer in time."""
+        """Return True once a gateway reports that it is serving or, for a smart client, once it has a shard map. Raises
+        UnavailableError if no gateway is reachable and serving, or OutcomeUnknownError if one does not respond in
+        time."""
         self._calls.cluster.ping(self._calls.attempts(None))
         return True
 
@@ -164,12 +166,12 @@ class Client(Table[bytes]):
     def table(self, name: str, values: Any) -> Table[Any]: ...
 
     def table(self, name: str, values: Any = bytes) -> Table[Any]:
-        """The table called `name`, with the same calls for its keys. Nothing is sent yet. If there is no such table,
-        those calls raise NoTableError.
+        """Return a handle for the table called `name`, with the same key/value methods as the client. This sends no
+        request; if the table does not exist, the handle's methods raise NoTableError.
 
-        `values` is the type of its values, or a `Codec`. `str` is stored as UTF-8, and all other types as
-        JSON: dataclasses, pydantic models, `int`, `dict`, `list[Order]`. A stored value that does not fit raises
-        DecodeError.
+        `values` is the type of the table's values, or a `Codec`. `str` is stored as UTF-8 and all other types as JSON:
+        dataclasses, pydantic models, `int`, `dict`, `list[Order]`. Reading a stored value that does not match the type
+        raises DecodeError.
         """
         return Table(self._calls.of_table(arguments.table(name), values_of(values)))
 
@@ -181,12 +183,12 @@ class Client(Table[bytes]):
         ttl_ms: Duration | None = None,
         on_lost: Callable[[], object] | None = None,
     ) -> LockBlock:
-        """Hold a lock for a block: `with client.lock("nightly-report") as held`.
+        """Hold a lock for the duration of a block: `with client.lock("nightly-report") as held`.
 
-        LockTimeoutError if it is not available within `timeout_ms`; None waits without a limit, 0 not at all. The lock
-        is renewed during the block. If the program stops renewing it, others get it after 10 s, or after `ttl_ms` if
-        that is less. `on_lost` is called once, without arguments, if the client finds that others may have the lock.
-        The end of the block raises LockLostError if the lock was lost. Locks are not reentrant.
+        Raises LockTimeoutError if the lock is not acquired within `timeout_ms`; None waits indefinitely, and 0 does not
+        wait. The lock is renewed while the block runs. If renewals stop, it expires after 10 s, or after `ttl_ms` if
+        that is shorter. `on_lost` is called once, with no arguments, if the client detects that another client may hold
+        the lock. Leaving the block raises LockLostError if the lock was lost. Locks are not reentrant.
         """
         from flotta._sync.client_locks import ClientLocks  # most programs take no locks
 
@@ -203,17 +205,19 @@ class Client(Table[bytes]):
         exist_ok: bool = False,
         timeout_ms: Duration = TABLE_TIMEOUT_MS,
     ) -> TableInfo:
-        """Create a table, and return once it can be used. AlreadyExistsError if there is one with that name.
+        """Create a table and wait until it is ready. Raises AlreadyExistsError if the name is taken.
 
-        `replicas` is the number of copies of each shard. None: the setting of the coordinators, by default 3, and 1
-        under `flotta dev`. With fewer nodes there are fewer copies until nodes are added; `replicas_now` of the answer
-        tells how many.
+        `replicas` is the replication factor of each shard. None uses the coordinators' setting, which defaults to 3 (1
+        under `flotta dev`). If the cluster has too few nodes, shards have fewer replicas until nodes are added; see
+        `replicas_now` in the result.
 
-        `tags`: the part of a key between the first `{` and the next `}` decides its shard. Example: `{ann}:name` and
-        `{ann}:age` are always in the same shard, so one transaction can change both. This cannot be changed later.
+        `tags` enables hash tags: the part of a key between the first `{` and the next `}` determines its shard. For
+        example, `{ann}:name` and `{ann}:age` are always in the same shard, so one transaction can change both. This
+        option cannot be changed later.
 
-        `exist_ok`: return the table if it exists, which needs only the permission to read it. Its shards and
-        replicas may differ from those given; if it lacks the `tags` that are asked for, AlreadyExistsError.
+        With `exist_ok`, an existing table is returned, which requires only read permission on it. Its shard and replica
+        counts may differ from the arguments. AlreadyExistsError is still raised if you ask for `tags` and the table
+        does not have them.
         """
         from flotta._sync import table_admin  # most programs manage no tables
 
@@ -230,12 +234,11 @@ class Client(Table[bytes]):
         value_bytes_max: int | None = None,
         timeout_ms: Duration = TABLE_TIMEOUT_MS,
     ) -> TableInfo:
-        """Change options of a table, and return once every live node enforces them. Options that are None stay as they
-        are.
+        """Change a table's options and wait until every live node enforces them. Options left as None are unchanged.
 
-        `read_only`: writes raise PreconditionFailedError; rows still expire. `value_bytes_max`: larger values raise
-        PayloadTooLargeError; 0 removes the limit of the table, and that of the cluster remains. NoTableError if there
-        is no such table.
+        With `read_only`, writes raise PreconditionFailedError; rows still expire. Values larger than `value_bytes_max`
+        raise PayloadTooLargeError; 0 removes the table's limit, leaving only the cluster's. Raises NoTableError if the
+        table does not exist.
         """
         from flotta._sync import table_admin
 
@@ -243,14 +246,14 @@ class Client(Table[bytes]):
         return table_admin.info_of(done.table)
 
     def drop_table(self, name: str, *, timeout_ms: Duration = TABLE_TIMEOUT_MS) -> None:
-        """Delete a table with all its rows. Returns once its name is free; nodes delete the rows afterwards.
-        NoTableError if there is no such table."""
+        """Delete a table and all its rows. Returns once the name can be reused; nodes delete the rows in the
+        background. Raises NoTableError if the table does not exist."""
         from flotta._sync import table_admin
 
         table_admin.drop(self._calls, name, timeout_ms)
 
     def tables(self, *, timeout_ms: Duration | None = None) -> list[TableInfo]:
-        """The tables that the client may read, ordered by name."""
+        """List the tables that the client may read, sorted by name."""
         from flotta._sync import table_admin
 
         return [table_admin.info_of(one) for one in table_admin.listed(self._calls, timeout_ms)]

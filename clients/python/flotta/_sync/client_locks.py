@@ -29,9 +29,9 @@ _HOLDERS = service(pb, "HolderService", "client.lock")
 
 
 class HeldLock:
-    """A lock during the block of `client.lock`.
+    """The lock held inside a `client.lock` block.
 
-    `name` is the name of the lock. `token` is a fencing token: it is greater than that of every earlier holder.
+    `name` is the lock's name. `token` is a fencing token: it is greater than the token of every earlier holder.
     """
 
     def __init__(self, held: locks.HeldLock) -> None:
@@ -41,8 +41,8 @@ class HeldLock:
 
     @property
     def is_held(self) -> bool:
-        """Whether this client still holds the lock. It turns false before another client can get the lock, unless the
-        lock is released by force."""
+        """Whether this client still holds the lock. Becomes False before another client can acquire the lock, unless
+        the lock is force-released."""
         return self._held.is_held
 
     def __repr__(self) -> str:
@@ -97,9 +97,9 @@ class ClientLocks(primatomic.Client):
     def create_lock(self, namespace: str, key: str, ttl_ms: Duration | None = None) -> None:
         """Nothing to do: the acquisition creates the lock."""
 
-    def _order(self, method: str, kind: Any, namespace: str, key: str, **fields: Any) -> Any:
+    def _lock_call(self, method: str, kind: Any, namespace: str, key: str, **fields: Any) -> Any:
         if method != "AcquireLock":
-            return super()._order(method, kind, namespace, key, **fields)
+            return super()._lock_call(method, kind, namespace, key, **fields)
         fields |= {"namespace": namespace, "key": key}
         return self._call("AcquireTransientLock", kind, methods=_HOLDERS, changes=True, **fields)
 

@@ -22,8 +22,8 @@ _Reader = Callable[[pb.StepResult], Any]
 
 
 class Conditional(Generic[V]):
-    """A conditional commit, as `Table.conditional` returns it. Each method adds a condition or a step, and returns the
-    builder. Each step adds one item to the `results` of the outcome. All keys must be in one shard."""
+    """A builder for a conditional commit, returned by `Table.conditional`. Each method adds a condition or a step and
+    returns the builder. Each step adds one item to the outcome's `results`. All keys must be in the same shard."""
 
     def __init__(self, calls: Calls) -> None:
         self._calls = calls
@@ -40,17 +40,17 @@ class Conditional(Generic[V]):
         return self._require("!=", key=arguments.one_key(key))
 
     def if_empty(self, prefix: Data = b"", *, start: Data = b"", end: Data = b"") -> Self:
-        """No key may begin with `prefix` and lie in [start, end)."""
+        """No key that starts with `prefix` may exist in [start, end)."""
         return self._require("!=", **_range(prefix, start, end))
 
     def if_version(self, key: Data, version: int, relation: Relation = "==") -> Self:
-        """The key's version must have this relation to `version`. A missing key has version 0."""
+        """The key's version must compare to `version` as `relation` specifies. A missing key has version 0."""
         given = arguments.size("version", version)
         return self._require(relation, key=arguments.one_key(key), target=pb.Compare.VERSION, version=given)
 
     def if_value(self, key: Data, value: V | Data, relation: Relation = "==") -> Self:
-        """The key must exist, and its stored bytes must have this relation to those of `value`. Numbers and JSON do
-        not sort by their bytes, so they take only `==` and `!=`."""
+        """The key must exist, and its stored bytes must compare to those of `value` as `relation` specifies. Numbers
+        and JSON do not sort bytewise, so they support only `==` and `!=`."""
         if relation in ("<", ">") and (values := self._calls.values) is not None and not values.is_ordered:
             raise InvalidArgumentError(
                 f"relation {relation} compares bytes, by which values of {values.name} do not sort"
@@ -59,12 +59,12 @@ class Conditional(Generic[V]):
         return self._require(relation, key=arguments.one_key(key), target=pb.Compare.VALUE, value=data)
 
     def otherwise(self) -> Self:
-        """The steps that follow are done if a condition does not hold, instead of those before."""
+        """Start the else branch: if any condition fails, the steps after this call run instead of those before it."""
         self._branch = False
         return self
 
     def get(self, key: Data) -> Self:
-        """Result: the entry, or None. Steps see what earlier ones have written."""
+        """Result: the entry, or None. Each step sees the writes of earlier steps."""
         return self._add(self._first, get=pb.GetStep(key=arguments.one_key(key)))
 
     def scan(
@@ -105,13 +105,14 @@ class Conditional(Generic[V]):
         return self._add(lambda result: result.number, add=step)
 
     def touch(self, key: Data, *, ttl_ms: Duration) -> Self:
-        """Give the key another TTL; 0: none. Result: whether it exists."""
+        """Set the key's TTL; 0 removes it. Result: whether the key exists."""
         step = pb.TouchStep(key=arguments.one_key(key), ttl_ms=arguments.ttl_ms(ttl_ms))
         return self._add(lambda result: bool(result.count), touch=step)
 
     def commit(self, *, timeout_ms: Duration | None = None) -> Outcome:
-        """Check the conditions and do the steps of one branch, atomically and exactly once. If any step writes, the
-        results may have 1 MiB. A result that cannot be decoded is a DecodeError, since the commit is done."""
+        """Check the conditions and run one branch, atomically and exactly once. If any step writes, the results are
+        limited to 1 MiB. A result that cannot be decoded is returned as a DecodeError rather than raised, because the
+        commit has already been applied."""
         response = transactions.commit(self._calls, self._txn, self._calls.attempts(timeout_ms))
         pairs = zip(self._readers[response.succeeded], response.results, strict=True)
         return Outcome(response.succeeded, [_result(*pair) for pair in pairs], response.version)

@@ -59,7 +59,7 @@ class Gateways:
         """Return once a gateway says that it serves."""
         while self.exchange(HEALTH, ASK, attempts) != SERVING:
             if not self.rest(attempts):
-                raise UnavailableError(f"the gateway at {self._address} says that it does not serve")
+                raise UnavailableError(f"the gateway at {self._address} reports that it is not serving")
 
     def call(self, table: str, request: Request, attempts: Attempts) -> Response:
         """The response to a request about one key."""
@@ -73,7 +73,7 @@ class Gateways:
         return response
 
     def call_many(self, table: str, requests: Sequence[Request], attempts: Attempts) -> list[Response]:
-        """The response to each request of a batch, in their order."""
+        """The response to each request of a batch, in order."""
         items = [kv_pb2.BatchItem(**{_METHODS[type(one)].lower(): cast("Any", one)}) for one in requests]
         if table == DEFAULT_TABLE:
             answer = self.exchange(_DEFAULT_TABLE["Batch"], kv_pb2.BatchRequest(items=items), attempts, requests)
@@ -81,7 +81,7 @@ class Gateways:
             batch = kv_tables_pb2.BatchRequest(table=table, items=items)
             answer = self.exchange(_NAMED_TABLE["Batch"], batch, attempts, requests, table=table)
         if len(answer.results) != len(requests):
-            raise InternalError(f"the gateway gave {len(answer.results)} results for {len(requests)} requests")
+            raise InternalError(f"the gateway returned {len(answer.results)} results for {len(requests)} requests")
         return [response_of(result) for result in answer.results]
 
     def scan(self, table: str, request: kv_pb2.ScanRequest, attempts: Attempts) -> Any:
@@ -144,7 +144,7 @@ class Gateways:
                         continue
                     raise self._not_reached(address, error, attempts.in_doubt) from None
                 if not error.was_sent and not attempts.in_doubt:
-                    raise UnavailableError(f"the gateway at {address} took no request in time") from error
+                    raise UnavailableError(f"the gateway at {address} did not accept the request in time") from error
                 if not (safe and all(map(is_repeatable, requests)) and error.code in LOST):
                     if (attempts.in_doubt or outlasts_overload) and is_overload(error) and self.rest(attempts):
                         continue  # only an answer ends the doubt

@@ -3,18 +3,20 @@
 reads go to any replica of the shard, all other requests to its leader if one is known.
 
 Invariants:
-- Requests of a batch about one key are sent one after the other, in their order. If the outcome of one is unknown, or
-  it could still succeed when it is sent again, the later ones about that key are not sent.
+- Requests of a batch about one key are sent one at a time, in order. If the outcome of one is unknown, or it could
+  still succeed when it is sent again, the later ones about that key are not sent.
 - A request that follows a node's hint carries no epoch: the node checks that it owns the key.
 - A table counts as missing only if it is not on a map that was asked for after the call began: the table may be new.
 """
 
 from __future__ import annotations
 
+import itertools
+import math
 import random
 import time
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, NoReturn
 
@@ -23,6 +25,8 @@ from flotta_cluster.cluster_ids import cluster_metadata
 from flotta_cluster.errors import KvCode, NoTable
 from flotta_cluster.retry import Failure, Fate
 from flotta_cluster.shard_map import Route, TableRoutes
+from flotta_proto.flotta import storage_pb2
+from flotta_proto.flotta.storage_pb2 import Operation, OperationFrame, Reply
 from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_runtime.clock import SYSTEM_CLOCK
 from flotta_runtime.tls.process_tls import Tls
@@ -30,25 +34,134 @@ from flotta_runtime.tls.process_tls import Tls
 from flotta._core.attempts import Attempts
 from flotta._core.messages import Request, Response
 from flotta._core.routing import Item, Outcome, item_of, settle
-from flotta._sync.channels import CLOSED, Channels
+from flotta._sync.channels import CLOSED, Channels, Stream
 from flotta._sync.map_watch import MapWatch
-from flotta._sync.node_stream import NodeStream
-from flotta._sync.primitives import Lock, run_all
+from flotta._sync.primitives import Background, Event, Lock, run_all
 from flotta.errors import CertificateError, InvalidArgumentError, UnavailableError
-from flotta.transport.status import not_sent
+from flotta.transport.calls import Kind, Metadata, Rpc
+from flotta.transport.dial import CONNECT_S
+from flotta.transport.methods import service
+from flotta.transport.status import Code, RpcError, lost, not_sent
 
 ATTEMPT_TIMEOUT_S = 1.5  # for a request that may be sent again
 TOKEN_HEADER = "x-kvdb-internal-token"
 CHECKS = ("x-flotta-checks", "credentials")
 """Without this, nodes refuse tables that `anonymous` may not write. A smart client has no credential to check: its
-internal token gives it all rights."""
+internal token gives it all permissions."""
 _DECIDED = (
     *(Status.OK, Status.NOT_FOUND, Status.ALREADY_EXISTS, Status.VERSION_MISMATCH, Status.PRECONDITION_FAILED),
     *(Status.INVALID_ARGUMENT, Status.PAYLOAD_TOO_LARGE),
 )
-"""Codes after which later requests about the same key go on."""
+"""Codes after which later requests about the same key are still sent."""
 
 _Sent = tuple[Item, Route]
+
+_EXECUTE = service(storage_pb2, "Shards")["Execute"]
+GREETING = "x-flotta-accepted"
+GREETING_TIMEOUT_S = 1.5
+FRAME_BYTES_MAX = 1 << 20  # a larger request gets a frame of its own
+
+
+def next_frame(unsent: dict[int, Operation]) -> bytes | None:
+    """Take the first requests. One may also be on its way to another node, so numbers are set only in the frame."""
+    frame, total = OperationFrame(), 0
+    for number, request in unsent.copy().items():
+        total += request.ByteSize()
+        if frame.operations and total > FRAME_BYTES_MAX:
+            break
+        if unsent.pop(number, None) is not None:
+            frame.operations.append(request)
+            frame.operations[-1].call = number
+    return frame.SerializeToString() if frame.operations else None
+
+
+class NodeStream:
+    """One stream of requests to a storage node, shared by all calls. It starts connecting when it is created.
+
+    Invariants:
+    - Nothing is sent before the node's greeting, so a stream that the node refuses leaves no request in doubt.
+    - Each request gets one outcome: the node's reply, or an error that says whether the node may have the request.
+    - When the stream ends, all calls that wait on it are woken.
+    """
+
+    def __init__(self, channels: Channels, address: str, metadata: Metadata) -> None:
+        self._waiting: dict[int, Callable[[Reply | None], None]] = {}  # None: the stream has ended
+        self._unsent: dict[int, Operation] = {}  # a caller that gives up removes its own
+        self._stream: Stream | None = None
+        self._numbers = itertools.count(1)
+        self._greeted = Event()
+        self.ended = ""  # the reason, once the stream has ended
+        self.leaving = False
+        self._background = Background(partial(self._read, channels, address, metadata), self._cancel)
+
+    @property
+    def usable(self) -> bool:
+        return not (self.ended or self.leaving)
+
+    def stop(self) -> None:
+        """End the stream; the outcome of requests that wait for a reply is unknown."""
+        self._background.stop()
+
+    def ask(self, requests: Sequence[Operation], timeout_s: float) -> list[Outcome]:
+        """The outcome of each request within the time."""
+        deadline_s = time.monotonic() + timeout_s
+        greeting_s = min(timeout_s, GREETING_TIMEOUT_S)
+        if not self._greeted.wait(greeting_s):
+            code = Code.DEADLINE_EXCEEDED if timeout_s < GREETING_TIMEOUT_S else Code.UNAVAILABLE
+            return [RpcError(code, f"no greeting within {greeting_s:.1f} s", was_sent=False)] * len(requests)
+        if not self.usable or self._stream is None:
+            return [not_sent(self.ended or "the node is stopping")] * len(requests)
+        numbered = {next(self._numbers): request for request in requests}
+        replies: dict[int, Reply] = {}
+        done = Event()
+
+        def take(reply: Reply | None) -> None:
+            if reply is not None:
+                replies[reply.call] = reply
+            if reply is None or len(replies) == len(numbered):
+                done.set()
+
+        try:
+            self._waiting.update(dict.fromkeys(numbered, take))
+            self._unsent.update(numbered)
+            self._stream.flush()
+            if not self.ended:  # its end may have woken the callers before these requests were registered
+                done.wait(max(0.0, deadline_s - time.monotonic()))
+        finally:
+            for number in numbered:
+                self._waiting.pop(number, None)
+                self._unsent.pop(number, None)
+        failure = lost(self.ended or f"no answer within {timeout_s:.1f} s")
+        return [replies.get(number, failure) for number in numbered]
+
+    def _cancel(self) -> None:
+        if self._stream is not None:
+            self._stream.cancel()
+
+    def _read(self, channels: Channels, address: str, metadata: Metadata) -> None:
+        ended = "the stream was closed"
+        call = Rpc(Kind.STREAM, _EXECUTE.path, b"", math.inf, metadata)
+        call.source = partial(next_frame, self._unsent)
+        try:
+            stream = self._stream = channels.stream(address, call, CONNECT_S)
+            if GREETING in stream.headers():
+                self._greeted.set()
+            while True:
+                frame = _EXECUTE.parse(stream.read())
+                self.leaving = self.leaving or frame.leaving
+                for reply in frame.replies:
+                    if take := self._waiting.pop(reply.call, None):
+                        take(reply)
+        except RpcError as error:
+            ended = str(error) if error.code else "the node ended the stream"
+            if error.code is Code.UNAUTHENTICATED:
+                ended = "UNAUTHENTICATED: the node refuses this internal_token; it must be that of the cluster"
+        finally:
+            self.ended = ended
+            self._cancel()
+            self._greeted.set()
+            for take in list(self._waiting.values()):
+                take(None)
 
 
 class Leaders:
@@ -77,7 +190,7 @@ class Leaders:
         return (self.call_many(table, [request], attempts))[0]
 
     def call_many(self, table: str, requests: Sequence[Request], attempts: Attempts) -> list[Response]:
-        """The response to each request of a batch, in their order."""
+        """The response to each request of a batch, in order."""
         began_s = time.monotonic()
         self.ping(attempts)
         items = [item_of(request) for request in requests]
@@ -112,7 +225,7 @@ class Leaders:
     def exchange(self, *_: Any, **__: Any) -> NoReturn:
         """Scans, watches, transactions, functions, snapshots and tables are the work of gateways."""
         raise InvalidArgumentError(
-            "a smart client has only get, put, delete and batch; use a client of a gateway for everything else: "
+            "a smart client supports only get, put, delete and batch; use a gateway client for everything else: "
             'Client("host:7000")'
         )
 
@@ -185,7 +298,7 @@ def _without_table(name: str, items: Sequence[Item], is_settled: bool) -> Sequen
         for item in items:
             item.answer(retry.failure_of_error(NoTable(name)))
         return ()
-    message = f"no coordinator says whether there is a table {name!r}"
+    message = f"no coordinator could confirm whether table {name!r} exists"
     for item in items:
         item.last = Failure(Fate.NOT_SENT, KvCode.UNAVAILABLE, message)
     return items

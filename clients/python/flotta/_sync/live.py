@@ -2,8 +2,8 @@
 """Live copies: rows in the memory of the program that follow a table.
 
 Invariants:
-- Each read sees all rows of one state, also while they are read anew. The next read may see a later state. If the table
-  has several shards, a state may have a change of one shard without an earlier one of another.
+- Each read sees all rows of one state, even during a reload. The next read may see a later state. If the table has
+  several shards, a state may have a change of one shard without an earlier one of another.
 - While a copy is refused the rows, reads raise that error. While no gateway answers, or the rate is exceeded, it shows
   its last state.
 - Only `close` and the end of the client end a copy that once had all rows.
@@ -50,10 +50,10 @@ AS_TEXT: RowForm[str] = RowForm(lambda key: key.decode(), namespace_error, end=H
 
 
 class Live(LiveRows[Key, V]):
-    """A read-only dict that follows a table, as `Table.live` returns it. Reading it sends nothing.
+    """A read-only dict that stays in sync with a table, returned by `Table.live`. Reads send no requests.
 
-    Any thread may read it. In a forked process, the first read waits until the copy follows the table there. It ends
-    with its client.
+    It can be read from any thread. In a forked process, the first read blocks until the copy has resumed syncing there.
+    Closing the client closes the copy.
     """
 
     def __init__(self, calls: Calls, prefix: bytes, form: RowForm[Key]) -> None:
@@ -81,7 +81,7 @@ class Live(LiveRows[Key, V]):
         self.close()
 
     def close(self) -> None:
-        """Stop following. Later reads raise UnavailableError, or for a namespace `Unavailable`."""
+        """Stop syncing. Later reads raise UnavailableError (`Unavailable` for a namespace)."""
         process = os.getpid()
         if process in self._stops or process != self._process:
             self._end(UnavailableError(_WAS_CLOSED))
@@ -92,16 +92,16 @@ class Live(LiveRows[Key, V]):
 
     @property
     def silent_ms(self) -> int:
-        """For how long no gateway has told anything about the rows that reads see, not even that nothing has changed.
-        Up to 10,000 ms are normal. While the rows are read anew, it grows."""
+        """Milliseconds since a gateway last updated the visible rows or confirmed that they are unchanged. Values up to
+        10,000 are normal. It keeps growing while the rows are being reloaded."""
         if self._process != os.getpid():
             self._restart()
         return 0 if self._followed is None else int((time.monotonic() - self._followed._heard_s) * 1000)
 
     def wait_for(self, version: int, key: Data | None = None, *, timeout_ms: Duration | None = None) -> None:
-        """Return once the copy has the write of one of its keys that made `version`, so that a program reads
-        what it has written. UnavailableError if that takes longer than `timeout_ms`, by default the client's.
-        Each shard counts its own versions, so a table with several shards also needs the `key`."""
+        """Wait until the copy includes the write that gave one of its keys `version`. Use this to read your own writes.
+        Raises UnavailableError after `timeout_ms`, which defaults to the client's timeout. Versions are per shard, so
+        `key` is required if the table has several shards."""
         attempts, wanted = self._calls.attempts(timeout_ms), arguments.size("version", version)
         while True:
             self._current()
@@ -123,10 +123,12 @@ class Live(LiveRows[Key, V]):
                 self._waiters.remove(wake)
 
     def on_change(self, callback: Callable[[Change[V]], object]) -> Callable[[Change[V]], object]:
-        """Call `callback` with each later change, once the copy shows it. Returns `callback`, so it can decorate one.
+        """Call `callback` with each later change, after the change is applied to the copy. Returns `callback`, so this
+        works as a decorator.
 
-        It runs in the copy's thread or task, which waits for it. Its exceptions are logged. After the copy has read all
-        rows again, it gets one change that clears the prefix and has all rows."""
+        The callback runs in the copy's thread or task and blocks further updates until it returns. Its exceptions are
+        logged. After a full reload, it receives a single change that clears the prefix and contains all rows.
+        """
         arguments.callback("callback", callback, "that takes a change")
         self._callbacks.append(callback)
         return callback
@@ -146,7 +148,7 @@ class Live(LiveRows[Key, V]):
         try:
             self._following = Background(partial(self._follow, self._known.set), self._interrupt)
             if not self._known.wait(timeout_s):
-                text = f"the rows did not come within {timeout_s:g} s"
+                text = f"the rows did not arrive within {timeout_s:g} s"
                 raise UnavailableError(f"{text}: {self._trouble}" if self._trouble else text)
             self._current()  # raises the error that has ended it
             return self
@@ -188,7 +190,7 @@ class Live(LiveRows[Key, V]):
             while not self._closed.is_set() and process == os.getpid():
                 pause_s = PAUSE_S
                 try:
-                    self._read_anew(on_known)
+                    self._reload(on_known)
                 except (CompactedError, UnavailableError, RateLimitedError) as error:
                     self._trouble = str(error)
                 except FlottaError as error:
@@ -216,7 +218,7 @@ class Live(LiveRows[Key, V]):
                 self._end(end)
                 on_known()
 
-    def _read_anew(self, on_known: Callable[[], None]) -> None:
+    def _reload(self, on_known: Callable[[], None]) -> None:
         """Replace all rows, and follow their changes until the watch ends."""
         progress = WatchProgress(self._calls.table, self._prefix, present=True)
         self._watch = Watch(self._calls, progress)

@@ -75,7 +75,7 @@ class LockHeartbeat:
         if not self._held:
             self._changed.set()
 
-    def let_go_beside(self, held: Lease, work: Background) -> None:
+    def release_in_background(self, held: Lease, work: Background) -> None:
         """Leave out a lock whose acquisition failed, or whose release was cancelled. `work` releases it in the
         background."""
         self.remove(held)
@@ -84,7 +84,7 @@ class LockHeartbeat:
         self._ending[held] = work
 
     def stop(self) -> list[Lease]:
-        """End this heartbeat for good. Returns the locks that the caller has to release."""
+        """Stop this heartbeat permanently. Returns the locks that the caller has to release."""
         self._is_over = True
         for run in self._runs:
             run.stop()

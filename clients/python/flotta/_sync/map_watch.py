@@ -2,9 +2,9 @@
 """Keeps the newest shard map: follows a coordinator's watch, and fetches the map when the watch has a gap.
 
 Invariants:
-- `current` never goes back to an older map, whoever answered. `on_change` is called for each newer one.
-- Any coordinator tells the map, and only the leader serves the watch. A leader that one names is asked next; one that
-  does not answer is skipped.
+- `current` never goes back to an older map, whichever coordinator responded. `on_change` is called for each newer one.
+- Any coordinator can return the map, and only the leader serves the watch. A leader that one names is asked next; one
+  that does not answer is skipped.
 - Callers that fetch at about the same time share one answer.
 - Calls for keys wait for a coordinator only while the map does not show where their keys are.
 - Before the first map, all coordinators are asked which cluster they belong to. If they name several clusters, no map
@@ -40,7 +40,7 @@ from flotta.transport.status import Code, RpcError
 FETCH_TIMEOUT_S = 1.5
 FETCH_PAUSE_S = 0.1
 GRACE_S = 3.0  # for coordinators that are just starting, before the first map
-PATIENCE_MS = 10**12  # a watch is tried again for as long as the client lives
+RETRY_FOR_MS = 10**12  # a watch is tried again for as long as the client lives
 
 _COORDINATOR = service(pb, "Coordinator")
 _LOG = logging.getLogger("flotta")
@@ -102,8 +102,8 @@ class MapWatch:
             self._refreshing = Background(self.fetch)
 
     def fetch(self) -> bool:
-        """Get the newest map from a coordinator. False: none tells it, or it is not certain yet which cluster's map to
-        follow; `trouble` has the reason."""
+        """Get the newest map from a coordinator. False: none returns it, or it is not certain yet which cluster's map
+        to follow; `trouble` has the reason."""
         came_s = time.monotonic()
         with self._fetching:
             if self._fetched_s > came_s - FETCH_PAUSE_S:
@@ -144,7 +144,7 @@ class MapWatch:
 
     def _cluster_of(self, address: str, failures: list[tuple[str, str]]) -> str | None:
         """The id of a coordinator's cluster. Empty: it does not answer, or belongs to no cluster yet. None: its release
-        tells no id."""
+        reports no id."""
         try:
             leader = self._request(address, "GetCoordinatorLeader", pb.GetCoordinatorLeaderRequest())
             self._named.update(leader.peers)
@@ -169,7 +169,7 @@ class MapWatch:
             reason = error.details if error.trailers.get("x-flotta-error") == OtherCluster.name else ""
         if reason and address not in self._logged:
             self._logged.add(address)
-            _LOG.error("the coordinator at %s is passed over: %s; correct the list", address, reason)
+            _LOG.error("the coordinator at %s is ignored: %s; correct the list", address, reason)
         return hint
 
     def _ask(self, address: str) -> str | None:
@@ -191,14 +191,14 @@ class MapWatch:
     def _follow(self) -> None:
         """Keep a watch open until `stop`, at one coordinator after the other."""
         address, successors = self._coordinators[0], dict(pairwise(dict.fromkeys(self._coordinators)))
-        attempts = Attempts(PATIENCE_MS)
+        attempts = Attempts(RETRY_FOR_MS)
         process = os.getpid()  # a forked child inherits greenlets
         while not self._stopping.is_set() and process == os.getpid():
             self.fetch()
             version = self.current.version
             hint = self._watch(address) if self._is_decided else ""
             if self.current.version > version:
-                attempts = Attempts(PATIENCE_MS)
+                attempts = Attempts(RETRY_FOR_MS)
             address = hint or successors.get(address, self._coordinators[0])
             self._stopping.wait(attempts.next_pause_s())
 

@@ -45,12 +45,12 @@ _REGIONS = service(memory_pb2, "MemoryService", "regions of memory")
 
 
 class Client(Locks):
-    """A connection to the gateways of a cluster, for `with Client("host:7000") as client`.
+    """A client that connects to a cluster's gateways. Use it as `with Client("host:7000") as client`.
 
-    Without `endpoint`, the client uses the first of these that is set: PRIMATOMIC_ENDPOINT, FLOTTA_GATEWAY, or the
-    cluster in the directory FLOTTA_DATA. InvalidArgument if no cluster runs there. If none is set, it uses
-    localhost:7000. Without `jwt_token`, the token of a credential, it uses PRIMATOMIC_TOKEN, FLOTTA_TOKEN, or the file
-    that FLOTTA_TOKEN_FILE names. With `tls` it speaks TLS.
+    Without `endpoint`, the client tries PRIMATOMIC_ENDPOINT, FLOTTA_GATEWAY, and the cluster in the directory
+    FLOTTA_DATA, in that order; it raises InvalidArgument if no cluster is running in that directory. If none is set, it
+    uses localhost:7000. `jwt_token` is a credential's token, and defaults to PRIMATOMIC_TOKEN, FLOTTA_TOKEN, or the
+    contents of the file named by FLOTTA_TOKEN_FILE. `tls` enables TLS.
     """
 
     def __init__(
@@ -89,16 +89,16 @@ class Client(Locks):
         self._connections.close()
 
     def create_namespace(self, namespace: str) -> None:
-        """Create a namespace, which belongs to the credential of this client. If it already does, nothing happens."""
+        """Create a namespace owned by this client's credential. Does nothing if the credential already owns it."""
         self._call("CreateNamespace", pb.CreateNamespaceRequest, changes=True, namespace=namespace)
 
     def get_key(self, namespace: str, key: str) -> bytes:
-        """The value of a key. NotFound if there is no such key."""
+        """Return a key's value. Raises NotFound if the key does not exist."""
         response: pb.GetKeyResponse = self._call("GetKey", pb.GetKeyRequest, namespace=namespace, key=key)
         return response.value
 
     def put_key(self, namespace: str, key: str, value_bytes: Data, ttl_ms: Duration | None = None) -> None:
-        """Set a value. The key expires after `ttl_ms`; None or 0: never."""
+        """Set a value. The key expires after `ttl_ms`; None or 0 means never."""
         fields: dict[str, Any] = {"namespace": namespace, "key": key, "value": value_bytes, "ttl_ms": ttl_ms}
         self._call("PutKey", pb.PutKeyRequest, changes=True, **fields)
 
@@ -107,16 +107,16 @@ class Client(Locks):
         self._call("DeleteKey", pb.DeleteKeyRequest, changes=True, namespace=namespace, key=key)
 
     def list_keys(self, namespace: str, prefix: str = "", limit: int | None = None) -> list[str]:
-        """The keys that begin with `prefix`, in order, all read at one moment."""
+        """List the keys that start with `prefix`, in order, as of a single point in time."""
         fields: dict[str, Any] = {"namespace": namespace, "prefix": prefix, "limit": limit}
         response: pb.ListKeysResponse = self._call("ListKeys", pb.ListKeysRequest, **fields)
         return list(response.keys)
 
     def live(self, namespace: str, prefix: str = "", *, timeout_ms: Duration | None = None) -> Live[str]:
-        """A read-only dict of the keys that begin with `prefix`, which follows the namespace.
+        """Return a read-only dict of the keys that start with `prefix`, kept in sync with the namespace.
 
-        Reads come from the memory of the program, usually some milliseconds after a write elsewhere. It has all keys
-        from the start; Unavailable if that takes longer than `timeout_ms`, by default 30 seconds.
+        Reads are served from local memory and usually lag other clients' writes by a few milliseconds. The call waits
+        until all keys are loaded, and raises Unavailable if that takes longer than `timeout_ms` (default: 30 seconds).
         """
         from flotta._sync import live  # most programs have none
 
@@ -129,8 +129,8 @@ class Client(Locks):
             raise primatomic_error(error) from error
 
     def compare_and_swap(self, namespace: str, key: str, expected_value: Data, new_value: Data) -> bool:
-        """Set a value only if the key has the expected one. Returns whether it had. A missing key has no value. The
-        expiry time of the key stays as it is."""
+        """Set a value only if the current value is the expected one. Returns whether it was set. A missing key never
+        matches. The key's expiry time is unchanged."""
         fields: dict[str, Any] = {"namespace": namespace, "key": key, "expected": expected_value, "newValue": new_value}
         response: pb.CompareAndSwapResponse = self._call(
             "CompareAndSwap", pb.CompareAndSwapRequest, changes=True, safe=False, **fields
@@ -138,7 +138,7 @@ class Client(Locks):
         return response.swapped
 
     def allocate_memory(self, namespace: str, key: str, size_bytes: int) -> None:
-        """Create a region of `size_bytes` bytes, all zero. AlreadyExists if there is one with this name."""
+        """Create a zero-filled region of `size_bytes` bytes. Raises AlreadyExists if the name is taken."""
         self._region("AllocateMemory", memory_pb2.AllocateMemoryRequest, namespace, key, size_bytes=size_bytes)
 
     def describe_memory(self, namespace: str, key: str) -> int:
@@ -155,15 +155,14 @@ class Client(Locks):
         self._region("FreeMemory", memory_pb2.FreeMemoryRequest, namespace, key)
 
     def write_memory(self, namespace: str, key: str, offset: int, data: Data) -> int:
-        """Write bytes from `offset` on, atomically. Returns their number. The region grows if they go beyond its
-        end."""
+        """Atomically write bytes at `offset`, growing the region if necessary. Returns the number of bytes written."""
         fields: dict[str, Any] = {"offset": offset, "data": data}
         found = self._region("WriteMemory", memory_pb2.WriteMemoryRequest, namespace, key, **fields)
         return int(found.written_bytes)
 
     def read_memory(self, namespace: str, key: str, offset: int | None = 0, length: int | None = None) -> bytes:
-        """The bytes from `offset` on: `length` of them, or all to the end. OutOfRange if some of them are
-        beyond the end. InvalidArgument if they are more than 16 MiB."""
+        """Read `length` bytes at `offset`, or by default up to the end of the region. Raises OutOfRange if the range
+        extends past the end, and InvalidArgument if it exceeds 16 MiB."""
         fields: dict[str, Any] = {"offset": 0 if offset is None else offset, "length": length}
         found = self._region("ReadMemory", memory_pb2.ReadMemoryRequest, namespace, key, **fields)
         return bytes(found.data)

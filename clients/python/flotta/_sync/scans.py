@@ -49,8 +49,8 @@ class Pager:
 
 
 class Scan(Generic[V]):
-    """A scan, as `Client.scan` returns it. Iterate over it for entries, or over `pages()` for pages. Each
-    iteration begins anew."""
+    """A scan, returned by `Client.scan`. Iterate over it for entries, or over `pages()` for pages. Each iteration
+    restarts the scan."""
 
     def __init__(self, pager: Pager, request: ScanRequest, rows_max: int, page_rows: int) -> None:
         self._pager = pager
@@ -64,10 +64,10 @@ class Scan(Generic[V]):
                 yield entry
 
     def pages(self) -> Iterator[Page[V]]:
-        """The pages that have entries; the last page may have none.
+        """Iterate over the pages. Only the last page can be empty.
 
-        `token` of a page tells where the next one begins. To continue there later, give it to another `scan` of the
-        same range.
+        A page's `token` marks the start of the next page. To resume there later, pass it to another `scan` of the same
+        range.
         """
         request = ScanRequest()
         request.CopyFrom(self._request)

@@ -34,11 +34,11 @@ class KeyCalls(Generic[V]):
         head_only: bool = False,
         timeout_ms: Duration | None = None,
     ) -> Entry[V] | None:
-        """The entry under `key`, or None if there is none.
+        """Return the entry for `key`, or None if the key does not exist.
 
-        `consistency`: a STRONG read sees every write that was acknowledged before it. An EVENTUAL read may be answered
-        by any replica, and may be old; `max_staleness_ms` limits how old (0: no limit). `head_only`: the entry has an
-        empty value.
+        `consistency`: a STRONG read sees every write acknowledged before it. An EVENTUAL read can be served by any
+        replica and may be stale; `max_staleness_ms` bounds the staleness (0 means no bound). With `head_only`, the
+        entry's value is empty.
         """
         return self._calls.get(get_request(key, consistency, max_staleness_ms, head_only), timeout_ms)
 
@@ -53,14 +53,14 @@ class KeyCalls(Generic[V]):
         request_id: str = "",
         timeout_ms: Duration | None = None,
     ) -> int:
-        """Store `value` under `key`. Returns the new version.
+        """Store `value` under `key` and return the new version.
 
-        `ttl_ms`: the key expires after this time; 0: never. `if_absent`: write only if the key does not exist, else
-        AlreadyExistsError. `if_version`: write only if the key has this version, else VersionMismatchError; 0 stands
-        for a key that does not exist.
+        The key expires after `ttl_ms`; 0 means never. With `if_absent`, the write raises AlreadyExistsError if the key
+        exists. With `if_version`, it raises VersionMismatchError unless the key has that version; 0 means that the key
+        must not exist.
 
-        `request_id`: an id of your own for this write. Another process that sends the same write with the same id
-        within ten minutes gets the same answer, and the write is done once.
+        `request_id` is your own idempotency key. If another process sends the same write with the same id within ten
+        minutes, it gets the same result and the write is applied only once.
         """
         data = value if self._calls.values is None else self._calls.encode(key, value)
         request = Put(key, data, ttl_ms, if_version, if_absent, request_id)
@@ -69,25 +69,25 @@ class KeyCalls(Generic[V]):
     def delete(
         self, key: Data, *, if_version: int | None = None, request_id: str = "", timeout_ms: Duration | None = None
     ) -> int | None:
-        """Delete `key`. Returns the version of the deletion, or None if there was no such key."""
+        """Delete `key`. Returns the version of the deletion, or None if the key did not exist."""
         return self._calls.write(Delete(key, if_version, request_id), timeout_ms)
 
     def get_many(
         self, keys: Iterable[Data], *, consistency: Consistency = Consistency.STRONG, timeout_ms: Duration | None = None
     ) -> list[Entry[V] | None]:
-        """The entry or None for each key, in their order. The keys are not read at one moment. They are sent in batches
-        of 1,000, and `timeout_ms` applies to each batch."""
+        """Return the entry, or None, for each key, in the order given. The keys are not read atomically. They are sent
+        in batches of 1,000, and `timeout_ms` applies to each batch."""
         return self._calls.each([Get(key, consistency) for key in arguments.keys(keys)], lambda: timeout_ms)
 
     def delete_many(self, keys: Iterable[Data], *, timeout_ms: Duration | None = None) -> int:
-        """Delete any number of keys, in batches as `get_many` reads them. Returns how many existed. It is not atomic:
-        after an error some may be deleted."""
+        """Delete any number of keys, batched as in `get_many`. Returns how many existed. This is not atomic: after an
+        error, some keys may have been deleted."""
         versions = self._calls.each([Delete(key) for key in arguments.keys(keys)], lambda: timeout_ms)
         return sum(version is not None for version in versions)
 
     def pop(self, key: Data, *, timeout_ms: Duration | None = None) -> Entry[V] | None:
-        """Delete `key` and return its entry, or None if there is none. Of several callers exactly one gets it. A value
-        that cannot be decoded is not deleted."""
+        """Delete `key` and return its entry, or None if it does not exist. If several callers race, exactly one gets
+        the entry. A value that cannot be decoded is not deleted."""
         attempts = self._calls.attempts(timeout_ms)
         while not attempts.is_over():
             with nothing_written():
@@ -97,35 +97,34 @@ class KeyCalls(Generic[V]):
             with suppress(VersionMismatchError):
                 if self._calls.write(Delete(key, entry.version), attempts.left_s() * 1000) is not None:
                     return entry
-        raise UnavailableError("nothing was done: others changed the key until the time was up")
+        raise UnavailableError("nothing was done: other clients kept changing the key until the timeout")
 
     def batch(
         self, operations: Iterable[AnyRequest], *, timeout_ms: Duration | None = None
     ) -> list[Entry[V] | int | FlottaError | None]:
-        """Carry out many requests at once. Returns a result for each, in their order.
+        """Send many requests at once. Returns one result per request, in the order given.
 
-        A result is what `get`, `put` or `delete` would return, or the error that it would raise. Each request succeeds
-        or fails alone, and others may see some of the writes before the rest.
+        Each result is what `get`, `put` or `delete` would return, or the error it would raise. A batch is not atomic:
+        each request succeeds or fails independently, and other clients may see some of its writes before the rest.
 
-        Requests about the same key are carried out in their order. If the outcome of one is unknown, or it could still
-        succeed when it is sent again, the later ones about that key are not begun. So you can send all unfinished
-        requests again in the same order. Example: `[Put("a", "1"), Delete("a")]`. If the put raises UnavailableError,
-        the key is not deleted either. If it raises VersionMismatchError, the deletion goes on. Requests about different
-        keys have no order.
+        Requests for the same key run in order. If one has an unknown outcome or fails with a retryable error, later
+        requests for that key are not started, so it is safe to retry all unfinished requests in the same order. For
+        example, in `[Put("a", "1"), Delete("a")]`, the delete is skipped if the put fails with UnavailableError, but
+        runs if the put fails with VersionMismatchError. Requests for different keys may run in any order.
 
-        A gateway accepts 1000 requests and 16.5 MiB by default. More raises InvalidArgumentError or
-        PayloadTooLargeError, and nothing is done. The response has room for about 17 MiB of values: a `Get` whose value
-        does not fit has PayloadTooLargeError as its result.
+        By default a gateway accepts 1000 requests and 16.5 MiB per batch. A larger batch raises InvalidArgumentError or
+        PayloadTooLargeError and has no effect. The response holds about 17 MiB of values; a `Get` whose value does not
+        fit has PayloadTooLargeError as its result.
         """
         return self._calls.batch(operations, timeout_ms)
 
 
 class Session(KeyCalls[V]):
-    """A session, as `Client.session` returns it.
+    """A session with read-your-writes and monotonic reads, returned by `Client.session`.
 
-    Its `get` is EVENTUAL by default, so any replica may answer it. An answer is never older than what the session has
-    already written to or read from that shard. In a batch, a `Get` is STRONG by default, and also sees the writes of
-    its key that come before it. The session uses the connections of its client, and ends with it.
+    `get` is EVENTUAL by default, so any replica can serve it, but the result is never older than what the session has
+    already written to or read from that shard. In a batch, a `Get` is STRONG by default and also sees the batch's
+    earlier writes to its key. The session shares its client's connections and is closed with the client.
     """
 
     def __enter__(self) -> Self:
@@ -143,6 +142,6 @@ class Session(KeyCalls[V]):
         head_only: bool = False,
         timeout_ms: Duration | None = None,
     ) -> Entry[V] | None:
-        """Read a key, as `Client.get` does. The read is STRONG if the session has neither read nor written in that
-        shard yet."""
+        """Read a key, as `Client.get` does. The read is STRONG if the session has neither read from nor written to
+        that shard yet."""
         return self._calls.get(get_request(key, consistency, max_staleness_ms, head_only), timeout_ms)

@@ -33,12 +33,13 @@ class _AsyncSnapshotPager(Pager):
 
 
 class Snapshot(Generic[V]):
-    """The table as it was when you entered the snapshot. `snapshot` returns it, and says when it ends.
+    """A view of the table as it was when you entered the snapshot. See `snapshot`, which returns it, for when it
+    expires.
 
-    Each shard of the table is seen at a moment of its own. Example: while you enter the snapshot, a program writes a
-    key of one shard, and then a key of another. The snapshot may show the second write without the first.
+    Each shard is captured at its own point in time. For example, if a program writes to one shard and then to another
+    while you are entering the snapshot, the snapshot may contain the second write but not the first.
 
-    The `timeout_ms` of `snapshot` is for entering and leaving. Reads without a `timeout_ms` have that of the client.
+    The `timeout_ms` passed to `snapshot` applies to entering and leaving. Reads default to the client's timeout.
     """
 
     def __init__(self, calls: Calls, timeout_ms: Duration | None) -> None:
@@ -67,7 +68,7 @@ class Snapshot(Generic[V]):
             return  # the cluster deletes unused snapshots by itself
 
     def get(self, key: Data, *, timeout_ms: Duration | None = None) -> Entry[V] | None:
-        """The entry that the snapshot has under `key`, or None."""
+        """Return the snapshot's entry for `key`, or None."""
         name = arguments.data("key", key)
         for entry in self.scan(start=name, end=name + b"\x00", limit=1, timeout_ms=timeout_ms):
             return entry
@@ -85,7 +86,7 @@ class Snapshot(Generic[V]):
         page_size: int = 0,
         timeout_ms: Duration | None = None,
     ) -> Scan[V]:
-        """The entries of the snapshot; the arguments are as in the table's `scan`."""
+        """Scan the snapshot. Takes the same arguments as the table's `scan`."""
         limit, page_size = sizes(limit, page_size)
         request = scan_request(prefix, start, end, reverse=reverse)
         request.keys_only = bool(keys_only)

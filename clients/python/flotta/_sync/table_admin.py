@@ -29,7 +29,7 @@ from flotta.transport.methods import service
 
 _TABLES = service(pb, "Tables", "tables")
 _TABLES["CreateWithTags"] = _TABLES["CreateWithTags"]._replace(feature="tables with tags")
-_TABLES["SetOptions"] = _TABLES["SetOptions"]._replace(feature="options of tables")
+_TABLES["SetOptions"] = _TABLES["SetOptions"]._replace(feature="table options")
 
 
 def create(
@@ -82,7 +82,7 @@ def set_options(
     """Return once the table's live nodes enforce the options. None leaves an option as it is."""
     if value_bytes_max is not None:
         value_bytes_max = arguments.count(
-            "value_bytes_max", value_bytes_max, VALUE_BYTES_MAX, "for as large as the nodes take"
+            "value_bytes_max", value_bytes_max, VALUE_BYTES_MAX, "for the cluster's limit"
         )
     request = pb.SetTableOptionsRequest(
         name=arguments.table(name), read_only=read_only, value_bytes_max=value_bytes_max

@@ -23,11 +23,11 @@ R = TypeVar("R")
 
 
 class Table(KeyCalls[V]):
-    """A table, as `Client.table` returns it. It uses the connections of its client, and ends with it."""
+    """A table, returned by `Client.table`. It shares its client's connections and is closed with the client."""
 
     def session(self) -> Session[V]:
-        """A session: its reads may be answered by any replica, and still see everything that the session has written
-        and read."""
+        """Start a session. Its reads can be served by any replica, yet reflect everything the session has written or
+        read."""
         return Session(self._calls.in_session())
 
     def scan(
@@ -45,14 +45,14 @@ class Table(KeyCalls[V]):
         token: bytes = b"",
         timeout_ms: Duration | None = None,
     ) -> Scan[V]:
-        """The entries whose keys begin with `prefix` and lie in [start, end), in key order.
+        """Scan the entries whose keys start with `prefix` and lie in [start, end), in key order.
 
-        `reverse`: the greatest key first. `limit`: at most this many entries; 0: all. `keys_only`: entries without
-        their values.
+        `reverse` scans in descending order. `limit` caps the number of entries; 0 means no limit. `keys_only` omits the
+        values.
 
-        Entries are fetched in pages while you iterate. `page_size` is the most entries of a page; 0: the gateway
-        decides. Within a page, each shard is read at one moment; different shards and pages are read at different
-        moments. `token` of a page continues after that page. `timeout_ms` applies to each page.
+        Entries are fetched in pages as you iterate. `page_size` is the maximum number of entries per page; 0 lets the
+        gateway decide. Within a page, each shard is read at a single point in time; different shards and pages are read
+        at different times. Pass a page's `token` to resume after that page. `timeout_ms` applies to each page.
         """
         limit, page_size = sizes(limit, page_size)
         request = scan_request(
@@ -77,12 +77,13 @@ class Table(KeyCalls[V]):
         return Pager(self._calls, timeout_ms).count(request)
 
     def snapshot(self, *, timeout_ms: Duration | None = None) -> Snapshot[V]:
-        """The table at one point in time. Use it as `with table.snapshot() as view`, and read from `view`.
+        """Take a point-in-time snapshot of the table. Use it as `with table.snapshot() as view`, and read from
+        `view`.
 
-        Later writes do not show in it. A snapshot ends after an hour, after a minute without a read, and when a storage
-        node stops that keeps a part of it. Then reads raise PreconditionFailedError, or UnavailableError until that
-        node runs again. If the table has several shards, each is seen at a moment of its own while you enter the
-        snapshot.
+        Later writes are not visible in it. A snapshot expires after an hour, after a minute without a read, or when a
+        storage node that holds part of it stops. Reads then raise PreconditionFailedError, or UnavailableError until
+        that node is back. If the table has several shards, each is captured at its own point in time while you enter
+        the snapshot.
         """
         from flotta._sync.snapshots import Snapshot
 
@@ -96,19 +97,19 @@ class Table(KeyCalls[V]):
         present: bool = False,
         timeout_ms: Duration | None = None,
     ) -> Watch[V]:
-        """The changes of the keys that begin with `prefix`, as they happen. Use it as `with table.watch() as
-        changes`, and iterate over `changes`.
+        """Watch the keys that start with `prefix` for changes. Use it as `with table.watch() as changes`, and
+        iterate over `changes`.
 
-        The watch tells everything that changes after you have entered it. `after`: it tells everything since the
-        `token` of an earlier watch. `present`, only without `after`: it first tells the rows that are there, with
-        revision 0, and then a change without rows. From then on `has_all_rows` is True. If the connection is lost
-        before, a change clears the prefix, and they all come anew.
+        The watch delivers every change made after you enter it. To resume an earlier watch instead, pass its `token` as
+        `after`. With `present`, which cannot be combined with `after`, the watch first delivers the existing rows with
+        revision 0, followed by an empty change; `has_all_rows` is True from then on. If the connection drops before
+        that, the watch delivers a change that clears the prefix, and then all rows again.
 
-        Each change is told once, and those of a shard in their order. If the connection is lost, the watch waits until
-        a gateway answers, for as long as it takes, and goes on there. `timeout_ms` limits only the time to enter it.
+        Each change is delivered once, in order within its shard. If the connection drops, the watch waits indefinitely
+        for a gateway and resumes where it left off. `timeout_ms` applies only to entering the watch.
 
-        CompactedError, also in the loop, if the cluster no longer knows all changes, or if the number of shards has
-        changed.
+        Raises CompactedError, on entry or during iteration, if the cluster no longer has all the changes or the number
+        of shards has changed.
         """
         from flotta._core.watch_progress import WatchProgress
         from flotta._sync.watches import Watch  # most programs have none
@@ -118,27 +119,28 @@ class Table(KeyCalls[V]):
         return Watch(self._calls, progress, timeout_ms)
 
     def live(self, prefix: Data = b"", *, timeout_ms: Duration | None = None) -> Live[bytes, V]:
-        """A read-only dict of the keys that begin with `prefix`, which follows the table. It has all rows from
-        the start; UnavailableError if that takes longer than `timeout_ms`, by default 30 seconds.
+        """Return a read-only dict of the keys that start with `prefix`, kept in sync with the table. The call waits
+        until all rows are loaded, and raises UnavailableError if that takes longer than `timeout_ms` (default: 30
+        seconds).
 
-        Reads come from the memory of the program, usually some milliseconds after a write elsewhere. Make one copy and
-        keep it: it ends with `close`, or with the client.
+        Reads are served from local memory and usually lag other clients' writes by a few milliseconds. Create one copy
+        and reuse it: it stays open until you close it or the client.
         """
         from flotta._sync import live
 
         return live.Live[bytes, V](self._calls, data("prefix", prefix), live.AS_BYTES)._start(timeout_ms)
 
     def transact(self, function: Callable[[Transaction[V]], R], *, timeout_ms: Duration | None = None) -> R:
-        """Run `function` with a transaction, and commit its writes atomically. Returns its result.
+        """Run `function` in an optimistic transaction and commit its writes atomically. Returns the function's result.
 
-        If anything that the function has read changes before the commit, nothing is written and the function runs
-        again, while there is time. So it should have no effects except through its transaction. If it raises an error,
-        nothing is written, and its reads are checked in the same way before the error reaches the caller. A
-        TimeoutError, a cancellation and an exception of a signal handler reach the caller at once.
+        If anything the function read changes before the commit, nothing is written and the function is retried until
+        the timeout, so it should have no side effects outside the transaction. If it raises an exception, nothing is
+        written, and its reads are validated in the same way before the exception propagates. A TimeoutError, a
+        cancellation or an exception from a signal handler propagates immediately.
 
         Several tasks or threads may use the transaction until the function returns.
 
-        All keys must be in one shard. A table with one shard has all keys in it.
+        All keys must be in the same shard, which is always the case in a single-shard table.
         """
         from flotta._sync import transact  # most programs have none
 
@@ -153,46 +155,46 @@ class Table(KeyCalls[V]):
         ttl_ms: Duration | None = None,
         timeout_ms: Duration | None = None,
     ) -> V | None:
-        """Replace the value of `key` by what `function` returns for it, atomically. Returns the new value.
+        """Atomically replace the value of `key` with `function(value)`. Returns the new value.
 
-        `function` is an ordinary function, and runs again if others change the key meanwhile. If there is no such key,
-        it gets a copy of `default`; without one nothing is written, and None is returned. The key keeps its TTL, within
-        a few milliseconds, unless `ttl_ms` gives it another.
+        `function` must be a plain (not async) function. It is called again if the key is changed concurrently. If the
+        key does not exist, the function receives a copy of `default`; without a default, nothing is written and None is
+        returned. The key keeps its TTL, to within a few milliseconds, unless `ttl_ms` sets a new one.
         """
-        from flotta._sync import updates
+        from flotta._sync import transact
 
-        updated: V | None = updates.update(self._calls, key, function, default, ttl_ms, timeout_ms)
+        updated: V | None = transact.update(self._calls, key, function, default, ttl_ms, timeout_ms)
         return updated
 
     def conditional(self) -> Conditional[V]:
-        """A builder for a commit with conditions, which needs no read before it:
+        """Build a conditional commit, which needs no prior read:
         `table.conditional().if_exists("n").increment("n").commit()`."""
         from flotta._sync.conditional import Conditional
 
         return Conditional(self._calls)
 
     def call(self, function: str, *arguments: Any, key: Data = b"", timeout_ms: Duration | None = None) -> Any:
-        """Run a function that is registered on the storage nodes, next to the data. Returns its result.
+        """Run a function registered on the storage nodes, next to the data, and return its result.
 
-        The function may run several times. The writes of one run count, as if it had run alone. `function` is `name` or
-        `name@version`. Arguments and results are None, bool, int, str, bytes, and lists and dicts of these. `key` is
-        any key of the shard where the function runs; a table with one shard needs none. If the function raises an
-        error, nothing is written, and PreconditionFailedError is raised here.
+        The function may run several times, but only one run's writes are applied, as if it had run in isolation.
+        `function` is `name` or `name@version`. Arguments and results can be None, bool, int, str, bytes, and lists and
+        dicts of these. `key` selects the shard to run on, and is optional for a single-shard table. If the function
+        raises an exception, nothing is written and this call raises PreconditionFailedError.
         """
-        from flotta._sync import functions
+        from flotta._sync import transactions
 
-        return functions.invoke(self._calls, Call(function, *arguments, key=key), timeout_ms)
+        return transactions.invoke(self._calls, Call(function, *arguments, key=key), timeout_ms)
 
     def call_many(self, calls: Iterable[Call], *, timeout_ms: Duration | None = None) -> list[Any]:
-        """Make many calls at once, which costs the cluster less. Returns for each what `call` would return, or the
-        error that it would raise, in their order. An error that concerns all calls is raised, such as UnavailableError
-        while no gateway answers.
+        """Make many calls in one request, which is cheaper for the cluster. Returns, in order, what `call` would return
+        for each, or the error it would raise. An error that affects all the calls is raised instead, such as
+        UnavailableError when no gateway responds.
 
-        A gateway accepts 1000 calls and 16.5 MiB by default.
+        By default a gateway accepts 1000 calls and 16.5 MiB per request.
         """
-        from flotta._sync import functions
+        from flotta._sync import transactions
 
-        return functions.invoke_many(self._calls, calls, timeout_ms)
+        return transactions.invoke_many(self._calls, calls, timeout_ms)
 
     def put_many(
         self,
@@ -202,28 +204,28 @@ class Table(KeyCalls[V]):
         if_absent: bool = False,
         timeout_ms: Duration | None = None,
     ) -> None:
-        """Store many values atomically. `if_absent`: write only if none of the keys exists, else AlreadyExistsError.
+        """Store many values atomically. With `if_absent`, raises AlreadyExistsError instead if any of the keys exists.
 
-        In a table with several shards, this is true of each shard alone. They are written in parallel, and after an
-        error the values of other shards may be stored. One call takes 16 MiB and 10,000 values, or 5,000 with
-        `if_absent`.
+        In a table with several shards, these guarantees apply per shard: shards are written in parallel, so after an
+        error the values for other shards may have been stored. A call is limited to 16 MiB and 10,000 values (5,000
+        with `if_absent`).
         """
         from flotta._sync import transactions
 
         transactions.put_many(self._calls, entries, ttl_ms, if_absent, timeout_ms)
 
     def increment(self, key: Data, by: int = 1, *, ttl_ms: Duration = 0, timeout_ms: Duration | None = None) -> int:
-        """Add `by` to the whole number under `key`, and return the sum. A missing key counts as 0.
+        """Add `by` to the integer stored under `key` and return the new value. A missing key counts as 0.
 
-        The value is text, such as `b"42"`. PreconditionFailedError if it is no whole number. `ttl_ms`: a key that this
-        call creates expires after this time; 0: never.
+        The value is stored as text, such as `b"42"`. Raises PreconditionFailedError if it is not an integer. If this
+        call creates the key, it expires after `ttl_ms`; 0 means never.
         """
         from flotta._sync import transactions
 
         return transactions.increment(self._calls, key, by, ttl_ms, timeout_ms)
 
     def touch(self, key: Data, *, ttl_ms: Duration, timeout_ms: Duration | None = None) -> bool:
-        """Let `key` expire `ttl_ms` from now; 0: never. Returns False if there is no such key."""
+        """Set `key` to expire `ttl_ms` from now; 0 means never. Returns False if the key does not exist."""
         from flotta._sync import transactions
 
         return transactions.touch(self._calls, key, ttl_ms, timeout_ms)
@@ -270,12 +272,12 @@ class Table(KeyCalls[V]):
         count: bool = True,
         timeout_ms: Duration | None = None,
     ) -> int | None:
-        """Delete the keys that begin with `prefix` and lie in [start, end). Returns their number.
+        """Delete the keys that start with `prefix` and lie in [start, end). Returns the number deleted.
 
-        Up to 10,000 keys with 64 MiB in a table with one shard are deleted at one moment; keys that have just expired
-        count, too. More are deleted in steps, and keys that are written meanwhile may remain. With `count=False`, any
-        number of keys is deleted at one moment of each shard, within milliseconds, and None is returned; while shards
-        split or merge, this takes steps, too. After an error some keys may be deleted: call this again.
+        In a single-shard table, up to 10,000 keys and 64 MiB are deleted atomically; recently expired keys count toward
+        this limit. Larger ranges are deleted in steps, and keys written concurrently may survive. With `count=False`,
+        any number of keys is deleted atomically per shard, within milliseconds, and None is returned; during a split or
+        merge this also takes several steps. After an error, some keys may have been deleted: retry the call.
         """
         from flotta._sync import transactions
 

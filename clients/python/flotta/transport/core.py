@@ -158,7 +158,7 @@ class Core:
                     self._read(self._alone[stream], stream)
                 self.http2.acknowledge(stream)
         except (ProtocolError, DecodeError) as error:
-            self.end(f"the server broke the protocol: {error}")
+            self.end(f"the server violated the protocol: {error}")
         if len(self.finished) > finished_before:
             self._answered_s, self._asked_then = now_s, self._asked
             self._owed_s = 0.0 if self._kind is Kind.STREAM or self.is_idle else now_s

@@ -163,4 +163,4 @@ def _probe(wire: Wire) -> None:
     if probe.failure is not None and probe.failure.code is Code.UNAVAILABLE:
         raise ValueError(probe.failure.details)
     if not wire.core.is_usable():
-        raise ValueError(wire.core.ended or "the server takes no calls")
+        raise ValueError(wire.core.ended or "the server accepts no calls")

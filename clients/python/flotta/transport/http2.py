@@ -231,7 +231,7 @@ class Http2:
             body = begin + _PREFIX_BYTES
             size = int.from_bytes(partial[begin + 1 : body], "big")
             if partial[begin]:
-                self.end(stream, RpcError(Code.INTERNAL, "the reply is compressed, or no gRPC message"))
+                self.end(stream, RpcError(Code.INTERNAL, "the reply is compressed, or is not a gRPC message"))
             elif size > MESSAGE_BYTES_MAX:
                 self.end(stream, too_long(size, MESSAGE_BYTES_MAX))
             if stream.status is not None or len(partial) < body + size:

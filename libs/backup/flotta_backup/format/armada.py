@@ -106,7 +106,7 @@ def read_rows(directory: Path, saved: SavedFile) -> Iterator[list[tuple[bytes, b
                 raise ValueError("it does not match its checksum")
     except (ValueError, OSError) as error:
         reason = error.strerror if isinstance(error, OSError) else error
-        fault = "cannot be restored" if isinstance(error, UnfitKey) else "is damaged"
+        fault = "cannot be restored" if isinstance(error, UnfitKey) else "is corrupt"
         raise files.BackupDamaged(f"the backup in {directory} {fault}: {saved.file_name}: {reason}") from error
 
 

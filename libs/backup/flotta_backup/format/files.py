@@ -130,7 +130,7 @@ def read_manifest(directory: Path) -> Manifest:
     try:
         return understand(document)
     except ValueError as error:
-        raise BackupDamaged(f"directory: the backup in {directory} is damaged: {error}") from error
+        raise BackupDamaged(f"directory: the backup in {directory} is corrupt: {error}") from error
 
 
 def read_document(directory: Path) -> bytes:
@@ -178,7 +178,7 @@ def read_rows(directory: Path, shard: ShardFile, piece_bytes: int = READ_BYTES) 
                 raise ValueError(f"it has {count} rows, not {shard.rows}")
     except (ValueError, OSError) as error:
         reason = error.strerror if isinstance(error, OSError) else error
-        raise BackupDamaged(f"the backup in {directory} is damaged: {shard.file}: {reason}") from error
+        raise BackupDamaged(f"the backup in {directory} is corrupt: {shard.file}: {reason}") from error
 
 
 def _check(shard: ShardFile, rows: list[SavedRow]) -> None:

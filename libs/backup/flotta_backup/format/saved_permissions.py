@@ -68,12 +68,12 @@ def saved_grants(rights: Rights) -> Iterable[pb.SavedGrant]:
     is read."""
     for name, one in rights.items():
         if not isinstance(one, Mapping):
-            raise ValueError(f"the saved right of {name!r:.100} is damaged")
+            raise ValueError(f"the saved permission of {name!r:.100} is corrupt")
         right = {known.name.lower(): known for known in Right}.get(one["right"]) if "right" in one else None
         limits = {limit: value for limit, value in one.items() if limit != "right"}
         fits = all(limit in LIMITS and type(value) is int and 0 < value <= LIMIT_MAX for limit, value in limits.items())
         if right is None or not fits:
-            raise ValueError(f"the saved right of {name!r:.100} is damaged")
+            raise ValueError(f"the saved permission of {name!r:.100} is corrupt")
         yield pb.SavedGrant(credential=name, right=right, **limits)
 
 

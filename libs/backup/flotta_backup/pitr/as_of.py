@@ -68,7 +68,7 @@ class BackupAsOf:
                 self._reader.distrust(error.file, error.why)
                 for path in self._growing.glob("*.rows*"):
                     path.unlink()
-                yield from self._check_fulls(plan)
+                yield from self._check_full_backups(plan)
 
     def _write(self, plan: Plan) -> Generator[None, None, None]:
         shards = {
@@ -77,7 +77,9 @@ class BackupAsOf:
             for start in table.starts
         }
         if self._rows_max is None:
-            _check_room(self._growing, sum(start.shard.file_bytes for table in plan.tables for start in table.starts))
+            _check_free_space(
+                self._growing, sum(start.shard.file_bytes for table in plan.tables for start in table.starts)
+            )
         self.shards, self.written = len(shards), 0
         yield from self._sort(shards)
         tables = []
@@ -89,7 +91,7 @@ class BackupAsOf:
             tables.append(table.listed.with_shards(saved))
         self.document = encode(manifest_of(plan, self._wanted, tables))
 
-    def _check_fulls(self, plan: Plan) -> Generator[None, None, None]:
+    def _check_full_backups(self, plan: Plan) -> Generator[None, None, None]:
         """Finds all damaged files of rows at once, since each would cost another attempt."""
         for start in (start for table in plan.tables for start in table.starts):
             try:
@@ -237,9 +239,9 @@ def _free(shards: list[NewestRows]) -> int:
     return held
 
 
-def _check_room(growing: Path, needed: int) -> None:
+def _check_free_space(growing: Path, needed: int) -> None:
     """The archiver may need the same disk, so it is not filled up if that can be foreseen."""
     free = disk_usage(growing)[2]
     if free < needed:
         text = f"{growing.parent} has {free >> 20} MiB left, and the restore needs at least {needed >> 20} MiB there"
-        raise PreconditionFailed(f"{text} for a while")
+        raise PreconditionFailed(f"{text} temporarily")

@@ -71,9 +71,9 @@ def choose_backup(
         if remote is None and not is_archive(path):
             manifest = files.read_manifest(path)
             if until is not None:
-                raise InvalidArgument(f"until: {path.name} is the backup of one moment, and no archive; leave it out")
+                raise InvalidArgument(f"until: {path.name} is a single backup, not an archive; omit this option")
             if ordered.partial:
-                raise InvalidArgument(f"partial: {path.name} is no archive; name the undamaged tables instead")
+                raise InvalidArgument(f"partial: {path.name} is not an archive; name the intact tables instead")
             return ChosenBackup(path, manifest, is_made=archive_of(path) is not None)
         if until is None and (begun := _begun(path, ordered, unfinished)) is not None:
             return ChosenBackup(begun, files.read_manifest(begun), is_made=True)
@@ -190,7 +190,7 @@ def archive_name(folder: str) -> str | None:
 
 def check_has_backups(place: str, coverage: Coverage) -> None:
     if not coverage.fulls:
-        why = "".join(f"; {name} is damaged: {wrong}" for name, wrong in list(coverage.damaged.items())[-1:])
+        why = "".join(f"; {name} is corrupt: {wrong}" for name, wrong in list(coverage.damaged.items())[-1:])
         raise PreconditionFailed(f"directory: the archive in {place} has no complete full backup{why}")
 
 

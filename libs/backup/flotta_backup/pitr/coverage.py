@@ -215,13 +215,13 @@ class Coverage:
             if inside.startswith(("shard-" if table_id == DEFAULT_TABLE else f"{table_id}-", "manifest")) and (
                 folder not in self.fulls or self.fulls[folder].begun_ms < until_ms
             ):
-                return f"{name} is damaged: {damage}"
+                return f"{name} is corrupt: {damage}"
         for file in self.changes:
             if file.damage and file.name.upto_ms > from_ms and file.name.from_ms < until_ms:
-                return f"{file.name} is damaged: {file.damage}"
+                return f"{file.name} is corrupt: {file.damage}"
         periods, keys = self.periods(table_id), self._keys.get(table_id, ())
         if not periods or from_ms < periods[0][0]:
-            return "the archive has no full backup of it from before"
+            return "the archive has no earlier full backup of it"
         for shard in reversed(self._behind.get(table_id, ())):
             if from_ms - LATE_MS <= shard.since_ms < until_ms:
                 return shard.why

@@ -194,7 +194,10 @@ def _remarks(coverage: Coverage, wanted: Wanted, plan: Plan, state: TablesAt) ->
         if any(start.complete_ms < min(until_ms, start.claimed_ms) for start in table.starts):
             unproven.add(table_id)
     for ids, text in (
-        (unproven, "an earlier release wrote this part of the archive, so it cannot prove that {} lack nothing"),
+        (
+            unproven,
+            "an earlier release wrote this part of the archive, so it cannot prove that no changes of {} are missing",
+        ),
         (state.closed, "the archive cannot prove the permissions of {} at that time, so all grants are revoked"),
         (state.changing, "the name or options of {} changed around that time; they are the earlier ones"),
     ):
@@ -203,5 +206,5 @@ def _remarks(coverage: Coverage, wanted: Wanted, plan: Plan, state: TablesAt) ->
     if wanted.tables is None and state.unlisted_ms > LATE_MS:
         remarks.append(f"a table that existed only within {duration(state.unlisted_ms)} around then would be unknown")
     if coverage.damaged:
-        remarks.append(f"these files are damaged or missing: {name_some(list(coverage.damaged))}")
+        remarks.append(f"these files are corrupt or missing: {name_some(list(coverage.damaged))}")
     return remarks

@@ -42,7 +42,7 @@ OnDamage = Callable[[str, str, str], None]
 
 class FileDamaged(BackupDamaged):
     def __init__(self, place: str, name: str, why: str) -> None:
-        super().__init__(f"the archive in {place} is damaged: {name}: {why}")
+        super().__init__(f"the archive in {place} is corrupt: {name}: {why}")
         self.file, self.why = name, why
 
 
@@ -58,7 +58,7 @@ class ArchiveReader:
         self.store = store
         self._on_damage = on_damage
         self._merged: dict[tuple[bytes, ...], bytes] = {}  # summaries of groups of files, by those of their members
-        self._known: dict[StoredFile, Manifest | ChangesFile | str] = {}  # str: why a manifest is damaged
+        self._known: dict[StoredFile, Manifest | ChangesFile | str] = {}  # str: why a manifest is corrupt
         self._damaged: dict[str, str] = {}
         self.has_skipped = False
 
@@ -79,7 +79,7 @@ class ArchiveReader:
                 self._read_new(files, near_ms)
                 break
         else:
-            raise Unavailable(f"the files in {self.store.place} change all the time; try again")
+            raise Unavailable(f"the files in {self.store.place} keep changing; try again")
         known = self._known = {file: self._known[file] for file in files if file in self._known}
         owners = {file.name: one.cluster_id for file, one in known.items() if not isinstance(one, str)}
         _check_owners(self.store.place, owners, cluster_id)
@@ -173,7 +173,7 @@ def _check_owners(place: str, owners: Mapping[str, str], cluster_id: str) -> Non
         each = " and ".join(f"{name_some(sorted(patterns))} of cluster {owner}" for owner, patterns in runs.items())
         raise ForeignArchive(f"{place} has files of {len(runs)} clusters: {each}; move all files of one elsewhere")
     if cluster_id and (other := next(iter(runs), cluster_id)) != cluster_id:
-        text = f"it is of cluster {other}, and this is cluster {cluster_id}"
+        text = f"it belongs to cluster {other}, but this is cluster {cluster_id}"
         raise ForeignArchive(f"{text}: name another folder in the setting archive")
 
 

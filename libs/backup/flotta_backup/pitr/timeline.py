@@ -54,7 +54,7 @@ class TablesAt:
     def close(self, table: ListedTable) -> ListedTable:
         """Revokes all access, also that by grants for all tables."""
         self.closed.add(table.table_id)
-        return _with_rights(table, {name: {"right": "none"} for name in sorted({*self.holders, *_rights(table)})})
+        return _with_permissions(table, {name: {"right": "none"} for name in sorted({*self.holders, *_rights(table)})})
 
 
 @dataclass(slots=True)
@@ -113,7 +113,7 @@ class Timeline:
             else:
                 source = (earlier if valid == [before] else later).get(table_id) if valid else None
             state.holders.update(name for one in records for name in _rights(one))
-            state.tables.append(state.close(table) if source is None else _with_rights(table, _rights(source)))
+            state.tables.append(state.close(table) if source is None else _with_permissions(table, _rights(source)))
             if table_id not in earlier and table_id not in started:
                 state.later.add(table_id)
             if table_id in earlier and table_id in later and _settings(table) != _settings(later[table_id]):
@@ -165,10 +165,10 @@ def _rights(table: ListedTable) -> Any:
     return table.options.get("rights", {})
 
 
-def _with_rights(table: ListedTable, rights: object) -> ListedTable:
+def _with_permissions(table: ListedTable, rights: object) -> ListedTable:
     options = {name: value for name, value in table.options.items() if name != "rights"}
     return table.model_copy(update={"options": options | ({"rights": rights} if rights else {})})
 
 
 def _settings(table: ListedTable) -> tuple[object, ...]:
-    return table.name, _with_rights(table, None).options
+    return table.name, _with_permissions(table, None).options

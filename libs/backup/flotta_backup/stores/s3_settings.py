@@ -19,40 +19,43 @@ class S3Settings(Settings):
 
     s3_endpoint: OptionalName = Field(
         default=None,
-        description="URL of the S3 store for archives; unset: Amazon's.",
+        description="URL of the S3-compatible store for archives. If unset, Amazon S3 is used.",
         json_schema_extra=env("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"),
     )
     s3_region: OptionalName = Field(
         default=None,
-        description="Region of the bucket. Amazon's store needs it.",
+        description="Region of the bucket. Required for Amazon S3.",
         json_schema_extra=env("AWS_REGION", "AWS_DEFAULT_REGION"),
     )
     s3_access_key_id: OptionalName = Field(
         default=None,
-        description="Id of the access key for S3. The service never asks the machine's metadata address for a key.",
+        description="S3 access key ID. The service never fetches keys from the instance metadata service.",
         json_schema_extra=env("AWS_ACCESS_KEY_ID"),
     )
     s3_access_key_id_file: OptionalPath = Field(
-        default=None, description="File with this id; read for each request if `s3_access_key_id` is unset."
+        default=None,
+        description="File containing the access key ID; read for each request if `s3_access_key_id` is unset.",
     )
     s3_secret_access_key: SecretStr | None = Field(
-        default=None, description="The secret of this access key.", json_schema_extra=env("AWS_SECRET_ACCESS_KEY")
+        default=None, description="S3 secret access key.", json_schema_extra=env("AWS_SECRET_ACCESS_KEY")
     )
     s3_secret_access_key_file: OptionalPath = Field(
-        default=None, description="File with this secret; read for each request if `s3_secret_access_key` is unset."
+        default=None,
+        description="File containing the secret key; read for each request if `s3_secret_access_key` is unset.",
     )
     s3_session_token: SecretStr | None = Field(
         default=None, description="Session token of a temporary access key.", json_schema_extra=env("AWS_SESSION_TOKEN")
     )
     s3_session_token_file: OptionalPath = Field(
-        default=None, description="File with this token; read for each request if `s3_session_token` is unset."
+        default=None,
+        description="File containing the session token; read for each request if `s3_session_token` is unset.",
     )
     s3_timeout_ms: int = Field(
-        default=60_000, ge=1_000, le=600_000, description="Timeout of a request to S3, which uploads up to 16 MiB."
+        default=60_000, ge=1_000, le=600_000, description="Timeout for one S3 request, which uploads up to 16 MiB."
     )
     s3_ca_file: OptionalPath = Field(
         default=None,
-        description="PEM file with authorities that may also have signed the store's certificate.",
+        description="PEM file with additional CAs to trust for the store's certificate.",
         json_schema_extra=env("AWS_CA_BUNDLE"),
     )
 
@@ -65,7 +68,7 @@ class S3Settings(Settings):
                 raise ValueError("s3_endpoint must be a URL like https://s3.example.com")
         if self.s3_region is None and endpoint is None:
             raise ValueError(
-                "s3_region is missing; set AWS_REGION, or AWS_ENDPOINT_URL for another store than Amazon's"
+                "s3_region is missing; set AWS_REGION, or AWS_ENDPOINT_URL for a store other than Amazon S3"
             )
         self.s3_key()
         self.s3_ca()

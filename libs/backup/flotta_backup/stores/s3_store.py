@@ -52,7 +52,7 @@ class S3Store:
         self._settings = settings
         self._whom = settings.s3_endpoint or f"Amazon S3 in {settings.s3_region}"
         self._listed: Collection[str] = ()
-        with self._told():
+        with self._translate_errors():
             self._s3 = self._client(checksums=settings.s3_endpoint is None)
 
     def _client(self, *, checksums: bool) -> stores.S3Store:
@@ -97,7 +97,7 @@ class S3Store:
         That joined file is complete before the second listing begins; if a join disturbs that one, the first has the
         parts.
         """
-        with self._told():
+        with self._translate_errors():
             sizes = {file["path"]: file["size"] for _ in range(2) for page in self._s3.list() for file in page}
         self._listed = sizes.keys()
         return sorted(StoredFile(name, size) for name, size in sizes.items())
@@ -105,7 +105,7 @@ class S3Store:
     def read(self, name: str) -> Iterator[bytes]:
         offset, size, step = 0, 1, min(FIRST_RANGE_BYTES, RANGE_BYTES)
         while offset < size:
-            with self._told(name):
+            with self._translate_errors(name):
                 try:
                     found = self._s3.get(name, options={"range": (offset, offset + step)})
                 except BaseError as error:
@@ -119,21 +119,23 @@ class S3Store:
     def new(self, name: str) -> NewFile:
         """Only a name in the last listing is looked up: names are unique, unless a join derives one from a listing."""
         if name in self._listed:
-            with self._told(name), suppress(FileNotFoundError):
+            with self._translate_errors(name), suppress(FileNotFoundError):
                 self._s3.head(name)
                 raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), f"{self._place}/{name}")
-        return _S3File(self._told, obstore.open_writer(self._s3, name, buffer_size=PART_BYTES, max_concurrency=1))
+        return _S3File(
+            self._translate_errors, obstore.open_writer(self._s3, name, buffer_size=PART_BYTES, max_concurrency=1)
+        )
 
     def remove(self, names: Iterable[str]) -> None:
         for name in names:
-            with suppress(FileNotFoundError), self._told(name):
+            with suppress(FileNotFoundError), self._translate_errors(name):
                 self._s3.delete(name)
 
     def remove_unfinished(self, before_ms: int) -> None:
         """A rule of the bucket does this."""
 
     @contextmanager
-    def _told(self, name: str = "") -> Iterator[None]:
+    def _translate_errors(self, name: str = "") -> Iterator[None]:
         """Errors of the library in words. A missing file is a FileNotFoundError."""
         try:
             yield
@@ -167,16 +169,16 @@ class S3Store:
 class _S3File:
     """Its parts are in the store as soon as they are full. Those of a discarded file are deleted in the background."""
 
-    def __init__(self, told: Callable[[], AbstractContextManager[None]], file: WritableFile) -> None:
-        self._told = told
+    def __init__(self, translate_errors: Callable[[], AbstractContextManager[None]], file: WritableFile) -> None:
+        self._translate_errors = translate_errors
         self._file: WritableFile | None = file
 
     def write(self, piece: bytes) -> None:
-        with self._told():
+        with self._translate_errors():
             self._open.write(piece)
 
     def finish(self) -> None:
-        with self._told():
+        with self._translate_errors():
             self._open.close()
         self._file = None
 

@@ -12,7 +12,7 @@ from flotta_replica.machine import Machine
 from flotta_embedded.database.layout import HEAD, revision_of
 from flotta_embedded.errors import DatabaseClosed
 
-CLOSED: Final = "the database was closed, or has ended"
+CLOSED: Final = "the database was closed, or has stopped"
 
 
 class AppliedRevision:

@@ -48,11 +48,11 @@ ELECTION_TIMEOUT_MS: Final = 1_000
 HEARTBEAT_MS: Final = 200
 STOP_TIMEOUT_MS: Final = 5_000
 THREADS_MAX: Final = 64  # one runs commands; each command that hangs for ever occupies another one
-MOMENT_S: Final = 0.0002  # how long the event loop may block for a command in a thread
+BLOCK_S_MAX: Final = 0.0002  # how long the event loop may block for a command in a thread
 BARRIER_MS: Final = 1_000
 WRITE_BUFFER_BYTES: Final = 32 << 20  # a large buffer means fewer files to compact
 FORKED: Final = "this process was forked from the one that has the database; open it in one process, after the fork"
-_HELP: Final = "; if most of the nodes are lost for good, see `unsafe_survivor`"
+_HELP: Final = "; if most of the nodes are permanently lost, see `unsafe_survivor`"
 _started: Final = set["AsyncDatabase"]()
 """The databases that top-level code has open. If that code runs again, `start` closes the earlier one."""
 
@@ -80,11 +80,11 @@ class Opening:
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """A node of the database."""
+    """A node in the database's cluster."""
 
     name: str
     address: str
-    votes: bool  # False: the node is new, and does not have the whole state yet
+    votes: bool  # False while a new node is still catching up
     leads: bool
 
 
@@ -159,7 +159,7 @@ class AsyncDatabase(AsyncDatabaseCalls):
         self._node: GroupNode | None = None
         self._core: DatabaseCore | None = None
         self._forwarder: Forwarder | None = None
-        self._threads = FunctionThreads(THREADS_MAX, MOMENT_S)
+        self._threads = FunctionThreads(THREADS_MAX, BLOCK_S_MAX)
         self._service = DatabaseService(self._members)
         self._tasks: NodeTasks | None = None
         self._generation = forks.generation()
@@ -170,7 +170,7 @@ class AsyncDatabase(AsyncDatabaseCalls):
         """Start this node and wait until it has joined and caught up. Raises `Unavailable` on timeout, for example
         while a majority of the nodes is down, and `CannotStart` if the problem is with this node."""
         if self._node is not None:
-            raise RuntimeError("this database runs already")
+            raise RuntimeError("this database is already running")
         self._generation = forks.begin_opening()
         for earlier in tuple(_started):
             if self._opening.is_again(earlier._opening):
@@ -326,7 +326,7 @@ class AsyncDatabase(AsyncDatabaseCalls):
         if row is None:
             raise ValueError(f"there is no member {to!r}; there are {', '.join(sorted(self._members.rows()))}")
         if not core.role.is_leader:
-            raise Unavailable(f"this node does not lead; {self.leader or 'nobody'} does")
+            raise Unavailable(f"this node is not the leader; the leader is {self.leader or 'unknown'}")
         core.groups.transfer_leader(GROUP, row.replica)
 
     async def compact(self) -> None:
@@ -340,5 +340,5 @@ class AsyncDatabase(AsyncDatabaseCalls):
         if self._closed or core is None or node is None:
             raise DatabaseClosed(f"the database is closed: {self._closed}")
         if ended := node.ended:
-            raise DatabaseClosed(f"the database has ended: {ended}")
+            raise DatabaseClosed(f"the database has stopped: {ended}")
         return core

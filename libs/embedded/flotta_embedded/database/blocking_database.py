@@ -42,7 +42,7 @@ T = TypeVar("T")
 
 
 class Database:
-    """See `AsyncDatabase`, whose arguments these are. It starts at once. Close it, or use it as a context manager."""
+    """See `AsyncDatabase`, whose arguments these are. It starts immediately. Close it, or use it as a context manager."""
 
     def __init__(
         self,
@@ -98,8 +98,8 @@ class Database:
         _open.add(self)
 
     def close(self) -> None:
-        """See `AsyncDatabase`. The database also closes by itself when the program's last thread ends (daemon threads
-        do not count), when the program no longer refers to it, or when the same cell of a notebook opens it again."""
+        """See `AsyncDatabase`. The database also closes automatically when the program's last non-daemon thread
+        exits, when it is garbage-collected, or when the same notebook cell opens it again."""
         if not self._loop.is_closed() and os.getpid() == self._pid:
             try:
                 self._run(self._database.close())
@@ -154,7 +154,7 @@ class Database:
         return self._run(self._database.keep_history(seconds))
 
     def watch(self, prefix: bytes = b"", *, table: str = "", after: int | None = None) -> Iterator[Change]:
-        """See `AsyncDatabase`. Without `after` the watch begins with this call."""
+        """See `AsyncDatabase`. Without `after` the watch starts at this call."""
         since = self.keep_history()
         behind = max(since, self._database.revision) if after is None else after
         peek = self._database._watch(prefix, table, behind)

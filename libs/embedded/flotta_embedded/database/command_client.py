@@ -127,7 +127,7 @@ class CommandClient:
         arguments in a form that the program cannot change. `until_ms` is on the host's clock. `answer` is that of a
         first attempt at this node. For `fingerprint` and `is_new` see `rounds.CommandCall`."""
         in_doubt = not is_new and not request_id.startswith(NAMED)  # else OutcomeUnknown has not given this id
-        reason = "no node leads"
+        reason = "there is no leader"
         while True:
             if answer is not None:
                 pass
@@ -142,7 +142,7 @@ class CommandClient:
                 answer = await self._there(name, given, request_id, until_ms)
                 is_new = False
             else:
-                answer = CommandAnswer(Wire.AGAIN, text="no node leads")
+                answer = CommandAnswer(Wire.AGAIN, text="there is no leader")
             self._applied.require(answer.revision)  # for a refusal too: later reads must show its reason
             if answer.kind == Wire.DONE:
                 return None if answer.value == PACKED_NONE else unpack(answer.value)
@@ -222,7 +222,7 @@ class CommandClient:
                         if batch and size + len(self._away[0][0].arguments) > SENT_BYTES:
                             break  # a large command travels alone, because a message has a limited size
                         one = self._away.popleft()
-                        if not one[2].done():  # the caller may already have received an error saying that nothing was done
+                        if not one[2].done():  # the caller may already have an error that says nothing was done
                             batch.append(one)
                             size += len(one[0].arguments)
                     if not batch:
@@ -233,7 +233,7 @@ class CommandClient:
                     task.add_done_callback(ended)
         finally:
             self._is_closed = True
-            _tell_all(self._away, CommandAnswer(Wire.AGAIN, text="the database is closed"))
+            _resolve_all(self._away, CommandAnswer(Wire.AGAIN, text="the database is closed"))
             self._applied.close()
 
     async def _expire_calls(self) -> None:
@@ -245,12 +245,12 @@ class CommandClient:
             await asyncio.sleep(LOOK_EVERY_S)
             now_ms = self._now_ms()
             late = [one for one in self._away if now_ms >= one[1]]
-            _tell_all(late, CommandAnswer(Wire.AGAIN, text="it timed out before it was sent"))
+            _resolve_all(late, CommandAnswer(Wire.AGAIN, text="it timed out before it was sent"))
             for task, (leader, batch) in tuple(self._sent.items()):
                 if self._role.leader_address != leader:
                     task.cancel()
                 late = [one for one in batch if now_ms >= one[1]]
-                _tell_all(late, CommandAnswer(Wire.UNKNOWN, text="it timed out before the leader answered"))
+                _resolve_all(late, CommandAnswer(Wire.UNKNOWN, text="it timed out before the leader answered"))
 
     async def _send(self, batch: Sequence[_Away]) -> None:
         answer = CommandAnswer(
@@ -274,7 +274,7 @@ class CommandClient:
         except ServiceError as error:
             answer = CommandAnswer(Wire.UNKNOWN, text=error.message)
         finally:
-            _tell_all(batch, answer)
+            _resolve_all(batch, answer)
 
 
 def _unavailable(request_id: bytes, reason: str, *, in_doubt: bool) -> CommandUnavailable | OutcomeUnknown:
@@ -284,7 +284,7 @@ def _unavailable(request_id: bytes, reason: str, *, in_doubt: bool) -> CommandUn
     return CommandUnavailable(reason)
 
 
-def _tell_all(waiting: Iterable[_Away], answer: CommandAnswer) -> None:
+def _resolve_all(waiting: Iterable[_Away], answer: CommandAnswer) -> None:
     for _, _, future in waiting:
         if not future.done():
             future.set_result(answer)

@@ -183,7 +183,7 @@ class CommandQueue:
     def add_many(self, calls: Sequence[QueuedCommand]) -> None:
         """Queue commands in order. Answers AGAIN if the queue is full or closed."""
         if self._is_closed or len(self._waiting) + len(calls) > WAITING_MAX:
-            text = "the database is closed" if self._is_closed else f"{WAITING_MAX} commands wait already"
+            text = "the database is closed" if self._is_closed else f"{WAITING_MAX} commands are already waiting"
             for call in calls:
                 call.answer(CommandAnswer(Wire.AGAIN, text=text))
             return
@@ -255,7 +255,7 @@ class CommandQueue:
             return None
         if not self._role.is_leader:
             for call in calls:
-                call.answer(CommandAnswer(Wire.AGAIN, text="this node does not lead"))
+                call.answer(CommandAnswer(Wire.AGAIN, text="this node is not the leader"))
             return None
         earlier = None
         if before is not None and before.state.has_written and not before.settled.done():
@@ -375,7 +375,7 @@ class CommandQueue:
         interrupted."""
         culprit = running.calls[len(running.results)]
         name = running.state.running
-        self._log.error("a command hangs; its thread is lost until the process ends", command=name)
+        self._log.error("a command hangs; its thread is lost until the process exits", command=name)
         text = f"{name} hangs in native code, and was given up"
         culprit.answer(CommandAnswer(Wire.REFUSED, value=refused(FAILED, text).value))
         running.state.is_given_up = True

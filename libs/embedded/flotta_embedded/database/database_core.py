@@ -102,14 +102,14 @@ class DatabaseCore:
     async def snapshot(self, consistency: Consistency, after: int, timeout_ms: int) -> Snapshot:
         self.client.home.check()
         if consistency not in ("session", "linearizable", "stale"):
-            raise ValueError(f"consistency {consistency!r} is none of session, linearizable and stale")
+            raise ValueError(f"consistency {consistency!r} is not one of session, linearizable or stale")
         if consistency == "linearizable":
             barrier = await self.groups.read_barrier(self._group, timeout_ms)
             if not isinstance(barrier, ReadReady):
                 raise Unavailable("no leader could confirm in time that this node's state is current")
         needed = max(after, self.applied.required if consistency == "session" else 0)
         if not await self.applied.wait_for(needed, timeout_ms):
-            raise Unavailable(f"revision {needed} did not come in time; this node is at {self.applied.revision}")
+            raise Unavailable(f"revision {needed} did not arrive in time; this node is at {self.applied.revision}")
         return self.snapshot_now()
 
     def snapshot_now(self) -> Snapshot:

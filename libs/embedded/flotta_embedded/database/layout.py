@@ -16,7 +16,7 @@ from flotta_consensus.api import replica_id
 from flotta_replica.codec import decode_value, encode_value
 from flotta_replica.keys import DATA, prefix_end, table_prefix
 
-RESERVED: Final = "flotta."  # tables whose names begin with it are the database's own
+RESERVED: Final = "flotta."  # tables whose names begin with it are reserved for the database
 HEAD: Final = table_prefix("flotta.head")
 HISTORY_EXTENT: Final = table_prefix("flotta.kept")
 MEMBERS: Final = table_prefix("flotta.members")
@@ -137,7 +137,7 @@ def parts_of_history_row(row: bytes) -> tuple[int, int, bytes]:
 def prefix_of(table: str) -> bytes:
     """The key prefix of a user's table; "" is the default table. ValueError for a reserved name."""
     if not isinstance(table, str):
-        raise TypeError(f"a table's name is a str, not {type(table).__name__}")
+        raise TypeError(f"a table name must be a str, not {type(table).__name__}")
     if table.startswith(RESERVED):
-        raise ValueError(f"table {table!r}: names that begin with {RESERVED!r} are the database's own")
+        raise ValueError(f"table {table!r}: names that begin with {RESERVED!r} are reserved for the database")
     return table_prefix(table) if table else DATA

@@ -94,7 +94,9 @@ def checked_peers(node: str, peers: Mapping[str, str] | None, token: str, listen
             raise ValueError(f"listen: name this node's address in `peers` too, as in {{{node!r}: {listen!r}}}")
         return {node: ""}
     if node not in peers:
-        raise ValueError(f"peers does not name this node, {node!r}; it names {', '.join(map(repr, peers)) or 'nobody'}")
+        raise ValueError(
+            f"peers does not name this node, {node!r}; it names {', '.join(map(repr, peers)) or 'no node'}"
+        )
     if len(peers) > MEMBERS_MAX:
         raise ValueError(f"peers names {len(peers)} nodes; the limit is {MEMBERS_MAX}")
     for name, address in peers.items():
@@ -104,7 +106,7 @@ def checked_peers(node: str, peers: Mapping[str, str] | None, token: str, listen
         raise ValueError("peers has the same address twice")
     far = [address for address in peers.values() if not is_loopback(split_address(address)[0])]
     if far and not token:
-        raise ValueError(f"token is missing: nodes on several machines ({far[0]}) need a common secret")
+        raise ValueError(f"token is missing: nodes on several machines ({far[0]}) need a shared secret")
     return dict(peers)
 
 

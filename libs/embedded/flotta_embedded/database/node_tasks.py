@@ -73,7 +73,7 @@ class NodeTasks:
         if {node_of(voter) for voter in voters} != {identity.node_num}:
             status = await core.groups.status(group)
             if status is None:
-                raise StartupError(f"{identity.node_id} has no log to go on with")
+                raise StartupError(f"{identity.node_id} has no log to recover from")
             fresh = replica_id(identity.node_num, sequence_of(status.replica) + 1)
             entry = encode_command(TIME_COMMAND, 1, core.queue.now_ms(), b"")
             recovery = UnsafeRecovery(status.replica, fresh, status.term + TERM_LEAP, [entry])
@@ -117,7 +117,7 @@ class NodeTasks:
             others = [{mark.revision: mark.digest for mark in look.marks} for look in looks]
             self.disagreement, is_out = compare_digests(dict(core.applier.digests), others, len(voters))
             if is_out:
-                text = f"{self._founders.node_id} is the one that differs from most: {self.disagreement}"
+                text = f"{self._founders.node_id} differs from the majority: {self.disagreement}"
                 await to_thread(replace_file, node.directory.path / DIFFERS_FILE, text.encode())
                 node.refuse(StartupError(text))
                 return

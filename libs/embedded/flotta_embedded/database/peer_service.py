@@ -40,7 +40,7 @@ class DatabaseService(database_pb2_grpc.DatabaseServicer):
         """Run the commands, if this node leads. The outcomes are in the same order."""
         core = self._core
         if core is None or not core.role.is_leader:
-            again = pb.Outcome(kind=pb.Outcome.AGAIN, text="the node that got the command does not lead")
+            again = pb.Outcome(kind=pb.Outcome.AGAIN, text="the node that received the command is not the leader")
             return pb.RunReply(outcomes=[again] * len(request.commands))
         until_ms = core.groups.now_ms() + max(1, request.timeout_ms)
         calls = [_call(core, command, until_ms) for command in request.commands]

@@ -51,7 +51,7 @@ def request_id_of(text: str) -> bytes:
             whole = _ID.pack(int(parts[0], 16), bytes.fromhex(parts[1]), int(parts[2], 16))
             return whole + b"".join(PLACE.pack(int(part, 16)) for part in parts[3:4])
         except (IndexError, ValueError, struct.error):
-            raise ValueError(f"request_id {text[:80]!r} begins with '~' and was given by no database") from None
+            raise ValueError(f"request_id {text[:80]!r} begins with '~' but was not issued by a database") from None
     name = text.encode()
     if not 0 < len(name) <= NAME_BYTES_MAX:
         raise ValueError(f"request_id has {len(name)} bytes; it must have 1 to {NAME_BYTES_MAX}")

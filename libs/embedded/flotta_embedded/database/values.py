@@ -18,7 +18,7 @@ def pack(value: Any) -> bytes:
     try:
         packed: bytes = msgpack.packb(value)
     except TypeError as error:
-        raise TypeError(f"{error}; possible are {_KINDS}") from None
+        raise TypeError(f"{error}; supported types are {_KINDS}") from None
     except OverflowError:
         raise ValueError("a number has more than 64 bits; send it as text or bytes") from None
     return packed

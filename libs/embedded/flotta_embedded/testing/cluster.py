@@ -31,7 +31,7 @@ LIMIT_S: Final = 600.0
 LEADER_S: Final = 60.0
 LOOK_S: Final = 0.05
 ENDING_S: Final = 10.0  # the time that cancelled tasks have to end
-EVENTS_TOLD: Final = 20
+EVENTS_SHOWN: Final = 20
 T = TypeVar("T")
 
 
@@ -71,7 +71,7 @@ class Cluster:
         use_standard_logging()
         names = _checked(nodes)
         scheduler = Scheduler()
-        transcript = Transcript(scheduler, lines_kept_max=EVENTS_TOLD)
+        transcript = Transcript(scheduler, lines_kept_max=EVENTS_SHOWN)
         numbers = range(1, len(names) + 1)
         network = Network(scheduler, transcript, stream(seed, "weather"), numbers, self.weather)
         self.world = World(scheduler, transcript, network, InvariantChecker(scheduler), self.timers, seed)
@@ -130,10 +130,10 @@ class Cluster:
             return result
         except SafetyViolation as fault:
             fault.add_note("This is a fault of the database or of its simulation, not of the test.")
-            self._tell(fault)
+            self._add_events(fault)
             raise
         except BaseException as error:
-            self._tell(error)
+            self._add_events(error)
             raise
 
     async def sleep(self, seconds: float) -> None:
@@ -166,7 +166,7 @@ class Cluster:
                 if self._databases[name].is_leader and 2 * said.count(name) > len(said):
                     return name
             await asyncio.sleep(LOOK_S)
-        raise Unavailable(f"no node has led for {LEADER_S:g} s")
+        raise Unavailable(f"there has been no leader for {LEADER_S:g} s")
 
     def is_up(self, name: str) -> bool:
         """Whether the node's process runs, even if it is paused or still starting."""
@@ -253,7 +253,7 @@ class Cluster:
     async def _all_open(self) -> None:
         await asyncio.gather(*(database.barrier() for database in self._databases.values()))
 
-    def _tell(self, error: BaseException) -> None:
+    def _add_events(self, error: BaseException) -> None:
         """Add the last events of the cluster to an error."""
         told = "\n".join(self.world.transcript.tail())
         error.add_note(f"The cluster with seed {self.world.seed}, until {self.time:.3f} s after its start:\n{told}")

@@ -72,7 +72,7 @@ class DatabaseNode(ClusterNode):
         self.reason = f"{why}, {self.world.scheduler.now_us / US_PER_S:.3f} s after the start"
         for answer in self._asked:
             if not answer.done():
-                text = f"{self.name} went down before it had answered: {self.reason}; nobody knows what it had done"
+                text = f"{self.name} went down before it had answered: {self.reason}; the outcome is unknown"
                 answer.set_exception(DatabaseClosed(text))
 
     async def ask(self, work: Callable[[DatabaseCore], Coroutine[Any, Any, T]]) -> T:
@@ -203,7 +203,7 @@ class NodeDatabase(AsyncDatabaseCalls):
 
             first_core, reader = begun = begun or (core, core.history(table, prefix, after, keep))
             if core is not first_core:
-                raise DatabaseClosed(f"{self._node.name} was started anew: watch again, after the last revision")
+                raise DatabaseClosed(f"{self._node.name} was restarted: watch again, after the last revision")
             return await reader.peek(received)
 
         return AsyncWatch(lambda received: self._run(partial(peek, received)))

@@ -238,7 +238,7 @@ class SimEngine:
         for space in spaces:
             if space in self._spaces:
                 raise ValueError(f"space {space!r} exists")
-        self._check_room()
+        self._check_free_space()
         self._failpoints.reach("engine.before_create")
         self._spaces |= {space: _Space(small) for space in spaces}
         self._failpoints.reach("engine.after_create")
@@ -266,7 +266,7 @@ class SimEngine:
         size = sum(len(key) + len(value) for key, value in puts) + sum(map(len, deletes))
         if self._bytes_left is not None:
             self._bytes_left -= size
-            self._check_room()
+            self._check_free_space()
         self._failpoints.reach("engine.before_write")
         rows = found.live.writable()
         for low, high in cleared:
@@ -292,7 +292,7 @@ class SimEngine:
     def flush(self, space: str) -> None:
         found = self._space(space)
         self._failpoints.reach("engine.before_flush")
-        self._check_room()
+        self._check_free_space()
         together = [one for one in list(self._spaces.values()) if one.small] if found.small else [found]
         covered = [(one, one.writes.made) for one in together]
         for one in together:
@@ -334,6 +334,6 @@ class SimEngine:
         if self._closed:
             raise ValueError("the engine is closed")
 
-    def _check_room(self) -> None:
+    def _check_free_space(self) -> None:
         if self._bytes_left is not None and self._bytes_left < 0:
             raise OSError(errno.ENOSPC, "injected: no space left on the simulated disk")

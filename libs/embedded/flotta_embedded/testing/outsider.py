@@ -26,7 +26,7 @@ class Outsider:
         self.loop = SimLoop(scheduler, self._wake, self._later)  # type: ignore[abstract]  # the other methods are unused
 
     def accept(self, end: End, greeting: Any) -> None:
-        raise RuntimeError("nobody calls a client")
+        raise RuntimeError("a client accepts no connections")
 
     def _later(self, work: Callable[[], None]) -> None:
         self._scheduler.after(THREAD_US, work)

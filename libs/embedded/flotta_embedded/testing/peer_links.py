@@ -7,24 +7,23 @@ it. It counts as long as the receiving process accepts the link. Frames sent bef
 from __future__ import annotations
 
 import asyncio
+import random
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
-import random
 from typing import Any, Protocol, cast
+
 import flotta_native
 from flotta_consensus.core.driver import Driver
-
 from flotta_consensus.link_transport import LinkTransport
 from flotta_consensus.peer_link import PeerLinkOptions
 from flotta_consensus.transport import AddressBook
 from flotta_runtime.links import Acceptor, LinkOwner, Links
 
-from flotta_embedded.testing.rpc import TOKEN, SimChannel
-from flotta_embedded.testing.wires import End, Endpoint, Wires
-
 from flotta_embedded.testing.directory import SimDirectory
 from flotta_embedded.testing.failpoints import SimFailpoints
+from flotta_embedded.testing.rpc import TOKEN, SimChannel
+from flotta_embedded.testing.wires import End, Endpoint, Wires
 from flotta_embedded.testing.world import World
 
 PEER = "peer"

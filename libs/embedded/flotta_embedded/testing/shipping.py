@@ -155,7 +155,7 @@ class SnapshotShipping:
             answer(False)
             return
         if hashlib.sha256(content).digest() != manifest.sha256:
-            raise SafetyViolation(f"{process.name} received a damaged snapshot of group {offer.group}")
+            raise SafetyViolation(f"{process.name} received a corrupt snapshot of group {offer.group}")
         name = incoming_name(offer.group, manifest.index, manifest.sha256)
         try:
             process.files.write(name, content)
@@ -175,7 +175,7 @@ class SnapshotShipping:
         if content is None or hashlib.sha256(content).digest() != install.manifest.sha256:
             raise SafetyViolation(
                 f"{process.name}: the log accepted snapshot {install.index} of group {install.group}, "
-                "and its file is not there whole"
+                "and its file is missing or incomplete"
             )
         process.failpoints.reach("consensus.before_install")
         sink = install.machine.restore()

@@ -44,8 +44,12 @@ class DiskWatch:
 
     def add_to(self, metrics: Metrics, *, free: str, total: str) -> None:
         """`free` and `total` are names of metrics."""
-        metrics.gauge(free, "Room left on the disk of the data directory.").set_function(lambda: self.room.free_bytes)
-        metrics.gauge(total, "Size of the disk of the data directory.").set_function(lambda: self.room.total_bytes)
+        metrics.gauge(free, "Free space on the disk that holds the data directory.").set_function(
+            lambda: self.room.free_bytes
+        )
+        metrics.gauge(total, "Size of the disk that holds the data directory.").set_function(
+            lambda: self.room.total_bytes
+        )
 
     async def run(self, sync_times: SyncTimes, on_look: Callable[[], object] = lambda: None) -> None:
         while True:
@@ -63,7 +67,9 @@ class DiskWatch:
     def filling(self) -> str:
         """A notice for the operator; empty while there is enough space."""
         return (
-            f"the disk fills up ({free_space_text(self.room)}): enlarge it, or free space" if self.room.is_low else ""
+            f"the disk is filling up ({free_space_text(self.room)}): enlarge it, or free space"
+            if self.room.is_low
+            else ""
         )
 
     def slow(self) -> str:
@@ -72,4 +78,4 @@ class DiskWatch:
             return ""
         lately = self._syncs.lately  # 0 after a minute without a write
         number = f" ({lately} in the last minute took over {SLOW_MS // 1000} s)" if lately else ""
-        return f"syncs of the Raft log take seconds{number}: look at its disk (iostat -x)"
+        return f"syncs of the Raft log take seconds{number}: check its disk (iostat -x)"

@@ -16,7 +16,7 @@ from flotta_runtime.logging import get_logger
 
 EXIT_INVARIANT = 70
 
-_BEGUN_ANEW = "FLOTTA_BEGUN_ANEW"
+_RESTARTED_AT = "FLOTTA_BEGUN_ANEW"
 _AGAIN_S = 10  # a failure that returns sooner is not cured by restarts
 
 OnFatal = Callable[[BaseException], object]
@@ -26,7 +26,7 @@ def end_process(reason: BaseException) -> NoReturn:
     """Logs `reason` with its traceback and exits with code 70."""
     try:
         get_logger("fatal").critical(
-            "the process ends: " + (str(reason) or type(reason).__name__),
+            "the process is exiting: " + (str(reason) or type(reason).__name__),
             exception="".join(traceback.format_exception(reason)),
         )
         sys.stderr.flush()
@@ -38,12 +38,12 @@ def restart_process(reason: BaseException) -> NoReturn:
     """Runs the program of this process again from its beginning, under the same process id. Ends the process instead if
     the last restart was less than `_AGAIN_S` ago."""
     now_s = int(time.time())
-    if abs(now_s - int(os.environ.get(_BEGUN_ANEW, "0"))) < _AGAIN_S:
+    if abs(now_s - int(os.environ.get(_RESTARTED_AT, "0"))) < _AGAIN_S:
         end_process(reason)
     try:
-        get_logger("fatal").critical("the process begins anew: " + (str(reason) or type(reason).__name__))
+        get_logger("fatal").critical("the process is restarting:" + (str(reason) or type(reason).__name__))
         sys.stderr.flush()
-        os.environ[_BEGUN_ANEW] = str(now_s)
+        os.environ[_RESTARTED_AT] = str(now_s)
         os.execv(sys.executable, [sys.executable, *sys.orig_argv[1:]])
     finally:
         os._exit(EXIT_INVARIANT)

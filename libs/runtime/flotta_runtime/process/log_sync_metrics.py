@@ -26,12 +26,12 @@ class LogSyncMetrics(Collector):
         counts, total_ns, under_way_ns = self._times()
         yield HistogramMetricFamily(
             "flotta_log_sync_seconds",
-            "Time that a sync of the Raft log took.",
+            "Duration of Raft log syncs.",
             buckets=buckets_of(TIME_BOUNDS_S, counts),
             sum_value=total_ns / 1e9,
         )
         yield GaugeMetricFamily(
             "flotta_log_sync_under_way_seconds",
-            "How long the sync that is under way has lasted; 0 while there is none.",
+            "Duration so far of the sync in progress; 0 if there is none.",
             value=under_way_ns / 1e9,
         )

@@ -143,7 +143,7 @@ async def _end_threads(settings: Settings) -> None:
 
 def _cut_off(settings: Settings) -> NoReturn:
     get_logger("run", service=settings.service).error(
-        "the stop took too long and was cut off", stop_timeout_ms=settings.stop_timeout_ms
+        "shutdown took too long and was aborted", stop_timeout_ms=settings.stop_timeout_ms
     )
     sys.stderr.flush()
     os._exit(EXIT_STOP_TIMEOUT)

@@ -97,7 +97,9 @@ class CallMetrics(Collector):
 
 def _families() -> tuple[CounterMetricFamily, CounterMetricFamily, HistogramMetricFamily]:
     return (
-        CounterMetricFamily("grpc_server_started_total", "gRPC calls begun.", labels=_LABELS),
-        CounterMetricFamily("grpc_server_handled_total", "gRPC calls ended, by code.", labels=(*_LABELS, "grpc_code")),
-        HistogramMetricFamily("grpc_server_handling_seconds", "How long gRPC calls took.", labels=_LABELS),
+        CounterMetricFamily("grpc_server_started_total", "gRPC calls started.", labels=_LABELS),
+        CounterMetricFamily(
+            "grpc_server_handled_total", "gRPC calls completed, by status code.", labels=(*_LABELS, "grpc_code")
+        ),
+        HistogramMetricFamily("grpc_server_handling_seconds", "Duration of gRPC calls.", labels=_LABELS),
     )

@@ -119,12 +119,12 @@ class CoordinatorList:
             self._log.warning("the coordinators belong to another cluster now", cluster=other, before=own.cluster_id)
             own.join(other)
         elif not own.is_certain and 2 * others > len(self._addresses):
-            moved = f"the coordinators belong to cluster {other} now, not to {own.cluster_id}: start this process again"
+            moved = f"the coordinators belong to cluster {other} now, not to {own.cluster_id}: restart this process"
             raise StartupError(mixed_clusters_reason(self._told) or moved)
         before = own.foreign
         own.foreign = {address: one for address, one in self._told.items() if one != own.cluster_id}
         for address in own.foreign.keys() - before.keys():
-            self._log.error("a coordinator is passed over: correct the list", reason=own.objection(address))
+            self._log.error("a coordinator is ignored: correct the list", reason=own.objection(address))
 
     async def _ask(self, address: str) -> str | None:
         """The id of the coordinator's cluster; empty if it does not answer or is in no cluster yet. None: it answers
@@ -143,6 +143,6 @@ class CoordinatorList:
             )
         except grpc.aio.AioRpcError as error:
             is_other = error.code() is grpc.StatusCode.UNIMPLEMENTED
-            self._failures[address] = "it is no coordinator" if is_other else error.details() or error.code().name
+            self._failures[address] = "it is not a coordinator" if is_other else error.details() or error.code().name
             return "" if error.code() in _SILENT else None
         return str(status.cluster_id)

@@ -152,7 +152,7 @@ class MapWatch:
                     await self.fetch(avoid=address)
                     if self.current.version > version:
                         self._log.warning(
-                            "the watch of the shard map fell silent; opening another one", coordinator=address
+                            "the watch of the shard map stalled; opening another one", coordinator=address
                         )
                         return ""
                     continue

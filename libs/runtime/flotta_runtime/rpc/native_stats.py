@@ -14,35 +14,35 @@ from flotta_runtime.metrics import buckets_of
 from flotta_runtime.throttle import Throttle
 
 _GAUGES = {
-    "connections": ("flotta_rpc_connections", "Connections that are open."),
+    "connections": ("flotta_rpc_connections", "Open connections."),
     "calls": ("flotta_rpc_calls", "Calls in flight."),
-    "waiting_calls": ("flotta_rpc_waiting_calls", "Calls in flight that have come in whole and wait for their turn."),
-    "request_bytes": ("flotta_rpc_request_bytes", "Bytes of requests in work."),
+    "waiting_calls": ("flotta_rpc_waiting_calls", "Calls in flight that are fully received and queued for processing."),
+    "request_bytes": ("flotta_rpc_request_bytes", "Bytes of requests being processed."),
     "reply_bytes": ("flotta_rpc_reply_bytes", "Bytes of replies not yet written."),
 }
 _COUNTERS = {
     "connections_total": ("flotta_rpc_connections_accepted_total", "Connections accepted."),
-    "calls_total": ("flotta_rpc_calls_begun_total", "Calls begun, refused ones and unknown methods among them."),
-    "failed_handshakes": ("flotta_rpc_failed_handshakes_total", "Connections that did not get through TLS or HTTP/2."),
+    "calls_total": ("flotta_rpc_calls_begun_total", "Calls started, including refused calls and unknown methods."),
+    "failed_handshakes": ("flotta_rpc_failed_handshakes_total", "Connections that failed the TLS or HTTP/2 handshake."),
     "resets": ("flotta_rpc_resets_total", "Streams that clients reset."),
-    "reset_floods": ("flotta_rpc_reset_floods_total", "Connections ended because of too many resets."),
+    "reset_floods": ("flotta_rpc_reset_floods_total", "Connections closed because of too many resets."),
     "frame_floods": (
         "flotta_rpc_frame_floods_total",
-        "Connections ended because of too many frames that carry nothing.",
+        "Connections closed because of too many empty frames.",
     ),
-    "deadlines_exceeded": ("flotta_rpc_deadlines_exceeded_total", "Calls ended by their deadline."),
-    "stalled_requests": ("flotta_rpc_stalled_requests_total", "Calls whose message never came to its end."),
+    "deadlines_exceeded": ("flotta_rpc_deadlines_exceeded_total", "Calls that exceeded their deadline."),
+    "stalled_requests": ("flotta_rpc_stalled_requests_total", "Calls whose message was never fully received."),
     "stalled_replies": (
         "flotta_rpc_stalled_replies_total",
-        "Calls ended because their client did not read the reply, and connections ended because nothing was read.",
+        "Calls aborted because the client did not read the reply, and connections closed because it read nothing.",
     ),
-    "keepalive_timeouts": ("flotta_rpc_keepalive_timeouts_total", "Connections ended because nobody answered a ping."),
-    "bytes_in": ("flotta_rpc_received_bytes_total", "Bytes received on gRPC connections, without those of TLS."),
-    "bytes_out": ("flotta_rpc_sent_bytes_total", "Bytes sent on gRPC connections, without those of TLS."),
+    "keepalive_timeouts": ("flotta_rpc_keepalive_timeouts_total", "Connections closed because a ping went unanswered."),
+    "bytes_in": ("flotta_rpc_received_bytes_total", "Bytes received on gRPC connections, excluding TLS overhead."),
+    "bytes_out": ("flotta_rpc_sent_bytes_total", "Bytes sent on gRPC connections, excluding TLS overhead."),
     "messages_in": ("flotta_rpc_messages_received_total", "Messages received."),
     "messages_out": ("flotta_rpc_messages_sent_total", "Messages sent."),
-    "packed_messages_in": ("flotta_rpc_compressed_messages_received_total", "Messages that came compressed."),
-    "packed_messages_out": ("flotta_rpc_compressed_messages_sent_total", "Messages that went compressed."),
+    "packed_messages_in": ("flotta_rpc_compressed_messages_received_total", "Compressed messages received."),
+    "packed_messages_out": ("flotta_rpc_compressed_messages_sent_total", "Compressed messages sent."),
 }
 _REFUSED = {
     "refused_connections": "connections",
@@ -52,9 +52,9 @@ _REFUSED = {
 }
 _WORDS = {
     "accept_failed": "connections cannot be accepted",
-    "calls_wait": "calls wait: a client sends more than is served",
-    "frame_flood": "a client floods its connection with frames that carry nothing",
-    "reset_flood": "a client opens calls and resets them, over and over",
+    "calls_wait": "calls are queuing: a client is sending faster than it can be served",
+    "frame_flood": "a client is flooding its connection with empty frames",
+    "reset_flood": "a client is repeatedly opening and resetting calls",
     "tls_failed": "a TLS handshake fails: the client has no certificate, or one side does not trust the other",
     "tls_missing": "a client connects without TLS, which this port requires",
     "tls_unexpected": "a client connects with TLS, but this port has none: tls_cert_file is not set",
@@ -91,12 +91,14 @@ class NativePortMetrics(Collector):
             yield GaugeMetricFamily(name, text, value=total(field))
         for field, (name, text) in _COUNTERS.items():
             yield CounterMetricFamily(name, text, value=total(field))
-        refused = CounterMetricFamily("flotta_rpc_refused_total", "What was refused, by the bound.", labels=("bound",))
+        refused = CounterMetricFamily(
+            "flotta_rpc_refused_total", "Refusals, by the limit that was hit.", labels=("bound",)
+        )
         for field, bound in _REFUSED.items():
             refused.add_metric((bound,), total(field))
         yield refused
         took = HistogramMetricFamily(
-            "flotta_rpc_call_seconds", "Time from the head of a unary call to its answer.", labels=("method",)
+            "flotta_rpc_call_seconds", "Time from a unary call's headers to its response.", labels=("method",)
         )
         times: dict[str, tuple[list[int], int]] = {}
         for server in self._servers:

@@ -191,7 +191,7 @@ class Channel:
                 async with asyncio.timeout(timeout_s):
                     await self._own.decided()
             except TimeoutError:
-                raise Unavailable(f"{self.address} answers, and no coordinator tells its cluster yet") from None
+                raise Unavailable(f"{self.address} answers, but no coordinator has confirmed its cluster yet") from None
 
     async def close(self) -> None:
         """Cancels running calls."""

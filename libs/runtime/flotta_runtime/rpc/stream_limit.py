@@ -19,7 +19,7 @@ class StreamLimit:
     def take(self, context: Any) -> None:
         """Count the stream with this context until it ends. Raises RateLimited if there are too many."""
         if self._taken >= self._max:
-            raise RateLimited(f"{self._max} streams of this kind are open already", retry_after_ms=RETRY_AFTER_MS)
+            raise RateLimited(f"{self._max} streams of this kind are already open", retry_after_ms=RETRY_AFTER_MS)
         self._taken += 1
         context.add_done_callback(self._ended)
 

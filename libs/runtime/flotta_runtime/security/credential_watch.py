@@ -52,7 +52,7 @@ async def follow_credentials(credentials: Credentials, coordinators: Sequence[st
             if is_old:
                 credentials.none_yet()
             elif not hint and reason != told:
-                log.info("the stream of credentials ended and is opened again", at=address, reason=reason)
+                log.info("the credential stream ended; reopening it", at=address, reason=reason)
                 told = reason
             turn += 1
             pause_s = OLD_RELEASE_S if is_old else RETRY_S if heard or hint else min(2 * pause_s, RETRY_S_MAX)

@@ -7,7 +7,7 @@ Invariants:
 - The first credential takes no rights from callers without a token. They keep theirs until an operator changes those
   of `anonymous`.
 - Once a credential exists, `holder` refuses an invalid token, even if callers without a token have the right.
-- If a process knows credentials, but has heard no coordinator for `TRUSTED_MS`, `holder` refuses everybody, because it
+- If a process knows credentials, but no coordinator responds for `TRUSTED_MS`, `holder` rejects all callers, because it
   would miss a revocation.
 """
 
@@ -100,7 +100,7 @@ class KnownCredential:
         if self.services is not None and service not in self.services:
             raise Unauthenticated(f"{self.name} is for {', '.join(sorted(self.services))} alone")
         if not any(self._rights.values()) and (self._anonymous is None or not any(self._anonymous._rights.values())):
-            self._refuse("a right to anything")
+            self._refuse("any permission")
 
     def _refuse(self, what: str) -> None:
         if self.name == ANONYMOUS:
@@ -188,8 +188,10 @@ class Credentials:
         if silent_ms < SILENT_MS:
             return ""
         left_min = max(0, TRUSTED_MS - silent_ms) // 60_000
-        text = f"it has heard no coordinator for {silent_ms // 1000} s, and knows no revocation since"
-        return f"{text}; in {left_min} min it lets nobody in any more" if left_min else f"{text}, so it lets nobody in"
+        text = f"it has had no contact with a coordinator for {silent_ms // 1000} s and may have missed revocations"
+        return (
+            f"{text}; in {left_min} min it will reject all clients" if left_min else f"{text}; it rejects all clients"
+        )
 
     def holder(self, presented: str | None) -> KnownCredential:
         """The credential of a caller with this `authorization` header. Raises Unauthenticated for an invalid token, and
@@ -199,7 +201,7 @@ class Credentials:
             return ALL_ALLOWED
         now_ms = self._clock.monotonic_ms()
         if now_ms - self._heard_ms >= TRUSTED_MS:
-            raise Unavailable(f"this process cannot say who may do what: {self.remark()}")
+            raise Unavailable(f"this process cannot check permissions: {self.remark()}")
         if presented is None:
             return self.anonymous
         found = self._known.get(presented)

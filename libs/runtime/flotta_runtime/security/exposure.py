@@ -27,8 +27,8 @@ def exposure_of(listen: str, tls: Tls | None, *, writes: str = "") -> str:
     encrypted = tls is not None and tls.serves
     if writes and not (tls is not None and encrypted and tls.content.client_ca):
         return (
-            f"whoever reaches {listen} can read and write {writes}: set tls_client_ca_file to let in only clients with "
-            "a certificate, or listen on 127.0.0.1"
+            f"anyone who reaches {listen} can read and write {writes}: set tls_client_ca_file to require a client "
+            "certificate, or listen on 127.0.0.1"
         )
     if not encrypted:
         return (
@@ -50,13 +50,13 @@ def log_exposure(service: str, listen: str, tls: Tls | None, *, writes: str = ""
     without TLS, if any."""
     log = get_logger("exposure", service=service)
     if found := exposure_of(listen, tls, writes=writes):
-        log.warning("open to strangers", reason=found)
+        log.warning("open to unauthenticated clients", reason=found)
     if tls is not None and tls.is_optional:
         unchecked = ", and so without a client certificate" if tls.content.client_ca else ""
         reason = f"tls_mode {tls.mode} accepts connections without TLS{unchecked}; the last step is tls_mode require"
         log.warning("plaintext is still accepted", reason=reason)
     if http and tls is not None and tls.serves and not is_loopback(split_address(http)[0]):
         log.warning(
-            "metrics without TLS", reason=f"whoever reaches {http} can read /metrics; set http_tls to change that"
+            "metrics without TLS", reason=f"anyone who reaches {http} can read /metrics; set http_tls to change that"
         )
     return found

@@ -109,7 +109,7 @@ class FetchedKeys:
             if text != self._text:
                 self._text, self.keys = text, found.usable
                 for reason in found.left_out:
-                    self._log.warning("a fetched key is left out", reason=reason)
+                    self._log.warning("a fetched key is ignored", reason=reason)
                 self._on_keys()
         ended, self._ended = self._ended, asyncio.Event()
         self._on_look()

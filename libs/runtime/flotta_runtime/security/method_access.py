@@ -28,7 +28,7 @@ class AllowedCaller(Enum):
     """Who may call a method."""
 
     ANYBODY = "anybody"
-    HOLDER = "callers whose credential, or anonymous, has a right"
+    HOLDER = "callers whose credential, or anonymous, has a permission"
     CLUSTER = "processes with the internal token"
 
 

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 from flotta_cluster.health.processes import OTHER_TLS, UNREACHABLE, UNRESOLVED, Diagnosis
 
-from flotta_runtime.tls.certificate_problems import LOOK_S, certificate_problem, certificate_shown_at
+from flotta_runtime.tls.certificate_problems import LOOK_S, certificate_problem, peer_certificate
 from flotta_runtime.tls.process_tls import Tls
 
 _SETTINGS: Final = b"\x04"  # the type of the first frame that an HTTP/2 server sends (RFC 9113, section 3.4)
@@ -48,7 +48,7 @@ def probe_port(tls: Tls | None, address: str) -> PortProbe:
             return PortProbe(True)
     except (OSError, ValueError, OverflowError):  # no connection, no answer in time, or no valid address
         return PortProbe()
-    return PortProbe() if certificate_shown_at(address) is None else PortProbe(True, "answers only with TLS")
+    return PortProbe() if peer_certificate(address) is None else PortProbe(True, "answers only with TLS")
 
 
 def _probe_with_tls(tls: Tls, place: tuple[str, int]) -> PortProbe:

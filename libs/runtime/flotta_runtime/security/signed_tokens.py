@@ -52,7 +52,7 @@ class SignedTokenSettings(Settings):
         default=30_000,
         ge=0,
         le=600_000,
-        description="Largest difference between the clocks of this process and the issuer of tokens, in ms.",
+        description="Maximum clock skew between this process and the token issuer, in ms.",
     )
 
 
@@ -147,7 +147,7 @@ class SignedTokens:
             except (OSError, ValueError) as error:
                 if str(error) != self._trouble:  # logged once
                     self._trouble = str(error)
-                    text = "the replaced keys cannot be used; the old ones stay in force"
+                    text = "the replaced keys cannot be used; keeping the old ones"
                     self._log.error(text, reason=self._trouble)
 
     def _read(self, path: Path) -> None:
@@ -159,7 +159,7 @@ class SignedTokens:
             self._read_stamp = stamp  # before parsing, so that an unusable file is logged once
             found = keys_in(text)
             for reason in found.left_out:
-                self._log.warning("a key of the file is left out", reason=reason)
+                self._log.warning("a key in the file is ignored", reason=reason)
             self._of_file = found.usable
             self._changed()
 

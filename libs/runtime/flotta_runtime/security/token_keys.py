@@ -40,7 +40,7 @@ def keys_in(text: str) -> Keys:
         raise ValueError("it holds neither a JWK set nor a key in PEM") from None
     listed = found.get("keys", [found]) if isinstance(found, dict) else None
     if not isinstance(listed, list):
-        raise ValueError("it is no JWK set: the list `keys` is missing")
+        raise ValueError("it is not a JWK set: the list `keys` is missing")
     usable: list[jwt.PyJWK] = []
     left_out: list[str] = []
     for one in listed:
@@ -59,7 +59,7 @@ def keys_in(text: str) -> Keys:
 def _of_jwk(given: Any) -> jwt.PyJWK | None:
     """None for a key of another purpose or algorithm. Raises _Unusable for any other key that cannot be used."""
     if not isinstance(given, dict):
-        raise _Unusable("one of its keys is no JSON object")
+        raise _Unusable("one of its keys is not a JSON object")
     if given.get("use", "sig") != "sig":
         return None
     name = str(given.get("kid", "without kid"))[:100]

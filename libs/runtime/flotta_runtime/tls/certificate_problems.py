@@ -34,7 +34,7 @@ def certificate_problem(tls: Tls | None, address: str, details: str) -> str:
 def outdated_certificate_at(address: str) -> str:
     """A sentence about the certificate of a process if its dates explain why the process does not answer. Empty if the
     certificate is valid, or if none is shown. May block for some seconds."""
-    shown = certificate_shown_at(address)
+    shown = peer_certificate(address)
     reason = "" if shown is None else date_problem(shown, time.time())
     return f"the certificate of {address} {reason}" if reason else ""
 
@@ -47,14 +47,14 @@ def date_problem(one: Certificate, now_s: float) -> str:
 
 
 def _of_the_other(tls: Tls | None, address: str, details: str) -> str:
-    now_s, shown = time.time(), certificate_shown_at(address)
+    now_s, shown = time.time(), peer_certificate(address)
     if shown is not None and (reason := date_problem(shown, now_s)):
         return f"the certificate of {address} {reason}"
     authorities = [] if tls is None else certificates_in(tls.content.ca)
     if shown is not None and any(one.subject == shown.issuer for one in authorities):
         authorities = [one for one in authorities if one.subject == shown.issuer]
     if tls is not None and (reason := _first_outdated(authorities, now_s)):
-        return f"{reason}; it is in tls_ca_file {tls.files.ca_file}, and {address} has a certificate of it"
+        return f"{reason}; it is in tls_ca_file {tls.files.ca_file}, and {address} has a certificate signed by it"
     return f"{address} is refused: a {next(words for words in _REFUSED_BY_US if words in details)}"
 
 
@@ -70,10 +70,10 @@ def _of_ours(tls: Tls) -> str:
 
 def _first_outdated(authorities: Iterable[Certificate], now_s: float) -> str:
     found = ((one, date_problem(one, now_s)) for one in authorities)
-    return next((f"the certificate of the authority {one.name!r} {reason}" for one, reason in found if reason), "")
+    return next((f"the CA certificate {one.name!r} {reason}" for one, reason in found if reason), "")
 
 
-def certificate_shown_at(address: str) -> Certificate | None:
+def peer_certificate(address: str) -> Certificate | None:
     """The certificate that the peer presents, trusted or not; None if it presents none."""
     host, _, port = address.rpartition(":")
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)

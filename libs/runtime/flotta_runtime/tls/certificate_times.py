@@ -62,7 +62,7 @@ class CertificateTimes(Collector):
     def collect(self) -> Iterator[Metric]:
         family = GaugeMetricFamily(
             "flotta_certificate_expiration_timestamp_seconds",
-            "When a certificate of this process ends, in seconds since 1970.",
+            "When a certificate of this process expires, in Unix seconds.",
             labels=("file", "subject"),
         )
         ends: dict[tuple[str, str], float] = {}

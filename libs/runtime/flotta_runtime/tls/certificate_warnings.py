@@ -65,7 +65,7 @@ def warnings(certificates: Iterable[UsedCertificate], now_s: float) -> Certifica
         if is_own:
             what, advice = f"its certificate ({files})", "replace the file; no restart is needed"
         else:
-            what = f"the certificate of the authority {one.name!r} ({files})"
+            what = f"the CA certificate {one.name!r} ({files})"
             advice = "replace it and what it has signed, or take it out of the file if nothing needs it"
         left_s = one.ends_s - now_s
         if left_s <= 0:

@@ -24,7 +24,7 @@ def link_objection(cert_pem: bytes, *, clients_are_asked: bool) -> str:
     the certificate must also be valid for clients."""
     der = next(certificate_ders(cert_pem))
     if _CA_TRUE in _extension(der, _BASIC_CONSTRAINTS)[:5]:
-        return "belongs to an authority (CA:TRUE); use a certificate that the authority has signed"
+        return "is a CA certificate (CA:TRUE); use a certificate signed by that CA"
     if not _extension(der, _SUBJECT_ALT_NAME):
         return "names no host; it needs a subjectAltName, because common names are ignored"
     purposes = _extension(der, _EXTENDED_KEY_USAGE)

@@ -70,7 +70,7 @@ def load(files: TlsFiles) -> CheckedTls:
         if again == content:
             return CheckedTls(content, context, client_context)
         content = again
-    raise TlsError("the TLS files change all the time; replace them once, and start again")
+    raise TlsError("the TLS files keep changing; replace them once, and start again")
 
 
 class Tls:
@@ -159,7 +159,7 @@ class Tls:
         """For an HTTP/2 connection that trusts `tls_ca_file` and presents our certificate, if there is one. It reads no
         file, so it also works after the files were removed or privileges were dropped."""
         if (context := self._loaded.client_context) is None:
-            raise TlsError("tls_ca_file is missing: connections use TLS only with an authority to trust")
+            raise TlsError("tls_ca_file is missing: connections use TLS only with a CA to trust")
         return context
 
 
@@ -185,7 +185,7 @@ def client_tls(files: TlsFiles | None) -> Tls | None:
     if not files:
         return None
     if files.ca_file is None:
-        raise TlsError("tls_ca_file is missing: connections use TLS only with an authority to trust")
+        raise TlsError("tls_ca_file is missing: connections use TLS only with a CA to trust")
     return Tls(files)
 
 
@@ -204,7 +204,7 @@ def tls_hint(tls: Tls | None, details: str) -> str:
         return "; does it require TLS? (tls_mode is allow)"
     if not tls.content.cert:
         return "; does it require a client certificate? (tls_cert_file is not set)"
-    return "; does it use TLS, and trust the authority that signed our tls_cert_file?"
+    return "; does it use TLS, and trust the CA that signed our tls_cert_file?"
 
 
 def _read(files: TlsFiles) -> TlsContent:

@@ -1,4 +1,4 @@
-"""The files that a process uses for TLS. `tls.py` reads them; it takes longer to import."""
+"""The files that a process uses for TLS. `process_tls.py` reads them; it takes longer to import."""
 
 from __future__ import annotations
 
@@ -12,17 +12,17 @@ class TlsError(ValueError):
 
 @dataclass(frozen=True, slots=True)
 class TlsFiles:
-    """Paths of the PEM files. All unset: no TLS."""
+    """Paths to PEM files. If none is set, TLS is off."""
 
     cert_file: str | os.PathLike[str] | None = None
-    """The certificate chain of this process, for its ports with TLS and for its connections."""
+    """This process's certificate chain, used for its TLS ports and its outgoing connections."""
     key_file: str | os.PathLike[str] | None = None
     client_ca_file: str | os.PathLike[str] | None = None
-    """If set, clients of ports with TLS must show a certificate that one of these authorities signed."""
+    """If set, clients of TLS ports must present a certificate signed by one of these CAs."""
     ca_file: str | os.PathLike[str] | None = None
-    """If set, connections to others use TLS, and one of these authorities must have signed their certificates."""
+    """If set, outgoing connections use TLS, and the server's certificate must be signed by one of these CAs."""
     server_name: str | None = None
-    """The name expected in others' certificates, instead of the host in their address."""
+    """The name to expect in servers' certificates, instead of the host in their address."""
 
     def __bool__(self) -> bool:
         return any(path is not None for path in self._paths()) or self.server_name is not None

@@ -38,7 +38,7 @@ async def follow_files(
             replaced = tls.refresh()
         except TlsError as error:
             reason = re.sub(r"(?<![\w/.-])(?=tls_)", prefix, str(error))
-            log.error("the replaced TLS files cannot be used; the old ones stay in force", reason=reason)
+            log.error("the replaced TLS files cannot be used; keeping the old ones", reason=reason)
             continue
         if replaced:
             log.info("TLS files replaced; new connections use them")

@@ -84,7 +84,7 @@ def fetch_url(
 
 
 def _late(limit_s: float) -> str:
-    return f"the whole answer did not come within {limit_s:g} s"
+    return f"the full response did not arrive within {limit_s:g} s"
 
 
 class NoRedirects(urllib.request.HTTPRedirectHandler):

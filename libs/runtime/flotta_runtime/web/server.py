@@ -124,7 +124,7 @@ class HttpServer:
         if not ready.done():
             ready.cancel()
             self._task.result()
-            raise StartupError(f"the HTTP server on {self.listen} ended while it started")
+            raise StartupError(f"the HTTP server on {self.listen} exited during startup")
         return self.port
 
     async def stop(self) -> None:
