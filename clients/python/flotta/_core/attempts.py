@@ -1,4 +1,4 @@
-"""The attempts of one call: how much time is left, how long to pause, and whether an earlier attempt is in doubt."""
+"""The attempts of one call: its deadline, exponential backoff with jitter, and whether an attempt is in doubt."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""Makes an ordinary backup of some tables from an archive: as they were at a moment, or in their newest state.
+"""Builds an ordinary backup of some tables from an archive, as of a point in time or in their newest state.
 
-1. Prove that the archive has every change before the moment (`plan.py`). Nothing is written before that.
+1. Prove that the archive has every change before that time (`plan.py`). Nothing is written before that.
 2. Keep the newest of these changes for each key (`newest_rows.py`).
 3. Write the rows of the full backup with these changes, one shard after the other.
 

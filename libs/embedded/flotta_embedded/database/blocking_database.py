@@ -42,7 +42,7 @@ T = TypeVar("T")
 
 
 class Database:
-    """See `AsyncDatabase`, whose arguments these are. It starts immediately. Close it, or use it as a context manager."""
+    """See `AsyncDatabase`, whose arguments these are. It starts when created. Close it, or use it in a `with` block."""
 
     def __init__(
         self,

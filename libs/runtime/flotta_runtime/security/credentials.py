@@ -1,12 +1,12 @@
 """Authenticates users by their tokens, and checks their permissions.
 
 Invariants:
-- While no credential exists, `holder` ignores tokens, and gives everybody the rights of `ALL_ALLOWED`. The admin API
-  takes only its own key then.
+- While no credential exists, `holder` ignores tokens, and gives every caller the permissions of `ALL_ALLOWED`. The
+  admin API takes only its own key then.
 - The same holds until a coordinator has sent the credentials. So a gateway must serve nothing before `are_known`.
-- The first credential takes no rights from callers without a token. They keep theirs until an operator changes those
-  of `anonymous`.
-- Once a credential exists, `holder` refuses an invalid token, even if callers without a token have the right.
+- The first credential takes no permissions from callers without a token. They keep theirs until an operator changes
+  those of `anonymous`.
+- Once a credential exists, `holder` refuses an invalid token, even if anonymous callers have the permission.
 - If a process knows credentials, but no coordinator responds for `TRUSTED_MS`, `holder` rejects all callers, because it
   would miss a revocation.
 """

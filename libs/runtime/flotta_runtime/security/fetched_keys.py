@@ -1,7 +1,7 @@
 """Fetches the keys of signed tokens from a URL, and remembers tokens that no key has signed.
 
 A token of a known algorithm, but without a known key, may be signed by a new key. So it is refused only after a fetch
-that began after the token was shown. Until then the answer is Unavailable.
+that began after the token was presented. Until then the answer is Unavailable.
 
 Invariants:
 - Nothing that the key server does ends the task.
