@@ -41,7 +41,7 @@ def differences(name: str, saved: dict[bytes, SavedRow], restored: dict[bytes, S
     if before is None or after is None:
         what = "is missing" if after is None else "was not in the backup"
     else:
-        what = "has a different" + next(
+        what = "has a different " + next(
             text for field, text in FIELDS.items() if _of(before, field) != _of(after, field)
         )
     key = wrong[0].decode("utf-8", "backslashreplace")

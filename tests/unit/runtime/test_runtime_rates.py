@@ -58,5 +58,5 @@ def test_idle_names_make_room() -> None:
 
 @pytest.mark.parametrize(("per_second", "burst", "names_max"), [(0, 1, 1), (-1, 1, 1), (1, 0, 1), (1, 1, 0)])
 def test_a_rate_that_lets_nobody_in_is_a_mistake(per_second: float, burst: int, names_max: int) -> None:
-    with pytest.raises(ValueError, match="nobody"):
+    with pytest.raises(ValueError, match="no request would be admitted"):
         RequestRates(per_second, burst, names_max=names_max)

@@ -41,7 +41,7 @@ def restart_process(reason: BaseException) -> NoReturn:
     if abs(now_s - int(os.environ.get(_RESTARTED_AT, "0"))) < _AGAIN_S:
         end_process(reason)
     try:
-        get_logger("fatal").critical("the process is restarting:" + (str(reason) or type(reason).__name__))
+        get_logger("fatal").critical("the process is restarting: " + (str(reason) or type(reason).__name__))
         sys.stderr.flush()
         os.environ[_RESTARTED_AT] = str(now_s)
         os.execv(sys.executable, [sys.executable, *sys.orig_argv[1:]])
