@@ -1,11 +1,12 @@
 """Finds the cluster that `flotta dev` runs in a data directory, by the file `endpoints.json`.
 
-The process holds a lock on that file while it runs. If nobody holds the lock, the cluster is stopped, and another one
+The process holds a lock on that file while it runs. If the file is not locked, the cluster is stopped, and another one
 may use its ports by now. Clusters of earlier releases, and those of `make up`, lock only the directories of their
 members.
 
 Invariant, where files can be locked: a new client that takes its addresses from FLOTTA_DATA gets the cluster in that
-directory, or an error, and never another cluster. FLOTTA_GATEWAY and FLOTTA_COORDINATORS go before FLOTTA_DATA.
+directory, or an error, and never another cluster. FLOTTA_GATEWAY and FLOTTA_COORDINATORS take precedence over
+FLOTTA_DATA.
 
 A client keeps the addresses that it got when it was made. If it outlives its cluster, it may reach another one that
 uses the same ports.
@@ -87,7 +88,7 @@ def no_cluster(directory: Path, missing: str, name: str) -> str:
     instead."""
     return (
         f"{DATA_VARIABLE} names {directory}, but {missing}: start it with `flotta dev --data {directory}`, correct "
-        f"{DATA_VARIABLE}, or say {name}"
+        f"{DATA_VARIABLE}, or specify {name}"
     )
 
 
@@ -113,7 +114,7 @@ def named_in(environ: Mapping[str, str], kind: str) -> Named:
     except LocalClusterError as error:
         raise InvalidArgumentError(str(error)) from error
     if missing or kind not in addresses:
-        raise InvalidArgumentError(no_cluster(directory, missing or f"it tells no {kind}", variable))
+        raise InvalidArgumentError(no_cluster(directory, missing or f"it lists no {kind}", variable))
     tls = TlsFiles(ca_file=Path(addresses["tls_ca"])) if "tls_ca" in addresses else None
     return Named(DATA_VARIABLE, addresses[kind], tls)
 
@@ -135,7 +136,7 @@ def publish(directory: Path, addresses: Mapping[str, str]) -> IO[str]:
 
 
 def _can_lock(file: IO[str], kind: str) -> bool:
-    """Lock the file: LOCK_EX to hold it, LOCK_SH to see whether nobody does. Also False if the system has no locks."""
+    """Lock the file: LOCK_EX to hold it, LOCK_SH to check that it is free. Also False if the system has no locks."""
     try:
         import fcntl
 

@@ -1,4 +1,4 @@
-"""`transact`: optimistic concurrency control for a function of the program.
+"""`transact` and `update`: optimistic concurrency control for a function of the program.
 
 The function's writes are buffered, and committed together with a comparison of everything that it has read.
 
@@ -11,9 +11,11 @@ Invariants:
 from __future__ import annotations
 
 import copy
+import os
 import sys
 import threading
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+import time
+from collections.abc import Awaitable, Callable, Container, Iterable, Iterator
 from contextlib import contextmanager, nullcontext
 from dataclasses import replace
 from typing import Any, Generic, TypeVar
@@ -25,9 +27,8 @@ from flotta_proto.flotta import txn_pb2 as pb
 
 from flotta._async import transactions
 from flotta._async.calls import AsyncCalls
-from flotta._async.primitives import cancellations, returned_by
+from flotta._async.primitives import Event, cancellations, current_caller, returned_by
 from flotta._async.scans import AsyncPager, AsyncScan
-from flotta._async.turns import AsyncTurn
 from flotta._core import arguments
 from flotta._core.attempts import Attempts
 from flotta._core.interruptions import is_interruption
@@ -49,9 +50,79 @@ _NOT_WRITTEN = "nothing was written"
 _IN_DOUBT = "what the function wrote may have been committed"
 _CLUSTER_FAILURES = (UnavailableError, OutcomeUnknownError, RateLimitedError, InternalError)
 
+TURN_S_MAX = 2.0  # for one turn: its caller may be waiting for a later one, or have been interrupted in `leave`
+Place = tuple[str, bytes]
+"""Table and key."""
+
+REMEMBERED_KEYS = 1_000
+DRIFT_MS_MAX = 50
+PROBES_MAX = 2
+
+
+class TurnQueue:
+    """Lets the transactions of one process take turns at a key that they all write.
+
+    A queue exists only from a conflict until its last caller has left, and only functions that have written the key
+    join it, so readers never wait. Turns are only an optimisation: every commit still checks its reads, and a caller
+    that keeps its turn for too long loses it.
+    """
+
+    def __init__(self) -> None:
+        self.callers: dict[Event, object] = {}  # the first one has the turn
+        self.writers: set[object] = set()  # the code of the functions that join
+        self.entry: Entry | None = None  # as the last caller has committed it, so that the next one need not read
+        self.moved_s = time.monotonic()  # when the turn began
+
+    def remove(self, caller: Event, entry: Entry | None) -> None:
+        if list(self.callers)[:1] == [caller]:
+            self.entry, self.moved_s = entry, time.monotonic()
+        self.callers.pop(caller, None)
+        for following in list(self.callers)[:1]:
+            following.set()
+
+
+class AsyncTurn:
+    """The place of one `transact` call in a queue. `leave` must be called."""
+
+    def __init__(self, queues: dict[Place, TurnQueue], function: object) -> None:
+        self._code = getattr(getattr(function, "func", function), "__code__", type(function))
+        self.place: Place | None = None
+        self.queue = TurnQueue()
+        self._queues = queues
+        self._mine = Event()
+
+    async def take(self, place: Place, until_s: float, *, only_if_queued: bool) -> None:
+        existing = self._queues.get(place)
+        if self.place is not None or (only_if_queued and (existing is None or self._code not in existing.writers)):
+            return
+        queue, caller = self._queues.setdefault(place, self.queue), current_caller()
+        if caller in list(queue.callers.values()):  # a transaction inside another, or in a signal handler
+            return
+        self.place, self.queue = place, queue
+        if not queue.callers:
+            queue.moved_s = time.monotonic()
+        queue.writers.add(self._code)
+        queue.callers[self._mine] = caller
+        while (head := list(queue.callers)[:1]) != [self._mine] and self._mine in queue.callers:
+            if (now_s := time.monotonic()) >= until_s:
+                return
+            if now_s - queue.moved_s >= TURN_S_MAX:
+                queue.remove(head[0], None)
+            else:
+                await self._mine.wait(min(until_s, queue.moved_s + TURN_S_MAX) - now_s)
+
+    def leave(self, entry: Entry | None, written: Container[bytes]) -> None:
+        """`entry`: the key as this caller has committed it, if that is known. `written`: the keys of its last run."""
+        if self.place is not None:
+            if self.place[1] not in written:
+                self.queue.writers.discard(self._code)
+            self.queue.remove(self._mine, entry)
+            if not self.queue.callers and self._queues.get(self.place) is self.queue:
+                self._queues.pop(self.place, None)
+
 
 class AsyncTransaction(Generic[V]):
-    """Reads and writes of a function that `transact` runs. Writes are kept back until the function has returned."""
+    """The transaction that `transact` passes to its function. Writes are buffered until the function returns."""
 
     def __init__(self, calls: AsyncCalls, attempts: Attempts, turn: AsyncTurn) -> None:
         self._calls = calls.of_table(calls.table)  # reads stay bytes, so that a change to a value changes no later read
@@ -67,11 +138,11 @@ class AsyncTransaction(Generic[V]):
         self._committed: bool | FlottaError | None = None  # None: no commit has begun; False: there was a conflict
 
     async def get(self, key: Data) -> Entry[V] | None:
-        """The entry under `key`, or None. An entry that this transaction has written has version 0."""
+        """Return the entry for `key`, or None. An entry written by this transaction has version 0."""
         return (await self._get_all([arguments.data("key", key)]))[0]
 
     async def get_many(self, keys: Iterable[Data]) -> list[Entry[V] | None]:
-        """The entry or None for each key, in their order."""
+        """Return the entry, or None, for each key, in the order given."""
         return await self._get_all(arguments.keys(keys))
 
     async def _get_all(self, keys: list[bytes]) -> list[Entry[V] | None]:
@@ -117,8 +188,8 @@ class AsyncTransaction(Generic[V]):
     async def scan(
         self, prefix: Data = b"", *, start: Data = b"", end: Data = b"", limit: int = 0, reverse: bool = False
     ) -> list[Entry[V]]:
-        """The entries whose keys begin with `prefix` and lie in [start, end), in key order. The writes that this
-        transaction made before the call are included."""
+        """Scan the entries whose keys start with `prefix` and lie in [start, end), in key order. The scan includes this
+        transaction's earlier writes."""
         limit, _ = sizes(limit, 0)
         request = scan_request(prefix, start, end, reverse=reverse, consistency=Consistency.STRONG)
         low, high = bounds_of(request.prefix, request.start, request.end)
@@ -156,10 +227,10 @@ class AsyncTransaction(Generic[V]):
             self._written[key] = step
 
     async def commit(self, *, write: bool = True) -> bool:
-        """Commit now, and end the transaction. Functions need not call this: `transact` commits when they return.
+        """Commit now and end the transaction. This is optional: `transact` commits when the function returns.
 
-        False: something that was read has changed, nothing is written, and the function will run again. With
-        `write=False` the reads are only checked, and the transaction stays open.
+        Returns False on a conflict: something that was read has changed, nothing is written, and the function will be
+        retried. With `write=False`, only the reads are validated and the transaction stays open.
         """
         with self._open():
             if write:
@@ -180,7 +251,7 @@ class AsyncTransaction(Generic[V]):
     def _new_attempts(self) -> Attempts:
         """For one request. Requests run concurrently, so they share only the deadline."""
         if self._attempts.is_over():
-            raise UnavailableError("nothing was done: the time was up before the transaction could commit")
+            raise UnavailableError("nothing was done: the transaction timed out before it could commit")
         return copy.copy(self._attempts)
 
     async def _run(self, function: Callable[[AsyncTransaction[Any]], Awaitable[R]]) -> R:
@@ -220,7 +291,7 @@ class AsyncTransaction(Generic[V]):
                 if self._ranges or len(self._read) > 1:
                     raise
                 # No gateway is left to ask, and a single get shows one moment.
-                unknown = "whether others changed what the function had read is unknown"
+                unknown = "it is unknown whether other clients changed what the function read"
                 error.add_note(f"{_NOT_WRITTEN}; {unknown}: {unreached}")
                 return True
             raise_unless_ok(response.status)
@@ -303,3 +374,63 @@ async def transact(
                 await turn.take((calls.table, key), attempts.deadline_s, only_if_queued=False)
     finally:
         turn.leave(transaction._passed_on, transaction._written)
+
+
+async def update(
+    calls: AsyncCalls,
+    key: Data,
+    function: Callable[[Any], Any],
+    default: Any,
+    ttl_ms: Duration | None,
+    timeout_ms: Duration | None,
+) -> Any:
+    """Read, change and write one key atomically, and keep its TTL.
+
+    A write can only set a TTL, not an expiry time. So the remaining time is computed from the shard's clock, which is
+    exact to within the difference of two requests' latencies. A process remembers the expiry time that it aimed at, so
+    that this error does not accumulate over its updates of one key.
+    """
+    name, ttl = arguments.one_key(key), None if ttl_ms is None else arguments.ttl_ms(ttl_ms)
+    arguments.callback("function", function, "that takes the value and returns a new one")
+    expiries = calls.cluster.expiries
+
+    async def change(t: AsyncTransaction[Any]) -> Any:
+        entry = await t.get(name)
+        if entry is None and default is None:
+            return None
+        value = function(copy.deepcopy(default) if entry is None else entry.value)
+        data, left_ms = calls.encode(name, value), ttl or 0
+        if ttl is None and entry is not None and entry.expire_time_ms:
+            expiry_ms = _aimed_expiry_ms(expiries, (calls.table, name, entry.create_time_ms), entry.expire_time_ms)
+            left_ms = max(1, expiry_ms - await _shard_time_ms(calls, t, name))
+        t._write(name, pb.Step(put=pb.PutStep(key=name, value=data, ttl_ms=left_ms)))
+        return data if calls.values is None else value
+
+    return await transact(calls, change, timeout_ms)
+
+
+def _aimed_expiry_ms(expiries: dict[object, int], row: object, stored_ms: int) -> int:
+    """The expiry time that this process first saw, unless the row has been given another TTL since."""
+    if abs((aimed_ms := expiries.get(row, 0)) - stored_ms) <= DRIFT_MS_MAX:
+        return aimed_ms
+    if len(expiries) >= REMEMBERED_KEYS:
+        expiries.clear()
+    expiries[row] = stored_ms
+    return stored_ms
+
+
+async def _shard_time_ms(calls: AsyncCalls, t: AsyncTransaction[Any], key: bytes) -> int:
+    """The shard's time when a request that is sent now will arrive. A shard reports it only to requests with an id."""
+    request = pb.CommitRequest(
+        table=calls.table, txn=pb.Txn(success=[pb.Step(get=pb.GetStep(key=key, keys_only=True))])
+    )
+    for _ in range(PROBES_MAX):  # after a slow answer it is not known when the shard looked at its clock
+        request.ctx.request_id, sent_s = os.urandom(12).hex(), time.monotonic()
+        with nothing_written():
+            response = await transactions.until_known(
+                calls, transactions.COMMIT, request, t._new_attempts(), writes=False
+            )
+        raise_unless_ok(response.status)
+        if (took_ms := round((time.monotonic() - sent_s) * 1000)) <= DRIFT_MS_MAX:
+            break
+    return int(response.time_ms) + min(took_ms, DRIFT_MS_MAX)

@@ -1,6 +1,6 @@
 """Opens a connection in the background: name resolution, TCP, a CONNECT proxy, TLS, and a health check.
 
-It does not run in the caller, so it survives a short timeout or an interrupt, and a slow resolver blocks nobody. The
+It does not run in the caller, so it survives a short timeout or an interrupt, and a slow resolver blocks no caller. The
 addresses of a name are tried side by side, a little apart, as in Happy Eyeballs (RFC 8305).
 
 Invariant: a connection is delivered only after a server has answered on it, also behind a proxy. Until then no request
@@ -163,4 +163,4 @@ def _probe(wire: Wire) -> None:
     if probe.failure is not None and probe.failure.code is Code.UNAVAILABLE:
         raise ValueError(probe.failure.details)
     if not wire.core.is_usable():
-        raise ValueError(wire.core.ended or "the server takes no calls")
+        raise ValueError(wire.core.ended or "the server accepts no calls")

@@ -5,7 +5,7 @@ needs 40 µs for the frames of one request and its reply.
 
 Invariants:
 - Never more is sent than the flow-control windows allow, and streams with large messages take turns.
-- A stream whose messages nobody takes holds at most one window and one message, and delays no other stream.
+- A stream that is not being read holds at most one window and one message, and delays no other stream.
 - A stream's status says "not sent" only if a GOAWAY has declared that the server never began the stream.
 """
 
@@ -231,7 +231,7 @@ class Http2:
             body = begin + _PREFIX_BYTES
             size = int.from_bytes(partial[begin + 1 : body], "big")
             if partial[begin]:
-                self.end(stream, RpcError(Code.INTERNAL, "the reply is compressed, or no gRPC message"))
+                self.end(stream, RpcError(Code.INTERNAL, "the reply is compressed, or is not a gRPC message"))
             elif size > MESSAGE_BYTES_MAX:
                 self.end(stream, too_long(size, MESSAGE_BYTES_MAX))
             if stream.status is not None or len(partial) < body + size:

@@ -36,7 +36,7 @@ from flotta_backup.format.manifest import (
 FIRST_LINE: Final = b"flotta shard rows 1\n"
 READ_BYTES: Final = 256 << 10
 MADE_FILE: Final = "made-for-a-restore"
-"""Tells a backup that a restore has made for itself from those of operators, and what the backup lacks."""
+"""Marks a backup as made by a restore rather than by an operator, and records what it lacks."""
 
 
 class BackupDamaged(PreconditionFailed):
@@ -130,7 +130,7 @@ def read_manifest(directory: Path) -> Manifest:
     try:
         return understand(document)
     except ValueError as error:
-        raise BackupDamaged(f"directory: the backup in {directory} is damaged: {error}") from error
+        raise BackupDamaged(f"directory: the backup in {directory} is corrupt: {error}") from error
 
 
 def read_document(directory: Path) -> bytes:
@@ -178,7 +178,7 @@ def read_rows(directory: Path, shard: ShardFile, piece_bytes: int = READ_BYTES) 
                 raise ValueError(f"it has {count} rows, not {shard.rows}")
     except (ValueError, OSError) as error:
         reason = error.strerror if isinstance(error, OSError) else error
-        raise BackupDamaged(f"the backup in {directory} is damaged: {shard.file}: {reason}") from error
+        raise BackupDamaged(f"the backup in {directory} is corrupt: {shard.file}: {reason}") from error
 
 
 def _check(shard: ShardFile, rows: list[SavedRow]) -> None:

@@ -1,4 +1,4 @@
-"""Finds the backup that an order restores: one that is there, or one that is first made from an archive. Blocks."""
+"""Finds the backup for a restore request: an existing one, or one that is first made from an archive. Blocks."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def choose_backup(
 ) -> ChosenBackup:
     """`path`: a backup or an archive; with `remote`, the stand-in of the archive there. `state`: the tables of this
     cluster. `unfinished`: the names of partly restored tables, by the name of their backup's folder. A ServiceError if
-    there is no such backup or moment. The tables of the order are checked only for an archive. `waits`: see
+    there is no such backup or moment. The tables in the request are checked only for an archive. `waits`: see
     `survey_for`."""
     store = remote or FolderStore(path)
     try:
@@ -71,9 +71,9 @@ def choose_backup(
         if remote is None and not is_archive(path):
             manifest = files.read_manifest(path)
             if until is not None:
-                raise InvalidArgument(f"until: {path.name} is the backup of one moment, and no archive; leave it out")
+                raise InvalidArgument(f"until: {path.name} is a single backup, not an archive; omit this option")
             if ordered.partial:
-                raise InvalidArgument(f"partial: {path.name} is no archive; name the undamaged tables instead")
+                raise InvalidArgument(f"partial: {path.name} is not an archive; name the intact tables instead")
             return ChosenBackup(path, manifest, is_made=archive_of(path) is not None)
         if until is None and (begun := _begun(path, ordered, unfinished)) is not None:
             return ChosenBackup(begun, files.read_manifest(begun), is_made=True)
@@ -103,7 +103,7 @@ def made_backups(path: Path, directories: Collection[Path]) -> list[Path]:
 
 
 def _begun(path: Path, ordered: RestoreOrder, unfinished: Mapping[str, Collection[str]]) -> Path | None:
-    """The backup of an interrupted restore that this order continues."""
+    """The backup of an interrupted restore that this request resumes."""
     wanted = {ordered.names.get(name, name) for name in ordered.tables or ()}
     for folder, names in unfinished.items():
         is_same = wanted <= set(names) if wanted else not ordered.names
@@ -190,7 +190,7 @@ def archive_name(folder: str) -> str | None:
 
 def check_has_backups(place: str, coverage: Coverage) -> None:
     if not coverage.fulls:
-        why = "".join(f"; {name} is damaged: {wrong}" for name, wrong in list(coverage.damaged.items())[-1:])
+        why = "".join(f"; {name} is corrupt: {wrong}" for name, wrong in list(coverage.damaged.items())[-1:])
         raise PreconditionFailed(f"directory: the archive in {place} has no complete full backup{why}")
 
 

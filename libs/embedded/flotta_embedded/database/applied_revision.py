@@ -12,7 +12,7 @@ from flotta_replica.machine import Machine
 from flotta_embedded.database.layout import HEAD, revision_of
 from flotta_embedded.errors import DatabaseClosed
 
-CLOSED: Final = "the database was closed, or has ended"
+CLOSED: Final = "the database was closed, or has stopped"
 
 
 class AppliedRevision:
@@ -31,7 +31,7 @@ class AppliedRevision:
         machine.watch_kept(self._look)
 
     def close(self) -> None:
-        """The state no longer changes. Whoever waits for a later revision gets DatabaseClosed."""
+        """The state no longer changes. Callers waiting for a later revision get DatabaseClosed."""
         self._is_closed = True
         for _, _, future in self._waiting:
             if not future.done():
@@ -53,7 +53,7 @@ class AppliedRevision:
         return True
 
     def require(self, revision: int) -> None:
-        """A program was told of a command with this revision, so its later session reads must contain it."""
+        """A command with this revision was acknowledged to the program, so its later session reads must contain it."""
         self.required = max(self.required, revision)
 
     def _look(self) -> None:

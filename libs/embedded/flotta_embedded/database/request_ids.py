@@ -6,7 +6,7 @@ the id.
 
 Outcomes are stored under these ids, in the order of their times, for at least `WINDOW_MS` after the first attempt.
 Names have no time, so their outcomes have a range of their own, and last as long after the write. A command has no
-stored outcome if neither it nor another one of its batch wrote anything: its repeat runs anew. So does a refused
+stored outcome if neither it nor another one of its batch wrote anything: a retry runs it again. So does a refused
 command of a batch, if it is repeated alone.
 """
 
@@ -51,7 +51,7 @@ def request_id_of(text: str) -> bytes:
             whole = _ID.pack(int(parts[0], 16), bytes.fromhex(parts[1]), int(parts[2], 16))
             return whole + b"".join(PLACE.pack(int(part, 16)) for part in parts[3:4])
         except (IndexError, ValueError, struct.error):
-            raise ValueError(f"request_id {text[:80]!r} begins with '~' and was given by no database") from None
+            raise ValueError(f"request_id {text[:80]!r} begins with '~' but was not issued by a database") from None
     name = text.encode()
     if not 0 < len(name) <= NAME_BYTES_MAX:
         raise ValueError(f"request_id has {len(name)} bytes; it must have 1 to {NAME_BYTES_MAX}")

@@ -1,4 +1,4 @@
-"""A simulated cluster of programs that have a database in them, for the tests of such programs."""
+"""A simulated cluster for testing programs that embed a database."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ LIMIT_S: Final = 600.0
 LEADER_S: Final = 60.0
 LOOK_S: Final = 0.05
 ENDING_S: Final = 10.0  # the time that cancelled tasks have to end
-EVENTS_TOLD: Final = 20
+EVENTS_SHOWN: Final = 20
 T = TypeVar("T")
 
 
@@ -55,13 +55,13 @@ class Cluster:
             cluster.run(scenario())
     ```
 
-    `registry` has the commands. `nodes` is the number of nodes, which are then named "a", "b" and so on, or a list of
-    names. `cluster["a"]` has the calls of `AsyncDatabase` for a program on that node.
+    `registry` holds the commands. `nodes` is the number of nodes, which are then named "a", "b" and so on, or a list of
+    names. `cluster["a"]` has the methods of `AsyncDatabase` for a program on that node.
 
     A minute on the cluster's clock takes a fraction of a second. The same `seed` always gives the same run: try many
-    seeds, and repeat one that fails. For this to work, scenarios and commands must take random numbers from
-    `random.Random(seed)`. Scenarios take the time from `cluster.time`, commands from `txn.now_ms`. A command that
-    takes ten real seconds is ended, so the speed of the machine can make a difference there.
+    seeds, and replay one that fails. For this to work, scenarios and commands must take random numbers from
+    `random.Random(seed)`. Scenarios take the time from `cluster.time`, commands from `txn.now_ms`. A command that takes
+    ten real seconds is aborted, so the speed of the machine can make a difference there.
     """
 
     weather = NetworkProfile(tick_us=US_PER_S)
@@ -71,7 +71,7 @@ class Cluster:
         use_standard_logging()
         names = _checked(nodes)
         scheduler = Scheduler()
-        transcript = Transcript(scheduler, lines_kept_max=EVENTS_TOLD)
+        transcript = Transcript(scheduler, lines_kept_max=EVENTS_SHOWN)
         numbers = range(1, len(names) + 1)
         network = Network(scheduler, transcript, stream(seed, "weather"), numbers, self.weather)
         self.world = World(scheduler, transcript, network, InvariantChecker(scheduler), self.timers, seed)
@@ -106,7 +106,7 @@ class Cluster:
         """Run a scenario, and return its result. Tasks that it leaves behind are cancelled.
 
         Raises TimeoutError if it takes longer than `limit_s` on the cluster's clock, and any exception of a task that
-        nobody awaited.
+        was never awaited.
         """
         if asyncio._get_running_loop() is not None:
             scenario.close()
@@ -130,10 +130,10 @@ class Cluster:
             return result
         except SafetyViolation as fault:
             fault.add_note("This is a fault of the database or of its simulation, not of the test.")
-            self._tell(fault)
+            self._add_events(fault)
             raise
         except BaseException as error:
-            self._tell(error)
+            self._add_events(error)
             raise
 
     async def sleep(self, seconds: float) -> None:
@@ -166,7 +166,7 @@ class Cluster:
                 if self._databases[name].is_leader and 2 * said.count(name) > len(said):
                     return name
             await asyncio.sleep(LOOK_S)
-        raise Unavailable(f"no node has led for {LEADER_S:g} s")
+        raise Unavailable(f"there has been no leader for {LEADER_S:g} s")
 
     def is_up(self, name: str) -> bool:
         """Whether the node's process runs, even if it is paused or still starting."""
@@ -182,24 +182,24 @@ class Cluster:
         self._end(name, power=True, why="the test cut its power")
 
     def restart(self, name: str) -> None:
-        """Start a node again. If it is up, it is killed first. Its coroutines wait until it takes part, and raise
+        """Start a node again. If it is up, it is killed first. Its coroutines wait until it has joined, and raise
         Unavailable if that takes too long. `revision`, `is_caught_up` and `snapshot_now` do not wait: they raise
         DatabaseClosed until then."""
         self._end(name, power=False, why="the test restarted it")
         self._node(name).start()
 
     def pause(self, name: str) -> None:
-        """Stop a process without ending it, as if it were swapped out or in a debugger. Its coroutines wait. All other
-        calls still answer, from the state in which it stopped."""
+        """Suspend a process, as if it were swapped out or in a debugger. Its coroutines wait. All other calls still
+        answer, from the state in which it stopped."""
         self._node(name).pause()
 
     def resume(self, name: str) -> None:
-        """Let a paused process go on."""
+        """Resume a paused process."""
         self._node(name).resume()
 
     def set_clock(self, name: str, ahead_s: float) -> None:
-        """Make the wall clock of a node wrong by this much, until it is set again. Commands see the clock of the
-        leader, except that their time never goes back."""
+        """Skew a node's wall clock by this much, until it is set again. Commands see the clock of the leader, except
+        that their time never goes back."""
         self._node(name).wall_offset_ms = int(ahead_s * 1000)
 
     def partition(self, *sides: Iterable[str]) -> None:
@@ -253,7 +253,7 @@ class Cluster:
     async def _all_open(self) -> None:
         await asyncio.gather(*(database.barrier() for database in self._databases.values()))
 
-    def _tell(self, error: BaseException) -> None:
+    def _add_events(self, error: BaseException) -> None:
         """Add the last events of the cluster to an error."""
         told = "\n".join(self.world.transcript.tail())
         error.add_note(f"The cluster with seed {self.world.seed}, until {self.time:.3f} s after its start:\n{told}")
