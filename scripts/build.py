@@ -127,7 +127,7 @@ class Native:
         words = ["cargo", "tree", "--locked", "--manifest-path", str(MANIFEST), "--edges", "normal,build"]
         done = subprocess.run([*words, "--prefix", "none"], cwd=ROOT, capture_output=True, text=True, check=False)
         if done.returncode != 0:
-            raise BuildError(f"cargo cannot read the dependencies of the native half:\n{done.stderr}")
+            raise BuildError(f"cargo cannot read the dependencies of the native extension:\n{done.stderr}")
         return len({line.removesuffix(" (*)") for line in done.stdout.splitlines() if line})
 
     def _read(self) -> None:
@@ -157,9 +157,9 @@ class Native:
         for thread in self._threads:
             thread.join()
         if code != 0:
-            raise BuildError(f"the native half does not compile:\n{''.join(self._said[-60:])}")
+            raise BuildError(f"the native extension does not compile:\n{''.join(self._said[-60:])}")
         pip("--no-deps", "--force-reinstall", *WHEELS[self._kind].glob("*.whl"))
-        say(f"native half: compiled and installed after {self._seconds()} s")
+        say(f"native extension: compiled and installed after {self._seconds()} s")
 
 
 def install_packages() -> None:
@@ -203,7 +203,7 @@ def build(kind: str) -> None:
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--release", action="store_true", help="compile the native half for a release")
+    parser.add_argument("--release", action="store_true", help="compile the native extension for a release")
     parser.add_argument("--versions", action="store_true", help="only write the versions")
     chosen = parser.parse_args()
     try:

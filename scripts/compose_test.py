@@ -75,7 +75,7 @@ def answers(*command: str, seconds: float = 30) -> bool:
 def engine() -> Iterator[None]:
     """The DOCKER_HOST of a container engine that runs during the test."""
     if answers(DOCKER, "info"):
-        print("engine: the one that runs here")
+        print("engine: using the one that is already running")
         yield
         return
     folder = Path(tempfile.mkdtemp(prefix="flotta-engine-", dir=ENGINE_PARENT)).resolve()
@@ -115,7 +115,7 @@ def base_image() -> str:
     text = "\n".join(path.read_text() for path in sources if path.exists())
     mirror = re.search(r"^(?:URIs:|deb(?: \[.*\])?) +(\S*/debian/?)\s", text, re.MULTILINE)
     if mirror is None:
-        raise SystemExit("error: no registry answers, and this machine names no Debian mirror")
+        raise SystemExit("error: no registry responds, and this machine has no Debian mirror")
     began = time.monotonic()
     with tempfile.TemporaryDirectory() as folder:
         archive = f"{folder}/base.tar"

@@ -47,7 +47,7 @@ def install_packages(folder: Path) -> None:
 
 def check_tools(*what: str) -> None:
     if subprocess.run([ROOT / "scripts" / "check_tools.sh", *what], check=False).returncode != 0:
-        raise BuildError("install what is missing, then repeat the command")
+        raise BuildError("install what is missing, then rerun the command")
 
 
 def get_ready() -> None:

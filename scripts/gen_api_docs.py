@@ -52,7 +52,7 @@ SDK = Reference(
 
 `AsyncClient`, `AsyncTable`, `AsyncScan`, `AsyncSession`, `AsyncSnapshot`, `AsyncTransaction`, `AsyncWatch`,
 `AsyncConditional`, `AsyncLive` and `AsyncHeldLock` have the same members as the classes without `Async`.
-Their calls are awaited, and their iterators and contexts are asynchronous.""",
+Their calls are awaited, and their iterators and context managers are asynchronous.""",
     modules=("flotta", "flotta.primatomic"),
     first=("Client", "Table", "Transaction", "Scan", "Session", "Snapshot", "Watch", "Change", "Live", "Entry"),
     hidden=frozenset({"TlsFiles.signature", "HeldLock.left_s"}),
@@ -79,7 +79,7 @@ Their calls are awaited, and their iterators and contexts are asynchronous.""",
 )
 EMBEDDED = Reference(
     file="embedded-reference.md",
-    title="Reference of the embedded database",
+    title="Embedded database reference",
     intro="""Every public name of the package `flotta_embedded`. [The embedded database](embedded.md) explains them with
 examples. `AsyncDatabase` has the same members as `Database`. Its calls are awaited.""",
     modules=("flotta_embedded",),
@@ -127,7 +127,7 @@ def _sections(reference: Reference, module: Any, prefix: str, level: str) -> Ite
     yield f"{level} {prefix}Errors\n"
     errors = [one for one in found.values() if inspect.isclass(one) and issubclass(one, Exception)]
     rows = [(f"`{one.__name__}`", f"`{one.__mro__[1].__name__}`", _line(_text(one))) for one in errors]
-    yield _table(("error", "is a kind of", "meaning"), rows)
+    yield _table(("error", "base class", "meaning"), rows)
 
 
 def _class(
@@ -144,7 +144,7 @@ def _class(
         yield _code(_signature(name, one))
     yield f"{_told(one, [told_by])}\n"
     if bases:
-        yield f"It has the members of `{'` and `'.join(bases)}` too.\n"
+        yield f"It also has the members of `{'` and `'.join(bases)}`.\n"
     attributes = _fields(one)
     if attributes and (one.__name__ in reference.given or any(meaning for *_, meaning in attributes)):
         yield _table(("attribute", "type", "meaning"), attributes)

@@ -35,16 +35,16 @@ Lists are comma-separated (`a:1,b:2`) or TOML arrays; peers are `id=host:port` p
 whole milliseconds; long ones can have a unit (`12h`, `7d`). Sizes are whole bytes, or a whole number with a unit
 (`512MiB`, `2GiB`).
 
-`--help` lists the flags. `--print-config` prints the settings in force as TOML that can be used again, with the source
+`--help` lists the flags. `--print-config` prints the effective settings as reusable TOML, with the source
 of each and without secrets.
 
 | exit code of a service | meaning |
 |---|---|
-| 0 | stopped when asked |
+| 0 | stopped on request |
 | 1 | could not start; one sentence on stderr says why |
 | 2 | unknown key or invalid value; one sentence names it and the limit |
 | 70 | an invariant or a critical part failed. Nothing was flushed: the next start replays the log |
-| 75 | the stop took more than twice `stop_timeout_ms` and was cut off. Let supervisors wait longer before they kill |
+| 75 | the stop took more than twice `stop_timeout_ms` and was aborted. Give supervisors a longer kill timeout |
 """
 
 SHARED = """## Settings of all services
@@ -67,7 +67,7 @@ def _section(settings: Service, shared: Mapping[str, Sequence[Service]]) -> str:
     rows = [_row(settings, name, settings.service.upper()) for name in own]
     lines = [f"## {_command(settings)}", "", (settings.__doc__ or "").strip().split("\n")[0], ""]
     if settings.service == "dev":
-        lines += ["`flotta dev --help` lists its flags. These settings have only variables:", ""]
+        lines += ["`flotta dev --help` lists its flags. These settings have only environment variables:", ""]
         for row in rows:
             del row["flag"]
     return "\n".join([*lines, _table(rows)])

@@ -248,8 +248,8 @@ def environment(layout: Layout) -> dict[str, str]:
 
 
 def check_names(only: list[str], known: set[str]) -> None:
-    if strangers := set(only) - known:
-        raise ClusterError(f"no such member: {', '.join(sorted(strangers))}")
+    if unknown := set(only) - known:
+        raise ClusterError(f"no such member: {', '.join(sorted(unknown))}")
 
 
 def start(layout: Layout, only: list[str]) -> None:
@@ -268,7 +268,7 @@ def start(layout: Layout, only: list[str]) -> None:
             print(f"  {member.name:<15} running, pid {pid}")
             continue
         if port_open(layout.host, member.port):
-            raise ClusterError(f"{member.name} needs port {member.port}, which another program holds")
+            raise ClusterError(f"{member.name} needs port {member.port}, which is already in use")
         started[member.name] = spawn(
             layout, member if member.name != "gateway" else with_regatta(layout, member), variables
         )
@@ -351,8 +351,8 @@ def wait_until_up(layout: Layout, wanted: list[Member], started: dict[str, int])
                 break
             if time.monotonic() > deadline:
                 raise ClusterError(
-                    f"{member.name} has not answered on port {member.port} for {STARTUP_TIMEOUT_S} s, and still runs; "
-                    "`make cluster-status` shows when it does, and then the same command goes on; its log ends:\n"
+                    f"{member.name} is running, but has not responded on port {member.port} for {STARTUP_TIMEOUT_S} s; "
+                    "rerun this command once `make cluster-status` shows it responding; its log ends:\n"
                     f"{tail(layout, member.name) or '(empty)'}"
                 )
             time.sleep(0.1)
@@ -416,7 +416,7 @@ def signal_quietly(pid: int, number: signal.Signals) -> None:
     try:
         os.kill(pid, number)
     except ProcessLookupError:
-        print(f"  pid {pid} was gone already")
+        print(f"  pid {pid} had already exited")
 
 
 def status(layout: Layout) -> int:
@@ -426,7 +426,7 @@ def status(layout: Layout) -> int:
         pid = running_pid(layout, member.name)
         answering = port_open(layout.host, member.port)
         missing += pid is None
-        state = f"pid {pid}, {'answers' if answering else 'does not answer yet'}" if pid else "not running"
+        state = f"pid {pid}, {'responding' if answering else 'not responding yet'}" if pid else "not running"
         print(f"  {member.name:<15} :{member.port:<6} {state}")
     return 1 if missing else 0
 
@@ -462,12 +462,12 @@ def smoke(layout: Layout) -> None:
 
 
 def console(layout: Layout) -> None:
-    """Prints an address that signs in whoever opens it, if there is an admin service."""
+    """Prints a sign-in link for the console, if there is an admin service."""
     if not layout.admin:
         return
     key = environment(layout)["KVDB_ADMIN_SECURITY_API_KEY"]
     address = flotta("console", FLOTTA_ADMIN=layout.admin_url, FLOTTA_ADMIN_API_KEY=key).strip()
-    print("Look at it in a browser; `flotta console` prints such an address, which works once, for a minute:")
+    print("Web console (this link works once, for a minute; `flotta console` prints a new one):")
     print(f"  {address}")
 
 
@@ -488,7 +488,7 @@ def wipe(layout: Layout) -> None:
         raise ClusterError(f"stop the cluster first: {', '.join(sorted(running))} still running")
     for folder in (layout.data, layout.logs):
         shutil.rmtree(folder, ignore_errors=True)
-    print("data/ and logs/ are gone")
+    print("deleted data/ and logs/")
 
 
 def logs(layout: Layout) -> None:
@@ -519,7 +519,7 @@ def main() -> int:
             by_name[given.command](layout, given.only)
             return 0
         if given.only:
-            raise ClusterError(f"{given.command} applies to all members; leave out the names")
+            raise ClusterError(f"{given.command} applies to all members; omit the names")
         return commands[given.command](layout) or 0
     except ClusterError as error:
         print(f"error: {error}", file=sys.stderr)

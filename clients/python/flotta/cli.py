@@ -1,8 +1,8 @@
 """The `flotta` command.
 
 Exit codes: 0 done, 1 no such key, table, node, shard or operation (status, check: something is wrong; may-restart: not
-now), 2 wrong use or a missing right, 3 a condition did not hold, 4 unavailable (a `load` or an order may have begun),
-5 outcome unknown, 6 something broke.
+now), 2 usage error or missing permission, 3 a condition did not hold, 4 unavailable (a `load` or an admin request may
+have started), 5 outcome unknown, 6 other failure.
 """
 
 from __future__ import annotations
@@ -64,9 +64,9 @@ def _check_places(words: list[str]) -> None:
     first, second = [*words[:2], "", ""][:2]
     flag = first.partition("=")[0]
     if flag in _ADDRESSES:
-        problem, hint = f"{flag} comes after the verb", f"write flotta VERB {flag} ADDRESS"
+        problem, hint = f"{flag} goes after the command", f"write flotta COMMAND {flag} ADDRESS"
     elif first == "scan" and second and not second.startswith("-"):
-        problem, hint = "scan takes its range as options", "--prefix TEXT is for the keys that begin so"
+        problem, hint = "scan takes its range as options", "use --prefix TEXT to scan the keys with a prefix"
     else:
         return
     from flotta.command_line.support import Exit, fail
@@ -87,7 +87,7 @@ def _check_dashes(words: list[str]) -> None:
             begin = word.partition("\n")[0][:_SHOWN_CHARS]
             shown = begin if begin == word else f"{begin}…"
             better = shlex.join(["flotta", *words[:place], "--", shown])
-            fail(f"{shown} is taken for an option", Exit.USAGE, f"write -- before it: {better}")
+            fail(f"{shown} looks like an option", Exit.USAGE, f"write -- before it: {better}")
 
 
 if __name__ == "__main__":

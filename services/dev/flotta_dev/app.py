@@ -65,7 +65,7 @@ class DevCluster:
         self.gateway_address = ""
         self.regatta = ""  # for people: the address for clients of Armada, or why there is none
         self.admin_url = ""
-        self.console = ""  # an address that signs in whoever opens it first, within a minute
+        self.console = ""  # a single-use sign-in link, valid for a minute
         self.coordinator_address = ""
         self.storage_address = ""
         self.metrics: tuple[str, ...] = ()
@@ -78,7 +78,7 @@ class DevCluster:
             directory.mkdir(mode=0o700, parents=True, exist_ok=True)
             _keep_out_of_git(directory)
         except OSError as error:
-            raise StartupError(f"data directory {directory} cannot be made: {error.strerror}") from error
+            raise StartupError(f"data directory {directory} cannot be created: {error.strerror}") from error
         token = SecretStr(read_or_make(directory / TOKEN_FILE))
         api_key = SecretStr(read_or_make(directory / API_KEY_FILE))
         try:
@@ -247,16 +247,16 @@ def _endpoints(cluster: DevCluster, tls_ca_file: Path | None) -> dict[str, str]:
 
 
 def announcement(cluster: DevCluster, data_dir: Path, took_s: float) -> str:
-    """Tells people how to use the cluster. The commands in it work in any terminal and directory."""
+    """The startup message. The commands in it work in any terminal and directory."""
     data = data_dir.resolve()
     return (
-        f"Flotta runs ({cluster.shards} shards, ready in {took_s:.1f} s). Data: {data}\n"
+        f"Flotta is running ({cluster.shards} shards, ready in {took_s:.1f} s). Data: {data}\n"
         f"  gateway   {cluster.gateway_address}\n"
         f"  regatta   {cluster.regatta}\n"
         f"  admin     {cluster.admin_url}   (X-Admin-Api-Key: {data / API_KEY_FILE})\n"
-        f"Look at it in a browser; `flotta console` prints such an address, which works once, for a minute:\n"
+        f"Web console (this link works once, for a minute; `flotta console` prints a new one):\n"
         f"  {cluster.console}\n"
-        f"Try in another terminal, where the first line lets every command find it:\n"
+        f"Try this in another terminal:\n"
         f"  export {DATA_VARIABLE}={shlex.quote(str(data))}\n"
         f"  flotta put hello world && flotta get hello\n"
         f"  flotta status\n"

@@ -53,13 +53,13 @@ async def bootstrap(
         request = pb.RegisterNodeRequest(node_id=node_id, address=address, zone=zone)
         answer = await stub.RegisterNode(request, metadata=channel.metadata, timeout=CALL_TIMEOUT_S)
         if not answer.success:
-            raise _NotYetError(f"the coordinator does not register {node_id}: {answer.message}")
+            raise _NotYetError(f"the coordinator did not register {node_id}: {answer.message}")
 
     async def create() -> None:
         request = pb.InitShardsRequest(num_shards=shards, replication_factor=1)
         answer = await stub.InitShards(request, metadata=channel.metadata, timeout=CALL_TIMEOUT_S)
         if not answer.success:
-            raise _NotYetError(f"the coordinator does not create shards: {answer.message}")
+            raise _NotYetError(f"the coordinator did not create shards: {answer.message}")
 
     async def led() -> pb.ClusterState:
         state = (await stub.GetShardMap(pb.GetShardMapRequest(), timeout=CALL_TIMEOUT_S)).state
@@ -89,7 +89,7 @@ async def _until(step: Callable[[], Awaitable[T]], deadline_s: float) -> T:
         except grpc.aio.AioRpcError as error:
             meant: ServiceError = from_rpc_error(error)
             if meant.grpc_code in ("INVALID_ARGUMENT", "UNAUTHENTICATED"):
-                raise StartupError(f"the coordinator refuses to set up the cluster: {meant.message}") from error
+                raise StartupError(f"the coordinator refused to set up the cluster: {meant.message}") from error
             reason = meant.message
         if asyncio.get_running_loop().time() > deadline_s:
             raise StartupError(f"the cluster did not come up in time: {reason}")

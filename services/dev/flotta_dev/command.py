@@ -20,23 +20,47 @@ def dev(
     data: Annotated[
         Path,
         typer.Option(
-            "--data", metavar="DIR", envvar=DATA_VARIABLE, help="Directory for all data; made if it does not exist."
+            "--data", metavar="DIR", envvar=DATA_VARIABLE, help="Data directory; created if it does not exist."
         ),
     ] = Path(DATA_DIR_DEFAULT),
     gateway_port: Annotated[
-        int, typer.Option("--gateway-port", min=0, max=65535, help="Port of the gateway; 0 picks a free one.")
+        int,
+        typer.Option(
+            "--gateway-port", min=0, max=65535, metavar="PORT", help="Port of the gateway; 0 picks a free one."
+        ),
     ] = 7000,
     admin_port: Annotated[
-        int, typer.Option("--admin-port", min=0, max=65535, help="Port of the HTTP admin API; 0 picks a free one.")
+        int,
+        typer.Option(
+            "--admin-port", min=0, max=65535, metavar="PORT", help="Port of the HTTP admin API; 0 picks a free one."
+        ),
     ] = 8089,
     regatta_port: Annotated[
         int,
-        typer.Option("--regatta-port", min=0, max=65535, help="Port for clients of Armada and Regatta; 0: a free one."),
+        typer.Option(
+            "--regatta-port",
+            min=0,
+            max=65535,
+            metavar="PORT",
+            help="Port for Armada and Regatta clients; 0 picks a free one.",
+        ),
     ] = 8443,
-    shards: Annotated[int, typer.Option("--shards", min=1, max=1024, help="Shards of a new data directory.")] = 8,
-    verbose: Annotated[bool, typer.Option("--verbose", "-v", help="Log what the services do.")] = False,
+    shards: Annotated[
+        int,
+        typer.Option(
+            "--shards", min=1, max=1024, metavar="N", help="Number of shards (1 to 1024) for a new data directory."
+        ),
+    ] = 8,
+    verbose: Annotated[bool, typer.Option("--verbose", "-v", help="Log service activity.")] = False,
 ) -> None:
-    """Run the whole system in this process, on loopback, until Ctrl-C."""
+    """Run a local development cluster.
+
+    Runs all services in one process, on loopback, until Ctrl-C. Requires the server packages.
+
+    Examples:
+        flotta dev
+        flotta dev --data /tmp/demo --shards 2
+    """
     if reason := wrong_native():
         fail(f"`flotta dev` cannot start: {reason}", Exit.USAGE)
     try:
@@ -46,7 +70,7 @@ def dev(
         from flotta_dev.app import start
         from flotta_dev.settings import DevSettings
     except ImportError as error:
-        fail(f"`flotta dev` needs the server parts: {error}", Exit.USAGE, how_to_install("server"))
+        fail(f"`flotta dev` needs the server packages: {error}", Exit.USAGE, how_to_install("server"))
     ports = (str(gateway_port), str(admin_port), str(regatta_port))
     values = (str(data), *ports, str(shards), "info" if verbose else "warning")
     flags = zip(SETTINGS_OF_FLAGS, values, strict=True)

@@ -21,7 +21,7 @@ def read_or_make(path: Path) -> str:
     except FileExistsError:
         return _read(path)
     except OSError as error:
-        raise StartupError(f"{path} cannot be made: {error.strerror}") from error
+        raise StartupError(f"{path} cannot be created: {error.strerror}") from error
     secret = secrets.token_urlsafe(32)
     with os.fdopen(handle, "w", encoding="ascii") as file:
         file.write(secret + "\n")
@@ -38,4 +38,4 @@ def _read(path: Path) -> str:
     except OSError as error:
         raise StartupError(f"{path} cannot be read: {error.strerror}") from None
     except ValueError as error:
-        raise StartupError(f"{error}; if you delete the file, the next start makes a new one") from None
+        raise StartupError(f"{error}; if you delete the file, the next start creates a new one") from None

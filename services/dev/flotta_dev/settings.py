@@ -33,7 +33,7 @@ class DevSettings(TlsSettings, SignedTokenSettings):
         description="Loopback port for clients of Armada and Regatta, which are not served if another program uses it; "
         "0 picks a free one.",
     )
-    shards: int = Field(default=8, ge=1, le=1024, description="Shards of a new data directory; later starts keep them.")
+    shards: int = Field(default=8, ge=1, le=1024, description="Number of shards; applies only to a new data directory.")
     memory_bytes: MemoryBytes = Field(
         default=MEMORY_BYTES_DEFAULT,
         description="Memory for the storage node's RocksDB, as `memory_bytes` of flotta-storage.",
@@ -47,7 +47,7 @@ class DevSettings(TlsSettings, SignedTokenSettings):
     )
     function_ms: DurationMs = Field(
         default=1_000,
-        description="Longest time that such a function may run, in ms.",
+        description="Maximum run time of such a function, in ms.",
         json_schema_extra=env("FLOTTA_STORAGE_FUNCTION_MS"),
     )
     archive: ArchiveName = Field(
@@ -58,12 +58,12 @@ class DevSettings(TlsSettings, SignedTokenSettings):
     )
     archive_full_every: LongDuration = Field(
         default=86_400_000,
-        description="How often the archive gets a full backup of each table.",
+        description="Interval between the archive's full backups of each table.",
         json_schema_extra=env("FLOTTA_ADMIN_ARCHIVE_FULL_EVERY"),
     )
     archive_keep: LongDuration = Field(
         default=7 * 86_400_000,
-        description="How far back the archive reaches.",
+        description="How much history the archive keeps.",
         json_schema_extra=env("FLOTTA_ADMIN_ARCHIVE_KEEP"),
     )
     archive_confirm_keep: bool = Field(
@@ -78,7 +78,7 @@ class DevSettings(TlsSettings, SignedTokenSettings):
     )
     ready_timeout_ms: DurationMs = Field(
         default=30_000,
-        description="Longest wait for the coordinator at the start, and again for a leader of every shard, in ms.",
+        description="Startup timeout for the coordinator, and again for every shard to elect a leader, in ms.",
     )
 
     @model_validator(mode="after")

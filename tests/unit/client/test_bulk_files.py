@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import json
+from dataclasses import replace
 
 import pytest
 from flotta.bulk.fields import BadInput
@@ -34,7 +35,7 @@ def test_a_file_tells_its_encoding(text: str, encoding: str) -> None:
 
 def test_another_encoding_is_named_and_never_guessed() -> None:
     assert pairs(CSV.encode("cp1252"), "cp1252") == ADA
-    with pytest.raises(BadInput, match="line 2 holds the byte 0xe4, which is not UTF-8; name another"):
+    with pytest.raises(BadInput, match="line 2 contains the byte 0xe4, which is not UTF-8; specify the encoding"):
         rows_of(CSV.encode("cp1252"))
 
 
@@ -88,7 +89,7 @@ def test_a_number_that_may_be_another_one_is_refused(written: str) -> None:
 )
 def test_a_key_that_a_spreadsheet_has_destroyed_is_refused(key: str) -> None:
     text = f"key;value\na;1\n{key};tea\n".encode()
-    with pytest.raises(BadInput, match=r"line 3: key is .*, which a spreadsheet may have made .*--as-is"):
+    with pytest.raises(BadInput, match=r"line 3: key is .*, which looks like a key that a spreadsheet has .*--as-is"):
         rows_of(text)
     assert rows_of(text, as_is=True)[1] == Row(3, key.encode(), b"tea")
     assert pairs(json.dumps({"key": key, "value": "tea"}).encode()) == [(key.encode(), b"tea")]
@@ -96,14 +97,51 @@ def test_a_key_that_a_spreadsheet_has_destroyed_is_refused(key: str) -> None:
     assert pairs((begin + line(Entry(key.encode(), b"tea", 1, 0, 0, 0))).encode()) == [(key.encode(), b"tea")]
 
 
-def test_a_row_that_may_be_meant_as_it_is_has_a_doubt() -> None:
+def test_a_row_that_may_be_meant_as_it_is_has_a_warning() -> None:
     text = "key,value\n4006381333931.0,tea\n1.0,4.00638E+12\n1.0,5.0\n1E5,#1\n"
-    assert [row.doubt for row in rows_of(text.encode())] == [
+    assert ["".join(words for _, words in row.warnings) for row in rows_of(text.encode())] == [
         "key is '4006381333931.0'; if it was '4006381333931', read the file as text with pandas",
         "value is '4.00638E+12'; a spreadsheet may have changed it",
         "",
         "",
     ]
+
+
+@pytest.mark.parametrize(
+    ("text", "words"),
+    [
+        ("key,value\ntea ,1\n", "key 'tea ' starts or ends with white space"),
+        ("key;value\n\u00a0tea;1\n", r"key '\xa0tea' starts or ends with white space"),
+        ('{"key": "tea\\r", "value": "1"}', r"key 'tea\r' starts or ends with white space"),
+        ('key,value\n"tea", "green"\n', "keeps its quotes and the space before them"),
+        ("key,value\ntea, green\n", "value ' green' starts with white space"),
+        ("key,value,ttl_ms\ntea,3,75\n", "ttl_ms is 75, so the row expires in less than a second; if these are the"),
+        ("key,value,ttl_ms\ntea,3,00\n", "the expiry is '00'; if these are the decimals"),
+        ("key,value,expire_time_ms\ntea,3,75\n", "has already expired; if these are the decimals"),
+        ("key,value,expire_time_ms\ntea,3,2000000000\n", "in milliseconds since 1970, not seconds"),
+        ('{"key": "tea", "value": "3", "ttl_ms": 999}', "expires in less than a second"),
+        ('{"key": "tea", "value": "3", "ttl_ms": 2000000000000}', "looks like a timestamp"),
+        ('{"key": "tea", "value": "3", "expire_time_ms": 2000000000}', "not seconds"),
+        ('{"key": "tea", "value": "3", "expire_time_ms": 2000000000000000}', "thousands of years away"),
+    ],
+)
+def test_a_likely_mistake_gets_a_warning_and_is_read_unchanged(text: str, words: str) -> None:
+    (row,) = rows_of(text.encode())
+    ((_, warning),) = row.warnings
+    assert words in warning
+    assert rows_of(text.encode(), as_is=True) == [replace(row, warnings=())]
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        'key, value\n"green tea", "3,75"\n',
+        "key,value,ttl_ms,expire_time_ms\na,1,1000,\nb,2,0,\nc,3,,2000000000000\n",
+        '{"key_base64": "IGEg", "value": " indented\\n"}',
+    ],
+)
+def test_ordinary_rows_get_no_warning(text: str) -> None:
+    assert {row.warnings for row in rows_of(text.encode())} == {()}
 
 
 @pytest.mark.parametrize("key", ["1E5", "12E34", "12E+34", "1e-5", "-5", "+4912345", "40063813339310000000", "#1"])
@@ -118,31 +156,44 @@ def test_spaces_belong_to_keys_and_values() -> None:
 @pytest.mark.parametrize(
     ("text", "words"),
     [
-        ("id,name\n1,ada\n", "line 1 must name the columns, as in key,value, .* it is 'id,name'"),
-        ("People\nkey,value\na,1\n", "line 1 must name the columns"),
-        ("key,value\na,1\nb,2,3\n", "line 3 has 3 cells, and the first line names 2 columns"),
-        ("key,value\na\n", "line 2 has 1 cell, and"),
-        ('key,value\na,"1\n2"\nb,"3\n', "line 4: the file ends within a quoted cell"),
-        ('key,value\na,"1" 2\n', "line 2: .*a quote within a quoted cell is written twice"),
-        ("key,value,key\na,1,b\n", "line 1 names a column twice"),
+        ("id,name\n1,ada\n", "line 1 must be a header such as key,value, but it has no key or value column: 'id,name'"),
+        ("People\nkey,value\na,1\n", "line 1 is not the header; remove the comments or titles above line 2"),
+        ("# export\n\nkey;value\na;1\n", "line 1 is not the header; .* above line 3"),
+        ("key;price\na;1\n", "line 1 must be a header .* no value column"),
+        ("key,value,Notes\na,1,x\n", "line 1: unknown column 'Notes'; the valid columns are key, "),
+        ("ID\tkey\tvalue\tTTL\n", "line 1: unknown columns 'ID', 'TTL';"),
+        ("key,value,\na,1,5\n", "line 2: the cell '5' is in a column that has no name"),
+        ('key,value\n"a", "b,c"\n', "line 2 has 3 cells, .* no space before the opening quote"),
+        ('# dump\n{"key": "a", "value": "1"}\n', "line 1 is not JSON; remove the comments or titles above line 2"),
+        ('{"key": "a", "value": "1"}\n// more\n', "line 2 is not a JSON object: .*does not allow comments"),
+        ('{"key": "a", "value": "1"} # one\n', "does not allow comments"),
+        ('{"key": "a", "value": "1"},\n', "remove the trailing comma"),
+        ('{"key": "a", "value": "1",}\n', "remove the trailing comma"),
+        ("{'key': 'a', 'value': '1'}\n", "need straight double quotes"),
+        ('{\n  "key": "a",\n  "value": "1"\n}\n', "write one object per line: jq -c"),
+        ("key,value\na,1\nb,2,3\n", "line 3 has 3 cells, but the header has 2 columns"),
+        ("key,value\na\n", "line 2 has 1 cell, but"),
+        ('key,value\na,"1\n2"\nb,"3\n', "line 4: the file ends inside a quoted cell"),
+        ('key,value\na,"1" 2\n', "line 2: .*a quote inside a quoted cell must be doubled"),
+        ("key,value,key\na,1,b\n", "line 1: the column key appears twice"),
         ("key,value,ttl_ms\na,1,15m\n", "line 2: ttl_ms is '15m'; it must be a whole number of milliseconds"),
         ("key,value\n,1\n", "line 2: key is missing"),
         (f"key,value\n{'k' * 1025},1\n", "line 2: key has 1025 bytes; it must have 1 to 1024"),
         ('{"key": "a", "value": "1"}\n{"key": "b"}\n', "line 2: value is missing"),
         (f"key,value\na,{'v' * 16777217}\n", "line 2: value has 16777217 bytes; the limit is 16777216"),
-        ('{"key": "a", "value": 5}', "line 1: value is not text; write it in quotes"),
-        ('{"key": "a", "value": "1", "ttl": 5}', "line 1: 'ttl' is not a field; there are key, "),
+        ('{"key": "a", "value": 5}', "line 1: value must be a string; put it in quotes"),
+        ('{"key": "a", "value": "1", "ttl": 5}', "line 1: unknown field 'ttl'; the valid fields are key, "),
         ('{"key": "a", "value": "1", "ttl_ms": -5}', "line 1: ttl_ms is '-5'"),
         ('{"key": "a", "value": "1", "ttl_ms": 4398046511105}', "line 1: ttl_ms is .*; the limit is 4398046511104"),
-        ('{"key": "a", "value": "1", "ttl_ms": 5, "expire_time_ms": 5}', "contradict each other"),
+        ('{"key": "a", "value": "1", "ttl_ms": 5, "expire_time_ms": 5}', "are mutually exclusive"),
         ('{"key": "a", "value": "1", "value_base64": "Mg=="}', "line 1: value and value_base64 differ"),
         ('{"key": "a", "value_base64": "%"}', "line 1: value_base64 is not base64"),
-        ('{"key": "a", "value": "\\ud800"}', "line 1: value has half a character at 0"),
-        ('{"key": "a", "value": "1", "value": "2"}', "a field is there twice"),
+        ('{"key": "a", "value": "\\ud800"}', "line 1: value has an unpaired surrogate at 0"),
+        ('{"key": "a", "value": "1", "value": "2"}', "the field 'value' appears twice"),
         ('{"key": "a", "value"', "line 1 is not a JSON object"),
         ('{"key": "a", "value": "1"}\n{"key": "b", "val\n', "^line 2 is not a JSON object: [^:]*, at character 14$"),
         ('{"key": ' + "[" * 100_000, "line 1 is not a JSON object"),
-        ('[{"key": "a", "value": "1"}]', "line 1 begins a list; write an object a line"),
+        ('[{"key": "a", "value": "1"}]', "line 1 starts an array; write one object per line"),
     ],
 )
 def test_a_bad_line_is_told_with_its_number_and_field(text: str, words: str) -> None:

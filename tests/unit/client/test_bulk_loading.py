@@ -58,7 +58,7 @@ class Desk:
         self.journal = journal
         self.now_ms = NOW_MS
         self.addresses = (gateway.address,)
-        self.patience_ms = 30_000
+        self.timeout_ms = 30_000
 
     def load(self, text: str, answered: int = 1 << 30, *, if_absent: bool = False) -> Loading:
         """`answered`: so many batches have an answer before Ctrl-C."""
@@ -68,7 +68,7 @@ class Desk:
                 client,
                 self.addresses,
                 Journal(self.journal),
-                self.patience_ms,
+                self.timeout_ms,
                 now_ms=lambda: self.now_ms,
                 if_absent=if_absent,
             )
@@ -204,7 +204,7 @@ def test_a_row_that_the_cluster_refuses_is_told_with_its_line(desk: Desk) -> Non
 def test_a_refused_row_tells_of_the_one_that_it_would_have_replaced(desk: Desk) -> None:
     status = gw.Status(code=gw.Status.PAYLOAD_TOO_LARGE, message="too long")
     desk.gateway.script = [None, None, status]
-    with pytest.raises(BadInput, match=r"line 4: too long; line 3, whose key a refused line has, too, is not loaded"):
+    with pytest.raises(BadInput, match=r"line 4: too long; line 3 has the same key as a rejected line"):
         desk.load("key,value\na,1\nb,1\nb,2\n")
     assert desk.values() == {"a": "1"}
     desk.load("key,value\na,1\nb,1\nb,3\n")
@@ -258,7 +258,7 @@ def test_another_file_or_cluster_is_not_gone_on_with(desk: Desk) -> None:
         desk.load(table(10))
     desk.addresses = before
     desk.gateway.version = 2
-    with pytest.raises(UnusableJournal, match="not the cluster where the load was begun"):
+    with pytest.raises(UnusableJournal, match="not the cluster where the load was started"):
         desk.load(table(10))
     desk.journal.write_text("{")
     with pytest.raises(UnusableJournal, match="remove it to load from the beginning"):
@@ -282,6 +282,6 @@ def test_it_waits_for_the_cluster_and_gives_up_in_the_end(desk: Desk) -> None:
     assert desk.load(table(3)).rows == 3
     assert desk.gateway.version == 3
     desk.gateway.script = [nobody] * 100
-    desk.patience_ms = 300
+    desk.timeout_ms = 300
     with pytest.raises(UnavailableError, match="shard-0 has no leader"):
         desk.load(table(3))

@@ -76,7 +76,7 @@ def test_a_short_retention_is_confirmed(run: Run, admin: FakeAdmin) -> None:
 def test_a_number_without_a_unit_removes_nothing(run: Run, admin: FakeAdmin) -> None:
     """Elsewhere it means seconds."""
     refused = run("backup", "b", "--keep", "7")
-    assert refused.exit_code == 2 and "--keep '7' has no unit" in refused.stderr
+    assert refused.exit_code == 2 and "--keep '7' needs a unit" in refused.stderr
     assert not admin.asked
 
 
@@ -155,8 +155,8 @@ def test_an_archive_is_restored_to_some_minutes_ago(run: Run, admin: FakeAdmin) 
         ("ten minutes ago", "is not a time"),
         ("10x ago", "is not a duration"),
         ("9999999999d ago", "is too long ago"),
-        ("2026-10-25 02:30", "came twice in this time zone"),
-        ("2026-03-29 02:30", "came not at all in this time zone"),
+        ("2026-10-25 02:30", "occurs twice in this time zone"),
+        ("2026-03-29 02:30", "does not exist in this time zone"),
     ],
 )
 def test_an_unreadable_time_is_refused_here(run: Run, admin: FakeAdmin, until: str, words: str) -> None:
@@ -177,8 +177,8 @@ def checked(state: str, problems: list[str]) -> dict[str, Any]:
     [
         ("AGREE", [], 0, "map version 12: nothing is wrong"),
         ("BUSY", [], 0, "nothing is wrong"),
-        ("DIFFER", ["shard-0: replicas differ"], 1, "wrong: shard-0: replicas differ"),
-        ("AGREE", ["node-2 is DEAD"], 1, "wrong: node-2 is DEAD"),
+        ("DIFFER", ["shard-0: replicas differ"], 1, "problem: shard-0: replicas differ"),
+        ("AGREE", ["node-2 is DEAD"], 1, "problem: node-2 is DEAD"),
     ],
 )
 def test_a_check_ends_as_it_found_things(
@@ -229,7 +229,7 @@ def test_a_restore_that_nobody_wants_is_abandoned_as_a_whole(run: Run, admin: Fa
     admin.answers = {"POST /admin/restores": done}
     for arguments in (["--table", "orders"], ["--shards", "3"], ["--replicas", "1"], ["--credentials"]):
         refused = run("restore", "b", "--abandon", *arguments)
-        assert refused.exit_code == 2 and "--abandon is for all of a restore" in refused.stderr
+        assert refused.exit_code == 2 and "--abandon applies to the whole restore" in refused.stderr
     assert admin.asked == []
     assert run("restore", "b", "--abandon").stdout == "the restore of default is abandoned\n"
     assert admin.asked == [("POST", "/admin/restores", '{"directory": "b", "abandon": true}')]
@@ -257,9 +257,9 @@ def test_an_archive_is_described(run: Run, admin: FakeAdmin, monkeypatch: pytest
         0,
         [
             "/b/archive, 1.4 GiB",
-            "tables can be restored to any moment from 2026-12-24 09:30:00 UTC to 2026-12-24 10:30:00 UTC, 3 s ago",
+            "tables can be restored to any point from 2026-12-24 09:30:00 UTC to 2026-12-24 10:30:00 UTC, 3 s ago",
             "except orders from 2026-12-24 09:31:00 UTC to 2026-12-24 09:31:10 UTC: it split",
-            "except users from 2026-12-24 10:30:00 UTC on: it is forgotten",
+            "except users from 2026-12-24 10:30:00 UTC onwards: it is forgotten",
             "not complete yet: the full backup of users",
         ],
     )

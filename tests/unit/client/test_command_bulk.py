@@ -72,7 +72,7 @@ def test_if_absent_brings_back_only_missing_keys(shell: Shell, gateway: FakeGate
     exported = shell.run("export").stdout.encode()
     del gateway.rows[b"user:1"]
     gateway.rows[b"user:2"].value = b"newer"
-    assert shell.run("load", "-", "--if-absent", "--check", stdin=exported).stdout == "5 rows, nothing wrong\n"
+    assert shell.run("load", "-", "--if-absent", "--check", stdin=exported).stdout == "5 rows, no problems found\n"
     assert shell.run("load", "-", "--if-absent", stdin=exported).stdout == "5 rows; 4 skipped because the key exists\n"
     assert {key: row.value for key, row in gateway.rows.items()} == ROWS | {b"user:2": b"newer"}
     assert json.loads(shell.run("load", "-", "--if-absent", "--json", stdin=exported).stdout)["skipped"] == 5
@@ -99,7 +99,7 @@ def test_a_bad_line_says_what_is_loaded(shell: Shell, gateway: FakeGateway) -> N
     output = shell.run("load", "rows.csv", code=2).stderr
     assert "line 3 has 1 cell," in output and "the rows before it are loaded" in output
     path.write_text("key,value\na,1\nb,2\n")
-    assert shell.run("load", "rows.csv").stdout == "2 rows, 1 of them before\n"
+    assert shell.run("load", "rows.csv").stdout == "2 rows, 1 of them loaded earlier\n"
 
 
 def test_what_is_loaded_is_told_whatever_ends_the_load(
@@ -110,9 +110,9 @@ def test_what_is_loaded_is_told_whatever_ends_the_load(
     busy = gw.Status(code=gw.Status.RATE_LIMITED, message="busy", retry_after_ms=60_000)
     gateway.script = [None, None, None, None, *[busy] * 100]
     said = shell.run("load", "rows.csv", "--timeout", "1s", code=4).stderr
-    assert "2 rows are loaded" in said and "try again in a while" in said and "nothing was done" not in said
+    assert "2 rows are loaded" in said and "try again later" in said and "nothing was done" not in said
     gateway.script = []
-    assert shell.run("load", "rows.csv").stdout == "3 rows, 2 of them before\n"
+    assert shell.run("load", "rows.csv").stdout == "3 rows, 2 of them loaded earlier\n"
 
 
 def test_a_full_disk_in_the_middle_of_a_load(
@@ -130,8 +130,8 @@ def test_a_full_disk_in_the_middle_of_a_load(
     with monkeypatch.context() as patched:
         patched.setattr(journal, "atomic_file", on_full_disk)
         said = shell.run("load", "rows.csv", code=2).stderr
-    assert "No space left on device; move it to another place, and name that with --state" in said
-    assert "2 rows are loaded; once it can be written, the same command goes on there" in said
+    assert "No space left on device; move it elsewhere and pass the new path with --state" in said
+    assert "2 rows are loaded; once the file is writable, rerun the same command to resume" in said
     version = gateway.version
     (shell.folder / "rows.csv.loading").rename(shell.folder / "elsewhere")
     assert shell.run("load", "rows.csv", "--state", "elsewhere").stdout == "3 rows\n"
@@ -147,10 +147,42 @@ def test_a_key_that_looks_rounded_can_be_meant(shell: Shell, gateway: FakeGatewa
 
 def test_rows_in_doubt_are_told(shell: Shell) -> None:
     (shell.folder / "rows.csv").write_text("key,value\na,1.5E+12\nb,2.5E+12\nc,3\n")
-    text = "flotta: line 2: value is '1.5E+12'; a spreadsheet may have changed it (1 row more like it)\n"
-    for words, rows in ((["--check"], "3 rows, see above\n"), ([], "3 rows\n")):
+    text = "flotta: warning: line 2: value is '1.5E+12'; a spreadsheet may have changed it (and 1 more like it)\n"
+    for words, rows in ((["--check"], "3 rows, 1 warning\n"), ([], "3 rows\n")):
         ended = shell.run("load", "rows.csv", *words)
         assert (ended.stdout, ended.stderr) == (rows, text)
+
+
+def test_each_kind_of_warning_is_printed_once(shell: Shell, gateway: FakeGateway) -> None:
+    rows = "".join(f"k{number} ,1,\ns{number},1,2000000000\n" for number in range(50))
+    (shell.folder / "rows.csv").write_text(f"key,value,expire_time_ms\n{rows}")
+    checked, loaded = shell.run("load", "rows.csv", "--check"), shell.run("load", "rows.csv")
+    assert checked.stdout == "100 rows, 2 warnings, 50 already expired and would be skipped\n"
+    assert loaded.stdout == "100 rows; 50 skipped as already expired\n"
+    assert checked.stderr == loaded.stderr
+    spaces, seconds = loaded.stderr.splitlines()
+    assert spaces.startswith("flotta: warning: line 2: key 'k0 '") and spaces.endswith("(and 49 more like it)")
+    assert seconds.startswith("flotta: warning: line 3: expire_time_ms")
+    assert b"k49 " in gateway.rows
+    report = json.loads(shell.run("load", "rows.csv", "--check", "--json").stdout)
+    assert (report["rows"], report["expired"], len(report["warnings"])) == (100, 50, 2)
+
+
+def test_check_counts_rows_that_have_expired_since_the_export(shell: Shell) -> None:
+    ended = shell.run("load", "-", "--check", stdin=b"key,value,expire_time_ms\na,1,1500000000000\n")
+    assert (ended.stdout, ended.stderr) == ("1 row, 1 already expired and would be skipped\n", "")
+
+
+def test_warnings_about_loaded_rows_survive_a_bad_line(shell: Shell) -> None:
+    warning, error, _ = shell.run("load", "-", stdin=b"key,value\na ,1\nb\n", code=2).stderr.splitlines()
+    assert "warning: line 2" in warning and "line 3 has 1 cell" in error
+
+
+@pytest.mark.parametrize("text", ["key,value,Notes\na,1,x\n", "key,value\na\n", "{}\n"])
+def test_a_load_that_fails_before_its_first_row_leaves_nothing(shell: Shell, text: str) -> None:
+    (shell.folder / "rows").write_text(text)
+    assert shell.run("load", "rows", code=2).stderr.endswith(" nothing was written\n")
+    assert [path.name for path in shell.folder.iterdir()] == ["rows"]
 
 
 @pytest.mark.parametrize(
@@ -159,7 +191,7 @@ def test_rows_in_doubt_are_told(shell: Shell) -> None:
         (("load", "nothing.csv"), "nothing.csv cannot be read: No such file"),
         (("load", "-", "--encoding", "klingon"), "--encoding 'klingon' is unknown"),
         (("load", "-", "--encoding", "base64"), "--encoding 'base64' is unknown"),
-        (("load", "-", "--state", "no/where"), "no/where cannot be written: No such file or directory; name another"),
+        (("load", "-", "--state", "no/where"), "no/where cannot be written: No such file or directory; choose another"),
         (("export", "--start", "b", "--end", "a"), "start comes after end"),
     ],
 )

@@ -64,8 +64,8 @@ def test_a_named_file_wins_over_the_users(environ: dict[str, str], tmp_path: Pat
 @pytest.mark.parametrize(
     ("text", "words"),
     [
-        ("gatway = 'a:1'", "there is no key gatway; did you mean gateway"),
-        ("zzz = 1", "there is no key zzz; it may hold admin"),
+        ("gatway = 'a:1'", "unknown key gatway; did you mean gateway"),
+        ("zzz = 1", "unknown key zzz; valid keys are admin"),
         ("gateway = 7", "gateway must be a string or a list of strings"),
         ("admin = ['a']", "admin must be a string"),
         ("gateway = [", "is not TOML"),

@@ -136,7 +136,7 @@ async def test_version_0_is_that_of_a_key_that_is_not_there(on_gateway: Run, gat
         (gw.Status.VERSION_MISMATCH, 3, "the reason"),
         (gw.Status.ALREADY_EXISTS, 3, "the reason"),
         (gw.Status.UNAVAILABLE, 4, "flotta status"),
-        (gw.Status.TIMEOUT, 5, "read the key before you repeat it"),
+        (gw.Status.TIMEOUT, 5, "read the key before retrying"),
         (gw.Status.INTERNAL, 6, "the reason"),
     ],
 )
@@ -176,7 +176,7 @@ async def test_a_value_that_is_too_long_is_refused_wherever_it_comes_from(
         (("put", "k", "v", "--ttl", "soon"), "'soon' is not a duration"),
         (("put", "k", "v", "--ttl", "0"), "'0' is not a duration"),
         (("put", "k", "v", "--if-absent", "--if-version", "1"), "contradict"),
-        (("get", "k", "--raw", "--json"), "--raw prints the value alone"),
+        (("get", "k", "--raw", "--json"), "--raw prints only the value"),
         (("get", "k", "--gateway", "localhost:x"), "--gateway: 'localhost:x' is not an address; write"),
         (("get", "k", "--gateway", "localhost:99999"), "is not an address"),
         (("get", "k", "--timeout", "x"), "--timeout 'x' is not a duration"),
@@ -425,7 +425,7 @@ def test_status_says_what_strangers_can_do(tmp_path: Path) -> None:
     here, elsewhere = Peer("127.0.0.1:7000", "serving"), Peer("[2001:db8::7]:7000", "serving")
     assert open_to_all([here, replace(elsewhere, state="unreachable")], None) == []
     (said,) = open_to_all([here, elsewhere], TlsFiles(ca_file=tmp_path / "ca"))
-    assert said.startswith("whoever reaches [2001:db8::7]:7000 can read and write all keys")
+    assert said.startswith("any client that can reach [2001:db8::7]:7000 can read and write all keys")
     assert open_to_all([elsewhere], TlsFiles(cert_file=tmp_path / "cert", key_file=tmp_path / "key")) == []
     for target in ("dns:///localhost:7000", "ipv4:127.0.0.1:7000"):
         assert open_to_all([Peer(target, "serving")], None) == []
@@ -452,7 +452,7 @@ async def test_status_tells_that_a_token_was_not_checked(flotta_cli: Run) -> Non
     gateway = build_server([], listen="127.0.0.1:0", token="t")
     address = f"127.0.0.1:{await gateway.start()}"
     where = {"FLOTTA_COORDINATORS": cluster.coordinator.address, "FLOTTA_GATEWAY": address}
-    note = "note: no credential exists yet, so nobody has checked whether your token is right"
+    note = "note: no credential exists yet, so your token has not been verified"
     try:
         gateway.tell_credentials(are_missing=True)
         assert (await flotta_cli("status", FLOTTA_TOKEN="wrong", **where)).stdout.splitlines()[-1] == note
@@ -467,7 +467,7 @@ async def test_status_tells_that_a_token_was_not_checked(flotta_cli: Run) -> Non
 async def test_status_without_anybody(flotta_cli: Run) -> None:
     ended = await flotta_cli("status", "--timeout", "300ms", "--gateway", NOBODY, "--coordinators", NOBODY)
     assert ended.exit_code == 4
-    assert f"nobody answers at gateway {NOBODY} (from --gateway)" in ended.stderr
+    assert f"no response from gateway {NOBODY} (from --gateway)" in ended.stderr
 
 
 def test_addresses_come_from_flag_environment_file_or_default(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -501,8 +501,8 @@ def test_help_lists_the_commands_and_dev_is_found_by_entry_point() -> None:
 @pytest.mark.parametrize(
     ("words", "said"),
     [
-        (["--gateway", NOBODY, "get", "a"], "write flotta VERB --gateway ADDRESS"),
-        ([f"--admin=http://{NOBODY}", "ops"], "write flotta VERB --admin ADDRESS"),
+        (["--gateway", NOBODY, "get", "a"], "write flotta COMMAND --gateway ADDRESS"),
+        ([f"--admin=http://{NOBODY}", "ops"], "write flotta COMMAND --admin ADDRESS"),
         (["scan", "user:"], "--prefix TEXT"),
     ],
 )

@@ -134,7 +134,7 @@ async def test_changes_are_shown_as_they_happen(flotta_cli: Run, cluster: FakeCl
             assert [json.loads(line)["map_version"] for line in lines] == [first, first + 1, first + 2]
             assert json.loads(lines[1])["changes"][0]["subject"] == "shard-0"
         else:
-            assert lines[0] == f"map {first}: 3 nodes, 4 shards; now waiting"
+            assert lines[0] == f"map {first}: 3 nodes, 4 shards; waiting for changes"
             assert lines[1] == f"map {first + 1}: shard shard-0: leader node-1 → node-3"
             assert lines[2] == f"map {first + 1}: shard shard-0: epoch 1 → 2"
 
@@ -164,7 +164,7 @@ def test_every_kind_of_change_has_its_sentence() -> None:
         "replication factor 1 → 2",
     ]
     assert [change.text for change in changes(second, ShardMap(4, num_shards=1, replication_factor=2))] == [
-        *("taken off the map", "removed"),
+        *("removed from the map", "removed"),
     ]
     assert changes(first, first) == []
 

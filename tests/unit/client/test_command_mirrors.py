@@ -87,7 +87,7 @@ def test_without_a_command_the_mirrors_are_listed(flotta_mirror: Run, admin: Fak
     admin.answers = {LIST: [found]}
     lines = [" ".join(line.split()) for line in flotta_mirror().stdout.splitlines()]
     assert lines == [
-        "mirror source state rows copied lacks",
+        "mirror source state rows copied lag",
         "logs rome:7000 COPYING 12",
         "orders rome:7000 FOLLOWING 3 changes, for 0.4 s",
         "own rome:7000 NOT MIRRORED",
@@ -116,11 +116,11 @@ def test_a_promotion_is_waited_for(flotta_mirror: Run, admin: FakeAdmin) -> None
     left = mirror(table_id=None, problem="there is an ordinary table")
     lists = [[mirror()], [mirror(promotion="0 of 1")], (503, {"message": "busy"}), [mirror(promotion="1 of 1")], [left]]
     admin.answers = {LIST: list(lists), PROMOTE: DONE}
-    assert flotta_mirror("promote orders").stdout == "orders takes writes now\n"
+    assert flotta_mirror("promote orders").stdout == "orders now accepts writes\n"
     assert orders_of(admin) == [{"name": "orders", "unsafe": False}]
     admin.answers[LIST] = list(lists)
     (told,) = json.loads(flotta_mirror("promote orders --json").stdout)
-    assert told == {"name": "orders", "message": "orders takes writes now", "lag_changes": 0, "lag_ms": 0}
+    assert told == {"name": "orders", "message": "orders now accepts writes", "lag_changes": 0, "lag_ms": 0}
 
 
 def test_a_promotion_that_waits_for_its_source_says_so_once(flotta_mirror: Run, admin: FakeAdmin) -> None:
@@ -128,8 +128,8 @@ def test_a_promotion_that_waits_for_its_source_says_so_once(flotta_mirror: Run, 
     admin.answers = {LIST: [[mirror()], stuck, stuck, stuck, []], PROMOTE: DONE}
     told = flotta_mirror("promote orders").stderr
     what_to_do = (
-        "correct that; if the source is lost for good, repeat the command with --unsafe; "
-        "to leave the table where it is, repeat it with --cancel"
+        "fix that; if the source is permanently lost, rerun the command with --unsafe; "
+        "to leave the table where it is, rerun it with --cancel"
     )
     assert told == f"mirror orders stands still: the link is cut; {what_to_do}\n"
 
@@ -137,7 +137,7 @@ def test_a_promotion_that_waits_for_its_source_says_so_once(flotta_mirror: Run, 
 def test_a_promoted_table_that_is_read_only_takes_no_writes(flotta_mirror: Run, admin: FakeAdmin) -> None:
     admin.answers = {LIST: [[mirror()], []], PROMOTE: DONE | {"read_only": True}}
     assert flotta_mirror("promote orders").stdout == (
-        "orders is an ordinary table now, and read-only: `flotta table set orders --writable` lets it take writes\n"
+        "orders is now an ordinary, read-only table: `flotta table set orders --writable` enables writes\n"
     )
 
 
@@ -147,12 +147,12 @@ def test_a_promotion_whose_source_is_gone_is_not_waited_for(flotta_mirror: Run, 
     admin.answers = {LIST: [[mirror(), users], [gone, users], [gone]], PROMOTE: DONE}
     told = flotta_mirror("promote orders users", code=3).stdout
     advice = (
-        "it takes no writes until you repeat the command, with --unsafe to keep the rows that it has, or with --cancel "
+        "it rejects writes until you rerun the command, with --unsafe to keep its current rows, or with --cancel "
         "to follow the source again"
     )
-    assert told == (f"orders is not promoted: the source has dropped this table; {advice}\nusers takes writes now\n")
+    assert told == (f"orders was not promoted: the source has dropped this table; {advice}\nusers now accepts writes\n")
     admin.answers[LIST] = [[gone], [gone], []]
-    assert flotta_mirror("promote orders --unsafe --yes").stdout.startswith("orders takes writes now")
+    assert flotta_mirror("promote orders --unsafe --yes").stdout.startswith("orders now accepts writes")
 
 
 def test_an_unsafe_promotion_tells_only_of_new_problems(flotta_mirror: Run, admin: FakeAdmin) -> None:
@@ -173,7 +173,7 @@ def test_an_unsafe_promotion_asks_first_and_says_what_is_lost(flotta_mirror: Run
     assert orders_of(admin) == []
     admin.answers[LIST] = [[late], [late], []]
     told = flotta_mirror("promote orders --unsafe", stdin="orders\n").stdout
-    assert told.endswith(f"orders takes writes now; {behind}\n")
+    assert told.endswith(f"orders now accepts writes; {behind}\n")
     admin.answers[LIST] = [[late], [late], []]
     (told,) = json.loads(flotta_mirror("promote orders --unsafe --yes --json").stdout)
     assert (told["lag_changes"], told["lag_ms"]) == (12, 61_000)
@@ -190,13 +190,13 @@ def test_an_unsafe_promotion_asks_first_and_says_what_is_lost(flotta_mirror: Run
 )
 def test_how_far_a_mirror_was_behind(flotta_mirror: Run, admin: FakeAdmin, changes: Any, words: str) -> None:
     admin.answers = {LIST: [[mirror(**changes)], []], PROMOTE: DONE}
-    assert flotta_mirror("promote orders --unsafe --yes").stdout == f"orders takes writes now; {words}\n"
+    assert flotta_mirror("promote orders --unsafe --yes").stdout == f"orders now accepts writes; {words}\n"
 
 
 def test_all_mirrors_are_promoted_at_once(flotta_mirror: Run, admin: FakeAdmin) -> None:
     both = [mirror(), mirror("users"), mirror("own", table_id=None, problem="there is a table")]
     admin.answers = {LIST: [both, both, [both[1]], []], PROMOTE: DONE}
-    assert flotta_mirror("promote --all").stdout == "orders takes writes now\nusers takes writes now\n"
+    assert flotta_mirror("promote --all").stdout == "orders now accepts writes\nusers now accepts writes\n"
     assert [one["name"] for one in orders_of(admin)] == ["orders", "users"]
     admin.answers[LIST] = [both, []]
     assert "Type `2 mirrors` to continue" in flotta_mirror("promote --all --unsafe", code=3, stdin="\norders\n").stderr
@@ -215,7 +215,7 @@ def test_a_refused_promotion_does_not_stop_the_others(
 ) -> None:
     admin.answers = {LIST: [[mirror()], []], PROMOTE: [(status, {"message": "name: not this one"}), DONE]}
     told = flotta_mirror("promote users orders", code=code).stdout
-    assert told == "users is not promoted: name: not this one\norders takes writes now\n"
+    assert told == "users was not promoted: name: not this one\norders now accepts writes\n"
     admin.answers[PROMOTE] = (status, {"message": "name: not this one"})
     told = json.loads(flotta_mirror("promote users --json", code=code).stdout)
     assert told == [{"name": "users", "refused": "name: not this one"}]
@@ -227,7 +227,7 @@ def test_a_promotion_is_cancelled(flotta_mirror: Run, admin: FakeAdmin) -> None:
         CANCEL: [DONE | {"message": "orders follows its source"}, (412, {"message": "name: it is too late"})],
     }
     told = flotta_mirror("promote --all --cancel", code=3).stdout
-    assert told == "orders follows its source\nthe promotion of users is not cancelled: name: it is too late\n"
+    assert told == "orders follows its source\nthe promotion of users was not cancelled: name: it is too late\n"
     assert orders_of(admin) == [{"name": "orders"}, {"name": "users"}]
 
 
@@ -245,12 +245,12 @@ def test_an_interrupted_promotion_goes_on(
     clock = SimpleNamespace(monotonic=time.monotonic, sleep=mock.Mock(side_effect=KeyboardInterrupt))
     monkeypatch.setattr(cli_orders, "time", clock)
     admin.answers = {LIST: [[mirror()]], PROMOTE: DONE}
-    assert "the promotion goes on" in flotta_mirror("promote orders", code=5).stderr
+    assert "the promotion continues" in flotta_mirror("promote orders", code=5).stderr
 
 
 def test_a_new_copy(flotta_mirror: Run, admin: FakeAdmin) -> None:
     admin.answers = {LIST: [[mirror()]], COPY: DONE | {"message": "all rows of orders are copied anew"}}
-    told = "all rows of orders are copied anew; `flotta mirror` shows how far it is\n"
+    told = "all rows of orders are copied anew; `flotta mirror` shows the progress\n"
     assert flotta_mirror("copy orders").stdout == told
     assert json.loads(flotta_mirror("copy orders --json").stdout)["map_version"] == 9
     assert orders_of(admin) == [{"name": "orders"}] * 2
@@ -265,7 +265,7 @@ def test_a_copy_over_rows_that_the_source_may_have_lost_is_asked_about(
     assert "add --yes" in flotta_mirror("copy orders", code=2, stdin="y\n").stderr
     monkeypatch.setattr("flotta.command_line.commands.mirrors.is_terminal", lambda: True)
     told = flotta_mirror("copy orders", code=1, stdin="n\n").stderr
-    assert told.startswith("mirror orders stands still: the source has gone back\nRows that only this cluster has")
+    assert told.startswith("mirror orders stands still: the source has gone back\nRows that exist only in this cluster")
     assert orders_of(admin) == []
     flotta_mirror("copy orders", stdin="y\n")
     flotta_mirror("copy orders --yes")
@@ -331,7 +331,7 @@ def test_a_rejoin_asks_first(flotta_mirror: Run, admin: FakeAdmin) -> None:
     done = {"message": "default is a mirror of cluster paris now"}
     admin.answers = {LIST: [[old, mirror()]], "POST /admin/ops/mirrors/rejoin": done}
     refused = flotta_mirror("rejoin --all", code=3, stdin="yes\n")
-    assert "default: its rows are replaced with those of cluster paris at rome:7000" in refused.stderr
+    assert "default: its rows will be replaced with those of cluster paris at rome:7000" in refused.stderr
     flotta_mirror("rejoin default", code=1, stdin="")
     assert orders_of(admin) == []
     assert flotta_mirror("rejoin --all", stdin="default\n").stdout.endswith(f"{done['message']}\n")

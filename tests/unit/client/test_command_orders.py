@@ -129,7 +129,7 @@ def test_orders_say_what_they_began(flotta_cli: Run, admin: FakeAdmin) -> None:
     assert flotta_cli("drain", "node-2", "--cancel").stdout == "node-2 is being emptied\n"
     assert flotta_cli("drain", "node-2", "--remove", "--yes").exit_code == 0
     assert flotta_cli("rebalance").stdout == "node-2 is being emptied\n"
-    assert "its leader is node-1 now" in flotta_cli("transfer", "shard-1", "node-3").stdout
+    assert "current leader: node-1" in flotta_cli("transfer", "shard-1", "node-3").stdout
     assert flotta_cli("ops", "7", "--cancel").exit_code == 0
     assert admin.asked == [
         ("POST", "/admin/shards/shard-1/move", '{"from_node_id": "node-1", "to_node_id": "node-2"}'),
@@ -153,7 +153,7 @@ def test_a_reshard_says_when_it_can_be_cancelled(flotta_cli: Run, admin: FakeAdm
 @pytest.mark.parametrize(
     ("kind", "words"),
     [
-        ("drain", "follow it with `flotta ops 7 --wait`, end it with `flotta ops 7 --cancel`"),
+        ("drain", "follow it with `flotta ops 7 --wait`, cancel it with `flotta ops 7 --cancel`"),
         ("shard-count", f"follow it with `flotta ops 7 --wait`{OF_A_RESHARD}"),
         ("recover", "follow it with `flotta ops 7 --wait`; it cannot be cancelled"),
     ],
@@ -166,7 +166,7 @@ def test_an_interrupted_wait_says_what_can_be_done(
     monkeypatch.setattr(cli_orders, "time", clock)
     admin.answers = {"GET /admin/ops/7": operation(operation=kind)}
     ended = flotta_cli("ops", "7", "--wait")
-    assert ended.exit_code == 5 and "operation 7 goes on" in ended.stderr
+    assert ended.exit_code == 5 and "operation 7 is still running" in ended.stderr
     assert words in " ".join(ended.stderr.split())
 
 
@@ -204,14 +204,14 @@ def test_waiting_outlasts_a_rate_limit(flotta_cli: Run, admin: FakeAdmin, monkey
         "GET /admin/ops/7": (429, b"Rate limit exceeded"),
     }
     ended = flotta_cli("drain", "node-2", "--wait")
-    assert (ended.exit_code, "try again in a while" in ended.stderr) == (4, True)
+    assert (ended.exit_code, "try again later" in ended.stderr) == (4, True)
     assert "nothing was done" not in ended.stderr
 
 
 def test_waiting_for_an_unknown_operation_is_explained(flotta_cli: Run, admin: FakeAdmin) -> None:
     ended = flotta_cli("ops", "999", "--wait")
     assert (ended.exit_code, len(admin.asked)) == (1, 1)
-    assert "`flotta ops` list what there is" in ended.stderr
+    assert "`flotta ops` list what exists" in ended.stderr
 
 
 def test_an_operation_that_cannot_go_on_says_what_would_let_it(
@@ -225,7 +225,7 @@ def test_an_operation_that_cannot_go_on_says_what_would_let_it(
         "GET /admin/ops/7": [operation(), stuck, stuck, stuck, operation("DONE", 4)],
         "GET /admin/ops": {"operations": [stuck]},
     }
-    text = "operation 7 cannot go on: no other node can take its replicas: add a node"
+    text = "operation 7 is blocked: no other node can take its replicas: add a node"
     waited = flotta_cli("drain", "node-2", "--wait")
     assert (waited.exit_code, waited.stderr.count(text)) == (0, 1)
     assert flotta_cli("ops").stdout.splitlines()[-1] == f"! {text}"
@@ -263,8 +263,8 @@ def test_the_key_is_taken_as_people_save_it_and_never_shown(flotta_cli: Run, adm
         (404, 1, "`flotta nodes`"),
         (409, 3, "the reason"),
         (412, 3, "the reason"),
-        (503, 4, "the admin service runs; see `flotta status`"),
-        (504, 5, "look with `flotta ops`"),
+        (503, 4, "the admin service is running; see `flotta status`"),
+        (504, 5, "check `flotta ops`"),
         (500, 6, "the reason"),
     ],
 )
@@ -276,7 +276,7 @@ def test_refusals_become_exit_codes(flotta_cli: Run, admin: FakeAdmin, status: i
 
 
 def test_a_missing_or_wrong_key_says_where_to_put_it(flotta_cli: Run, tmp_path: Path) -> None:
-    for key, words in (("", "wants a key"), ("wrong", "does not take this key")):
+    for key, words in (("", "requires a key"), ("wrong", "rejected this key")):
         ended = flotta_cli("rebalance", FLOTTA_ADMIN_API_KEY=key)
         assert ended.exit_code == 2
         assert words in ended.stderr
@@ -301,16 +301,16 @@ def test_a_proxy_without_an_answer_leaves_an_order_in_doubt(flotta_cli: Run, adm
     admin.answers = {"POST /admin/cluster/rebalance": page, "GET /admin/ops": page}
     order, question = flotta_cli("rebalance"), flotta_cli("ops")
     assert (order.exit_code, question.exit_code) == (5, 4)
-    assert "look with `flotta ops`" in order.stderr
+    assert "check `flotta ops`" in order.stderr
     for ended in (order, question):
-        assert "no answer from the admin service (HTTP 502)" in " ".join(ended.stderr.split())
+        assert "no response from the admin service (HTTP 502)" in " ".join(ended.stderr.split())
 
 
 @pytest.mark.parametrize(
     ("arguments", "words"),
     [
-        (("drain", "node-2", "--cancel", "--wait"), "--cancel ends a drain at once"),
-        (("ops", "--wait"), "need the number of an operation"),
+        (("drain", "node-2", "--cancel", "--wait"), "--cancel stops a drain immediately"),
+        (("ops", "--wait"), "need an operation number"),
         (("ops", "7", "--wait", "--cancel"), "nothing to --wait for"),
         (("rebalance", "--admin", "localhost:8089"), "is not a URL; write http://host:port"),
         (("rebalance", "--admin", "http://localhost:99999"), "is not a URL"),
@@ -332,7 +332,7 @@ def test_odd_names_stay_one_part_of_the_path(flotta_cli: Run, admin: FakeAdmin) 
 def test_compact(flotta_cli: Run, admin: FakeAdmin) -> None:
     admin.answers = {"POST /admin/ops/compact": {}, "GET /admin/ops/7": operation(operation="compact")}
     ended = flotta_cli("compact")
-    assert (ended.exit_code, ended.stdout) == (0, "there is no replica to rewrite\n")
+    assert (ended.exit_code, ended.stdout) == (0, "there are no replicas to compact\n")
     admin.operations = {"POST /admin/ops/compact": 7}
     ended = flotta_cli("compact", "shard-1", "--node", "node-1", "--node", "node-2")
     assert ended.exit_code == 0
@@ -350,7 +350,7 @@ def test_a_rate_limit_is_told_as_one(flotta_cli: Run, admin: FakeAdmin) -> None:
     """The admin service answers it as KvDB does, with a text."""
     admin.answers["POST /admin/ops/compact"] = 429, b"Rate limit exceeded"
     ended = flotta_cli("compact")
-    assert ended.exit_code == 4 and "takes no more requests of this address now" in ended.stderr
+    assert ended.exit_code == 4 and "is rate limiting this address" in ended.stderr
 
 
 MADE = {"code": "abc", "path": "console/sign-in?code=abc"}
@@ -370,11 +370,11 @@ def test_the_console_is_opened_in_a_browser(flotta_cli: Run, admin: FakeAdmin, o
     with mock.patch("webbrowser.open", return_value=opens) as browser:
         ended = flotta_cli("console", "--open")
     browser.assert_called_once_with(f"{admin.url}/console/sign-in?code=abc")
-    assert (ended.exit_code, "open the address yourself" in ended.stderr) == (code, not opens)
+    assert (ended.exit_code, "open the link manually" in ended.stderr) == (code, not opens)
     assert ended.stdout.startswith(admin.url)
 
 
 def test_an_earlier_release_has_no_console(flotta_cli: Run) -> None:
     ended = flotta_cli("console")
     assert ended.exit_code == 1
-    assert "has no console" in ended.stderr and "it runs an earlier release: upgrade it" in ended.stderr
+    assert "has no console" in ended.stderr and "it runs an older release: upgrade it" in ended.stderr

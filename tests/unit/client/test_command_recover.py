@@ -61,7 +61,7 @@ def test_it_wants_to_be_told_that_it_is_unsafe_and_what_is_lost(recover: Run, ad
     for arguments in (["shard-0"], ["--unsafe"], []):
         ended = recover(*arguments)
         assert ended.exit_code == 2 and not admin.asked, ended.output
-    assert "acknowledged ones included" in recover("shard-0").stderr
+    assert "even acknowledged ones" in recover("shard-0").stderr
 
 
 def test_a_dry_run_orders_nothing(recover: Run, admin: FakeAdmin) -> None:

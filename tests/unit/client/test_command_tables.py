@@ -78,7 +78,7 @@ def test_set_changes_what_is_named(shell: Shell) -> None:
     assert shell.run("table show orders").stdout.startswith("orders: read-only, values up to 100 bytes\n")
     document = json.loads(shell.run("table set orders --writable --json").stdout)
     assert (document["read_only"], document["value_bytes_max"]) == (False, 100)
-    assert "name an option" in shell.run("table set orders", code=2).stderr
+    assert "lists the options" in shell.run("table set orders", code=2).stderr
     assert "there is no table 'nothing'" in shell.run("table set nothing --read-only", code=1).stderr
 
 
@@ -92,10 +92,10 @@ def test_a_table_that_has_moved_takes_writes_only_if_that_is_meant(
     options.read_only, options.moved_to = True, "paris"
     assert "read-only, moved to cluster paris" in shell.run("table list").stdout
     told = shell.run("table set orders --writable", code=2, stdin="y\n").stderr
-    assert "orders has moved to cluster paris, and nothing merges two tables, so nothing was done" in told
+    assert "orders has moved to cluster paris, and the two tables cannot be merged, so nothing was done" in told
     assert "add --yes" in told
     monkeypatch.setattr("flotta.command_line.commands.tables.is_terminal", lambda: True)
-    assert "is it given up?" in shell.run("table set orders --writable", code=1, stdin="n\n").stderr
+    assert "has been abandoned. Continue?" in shell.run("table set orders --writable", code=1, stdin="n\n").stderr
     shell.run("table set orders --value-bytes-max 5")
     assert options.read_only
     options.moved_to = "paris"
@@ -107,7 +107,7 @@ def test_drop_asks_who_can_answer(shell: Shell, gateway: FakeGateway, monkeypatc
     shell.run("table create orders")
     assert "add --yes" in shell.run("table drop orders", code=2, stdin="y\n").stderr
     monkeypatch.setattr("flotta.command_line.commands.tables.is_terminal", lambda: True)
-    assert "gone for good" in shell.run("table drop orders", code=1, stdin="n\n").stderr
+    assert "permanently deletes" in shell.run("table drop orders", code=1, stdin="n\n").stderr
     assert gateway.tables is not None and "orders" in gateway.tables.rows
     assert shell.run("table drop orders", stdin="y\n").stdout.endswith("\norders is dropped\n")
     assert "there is no table 'orders'" in shell.run("table drop orders --yes", code=1).stderr
@@ -137,8 +137,8 @@ def test_a_load_does_not_go_on_in_another_table(shell: Shell, tmp_path: Path) ->
     shell.run("load rows.csv --table orders", code=2)
     (tmp_path / "rows.csv").write_text("key,value\na,1\nb,2\n")
     for line in ("load rows.csv", "load rows.csv --table events"):
-        assert "another table, or one that is dropped" in shell.run(line, code=2).stderr
-    assert shell.run("load rows.csv --table orders").stdout == "2 rows, 1 of them before\n"
+        assert "another table, or one that has been dropped" in shell.run(line, code=2).stderr
+    assert shell.run("load rows.csv --table orders").stdout == "2 rows, 1 of them loaded earlier\n"
 
 
 def test_a_name_that_is_no_text_is_refused(shell: Shell) -> None:
@@ -154,6 +154,4 @@ def test_who_writes_to_a_table_that_has_moved_is_sent_to_its_new_cluster(shell: 
     gateway.tables.rows["orders"].script = [refusal]
     told = shell.run("put 8 open --table orders", code=3).stderr
     assert "table orders is read-only\n" in told
-    assert (
-        "if the table has moved to another cluster, write there, because nothing merges the two; if it has not," in told
-    )
+    assert "if the table has moved to another cluster, write there, because the two cannot be merged; otherwise" in told

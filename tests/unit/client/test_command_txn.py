@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from built_command_line import command_line
 from flotta.bulk.fields import BadInput
-from flotta.command_line.txn_files import in_words_of_the_file, txn_of
+from flotta.command_line.txn_files import with_file_field_names, txn_of
 from flotta_proto.flotta.txn_pb2 import AddStep, Compare, DeleteStep, GetStep, PutStep, Step, TouchStep, Txn
 from typer.testing import CliRunner
 
@@ -69,28 +69,39 @@ def test_whole_numbers_may_be_written_as_floats() -> None:
         ("", "it is not JSON: Expecting value: line 1"),
         ("[]", "it is not a JSON object with if, then and else"),
         ('{"if": []}', "it has neither conditions nor steps"),
-        ('{"if": [{"key": "a", "exists_base64": true}]}', "if[0]: 'exists_base64' is not a field of it"),
+        ('{"if": [{"key": "a", "exists_base64": true}]}', "if[0]: unknown field 'exists_base64'"),
         (
             '{"then": [{"put": "a", "value": "", "ttl_ms_base64": 5}]}',
-            "'ttl_ms_base64' is not a field of it; there are put",
+            "unknown field 'ttl_ms_base64'; the valid fields are put",
         ),
-        ('{"when": []}', "'when' is not a part of a transaction; there are if, then, else"),
+        ('{"when": []}', "unknown field 'when'; the valid fields are if, then, else"),
         ('{"then": {}}', "then is not a list"),
         ('{"then": [1]}', "then[0] is not a JSON object"),
-        ('{"then": [], "then": []}', "a field is there twice"),
+        ('{"then": [], "then": []}', "the field 'then' appears twice"),
         ('{"if": [{"key": "a"}]}', "if[0] must have one of exists, version and value; it has none"),
         ('{"if": [{"key": "a", "version": 1, "value": ""}]}', "it has version and value"),
         ('{"if": [{"version": 1}]}', "if[0]: key is missing"),
-        ('{"if": [{"key": "a", "exists": "yes"}]}', "if[0]: exists is 'yes'; it must be true or false"),
+        ('{"if": [{"key": "a", "exists": "yes"}]}', 'exists is the string "yes"; it must be true or false'),
         ('{"if": [{"key": "a", "value": "", "relation": "<"}]}', "relation is '<'; it must be one of equal, not_equal"),
         (
             '{"then": [{"get": "a", "put": "b"}]}',
             "then[0] must have one of get, put, delete, add, touch; it has get and",
         ),
         ('{"then": [{"get": "a"}, {"put": "a"}]}', "then[1]: value is missing"),
-        ('{"then": [{"get": "a", "vale": 1}]}', "then[0]: 'vale' is not a field of it; there are get, prefix, limit"),
-        ('{"then": [{"add": "a", "number": 1.5}]}', "then[0]: number is '1.5'; it must be a whole number from -92233"),
+        (
+            '{"then": [{"get": "a", "vale": 1}]}',
+            "then[0]: unknown field 'vale'; the valid fields are get, prefix, limit",
+        ),
+        ('{"then": [{"add": "a", "number": 1.5}]}', "then[0]: number is 1.5; it must be a whole number from -92233"),
         ('{"then": [{"touch": "a"}]}', "then[0]: ttl_ms is missing"),
+        ('{"then": [{"touch": "a", "ttl_ms": null}]}', "then[0]: ttl_ms is null"),
+        ('{"then": [{"touch": "a", "ttl_ms": "500"}]}', 'then[0]: ttl_ms is the string "500"'),
+        ('{"if": [{"key": "a", "version": "7"}]}', "to 9223372036854775807, without quotes"),
+        ('{"then": [{"get": "a", "prefix": "true"}]}', "it must be true or false, without quotes"),
+        ('// pay\n{"then": [{"get": "a"}]}', "JSON does not allow comments"),
+        ('{"then": [{"get": "a"},\n]}', "remove the trailing comma"),
+        ("{\u201cthen\u201d: []}", "need straight double quotes"),
+        ('{"if": [{"key": "a", "exists": True}]}', "JSON spells these true, false and null"),
     ],
 )
 def test_what_is_wrong_is_named(text: str, said: str) -> None:
@@ -100,13 +111,13 @@ def test_what_is_wrong_is_named(text: str, said: str) -> None:
 
 
 def test_the_cluster_speaks_of_the_files_parts() -> None:
-    assert in_words_of_the_file("txn.failure[3].key is 2000 bytes long") == "else[3].key is 2000 bytes long"
+    assert with_file_field_names("txn.failure[3].key is 2000 bytes long") == "else[3].key is 2000 bytes long"
 
 
 @pytest.mark.parametrize(
     ("data", "said"),
     [
-        (b'{"then": [{"get": "\xe4"}]}', "the bytes from 19 on are not UTF-8"),
+        (b'{"then": [{"get": "\xe4"}]}', "it is not valid UTF-8 at byte 19"),
         (codecs.BOM_UTF8 + b"{}x\r\n", "it is not JSON: Extra data: line 1 column 3"),
         ("{}x".encode("utf-16"), "it is not JSON: Extra data: line 1 column 3"),
     ],

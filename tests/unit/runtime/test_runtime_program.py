@@ -49,7 +49,7 @@ def run(code: str) -> subprocess.CompletedProcess[str]:
 def test_a_bare_install_says_in_one_line_what_is_missing(program: str) -> None:
     ended = run(f"{BARE}\nfrom {PROGRAMS[program]}.__main__ import main\nmain()")
     assert (ended.returncode, ended.stdout) == (2, "")
-    assert ended.stderr.startswith(f"{program}: the server parts are not installed: No module named ")
+    assert ended.stderr.startswith(f"{program}: the server packages are not installed: No module named ")
     assert ended.stderr.count("\n") == 1
     assert "; install them with: " in ended.stderr
 

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import io
+import sys
+import tomllib
 from collections.abc import Mapping
 from pathlib import Path
 from typing import ClassVar
@@ -179,7 +182,7 @@ def test_what_is_no_text_is_not_repeated(tmp_path: Path) -> None:
     file = tmp_path / "token"
     file.write_bytes(b"secret-\xe4")
     told = sentence(environ={"FLOTTA_INTERNAL_TOKEN_FILE": str(file)})
-    assert f"{file} cannot be read: it is no text" in told
+    assert f"{file} cannot be read: it is not a text file" in told
     assert "secret" not in told.replace(str(file), "")
 
 
@@ -241,6 +244,17 @@ def test_help_and_effective_config_show_every_field_and_no_secret(
     assert "tick_ms = 5  # flag --tick-ms" in printed
     assert "fast = true" in printed
     assert "very-secret" not in printed
+
+
+@pytest.mark.parametrize("encoding", ["ascii", "cp1252"])
+def test_printed_config_is_utf8_in_any_locale(monkeypatch: pytest.MonkeyPatch, encoding: str) -> None:
+    monkeypatch.setenv("KVDB_INTERNAL_GRPC_TOKEN", "t")
+    written = io.BytesIO()
+    monkeypatch.setattr(sys, "stdout", io.TextIOWrapper(written, encoding, write_through=True))
+    with pytest.raises(SystemExit) as caught:
+        parse_args(Demo, ["--tls-server-name", "m\u00e1laga.test", "--print-config"])
+    assert caught.value.code == 0
+    assert tomllib.loads(written.getvalue().decode("utf-8"))["tls_server_name"] == "m\u00e1laga.test"
 
 
 def test_printed_config_can_be_loaded_again(

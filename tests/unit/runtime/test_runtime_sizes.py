@@ -25,7 +25,9 @@ def test_what_has_no_unit_is_left_to_others(value: object) -> None:
     "text", ["2GB", "2G", "2gib", "GiB", "1.5GiB", "-1MiB", "+1MiB", "1_0MiB", "٣MiB", "soon", "9" * 5000 + "MiB"]
 )
 def test_anything_else_is_refused_in_a_short_sentence(text: str) -> None:
-    with pytest.raises(ValueError, match="write whole bytes, or a whole number with KiB, MiB, GiB or TiB") as caught:
+    with pytest.raises(
+        ValueError, match="write a number of bytes, or a whole number with KiB, MiB, GiB or TiB"
+    ) as caught:
         parse_size(text)
     assert len(str(caught.value)) < 150
 

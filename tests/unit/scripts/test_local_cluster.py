@@ -124,7 +124,7 @@ def test_stop_with_a_name_ends_that_member_only(members, tmp_path):
     ("words", "message"),
     [
         (("stop", "node-2", "nod-1"), "error: no such member: nod-1\n"),
-        (("wipe", "node-1"), "error: wipe applies to all members; leave out the names\n"),
+        (("wipe", "node-1"), "error: wipe applies to all members; omit the names\n"),
     ],
 )
 def test_a_command_that_is_refused_ends_nothing(members, tmp_path, words, message):

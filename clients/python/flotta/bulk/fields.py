@@ -28,17 +28,17 @@ def bytes_of(fields: Mapping[str, object], name: str, where: str) -> bytes:
         return plain or b""
     decoded = _of_base64(encoded, f"{name}_base64", where)
     if plain is not None and plain != decoded:
-        raise BadInput(f"{where}: {name} and {name}_base64 differ; leave one of them out")
+        raise BadInput(f"{where}: {name} and {name}_base64 differ; omit one of them")
     return decoded
 
 
 def _of_text(given: object, name: str, where: str) -> bytes:
     if not isinstance(given, str):
-        raise BadInput(f"{where}: {name} is not text; write it in quotes")
+        raise BadInput(f"{where}: {name} must be a string; put it in quotes")
     try:
         return given.encode("utf-8")
     except UnicodeEncodeError as error:
-        raise BadInput(f"{where}: {name} has half a character at {error.start}; write {name}_base64") from error
+        raise BadInput(f"{where}: {name} has an unpaired surrogate at {error.start}; use {name}_base64") from error
 
 
 def _of_base64(given: object, name: str, where: str) -> bytes:
@@ -47,4 +47,4 @@ def _of_base64(given: object, name: str, where: str) -> bytes:
             return base64.b64decode(given, validate=True)
     except (binascii.Error, ValueError) as error:
         raise BadInput(f"{where}: {name} is not base64: {error}") from error
-    raise BadInput(f"{where}: {name} is not text; write it in quotes")
+    raise BadInput(f"{where}: {name} must be a string; put it in quotes")

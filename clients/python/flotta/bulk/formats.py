@@ -1,7 +1,7 @@
 """Reads and writes rows as JSON Lines and CSV. An exported file that is read again gives the same keys, values and
 expiry times.
 
-The first character tells the format, because a row of JSON Lines begins with `{`. The first line of CSV, or the one
+The first character gives the format, because a row of JSON Lines begins with `{`. The first line of CSV, or the one
 after Excel's `sep=`, has the names of the columns, from which the separator is found.
 """
 
@@ -12,21 +12,25 @@ import csv
 import io
 import json
 import re
-from collections.abc import Callable, Iterable, Iterator
-from itertools import chain
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from functools import partial
+from itertools import chain, islice
 from typing import BinaryIO
 
 from flotta_cluster.wording import count
 
 from flotta._core.plain_text import printable
-from flotta.bulk.damaged_cells import is_destroyed
 from flotta.bulk.fields import BadInput
-from flotta.bulk.json_text import parsed
-from flotta.bulk.rows import FIELDS, TOLD, Row, row_of, row_of_cells
+from flotta.bulk.json_text import parsed, syntax_hint
+from flotta.bulk.mangled_cells import is_mangled
+from flotta.bulk.rows import FIELDS, IGNORED, Row, checked_row, row_of
 from flotta.bulk.text_lines import numbered_lines
 from flotta.models import Entry, Page
 
 CELL_CHARS_MAX = 24 << 20  # enough for a value of 16 MiB in base64
+PREAMBLE_LINES_MAX = 20
+_JSON_ROW = re.compile(r'\s*\{\s*"')
+_ONE_PER_LINE = "; write one object per line: jq -c . FILE | flotta load -"
 _SEPARATORS = ",;\t|"
 _EXPORTED = ("key", "value", "key_base64", "value_base64", "expire_time_ms")
 _CONTROL = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f]")  # spreadsheets cut a cell at such a character
@@ -34,23 +38,28 @@ _UNNAMED = re.compile(r"^unnamed: \d+$")  # pandas' name for a column without on
 _QUOTED_CELL = re.compile(r'[",;\r\n\t|]|^\s|\s$')
 
 Lines = Iterator[tuple[int, str]]
+RowMaker = Callable[[Mapping[str, object], int], Row]
 
 
 def read_rows(file: io.BufferedReader, encoding: str = "utf-8", *, as_is: bool = False) -> Iterator[Row]:
-    """The rows of a file, in their order. `encoding` is that of a file that does not tell its own. `as_is`: neither
-    refuse nor doubt rows of CSV that look as if a spreadsheet had changed them."""
+    """The rows of a file, in order. `encoding` applies if the file has no byte order mark. `as_is`: accept suspicious
+    rows without errors or warnings."""
     lines = numbered_lines(file, encoding)
     for number, line in lines:
         begin = line.strip().lstrip("\ufeff")
         if not begin:
             continue
         if begin.startswith("["):
-            raise BadInput(f"line {number} begins a list; write an object a line: jq -c '.[]' FILE | flotta load -")
+            raise BadInput(
+                f"line {number} starts an array; write one object per line: jq -c '.[]' FILE | flotta load -"
+            )
         everything = chain([(number, line)], lines)
-        yield from _json_rows(everything) if begin.startswith("{") else _csv_rows(everything, as_is)
+        is_csv = not begin.startswith("{")
+        make: RowMaker = row_of if as_is else partial(checked_row, is_csv=is_csv)
+        yield from (_csv_rows if is_csv else _json_rows)(everything, make)
 
 
-def _json_rows(lines: Lines) -> Iterator[Row]:
+def _json_rows(lines: Lines, make: RowMaker) -> Iterator[Row]:
     for number, line in lines:
         text = line.strip().lstrip("\ufeff")  # joined files may have further byte order marks
         if not text:
@@ -58,19 +67,21 @@ def _json_rows(lines: Lines) -> Iterator[Row]:
         try:
             fields = parsed(text)
         except json.JSONDecodeError as error:  # its own text counts lines from this one
-            raise BadInput(f"line {number} is not a JSON object: {error.msg}, at character {error.colno}") from error
+            hint = syntax_hint(error) or (_ONE_PER_LINE if text == "{" or error.msg == "Extra data" else "")
+            problem = f"{error.msg.removesuffix(' at')}, at character {error.colno}{hint}"
+            raise BadInput(f"line {number} is not a JSON object: {problem}") from error
         except (ValueError, RecursionError) as error:
             raise BadInput(f"line {number} is not a JSON object: {error}") from error
         if not isinstance(fields, dict):
             raise BadInput(f"line {number} is not a JSON object")
-        yield row_of(fields, number)
+        yield make(fields, number)
 
 
-def _csv_rows(lines: Lines, as_is: bool) -> Iterator[Row]:
+def _csv_rows(lines: Lines, make: RowMaker) -> Iterator[Row]:
     reached, header = next(lines)
     if re.fullmatch(r"sep=.", header.strip()):  # Excel's own first line
         reached, header = next(lines, (reached + 1, ""))
-    names, separator = _columns(header, reached)
+    names, separator = _columns(header, reached, lines)
 
     def text() -> Iterator[str]:
         nonlocal reached
@@ -80,7 +91,6 @@ def _csv_rows(lines: Lines, as_is: bool) -> Iterator[Row]:
 
     csv.field_size_limit(CELL_CHARS_MAX)
     spaced = f"{separator} " in header
-    make = row_of if as_is else row_of_cells
     reader = csv.reader(text(), delimiter=separator, skipinitialspace=spaced, strict=True)
     while True:
         begins = reached + 1
@@ -94,20 +104,52 @@ def _csv_rows(lines: Lines, as_is: bool) -> Iterator[Row]:
             yield make(_fields(names, cells, begins), begins)
 
 
-def _columns(header: str, line: int) -> tuple[list[str], str]:
+def _columns(header: str, line: int, rest: Lines) -> tuple[list[str], str]:
+    """The names of the columns, and the separator. `rest` is read only to explain a bad header."""
+    cells, separator = _header_cells(header)
+    names = list(map(_column_name, cells))
+    known = {*FIELDS, *IGNORED, ""}
+    if missing := _missing(cells):
+        _check_preamble(line, rest)
+        problem = f"it has no {' or '.join(missing)} column: {printable(header.strip())[:60]!r}"
+        raise BadInput(f"line {line} must be a header such as key,value, but {problem}")
+    if unknown := [cell.strip() for cell, name in zip(cells, names, strict=True) if name not in known]:
+        listed = ", ".join(repr(cell[:40]) for cell in unknown[:5]) + (", ..." if unknown[5:] else "")
+        problem = f"unknown column{'s' * (len(unknown) > 1)} {listed}"
+        raise BadInput(f"line {line}: {problem}; the valid columns are {', '.join(FIELDS)}")
+    if twice := [name for name in sorted(known - {""}) if names.count(name) > 1]:
+        raise BadInput(f"line {line}: the column {twice[0]} appears twice")
+    return names, separator
+
+
+def _header_cells(header: str) -> tuple[list[str], str]:
+    """The cells of a line, split at the separator that finds the most required columns."""
+    splits: list[tuple[list[str], str]] = []
     for separator in _SEPARATORS:
         try:
             cells = next(csv.reader([header], delimiter=separator, skipinitialspace=True, strict=True), [])
         except csv.Error:
-            continue
-        names = [_UNNAMED.sub("", cell.strip().lower()) for cell in cells]
-        has = {name.removesuffix("_base64") for name in names}
-        if has >= {"key", "value"} and has <= {*FIELDS, *TOLD, ""}:
-            if len([name for name in names if name]) > len(set(names) - {""}):
-                raise BadInput(f"line {line} names a column twice")
-            return names, separator
-    shown = printable(header.strip())[:60]
-    raise BadInput(f"line {line} must name the columns, as in key,value, out of {', '.join(FIELDS)}; it is {shown!r}")
+            cells = []
+        splits.append((cells, separator))
+    return min(splits, key=lambda split: len(_missing(split[0])))
+
+
+def _column_name(cell: str) -> str:
+    return _UNNAMED.sub("", cell.strip().lower())
+
+
+def _missing(cells: list[str]) -> list[str]:
+    names = {_column_name(cell).removesuffix("_base64") for cell in cells}
+    return [name for name in ("key", "value") if name not in names]
+
+
+def _check_preamble(line: int, rest: Lines) -> None:
+    """BadInput if the real content begins a few lines later, below a comment or a title."""
+    for number, text in islice(rest, PREAMBLE_LINES_MAX):
+        if _JSON_ROW.match(text):
+            raise BadInput(f"line {line} is not JSON; remove the comments or titles above line {number}")
+        if not _missing(_header_cells(text)[0]):
+            raise BadInput(f"line {line} is not the header; remove the comments or titles above line {number}")
 
 
 def _fields(names: list[str], cells: list[str], line: int) -> dict[str, str]:
@@ -115,10 +157,15 @@ def _fields(names: list[str], cells: list[str], line: int) -> dict[str, str]:
     cells at the end of a row, and pandas adds a first column without a name for the row numbers."""
     value_at = min(names.index(name) for name in ("value", "value_base64") if name in names)
     if len(cells) <= value_at or any(cells[len(names) :]):
-        raise BadInput(f"line {line} has {count(len(cells), 'cell')}, and the first line names {len(names)} columns")
+        problem = f"line {line} has {count(len(cells), 'cell')}, but the header has {len(names)} columns"
+        if len(cells) > len(names):
+            problem += "; quote any cell that contains the separator, with no space before the opening quote"
+        raise BadInput(problem)
     found = {name: cell for name, cell in zip(names, cells, strict=False) if cell}
     if not names[0]:
         found.pop("", None)
+    if "" in found:
+        raise BadInput(f"line {line}: the cell {found[''][:40]!r} is in a column that has no name")
     if "value_base64" not in found:
         found.setdefault("value", "")
     return found
@@ -129,8 +176,8 @@ def _explained(error: csv.Error) -> str:
     if "field limit" in reason:
         return f"a cell has more than {CELL_CHARS_MAX} characters, the limit; is a closing quote missing?"
     if "unexpected end" in reason:
-        return "the file ends within a quoted cell; is it whole?"
-    return f"{reason}; a quote within a quoted cell is written twice"
+        return "the file ends inside a quoted cell; is it complete?"
+    return f"{reason}; a quote inside a quoted cell must be doubled"
 
 
 def json_line(entry: Entry) -> str:
@@ -148,7 +195,7 @@ def csv_line(entry: Entry) -> str:
     texts, encoded = [], []
     for data, is_key in ((entry.key, True), (entry.value, False)):
         text = _text_of(data)
-        plain = text is not None and not _CONTROL.search(text) and not (is_key and is_destroyed(text))
+        plain = text is not None and not _CONTROL.search(text) and not (is_key and is_mangled(text))
         texts.append(_cell(text) if text is not None and plain else "")
         encoded.append("" if plain else _base64(data))
     return ",".join([*texts, *encoded, str(entry.expire_time_ms or "")]) + "\n"
@@ -163,7 +210,7 @@ WRITERS: dict[str, tuple[str, Callable[[Entry], str], str]] = {
 makes it invalid."""
 
 
-def write_rows(pages: Iterable[Page], file: BinaryIO, form: str, tell: Callable[[int], None]) -> int:
+def write_rows(pages: Iterable[Page], file: BinaryIO, form: str, on_progress: Callable[[int], None]) -> int:
     """Write all pages in a format of WRITERS. Returns the number of rows."""
     begin, line, _ = WRITERS[form]
     rows = 0
@@ -171,7 +218,7 @@ def write_rows(pages: Iterable[Page], file: BinaryIO, form: str, tell: Callable[
     for page in pages:
         file.write("".join(map(line, page.entries)).encode("utf-8"))
         rows += len(page.entries)
-        tell(rows)
+        on_progress(rows)
     return rows
 
 

@@ -1,4 +1,4 @@
-"""The journal of a load: a small file that tells how far the load has come."""
+"""The journal of a load: a small file that records its progress."""
 
 from __future__ import annotations
 
@@ -29,12 +29,12 @@ class Journal:
         try:
             content = json.loads(self.path.read_text("utf-8"))
             if content.pop("format") != _FORMAT:
-                raise ValueError("another release has written it")
+                raise ValueError("it was written by another release")
             return Reached(**(content | {"gateways": tuple(content["gateways"])}))
         except FileNotFoundError:
             return None
         except (OSError, ValueError, TypeError, KeyError, AttributeError) as error:
-            wrong = f"{self.path} does not say how far a load came: {error}"
+            wrong = f"{self.path} is not a valid progress file: {error}"
             raise UnusableJournal(f"{wrong}; remove it to load from the beginning") from error
 
     def write(self, reached: Reached) -> None:
@@ -46,7 +46,7 @@ class Journal:
                 file.write(json.dumps({"format": _FORMAT, **asdict(reached)}).encode("utf-8"))
         except OSError as error:
             wrong = f"{self.path} cannot be written: {error.strerror}"
-            advice = "move it to another place, and name that" if self.path.exists() else "name another place"
+            advice = "move it elsewhere and pass the new path" if self.path.exists() else "choose another path"
             raise UnusableJournal(f"{wrong}; {advice} with --state FILE") from error
 
     def remove(self) -> None:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import re
+from collections import Counter
 from decimal import Decimal
 from typing import Any, Final
 
@@ -13,11 +15,26 @@ def parsed(text: str) -> Any:
     return _DECODER.decode(text)
 
 
+def syntax_hint(error: json.JSONDecodeError) -> str:
+    """The likely cause of a syntax error, to append to its message. Empty if it is not a common mistake."""
+    before, rest = error.doc[: error.pos].rstrip(), error.doc[error.pos :]
+    if rest.startswith(("//", "/*", "#")):
+        return "; JSON does not allow comments"
+    if rest.startswith(("'", "\u2018", "\u2019", "\u201c", "\u201d", "\u201e")):
+        return '; JSON strings need straight double quotes (")'
+    if (before.endswith(",") and rest.startswith(("}", "]"))) or re.match(r",\s*(?:[}\]]|$)", rest):
+        return "; remove the trailing comma"
+    if rest.startswith(("True", "False", "None")):
+        return "; JSON spells these true, false and null"
+    return ""
+
+
 def _once(members: list[tuple[str, Any]]) -> dict[str, Any]:
     """An object from its fields. Without this check, the last of two fields with the same name would count."""
     found = dict(members)
     if len(found) < len(members):
-        raise ValueError("a field is there twice")
+        twice = Counter(name for name, _ in members).most_common(1)[0][0]
+        raise ValueError(f"the field {twice[:40]!r} appears twice")
     return found
 
 

@@ -42,7 +42,8 @@ class Loading:
 
     `rows` counts the rows of the file that are done, `resumed_at` of them by an earlier run. This run left `expired`
     rows out, which had expired before their batch was first sent. With `if_absent` it also left `skipped` rows
-    out, whose keys existed. `waits_for` is the reason while the load cannot continue.
+    out, whose keys existed. `waits_for` is the reason while the load cannot continue. `has_started`: this run or an
+    earlier one may have written rows.
     """
 
     def __init__(
@@ -50,8 +51,8 @@ class Loading:
         table: Table,
         gateways: Sequence[str],
         journal: Journal,
-        patience_ms: int,
-        tell: Callable[[], None] = lambda: None,
+        timeout_ms: int,
+        on_progress: Callable[[], None] = lambda: None,
         now_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000,
         *,
         if_absent: bool = False,
@@ -61,13 +62,14 @@ class Loading:
         self.expired = 0
         self.skipped = 0
         self.waits_for = ""
+        self.has_started = False
         self._table = table
         self._if_absent = if_absent
         self._gateways = tuple(gateways)
         self._journal = journal
-        self._patience_s = patience_ms / 1000
-        self._attempt_ms = min(ATTEMPT_MS, patience_ms)
-        self._tell = tell
+        self._timeout_s = timeout_ms / 1000
+        self._attempt_ms = min(ATTEMPT_MS, timeout_ms)
+        self._on_progress = on_progress
         self._now_ms = now_ms
         self._stuck_since_s: float | None = None
         self._pause_s = PAUSE_S
@@ -81,6 +83,7 @@ class Loading:
         """
         given, passed = iter(rows), Passed()
         earlier = self._journal.read()
+        self.has_started = earlier is not None
         load = secrets.token_hex(8)
         revisions: Mapping[str, int] = {}
         reached: Reached | None = None
@@ -93,13 +96,14 @@ class Loading:
                     done = (load, self._gateways, passed.rows, passed.digest)
                     reached = Reached(*done, len(batch), sent_ms, revisions, self._if_absent)
                     self._journal.write(reached)
+                self.has_started = True
                 self._write(batch, reached)
                 for row in batch:
                     passed.add(row)
                 self.rows, reached = passed.rows, None
-                self._tell()
+                self._on_progress()
         except BadInput:
-            if reached is None:
+            if reached is None and self.has_started:
                 done = (load, self._gateways, passed.rows, passed.digest)
                 self._journal.write(Reached(*done, revisions=revisions, if_absent=self._if_absent))
             raise
@@ -110,22 +114,24 @@ class Loading:
         if not set(earlier.gateways) & set(self._gateways):
             before, now = ",".join(earlier.gateways), ",".join(self._gateways)
             raise UnusableJournal(
-                f"this load was begun through {before}; give --gateway {now},{before} if that is the same cluster, or "
-                f"remove {self._journal.path} to load from the beginning"
+                f"this load was started through {before}; pass --gateway {now},{before} if that is the same cluster, "
+                f"or remove {self._journal.path} to load from the beginning"
             )
         for row in islice(given, earlier.rows):
             passed.add(row)
-        begin_anew = f"remove {self._journal.path} to load from the beginning"
+        start_over = f"remove {self._journal.path} to load from the beginning"
         if earlier.if_absent != self._if_absent:
             how = "with" if earlier.if_absent else "without"
-            raise UnusableJournal(f"this load was begun {how} --if-absent; continue {how} it, or {begin_anew}")
+            raise UnusableJournal(f"this load was started {how} --if-absent; continue {how} it, or {start_over}")
         if passed.digest != earlier.digest:
-            raise UnusableJournal(f"the first {earlier.rows} rows are not those that were loaded; {begin_anew}")
+            raise UnusableJournal(f"the first {earlier.rows} rows are not those that were loaded; {start_over}")
         revisions = self._retried(self._revisions)
         if earlier.revisions and {*map(table_of, revisions)} != {*map(table_of, earlier.revisions)}:
-            raise UnusableJournal(f"this load was begun into another table, or one that is dropped; {begin_anew}")
+            raise UnusableJournal(
+                f"this load was started into another table, or one that has been dropped; {start_over}"
+            )
         if any(revisions.get(shard, revision) < revision for shard, revision in earlier.revisions.items()):
-            raise UnusableJournal(f"this is not the cluster where the load was begun; {begin_anew}")
+            raise UnusableJournal(f"this is not the cluster where the load was started; {start_over}")
         self.rows = self.resumed_at = passed.rows
         if not earlier.batch_rows:
             return None
@@ -167,7 +173,7 @@ class Loading:
             first, why = min(refused, key=lambda one: one[0].line)
             keys = {row.key for row, _ in refused}
             same = next((row.line for row in batch if row.line < first.line and row.key in keys), 0)
-            also = f"; line {same}, whose key a refused line has, too, is not loaded either" if same else ""
+            also = f"; line {same} has the same key as a rejected line, so it is not loaded either" if same else ""
             raise BadInput(f"line {first.line}: {why}{also}") from why
 
     def _still_due(self, rows: Sequence[Row], reached: Reached) -> list[tuple[Row, Put]]:
@@ -192,7 +198,7 @@ class Loading:
         return found
 
     def _revisions(self) -> Mapping[str, int]:
-        """The current revision of each shard. A page of a scan tells them, even if its range is empty."""
+        """The current revision of each shard. A page of a scan includes them, even if its range is empty."""
         scan = self._table.scan(start=b"\xff" * KEY_BYTES_MAX, keys_only=True, limit=1, timeout_ms=self._attempt_ms)
         return dict(next(scan.pages()).revisions)
 
@@ -214,10 +220,10 @@ class Loading:
         now_s = time.monotonic()
         if self._stuck_since_s is None:
             self._stuck_since_s = now_s
-        if now_s - self._stuck_since_s + self._pause_s >= self._patience_s:
+        if now_s - self._stuck_since_s + self._pause_s >= self._timeout_s:
             raise why
         self.waits_for = str(why)
-        self._tell()
+        self._on_progress()
         time.sleep(self._pause_s)
         self._pause_s = min(2 * self._pause_s, PAUSE_S_MAX)
 

@@ -19,7 +19,7 @@ class ProgressLine:
         self._next_s = clock_s() + (0 if self._terminal else LOG_EVERY_S)
         self._shown = False
 
-    def tell(self, text: str) -> None:
+    def update(self, text: str) -> None:
         """May be called often; shows only some of the texts."""
         now_s = self._clock_s()
         if now_s < self._next_s:

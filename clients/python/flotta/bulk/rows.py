@@ -7,11 +7,12 @@ from dataclasses import dataclass, replace
 
 from flotta_cluster.requests.request_limits import KEY_BYTES_MAX, TTL_MS_MAX, VALUE_BYTES_MAX
 
-from flotta.bulk.damaged_cells import doubt, is_destroyed, whole_number
 from flotta.bulk.fields import BadInput, bytes_of
+from flotta.bulk.mangled_cells import is_mangled, whole_number
+from flotta.bulk.row_warnings import RowWarning, cell_warnings, expiry_warnings, key_warnings
 
 FIELDS = ("key", "value", "key_base64", "value_base64", "ttl_ms", "expire_time_ms")
-TOLD = ("version", "create_time_ms", "update_time_ms")
+IGNORED = ("version", "create_time_ms", "update_time_ms")
 """Further fields in the output of `flotta scan --json`. They are ignored, because the cluster sets them."""
 
 
@@ -26,8 +27,7 @@ class Row:
     """Counts from the time of loading; 0: `expire_time_ms` counts."""
     expire_time_ms: int = 0
     """Since 1970. If both are 0, the row never expires."""
-    doubt: str = ""
-    """How another program may have changed the row."""
+    warnings: tuple[RowWarning, ...] = ()
 
     def ends_ms(self, now_ms: int) -> int:
         """When the row expires if it is written now; 0: never."""
@@ -38,8 +38,8 @@ def row_of(fields: Mapping[str, object], line: int) -> Row:
     """The row in the fields of a line. BadInput if a field is wrong."""
     where = f"line {line}"
     for name in fields:
-        if name not in FIELDS and name not in TOLD:
-            raise BadInput(f"line {line}: {name!r} is not a field; there are {', '.join(FIELDS)}")
+        if name not in FIELDS and name not in IGNORED:
+            raise BadInput(f"line {line}: unknown field {name[:40]!r}; the valid fields are {', '.join(FIELDS)}")
     key = bytes_of(fields, "key", where)
     if not 0 < len(key) <= KEY_BYTES_MAX:
         raise BadInput(f"line {line}: key has {len(key)} bytes; it must have 1 to {KEY_BYTES_MAX}")
@@ -48,24 +48,32 @@ def row_of(fields: Mapping[str, object], line: int) -> Row:
         raise BadInput(f"line {line}: ttl_ms is {ttl_ms}; the limit is {TTL_MS_MAX}")
     expire_time_ms = _number(fields, "expire_time_ms", line)
     if ttl_ms and expire_time_ms:
-        raise BadInput(f"line {line}: ttl_ms and expire_time_ms contradict each other; leave one of them out")
+        raise BadInput(f"line {line}: ttl_ms and expire_time_ms are mutually exclusive; omit one of them")
     value = bytes_of(fields, "value", where)
     if len(value) > VALUE_BYTES_MAX:
         raise BadInput(f"line {line}: value has {len(value)} bytes; the limit is {VALUE_BYTES_MAX}")
     return Row(line, key, value, ttl_ms, expire_time_ms)
 
 
-def row_of_cells(fields: Mapping[str, str], line: int) -> Row:
-    """The row in a line of CSV, which a spreadsheet or pandas may have changed."""
-    key = "" if "key_base64" in fields else fields.get("key", "")
-    if is_destroyed(key):
+def checked_row(fields: Mapping[str, object], line: int, *, is_csv: bool) -> Row:
+    """Like `row_of`, with warnings. Rejects a CSV key that a spreadsheet has probably mangled."""
+    key, value = _text(fields, "key"), _text(fields, "value")
+    if is_csv and is_mangled(key):
         raise BadInput(
-            f"line {line}: key is {key!r}, which a spreadsheet may have made of another key; format the column as "
-            "text, or add --as-is if the key is meant"
+            f"line {line}: key is {key!r}, which looks like a key that a spreadsheet has changed; format the column as "
+            "text, or add --as-is if the key is correct"
         )
     row = row_of(fields, line)
-    found = doubt(key, "" if "value_base64" in fields else fields.get("value", ""))
-    return replace(row, doubt=found) if found else row
+    warnings = [*key_warnings(key), *expiry_warnings(row.ttl_ms, row.expire_time_ms, is_csv=is_csv)]
+    if is_csv:
+        warnings += cell_warnings(key, value, _text(fields, "ttl_ms") or _text(fields, "expire_time_ms"))
+    return replace(row, warnings=tuple(warnings)) if warnings else row
+
+
+def _text(fields: Mapping[str, object], name: str) -> str:
+    """The text of a field. Empty if it is given in base64, which no spreadsheet or typo changes unnoticed."""
+    given = fields.get(name)
+    return given if isinstance(given, str) and not fields.get(f"{name}_base64") else ""
 
 
 def _number(fields: Mapping[str, object], name: str, line: int) -> int:

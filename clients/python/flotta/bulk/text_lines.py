@@ -1,4 +1,4 @@
-"""The numbered lines of a text file, in the encoding that its first bytes tell, or else the caller.
+"""The numbered lines of a text file, in the encoding that its first bytes indicate, or else the caller's.
 
 Invariant: a byte that is invalid in that encoding is an error, and never becomes another character.
 """
@@ -28,7 +28,7 @@ _UNKNOWN_BYTE = re.compile("[\udc80-\udcff]")  # how "surrogateescape" marks inv
 
 
 def encoding_of(begin: bytes, otherwise: str = "utf-8") -> str:
-    """The encoding that the byte order mark tells. UTF-16 without a mark is known by its first character, if that is
+    """The encoding given by the byte order mark. UTF-16 without a mark is known by its first character, if that is
     ASCII: one of its two bytes is 0."""
     for mark, encoding in _MARKS:
         if begin.startswith(mark):
@@ -39,7 +39,7 @@ def encoding_of(begin: bytes, otherwise: str = "utf-8") -> str:
 
 
 def numbered_lines(file: io.BufferedReader, otherwise: str = "utf-8") -> Iterator[tuple[int, str]]:
-    """Each line with its line end. `otherwise` is the encoding of a file that does not tell its own."""
+    """Each line with its line end. `otherwise` is the encoding of a file without a byte order mark."""
     begin = file.peek(4)
     for mark, problem in _PACKED:
         if begin.startswith(mark):
@@ -66,7 +66,7 @@ def _line(text: io.TextIOWrapper, number: int, encoding: str) -> str:
     if not line.isascii() and (unknown := _UNKNOWN_BYTE.search(line)):
         byte = ord(unknown.group()) - 0xDC00
         raise BadInput(
-            f"line {number} holds the byte 0x{byte:02x}, which is not {_name(encoding)}; name another encoding, as in "
+            f"line {number} contains the byte 0x{byte:02x}, which is not {_name(encoding)}; specify the encoding, e.g. "
             "--encoding cp1252"
         )
     return line

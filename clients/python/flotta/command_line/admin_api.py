@@ -1,7 +1,7 @@
 """Requests of the command line to the admin service, over HTTP.
 
 Invariants: a call sends its request at most once. Every answer but a 200 becomes an error of this package.
-Here UnavailableError does not promise that nothing was done, but the order may be repeated.
+Here UnavailableError does not promise that nothing was done, but the request may be retried.
 """
 
 from __future__ import annotations
@@ -105,20 +105,20 @@ class AdminApi:
             if method != "GET":
                 error_type = errors.OutcomeUnknownError
             reason = certificate or _reason(error)
-            raise error_type(f"no answer from the admin service at {where}: {reason}") from error
+            raise error_type(f"no response from the admin service at {where}: {reason}") from error
         finally:
             connection.close()
         try:
             found = json.loads(content)
         except ValueError as error:
             if status == 429:  # as KvDB answers it
-                raise errors.RateLimitedError("the admin service takes no more requests of this address now") from error
+                raise errors.RateLimitedError("the admin service is rate limiting this address") from error
             if status >= 500:  # the service itself answers with JSON
                 error_type = errors.UnavailableError if method == "GET" else errors.OutcomeUnknownError
-                text = f"a proxy at {where} got no answer from the admin service (HTTP {status})"
+                text = f"a proxy at {where} got no response from the admin service (HTTP {status})"
                 raise error_type(text) from error
             raise errors.InternalError(
-                f"what listens at {where} is not the admin service: no JSON (HTTP {status})"
+                f"the server at {where} is not the admin service: no JSON (HTTP {status})"
             ) from error
         self.answered = True
         if status != 200:
@@ -158,13 +158,13 @@ def _raise(status: int, found: Any, key: str, *, reads: bool) -> NoReturn:
     doubt."""
     body = found if isinstance(found, dict) else {}
     if status == 401:
-        reason = "the admin service does not take this key, or token" if key else "the admin service wants a key"
+        reason = "the admin service rejected this key or token" if key else "the admin service requires a key"
         raise errors.NotAllowedError(reason)
     if status == 403 and str(body.get("error", "")).startswith("credential_"):
         raise errors.NotAllowedError(f"the admin service says: {str(body['error']).replace('_', ' ')}")
     if status == 403:
-        raise errors.NotAllowedError("the admin service does not let this host's address in (its setting allowed_ips)")
-    message = str(body.get("message") or f"the admin service answered HTTP {status}")
+        raise errors.NotAllowedError("the admin service does not allow this host's address (see its allowed_ips)")
+    message = str(body.get("message") or f"the admin service returned HTTP {status}")
     kind = _ERRORS.get(status, errors.InvalidArgumentError if 400 <= status < 500 else errors.InternalError)
     if reads and kind is errors.OutcomeUnknownError:
         kind = errors.UnavailableError
@@ -183,7 +183,7 @@ def _context(tls: Tls | None) -> ssl.SSLContext:
 
 def _reason(error: Exception) -> str:
     if isinstance(error, TimeoutError):
-        return "it took too long"
+        return "timed out"
     if isinstance(error, OSError) and error.strerror:
         return error.strerror
     return str(error) or type(error).__name__

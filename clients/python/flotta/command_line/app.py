@@ -14,6 +14,7 @@ from flotta_runtime.tls.tls_files import TlsFiles
 from typer import Option
 
 from flotta.command_line.endpoints import Flags
+from flotta.command_line.help_pages import Command, Group, page
 from flotta.command_line.support import ROOT_FLAGS, Exit, fail
 
 if TYPE_CHECKING:
@@ -24,11 +25,11 @@ def _tls_option(name: str, variable: str, about: str, metavar: str = "FILE") -> 
     return Option(name, metavar=metavar, envvar=f"FLOTTA_TLS_{variable}", help=about)
 
 
-TlsCa = Annotated[Path | None, _tls_option("--tls-ca", "CA_FILE", "Use TLS, and trust these CAs.")]
-TlsCert = Annotated[Path | None, _tls_option("--tls-cert", "CERT_FILE", "Certificate to present to servers.")]
-TlsKey = Annotated[Path | None, _tls_option("--tls-key", "KEY_FILE", "Key of --tls-cert.")]
+TlsCa = Annotated[Path | None, _tls_option("--tls-ca", "CA_FILE", "Use TLS and trust the CAs in this file.")]
+TlsCert = Annotated[Path | None, _tls_option("--tls-cert", "CERT_FILE", "Client certificate to present.")]
+TlsKey = Annotated[Path | None, _tls_option("--tls-key", "KEY_FILE", "Private key for --tls-cert.")]
 TlsServerName = Annotated[
-    str | None, _tls_option("--tls-server-name", "SERVER_NAME", "Name in the server's certificate.", "NAME")
+    str | None, _tls_option("--tls-server-name", "SERVER_NAME", "Name to expect in the server's certificate.", "NAME")
 ]
 ConfigFile = Annotated[
     Path | None,
@@ -39,40 +40,52 @@ ConfigFile = Annotated[
     ),
 ]
 COMMAND_GROUP = "flotta.commands"
-VERBS = {
-    "put": "keys.put",
-    "get": "keys.get",
-    "del": "keys.delete",
-    "scan": "scan.scan",
-    "watch": "watch_keys.watch",
-    "txn": "txn.txn",
-    "load": "bulk.load",
-    "export": "bulk.export",
-    "status": "status.status",
-    "cluster": "status.cluster",
-    "nodes": "status.nodes",
-    "shards": "status.shards",
-    "watch-map": "watch_map.watch_map",
-    "console": "console.console",
-    "why": "operations.why",
-    "move": "operations.move",
-    "transfer": "operations.transfer",
-    "drain": "operations.drain",
-    "rebalance": "operations.rebalance",
-    "reshard": "operations.reshard",
-    "compact": "operations.compact",
-    "ops": "operations.ops",
-    "backup": "backups.backup",
-    "restore": "backups.restore",
-    "archive": "backups.archive",
-    "check": "check.check",
-    "may-restart": "may_restart.may_restart",
-    "recover": "recover.recover",
-    "table": "tables.group",
-    "mirror": "mirrors.group",
-    "credential": "credentials.group",
+SECTIONS = {
+    "Data": {
+        "put": "keys.put",
+        "get": "keys.get",
+        "del": "keys.delete",
+        "scan": "scan.scan",
+        "watch": "watch_keys.watch",
+        "txn": "txn.txn",
+        "load": "bulk.load",
+        "export": "bulk.export",
+    },
+    "Tables": {
+        "table": "tables.group",
+        "reshard": "operations.reshard",
+        "compact": "operations.compact",
+        "mirror": "mirrors.group",
+    },
+    "Cluster": {
+        "status": "status.status",
+        "cluster": "status.cluster",
+        "nodes": "status.nodes",
+        "shards": "status.shards",
+        "watch-map": "watch_map.watch_map",
+        "why": "operations.why",
+        "ops": "operations.ops",
+        "move": "operations.move",
+        "transfer": "operations.transfer",
+        "drain": "operations.drain",
+        "rebalance": "operations.rebalance",
+        "may-restart": "may_restart.may_restart",
+        "recover": "recover.recover",
+    },
+    "Backups": {
+        "backup": "backups.backup",
+        "restore": "backups.restore",
+        "archive": "backups.archive",
+        "check": "check.check",
+    },
+    "Access": {
+        "credential": "credentials.group",
+        "console": "console.console",
+    },
 }
-"""The module and function of each command, or its group of functions."""
+"""The sections of `flotta --help`, with the module and function (or group of functions) of each command."""
+ENTRY_POINT_SECTION = "Cluster"
+VERBS = {verb for commands in SECTIONS.values() for verb in commands}
 
 
 def _version(asked: bool) -> None:
@@ -80,6 +93,12 @@ def _version(asked: bool) -> None:
         from importlib.metadata import version
 
         print(f"flotta {version('flotta')}")
+        raise typer.Exit
+
+
+def _help_all(ctx: typer.Context, asked: bool) -> None:
+    if asked:
+        typer.echo(page(ctx))
         raise typer.Exit
 
 
@@ -92,12 +111,20 @@ def _root(
     _version_flag: Annotated[
         bool, Option("--version", callback=_version, is_eager=True, help="Print the version.")
     ] = False,
+    _help_all_flag: Annotated[
+        bool, Option("--help-all", callback=_help_all, is_eager=True, help="List all commands and global options.")
+    ] = False,
 ) -> None:
-    """A sharded, strongly consistent key/value system.
+    """Flotta is a sharded, strongly consistent key/value store.
 
-    Addresses come from the flags of a command, else the environment (FLOTTA_GATEWAY, FLOTTA_COORDINATORS,
-    FLOTTA_ADMIN), else the configuration file, else the data directory of a running `flotta dev`, else localhost,
-    unless FLOTTA_DATA is set.
+    A command uses the first address it finds in: its own flags; the environment (FLOTTA_URL, FLOTTA_GATEWAY,
+    FLOTTA_COORDINATORS, FLOTTA_ADMIN); the configuration file; the data directory of a running `flotta dev`. Otherwise
+    it uses localhost, unless FLOTTA_DATA is set.
+
+    Global options go before the command.
+
+    Examples:
+        flotta --config production.toml status
     """
     ROOT_FLAGS.set(Flags(config=config, tls=TlsFiles(tls_cert, tls_key, None, tls_ca, tls_server_name)))
 
@@ -108,7 +135,7 @@ def _unusable(entry: EntryPoint, reason: ImportError) -> Callable[[], None]:
     def command() -> None:
         fail(f"`flotta {entry.name}` cannot start: {reason}", Exit.USAGE, how_to_install("server"))
 
-    command.__doc__ = "Needs the server parts, which are not installed."
+    command.__doc__ = "Unavailable: the server packages are not installed."
     return command
 
 
@@ -120,25 +147,40 @@ def entry_points(group: str) -> Any:
 
 
 def build(only: str = "") -> typer.Typer:
-    """The application with all installed commands, or with one of `VERBS`, because importing the others takes long."""
+    """The application with all installed commands, or with just one of `VERBS`, because importing them all is slow."""
     settings = {"help_option_names": ["--help", "-h"]}
-    app = typer.Typer(no_args_is_help=True, pretty_exceptions_enable=False, context_settings=settings)
+    app = typer.Typer(cls=_Root, rich_markup_mode=None, pretty_exceptions_enable=False, context_settings=settings)
     app.callback()(_root)
-    for verb in (only,) if only else VERBS:
-        module, _, function = VERBS[verb].partition(".")
-        found = getattr(import_module(f"flotta.command_line.commands.{module}"), function)
-        if isinstance(found, typer.Typer):
-            app.add_typer(found, name=verb)
-        else:
-            app.command(verb)(found)
+    for section, commands in SECTIONS.items():
+        for verb, place in commands.items():
+            if only in ("", verb):
+                _add(app, verb, place, section)
     if only:
         return app
     for entry in sorted(entry_points(group=COMMAND_GROUP), key=lambda one: one.name):
         try:
-            command = entry.load()
+            command, parsing = entry.load(), None
         except ImportError as error:
-            anything = {"ignore_unknown_options": True, "allow_extra_args": True}
-            app.command(entry.name, context_settings=anything)(_unusable(entry, error))
-        else:
-            app.command(entry.name)(command)
+            command, parsing = _unusable(entry, error), {"ignore_unknown_options": True, "allow_extra_args": True}
+        app.command(entry.name, cls=Command, context_settings=parsing, rich_help_panel=ENTRY_POINT_SECTION)(command)
     return app
+
+
+def _add(app: typer.Typer, verb: str, place: str, section: str) -> None:
+    module, _, name = place.partition(".")
+    command = getattr(import_module(f"flotta.command_line.commands.{module}"), name)
+    if isinstance(command, typer.Typer):
+        for subcommand in command.registered_commands:
+            subcommand.cls = Command
+        app.add_typer(command, name=verb, rich_help_panel=section)
+    else:
+        app.command(verb, cls=Command, rich_help_panel=section)(command)
+
+
+class _Root(Group):
+    """Keeps the commands in the order of `SECTIONS`. Typer puts groups of subcommands last."""
+
+    def __init__(self, **given: Any) -> None:
+        super().__init__(**given)
+        order = [verb for commands in SECTIONS.values() for verb in commands if verb in self.commands]
+        self.commands = {verb: self.commands[verb] for verb in (*order, *self.commands)}

@@ -17,7 +17,7 @@ def reasons(peers: Sequence[Peer]) -> str:
     return "; ".join(dict.fromkeys(texts))
 
 
-def of_our_own(tls: Tls | None) -> Iterator[ClusterFinding]:
+def own_certificate_findings(tls: Tls | None) -> Iterator[ClusterFinding]:
     """A warning before the certificate of this command line expires."""
     if tls is not None:
         ours = [one for one in used_certificates(tls.content) if one.is_own]

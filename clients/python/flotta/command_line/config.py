@@ -95,8 +95,8 @@ def _text(path: Path, key: str, value: object) -> str:
         import difflib
 
         near = difflib.get_close_matches(key, KEYS, 1)
-        meant = f"did you mean {near[0]}?" if near else f"it may hold {', '.join(sorted(KEYS))}"
-        raise EndpointError(f"{path}: there is no key {key}; {meant}")
+        meant = f"did you mean {near[0]}?" if near else f"valid keys are {', '.join(sorted(KEYS))}"
+        raise EndpointError(f"{path}: unknown key {key}; {meant}")
     if isinstance(value, str):
         return value
     if isinstance(value, list) and key in LISTS and all(isinstance(one, str) for one in value):

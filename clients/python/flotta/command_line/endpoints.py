@@ -103,7 +103,7 @@ def find(flags: Flags, environ: Mapping[str, str] = os.environ, needs: Sequence[
         )
         found = next(((text, source) for text, source in candidates if text), ("", DATA_VARIABLE))
         if not found[0] and name in needs:
-            missing = local.missing or f"it tells no {name}"
+            missing = local.missing or f"it has no {name} address"
             raise EndpointError(no_cluster(directory, missing, f"--{name} or {variable}"))
         return found
 
@@ -140,7 +140,7 @@ def _url_in(environ: Mapping[str, str]) -> urls.Url:
 def _stay_here(path: Path, written: Mapping[str, str], sources: Mapping[str, str]) -> None:
     """Refuse addresses that were found in `path` and are not on this machine.
 
-    Nobody has named this file: it is in the current directory, which may belong to anybody. `flotta dev` writes only
+    The user did not choose this file: it is in the current directory, which may be untrusted. `flotta dev` writes only
     local addresses, so another address could be a trap for values and for the admin key.
     """
     for name in (name for name, source in sources.items() if source == str(path)):
@@ -151,7 +151,7 @@ def _stay_here(path: Path, written: Mapping[str, str], sources: Mapping[str, str
                 host = None
             # In `dns://127.0.0.1/db:7000` the host is the name server.
             if address.strip().startswith(GRPC_TARGETS) or not is_loopback(host or ""):
-                flag = f"if it is yours, say so with --{name} or FLOTTA_DATA={path.parent}"
+                flag = f"if you trust it, select it with --{name} or FLOTTA_DATA={path.parent}"
                 raise EndpointError(f"{path}: {name} {address!r} is not on this machine; {flag}")
 
 

@@ -49,7 +49,7 @@ def options(command: Callable[..., None]) -> dict[str, Parameter]:
 
 
 def arguments(command: Callable[..., None], words: Sequence[str]) -> dict[str, Any] | None:
-    """The arguments for the command. None: this parser cannot tell them."""
+    """The arguments for the command. None: this parser cannot handle them."""
     known, found, values = options(command), dict[str, Any](), list[str]()
     left = list(words)
     while left:

@@ -39,7 +39,7 @@ def changes(before: ShardMap, after: ShardMap) -> list[MapChange]:
 
 def _node(before: NodeRecord | None, after: NodeRecord | None) -> list[str]:
     if after is None:
-        return ["taken off the map"]
+        return ["removed from the map"]
     status = NodeStatus.Name(after.status)
     if before is None:
         return [f"new, {status} at {after.address}" + (f" in zone {after.zone}" if after.zone else "")]
@@ -54,7 +54,7 @@ def _shard(before: ShardRecord | None, after: ShardRecord | None) -> list[str]:
     if after is None:
         return ["removed"]
     if before is None:
-        return [f"new, on {', '.join(after.replicas)}, led by {after.leader or 'nobody yet'}"]
+        return [f"new, on {', '.join(after.replicas)}, led by {after.leader or 'no node yet'}"]
     state = ShardConfigState.Name
     return _differences(
         ("", state(before.config_state), state(after.config_state)),

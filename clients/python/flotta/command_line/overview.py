@@ -6,11 +6,13 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections.abc import Sequence
+from dataclasses import replace
 
 from flotta_cluster.health.findings import ClusterFinding
 from flotta_cluster.health.map_survey import in_order, quorum_of, survey
-from flotta_cluster.health.mirror_reports import mirrors_on_map
+from flotta_cluster.health.mirror_reports import mirrors_on_map, report_of_json, with_mirrors
 from flotta_cluster.health.overview import Overview, node_rows, shard_row
 from flotta_cluster.health.process_findings import AddressAdvice, findings_of, gateway_peers, newest_map, told_by
 from flotta_cluster.health.processes import Peer
@@ -20,14 +22,18 @@ from flotta_runtime.tls.process_tls import TlsFiles
 
 from flotta._core.addresses import GRPC_TARGETS
 from flotta._core.arguments import tls_of
-from flotta.command_line.certificates import of_our_own
+from flotta.command_line.admin_api import AdminApi
+from flotta.command_line.certificates import own_certificate_findings
+from flotta.command_line.config import EndpointError
+from flotta.command_line.endpoints import Endpoints
 from flotta.command_line.process_health import ask_coordinator, ask_gateway
+from flotta.errors import FlottaError
 
 OTHERS_MAX = 32
 """The most gateways that are asked although the command does not name them."""
 ADVICE = AddressAdvice("correct --coordinators, or its source", "name them with --coordinators")
 TOKEN_UNCHECKED = ClusterFinding(
-    "token-unchecked", "", "no credential exists yet, so nobody has checked whether your token is right", False
+    "token-unchecked", "", "no credential exists yet, so your token has not been verified", False
 )
 
 
@@ -41,7 +47,7 @@ async def gather(
 ) -> Overview:
     """Ask all named processes at once, then the other gateways that the coordinators know; without `gateways`, only the
     coordinators. Probe the ports of silent processes, too. `timeout_ms` limits each request, and a
-    process may get several, one after the other. `has_token`: commands here show the token of a credential."""
+    process may get several, one after the other. `has_token`: commands here send a credential's token."""
     timeout_s = timeout_ms / 1000
     loaded = tls_of(tls)
     asked_gateways = asyncio.gather(*(ask_gateway(address, timeout_s, loaded) for address in gateways))
@@ -55,7 +61,7 @@ async def gather(
     silent = sorted(told.silent - {peer.address for peer in peers})
     state = newest_map(told.answers)
     shards = None if state is None else survey(state)
-    probed = (*await of_silent_processes(state, silent, loaded), *of_our_own(loaded))
+    probed = (*await of_silent_processes(state, silent, loaded), *own_certificate_findings(loaded))
     old = [answer.peer for answer in named if answer.health.remark is None]  # gateways of earlier releases
     is_served = any(peer.up for peer in peers)
     findings = (
@@ -90,8 +96,8 @@ def open_to_all(gateways: Sequence[Peer], tls: TlsFiles | None) -> list[str]:
     up = [peer.address for peer in gateways if peer.up]
     found = [address for address in up if not address.startswith(GRPC_TARGETS) and not is_loopback(_host(address))]
     return [
-        f"whoever reaches {address} can read and write all keys; the gateway's tls_client_ca_file lets in only clients "
-        "with a certificate"
+        f"any client that can reach {address} can read and write all keys; set tls_client_ca_file on the gateway to "
+        "require client certificates"
         for address in found
     ]
 
@@ -105,3 +111,16 @@ def _among(address: str, others: Sequence[str]) -> bool:
 
 def _host(address: str) -> str:
     return address.rpartition(":")[0].strip("[]")
+
+
+def with_mirror_reports(overview: Overview, where: Endpoints, timeout_ms: int) -> Overview:
+    """Adds the state of each mirror, which coordinators report only to the admin service. The overview is unchanged if
+    that service does not respond or rejects the key."""
+    if not overview.mirrors or not where.admin:
+        return overview
+    with contextlib.suppress(EndpointError, FlottaError):
+        admin = AdminApi(where.admin, where.admin_key, timeout_ms, where.tls, where.token)
+        reports = tuple(map(report_of_json, admin.get("admin", "mirrors")))
+        if {one.table_id for one in overview.mirrors} & {one.table_id for one in reports}:  # else another cluster's
+            return replace(overview, mirrors=reports, findings=with_mirrors(overview.findings, reports))
+    return overview

@@ -70,13 +70,13 @@ class ScratchCluster:
             while not _is_refused(client):  # gateways hear of it within a second
                 self._pause("did not close its gateway")
 
-    def carry_out(self, order: str, **body: Any) -> Any:
-        """The operation of an order for the admin service, once it has ended. ScratchError if it may have failed
+    def run_operation(self, path: str, **body: Any) -> Any:
+        """Start an admin operation, and return it once it has finished. ScratchError if it may have failed
         because the disk of this cluster is nearly full."""
         assert self._api is not None, "it was not started"
-        operation = self._api.post("admin", order, body=body)["operation"]
+        operation = self._api.post("admin", path, body=body)["operation"]
         while operation["status"] == "RUNNING":
-            self._pause("has not finished")
+            self._pause("did not finish")
             try:
                 operation = self._api.get("admin", "ops", str(operation["id"]))
             except UnavailableError:
@@ -86,7 +86,7 @@ class ScratchCluster:
         return operation
 
     def end(self) -> None:
-        """Nobody needs its data any more."""
+        """Stop the cluster. Its data is disposable."""
         if self._process is not None:
             self._process.kill()
             self._process.wait()
@@ -98,15 +98,15 @@ class ScratchCluster:
         room = disk_room_of(self._data, RESERVE_BYTES)
         if replace(room, was_reserve=True).is_reserve:  # some of it may be free again
             text = f"the disk of {tempfile.gettempdir()} is nearly full ({free_space_text(room)})"
-            raise ScratchError(f"{text}; make room, or name another folder in TMPDIR")
+            raise ScratchError(f"{text}; free some space, or point TMPDIR at another directory")
 
     def _pause(self, what: str) -> None:
         assert self._process is not None
         if self._process.poll() is not None:
             said = self._said.read_text(errors="replace").strip()[-ERROR_CHARS:]
-            raise ScratchError(f"the cluster for the trial has ended: {said or self._process.returncode}")
+            raise ScratchError(f"the temporary cluster exited: {said or self._process.returncode}")
         if time.monotonic() > self._until_s:
-            raise ScratchError(f"the cluster for the trial {what} in time")
+            raise ScratchError(f"the temporary cluster {what} in time")
         time.sleep(POLL_S)
 
 

@@ -27,31 +27,30 @@ from flotta.command_line.config import EndpointError
 T = TypeVar("T")
 ROOT_FLAGS: ContextVar[endpoints.Flags] = ContextVar("flotta_root_flags", default=endpoints.NO_FLAGS)
 """The options before the command."""
-WRITE_HINT = "a write may have happened: read the key before you repeat it"
+WRITE_HINT = "a write may have happened: read the key before retrying"
 NOTHING_DONE = "nothing was done; "
 """The beginning of hints that only holds if no part of the work is done."""
-KEY_HINT = "nothing was done; `flotta get KEY --head` shows the version that is there"
+KEY_HINT = "nothing was done; `flotta get KEY --head` shows the current version"
 REFUSED_HINT = (
-    "nothing was done; if the table has moved to another cluster, write there, because nothing merges the two; if it "
-    "has not, `flotta table list` shows the options of each table, and `flotta table set` changes them"
+    "nothing was done; if the table has moved to another cluster, write there, because the two cannot be merged; "
+    "otherwise `flotta table list` shows the options of each table, and `flotta table set` changes them"
 )
-USAGE_HINT = "nothing was done; change what the message names: `flotta VERB --help` says what each flag takes"
-TOO_LONG_HINT = "nothing was done; store it in parts, under several keys"
+USAGE_HINT = "nothing was done; correct the value above; `flotta COMMAND --help` describes each option"
+TOO_LONG_HINT = "nothing was done; split it across several keys"
 TABLE_HINT = "nothing was done; `flotta table list` shows the tables that your FLOTTA_TOKEN may read"
-RIGHTS_HINT = (
-    "nothing was done; the token is from FLOTTA_TOKEN, or from `mirror_token` if the source of a mirror answers; "
-    "`flotta credential list` shows the rights of each credential there, and `flotta credential grant` adds one"
+PERMISSION_HINT = (
+    "nothing was done; the token is from FLOTTA_TOKEN, or from `mirror_token` if a mirror's source rejected it; "
+    "`flotta credential list` shows each credential's permissions there, and `flotta credential grant` adds one"
 )
-ADMIN_KEY_HINT = "give its key in FLOTTA_ADMIN_API_KEY, --admin-key-file FILE, or the configuration file"
-BUSY_HINT = "nothing was done; try again in a while, or let it wait longer with --timeout"
-BROKEN_HINT = "see `flotta status`, and the logs of the process that the message names"
+ADMIN_KEY_HINT = "provide the admin key in FLOTTA_ADMIN_API_KEY, --admin-key-file FILE, or the configuration file"
+BUSY_HINT = "nothing was done; try again later, or increase --timeout"
+BROKEN_HINT = "see `flotta status`, and the logs of the process named above"
 CERTIFICATE_HINT = (
-    "replace that certificate, or set the clock if that is wrong; running processes take a new file at once, without a "
-    "restart"
+    "replace that certificate, or correct the clock; running processes pick up a new file without a restart"
 )
 CONFIG_HINT = (
-    "`flotta --help` says where addresses come from; the configuration file is ~/.config/flotta/config.toml, or what "
-    "--config names"
+    "`flotta --help-all` explains where addresses come from; the configuration file is ~/.config/flotta/config.toml "
+    "unless you use --config"
 )
 
 
@@ -60,12 +59,12 @@ class Exit(enum.IntEnum):
     NOT_FOUND = 1  # no such key, table, node, shard or operation; `status`, `check`: a problem; `may-restart`: not now
     USAGE = 2  # the request cannot succeed as it is
     CONDITION = 3  # a condition did not hold, such as --if-version; for `--wait`: the operation was cancelled
-    UNAVAILABLE = 4  # try again later; only `load` may have written keys, and an order to the admin service have begun
+    UNAVAILABLE = 4  # try again later; only `load` may have written keys, and an admin request may have started
     UNKNOWN = 5  # no answer came: the write may have happened
     FAILED = 6  # something broke; for `--wait`: the operation failed
 
 
-NOT_FOUND_HINT = "`flotta nodes`, `flotta shards` and `flotta ops` list what there is"
+NOT_FOUND_HINT = "`flotta nodes`, `flotta shards` and `flotta ops` list what exists"
 
 
 def fail(message: str, code: Exit, hint: str = "") -> NoReturn:
@@ -110,7 +109,7 @@ def explained(
         EndpointError: (Exit.USAGE, CONFIG_HINT),
         errors.NotFoundError: (Exit.NOT_FOUND, not_found_hint),
         errors.NoTableError: (Exit.NOT_FOUND, TABLE_HINT),
-        errors.PermissionDeniedError: (Exit.USAGE, RIGHTS_HINT),
+        errors.PermissionDeniedError: (Exit.USAGE, PERMISSION_HINT),
         errors.NotAllowedError: (Exit.USAGE, ADMIN_KEY_HINT),
         errors.InvalidArgumentError: (Exit.USAGE, USAGE_HINT),
         errors.AlreadyExistsError: (Exit.CONDITION, condition_hint),
@@ -135,7 +134,7 @@ def explained(
 def where_to_look(where: endpoints.Endpoints) -> str:
     """The hint for when no gateway answers."""
     source = f"(gateway address from {where.gateway_from})"
-    return f"see `flotta status`; start a cluster with `flotta dev`, or name one with --gateway {source}"
+    return f"see `flotta status`; start a cluster with `flotta dev`, or specify one with --gateway {source}"
 
 
 def find(**flags: Any) -> endpoints.Endpoints:
@@ -150,14 +149,14 @@ def find(**flags: Any) -> endpoints.Endpoints:
 def key_bytes(key: str) -> bytes:
     """The bytes of a key as it was typed, whatever the encoding of the terminal."""
     if not key:
-        fail("KEY is empty; a key has 1 to 1024 bytes", Exit.USAGE, "give a key, in quotes if it has spaces")
+        fail("KEY is empty; a key has 1 to 1024 bytes", Exit.USAGE, "pass a key, in quotes if it has spaces")
     return os.fsencode(key)
 
 
 def value_bytes(value: str | None, file: Path | None) -> bytes:
     """The value from the argument, from a file, or from standard input if that is not a terminal."""
     if value is not None and file is not None:
-        fail("give VALUE or --file, not both", Exit.USAGE, "leave one of them out")
+        fail("pass VALUE or --file, not both", Exit.USAGE, "omit one of them")
     if value is not None:
         return os.fsencode(value)
     if file is not None and str(file) != "-":
@@ -165,9 +164,9 @@ def value_bytes(value: str | None, file: Path | None) -> bytes:
             with file.open("rb") as source:
                 return _value_of(source)
         except OSError as error:
-            fail(f"--file {file}: {error.strerror}", Exit.USAGE, "name a file that can be read, or - for a pipe")
+            fail(f"--file {file}: {error.strerror}", Exit.USAGE, "pass a readable file, or - for stdin")
     if sys.stdin is None or (file is None and not _is_piped()):
-        fail("no value given", Exit.USAGE, 'give VALUE ("" if it is to be empty), --file PATH, or pipe it in')
+        fail("no value given", Exit.USAGE, 'pass VALUE ("" for an empty one) or --file PATH, or pipe it in')
     return _value_of(sys.stdin.buffer)
 
 
@@ -206,7 +205,7 @@ def token_bytes(text: str, flag: str) -> bytes:
     try:
         return base64.b64decode(text, altchars=b"-_", validate=True)
     except (binascii.Error, ValueError):
-        fail(f"{flag} is not a token", Exit.USAGE, "give what the command before this one said, or leave it out")
+        fail(f"{flag} is not a token", Exit.USAGE, "use the token that the previous command printed, or omit it")
 
 
 COMPLETION_TIMEOUT_MS = 500
@@ -218,7 +217,7 @@ def duration_ms(text: str, flag: str) -> int:
     """A duration such as `90s`, `15m`, `2h`, `7d` or `250ms`, in milliseconds. `90` is the same as `90s`."""
     match = _DURATION.fullmatch(text.strip())
     if match is None or int(match[1]) == 0:
-        fail(f"{flag} {text!r} is not a duration", Exit.USAGE, "write for example 90s, 15m, 2h, 7d or 250ms")
+        fail(f"{flag} {text!r} is not a duration", Exit.USAGE, "for example: 90s, 15m, 2h, 7d or 250ms")
     return int(match[1]) * _UNIT_MS[match[2]]
 
 
@@ -227,7 +226,7 @@ def complete_from_map(kind: str, incomplete: str) -> list[str]:
     coordinator answers at once."""
     try:
         where = endpoints.find(ROOT_FLAGS.get(), needs=("coordinators",))
-    except EndpointError:  # the shell is in the middle of a line: whoever presses return is told
+    except EndpointError:  # stay quiet during completion; running the command reports the error
         return []
     from flotta.command_line.overview import gather
 

@@ -1,4 +1,4 @@
-"""Moments on the command line."""
+"""Parses and formats timestamps for the command line."""
 
 from __future__ import annotations
 
@@ -12,26 +12,26 @@ from flotta.command_line.support import Exit, duration_ms, fail
 _AGO = re.compile(r"(\S+)\s+ago")
 
 
-def moment(text: str, flag: str, now: datetime) -> str:
-    """The moment with its offset from UTC, as `2026-12-24T09:30:00+01:00`. A time without a zone is that of this
+def iso_time(text: str, flag: str, now: datetime) -> str:
+    """The time with its offset from UTC, as `2026-12-24T09:30:00+01:00`. A time without a zone is that of this
     terminal; one that its clocks skip or repeat is refused. `10m ago` counts back from `now`."""
     if found := _AGO.fullmatch(text.strip()):
         try:
             return _iso(now - timedelta(milliseconds=duration_ms(found[1], flag)))
         except OverflowError:
-            fail(f"{flag} {text!r} is too long ago", Exit.USAGE, "write for example '10m ago'")
+            fail(f"{flag} {text!r} is too long ago", Exit.USAGE, "for example: '10m ago'")
     try:
-        told = parse_time(text)
-        if told.tzinfo is not None:
-            return _iso(told)
-        first, second = told.astimezone(), told.replace(fold=1).astimezone()
+        parsed = parse_time(text)
+        if parsed.tzinfo is not None:
+            return _iso(parsed)
+        first, second = parsed.astimezone(), parsed.replace(fold=1).astimezone()
     except (ValueError, OverflowError, OSError):
-        hint = "write for example '2026-12-24 09:30', '2026-12-24T08:30:00Z' or '10m ago'"
+        hint = "for example: '2026-12-24 09:30', '2026-12-24T08:30:00Z' or '10m ago'"
         fail(f"{flag} {text!r} is not a time", Exit.USAGE, hint)
     if first.utcoffset() != second.utcoffset():  # the clocks were changed
-        how_often = "twice" if first.replace(tzinfo=None) == told else "not at all"
+        problem = "occurs twice" if first.replace(tzinfo=None) == parsed else "does not exist"
         hint = f"add its offset from UTC: {_iso(first)} or {_iso(second)}"
-        fail(f"{flag} {text!r} came {how_often} in this time zone", Exit.USAGE, hint)
+        fail(f"{flag} {text!r} {problem} in this time zone", Exit.USAGE, hint)
     return _iso(first)
 
 
@@ -40,6 +40,6 @@ def local_time(time_ms: int) -> str:
     return format_time(time_ms // 1000 * 1000, None)
 
 
-def _iso(told: datetime) -> str:
-    whole = told.microsecond == 0
-    return told.isoformat(timespec="seconds" if whole else "milliseconds").replace("+00:00", "Z")
+def _iso(parsed: datetime) -> str:
+    whole = parsed.microsecond == 0
+    return parsed.isoformat(timespec="seconds" if whole else "milliseconds").replace("+00:00", "Z")

@@ -46,15 +46,15 @@ def try_restore(directory: Path, timeout_ms: int, *, prints_json: bool) -> tuple
                 problems = [f"it cannot be restored: {error.message.removeprefix('directory: ')}"]
             else:
                 cluster.start()
-                problems = [*_restore(cluster), *(f"{text}; the restore did without it" for text in sample.damaged)]
+                problems = [*_restore(cluster), *(f"{text}; the restore skipped it" for text in sample.damaged)]
     except NotFound as error:
-        fail(error.message.removeprefix("directory: "), Exit.NOT_FOUND, "take a folder with a backup or an archive")
+        fail(error.message.removeprefix("directory: "), Exit.NOT_FOUND, "specify a backup or archive directory")
     except (ScratchError, ServiceError, FlottaError, OSError) as error:
-        fail(f"the restore could not be tried: {error}", Exit.UNAVAILABLE, "this says nothing about the backup")
+        fail(f"the test restore could not run: {error}", Exit.UNAVAILABLE, "this says nothing about the backup")
     _remember(directory, Trial(sample.backup, sample.ended_ms, now_ms, "; ".join(problems)[:1024]))
     _show(sample, prints_json=prints_json, problems=problems)
     rows = sum(one.rows for one in sample.tables)
-    return problems, f"{rows} rows were restored and are equal{sample.lacking}"
+    return problems, f"{rows} rows were restored and match{sample.lacking}"
 
 
 def _restore(cluster: ScratchCluster) -> list[str]:
@@ -62,7 +62,7 @@ def _restore(cluster: ScratchCluster) -> list[str]:
     from flotta_backup.comparison import compare
 
     for order, directory in (("restores", SAMPLE), ("backups", RESTORED)):
-        operation = cluster.carry_out(order, directory=directory)
+        operation = cluster.run_operation(order, directory=directory)
         if operation["status"] != "DONE":
             return [f"the {order[:-1]} of the sample is {operation['status']}: {operation['outcome']}"]
     return compare(cluster.backups / SAMPLE, cluster.backups / RESTORED)
@@ -75,7 +75,7 @@ def _remember(directory: Path, trial: Trial) -> None:
     try:
         remember(directory, trial)
     except OSError as error:
-        text = f"flotta: metrics will not tell the result: {path_of(directory)}: {error.strerror}"
+        text = f"flotta: metrics will not show the result: {path_of(directory)}: {error.strerror}"
         print(printable(text), file=sys.stderr)
 
 
@@ -86,7 +86,7 @@ def _show(sample: Sample, *, prints_json: bool, problems: list[str]) -> None:
         return
     if not sample.tables:
         return
-    shown = table("table", "rows restored", "rows in all")
+    shown = table("table", "rows restored", "total rows")
     for one in sample.tables:
         shown.add_row(printable(one.name), str(one.rows), "more" if one.all_rows is None else str(one.all_rows))
     console().print(shown)

@@ -6,6 +6,7 @@ Example, a payment that happens only if the order is still open:
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
@@ -13,7 +14,7 @@ from flotta_cluster.ranges import after_prefix
 from flotta_proto.flotta import txn_pb2 as pb
 
 from flotta.bulk.fields import BadInput, bytes_of
-from flotta.bulk.json_text import parsed
+from flotta.bulk.json_text import parsed, syntax_hint
 
 PARTS: Final = {"if": "compares", "then": "success", "else": "failure"}
 """The parts of a file, and their names in the cluster's messages."""
@@ -35,12 +36,13 @@ def txn_of(text: str) -> pb.Txn:
     try:
         given = parsed(text)
     except (ValueError, RecursionError) as error:
-        raise BadInput(f"it is not JSON: {error}") from error
+        hint = syntax_hint(error) if isinstance(error, json.JSONDecodeError) else ""
+        raise BadInput(f"it is not JSON: {error}{hint}") from error
     if not isinstance(given, dict):
         raise BadInput("it is not a JSON object with if, then and else")
     for name in given:
         if name not in PARTS:
-            raise BadInput(f"{name!r} is not a part of a transaction; there are {', '.join(PARTS)}")
+            raise BadInput(f"unknown field {name[:40]!r}; the valid fields are {', '.join(PARTS)}")
     txn = pb.Txn(
         compares=[_compare(fields, where) for where, fields in _objects(given, "if")],
         success=[_step(fields, where) for where, fields in _objects(given, "then")],
@@ -51,7 +53,7 @@ def txn_of(text: str) -> pb.Txn:
     return txn
 
 
-def in_words_of_the_file(message: str) -> str:
+def with_file_field_names(message: str) -> str:
     """An error of the cluster, with the file's names of its parts."""
     for ours, theirs in PARTS.items():
         message = message.replace(f"txn.{theirs}[", f"{ours}[")
@@ -62,7 +64,7 @@ def _objects(given: Fields, part: str) -> Iterator[tuple[str, Fields]]:
     """The objects in a part, each with its place for error messages."""
     found = given.get(part, [])
     if not isinstance(found, list):
-        raise BadInput(f"{part} is not a list; write [ and ] around it")
+        raise BadInput(f"{part} is not a list; wrap it in [ and ]")
     for place, fields in enumerate(found):
         if not isinstance(fields, dict):
             raise BadInput(f"{part}[{place}] is not a JSON object")
@@ -79,7 +81,7 @@ def _compare(fields: Fields, where: str) -> pb.Compare:
         )
     if conditions == ["exists"]:
         if "relation" in fields:
-            raise BadInput(f"{where}: relation is for version and value; write exists as true or false")
+            raise BadInput(f"{where}: relation applies only to version and value; set exists to true or false")
         compare.relation = pb.Compare.EQUAL if _flag(fields, "exists", where) else pb.Compare.NOT_EQUAL
         return compare
     if conditions == ["version"]:
@@ -104,35 +106,47 @@ def _step(fields: Fields, where: str) -> pb.Step:
         put = pb.PutStep(key=key, value=bytes_of(fields, "value", where), ttl_ms=_number(fields, "ttl_ms", where, 0))
         return pb.Step(put=put)
     if kind == "add":
-        return pb.Step(add=pb.AddStep(key=key, number=_number(fields, "number", where, 1, least=-NUMBER_MAX - 1)))
+        return pb.Step(add=pb.AddStep(key=key, number=_number(fields, "number", where, 1, low=-NUMBER_MAX - 1)))
     if kind == "touch":
         return pb.Step(touch=pb.TouchStep(key=key, ttl_ms=_number(fields, "ttl_ms", where)))
     end = after_prefix(key) if _flag(fields, "prefix", where) else None
     if kind == "delete":
         return pb.Step(delete=pb.DeleteStep(key=key, range_end=end))
-    limit = _number(fields, "limit", where, 0, most=(1 << 32) - 1)
+    limit = _number(fields, "limit", where, 0, high=(1 << 32) - 1)
     return pb.Step(get=pb.GetStep(key=key, range_end=end, limit=limit))
 
 
 def _check_names(fields: Fields, of_bytes: Sequence[str], others: Sequence[str], where: str) -> None:
     """Fields in `of_bytes` may also be given in base64."""
+    valid = ", ".join((*of_bytes, *others))
     for name in fields:
         if name.removesuffix("_base64") not in of_bytes and name not in others:
-            raise BadInput(f"{where}: {name!r} is not a field of it; there are {', '.join((*of_bytes, *others))}")
+            raise BadInput(f"{where}: unknown field {name[:40]!r}; the valid fields are {valid}")
 
 
 def _flag(fields: Fields, name: str, where: str) -> bool:
     given = fields.get(name, False)
     if not isinstance(given, bool):
-        raise BadInput(f"{where}: {name} is {str(given)[:40]!r}; it must be true or false")
+        raise BadInput(f"{where}: {name} is {_described(given)}; it must be true or false{_unquoted(given)}")
     return given
 
 
 def _number(
-    fields: Fields, name: str, where: str, otherwise: int | None = None, least: int = 0, most: int = NUMBER_MAX
+    fields: Fields, name: str, where: str, otherwise: int | None = None, low: int = 0, high: int = NUMBER_MAX
 ) -> int:
     given = fields.get(name, otherwise)
-    if isinstance(given, bool) or not isinstance(given, int) or not least <= given <= most:
-        shown = "missing" if given is None else repr(str(given)[:40])
-        raise BadInput(f"{where}: {name} is {shown}; it must be a whole number from {least} to {most}")
+    if isinstance(given, bool) or not isinstance(given, int) or not low <= given <= high:
+        shown = _described(given) if name in fields else "missing"
+        raise BadInput(f"{where}: {name} is {shown}; it must be a whole number from {low} to {high}{_unquoted(given)}")
     return given
+
+
+def _described(given: object) -> str:
+    """A value as JSON spells it, so that 5 and "5" can be distinguished."""
+    if isinstance(given, list | dict):
+        return "a list" if isinstance(given, list) else "an object"
+    return f"the string {json.dumps(given[:40])}" if isinstance(given, str) else json.dumps(given)[:40]
+
+
+def _unquoted(given: object) -> str:
+    return ", without quotes" if isinstance(given, str) else ""

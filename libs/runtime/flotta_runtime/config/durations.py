@@ -20,7 +20,7 @@ def parse_duration(value: object) -> object:
     unit = "ms" if text.endswith("ms") else text[-1]
     number = text.removesuffix(unit).rstrip()
     if unit not in _UNITS or not (number.isascii() and number.isdecimal() and len(number) <= _DIGITS_MAX):
-        raise ValueError(f"{shown(text)} is no duration; write a whole number with ms, s, m, h or d, such as 7d")
+        raise ValueError(f"{shown(text)} is not a duration; write a whole number with ms, s, m, h or d, such as 7d")
     return int(number) * _UNITS[unit]
 
 

@@ -12,7 +12,7 @@ from flotta_runtime.config.texts import secret_in, trimmed
 def for_metadata(token: str, name: str) -> str:
     """Returns `token` if request metadata can carry it. Raises ValueError otherwise."""
     if not token.isascii() or not token.isprintable():
-        raise ValueError(f"{name} must be printable ASCII, because it travels in request metadata")
+        raise ValueError(f"{name} must be printable ASCII, because it is sent in request metadata")
     return token
 
 

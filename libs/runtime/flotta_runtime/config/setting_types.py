@@ -78,7 +78,7 @@ OptionalPath = Annotated[Path | None, BeforeValidator(_blank_is_unset)]
 def _http_url(text: str) -> str:
     parts = urllib.parse.urlsplit(text)
     if parts.scheme not in ("http", "https") or not parts.hostname:
-        raise ValueError(f"{shown(text)} is no valid URL; it must be like http://localhost:4318/v1/traces")
+        raise ValueError(f"{shown(text)} is not a valid URL; expected e.g. http://localhost:4318/v1/traces")
     return text
 
 

@@ -31,7 +31,7 @@ from flotta_runtime.tls.process_tls import Tls, TlsError, TlsFiles, TlsMode
 HTTP_PORT_OFFSET = 10_000
 COORDINATORS: Any = Field(
     default=("localhost:9001", "localhost:9002", "localhost:9003"),
-    description="host:port of each coordinator. One that answers is enough. If those that answer belong to different "
+    description="host:port of each coordinator. One reachable coordinator is enough. If they belong to different "
     "clusters, gateways, the admin service and new storage nodes do not start.",
     json_schema_extra=env("KVDB_COORDINATOR_GRPC_ADDRESS"),
 )
@@ -44,14 +44,14 @@ class Settings(BaseModel):
     model_config = ConfigDict(extra="forbid", frozen=True, validate_default=True)
     service: ClassVar[str]
 
-    log_level: LogLevel = Field(default="info", description="Lowest level of events that are logged.")
+    log_level: LogLevel = Field(default="info", description="Minimum log level.")
     log_format: LogFormat = Field(
         default="auto", description="`json`, `console`, or `auto`: console on a terminal, JSON otherwise."
     )
     stop_timeout_ms: DurationMs = Field(
         default=5_000,
-        description="Time for a graceful stop, in ms. After it, open requests are cut off. A service that "
-        "still runs after twice this time ends with exit code 75.",
+        description="Graceful shutdown timeout, in ms. After it, open requests are aborted. A service that "
+        "is still running after twice this time exits with code 75.",
     )
 
     @field_validator("*")
@@ -67,7 +67,7 @@ class TlsSettings(Settings):
     tls_cert_file: OptionalPath = Field(
         default=None,
         description="PEM file with the certificate chain of this process. If set, the API uses TLS. The "
-        "process also shows the chain where it connects by TLS. New connections use a valid replacement.",
+        "process also presents the chain on outgoing TLS connections. New connections use a valid replacement.",
         json_schema_extra=env("FLOTTA_TLS_CERT_FILE"),
     )
     tls_key_file: OptionalPath = Field(
@@ -77,13 +77,13 @@ class TlsSettings(Settings):
     )
     tls_client_ca_file: OptionalPath = Field(
         default=None,
-        description="PEM file with authorities. If set, clients must show a certificate that one of them has signed.",
+        description="PEM file with CA certificates. If set, clients must present a certificate signed by one of them.",
         json_schema_extra=env("FLOTTA_TLS_CLIENT_CA_FILE"),
     )
     tls_ca_file: OptionalPath = Field(
         default=None,
-        description="PEM file with authorities. If set, connections to other services use TLS, and one of the "
-        "authorities must have signed the certificates of these services.",
+        description="PEM file with CA certificates. If set, connections to other services use TLS, and their "
+        "certificates must be signed by one of these CAs.",
         json_schema_extra=env("FLOTTA_TLS_CA_FILE"),
     )
     tls_server_name: OptionalName = Field(
@@ -130,11 +130,11 @@ class TlsSettings(Settings):
 
 
 class TokenSettings(TlsSettings):
-    """Settings of a service that shows the internal token to others."""
+    """Settings of a service that sends the internal token to others."""
 
     internal_token: SecretStr | None = Field(
         default=None,
-        description="Secret by which the services of a cluster recognise each other; the same for all.",
+        description="Shared secret that the services of a cluster use to authenticate each other.",
         json_schema_extra=env("KVDB_INTERNAL_GRPC_TOKEN", "FLOTTA_INTERNAL_TOKEN")
         | {"chosen": "required, here or as `internal_token_file`"},
     )
@@ -163,7 +163,7 @@ class GrpcSettings(TokenSettings):
 
     internal_token_also: SecretStr | None = Field(
         default=None,
-        description="Second token that is accepted but never sent, to change the token without a break in service.",
+        description="Second token that is accepted but never sent, for rotating the token without downtime.",
         json_schema_extra=env("FLOTTA_INTERNAL_TOKEN_ALSO"),
     )
     internal_token_also_file: OptionalPath = Field(
@@ -172,7 +172,9 @@ class GrpcSettings(TokenSettings):
         json_schema_extra=env("FLOTTA_INTERNAL_TOKEN_ALSO_FILE"),
     )
 
-    listen: ListenAddress = Field(default="0.0.0.0:0", description="host:port of the gRPC server; port 0: a free one.")
+    listen: ListenAddress = Field(
+        default="0.0.0.0:0", description="host:port of the gRPC server; port 0 picks a free one."
+    )
     transport: Transport = Field(
         default="native",
         description="Implementation of a gateway's gRPC port: `native`, or `grpcio`, the slower reference. Other "

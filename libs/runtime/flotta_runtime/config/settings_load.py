@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import argparse
 import difflib
+import io
 import json
 import os
 import sys
@@ -112,6 +113,9 @@ class _Parser(argparse.ArgumentParser):
     def error(self, message: str) -> NoReturn:
         raise SettingsError(f"{message} (see --help)")
 
+    def print_help(self, file: Any = None) -> None:
+        _write_utf8(self.format_help())
+
 
 def _parser(cls: type[Settings]) -> argparse.ArgumentParser:
     parser = _Parser(
@@ -121,8 +125,10 @@ def _parser(cls: type[Settings]) -> argparse.ArgumentParser:
         allow_abbrev=False,
     )
     parser.add_argument("--version", action="version", version=f"{parser.prog} {release() or 'of unknown release'}")
-    parser.add_argument("--config", metavar="FILE", help="TOML file with settings; its keys are the flags with _ for -")
-    parser.add_argument("--print-config", action="store_true", help="print the settings in force and exit")
+    parser.add_argument(
+        "--config", metavar="FILE", help="TOML file with settings; keys are the flag names, with _ instead of -"
+    )
+    parser.add_argument("--print-config", action="store_true", help="print the effective settings and exit")
     for name, info in cls.model_fields.items():
         text = f"{info.description or ''} [{default_text(info)}; {', '.join(variables(cls, name))}]".replace("%", "%%")
         if info.annotation is bool:
@@ -177,9 +183,9 @@ def explain(error: ValidationError, sources: Sources) -> str:
     if first["type"].startswith("int_") and name.endswith("_ms"):
         problem = "input should be a valid integer, the number of milliseconds"
     if first["type"] == "missing":
-        return f"{name} is required; give {flag(name)}"
+        return f"{name} is required; set it with {flag(name)}"
     if first["type"] == "too_short":
-        return f"{name} is empty: give at least 1 value, or leave it out (from {sources.origin(name)})"
+        return f"{name} is empty: set at least 1 value, or omit it (from {sources.origin(name)})"
     shown = ""
     if (
         first["type"] != "value_error"
@@ -192,7 +198,7 @@ def explain(error: ValidationError, sources: Sources) -> str:
 
 
 def render_config(settings: Settings, sources: Sources) -> str:
-    """The settings in force as TOML, each with its source. Unset values and secrets are comments."""
+    """The effective settings as TOML, each with its source. Unset values and secrets are comments."""
     lines = []
     for name in type(settings).model_fields:
         value = getattr(settings, name)
@@ -225,9 +231,16 @@ def parse_args(cls: type[S], argv: Sequence[str] | None = None) -> S:
         sys.stderr.write(f"flotta-{cls.service}: {error}\n")
         raise SystemExit(2) from error
     if sources.print_config:
-        sys.stdout.write(render_config(settings, sources))
+        _write_utf8(render_config(settings, sources))
         raise SystemExit(0)
     return settings
+
+
+def _write_utf8(text: str) -> None:
+    """TOML is UTF-8 whatever the locale. Bytes of paths that the locale could not decode are written back unchanged."""
+    if isinstance(sys.stdout, io.TextIOWrapper):
+        sys.stdout.reconfigure(encoding="utf-8", errors="surrogateescape")
+    sys.stdout.write(text)
 
 
 def _load(cls: type[S], argv: Sequence[str], environ: Mapping[str, str]) -> tuple[S, Sources]:

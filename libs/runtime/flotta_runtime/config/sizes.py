@@ -18,7 +18,9 @@ def parse_size(value: object) -> object:
     text = value.strip()
     number, unit = text[:-3].rstrip(), text[-3:]
     if unit not in _UNITS or not (number.isascii() and number.isdecimal() and len(number) <= _DIGITS_MAX):
-        raise ValueError(f"{shown(text)} is no size; write whole bytes, or a whole number with KiB, MiB, GiB or TiB")
+        raise ValueError(
+            f"{shown(text)} is not a size; write a number of bytes, or a whole number with KiB, MiB, GiB or TiB"
+        )
     return int(number) * _UNITS[unit]
 
 

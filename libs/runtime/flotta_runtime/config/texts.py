@@ -44,7 +44,7 @@ def secret_in(path: str | Path) -> str:
     except OSError as error:
         raise ValueError(f"{path} cannot be read: {error.strerror}") from error
     except UnicodeDecodeError as error:
-        raise ValueError(f"{path} cannot be read: it is no text") from error
+        raise ValueError(f"{path} cannot be read: it is not a text file") from error
     if not secret:
         raise ValueError(f"{path} is empty")
     return secret

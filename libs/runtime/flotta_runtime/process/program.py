@@ -26,7 +26,7 @@ def server_parts(program: str) -> Iterator[None]:
     try:
         yield
     except ImportError as error:
-        _end(program, f"the server parts are not installed: {error}; {how_to_install('server')}")
+        _end(program, f"the server packages are not installed: {error}; {how_to_install('server')}")
 
 
 def wanted_native(requirements: Iterable[str]) -> str:

@@ -12,15 +12,15 @@ import typer
 from typer import Argument, Option
 
 from flotta._core.plain_text import printable
-from flotta.command_line.commands.operations import Service, Wait, admin_command, ordered
+from flotta.command_line.commands.operations import Service, Wait, admin_command, report_started
 from flotta.command_line.support import Exit, duration_ms, fail
 from flotta.command_line.tables import console, table
-from flotta.command_line.times import local_time, moment
+from flotta.command_line.times import iso_time, local_time
 
 NAMES_SHOWN = 5
 POLL_S = 0.5
 
-Directory = Annotated[str, Argument(metavar="DIRECTORY", help="Below backup_dir on the admin service's machine.")]
+Directory = Annotated[str, Argument(metavar="DIRECTORY", help="Path under the admin service's backup_dir.")]
 Tables = Annotated[list[str] | None, Option("--table", metavar="NAME", help="Only this table; may be repeated.")]
 
 
@@ -31,37 +31,45 @@ def backup(
     tables: Tables = None,
     format_: Annotated[
         Literal["flotta", "armada"],
-        Option("--format", help="armada: for servers of Armada and Regatta, which have no TTLs."),
+        Option("--format", metavar="flotta|armada", help="Use armada for Armada and Regatta, which have no TTLs."),
     ] = "flotta",
     keep: Annotated[
         str | None,
-        Option("--keep", metavar="TIME", help="Afterwards remove the backups beside it that are older, e.g. 7d."),
+        Option("--keep", metavar="TIME", help="Then delete sibling backups older than this, e.g. 7d."),
     ] = None,
     confirm_keep: Annotated[
-        bool, Option("--confirm-keep", help="Confirm a --keep of less than 3h, which otherwise removes nothing.")
+        bool, Option("--confirm-keep", help="Confirm a --keep of less than 3h, which otherwise deletes nothing.")
     ] = False,
     wait: Wait = False,
 ) -> None:
-    """Save all rows of all tables while the cluster serves, apart from partly restored tables and from mirrors that do
-    not have their name yet. Each shard is saved at one moment. The directory must not exist yet. With --format armada,
-    the table default and namespaces are saved only if --table names them."""
+    """Back up tables while the cluster is running.
+
+    Saves every table, except partly restored tables and mirrors that do not have their name yet. Each shard is saved as
+    of a single point in time. DIRECTORY must not exist yet.
+
+    With --format armada, the `default` table and namespaces are saved only if you name them with --table.
+
+    Examples:
+        flotta backup monday --wait
+        flotta backup 2026-12-24 --keep 7d
+    """
     body: dict[str, Any] = {"directory": directory, **({"tables": tables} if tables else {})}
     if format_ != "flotta":  # earlier releases of the admin service know no such field
         body["format"] = format_
     if keep is not None:  # earlier releases refuse it
         if keep.strip().isdecimal():  # seconds elsewhere, which would remove nearly all backups
-            fail(f"--keep {keep!r} has no unit, and backups would be removed", Exit.USAGE, "write for example 7d")
+            fail(f"--keep {keep!r} needs a unit, because it deletes backups", Exit.USAGE, "for example: 7d")
         body["keep_ms"] = duration_ms(keep, "--keep")
     if confirm_keep:
         if keep is None:
-            fail("--confirm-keep needs --keep", Exit.USAGE, "write for example --keep 30m --confirm-keep")
+            fail("--confirm-keep needs --keep", Exit.USAGE, "for example: --keep 30m --confirm-keep")
         body["confirm_keep"] = True
-    ordered(service, service.ask("post", "backups", body=body), wait)
+    report_started(service, service.ask("post", "backups", body=body), wait)
 
 
 @admin_command(
     "60s",
-    "nothing was done; `flotta restore --help` explains DIRECTORY, --table and --as; `flotta ops` shows what runs",
+    "nothing was done; `flotta restore --help` explains DIRECTORY, --table and --as; `flotta ops` shows running operations",
 )
 def restore(
     service: Service,
@@ -71,52 +79,59 @@ def restore(
         Option(
             "--until",
             metavar="TIME",
-            help="For an archive: restore what changed before, e.g. '2026-12-24 09:30' or '10m ago'. "
-            "Default: its newest state.",
+            help="Restore an archive to just before this time, e.g. '2026-12-24 09:30' or '10m ago'. "
+            "Default: its latest state.",
         ),
     ] = None,
     tables: Tables = None,
-    name: Annotated[str | None, Option("--as", metavar="NAME", help="New name for the one --table.")] = None,
+    name: Annotated[str | None, Option("--as", metavar="NAME", help="New name; needs exactly one --table.")] = None,
     shards: Annotated[
         int | None,
         Option(
             "--shards",
             min=1,
             metavar="N",
-            help="Number of shards, of default or the one --table. Default: as in the backup.",
+            help="Number of shards for `default`, or for a single --table. Default: as in the backup.",
         ),
     ] = None,
     replicas: Annotated[
-        int | None, Option("--replicas", min=1, metavar="N", help="Replicas of each shard. Default: as in the backup.")
+        int | None, Option("--replicas", min=1, metavar="N", help="Replicas per shard. Default: as in the backup.")
     ] = None,
-    abandon: Annotated[bool, Option("--abandon", help="Drop what an unfinished restore has restored.")] = False,
+    abandon: Annotated[bool, Option("--abandon", help="Discard the data of an unfinished restore.")] = False,
     wait: Wait = False,
     credentials: Annotated[
-        bool, Option("--credentials", help="In a new cluster: also restore the credentials, so old tokens are valid.")
+        bool, Option("--credentials", help="Also restore credentials, so old tokens stay valid (new cluster only).")
     ] = False,
     credentials_only: Annotated[
-        bool, Option("--credentials-only", help="In a new cluster: restore the credentials, and no table.")
+        bool, Option("--credentials-only", help="Restore credentials but no tables (new cluster only).")
     ] = False,
     partial: Annotated[
         bool,
-        Option("--partial", help="From an archive that lacks something: restore the rest."),
+        Option("--partial", help="Restore what is available from an incomplete archive."),
     ] = False,
 ) -> None:
-    """Restore a backup into a new cluster, or continue a restore that was interrupted. Tables other than default can
-    also be restored into a cluster that is in use, under free names. If the backup is damaged, nothing is changed. An
-    archive is restored as it was at any moment."""
+    """Restore a backup, or an archive to a point in time.
+
+    Restores into a new cluster, or resumes an interrupted restore. Tables other than `default` can also be restored
+    into a cluster that is in use, under names that are not taken. If the backup is corrupt, nothing is changed.
+
+    Examples:
+        flotta restore monday --wait
+        flotta restore monday --table orders --as old-orders
+        flotta restore archive --until '10m ago' --wait
+    """
     if name is not None and len(tables or ()) != 1:
-        fail("--as is for one table", Exit.USAGE, "name it with --table")
+        fail("--as needs exactly one table", Exit.USAGE, "specify it with --table")
     if credentials_only and (tables or shards or replicas):
         fail("--credentials-only restores no table", Exit.USAGE, "use --credentials to restore both")
     if abandon:
         if tables or shards or replicas or until or credentials or credentials_only or partial:
-            fail("--abandon is for all of a restore", Exit.USAGE, "name only the directory of the backup")
-        ordered(service, service.ask("post", "restores", body={"directory": directory, "abandon": True}), wait)
+            fail("--abandon applies to the whole restore", Exit.USAGE, "specify only the backup directory")
+        report_started(service, service.ask("post", "restores", body={"directory": directory, "abandon": True}), wait)
         return
     body: dict[str, Any] = {"directory": directory, "num_shards": shards, "replication_factor": replicas}
     if until is not None:
-        body["until"] = moment(until, "--until", datetime.now().astimezone())
+        body["until"] = iso_time(until, "--until", datetime.now().astimezone())
     if tables:  # earlier releases of the admin service know no such field
         body["tables"] = tables
         body["names"] = {tables[0]: name} if name is not None else {}
@@ -124,30 +139,38 @@ def restore(
         body["credentials_only" if credentials_only else "credentials"] = True
     if partial:
         body["partial"] = True
-    ordered(service, service.ask("post", "restores", body=body), wait)
+    report_started(service, service.ask("post", "restores", body=body), wait)
 
 
-@admin_command("10s", "set `archive` for the admin service to archive all changes: see the page Backups of the manual")
+@admin_command("10s", "set `archive` on the admin service to enable it; see Backups in the manual")
 def archive(
     service: Service,
-    full_backup: Annotated[bool, Option("--full-backup", help="Begin a full backup of all tables now.")] = False,
+    full_backup: Annotated[bool, Option("--full-backup", help="Start a full backup of all tables now.")] = False,
     wait: Annotated[bool, Option("--wait", help="With --full-backup: wait until it is complete.")] = False,
     tables: Annotated[bool, Option("--tables", help="List the tables, and whether each can be restored.")] = False,
     at: Annotated[
-        str | None, Option("--at", metavar="TIME", help="List the tables as they were then; a time as for --until.")
+        str | None, Option("--at", metavar="TIME", help="List the tables as of this time, e.g. '10m ago'.")
     ] = None,
     directory: Annotated[
         str | None, Option("--directory", metavar="DIRECTORY", help="List the tables of another archive.")
     ] = None,
 ) -> None:
-    """Show to which moments tables can be restored: from when to when, how far the archive is behind, and what is
-    missing. Exit code 1: the archive does not work, or a listed table cannot be restored."""
+    """Show the point-in-time restore window.
+
+    Shows the earliest and latest time that tables can be restored to, how far the archive lags behind, and any gaps.
+    Exits with code 1 if archiving is failing or a listed table cannot be restored.
+
+    Examples:
+        flotta archive
+        flotta archive --tables --at '10m ago'
+        flotta archive --full-backup --wait
+    """
     is_listing = tables or at is not None or directory is not None
     if (wait and not full_backup) or (full_backup and is_listing):
-        fail("--full-backup goes with --wait and nothing else", Exit.USAGE, "use two commands")
+        fail("--full-backup can only be combined with --wait", Exit.USAGE, "use two commands")
     if is_listing:
         service.about = service.not_now = "`flotta archive` shows the times; --directory names another archive"
-        query = {"at": moment(at, "--at", datetime.now().astimezone()) if at else "", "directory": directory or ""}
+        query = {"at": iso_time(at, "--at", datetime.now().astimezone()) if at else "", "directory": directory or ""}
         found = service.ask("get", "archive", "tables", **query)
         problem, show = any(one["problem"] for one in found["tables"]), _show_tables
     else:
@@ -163,7 +186,7 @@ def archive(
         show(found)
         if full_backup:
             is_complete = (found["full_backup_ms"] or 0) >= requested_ms
-            print(f"the full backup is {'complete' if is_complete else 'not complete' if wait else 'under way'}")
+            print(f"the full backup is {'complete' if is_complete else 'not complete' if wait else 'in progress'}")
     raise typer.Exit(Exit.NOT_FOUND if problem else Exit.OK)
 
 
@@ -185,12 +208,12 @@ def _show(found: Any) -> None:
     out.print(f"{found['archive']}, {_size(found['bytes'])}", soft_wrap=True, markup=False)
     if found["from_ms"] and found["from_ms"] + 999 <= (found["until_ms"] or 0):
         first, last = local_time(found["from_ms"] + 999), local_time(found["until_ms"])
-        text = f"tables can be restored to any moment from {first} to {last}, {found['lag_ms'] / 1000:.0f} s ago"
+        text = f"tables can be restored to any point from {first} to {last}, {found['lag_ms'] / 1000:.0f} s ago"
         out.print(text, soft_wrap=True)
     else:
         out.print(f"nothing can be restored{'' if found['problem'] else ' yet: the first full backup is not complete'}")
     for gap in found["gaps"]:
-        end = f"to {local_time(gap['until_ms'] + 999)}" if gap["until_ms"] else "on"
+        end = f"to {local_time(gap['until_ms'] + 999)}" if gap["until_ms"] else "onwards"
         text = f"except {gap['table']} from {local_time(gap['from_ms'])} {end}: {gap['why']}"
         out.print(printable(text), soft_wrap=True, markup=False)
     if found["waiting"]:

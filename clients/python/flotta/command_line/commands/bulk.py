@@ -7,11 +7,13 @@ import io
 import json
 import os
 import sys
+import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Annotated, BinaryIO
 
 from flotta_cluster.hashing import DEFAULT_TABLE
+from flotta_cluster.wording import count
 from typer import Argument, Option
 
 from flotta.bulk.atomic_files import atomic_file
@@ -20,6 +22,7 @@ from flotta.bulk.formats import mark_unfinished, read_rows, write_rows
 from flotta.bulk.journal import Journal, UnusableJournal
 from flotta.bulk.loading import Loading
 from flotta.bulk.progress import ProgressLine
+from flotta.bulk.row_warnings import WarningSummary
 from flotta.bulk.rows import Row
 from flotta.command_line.commands.key_commands import client_of
 from flotta.command_line.commands.keys import Gateway, Json, Table, Timeout
@@ -30,7 +33,7 @@ from flotta.models import Consistency
 
 PIPE = Path("-")
 _Source = Annotated[Path, Argument(metavar="FILE", help="JSON Lines or CSV; - is standard input.")]
-_Target = Annotated[Path, Argument(metavar="[FILE]", help="Left out, or -: standard output.")]
+_Target = Annotated[Path, Argument(metavar="[FILE]", help="Output file. Default: standard output.")]
 
 
 def load(
@@ -41,26 +44,40 @@ def load(
     ] = "utf-8",
     state: Annotated[
         Path | None,
-        Option("--state", metavar="PATH", help="File for the progress. Default: FILE.loading."),
+        Option("--state", metavar="PATH", help="Progress file, for resuming. Default: FILE.loading."),
     ] = None,
-    check: Annotated[bool, Option("--check", help="Only check the rows, up to the first bad one.")] = False,
-    as_is: Annotated[bool, Option("--as-is", help="Accept keys of CSV such as 1.5E+12 or #N/A.")] = False,
-    if_absent: Annotated[
-        bool, Option("--if-absent", help="Skip rows whose keys exist, so that no value is replaced.")
+    check: Annotated[
+        bool, Option("--check", help="Validate the file without loading it; stops at the first error.")
     ] = False,
+    as_is: Annotated[
+        bool, Option("--as-is", help="Accept CSV keys such as 1.5E+12 or #N/A, and print no warnings.")
+    ] = False,
+    if_absent: Annotated[bool, Option("--if-absent", help="Skip rows whose keys already exist.")] = False,
     table: Table = DEFAULT_TABLE,
     gateway: Gateway = None,
     timeout: Timeout = "60s",
     json_: Json = False,
 ) -> None:
-    """Store the rows of a file. After an interruption, run the same command again to continue. Standard input and
-    other pipes need --state for that.
+    """Import rows from a CSV or JSON Lines file.
 
-    The file has JSON objects, one per line, or CSV whose first line names the columns. A row has the fields key and
-    value, or key_base64 and value_base64. It may have ttl_ms or expire_time_ms.
+    The file is JSON Lines (one object per line) or CSV with a header row. Each row needs key and value, or key_base64
+    and value_base64 for binary data. ttl_ms or expire_time_ms is optional.
+
+    Existing keys are overwritten, even if their values are newer than the file. Use --if-absent to add only the missing
+    keys.
+
+    Suspicious rows, such as a key with surrounding spaces or an expiry time in seconds, produce one warning per kind of
+    problem. Warnings do not change what is stored, or the exit code. Use --check to see them first.
+
+    To resume an interrupted load, run the same command again. Standard input and other pipes need --state to be
+    resumable.
+
+    Examples:
+        flotta load users.csv --check
+        flotta load users.csv --table users --if-absent
     """
-    where, patience_ms = find(gateway=gateway), duration_ms(timeout, "--timeout")
-    in_doubt = "some of the next rows may be loaded, too"
+    where, timeout_ms = find(gateway=gateway), duration_ms(timeout, "--timeout")
+    in_doubt = "some of the following rows may have been loaded too"
     with (
         _opened(source, encoding) as file,
         client_of(where, timeout) as client,
@@ -71,30 +88,27 @@ def load(
         progress = ProgressLine(sys.stderr)
         size = source.stat().st_size if regular else 0
 
-        def tell() -> None:
+        def show_progress() -> None:
             part = f", {100 * file.tell() // size} %" if size else ""
-            waits = f"; waiting, as {loading.waits_for}" if loading.waits_for else ""
-            progress.tell(f"{loading.rows} rows{part}{waits}")
+            waits = f"; waiting: {loading.waits_for}" if loading.waits_for else ""
+            progress.update(f"{loading.rows} rows{part}{waits}")
 
-        loading = Loading(client.table(table), where.gateway, journal, patience_ms, tell, if_absent=if_absent)
-        with _with_advice(loading, journal, progress, check):
-            doubts = Doubts()
-            rows = doubts.of(read_rows(file, encoding, as_is=as_is))
+        loading = Loading(client.table(table), where.gateway, journal, timeout_ms, show_progress, if_absent=if_absent)
+        warnings = WarningSummary()
+        rows = _collect_warnings(read_rows(file, encoding, as_is=as_is), warnings)
+        with _with_advice(loading, journal, progress, warnings):
             if check:
-                number = sum(1 for _ in rows)
-                doubts.tell()
-                print(f"{_rows(number)}, {'see above' if doubts.first else 'nothing wrong'}")
+                _check(rows, warnings, json_)
                 return
             loading.run(rows)
-        doubts.tell()
     facts = {"rows": loading.rows, "before": loading.resumed_at, "expired": loading.expired}
     if json_:
         print(json.dumps(facts | ({"skipped": loading.skipped} if if_absent else {})))
         return
-    before = f", {loading.resumed_at} of them before" if loading.resumed_at else ""
-    expired = f"; {loading.expired} had expired and were left out" if loading.expired else ""
+    before = f", {loading.resumed_at} of them loaded earlier" if loading.resumed_at else ""
+    expired = f"; {loading.expired} skipped as already expired" if loading.expired else ""
     skipped = f"; {loading.skipped} skipped because the key exists" if if_absent else ""
-    print(f"{_rows(loading.rows)}{before}{expired}{skipped}")
+    print(f"{count(loading.rows, 'row')}{before}{expired}{skipped}")
 
 
 def export(
@@ -103,16 +117,20 @@ def export(
     start: Start = "",
     end: End = "",
     csv: Annotated[bool, Option("--csv", help="Write CSV; the default for names that end in .csv.")] = False,
-    eventual: Annotated[bool, Option("--eventual", help="Any replica may answer; it may lag behind.")] = False,
+    eventual: Annotated[bool, Option("--eventual", help="Read from any replica; may be stale.")] = False,
     table: Table = DEFAULT_TABLE,
     gateway: Gateway = None,
     timeout: Timeout = "60s",
     json_: Json = False,
 ) -> None:
-    """Write the rows of a range to a file that `flotta load` reads: JSON Lines or CSV. Without options: all rows of
-    `default`.
+    """Export rows to a CSV or JSON Lines file.
 
-    --timeout applies to each page of rows. The file gets its name when it is complete.
+    Writes a file that `flotta load` can read. By default it exports the whole table. The file only appears under its
+    name once it is complete. --timeout applies to each page of rows.
+
+    Examples:
+        flotta export users.csv --prefix user:
+        flotta export --table orders | gzip > orders.jsonl.gz
     """
     where = find(gateway=gateway)
     form = "csv" if csv or target.suffix.lower() == ".csv" else "json"
@@ -126,41 +144,36 @@ def export(
         )
         try:
             with _written(target, form) as file:
-                number = write_rows(rows.pages(), file, form, lambda reached: progress.tell(f"{reached} rows"))
+                number = write_rows(rows.pages(), file, form, lambda reached: progress.update(f"{reached} rows"))
         except KeyboardInterrupt:
-            fail("interrupted", Exit.UNKNOWN, "the export is not whole; begin it again")
+            fail("interrupted", Exit.UNKNOWN, "the export is incomplete; run it again")
         except OSError as error:
             fail(f"{target} cannot be written: {error.strerror}", Exit.FAILED)
         finally:
             progress.end()
     if target != PIPE:
-        print(json.dumps({"rows": number}) if json_ else _rows(number))
+        print(json.dumps({"rows": number}) if json_ else count(number, "row"))
 
 
-class Doubts:
-    """Counts rows that another program may have changed. `first` describes the first one."""
-
-    def __init__(self) -> None:
-        self.first = ""
-        self._others = 0
-
-    def of(self, rows: Iterator[Row]) -> Iterator[Row]:
-        """The same rows, which are counted on the way."""
-        for row in rows:
-            if row.doubt and self.first:
-                self._others += 1
-            elif row.doubt:
-                self.first = f"line {row.line}: {row.doubt}"
-            yield row
-
-    def tell(self) -> None:
-        if self.first:
-            others = f" ({_rows(self._others)} more like it)" if self._others else ""
-            print(f"flotta: {self.first}{others}", file=sys.stderr)
+def _collect_warnings(rows: Iterator[Row], warnings: WarningSummary) -> Iterator[Row]:
+    for row in rows:
+        for warning in row.warnings:
+            warnings.add(row.line, warning)
+        yield row
 
 
-def _rows(number: int) -> str:
-    return f"{number} row{'' if number == 1 else 's'}"
+def _check(rows: Iterator[Row], warnings: WarningSummary, json_: bool) -> None:
+    now_ms = time.time_ns() // 1_000_000
+    total = expired = 0
+    for row in rows:
+        total += 1
+        expired += 0 < row.expire_time_ms <= now_ms
+    if json_:
+        print(json.dumps({"rows": total, "expired": expired, "warnings": warnings.lines()}))
+        return
+    notes = [count(len(warnings.lines()), "warning")] if warnings.lines() else []
+    notes += [f"{expired} already expired and would be skipped"] if expired else []
+    print(f"{count(total, 'row')}, {', '.join(notes) or 'no problems found'}")
 
 
 @contextlib.contextmanager
@@ -168,46 +181,45 @@ def _opened(source: Path, encoding: str) -> Iterator[io.BufferedReader]:
     try:
         io.TextIOWrapper(io.BytesIO(), encoding)
     except LookupError:
-        fail(f"--encoding {encoding!r} is unknown", Exit.USAGE, "write for example cp1252, latin-1 or utf-16")
+        fail(f"--encoding {encoding!r} is unknown", Exit.USAGE, "for example: cp1252, latin-1 or utf-16")
     if source == PIPE:
         if sys.stdin is None:
-            fail("standard input is closed", Exit.USAGE, "name a file, or pipe one in")
+            fail("standard input is closed", Exit.USAGE, "pass a file, or pipe one in")
         piped = sys.stdin.buffer
         yield piped if isinstance(piped, io.BufferedReader) else io.BufferedReader(io.BytesIO(piped.read()))
         return
     try:
         file = source.open("rb")
     except OSError as error:
-        fail(f"{source} cannot be read: {error.strerror}", Exit.USAGE, "name a file that can be read, or - for a pipe")
+        fail(f"{source} cannot be read: {error.strerror}", Exit.USAGE, "pass a readable file, or - for stdin")
     with file:
         yield file
 
 
 @contextlib.contextmanager
-def _with_advice(loading: Loading, journal: Journal, progress: ProgressLine, check: bool) -> Iterator[None]:
-    """If the load ends early, say how much is done and what to do next."""
-    again = "the same command goes on there" if journal.path else "with --state FILE a load can go on after a break"
+def _with_advice(
+    loading: Loading, journal: Journal, progress: ProgressLine, warnings: WarningSummary
+) -> Iterator[None]:
+    """Print the warnings at the end. If the load stops early, also say how much is done and what to do next."""
+    resume = "rerun the same command to resume" if journal.path else "use --state FILE to make a load resumable"
     try:
-        yield
+        try:
+            yield
+        finally:
+            progress.end()
+            for text in warnings.lines():
+                print(f"flotta: warning: {text}", file=sys.stderr)
     except UnusableJournal as error:
-        progress.end()
-        written = loading.rows > loading.resumed_at
-        done = (
-            f"{loading.rows} rows are loaded; once it can be written, {again}" if written else "nothing was written now"
-        )
-        fail(str(error), Exit.USAGE, done)
+        done = f"{loading.rows} rows are loaded; once the file is writable, {resume}"
+        fail(str(error), Exit.USAGE, done if loading.rows > loading.resumed_at else "nothing was written in this run")
     except BadInput as error:
-        progress.end()
-        done = "nothing was written" if check else f"the rows before it are loaded; correct the file, and {again}"
-        fail(str(error), Exit.USAGE, done)
+        done = f"the rows before it are loaded; correct the file, and {resume}"
+        fail(str(error), Exit.USAGE, done if loading.has_started else "nothing was written")
     except KeyboardInterrupt:
-        progress.end()
-        fail("interrupted", Exit.UNKNOWN, f"{loading.rows} rows are loaded; {again}")
+        fail("interrupted", Exit.UNKNOWN, f"{loading.rows} rows are loaded; {resume}")
     except FlottaError:
-        progress.end()
-        print(f"flotta: {loading.rows} rows are loaded; {again}", file=sys.stderr)
+        print(f"flotta: {loading.rows} rows are loaded; {resume}", file=sys.stderr)
         raise
-    progress.end()
 
 
 @contextlib.contextmanager

@@ -25,27 +25,37 @@ def check(
         str | None,
         Argument(
             metavar="[DIRECTORY]",
-            help="A backup or archive on this machine, or an archive s3://bucket/folder. Default: the cluster.",
+            help="A local backup or archive, or an archive at s3://bucket/folder. Default: the cluster.",
         ),
     ] = None,
     restore: Annotated[
         bool,
-        Option("--restore", help="Restore all tables of the backup for a trial, of large ones some rows, and compare."),
+        Option("--restore", help="Test-restore every table (a sample of large ones) and compare the rows."),
     ] = False,
     admin: Admin = None,
     key_file: KeyFile = None,
     timeout: Timeout = "10m",
     json_: Json = False,
 ) -> None:
-    """Check that all nodes are ALIVE, that the shard map is consistent, and that the replicas of each shard are equal.
-    A BUSY shard got too many writes to be compared, and the exit code does not tell. With a directory: check that a
-    backup or an archive is undamaged, or with --restore that it can be restored: for that a cluster of its own runs on
-    this machine for some seconds. Exit code 1: something is wrong."""
+    """Verify a backup, an archive or the live cluster.
+
+    Without DIRECTORY, checks that all nodes are ALIVE, that the shard map is consistent, and that the replicas of each
+    shard match. A shard marked BUSY received too many writes to be compared; this does not affect the exit code.
+
+    With DIRECTORY, checks a backup or archive for corruption. Add --restore to test that it can be restored, using a
+    temporary cluster that runs on this machine for a few seconds.
+
+    Exits with code 1 if it finds a problem.
+
+    Examples:
+        flotta check
+        flotta check /var/backups/flotta/monday --restore
+    """
     if restore:
         if directory is None:
-            fail("--restore is for a backup", Exit.USAGE, "name its directory")
+            fail("--restore needs a backup", Exit.USAGE, "specify its directory")
         if "://" in directory:
-            fail("--restore is for a directory of this machine", Exit.USAGE, "without it, an archive in S3 is checked")
+            fail("--restore needs a local directory", Exit.USAGE, "omit it to check an archive in S3")
         _end(*try_restore(Path(directory), duration_ms(timeout, "--timeout"), prints_json=json_), json_)
     if directory is not None:
         _end(*_backup(directory, json_))
@@ -88,18 +98,18 @@ def _backup(directory: str, json_: bool) -> tuple[list[str], str, bool]:
         fail(
             error.message.removeprefix("directory: "),
             Exit.NOT_FOUND,
-            "give the path of its folder, as `flotta backup` has said it"
+            "use the directory path that `flotta backup` printed"
             if isinstance(error, NotFound)
-            else "a backup that is whole has a manifest; take another one",
+            else "a complete backup has a manifest; use another backup",
         )
     except StoreFailed as error:
-        fail(str(error.strerror), Exit.UNAVAILABLE, "order the check again once the store can be used")
+        fail(str(error.strerror), Exit.UNAVAILABLE, "run the check again once the store is available")
     problems: list[str] = []
     files: list[dict[str, Any]] = []
-    shown = table("file", "rows", "bytes", "is")
+    shown = table("file", "rows", "bytes", "state")
     for found in looked_through:
         files.append({"file": found.name, "rows": found.rows, "wrong": found.wrong or None})
-        is_so = coloured(found.wrong) if found.wrong else coloured("whole", "green")
+        is_so = coloured(found.wrong) if found.wrong else coloured("intact", "green")
         rows = str(found.rows) if found.rows_told is None else f"{found.rows}/{found.rows_told}"
         shown.add_row(found.name, rows, str(found.file_bytes), is_so)
         if found.wrong:
@@ -117,7 +127,7 @@ def _backup(directory: str, json_: bool) -> tuple[list[str], str, bool]:
 def _end(problems: list[str], good: str, json_: bool) -> None:
     if not json_:
         for problem in problems:
-            console().print(joined(coloured("wrong"), f": {problem}"), soft_wrap=True)
+            console().print(joined(coloured("problem"), f": {problem}"), soft_wrap=True)
         if not problems:
             print(printable(good))
     raise typer.Exit(Exit.NOT_FOUND if problems else Exit.OK)

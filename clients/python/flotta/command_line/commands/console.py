@@ -16,16 +16,21 @@ from flotta.errors import NotFoundError
 @admin_command("5s")
 def console(
     service: Service,
-    open_: Annotated[bool, Option("--open", help="Open it in this machine's browser, too.")] = False,
+    open_: Annotated[bool, Option("--open", help="Also open the link in a browser.")] = False,
 ) -> None:
-    """Print an address that signs you in to the console, in a browser. It works once, for a minute, and gives the
-    rights of the admin key, or of your token."""
-    with explained(service.unreachable, "nothing was changed: repeat the command"):
+    """Print a sign-in link for the web console.
+
+    The link works once and expires after a minute. The session has the permissions of the admin key, or of your token.
+
+    Examples:
+        flotta console --open
+    """
+    with explained(service.unreachable, "nothing was changed; try again"):
         try:
             made = service.api.post("admin", "console", "codes")
         except NotFoundError as error:
             text = f"the admin service at {service.url} has no console: {error}"
-            fail(text, Exit.NOT_FOUND, "it runs an earlier release: upgrade it; `flotta status` says what is wrong")
+            fail(text, Exit.NOT_FOUND, "it runs an older release: upgrade it, or use `flotta status`")
     address = f"{service.url}/{made['path']}"
     print(json.dumps({"address": address}) if service.prints_json else address)
     if open_:
@@ -33,4 +38,4 @@ def console(
         import webbrowser
 
         if not webbrowser.open(address):
-            fail("no browser was found on this machine", Exit.FAILED, "open the address yourself")
+            fail("no browser was found on this machine", Exit.FAILED, "open the link manually")

@@ -1,5 +1,5 @@
-"""`flotta recover coordinators`: one coordinator continues alone after the quorum was lost for good; or a single lost
-coordinator is replaced."""
+"""`flotta recover coordinators`: one coordinator continues alone after the quorum was permanently lost; or a single
+lost coordinator is replaced."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ from flotta.command_line.commands.operations import Service
 from flotta.command_line.support import Exit, confirm_by_typing
 from flotta.command_line.tables import console, table
 
-WHY = "changes of the cluster that only the lost coordinators had are gone for ever, acknowledged ones included"
+WHY = "cluster changes that only the lost coordinators had are permanently lost, even acknowledged ones"
 
 
 def recover_coordinators(service: Service, gone: list[str], *, meant: bool, yes: bool) -> None:
     """Show the state of each coordinator and which one would continue. With `meant`, let that one continue."""
     found = service.ask("post", "coordinators", "recover", body={"gone": gone, "dry_run": True})
     if not service.prints_json:
-        _show(found, f"newest known version of the map: {found['seen_map_version']}", "would go on")
+        _show(found, f"latest known map version: {found['seen_map_version']}", "would continue")
     if meant and not found["refused"]:
         survivor = found["node_id"]
         if not yes:
@@ -29,7 +29,7 @@ def recover_coordinators(service: Service, gone: list[str], *, meant: bool, yes:
         if not service.prints_json:
             print(printable(f"done: {found['message']}; the map is at version {found['map_version']}"))
             others = [one["node_id"] for one in found["coordinators"] if one["node_id"] != survivor]
-            print(f"now start {', '.join(others)} with empty data directories, or leave {survivor} alone")
+            print(f"now start {', '.join(others)} with empty data directories, or run {survivor} on its own")
     elif not service.prints_json and not found["refused"]:
         print("nothing was done; add --unsafe to do it: " + WHY)
     _end(service, found)
@@ -45,12 +45,12 @@ def replace_coordinator(service: Service, lost: str, *, meant: bool) -> None:
         if not service.prints_json:
             print(printable(f"done: {found['message']}"))
     elif not service.prints_json and not found["refused"]:
-        print(f"nothing was done; add --yes to do it: the data directory that {lost} had is refused from then on")
+        print(f"nothing was done; add --yes to do it: the old data directory of {lost} will then be rejected")
     _end(service, found)
 
 
 def _show(found: dict[str, Any], remark: str, verdict: str) -> None:
-    shown = table("coordinator", "state", "log ends at", "in term", "applied", "map", "knows as leader")
+    shown = table("coordinator", "state", "log ends at", "in term", "applied", "map", "known leader")
     for one in found["coordinators"]:
         figures = [str(one[name]) for name in ("last_index", "last_term", "applied_index", "map_version")]
         if one["state"] != "ANSWERS":

@@ -1,4 +1,4 @@
-"""`flotta credential`: manages credentials and their rights through the admin service."""
+"""`flotta credential`: manages credentials and their permissions through the admin service."""
 
 from __future__ import annotations
 
@@ -10,25 +10,34 @@ from typer import Argument, Option
 
 from flotta._core.plain_text import printable
 from flotta.command_line.commands.operations import Service, admin_command
+from flotta.command_line.help_pages import Group
 from flotta.command_line.support import Exit, duration_ms, fail
 from flotta.command_line.tables import console, table
 from flotta.command_line.times import local_time
 
 ANONYMOUS = "anonymous"
-ABOUT = "`flotta credential list` shows what there is, `flotta table list` the tables"
-AT_FIRST = "admin all tables, read the cluster"
-RIGHTS = ("none", "read", "write", "admin")
+ABOUT = "see `flotta credential list` and `flotta table list`"
+ANONYMOUS_DEFAULT = "admin all tables, read the cluster"
+PERMISSIONS = ("none", "read", "write", "admin")
 
 group = typer.Typer(
-    no_args_is_help=True,
-    help="Say who may do what. At first, whoever shows no token may do everything with tables. To change that, revoke "
-    "the rights of `anonymous`.",
+    cls=Group,
+    help="""Manage credentials and their permissions.
+
+    By default, clients without a token have full access to all tables. To change that, revoke the permissions of
+    `anonymous`.
+
+    Examples:
+        flotta credential revoke anonymous --all-tables
+    """,
 )
-Name = Annotated[str, Argument(metavar="NAME", help="The credential; `anonymous` is whoever shows no token.")]
-TableName = Annotated[str | None, Option("--table", "-t", metavar="NAME", help="With this table.")]
-AllTables = Annotated[bool, Option("--all-tables", help="For all tables, also new ones, without a right of their own.")]
-OnCluster = Annotated[bool, Option("--cluster", help="With the cluster: read shows it, admin changes it.")]
-Limit = Annotated[int, Option(min=0, metavar="N", help="Requests a second, at each gateway; 0: no limit.")]
+Name = Annotated[str, Argument(metavar="NAME", help="Credential name; `anonymous` is any client without a token.")]
+TableName = Annotated[str | None, Option("--table", "-t", metavar="NAME", help="Apply to this table.")]
+AllTables = Annotated[
+    bool, Option("--all-tables", help="Apply to every current and future table that has no permission of its own.")
+]
+OnCluster = Annotated[bool, Option("--cluster", help="Apply to the cluster: read can view it, admin can change it.")]
+Limit = Annotated[int, Option(min=0, metavar="N", help="Max requests per second, per gateway; 0 is unlimited.")]
 
 
 @group.command()
@@ -36,24 +45,34 @@ Limit = Annotated[int, Option(min=0, metavar="N", help="Requests a second, at ea
 def create(
     service: Service,
     name: Name,
-    signed: Annotated[bool, Option("--signed", help="Without a token: signed ones (JWT) name it.")] = False,
+    signed: Annotated[bool, Option("--signed", help="Issue no token; clients authenticate with a signed JWT.")] = False,
 ) -> None:
-    """Create a credential, and print its token. It is never shown again. Requests without a token may do as much as
-    before, until you revoke the rights of `anonymous`. Once there is a credential, wrong tokens are refused."""
-    _tell_token(service, service.ask("post", "credentials", body={"name": name, "signed": signed}))
+    """Create a credential and print its token.
+
+    The token is shown only once. Requests without a token keep their access until you revoke the permissions of
+    `anonymous`. As soon as any credential exists, invalid tokens are rejected.
+
+    Examples:
+        flotta credential create billing > billing-token
+    """
+    _print_token(service, service.ask("post", "credentials", body={"name": name, "signed": signed}))
 
 
 @group.command("list")
 @admin_command("5s", ABOUT)
 def list_(service: Service) -> None:
-    """List the credentials and their rights."""
+    """List credentials and their permissions.
+
+    Examples:
+        flotta credential list
+    """
     found = service.ask("get", "credentials")
     if service.prints_json:
         print(json.dumps(found, indent=2))
         return
-    shown = table("credential", "tokens", "may")
+    shown = table("credential", "tokens", "permissions")
     if all(one["name"] != ANONYMOUS for one in found):
-        shown.add_row(ANONYMOUS, "0", AT_FIRST)
+        shown.add_row(ANONYMOUS, "0", ANONYMOUS_DEFAULT)
     for one in found:
         shown.add_row(one["name"], str(one["tokens"]), ", ".join(map(_described, one["grants"])) or "nothing")
     console().print(shown)
@@ -64,27 +83,37 @@ def list_(service: Service) -> None:
 def grant(
     service: Service,
     name: Name,
-    right: Annotated[str, Argument(metavar="RIGHT", help="read, write or admin; each has those before it.")],
+    right: Annotated[
+        str, Argument(metavar="PERMISSION", help="read, write or admin; each includes the previous ones.")
+    ],
     table_name: TableName = None,
     all_tables: AllTables = False,
     cluster: OnCluster = False,
     rate: Limit = 0,
-    bytes_: Annotated[int, Option("--bytes", min=0, metavar="N", help="Written bytes a second at each gateway.")] = 0,
+    bytes_: Annotated[
+        int, Option("--bytes", min=0, metavar="N", help="Max bytes written per second, per gateway.")
+    ] = 0,
     keys: Annotated[
-        int, Option("--keys", min=0, metavar="N", help="Keys a second, named or returned, at each gateway.")
+        int, Option("--keys", min=0, metavar="N", help="Max keys requested or returned per second, per gateway.")
     ] = 0,
 ) -> None:
-    """Give a right to a credential. It replaces the right and the limits that the credential has there. `--rate` limits
-    its requests."""
-    if right not in RIGHTS[1:]:
+    """Grant a permission to a credential.
+
+    Replaces the permission and rate limits that the credential has in that scope.
+
+    Examples:
+        flotta credential grant shop write --table orders
+        flotta credential grant monitor read --cluster
+    """
+    if right not in PERMISSIONS[1:]:
         fail(
-            f"RIGHT is {right!r}; it must be read, write or admin",
+            f"PERMISSION is {right!r}; it must be read, write or admin",
             Exit.USAGE,
-            "`flotta credential revoke` takes a right away",
+            "`flotta credential revoke` removes a permission",
         )
     limits = {"rate": rate, "bytes": bytes_, "keys": keys}
     body = _scope(table_name, all_tables=all_tables, cluster=cluster) | limits | {"right": right}
-    _tell(service, service.ask("post", "credentials", name, "grants", body=body))
+    _print_result(service, service.ask("post", "credentials", name, "grants", body=body))
 
 
 @group.command()
@@ -96,11 +125,16 @@ def revoke(
     all_tables: AllTables = False,
     cluster: OnCluster = False,
 ) -> None:
-    """Take a right away. For a table that is revoked by name, a right on all tables no longer counts. The credential
-    keeps what `anonymous` may do. Example: after `flotta credential revoke anonymous --table orders`, only
-    credentials with a right to that table can use it."""
+    """Revoke a permission from a credential.
+
+    Revoking a table by name overrides a permission on all tables. A credential always keeps the permissions of
+    `anonymous`. Once you revoke a table from `anonymous`, only credentials with a permission on that table can use it.
+
+    Examples:
+        flotta credential revoke anonymous --table orders
+    """
     body = _scope(table_name, all_tables=all_tables, cluster=cluster) | {"right": "none"}
-    _tell(service, service.ask("post", "credentials", name, "grants", body=body))
+    _print_result(service, service.ask("post", "credentials", name, "grants", body=body))
 
 
 @group.command()
@@ -108,11 +142,17 @@ def revoke(
 def rotate(
     service: Service,
     name: Name,
-    keep: Annotated[str, Option("--keep", metavar="TIME", help="How long the old tokens count, e.g. 1h.")] = "0",
+    keep: Annotated[str, Option("--keep", metavar="TIME", help="Keep old tokens valid this long, e.g. 1h.")] = "0",
 ) -> None:
-    """Print a new token for a credential. It is never shown again."""
+    """Issue a new token for a credential.
+
+    The token is shown only once.
+
+    Examples:
+        flotta credential rotate billing --keep 1h
+    """
     keep_ms = 0 if keep == "0" else duration_ms(keep, "--keep")
-    _tell_token(service, service.ask("post", "credentials", name, "token", body={"keep_ms": keep_ms}))
+    _print_token(service, service.ask("post", "credentials", name, "token", body={"keep_ms": keep_ms}))
 
 
 @group.command()
@@ -120,20 +160,31 @@ def rotate(
 def drop(
     service: Service,
     name: Name,
-    yes: Annotated[bool, Option("--yes", help="Open the cluster to everybody without asking.")] = False,
+    yes: Annotated[bool, Option("--yes", help="Do not ask before dropping `anonymous`.")] = False,
 ) -> None:
-    """Delete a credential; its tokens soon stop working. Once `anonymous` is deleted, everybody may use all tables
-    again."""
+    """Delete a credential.
+
+    Its tokens stop working shortly afterwards. Deleting `anonymous` opens all tables to every client again.
+
+    Examples:
+        flotta credential drop billing
+    """
     if name == ANONYMOUS and not yes:
-        text = "Whoever reaches the cluster may read and write all tables then, without a token. Open it to everybody?"
+        text = "Any client that can reach the cluster will be able to read and write all tables. Continue?"
         typer.confirm(text, abort=True, err=True)
-    _tell(service, service.ask("delete", "credentials", name))
+    _print_result(service, service.ask("delete", "credentials", name))
 
 
 @group.command()
 @admin_command("5s", ABOUT)
 def log(service: Service) -> None:
-    """Show the newest 1,000 changes of credentials, and who made them."""
+    """Show the audit log of credential changes.
+
+    Lists the last 1,000 changes and who made them.
+
+    Examples:
+        flotta credential log
+    """
     found = service.ask("get", "credentials", "log")
     if service.prints_json:
         print(json.dumps(found, indent=2))
@@ -147,7 +198,7 @@ def log(service: Service) -> None:
 def _scope(table_name: str | None, *, all_tables: bool, cluster: bool) -> dict[str, Any]:
     if (named := (table_name is not None) + all_tables + cluster) != 1:
         text = "more than one scope is given" if named else "no scope is given"
-        fail(text, Exit.USAGE, "name one of --table NAME, --all-tables and --cluster")
+        fail(text, Exit.USAGE, "specify one of --table NAME, --all-tables and --cluster")
     return {"scope": "table" if table_name else "tables" if all_tables else "cluster", "table": table_name or ""}
 
 
@@ -155,19 +206,19 @@ def _described(given: dict[str, Any]) -> str:
     what = {"table": given["table"], "tables": "all tables", "cluster": "the cluster"}[given["scope"]]
     units = (("rate", "requests"), ("bytes", "bytes"), ("keys", "keys"))
     limits = [f"{given[name]} {unit}/s" for name, unit in units if given[name]]
-    return f"{given['right'] if given['right'] != 'none' else 'nothing with'} {what}" + (
+    return f"{given['right'] if given['right'] != 'none' else 'no access to'} {what}" + (
         f" ({', '.join(limits)})" if limits else ""
     )
 
 
-def _tell(service: Service, done: dict[str, Any]) -> None:
+def _print_result(service: Service, done: dict[str, Any]) -> None:
     print(json.dumps(done, indent=2) if service.prints_json else printable(done["message"]))
 
 
-def _tell_token(service: Service, made: dict[str, Any]) -> None:
+def _print_token(service: Service, made: dict[str, Any]) -> None:
     """Only the token goes to standard output, so that it can be redirected into a file."""
     if service.prints_json or not made["token"]:
-        _tell(service, made)
+        _print_result(service, made)
         return
-    typer.echo(f"{printable(made['message'])}. The token, shown this once:", err=True)
+    typer.echo(f"{printable(made['message'])}. The token is shown only once:", err=True)
     print(made["token"])

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from flotta._sync.client import Client
 
 C = TypeVar("C", bound="AsyncClient | Client")
-NO_KEY_HINT = "`flotta scan --keys-only --prefix …` lists the keys that begin so"
+NO_KEY_HINT = "`flotta scan --keys-only --prefix PREFIX` lists the keys with a prefix"
 
 
 def put(
@@ -43,12 +43,18 @@ def put(
     timeout: str = "5s",
     json_: bool = False,
 ) -> None:
-    """Store a value under a key, and print its version.
+    """Store a value under a key.
 
-    If the key or the value begins with -, write -- before them, and options before that.
+    Prints the new version of the key. If the key or value starts with a dash, put the options first, then `--`, then
+    the key and value.
+
+    Examples:
+        flotta put greeting hello
+        flotta put session:7 active --ttl 15m --if-absent
+        flotta put -- balance -5
     """
     if if_version is not None and if_absent:
-        fail("--if-version and --if-absent contradict each other", Exit.USAGE, "give one of them")
+        fail("--if-version and --if-absent are mutually exclusive", Exit.USAGE, "use one of them")
     where = find(gateway=gateway)
     name, data = key_bytes(key), value_bytes(value, file)
     ttl_ms = duration_ms(ttl, "--ttl") if ttl else 0
@@ -72,9 +78,16 @@ def get(
     timeout: str = "5s",
     json_: bool = False,
 ) -> None:
-    """Print the value of a key."""
+    """Print the value of a key.
+
+    Exits with code 1 if the key does not exist.
+
+    Examples:
+        flotta get greeting
+        flotta get logo --raw > logo.png
+    """
     if raw and (json_ or head):
-        fail("--raw prints the value alone", Exit.USAGE, "leave out --json and --head")
+        fail("--raw prints only the value", Exit.USAGE, "omit --json and --head")
     where = find(gateway=gateway)
     name = key_bytes(key)
     consistency = Consistency.EVENTUAL if eventual else Consistency.STRONG
@@ -104,7 +117,14 @@ def delete(
     timeout: str = "5s",
     json_: bool = False,
 ) -> None:
-    """Delete a key."""
+    """Delete a key.
+
+    Exits with code 1 if the key does not exist.
+
+    Examples:
+        flotta del greeting
+        flotta del order:7 --table orders --if-version 12
+    """
     where = find(gateway=gateway)
     name = key_bytes(key)
 

@@ -15,28 +15,28 @@ from flotta.command_line.commands import key_commands
 
 Gateway = Annotated[
     str | None,
-    Option("--gateway", "-g", metavar="HOST:PORT,…", help="Gateways to use. Environment: FLOTTA_GATEWAY."),
+    Option("--gateway", "-g", metavar="HOST:PORT,...", help="Gateway addresses. Environment: FLOTTA_GATEWAY."),
 ]
-Timeout = Annotated[str, Option("--timeout", metavar="TIME", help="How long to wait, e.g. 500ms, 5s.")]
-Json = Annotated[bool, Option("--json", help="Print JSON, for programs.")]
+Timeout = Annotated[str, Option("--timeout", metavar="TIME", help="Request timeout, e.g. 500ms or 5s.")]
+Json = Annotated[bool, Option("--json", help="Print JSON.")]
 Table = Annotated[str, Option("--table", metavar="NAME", help="Table to use.")]
 Key = Annotated[str, Argument(metavar="KEY", help="The key: 1 to 1024 bytes.")]
 IfVersion = Annotated[
     int | None,
-    Option(
-        "--if-version", min=0, metavar="N", help="Only if the key has this version; 0: only if there is no such key."
-    ),
+    Option("--if-version", min=0, metavar="N", help="Only if the key has this version; 0 means it must not exist."),
 ]
 _DESCRIBED: dict[str, Any] = {
     "key": Key,
-    "value": Annotated[str | None, Argument(metavar="[VALUE]", help="The value. Default: from --file or a pipe.")],
-    "file": Annotated[Path | None, Option("--file", "-f", metavar="PATH", help="File with the value; - is a pipe.")],
-    "ttl": Annotated[str | None, Option("--ttl", metavar="TIME", help="Expire after e.g. 90s, 15m, 7d.")],
+    "value": Annotated[str | None, Argument(metavar="[VALUE]", help="The value. Default: read from --file or stdin.")],
+    "file": Annotated[
+        Path | None, Option("--file", "-f", metavar="PATH", help="Read the value from a file; - is stdin.")
+    ],
+    "ttl": Annotated[str | None, Option("--ttl", metavar="TIME", help="Time to live, e.g. 90s, 15m or 7d.")],
     "if_version": IfVersion,
-    "if_absent": Annotated[bool, Option("--if-absent", help="Only if there is no such key.")],
-    "raw": Annotated[bool, Option("--raw", help="Write the bytes of the value and nothing else.")],
-    "eventual": Annotated[bool, Option("--eventual", help="Any replica may answer; it may lag behind.")],
-    "head": Annotated[bool, Option("--head", help="Print version and times, not the value.")],
+    "if_absent": Annotated[bool, Option("--if-absent", help="Only if the key does not exist.")],
+    "raw": Annotated[bool, Option("--raw", help="Write the raw bytes, without a newline.")],
+    "eventual": Annotated[bool, Option("--eventual", help="Read from any replica; may be stale.")],
+    "head": Annotated[bool, Option("--head", help="Print the version and timestamps, not the value.")],
     "table": Table,
     "gateway": Gateway,
     "timeout": Timeout,

@@ -1,4 +1,4 @@
-"""`flotta may-restart`: tells whether the cluster goes on working while a process restarts."""
+"""`flotta may-restart`: reports whether the cluster keeps serving while a process restarts."""
 
 from __future__ import annotations
 
@@ -24,17 +24,23 @@ def may_restart(
         Argument(
             metavar="NAME",
             autocompletion=of_map("nodes"),
-            help="Id of a node or coordinator, or address of a gateway.",
+            help="Node ID, coordinator ID or gateway address.",
         ),
     ],
-    wait: Annotated[bool, Option("--wait", "-w", help="Wait until it may be restarted.")] = False,
-    wait_max: Annotated[str, Option("--wait-max", metavar="TIME", help="The longest to wait, e.g. 30m.")] = "24h",
+    wait: Annotated[bool, Option("--wait", "-w", help="Wait until it is safe to restart.")] = False,
+    wait_max: Annotated[str, Option("--wait-max", metavar="TIME", help="Maximum time to wait, e.g. 30m.")] = "24h",
 ) -> None:
-    """Tell whether a process can be restarted now while the cluster goes on serving.
+    """Check whether a process can be restarted safely.
 
-    Exit code 0: yes; 1: not now, and why, or there is no such process; 4: no answer, which also ends --wait. Use it
-    before each restart of an upgrade. With code 0 a note says what stands still meanwhile, such as writes to tables
-    with fewer than three replicas, or all clients of the only gateway.
+    Reports whether the cluster will keep serving while the process restarts. Run it before each restart in a rolling
+    upgrade.
+
+    Exit codes: 0 if it is safe; 1 if it is not safe yet (the reason is printed) or there is no such process; 4 if the
+    admin service does not respond, even with --wait. With code 0, a note lists anything that will be unavailable during
+    the restart, such as writes to tables with fewer than three replicas, or the only gateway.
+
+    Examples:
+        flotta may-restart node-2 --wait
     """
     until_s = time.monotonic() + duration_ms(wait_max, "--wait-max") / 1000
     shown_reason = ""
@@ -44,7 +50,7 @@ def may_restart(
             break
         if found["reasons"][0] != shown_reason and not service.prints_json:
             shown_reason = found["reasons"][0]
-            console().print(joined(coloured("waits", "yellow"), f": {shown_reason}"), soft_wrap=True)
+            console().print(joined(coloured("waiting", "yellow"), f": {shown_reason}"), soft_wrap=True)
         time.sleep(POLL_S)
     if service.prints_json:
         print(json.dumps(found, indent=2))

@@ -19,31 +19,31 @@ from flotta_cluster.health.mirror_reports import (
 from flotta_cluster.wording import count
 from rich.progress import Progress, SpinnerColumn, TextColumn, TimeElapsedColumn
 from typer import Argument, Option
-from typer.core import TyperGroup
 
 from flotta._core.plain_text import printable
 from flotta.command_line.commands.operations import Service, admin_command, answers
 from flotta.command_line.commands.tables import is_terminal
+from flotta.command_line.help_pages import Group
 from flotta.command_line.support import Exit, confirm_by_typing, explained, fail
 from flotta.command_line.tables import PlainConsole, coloured, console, table
 from flotta.errors import FlottaError, NotFoundError, PreconditionFailedError
 
 ABOUT = "`flotta mirror` lists the mirrors, `flotta table list` all tables"
-LOST = "changes that the source has and this cluster lacks are lost"
+LOST = "changes that have not reached this cluster are lost"
 CORRECT = (
-    "correct that; if the source is lost for good, repeat the command with --unsafe; to leave the table where it is, "
-    "repeat it with --cancel"
+    "fix that; if the source is permanently lost, rerun the command with --unsafe; to leave the table where it is, "
+    "rerun it with --cancel"
 )
 GONE = (
-    "it takes no writes until you repeat the command, with --unsafe to keep the rows that it has, or with --cancel to "
+    "it rejects writes until you rerun the command, with --unsafe to keep its current rows, or with --cancel to "
     "follow the source again"
 )
-READ_ONLY = "is an ordinary table now, and read-only: `flotta table set {} --writable` lets it take writes"
+READ_ONLY = "is now an ordinary, read-only table: `flotta table set {} --writable` enables writes"
 Mirror = dict[str, Any]
 """A mirror as the admin service describes it."""
 
 
-class _ListsByDefault(TyperGroup):
+class _ListsByDefault(Group):
     """`flotta mirror` and `flotta mirror --json` stand for `flotta mirror list`."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
@@ -55,22 +55,34 @@ class _ListsByDefault(TyperGroup):
 
 group = typer.Typer(
     cls=_ListsByDefault,
-    help="Copies of another cluster's tables, which this cluster keeps up to date. Without a command: list them.",
+    help="""Manage tables replicated from another cluster.
+
+    A mirror is a copy of another cluster's table that this cluster keeps up to date. The default command is `list`.
+
+    Examples:
+        flotta mirror
+    """,
 )
 
 
 @group.command("list")
 @admin_command("5s", ABOUT)
 def list_(service: Service) -> None:
-    """List the mirrors: whose tables they copy, how far they are, and why one stands still."""
+    """List the mirrors.
+
+    Shows the source of each mirror, its replication lag, and the reason if it has stalled.
+
+    Examples:
+        flotta mirror list
+    """
     found = service.ask("get", "mirrors")
     if service.prints_json:
         print(json.dumps(found, indent=2))
         return
     if not found:
-        print("there are no mirrors: gateways with the setting mirror_source make them; `flotta status` names problems")
+        print("there are no mirrors: set mirror_source on a gateway to create them; `flotta status` shows problems")
         return
-    shown = table("mirror", "source", "state", "rows copied", "lacks")
+    shown = table("mirror", "source", "state", "rows copied", "lag")
     for one in found:
         state = _state(one)
         rows = str(one["rows"]) if state == "COPYING" and one["rows"] is not None else ""
@@ -88,33 +100,39 @@ def list_(service: Service) -> None:
 @admin_command("30s", ABOUT)
 def promote(
     service: Service,
-    names: Annotated[list[str] | None, Argument(metavar="[NAME]…", help="The mirrors.")] = None,
-    all_: Annotated[bool, Option("--all", help="All mirrors.")] = False,
-    unsafe: Annotated[
-        bool, Option("--unsafe", help=f"Do not wait for the source, because it is lost: {LOST}.")
-    ] = False,
+    names: Annotated[list[str] | None, Argument(metavar="[NAME]...", help="Mirrors to promote.")] = None,
+    all_: Annotated[bool, Option("--all", help="Promote all mirrors.")] = False,
+    unsafe: Annotated[bool, Option("--unsafe", help=f"Promote without the source: {LOST}.")] = False,
     cancel: Annotated[
-        bool, Option("--cancel", help="End a promotion that waits for its source. The mirrors follow that again.")
+        bool, Option("--cancel", help="Cancel a promotion that is waiting for its source, and resume mirroring.")
     ] = False,
-    yes: Annotated[bool, Option("--yes", "-y", help="Do not ask whether --unsafe is meant.")] = False,
+    yes: Annotated[bool, Option("--yes", "-y", help="Do not ask for confirmation.")] = False,
 ) -> None:
-    """Make ordinary tables of mirrors, so that they take writes without their source. This cannot be undone.
+    """Turn mirrors into ordinary, writable tables.
 
-    The source takes no more writes to these tables, and the mirrors get its last changes: nothing is lost. If the
-    source is Armada, first stop the programs that write there. If the source is gone, add --unsafe. The command waits
-    until each mirror is promoted or cannot be, and can be repeated.
+    This cannot be undone. The source stops accepting writes to these tables and the mirrors receive its last changes,
+    so nothing is lost. If the source is Armada, first stop the programs that write to it. If the source is gone, add
+    --unsafe.
+
+    The command waits until each mirror is promoted or cannot be. It is safe to run again.
+
+    Examples:
+        flotta mirror promote orders
+        flotta mirror promote --all --unsafe
     """
     if bool(names) == all_:
-        fail("name the mirrors, or give --all", Exit.USAGE, ABOUT)
+        fail("name the mirrors, or use --all", Exit.USAGE, ABOUT)
     if unsafe and cancel:
-        fail("--unsafe and --cancel exclude each other", Exit.USAGE, "a promotion with --unsafe cannot be cancelled")
+        fail(
+            "--unsafe and --cancel are mutually exclusive", Exit.USAGE, "a promotion with --unsafe cannot be cancelled"
+        )
     before = {one["name"]: one for one in service.ask("get", "mirrors") if one["table_id"]}
     wanted = list(dict.fromkeys(names or before))
     if cancel:
-        orders = [_order(service, name, "cancel") for name in wanted]
+        orders = [_request(service, name, "cancel") for name in wanted]
         for one in orders:
             one.pop("read_only", None)
-        _tell(service, orders, "the promotion of {} is not cancelled")
+        _print_outcomes(service, orders, "the promotion of {} was not cancelled")
         return
     risky = [before[name] for name in wanted if name in before]
     if unsafe and risky and not yes:
@@ -123,7 +141,7 @@ def promote(
         word = risky[0]["name"] if len(risky) == 1 else count(len(risky), "mirror")
         confirm_by_typing(word, f"This cannot be undone: {LOST}.")
         before |= {one["name"]: one for one in service.ask("get", "mirrors") if one["table_id"]}  # time has passed
-    orders = [_order(service, name, "promote", unsafe=unsafe) for name in wanted]
+    orders = [_request(service, name, "promote", unsafe=unsafe) for name in wanted]
     read_only = {one["name"] for one in orders if one.pop("read_only", False)}
     waiting = {one["name"]: before[one["name"]] for one in orders if "refused" not in one and one["name"] in before}
     stuck = _follow(service, waiting, unsafe=unsafe) if waiting else {}
@@ -136,9 +154,9 @@ def promote(
             one |= {"lag_changes": known["lag_changes"] if unsafe else 0, "lag_ms": known["lag_ms"] if unsafe else 0}
             if unsafe:
                 one["silent_ms"] = None if known["lag_changes"] is None else silence_of(report_of_json(known))
-            state = READ_ONLY.format(one["name"]) if one["name"] in read_only else "takes writes now"
+            state = READ_ONLY.format(one["name"]) if one["name"] in read_only else "now accepts writes"
             one["message"] = f"{one['name']} {state}" + (f"; {_behind(known)}" if unsafe else "")
-    _tell(service, orders)
+    _print_outcomes(service, orders)
 
 
 @group.command()
@@ -146,40 +164,51 @@ def promote(
 def copy(
     service: Service,
     name: Annotated[str, Argument(metavar="NAME", help="The mirror.")],
-    yes: Annotated[bool, Option("--yes", "-y", help="Do not ask, also if rows may be lost.")] = False,
+    yes: Annotated[bool, Option("--yes", "-y", help="Do not ask, even if rows may be lost.")] = False,
 ) -> None:
-    """Copy all rows of a mirror anew from its source as it is now. Reads go on meanwhile. Rows that the source does not
-    have are deleted here."""
+    """Copy a mirror from its source again.
+
+    Copies all rows as they are now in the source. Reads continue during the copy. Rows that the source does not have
+    are deleted from the mirror.
+
+    Examples:
+        flotta mirror copy orders
+    """
     known = next((one for one in service.ask("get", "mirrors") if one["name"] == name and one["table_id"]), None)
     if known is not None and known["problem"] and not yes:
         if not is_terminal():
-            text = f"{name} stands still, and may have rows that its source has lost, so nothing was done"
-            fail(text, Exit.USAGE, "add --yes to copy it unasked")
+            text = f"{name} has stalled and may have rows that its source has lost, so nothing was done"
+            fail(text, Exit.USAGE, "add --yes to copy it anyway")
         typer.echo(printable(_problems([known])[0]), err=True)
-        typer.confirm("Rows that only this cluster has will be gone for good. Copy it anew?", abort=True, err=True)
+        typer.confirm("Rows that exist only in this cluster will be lost. Copy it again?", abort=True, err=True)
     done = service.ask("post", "ops", "mirrors", "copy", body={"name": name})
     if service.prints_json:
         print(json.dumps(done, indent=2))
     else:
-        print(printable(f"{done['message']}; `flotta mirror` shows how far it is"))
+        print(printable(f"{done['message']}; `flotta mirror` shows the progress"))
 
 
 @group.command()
 @admin_command("30s", ABOUT)
 def rejoin(
     service: Service,
-    names: Annotated[list[str] | None, Argument(metavar="[NAME]…", help="The tables.")] = None,
+    names: Annotated[list[str] | None, Argument(metavar="[NAME]...", help="The tables.")] = None,
     all_: Annotated[bool, Option("--all", help="All tables that can rejoin.")] = False,
     yes: Annotated[bool, Option("--yes", "-y", help="Do not ask for confirmation.")] = False,
 ) -> None:
-    """Make mirrors of tables that have rows. The source's rows replace theirs. This cannot be undone.
+    """Turn existing tables into mirrors.
 
-    Use it when a lost site is back, or when the source was restored into a new cluster. Rows that only this cluster has
-    are lost, so take a backup first. The tables keep their permissions and options. After a planned move, tables rejoin
-    by themselves.
+    The source's rows replace the table's rows. This cannot be undone: rows that exist only in this cluster are lost, so
+    take a backup first. The tables keep their permissions and options.
+
+    Use it when a lost site comes back, or after the source was restored into a new cluster. After a planned switchover,
+    tables rejoin automatically.
+
+    Examples:
+        flotta mirror rejoin orders
     """
     if bool(names) == all_:
-        fail("name the tables, or give --all", Exit.USAGE, ABOUT)
+        fail("name the tables, or use --all", Exit.USAGE, ABOUT)
     found = {one["name"]: one for one in service.ask("get", "mirrors")}
     sources = {name: one["rejoin_cluster_id"] for name, one in found.items() if one.get("rejoin_cluster_id")}
     wanted = list(dict.fromkeys(names or sources))
@@ -188,23 +217,23 @@ def rejoin(
     risky = [name for name in wanted if name in sources]
     if risky and not yes:
         for name in risky:
-            text = f"{name}: its rows are replaced with those of cluster {sources[name]} at {found[name]['source']}"
+            text = f"{name}: its rows will be replaced with those of cluster {sources[name]} at {found[name]['source']}"
             typer.echo(printable(text), err=True)
         word = risky[0] if len(risky) == 1 else count(len(risky), "table")
-        confirm_by_typing(word, "This cannot be undone: rows that only this cluster has are lost.")
+        confirm_by_typing(word, "This cannot be undone: rows that exist only in this cluster will be lost.")
     # Without a source that the user has seen, the admin service refuses and says why.
     followed = {name: one["cluster_id"] or "" for name, one in found.items()} | sources
-    orders = [_order(service, name, "rejoin", cluster_id=followed.get(name, "")) for name in wanted]
+    orders = [_request(service, name, "rejoin", cluster_id=followed.get(name, "")) for name in wanted]
     for one in orders:
         one.pop("read_only", None)
-    _tell(service, orders, "{} has not rejoined")
+    _print_outcomes(service, orders, "{} has not rejoined")
 
 
-def _order(service: Service, name: str, order: str, **options: bool | str) -> dict[str, Any]:
+def _request(service: Service, name: str, action: str, **options: bool | str) -> dict[str, Any]:
     """The answer, or the reason for a refusal."""
     with explained(service.unreachable, service.unknown, not_found_hint=ABOUT):
         try:
-            done = service.api.post("admin", "ops", "mirrors", order, body={"name": name, **options})
+            done = service.api.post("admin", "ops", "mirrors", action, body={"name": name, **options})
             return {"name": name, "message": done["message"], "read_only": done.get("read_only", False)}
         except (NotFoundError, PreconditionFailedError) as error:
             return {"name": name, "refused": str(error), "code": _code(error)}
@@ -216,7 +245,7 @@ def _code(error: FlottaError) -> int:
 
 def _follow(service: Service, waiting: dict[str, Mirror], *, unsafe: bool) -> dict[str, str]:
     """Return once none of them is a mirror any more. Those whose planned promotion cannot end are taken out of
-    `waiting`, and returned with the reason. An unsafe promotion is ordered because of the problems that are known
+    `waiting`, and returned with the reason. An unsafe promotion is requested because of the problems that are known
     already, so only new ones are printed."""
     err = PlainConsole(stderr=True)
     columns = (SpinnerColumn(), TextColumn("{task.description}", markup=False), TimeElapsedColumn())
@@ -241,17 +270,17 @@ def _follow(service: Service, waiting: dict[str, Mirror], *, unsafe: bool) -> di
                     progress.console.print(f"{text}{advice}", soft_wrap=True)
                 told |= {one["problem"] for one in left}
     except KeyboardInterrupt:
-        fail("the promotion goes on", Exit.UNKNOWN, "`flotta mirror` shows how far it is; repeat the command to wait")
+        fail("the promotion continues", Exit.UNKNOWN, "`flotta mirror` shows the progress; rerun this to wait")
     return stuck
 
 
 def _problems(mirrors: Iterable[Mirror]) -> list[str]:
-    """Why mirrors stand still."""
+    """The reasons why mirrors have stalled."""
     return [finding.text for finding in mirror_findings(map(report_of_json, mirrors))]
 
 
-def _tell(service: Service, orders: list[dict[str, Any]], refused: str = "{} is not promoted") -> None:
-    """Print the outcome of each order, and end the command with an exit code for all."""
+def _print_outcomes(service: Service, orders: list[dict[str, Any]], refused: str = "{} was not promoted") -> None:
+    """Print the outcome of each request, and exit with the highest of their codes."""
     codes = [one.pop("code") for one in orders if "refused" in one]
     if service.prints_json:
         print(json.dumps(orders, indent=2))

@@ -31,25 +31,25 @@ SHARD = re.compile(r"shard-|[tg]\d+-\d+$")
 """Ids of shards: `shard-3` in the table `default`, `t10012-3` in another table, `g10012-3` in a table with tags."""
 
 Admin = Annotated[
-    str | None, Option("--admin", "-a", metavar="URL", help="The admin service. Environment: FLOTTA_ADMIN.")
+    str | None, Option("--admin", "-a", metavar="URL", help="Admin service URL. Environment: FLOTTA_ADMIN.")
 ]
 KeyFile = Annotated[
     Path | None,
     Option(
         "--admin-key-file",
         metavar="FILE",
-        help="File with the admin key. Environment: FLOTTA_ADMIN_API_KEY, or …_KEY_FILE.",
+        help="File with the admin key. Environment: FLOTTA_ADMIN_API_KEY, FLOTTA_ADMIN_API_KEY_FILE.",
     ),
 ]
-Wait = Annotated[bool, Option("--wait", "-w", help="Show the progress until it has ended.")]
+Wait = Annotated[bool, Option("--wait", "-w", help="Show progress until the operation finishes.")]
 
 
 def of_map(kind: str) -> Any:
     return lambda incomplete: complete_from_map(kind, incomplete)
 
 
-ShardId = Annotated[str, Argument(metavar="SHARD", autocompletion=of_map("shards"), help="E.g. shard-7.")]
-NodeId = Annotated[str, Argument(metavar="NODE", autocompletion=of_map("nodes"), help="E.g. node-2.")]
+ShardId = Annotated[str, Argument(metavar="SHARD", autocompletion=of_map("shards"), help="Shard ID, e.g. shard-7.")]
+NodeId = Annotated[str, Argument(metavar="NODE", autocompletion=of_map("nodes"), help="Node ID, e.g. node-2.")]
 
 
 class Service:
@@ -62,11 +62,11 @@ class Service:
         self.prints_json = prints_json
         where = find(admin=admin, admin_key_file=key_file)
         self.url = where.admin
-        named = f"name a running admin service with --admin (this address is from {where.admin_from})"
+        named = f"specify an admin service with --admin (this address is from {where.admin_from})"
         self.unreachable = f"see `flotta status`; start a cluster with `flotta dev`, or {named}"
-        self.unknown = "it may have been begun: look with `flotta ops` before you repeat it"
+        self.unknown = "it may have started: check `flotta ops` before retrying"
         self.about = about or NOT_FOUND_HINT
-        self.not_now = about or "nothing was done; `flotta why SHARD|NODE` and `flotta ops` say what is in the way"
+        self.not_now = about or "nothing was done; `flotta why SHARD|NODE` and `flotta ops` show what is blocking it"
         with explained(self.unreachable):
             self.api = AdminApi(where.admin, where.admin_key, duration_ms(timeout, "--timeout"), where.tls, where.token)
 
@@ -77,7 +77,11 @@ class Service:
                 return getattr(self.api, method)("admin", *path, **how)
             except UnavailableError as error:
                 if self.api.answered:
-                    fail(str(error), Exit.UNAVAILABLE, "the admin service runs; see `flotta status`, then try again")
+                    fail(
+                        str(error),
+                        Exit.UNAVAILABLE,
+                        "the admin service is running; see `flotta status`, then try again",
+                    )
                 raise
 
     def findings(self, about: str) -> list[Any]:
@@ -110,7 +114,14 @@ def why(
     service: Service,
     subject: Annotated[str, Argument(metavar="SHARD|NODE", autocompletion=of_map("both"), help="A shard or a node.")],
 ) -> None:
-    """Explain the state of a shard or a node: reasons, next steps and earlier decisions."""
+    """Explain the state of a shard or node.
+
+    Shows the reasons for the current state, what will happen next, and recent decisions.
+
+    Examples:
+        flotta why shard-7
+        flotta why node-2
+    """
     is_shard = SHARD.match(subject) is not None
     found = service.ask("get", "shards", subject, "explain") if is_shard else service.ask("get", "nodes", subject)
     decisions = service.ask("get", "decisions", subject=subject, limit=DECISIONS)["decisions"]
@@ -126,7 +137,7 @@ def why(
                 out.print(f"{title}: {sentence}", soft_wrap=True)
     else:
         out.print(joined(f"{subject} is ", coloured(found["status"]), f" at {found['address']}"))
-    shown = table("when", "map", "kind", "decided because", "by")
+    shown = table("when", "map", "kind", "reason", "by")
     for decision in decisions:
         when = local_time(decision["time_ms"])
         shown.add_row(when, str(decision["map_version"]), decision["kind"], decision["reason"], decision.get("by", ""))
@@ -141,62 +152,93 @@ def move(
     service: Service,
     shard: ShardId,
     from_node: Annotated[
-        str, Argument(metavar="FROM", autocompletion=of_map("nodes"), help="The node with the replica.")
+        str, Argument(metavar="FROM", autocompletion=of_map("nodes"), help="Node that has the replica.")
     ],
-    to_node: Annotated[str, Argument(metavar="TO", autocompletion=of_map("nodes"), help="The node that gets it.")],
+    to_node: Annotated[str, Argument(metavar="TO", autocompletion=of_map("nodes"), help="Node to move it to.")],
     wait: Wait = False,
 ) -> None:
-    """Move one replica of a shard from one node to another. It usually stays there until the next rebalance."""
+    """Move a shard's replica to another node.
+
+    The replica usually stays there until the next rebalance.
+
+    Examples:
+        flotta move shard-7 node-1 node-4 --wait
+    """
     body = {"from_node_id": from_node, "to_node_id": to_node}
-    ordered(service, service.ask("post", "shards", shard, "move", body=body), wait)
+    report_started(service, service.ask("post", "shards", shard, "move", body=body), wait)
 
 
 @admin_command("10s")
 def transfer(service: Service, shard: ShardId, node: NodeId) -> None:
-    """Transfer the leadership of a shard to another node, if the replica there can lead soon."""
+    """Transfer a shard's leadership to another node.
+
+    The node must have a replica that can take over soon.
+
+    Examples:
+        flotta transfer shard-7 node-2
+    """
     found = service.ask("post", "shards", shard, "leader", text=node)
     if service.prints_json:
         print(json.dumps(found, indent=2))
     else:
-        print(printable(f"{shard} is to be led by {node}; its leader is {found['leader'] or 'nobody'} now"))
+        print(printable(f"transferring {shard} to {node}; current leader: {found['leader'] or 'none'}"))
 
 
 @admin_command("10s")
 def drain(
     service: Service,
     node: NodeId,
-    cancel: Annotated[bool, Option("--cancel", help="End the drain. The node gets replicas again soon.")] = False,
-    remove: Annotated[bool, Option("--remove", help="Remove the node from the cluster at the end, for good.")] = False,
-    yes: Annotated[bool, Option("--yes", "-y", help="Do not ask whether --remove is meant.")] = False,
+    cancel: Annotated[bool, Option("--cancel", help="Cancel the drain, so the node gets replicas again.")] = False,
+    remove: Annotated[bool, Option("--remove", help="Permanently remove the node afterwards.")] = False,
+    yes: Annotated[bool, Option("--yes", "-y", help="Do not ask for confirmation.")] = False,
     wait: Wait = False,
 ) -> None:
-    """Empty a node: its leaderships and replicas move away. It serves until the last one has moved."""
+    """Move all replicas off a node.
+
+    Leaderships move too. The node keeps serving until its last replica has moved.
+
+    Examples:
+        flotta drain node-2 --wait
+        flotta drain node-2 --remove --wait
+    """
     if cancel and (remove or wait):
-        fail("--cancel ends a drain at once", Exit.USAGE, "leave out --remove and --wait")
+        fail("--cancel stops a drain immediately", Exit.USAGE, "omit --remove and --wait")
     if remove and not yes:
-        typer.confirm(f"{node} can never come back under this name or with this data. Remove it?", abort=True, err=True)
+        typer.confirm(f"{node} can never rejoin with this name or data. Remove it?", abort=True, err=True)
     if cancel:
         answer = service.ask("delete", "nodes", node, "drain")
     else:
         answer = service.ask("post", "nodes", node, "decommission" if remove else "drain")
-    ordered(service, answer, wait)
+    report_started(service, answer, wait)
 
 
 @admin_command("10s")
 def rebalance(service: Service, wait: Wait = False) -> None:
-    """Distribute replicas and leaderships evenly over the nodes, also shards that were moved by hand."""
-    ordered(service, service.ask("post", "cluster", "rebalance"), wait)
+    """Spread replicas and leaders evenly across nodes.
+
+    This includes shards that were moved manually.
+
+    Examples:
+        flotta rebalance --wait
+    """
+    report_started(service, service.ask("post", "cluster", "rebalance"), wait)
 
 
 @admin_command("10s")
 def reshard(
     service: Service,
     shards: Annotated[int, Argument(metavar="SHARDS", min=1, help="The new number of shards.")],
-    name: Annotated[str, Option("--table", help="The table that is changed.")] = "default",
+    name: Annotated[str, Option("--table", metavar="NAME", help="Table to reshard.")] = "default",
     wait: Wait = False,
 ) -> None:
-    """Change the number of a table's shards while it serves. Shards split, merge, or first split and then merge."""
-    ordered(service, service.ask("post", "tables", name, "shards", body={"num_shards": shards}), wait)
+    """Change the number of shards in a table.
+
+    The table stays online. Its shards are split, merged, or first split and then merged.
+
+    Examples:
+        flotta reshard 16 --table orders --wait
+    """
+    report_started(service, service.ask("post", "tables", name, "shards", body={"num_shards": shards}), wait)
 
 
 @admin_command("10s")
@@ -204,7 +246,7 @@ def compact(
     service: Service,
     shards: Annotated[
         list[str] | None,
-        Argument(metavar="[SHARD]…", autocompletion=of_map("shards"), help="Only these shards. Default: all."),
+        Argument(metavar="[SHARD]...", autocompletion=of_map("shards"), help="Only these shards. Default: all."),
     ] = None,
     nodes: Annotated[
         list[str] | None,
@@ -217,28 +259,41 @@ def compact(
     ] = None,
     wait: Wait = False,
 ) -> None:
-    """Free the space of deleted, expired and replaced rows: nodes rewrite the files of their replicas."""
+    """Reclaim disk space.
+
+    Nodes rewrite the files of their replicas without deleted, expired and overwritten rows.
+
+    Examples:
+        flotta compact --wait
+        flotta compact shard-7 --node node-2
+    """
     service.ask("post", "ops", "compact", body={"target_shards": shards or [], "target_nodes": nodes or []})
     number = service.api.begun
     operation = service.ask("get", "ops", str(number)) if number is not None else None
-    message = "replicas are rewritten, one at a time on each node" if operation else "there is no replica to rewrite"
-    ordered(service, {"message": message, "operation": operation}, wait)
+    message = "compacting replicas, one at a time on each node" if operation else "there are no replicas to compact"
+    report_started(service, {"message": message, "operation": operation}, wait)
 
 
 @admin_command("5s")
 def ops(
     service: Service,
-    number: Annotated[int | None, Argument(metavar="[NUMBER]", min=1, help="Only this one.")] = None,
-    cancel: Annotated[bool, Option("--cancel", help="Cancel it.")] = False,
+    number: Annotated[int | None, Argument(metavar="[NUMBER]", min=1, help="Only this operation.")] = None,
+    cancel: Annotated[bool, Option("--cancel", help="Cancel the operation.")] = False,
     wait: Wait = False,
 ) -> None:
-    """List operations, or follow or cancel one."""
+    """List, follow or cancel long-running operations.
+
+    Examples:
+        flotta ops
+        flotta ops 12 --wait
+        flotta ops 12 --cancel
+    """
     if number is None and (cancel or wait):
-        fail("--cancel and --wait need the number of an operation", Exit.USAGE, "`flotta ops` lists them")
+        fail("--cancel and --wait need an operation number", Exit.USAGE, "`flotta ops` lists them")
     if cancel and wait:
-        fail("--cancel ends the operation, so there is nothing to --wait for", Exit.USAGE, "leave it out")
+        fail("--cancel stops the operation, so there is nothing to --wait for", Exit.USAGE, "omit --wait")
     if number is not None and cancel:
-        ordered(service, service.ask("post", "ops", str(number), "cancel"), wait=False)
+        report_started(service, service.ask("post", "ops", str(number), "cancel"), wait=False)
         return
     if number is not None and wait:
         _end(service, number)
@@ -249,7 +304,7 @@ def ops(
     shown = table("number", "what", "status", "done", "text", "by")
     for one in found:
         done = f"{one['steps_done']}/{one['steps_total']}"
-        text, by = one["outcome"] or one["text"], one.get("by", "")  # earlier releases do not tell who ordered it
+        text, by = one["outcome"] or one["text"], one.get("by", "")  # earlier releases do not report who requested it
         shown.add_row(str(one["id"]), one["operation"], coloured(one["status"]), done, text, by)
     out = console()
     out.print(shown)
@@ -259,11 +314,11 @@ def ops(
 
 
 def _waiting(number: int, reason: str) -> str:
-    return f"operation {number} cannot go on: {reason}"
+    return f"operation {number} is blocked: {reason}"
 
 
-def ordered(service: Service, answer: Any, wait: bool) -> None:
-    """Print what an order has begun. With `wait`, follow the operation to its end, and end the command with its
+def report_started(service: Service, answer: Any, wait: bool) -> None:
+    """Print what a request has started. With `wait`, follow the operation until it finishes, and exit with its
     outcome."""
     operation = answer["operation"]
     if wait and operation is not None:
@@ -286,7 +341,7 @@ def _how_to_cancel(operation: Any) -> str:
         return "; it cannot be cancelled"
     if operation["operation"] == "shard-count":
         return f"; {cancel} works while shards merge and no source is sealed; a split cannot be cancelled"
-    return f", end it with {cancel}"
+    return f", cancel it with {cancel}"
 
 
 def waited(service: Service, number: int) -> Any:
@@ -300,7 +355,7 @@ def waited(service: Service, number: int) -> Any:
             return _followed(service, number, progress, seen)
     except KeyboardInterrupt:
         end = _how_to_cancel(seen) if seen else ""
-        fail(f"operation {number} goes on", Exit.UNKNOWN, f"follow it with `flotta ops {number} --wait`{end}")
+        fail(f"operation {number} is still running", Exit.UNKNOWN, f"follow it with `flotta ops {number} --wait`{end}")
 
 
 def _followed(service: Service, number: int, progress: Progress, seen: dict[str, Any]) -> Any:
@@ -308,7 +363,7 @@ def _followed(service: Service, number: int, progress: Progress, seen: dict[str,
     for found in answers(service, "ops", str(number)):
         if found["status"] != "RUNNING":
             return found
-        reason = found.get("waits_for")  # earlier releases do not tell
+        reason = found.get("waits_for")  # earlier releases do not report it
         if reason and reason != seen.get("waits_for"):
             progress.console.print(_waiting(number, reason), soft_wrap=True)
         seen.update(found)

@@ -1,4 +1,4 @@
-"""`flotta recover --unsafe`: shards that lost their quorum for good continue from what is left of them.
+"""`flotta recover --unsafe`: shards that permanently lost their quorum continue from a surviving replica.
 
 `coordinators.py` does the same for the coordinators.
 """
@@ -19,7 +19,7 @@ from flotta.command_line.tables import coloured, console, table
 from flotta.errors import PreconditionFailedError
 
 COORDINATORS = "coordinators"  # given instead of a shard
-WHY = "writes that only the lost replicas had are gone for ever, acknowledged ones included"
+WHY = "writes that only the lost replicas had are permanently lost, even acknowledged ones"
 
 
 @admin_command("15s")
@@ -27,50 +27,57 @@ def recover(
     service: Service,
     shards: Annotated[
         list[str] | None,
-        Argument(
-            metavar="[SHARD]…", autocompletion=of_map("shards"), help="Such as shard-7; or the word coordinators."
-        ),
+        Argument(metavar="[SHARD]...", autocompletion=of_map("shards"), help="Shard IDs, or the word `coordinators`."),
     ] = None,
-    unsafe: Annotated[bool, Option("--unsafe", help=f"Needed: {WHY}.")] = False,
+    unsafe: Annotated[bool, Option("--unsafe", help=f"Accept that {WHY}.")] = False,
     node: Annotated[
         list[str] | None,
         Option(
             "--node",
             metavar="NODE",
             autocompletion=of_map("nodes"),
-            help="A node that is lost for good: recovers every shard that lost its quorum with it. May be repeated.",
+            help="Recover every shard that lost its quorum with this node. May be repeated.",
         ),
     ] = None,
     gone: Annotated[
         list[str] | None,
-        Option("--gone", metavar="COORDINATOR", help="A coordinator that is lost for good; may be repeated."),
+        Option("--gone", metavar="COORDINATOR", help="A permanently lost coordinator; may be repeated."),
     ] = None,
     replace: Annotated[
         str | None,
         Option(
             "--replace",
             metavar="COORDINATOR",
-            help="A single coordinator that is lost for good, while the others have a quorum. No data is lost.",
+            help="Replace one permanently lost coordinator while the others have a quorum. No data is lost.",
         ),
     ] = None,
-    dry_run: Annotated[bool, Option("--dry-run", help="Only say what would be done.")] = False,
-    yes: Annotated[bool, Option("--yes", "-y", help="Do not ask.")] = False,
+    dry_run: Annotated[bool, Option("--dry-run", help="Only show what would be done.")] = False,
+    yes: Annotated[bool, Option("--yes", "-y", help="Do not ask for confirmation.")] = False,
     wait: Wait = False,
 ) -> None:
-    """Let shards that lost their quorum for good continue from one surviving replica each. Writes that only the lost
-    replicas had are lost. Refused while a quorum is ALIVE, SUSPECT, or DEAD for less than `recover_after_ms` (1
-    minute). Replicas on nodes that are DEAD for longer are given up, even if the nodes are only switched off: start
-    them first.
+    """Recover shards or coordinators that lost quorum.
 
-    `recover coordinators` does the same for the coordinators; without --unsafe it changes nothing. `recover
-    coordinators --replace NAME` replaces a single lost one; without --yes it changes nothing.
+    Each shard that has permanently lost its quorum continues from one surviving replica. Writes that existed only on
+    the lost replicas are lost.
+
+    The command is refused while a quorum is ALIVE, SUSPECT, or has been DEAD for less than `recover_after_ms` (1
+    minute). Replicas on nodes that have been DEAD for longer are abandoned, even if the nodes are only powered off, so
+    start those nodes first.
+
+    `flotta recover coordinators` does the same for the coordinators, and changes nothing without --unsafe. With
+    --replace it replaces a single lost coordinator, and changes nothing without --yes.
+
+    Examples:
+        flotta recover shard-3 --dry-run
+        flotta recover --node node-2 --node node-3 --unsafe
+        flotta recover coordinators --replace coordinator-2
     """
     if shards and COORDINATORS in shards:
         if shards != [COORDINATORS] or node:
-            fail("the coordinators are recovered by themselves", Exit.USAGE, "leave out the shards and --node")
+            fail("the coordinators must be recovered separately", Exit.USAGE, "omit the shards and --node")
         if replace:
             if gone or unsafe:
-                fail("--replace loses nothing, and is for one", Exit.USAGE, "leave out --gone and --unsafe")
+                fail("--replace replaces one coordinator without data loss", Exit.USAGE, "omit --gone and --unsafe")
             replace_coordinator(service, replace, meant=yes and not dry_run)
             return
         meant = unsafe and not dry_run
@@ -80,12 +87,12 @@ def recover(
         fail(
             "--gone and --replace name lost coordinators",
             Exit.USAGE,
-            "`flotta recover coordinators` takes them; nodes are --node",
+            "use them with `flotta recover coordinators`; for storage nodes use --node",
         )
     if not unsafe and not dry_run:
-        fail(f"this needs --unsafe: {WHY}", Exit.USAGE, "bring the nodes back if you can; --dry-run says what is lost")
+        fail(f"this needs --unsafe: {WHY}", Exit.USAGE, "bring the nodes back if you can; --dry-run shows the loss")
     if not shards and not node:
-        fail("name the shards, or with --node the nodes that are lost", Exit.USAGE, "`flotta status` shows both")
+        fail("specify the shards, or the lost nodes with --node", Exit.USAGE, "`flotta status` shows both")
     _recover_shards(service, shards or [], node or [], dry_run=dry_run, yes=yes, wait=wait)
 
 
@@ -140,7 +147,7 @@ def _asked(service: Service, shard: str, *, dry_run: bool) -> dict[str, Any]:
 
 
 def _show(answers: list[dict[str, Any]]) -> None:
-    shown = table("shard", "goes on from", "log ends at", "what it means")
+    shown = table("shard", "survivor", "log ends at", "effect")
     for one in answers:
         if "refused" in one:
             shown.add_row(one["shard_id"], coloured("refused"), "", one["refused"])

@@ -27,12 +27,12 @@ from flotta.errors import FlottaError
 from flotta.models import Consistency, Entry
 
 Prefix = Annotated[str, Option("--prefix", "-p", metavar="KEY", help="Only keys with this prefix.")]
-Start = Annotated[str, Option("--start", metavar="KEY", help="Only keys from here on, this one included.")]
-End = Annotated[str, Option("--end", metavar="KEY", help="Only keys before this one.")]
-Limit = Annotated[int | None, Option("--limit", "-n", min=1, metavar="N", help="At most so many rows.")]
+Start = Annotated[str, Option("--start", metavar="KEY", help="Start of the range (inclusive).")]
+End = Annotated[str, Option("--end", metavar="KEY", help="End of the range (exclusive).")]
+Limit = Annotated[int | None, Option("--limit", "-n", min=1, metavar="N", help="Maximum number of rows.")]
 Token = Annotated[
     str,
-    Option("--token", metavar="TOKEN", help="Continue an earlier scan at the token that it printed."),
+    Option("--token", metavar="TOKEN", help="Resume a scan from the token it printed."),
 ]
 
 
@@ -43,21 +43,25 @@ def scan(
     limit: Limit = None,
     keys_only: Annotated[bool, Option("--keys-only", "-k", help="Print keys without values.")] = False,
     count: Annotated[bool, Option("--count", help="Print only the number of keys.")] = False,
-    reverse: Annotated[bool, Option("--reverse", help="The greatest key first.")] = False,
-    eventual: Annotated[bool, Option("--eventual", help="Any replica may answer; it may lag behind.")] = False,
+    reverse: Annotated[bool, Option("--reverse", help="Scan in descending key order.")] = False,
+    eventual: Annotated[bool, Option("--eventual", help="Read from any replica; may be stale.")] = False,
     token: Token = "",
     table: Table = DEFAULT_TABLE,
     gateway: Gateway = None,
     timeout: Timeout = "5s",
     json_: Json = False,
 ) -> None:
-    """Print the rows of a range in key order, one per line: key, tab, value. Without options: all rows of
-    `default`.
+    """List or count the rows in a key range.
 
-    --timeout applies to each page of rows. With --json each line is a JSON object.
+    Prints one row per line in key order: the key, a tab, and the value. With --json, each line is a JSON object. By
+    default it scans the whole table. --timeout applies to each page of rows.
+
+    Examples:
+        flotta scan --prefix user: --limit 10
+        flotta scan --table orders --count
     """
     if count and (keys_only or reverse or limit is not None or token):
-        fail("--count prints a number", Exit.USAGE, "leave out --keys-only, --reverse, --limit and --token")
+        fail("--count prints a number", Exit.USAGE, "omit --keys-only, --reverse, --limit and --token")
     where = find(gateway=gateway)
     consistency = Consistency.EVENTUAL if eventual else Consistency.STRONG
     low, high, begins = os.fsencode(start), os.fsencode(end), os.fsencode(prefix)
@@ -88,7 +92,8 @@ def scan(
         except FlottaError as error:
             if reached:
                 print(
-                    f"flotta: the printed rows are right; continue with --token {token_text(reached)}", file=sys.stderr
+                    f"flotta: the rows printed so far are valid; continue with --token {token_text(reached)}",
+                    file=sys.stderr,
                 )
             raise error
         except KeyboardInterrupt:

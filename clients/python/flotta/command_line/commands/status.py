@@ -20,18 +20,17 @@ from typer import Option
 
 from flotta.command_line.certificates import reasons
 from flotta.command_line.commands.keys import Gateway, Json, Timeout
-from flotta.command_line.mirror_status import with_told_mirrors
-from flotta.command_line.overview import gather
+from flotta.command_line.overview import gather, with_mirror_reports
 from flotta.command_line.support import CERTIFICATE_HINT, Exit, complete_from_map, duration_ms, fail, find, run
 from flotta.command_line.tables import coloured, console, joined, node_table, shard_table, table
 
 Coordinators = Annotated[
     str | None,
     Option(
-        "--coordinators", "-c", metavar="HOST:PORT,…", help="Coordinators to ask. Environment: FLOTTA_COORDINATORS."
+        "--coordinators", "-c", metavar="HOST:PORT,...", help="Coordinator addresses. Environment: FLOTTA_COORDINATORS."
     ),
 ]
-NO_MAP_HINT = "see `flotta status`; start a cluster with `flotta dev`, or name its coordinators with --coordinators"
+NO_MAP_HINT = "see `flotta status`; start a cluster with `flotta dev`, or specify one with --coordinators"
 TLS_HINT = "compare --tls-ca, --tls-cert and --tls-key with the TLS settings of these processes"
 SHARDS_SHOWN_MAX = 24
 """If there are more shards, `status` shows only those without a leader or in a change, and no more than this number."""
@@ -52,31 +51,42 @@ def status(
     timeout: Timeout = "2s",
     json_: Json = False,
 ) -> None:
-    """Show coordinators, gateways, nodes and shards, and the problems of the cluster.
+    """Show cluster health and any problems.
 
-    Exit code 0: no problem; 1: a problem, which is printed; 4: no answer.
+    Lists the coordinators, gateways, nodes and shards. Exit codes: 0 if the cluster is healthy, 1 if it has a problem,
+    4 if it is unreachable.
+
+    Examples:
+        flotta status
+        flotta status --coordinators db1:9001 --json
     """
     where = find(gateway=gateway, coordinators=coordinators)
     timeout_ms = duration_ms(timeout, "--timeout")
     work = gather(where.gateway, where.coordinators, timeout_ms, where.tls, has_token=bool(where.token))
-    overview = with_told_mirrors(run(work, where), where, timeout_ms)
+    overview = with_mirror_reports(run(work, where), where, timeout_ms)
     if json_:
         print(json.dumps(overview.as_json(), indent=2))
     elif overview.reachable:
         _print(overview, console())
     if not overview.reachable:
-        _fail_for_tls("nobody can be reached", (*overview.gateways, *overview.coordinators))
+        _fail_for_tls("the cluster is unreachable", (*overview.gateways, *overview.coordinators))
         fail(
-            f"nobody answers at gateway {', '.join(where.gateway)} (from {where.gateway_from}) or coordinators "
+            f"no response from gateway {', '.join(where.gateway)} (from {where.gateway_from}) or coordinators "
             f"{', '.join(where.coordinators)} (from {where.coordinators_from})",
             Exit.UNAVAILABLE,
-            "start a cluster with `flotta dev`, or name one with --gateway and --coordinators",
+            "start a cluster with `flotta dev`, or specify one with --gateway and --coordinators",
         )
     raise typer.Exit(Exit.NOT_FOUND if overview.problems else Exit.OK)
 
 
 def cluster(coordinators: Coordinators = None, timeout: Timeout = "2s", json_: Json = False) -> None:
-    """Show the cluster in numbers: its map, nodes and shards by state, and coordinators."""
+    """Show a summary of the cluster.
+
+    Prints the shard map version, the number of nodes and shards in each state, the coordinators, and any problems.
+
+    Examples:
+        flotta cluster
+    """
     found = _map(coordinators, timeout)
     facts = {
         "cluster_id": found.cluster_id,
@@ -107,7 +117,13 @@ def cluster(coordinators: Coordinators = None, timeout: Timeout = "2s", json_: J
 
 
 def nodes(coordinators: Coordinators = None, timeout: Timeout = "2s", json_: Json = False) -> None:
-    """List the storage nodes with their status, leaderships and replicas."""
+    """List the storage nodes.
+
+    Shows the status of each node, and how many shards it leads and replicates.
+
+    Examples:
+        flotta nodes
+    """
     found = _map(coordinators, timeout)
     if json_:
         print(json.dumps([asdict(node) for node in found.nodes], indent=2))
@@ -118,7 +134,12 @@ def nodes(coordinators: Coordinators = None, timeout: Timeout = "2s", json_: Jso
 def shards(
     node: OnNode = None, coordinators: Coordinators = None, timeout: Timeout = "2s", json_: Json = False
 ) -> None:
-    """List the shards, with their leaders and replicas."""
+    """List the shards with their leaders and replicas.
+
+    Examples:
+        flotta shards
+        flotta shards --node node-2
+    """
     found = _map(coordinators, timeout)
     if node is not None and node not in {one.node_id for one in found.nodes}:
         fail(f"there is no node {node!r}", Exit.NOT_FOUND, "`flotta nodes` lists them")
@@ -137,10 +158,10 @@ def _map(coordinators: str | None, timeout: str) -> Overview:
         if finding.kind == CLUSTERS_MIXED:
             fail(f"{where.coordinators_from}: {finding.text}", Exit.USAGE)
     if not found.has_map:
-        _fail_for_tls("no coordinator returns the shard map", found.coordinators)
+        _fail_for_tls("no coordinator returned the shard map", found.coordinators)
         states = ", ".join(f"{peer.address} {peer.state}" for peer in found.coordinators)
         fail(
-            f"no coordinator returns the shard map (addresses from {where.coordinators_from}): {states}",
+            f"no coordinator returned the shard map (addresses from {where.coordinators_from}): {states}",
             Exit.UNAVAILABLE,
             NO_MAP_HINT,
         )

@@ -19,31 +19,45 @@ from flotta._sync import table_admin
 from flotta._sync.calls import Calls
 from flotta.command_line.commands.keys import Gateway, Json, Timeout
 from flotta.command_line.gateway_calls import gateway_calls
+from flotta.command_line.help_pages import Group
 from flotta.command_line.support import Exit, fail
 from flotta.command_line.tables import console, shard_table, table
 
-LIST_HINT = "`flotta table list` shows the tables that there are"
+LIST_HINT = "`flotta table list` lists the existing tables"
 
 group = typer.Typer(
-    no_args_is_help=True, help="Create, list, show, set and drop tables: keyspaces with their own shards."
+    cls=Group,
+    help="""Create, inspect, change and drop tables.
+
+    A table is a keyspace with its own shards, replication factor and options.
+
+    Examples:
+        flotta table create orders --shards 4
+    """,
 )
-Name = Annotated[str, Argument(metavar="NAME", help="The table: 1 to 200 characters, without /.")]
+Name = Annotated[str, Argument(metavar="NAME", help="Table name: 1 to 200 characters, no slashes.")]
 
 
 @group.command()
 def create(
     name: Name,
-    shards: Annotated[int, Option("--shards", min=1, metavar="N", help="How many it begins with.")] = 1,
+    shards: Annotated[int, Option("--shards", min=1, metavar="N", help="Initial number of shards.")] = 1,
     replicas: Annotated[
         int | None,
-        Option("--replicas", min=1, metavar="N", help="Replicas per shard. Default: 3, or what the coordinators set."),
+        Option("--replicas", min=1, metavar="N", help="Replicas per shard. Default: the cluster's, normally 3."),
     ] = None,
-    tags: Annotated[bool, Option("--tags", help="The part of a key between { and } decides its shard.")] = False,
+    tags: Annotated[bool, Option("--tags", help="Shard by hash tag: the part of a key between { and }.")] = False,
     gateway: Gateway = None,
     timeout: Timeout = "30s",
     json_: Json = False,
 ) -> None:
-    """Create a table, and wait until it can be used."""
+    """Create a table.
+
+    Waits until the table is ready for use.
+
+    Examples:
+        flotta table create orders --shards 4
+    """
     with _calls(gateway, timeout) as calls:
         made = table_admin.create(calls, name, shards, replicas, tags, None)
     print(json.dumps(_facts(made.table) | {"message": made.message}, indent=2) if json_ else printable(made.message))
@@ -51,7 +65,11 @@ def create(
 
 @group.command("list")
 def list_(gateway: Gateway = None, timeout: Timeout = "5s", json_: Json = False) -> None:
-    """List the tables that you may read."""
+    """List the tables that you can read.
+
+    Examples:
+        flotta table list
+    """
     with _calls(gateway, timeout) as calls:
         found = table_admin.listed(calls, None)
     if json_:
@@ -65,7 +83,11 @@ def list_(gateway: Gateway = None, timeout: Timeout = "5s", json_: Json = False)
 
 @group.command()
 def show(name: Name, gateway: Gateway = None, timeout: Timeout = "5s", json_: Json = False) -> None:
-    """Show the shards of a table, with their leaders and replicas."""
+    """Show a table's shards, leaders and replicas.
+
+    Examples:
+        flotta table show orders
+    """
     with _calls(gateway, timeout) as calls:
         found = table_admin.described(calls, name, None)
     rows = tuple(shard_row(shard, is_lost=shard.shard_id in found.lost_shards) for shard in found.shards)
@@ -81,22 +103,28 @@ def show(name: Name, gateway: Gateway = None, timeout: Timeout = "5s", json_: Js
 def set_(
     name: Name,
     read_only: Annotated[
-        bool | None, Option("--read-only/--writable", help="Refuse or accept writes.", show_default=False)
+        bool | None, Option("--read-only/--writable", help="Reject or accept writes.", show_default=False)
     ] = None,
     value_bytes_max: Annotated[
         int | None,
-        Option("--value-bytes-max", min=0, metavar="N", help="The largest value; 0: the limit of the nodes."),
+        Option("--value-bytes-max", min=0, metavar="N", help="Max value size; 0 uses the nodes' limit."),
     ] = None,
     yes: Annotated[
-        bool, Option("--yes", "-y", help="Do not ask, also if the table has moved to another cluster.")
+        bool, Option("--yes", "-y", help="Do not ask, even if the table has moved to another cluster.")
     ] = False,
     gateway: Gateway = None,
     timeout: Timeout = "30s",
     json_: Json = False,
 ) -> None:
-    """Change the options of a table, and wait until its live nodes enforce them."""
+    """Change the options of a table.
+
+    Waits until the table's live nodes enforce the new options.
+
+    Examples:
+        flotta table set orders --read-only
+    """
     if read_only is None and value_bytes_max is None:
-        fail("nothing is to be changed", Exit.USAGE, "name an option: `flotta table set --help` shows them")
+        fail("no change was specified", Exit.USAGE, "`flotta table set --help` lists the options")
     with _calls(gateway, timeout) as calls:
         if read_only is False and not yes:
             _ask_if_moved(table_admin.described(calls, name, None))
@@ -107,16 +135,20 @@ def set_(
 @group.command()
 def drop(
     name: Name,
-    yes: Annotated[bool, Option("--yes", "-y", help="Do not ask whether this is meant.")] = False,
+    yes: Annotated[bool, Option("--yes", "-y", help="Do not ask for confirmation.")] = False,
     gateway: Gateway = None,
     timeout: Timeout = "30s",
     json_: Json = False,
 ) -> None:
-    """Delete a table with all its rows."""
+    """Delete a table and all its rows.
+
+    Examples:
+        flotta table drop orders
+    """
     if not yes:
         if not is_terminal():
-            fail("no terminal to confirm this in, so nothing was done", Exit.USAGE, "add --yes to drop it unasked")
-        typer.confirm(f"All rows of {printable(name)} will be gone for good. Drop it?", abort=True, err=True)
+            fail("cannot confirm without a terminal, so nothing was done", Exit.USAGE, "add --yes to skip the prompt")
+        typer.confirm(f"This permanently deletes all rows of {printable(name)}. Drop it?", abort=True, err=True)
     with _calls(gateway, timeout) as calls:
         table_admin.drop(calls, name, None)
     print(json.dumps({"name": name, "dropped": True}) if json_ else f"{printable(name)} is dropped")
@@ -126,14 +158,18 @@ def _ask_if_moved(found: pb.Table) -> None:
     """End the command unless the table is still the one to write to, or the user knows better."""
     if not found.options.moved_to:
         return
-    text = f"{printable(found.name)} has moved to cluster {found.options.moved_to}, and nothing merges two tables"
+    text = f"{printable(found.name)} has moved to cluster {found.options.moved_to}, and the two tables cannot be merged"
     if not is_terminal():
         fail(
             f"{text}, so nothing was done",
             Exit.USAGE,
-            "add --yes if that cluster has not taken it over, or is given up",
+            "add --yes if that cluster never took it over or has been abandoned",
         )
-    typer.confirm(f"{text}. Has that cluster not taken it over, or is it given up?", abort=True, err=True)
+    typer.confirm(
+        f"{text}. Continue only if that cluster never took it over or has been abandoned. Continue?",
+        abort=True,
+        err=True,
+    )
 
 
 def is_terminal() -> bool:
@@ -142,7 +178,7 @@ def is_terminal() -> bool:
 
 
 def _calls(gateway: str | None, timeout: str) -> AbstractContextManager[Calls]:
-    return gateway_calls(gateway, timeout, f"it may have been done, or be under way: {LIST_HINT}", LIST_HINT)
+    return gateway_calls(gateway, timeout, f"it may have completed or still be in progress: {LIST_HINT}", LIST_HINT)
 
 
 def _replicas(found: pb.Table) -> str:

@@ -20,13 +20,13 @@ from flotta.bulk.text_lines import encoding_of
 from flotta.command_line.commands.keys import Gateway, Json, Table, Timeout
 from flotta.command_line.gateway_calls import gateway_calls
 from flotta.command_line.support import Exit, as_json, fail
-from flotta.command_line.txn_files import in_words_of_the_file, txn_of
+from flotta.command_line.txn_files import txn_of, with_file_field_names
 from flotta.errors import InvalidArgumentError, PreconditionFailedError
 
 BYTES_MAX = 128 << 20  # enough for 17 MiB of values with every byte written as \u0000
-FILE_HINT = 'write for example {"if": [{"key": "a", "exists": false}], "then": [{"put": "a", "value": "1"}]}'
-UNKNOWN_HINT = "all of it may have been done, or nothing: read a key that it writes before you repeat it"
-CONDITION_HINT = "nothing was done; change what the message names"
+FILE_HINT = 'for example: {"if": [{"key": "a", "exists": false}], "then": [{"put": "a", "value": "1"}]}'
+UNKNOWN_HINT = "the transaction may or may not have committed: read a key that it writes before retrying"
+CONDITION_HINT = "nothing was done; correct the problem above"
 
 
 def txn(
@@ -36,10 +36,20 @@ def txn(
     timeout: Timeout = "5s",
     json_: Json = False,
 ) -> None:
-    """Read and change several keys of one shard atomically, if the conditions in the file hold.
+    """Run an atomic transaction from a JSON file.
 
-    The JSON object has conditions under "if", and steps under "then" and "else". Exit code 3: a condition did not hold,
-    and the steps under "else" were carried out.
+    The file is a JSON object with conditions under "if" and steps under "then" and "else". All keys must be in the same
+    shard. If a condition is false, the "else" steps run and the exit code is 3.
+
+    A condition has a "key" and one of "exists", "version" and "value". The steps are "get", "put", "delete", "add" and
+    "touch".
+
+    The relations "greater" and "less" compare versions as numbers, but values byte by byte, so "9" is greater than
+    "10". To compare non-negative numbers stored as values, pad them with zeros to the same length.
+
+    Examples:
+        flotta txn transfer.json --table accounts
+        echo '{"then": [{"add": "hits"}]}' | flotta txn -
     """
     try:
         transaction = txn_of(_text_of(source))
@@ -49,18 +59,18 @@ def txn(
         try:
             done = commit(calls.of_table(table_name(table)), transaction, calls.attempts(None))
         except (InvalidArgumentError, PreconditionFailedError) as error:  # not Exit.CONDITION: that is for `else`
-            raise InvalidArgumentError(in_words_of_the_file(str(error))) from error
+            raise InvalidArgumentError(with_file_field_names(str(error))) from error
     steps = transaction.success if done.succeeded else transaction.failure
     results = [_facts(step, result) for step, result in zip(steps, done.results, strict=True)]
     if json_:
         print(json.dumps({"succeeded": done.succeeded, "version": done.version, "results": results}))
     else:
         for step, result in zip(steps, done.results, strict=True):
-            _tell(step, result)
+            _print_result(step, result)
         if done.version:
             print(f"version {done.version}")
     if not done.succeeded:
-        outcome = "the steps under else were done" if steps else "nothing was done"
+        outcome = "the else steps were run" if steps else "nothing was done"
         fail(f"a condition did not hold; {outcome}", Exit.CONDITION)
 
 
@@ -80,7 +90,7 @@ def _text_of(source: Path) -> str:
         return data.decode(encoding)
     except UnicodeDecodeError as error:
         name = encoding.removesuffix("-sig").upper()
-        raise BadInput(f"the bytes from {error.start} on are not {name}: save the file as UTF-8") from error
+        raise BadInput(f"it is not valid {name} at byte {error.start}: save the file as UTF-8") from error
 
 
 def _facts(step: pb.Step, result: pb.StepResult) -> dict[str, Any]:
@@ -93,13 +103,13 @@ def _facts(step: pb.Step, result: pb.StepResult) -> dict[str, Any]:
     return {} if kind == "put" else {"count": result.count}
 
 
-def _tell(step: pb.Step, result: pb.StepResult) -> None:
+def _print_result(step: pb.Step, result: pb.StepResult) -> None:
     """Print the results of a step; rows look as in `flotta scan`."""
     kind = step.WhichOneof("step")
     if kind == "get":
         for row in result.rows:
             print(f"{on_a_line(row.key)}\t{on_a_line(row.value)}")
         if result.more:
-            print(f"flotta: there are more rows than these from {shown(step.get.key)} on", file=sys.stderr)
+            print(f"flotta: more rows match {shown(step.get.key)} than were printed", file=sys.stderr)
     elif kind == "add":
         print(f"{on_a_line(step.add.key)}\t{result.number}")

@@ -43,13 +43,11 @@ POLL_MS = 250  # how often a wait checks that the reader is still there
 GRACE_S = 1.0  # after a signal, the reader has this long to take the rest of a change
 ATOMIC_BYTES = getattr(select, "PIPE_BUF", 512)  # a writable pipe takes this much at once, without blocking
 
-Prefix = Annotated[str, Argument(metavar="[PREFIX]", help="Only keys that begin so.")]
-After = Annotated[
-    str | None, Option("--after", metavar="TOKEN", help="Continue an earlier watch at the token that it printed.")
-]
-Present = Annotated[bool, Option("--present", help="Print the rows that are there first.")]
+Prefix = Annotated[str, Argument(metavar="[PREFIX]", help="Only keys with this prefix.")]
+After = Annotated[str | None, Option("--after", metavar="TOKEN", help="Resume a watch from the token it printed.")]
+Present = Annotated[bool, Option("--present", help="Print the existing rows first.")]
 Count = Annotated[
-    int | None, Option("--count", "-n", min=1, metavar="N", help="End after N changes; present rows do not count.")
+    int | None, Option("--count", "-n", min=1, metavar="N", help="Exit after N changes, not counting existing rows.")
 ]
 
 
@@ -63,21 +61,26 @@ def watch(
     timeout: Timeout = "5s",
     json_: Json = False,
 ) -> None:
-    """Print the changes of keys as they happen, until Ctrl-C.
+    """Stream changes to keys as they happen.
 
-    A line has the word put, the key and the value, or delete and the key, or clear and the range of keys that was
-    deleted, with tabs between them. With --json each line is one change, which may have many rows, and the token to
-    continue behind it. With --json and --present, a line without rows follows the rows that are there, and has the
-    first token.
+    Runs until Ctrl-C. Each line has tab-separated fields: `put` with the key and value, `delete` with the key, or
+    `clear` with a deleted key range.
 
-    --timeout is for the first answer. If the connection is lost later, the watch goes on at the next gateway that
-    answers. If it had told only some of the present rows, it prints a clear, and tells them all anew. Exit code 3: the
-    cluster cannot tell all changes.
+    With --json, each line is one change, which may cover many rows, and includes the token to resume after it. With
+    both --json and --present, the existing rows are followed by a line that has no rows and carries the first token.
+
+    --timeout applies to the first response. If the connection is lost later, the watch resumes on the next gateway that
+    responds. If only some of the existing rows were printed by then, it prints a `clear` and then all of them again.
+    Exits with code 3 if the cluster can no longer deliver every change.
+
+    Examples:
+        flotta watch order: --table orders
+        flotta watch deploy:state --present --json
     """
     where = find(gateway=gateway)
     if after == "":  # as from a variable that was never set; the changes since then would be missing
-        hint = "leave it out to watch from now on, or begin with --present"
-        fail("--after is empty; a watch has no token before it has printed all present rows", Exit.USAGE, hint)
+        hint = "omit it to watch from now on, or start with --present"
+        fail("--after is empty; a watch has no token until it has printed all existing rows", Exit.USAGE, hint)
     token = None if after is None else token_bytes(after, "--after")
     with (
         _Signals() as signals,
@@ -92,7 +95,7 @@ def watch(
             pass
         except CompactedError as error:
             printer.token = b""
-            hint = "changes are missing: read the rows anew with --present, or leave out --after"
+            hint = "changes are missing: read the rows again with --present, or omit --after"
             fail(str(error), Exit.CONDITION, hint)
         finally:
             if printer.token:

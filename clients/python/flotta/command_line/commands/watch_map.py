@@ -22,13 +22,17 @@ from flotta.command_line.support import find, run
 from flotta.command_line.tables import console
 from flotta.errors import InvalidArgumentError, UnavailableError
 
-Count = Annotated[int | None, Option("--count", "-n", min=1, metavar="N", help="End after N updates of the map.")]
+Count = Annotated[int | None, Option("--count", "-n", min=1, metavar="N", help="Exit after N map updates.")]
 
 
 def watch_map(count: Count = None, coordinators: Coordinators = None, json_: Json = False) -> None:
-    """Show changes of the shard map as they happen, until Ctrl-C. Quick changes may come as one.
+    """Stream changes to the shard map.
 
-    With --json each line has the number of a version, and how nodes and shards changed since the line before.
+    Runs until Ctrl-C. Changes in quick succession may be combined. With --json, each line has a map version and the
+    changes to nodes and shards since the previous line.
+
+    Examples:
+        flotta watch-map
     """
     where = find(coordinators=coordinators)
     with contextlib.suppress(KeyboardInterrupt):
@@ -46,14 +50,16 @@ async def _follow(where: Endpoints, count: int | None, json_: bool) -> None:
             if watch.mixed:
                 raise InvalidArgumentError(f"{where.coordinators_from}: {watch.mixed}")
             source = f"(addresses from {where.coordinators_from})"
-            raise UnavailableError(f"no coordinator answers {source}: {watch.trouble}")
+            raise UnavailableError(f"no coordinator responded {source}: {watch.trouble}")
         if watch.current.version:
             news.get_nowait()
         found = watch.current
         if json_:
             print(json.dumps({"map_version": found.version, "changes": []}), flush=True)
         else:
-            console().print(f"map {found.version}: {len(found.nodes)} nodes, {len(found.shards)} shards; now waiting")
+            console().print(
+                f"map {found.version}: {len(found.nodes)} nodes, {len(found.shards)} shards; waiting for changes"
+            )
         await watch.start()
         while count is None or count > 0:
             _show_changes(*await news.get(), json_)
@@ -72,4 +78,4 @@ def _show_changes(before: ShardMap, after: ShardMap, json_: bool) -> None:
     for one in found or ():
         out.print(f"map {after.version}: {f'{one.kind} {one.subject}'.strip()}: {one.text}", soft_wrap=True)
     if not found:
-        out.print(f"map {after.version}: no change of a node or shard")
+        out.print(f"map {after.version}: no node or shard changed")

@@ -2,9 +2,8 @@
 
 Example: a long number such as a bar code becomes 4.00638E+12, so several keys become one.
 
-In a column with an empty cell, pandas turns 5 into 5.0. `whole_number` reads that as 5. `doubt` reports it only for
-keys with three or more digits before the point, because shorter ones are often versions. It never reports it for
-values.
+In a column with an empty cell, pandas turns 5 into 5.0. `whole_number` reads that as 5. `is_float_key` detects it
+only with three or more digits before the point, because shorter keys are often versions.
 """
 
 from __future__ import annotations
@@ -17,21 +16,16 @@ _FLOAT = re.compile(r"\d{3,}\.0")  # shorter ones are often versions, such as 1.
 _WHOLE = re.compile(r"\s*(\d{1,19})(?:[.,]0{1,2})?\s*", re.ASCII)  # three zeros would be thousands
 
 
-def is_destroyed(text: str) -> bool:
+def is_mangled(text: str) -> bool:
     """Whether a spreadsheet may have put this text in place of another."""
     if "+" not in text and not text.startswith("#"):  # the usual case, decided without the slow patterns
         return False
     return bool(_ROUNDED.fullmatch(text) or _FAILED.fullmatch(text))
 
 
-def doubt(key: str, value: str) -> str:
-    """Why another program may have changed the row. Empty: there is no sign of that. A destroyed key is not looked for:
-    the caller refuses it before, with `is_destroyed`."""
-    if key.endswith(".0") and _FLOAT.fullmatch(key):
-        return f"key is {key!r}; if it was {key[:-2]!r}, read the file as text with pandas"
-    if is_destroyed(value):
-        return f"value is {value!r}; a spreadsheet may have changed it"
-    return ""
+def is_float_key(key: str) -> bool:
+    """Whether pandas may have added `.0` to this key."""
+    return key.endswith(".0") and bool(_FLOAT.fullmatch(key))
 
 
 def whole_number(text: str) -> int | None:

@@ -1,0 +1,142 @@
+"""Renders `--help` from the docstrings of the commands. docs/command-reference.md is generated from the same parts.
+
+A docstring has a one-line summary, then any number of paragraphs, then `Examples:` with one command per line.
+Paragraphs are rewrapped for the terminal; examples are printed verbatim.
+
+Typer's own renderers either keep the line breaks of docstrings or split flags at their hyphens, and their layout
+differs between the supported versions. Context and parameter types are `Any` because only some of those versions use
+the `click` package.
+"""
+
+from __future__ import annotations
+
+import inspect
+import shutil
+import textwrap
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+import typer
+from typer.core import TyperCommand, TyperGroup
+
+from flotta.command_line.support import Exit
+
+WIDTH_MIN, WIDTH_MAX = 40, 100
+MEANING_WIDTH_MIN = 40
+"""If less than this is left next to the names in a list, each description goes below its name."""
+
+Entry = tuple[str, str]
+"""A command, argument or option, and its description."""
+
+
+@dataclass(frozen=True, slots=True)
+class Description:
+    summary: str
+    paragraphs: list[str]
+    examples: list[str]
+
+
+def description(command: Any) -> Description:
+    text, _, examples = inspect.cleandoc(command.help or "").partition("\nExamples:\n")
+    summary, *paragraphs = (" ".join(part.split()) for part in text.strip().split("\n\n"))
+    return Description(summary, paragraphs, textwrap.dedent(examples).splitlines())
+
+
+def usage(path: str, command: Any) -> str:
+    rest = ["COMMAND [ARGS]..."] if isinstance(command, TyperGroup) else [name for name, _ in arguments(command)]
+    return " ".join([path, "[OPTIONS]", *rest])
+
+
+def arguments(command: Any) -> list[Entry]:
+    given = (param for param in command.params if param.param_type_name == "argument")
+    return [(param.metavar or param.name.upper(), param.help or "") for param in given]
+
+
+def options(command: Any) -> list[Any]:
+    return [param for param in command.params if param.param_type_name == "option" and not param.hidden]
+
+
+def option_entry(option: Any, *, with_default: bool = True) -> Entry:
+    names = ", ".join(sorted([*option.opts, *option.secondary_opts], key=len, reverse=True))
+    value = "" if option.is_flag else f" {option.metavar or 'VALUE'}"
+    variable = f" Environment: {option.envvar}." if option.envvar else ""
+    default = f" Default: {default_of(option)}." if with_default and default_of(option) else ""
+    return f"{names}{value}", f"{option.help or ''}{variable}{default}"
+
+
+def default_of(option: Any) -> str:
+    """The default value as text, or an empty string if there is none worth showing."""
+    return "" if option.is_flag or not option.default else str(option.default)
+
+
+def page(ctx: Any, *, brief: bool = False) -> str:
+    """The help of the context's command. `brief`: only the list of subcommands, and where to read more."""
+    command, path = ctx.command, ctx.command_path
+    width = max(WIDTH_MIN, min(shutil.get_terminal_size().columns, WIDTH_MAX)) - 1
+    about = description(command)
+    head = [*_wrap(about.summary, width), *_wrap(f"Usage: {usage(path, command)}", width, hanging="    ")]
+    blocks = [head]
+    if not brief:
+        blocks += [_wrap(text, width) for text in about.paragraphs]
+    if isinstance(command, TyperGroup):
+        blocks.append(list(_subcommands(command, width)))
+    if not brief:
+        for title, entries in (("Arguments", arguments(command)), ("Options", [*map(option_entry, options(command))])):
+            if entries:
+                blocks.append([_heading(title), *_listed(entries, width, max(len(name) for name, _ in entries))])
+        if about.examples:
+            blocks.append([_heading("Examples"), *(f"  {line}" for line in about.examples)])
+    if isinstance(command, TyperGroup):
+        more = f", or `{path} --help-all` for global options (TLS, config file, version, shell completion)"
+        blocks.append(_wrap(f"Run `{path} COMMAND --help` for details and examples{more if brief else ''}.", width))
+    return "\n\n".join("\n".join(block) for block in blocks)
+
+
+def _subcommands(group: TyperGroup, width: int) -> Iterator[str]:
+    sections: dict[str, list[Entry]] = {}
+    for name, command in group.commands.items():
+        panel = getattr(command, "rich_help_panel", None)
+        title = panel if isinstance(panel, str) else "Commands"
+        sections.setdefault(title, []).append((name, description(command).summary))
+    for title, entries in sections.items():
+        yield _heading(title)
+        yield from _listed(entries, width, max(map(len, group.commands)))
+
+
+def _listed(entries: Sequence[Entry], width: int, name_width: int) -> Iterator[str]:
+    indent = " " * (name_width + 4)
+    for name, meaning in entries:
+        if width - len(indent) < MEANING_WIDTH_MIN:
+            yield f"  {name}"
+            yield from _wrap(meaning, width, " " * 6, " " * 6)
+        else:
+            yield from _wrap(meaning, width, f"  {name}".ljust(len(indent)), indent) or [f"  {name}"]
+
+
+def _wrap(text: str, width: int, first: str = "", hanging: str = "") -> list[str]:
+    return textwrap.wrap(
+        text, width, initial_indent=first, subsequent_indent=hanging, break_on_hyphens=False, break_long_words=False
+    )
+
+
+def _heading(title: str) -> str:
+    return typer.style(f"{title}:", bold=True)  # `echo` strips the style unless it writes to a terminal
+
+
+class Command(TyperCommand):
+    def format_help(self, ctx: Any, formatter: Any) -> None:
+        formatter.write(page(ctx))
+
+
+class Group(TyperGroup):
+    def format_help(self, ctx: Any, formatter: Any) -> None:
+        formatter.write(page(ctx, brief=ctx.parent is None))
+
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        """Without a subcommand, print the help to standard output, where a pager can read it."""
+        if not args and not ctx.resilient_parsing:
+            typer.echo(ctx.get_help())
+            raise typer.Exit(Exit.USAGE)
+        parsed: list[str] = super().parse_args(ctx, args)
+        return parsed
