@@ -114,6 +114,7 @@ def test_a_row_that_may_be_meant_as_it_is_has_a_warning() -> None:
         ("key;value\n\u00a0tea;1\n", r"key '\xa0tea' starts or ends with white space"),
         ('{"key": "tea\\r", "value": "1"}', r"key 'tea\r' starts or ends with white space"),
         ('key,value\n"tea", "green"\n', "keeps its quotes and the space before them"),
+        ("key,value\ncafe\u0301,1\n", "is not in Unicode form NFC"),
         ("key,value\ntea, green\n", "value ' green' starts with white space"),
         ("key,value,ttl_ms\ntea,3,75\n", "ttl_ms is 75, so the row expires in less than a second; if these are the"),
         ("key,value,ttl_ms\ntea,3,00\n", "the expiry is '00'; if these are the decimals"),

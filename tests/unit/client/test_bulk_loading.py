@@ -145,7 +145,7 @@ def test_if_absent_holds_after_an_interruption(desk: Desk, hours: int) -> None:
     if hours:
         desk.gateway.outcomes.clear()
         desk.now_ms += hours * HOUR_MS
-    with pytest.raises(UnusableJournal, match="begun with --if-absent"):
+    with pytest.raises(UnusableJournal, match="started with --if-absent"):
         desk.load(table(10))
     done = desk.load(table(10), if_absent=True)
     assert (desk.values(), done.skipped) == (expected(10) | {"k05": "newer"}, 1)

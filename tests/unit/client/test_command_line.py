@@ -175,7 +175,7 @@ async def test_a_value_that_is_too_long_is_refused_wherever_it_comes_from(
         (("put", "k", "--file", "/no/such/file"), "/no/such/file: No such file"),
         (("put", "k", "v", "--ttl", "soon"), "'soon' is not a duration"),
         (("put", "k", "v", "--ttl", "0"), "'0' is not a duration"),
-        (("put", "k", "v", "--if-absent", "--if-version", "1"), "contradict"),
+        (("put", "k", "v", "--if-absent", "--if-version", "1"), "mutually exclusive"),
         (("get", "k", "--raw", "--json"), "--raw prints only the value"),
         (("get", "k", "--gateway", "localhost:x"), "--gateway: 'localhost:x' is not an address; write"),
         (("get", "k", "--gateway", "localhost:99999"), "is not an address"),

@@ -93,7 +93,7 @@ def test_why_a_shard(flotta_cli: Run, admin: FakeAdmin, shard_id: str) -> None:
         f"{shard_id} is DEGRADED",
         "now: node-2 is [DEAD]",
         "next: in 4 minutes it is replaced",
-        "silent           credential ann",
+        "silent  credential ann",
         "! 2 shards lost",
     ):
         assert words in ended.stdout

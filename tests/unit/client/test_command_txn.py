@@ -98,6 +98,8 @@ def test_whole_numbers_may_be_written_as_floats() -> None:
         ('{"then": [{"touch": "a", "ttl_ms": "500"}]}', 'then[0]: ttl_ms is the string "500"'),
         ('{"if": [{"key": "a", "version": "7"}]}', "to 9223372036854775807, without quotes"),
         ('{"then": [{"get": "a", "prefix": "true"}]}', "it must be true or false, without quotes"),
+        (" \n", "the input is empty"),
+        ("```json\n{}\n```", "remove the Markdown code fence"),
         ('// pay\n{"then": [{"get": "a"}]}', "JSON does not allow comments"),
         ('{"then": [{"get": "a"},\n]}', "remove the trailing comma"),
         ("{\u201cthen\u201d: []}", "need straight double quotes"),

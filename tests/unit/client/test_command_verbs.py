@@ -10,6 +10,7 @@ import pytest
 import typer
 from built_command_line import command_line
 from fake_admin import FakeAdmin
+from flotta.command_line.help_pages import description
 from flotta.command_line.support import Exit
 from typer.testing import CliRunner
 
@@ -123,7 +124,7 @@ def test_the_verbs_are_there() -> None:
 def test_every_verb_speaks_json_and_ends_in_time(verb: str) -> None:
     assert "--json" in flags(verb)
     assert verb in ENDLESS or "--timeout" in flags(verb)
-    assert (COMMANDS[verb].help or "").strip().endswith("."), "its help is a sentence"
+    assert description(COMMANDS[verb]).summary.endswith("."), "its help is a sentence"
 
 
 @pytest.mark.parametrize("json_", [(), ("--json",)])

@@ -252,9 +252,9 @@ def test_printed_config_is_utf8_in_any_locale(monkeypatch: pytest.MonkeyPatch, e
     written = io.BytesIO()
     monkeypatch.setattr(sys, "stdout", io.TextIOWrapper(written, encoding, write_through=True))
     with pytest.raises(SystemExit) as caught:
-        parse_args(Demo, ["--tls-server-name", "m\u00e1laga.test", "--print-config"])
+        parse_args(Demo, ["--internal-token-file", "m\u00e1laga", "--print-config"])
     assert caught.value.code == 0
-    assert tomllib.loads(written.getvalue().decode("utf-8"))["tls_server_name"] == "m\u00e1laga.test"
+    assert tomllib.loads(written.getvalue().decode("utf-8"))["internal_token_file"] == "m\u00e1laga"
 
 
 def test_printed_config_can_be_loaded_again(

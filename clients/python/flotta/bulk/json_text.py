@@ -18,6 +18,10 @@ def parsed(text: str) -> Any:
 def syntax_hint(error: json.JSONDecodeError) -> str:
     """The likely cause of a syntax error, to append to its message. Empty if it is not a common mistake."""
     before, rest = error.doc[: error.pos].rstrip(), error.doc[error.pos :]
+    if not before and not rest:
+        return "; the input is empty"
+    if rest.startswith("```"):
+        return "; remove the Markdown code fence"
     if rest.startswith(("//", "/*", "#")):
         return "; JSON does not allow comments"
     if rest.startswith(("'", "\u2018", "\u2019", "\u201c", "\u201d", "\u201e")):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import unicodedata
 from collections import Counter
 from collections.abc import Iterator
 from typing import Final
@@ -14,7 +15,7 @@ TIMESTAMP_MS_LOW, TIMESTAMP_MS_HIGH = 10**11, 10**14
 """The years 1973 and 5138. Any current time in seconds is below this range, and in microseconds above it."""
 TTL_MS_HIGH: Final = 10**12
 """Over 31 years: this is a timestamp."""
-_INVISIBLE: Final = "\ufeff\u200b"  # not white space to `str.isspace`
+_INVISIBLE: Final = "\ufeff\u200b\0"  # not white space to `str.isspace`
 _COMMA_ADVICE: Final = "; if these are the decimals of the value, put the value in quotes"
 
 RowWarning = tuple[str, str]
@@ -24,6 +25,9 @@ RowWarning = tuple[str, str]
 def key_warnings(key: str) -> Iterator[RowWarning]:
     if key and any(end.isspace() or end in _INVISIBLE for end in (key[0], key[-1])):
         yield "key-space", f"key {_excerpt(key)} starts or ends with white space, which becomes part of the key"
+    if not key.isascii() and not unicodedata.is_normalized("NFC", key):
+        text = "is not in Unicode form NFC, so the same text typed on a keyboard may not match it"
+        yield "key-form", f"key {_excerpt(key)} {text}"
 
 
 def expiry_warnings(ttl_ms: int, expire_time_ms: int, *, is_csv: bool) -> Iterator[RowWarning]:

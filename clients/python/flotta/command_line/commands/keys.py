@@ -17,7 +17,7 @@ Gateway = Annotated[
     str | None,
     Option("--gateway", "-g", metavar="HOST:PORT,...", help="Gateway addresses. Environment: FLOTTA_GATEWAY."),
 ]
-Timeout = Annotated[str, Option("--timeout", metavar="TIME", help="Request timeout, e.g. 500ms or 5s.")]
+Timeout = Annotated[str, Option("--timeout", metavar="TIME", help="How long to wait, e.g. 500ms or 5s.")]
 Json = Annotated[bool, Option("--json", help="Print JSON.")]
 Table = Annotated[str, Option("--table", metavar="NAME", help="Table to use.")]
 Key = Annotated[str, Argument(metavar="KEY", help="The key: 1 to 1024 bytes.")]
