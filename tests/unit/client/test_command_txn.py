@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from built_command_line import command_line
 from flotta.bulk.fields import BadInput
-from flotta.command_line.txn_files import with_file_field_names, txn_of
+from flotta.command_line.txn_files import txn_of, with_file_field_names
 from flotta_proto.flotta.txn_pb2 import AddStep, Compare, DeleteStep, GetStep, PutStep, Step, TouchStep, Txn
 from typer.testing import CliRunner
 

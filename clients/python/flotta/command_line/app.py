@@ -85,7 +85,7 @@ SECTIONS = {
 }
 """The sections of `flotta --help`, with the module and function (or group of functions) of each command."""
 ENTRY_POINT_SECTION = "Cluster"
-VERBS = {verb for commands in SECTIONS.values() for verb in commands}
+VERBS = {verb: place for commands in SECTIONS.values() for verb, place in commands.items()}
 
 
 def _version(asked: bool) -> None:
@@ -182,5 +182,5 @@ class _Root(Group):
 
     def __init__(self, **given: Any) -> None:
         super().__init__(**given)
-        order = [verb for commands in SECTIONS.values() for verb in commands if verb in self.commands]
+        order = [verb for verb in VERBS if verb in self.commands]
         self.commands = {verb: self.commands[verb] for verb in (*order, *self.commands)}

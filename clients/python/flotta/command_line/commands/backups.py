@@ -58,7 +58,7 @@ def backup(
         body["format"] = format_
     if keep is not None:  # earlier releases refuse it
         if keep.strip().isdecimal():  # seconds elsewhere, which would remove nearly all backups
-            fail(f"--keep {keep!r} needs a unit, because it deletes backups", Exit.USAGE, "for example: 7d")
+            fail(f"--keep {keep!r} needs a unit", Exit.USAGE, "for example: 7d")
         body["keep_ms"] = duration_ms(keep, "--keep")
     if confirm_keep:
         if keep is None:
