@@ -69,7 +69,7 @@ def backup(
 
 @admin_command(
     "60s",
-    "nothing was done; `flotta restore --help` explains DIRECTORY, --table and --as; `flotta ops` shows running operations",
+    "nothing was done; `flotta restore --help` explains DIRECTORY, --table and --as; `flotta ops` lists operations",
 )
 def restore(
     service: Service,
