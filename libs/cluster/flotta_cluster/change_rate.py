@@ -1,6 +1,6 @@
 """Whether watched shards change so fast that watchers should get many changes together. Pure.
 
-Telling each change at once costs more than telling many together. While changes are few, that cost does not matter, and
+Delivering each change at once costs more than batching. While changes are few, that cost does not matter, and
 watchers hear of each at once. Example: a program puts a key, waits until another program has seen it, and then puts the
 next one.
 """

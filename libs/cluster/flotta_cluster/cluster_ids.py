@@ -33,7 +33,7 @@ def wrong_cluster_reason(metadata: Iterable[tuple[str, str | bytes]] | None, nam
 
 def intended_cluster(told: Mapping[str, str], own: str = "") -> str:
     """The cluster that a list of addresses is meant for. `told` has the cluster id that each address answered. The
-    process's own cluster counts if it is among them, else the most frequent one. Empty if no address told an id."""
+    process's own cluster counts if it is among them, else the most frequent one. Empty if no address reported an id."""
     ids = Counter(cluster_id for cluster_id in told.values() if cluster_id)
     return own if own in ids else next((cluster_id for cluster_id, _ in ids.most_common(1)), "")
 

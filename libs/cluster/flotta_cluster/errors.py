@@ -150,7 +150,7 @@ class OutOfRange(ServiceError):
 
 class HistoryCompacted(ServiceError):
     """The changes after a watch's position are no longer known, or the position belongs to other shards, another table
-    or another cluster. The client reads the rows anew, and watches from there."""
+    or another cluster. The client reads the rows again, and watches from there."""
 
     grpc_code = "OUT_OF_RANGE"
     kv_code = KvCode.PRECONDITION_FAILED

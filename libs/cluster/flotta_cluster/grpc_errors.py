@@ -63,8 +63,8 @@ def from_rpc_error(error: grpc.aio.AioRpcError) -> errors.ServiceError:
     if code is grpc.StatusCode.UNAVAILABLE:
         name = metadata_value(trailing, ERROR_NAME)
         if not name:
-            # gRPC reported a broken connection, and the request may have arrived. `server.Channel.reach` tells a caller
-            # before the request whether the server can be reached at all.
+            # gRPC reported a broken connection, and the request may have arrived. `server.Channel.reach` lets a caller
+            # check before the request whether the server can be reached at all.
             return errors.ConnectionLost(details, shard_id=shard_id)
         if name == errors.Unfinished.name:
             return errors.Unfinished(details, shard_id=shard_id)

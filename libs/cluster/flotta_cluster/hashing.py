@@ -5,7 +5,7 @@ The hash is KvDB's: 31·h + b from h = 1, with signed bytes, in 32 bits that wra
 `flotta_native.key_hashes` computes the same for many keys at once.
 
 A table may be created with tags. Then only a part of each key is hashed, so that keys with the same tag share a shard.
-The first letter of a table's id tells this: `t10001` has no tags, `g10001` has.
+The first letter of a table's id encodes this: `t10001` has no tags, `g10001` has.
 
 Invariant: `shard_index` is Java's floorMod: never negative.
 """

@@ -41,7 +41,7 @@ def is_of_namespace(name: str) -> bool:
 def namespace_name_fault(name: str) -> str:
     """Why this is no valid name for a namespace, as the end of a sentence; empty if it is valid."""
     if _OF_RESTORE.fullmatch(name):
-        return f"must not be {name}: tables that are restored have such names"
+        return f"must not be {name}: such names are reserved for tables being restored"
     return table_name_fault(name)
 
 

@@ -6,7 +6,7 @@ import enum
 from typing import Final
 
 ANONYMOUS: Final = "anonymous"
-"""The credential of callers that show no token."""
+"""The credential of callers that send no token."""
 ALL_TABLES: Final = "*"
 """Scope of a grant that covers all tables without a grant of their own, and creating tables."""
 CLUSTER: Final = "cluster"

@@ -109,7 +109,7 @@ class TableRoutes:
 @dataclass(frozen=True, slots=True)
 class ShardMap(TableRoutes):
     """One version of the map. The fields and methods of `TableRoutes` are about the table `default` here. Versions
-    share their records, so nobody may change these."""
+    share their records, so these must not be modified."""
 
     version: int = 0
     cluster_id: str = ""

@@ -41,7 +41,7 @@ def chosen_tables(state: pb.ClusterState, names: Collection[str] | None) -> list
             raise NotFound(f"tables: there is no table {name!r:.100}")
         if found[name].options.restoring:
             raise PreconditionFailed(
-                f"tables: {name} is only partly restored: order the same restore again to finish it first"
+                f"tables: {name} is only partly restored: run the same restore again to finish it first"
             )
     if names is None:
         return [one for one in found.values() if not is_restore_table(one.name) and not one.options.restoring]

@@ -25,7 +25,7 @@ class TraceContext:
 
 
 def parse(text: str) -> TraceContext | None:
-    """None for a malformed trace context; the standard then lets the request go on without one."""
+    """None for a malformed trace context; the standard then lets the request proceed without one."""
     found = _FORM.fullmatch(text)
     if found is None:
         return None

@@ -8,7 +8,7 @@ from flotta_runtime.process.program import server_parts
 
 
 def main() -> None:
-    """Run a coordinator until it is told to stop."""
+    """Run a coordinator until it receives a stop signal."""
     with server_parts("flotta-coordinator"):
         from flotta_runtime.process import run
 

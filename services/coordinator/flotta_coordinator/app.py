@@ -211,7 +211,7 @@ class CoordinatorApp:
         if self._role.is_leader and (outdated := self._leadership.outdated):
             return False, outdated
         if self._role.is_leader and not self.is_leader:
-            return False, "leads, but is not ready to serve yet"
+            return False, "is the leader, but is not ready to serve yet"
         return True, "leads" if self._role.is_leader else f"follows {self._role.leader_id}"
 
     # --- inside -----------------------------------------------------------------------------------------------------
@@ -308,7 +308,11 @@ class CoordinatorApp:
 
     def _add_metrics(self) -> None:
         gauges = (
-            ("flotta_coordinator_is_leader", "1 when this member leads and is ready.", lambda: int(self.is_leader)),
+            (
+                "flotta_coordinator_is_leader",
+                "1 while this coordinator is the leader and is ready.",
+                lambda: int(self.is_leader),
+            ),
             ("flotta_coordinator_term", "Raft term.", lambda: self._role.term),
             ("flotta_coordinator_map_version", "Version of the shard map.", lambda: self.store.state().map_version),
             ("flotta_coordinator_watchers", "Open WatchShardMap streams.", lambda: len(self._watchers)),
@@ -319,12 +323,12 @@ class CoordinatorApp:
         counters = (
             (
                 "flotta_coordinator_planner_looks_total",
-                "How often the planner has looked for what the cluster needs.",
+                "Planner runs.",
                 lambda: self._caretaker.looks,
             ),
             (
                 "flotta_coordinator_planner_decisions_total",
-                "Decisions of the planner that were carried out.",
+                "Planner decisions that were carried out.",
                 lambda: self._caretaker.decided,
             ),
         )
@@ -332,7 +336,7 @@ class CoordinatorApp:
             self.metrics.read_counter(name, text, read, formerly=name.removesuffix("_total"))
         self.metrics.read_counter(
             "flotta_coordinator_applied_entries_total",
-            "Entries of the coordinators' log that are applied here, from the first one on.",
+            "Entries of the coordinators' log applied by this coordinator, counted from the start of the log.",
             self.node.group.applied_index,
             formerly="flotta_coordinator_applied_index",
         )

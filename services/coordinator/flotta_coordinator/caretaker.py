@@ -62,7 +62,7 @@ class Caretaker:
                 session = self._leadership.session
                 if session is None:
                     self._waits = {}
-                    self._pipeline.now_ms()  # keeps group time going: a new leader goes on from there
+                    self._pipeline.now_ms()  # keeps group time going: a new leader continues from there
                     await self._leadership.wait_turn(self._period_ms)
                     continue
                 changed.clear()
@@ -82,7 +82,7 @@ class Caretaker:
         return explain(self._view(session, state), self._policy, shard_id, because, session.memory.progress(shard_id))
 
     def waits_for(self, state: ClusterState) -> dict[int, str]:
-        """Why running operations cannot go on, by their numbers, as of the last run. Only the leader knows."""
+        """Why running operations are blocked, by their numbers, as of the last run. Only the leader knows."""
         return {number: reason for number, reason in self._waits.items() if is_running(state, number)}
 
     def changed_lately(self, state: ClusterState, within_ms: int) -> tuple[str, ...]:
@@ -92,7 +92,8 @@ class Caretaker:
         view = self._view(self._leadership.require(), state)
         if not view.ready:
             raise Unavailable(
-                "the leading coordinator is new and still waits for heartbeats of all nodes; try again in some seconds"
+                "the coordinator leader is new and is still waiting for heartbeats from all nodes; "
+                "try again in a few seconds"
             )
         return tuple(sorted(node.node_id for node in view.nodes.values() if node.age_ms < within_ms))
 

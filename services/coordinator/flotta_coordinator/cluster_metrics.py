@@ -37,7 +37,7 @@ class ClusterMetrics(Collector):
         counts = self._counts
         nodes = GaugeMetricFamily(
             "flotta_coordinator_nodes",
-            "Storage nodes by status. Only the leading coordinator reports this.",
+            "Storage nodes by status. Only the coordinator leader reports this.",
             labels=("status",),
         )
         for status, number in counts.nodes.items() if counts else ():
@@ -47,19 +47,19 @@ class ClusterMetrics(Collector):
             ("flotta_coordinator_shards", "Shards of all tables.", counts and counts.shards),
             (
                 "flotta_coordinator_shards_without_leader",
-                "Shards that no node leads, also those that lost their quorum: they take no writes.",
+                "Shards without a leader, including those that lost quorum. They accept no writes.",
                 counts and counts.without_leader,
             ),
             (
                 "flotta_coordinator_shards_lacking_replicas",
-                "Shards with fewer replicas than their table wants. Replicas on DEAD nodes do not count.",
+                "Shards with fewer replicas than their replication factor. Replicas on DEAD nodes do not count.",
                 counts and counts.lacking_replicas,
             ),
         ):
-            yield GaugeMetricFamily(name, f"{text} Only the leading coordinator reports this.", count)
+            yield GaugeMetricFamily(name, f"{text} Only the coordinator leader reports this.", count)
         mirrors = GaugeMetricFamily(
             "flotta_coordinator_mirror_info",
-            "1 for each mirror, also if no gateway copies it. Only the leading coordinator reports this.",
+            "1 for each mirror, even if no gateway replicates it. Only the coordinator leader reports this.",
             labels=("table",),
         )
         for name in self._mirrors:

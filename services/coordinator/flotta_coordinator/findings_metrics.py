@@ -41,8 +41,8 @@ class FindingsMetrics(Collector):
         found = self._found if self._scrapes else judge(*self._facts())
         self._scrapes = max(0, self._scrapes - 1)
         for name, text, is_problem in (
-            ("flotta_coordinator_problems", "What is wrong with the cluster, as `flotta status` says.", True),
-            ("flotta_coordinator_notes", "What is worth knowing of the cluster, though nothing is wrong.", False),
+            ("flotta_coordinator_problems", "Problems that `flotta status` reports.", True),
+            ("flotta_coordinator_notes", "Notes that `flotta status` reports, which need no action.", False),
         ):
             family = GaugeMetricFamily(name, text, labels=("kind",))
             for kind, number in sorted(Counter(one.kind for one in found if one.is_problem is is_problem).items()):

@@ -39,7 +39,7 @@ COPY_REFUSED = "copy-refused"  # the kind of the notice
 
 class LeaderSession:
     """What the leader of one term has learnt. Only `starts` are logged as well (`node_starts.py`): the next leader has
-    to learn everything else anew."""
+    to learn everything else from scratch."""
 
     def __init__(self, term: int, liveness: FailureDetector, now_ms: int) -> None:
         self.term = term
@@ -167,7 +167,7 @@ class Leadership:
         """A node has a newer map than the log, although every committed entry is applied here."""
         if map_version > self._newer_map[1]:
             self._newer_map = node_id, map_version
-            self._log.error("does not serve", reason=self.outdated)
+            self._log.error("refusing to serve", reason=self.outdated)
 
     @property
     def outdated(self) -> str:
@@ -176,8 +176,8 @@ class Leadership:
         if newest <= version:
             return ""
         return (
-            f"the coordinators run on an older copy of their data directories: {node_id} has version {newest} of the "
-            f"shard map, and they have {version}; start them with the newest directories, or use "
+            f"the coordinators are running on an older copy of their data directories: {node_id} has version "
+            f"{newest} of the shard map, and they have {version}; start them with the newest directories, or use "
             "`flotta recover coordinators`"
         )
 
@@ -246,4 +246,4 @@ class Leadership:
             expect_applied(await self._pipeline.submit(ObserveNodes(due)))
         except ServiceError as error:
             # The next check finds the same silence.
-            self._log.info("could not record which nodes are silent", reason=error.message)
+            self._log.info("could not record unresponsive nodes", reason=error.message)

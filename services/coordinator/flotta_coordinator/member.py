@@ -1,7 +1,7 @@
 """The base of most RPCs of a coordinator: the role, the log, the state, and the way to the leader.
 
-`at_leader` runs a call at the leader: here, or forwarded. If nobody leads, it waits a little. `fresh` is a linearizable
-read of the local state, on any coordinator.
+`at_leader` runs a call at the leader: here, or forwarded. If there is no leader, it waits a little. `fresh` is a
+linearizable read of the local state, on any coordinator.
 """
 
 from __future__ import annotations
@@ -207,5 +207,5 @@ async def _deadline(budget_ms: int, reads: bool) -> AsyncIterator[None]:
             yield
     except TimeoutError as late:
         if reads:
-            raise Unavailable("the leading coordinator did not answer in time") from late
+            raise Unavailable("the coordinator leader did not respond in time") from late
         raise Timeout("the deadline passed before the outcome was known; the change may happen") from late

@@ -123,7 +123,7 @@ class NodeStarts:
                     expect_applied(await self._pipeline.submit(NoteStarts(newer)))
                 except ServiceError as error:
                     # The next minute finds the same starts.
-                    self._log.info("the starts of nodes could not be logged yet", reason=error.message)
+                    self._log.info("node starts could not be logged yet", reason=error.message)
 
     def _newer(self, session: LeaderSession) -> tuple[NodeStart, ...]:
         logged, nodes = self._store.state().starts, self._store.state().nodes

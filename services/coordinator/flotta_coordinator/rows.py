@@ -2,7 +2,7 @@
 row.
 
 The rows written for an entry are exactly the records that it changed, so the rows and the state in memory then have the
-same value. After a snapshot or a restart, `sequence` in the head row tells that the rows are newer.
+same value. After a snapshot or a restart, `sequence` in the head row shows that the rows are newer.
 """
 
 from __future__ import annotations
@@ -121,7 +121,7 @@ def write(overlay: Overlay, applied: Applied) -> None:
 
 
 def _put_newest(overlay: Overlay, prefix: bytes, kept: Sequence[Decision], added: int, most: int) -> None:
-    """Write the added rows of a log that keeps only the newest. Numbers without gaps tell which rows to delete."""
+    """Write the added rows of a log that keeps only the newest. Numbers without gaps determine which rows to delete."""
     if not added:
         return
     last = kept[-1].number

@@ -25,14 +25,14 @@ class CoordinatorSettings(GrpcSettings):
 
     node_id: NodeId = Field(
         default="coordinator-1",
-        description="Which of the `peers` this is.",
+        description="This coordinator's id in `peers`.",
         json_schema_extra=env("COORDINATOR_NODE_ID"),
     )
     peers: PeerList = Field(
         default=_ALONE,
         description="All coordinators as id=host:port, this one included, in the same order everywhere; 1, 3 or 5. "
-        "Ids and order are fixed at the first start. A new one does not start if the others belong to two "
-        "clusters.",
+        "Ids and order are fixed at the first start. A new coordinator refuses to start if the others belong to "
+        "different clusters.",
     )
     listen: ListenAddress = Field(
         default="0.0.0.0:0",
@@ -43,74 +43,72 @@ class CoordinatorSettings(GrpcSettings):
         default=Path("data/coordinator-1"), description="Directory of this coordinator's log and state."
     )
     suspect_after_ms: DurationMs = Field(
-        default=3_000, description="A storage node that the leader has not heard for this long, in ms, is SUSPECT."
+        default=3_000, description="Time without a heartbeat, in ms, after which a storage node is SUSPECT."
     )
     dead_after_ms: DurationMs = Field(
-        default=10_000, description="A storage node that the leader has not heard for this long, in ms, is DEAD."
+        default=10_000, description="Time without a heartbeat, in ms, after which a storage node is DEAD."
     )
     liveness_check_ms: DurationMs = Field(
-        default=500, description="How often the leader looks for silent nodes, in ms."
+        default=500, description="How often the leader checks for missed heartbeats, in ms."
     )
-    table_replicas: int = Field(
-        default=3, ge=1, le=16, description="Replicas of a new table if the order for it names no number."
-    )
+    table_replicas: int = Field(default=3, ge=1, le=16, description="Default replication factor of new tables.")
     watch_heartbeat_ms: DurationMs = Field(
         default=30_000, description="An idle WatchShardMap stream carries an empty delta this often, in ms."
     )
-    watchers_max: int = Field(default=10_000, ge=1, description="WatchShardMap streams at once, at most.")
+    watchers_max: int = Field(default=10_000, ge=1, description="Maximum number of open WatchShardMap streams.")
     commit_timeout_ms: DurationMs = Field(
         default=10_000, description="How long a change may wait for a quorum, in ms, before its outcome is unknown."
     )
     election_timeout_ms: DurationMs = Field(
         default=1_000,
-        description="A follower that hears nothing for this long, in ms, or up to twice as long, stands for election.",
+        description="Raft election timeout, in ms. Each follower waits a random time of up to twice this.",
     )
     raft_heartbeat_ms: DurationMs = Field(
         default=200, description="How often the leader sends heartbeats to the followers, in ms."
     )
     recover_after_ms: DurationMs = Field(
         default=60_000,
-        description="A storage node that is DEAD for this long, in ms, may be given up by `flotta recover --unsafe`.",
+        description="How long a storage node must be DEAD, in ms, before `flotta recover --unsafe` treats it as lost.",
     )
 
     plan_every_ms: DurationMs = Field(
         default=1_000,
-        description="How often the leader looks for what the cluster needs, in ms; less often while nothing changes.",
+        description="How often the leader runs the planner, in ms; less often while nothing changes.",
     )
     replace_after_ms: DurationMs = Field(
         default=300_000,
         description="The replicas of a storage node that is DEAD for this long, in ms, are replaced on other nodes, if "
-        "their shards still have a quorum. If the node is being drained, that begins at once.",
+        "their shards still have a quorum. If the node is being drained, replacement starts immediately.",
     )
     settle_ms: DurationMs = Field(
         default=30_000,
         description="The planner moves replicas to a storage node, and prefers it as a leader, once it has been ALIVE "
         "for this long, in ms. Each further return within `flap_window_ms` doubles that, up to 64 times as long. For "
-        "this time after a leadership has moved by itself, nothing is balanced either.",
+        "this time after an unplanned leader change, balancing is also paused.",
     )
     flap_window_ms: DurationMs = Field(
-        default=3_600_000, description="Returns of a storage node within this time, in ms, count together."
+        default=3_600_000, description="Window, in ms, in which a storage node's returns count as flapping."
     )
     moves_max: int = Field(
         default=8,
         ge=0,
         le=4_096,
-        description="The planner begins a move only while fewer shards than this move; 0: it begins none.",
+        description="The planner starts a move only while fewer than this many shards are moving; 0: never.",
     )
     moves_per_node_max: int = Field(
         default=2,
         ge=1,
         le=4_096,
-        description="Moves at once in which the planner lets one storage node get a replica, or lose one by a drain or "
-        "by balancing.",
+        description="Maximum concurrent planner moves in which one storage node gains a replica, or loses one to a "
+        "drain or to balancing.",
     )
     hand_overs_max: int = Field(
-        default=4, ge=0, le=4_096, description="Leaderships that the planner transfers at once; 0: none."
+        default=4, ge=0, le=4_096, description="Maximum concurrent leadership transfers by the planner; 0: none."
     )
     move_stall_ms: DurationMs = Field(
         default=120_000,
-        description="A move or hand-over without progress for this long, in ms, is given up, if the shard has a "
-        "quorum. While a snapshot is copied, that takes 10 times as long.",
+        description="A move or leadership transfer without progress for this long, in ms, is abandoned if the shard "
+        "has a quorum. The timeout is 10 times as long during a snapshot transfer.",
     )
     move_avoid_ms: DurationMs = Field(
         default=600_000, description="How long, in ms, the shard then avoids the node to which it could not move."

@@ -1,4 +1,4 @@
-"""The figures of a coordinator for the console's plots."""
+"""The statistics of a coordinator for the console's plots."""
 
 from __future__ import annotations
 

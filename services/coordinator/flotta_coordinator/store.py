@@ -1,7 +1,7 @@
 """The replicated state of this coordinator: as rows, as one value in memory, and as a history for watchers.
 
 The command handler here changes all three. It runs while the machine applies entries, on the event loop's thread, so
-nobody sees a state whose rows are not written. After a snapshot or a restart, the rows are newer than the value in
+no reader sees a state whose rows are not written. After a snapshot or a restart, the rows are newer than the value in
 memory. The `sequence` in the head row shows that, and the value is loaded again.
 """
 

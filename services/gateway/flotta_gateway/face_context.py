@@ -44,7 +44,7 @@ class FaceContext:
     deadline_limits: DeadlineLimits
     settings: GatewaySettings
     metrics: Callable[[], Awaitable[bytes]] = no_metrics  # the text that Prometheus scrapes
-    gateways: Callable[[], Sequence[Gateway]] = list  # this gateway, then the others that it has heard of
+    gateways: Callable[[], Sequence[Gateway]] = list  # this gateway, then the others that it has discovered
 
     @property
     def permissions(self) -> Permissions:

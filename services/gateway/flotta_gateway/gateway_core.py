@@ -146,7 +146,7 @@ class GatewayCore:
         current = self.maps.current
         if current.initialised:
             return True, f"shard map version {current.version}"
-        return False, NO_SHARDS if self.maps.answered else "no coordinator has given a shard map yet"
+        return False, NO_SHARDS if self.maps.answered else "no shard map received from a coordinator yet"
 
     def _map_changed(self, shard_map: ShardMap, _: ShardMapDelta | None) -> None:
         if shard_map.cluster_id != self._cluster_id:

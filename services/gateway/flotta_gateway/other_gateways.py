@@ -1,4 +1,4 @@
-"""The other gateways of the cluster. Each gateway tells the coordinators its address, its problems and the state of its
+"""The other gateways of the cluster. Each gateway sends the coordinators its address, its problems and the state of its
 mirrors. They answer with the gateways that have done so lately."""
 
 from __future__ import annotations
@@ -83,7 +83,7 @@ class OtherGateways:
             await asyncio.sleep(max(0.0, next_ms - self._clock.monotonic_ms()) / 1000)
 
     async def leave(self) -> None:
-        """Tell the coordinators that this gateway stops. Otherwise they may count it as silent for an hour."""
+        """Notify the coordinators that this gateway is stopping. Otherwise they may count it as silent for an hour."""
         if self._own.gateway_id:
             request = LeaveRequest(gateway_id=self._own.gateway_id)
             with suppress(ServiceError):

@@ -155,7 +155,7 @@ class Permissions:
         return self.caller().right_on(table_id) >= right
 
     def shows_own_token(self) -> bool:
-        """Whether the client shows a token from this gateway's settings, which is good for some services only."""
+        """Whether the client sends a token from this gateway's settings, which is good for some services only."""
         return self.are_enforced and self.caller().services is not None
 
     def caller(self) -> KnownCredential:

@@ -33,7 +33,7 @@ from flotta_gateway.dispatch.dispatcher import Dispatcher
 from flotta_gateway.dispatch.node_call import answers_to
 
 _JITTER: Final = 0.5
-_NO_MAP: Final = "no coordinator has given this gateway a shard map in time"
+_NO_MAP: Final = "this gateway did not receive a shard map from a coordinator in time"
 _CHANGING: Final = "the shards of this table are being split or merged, and were not ready in time"
 
 Parts = dict[Residue, ScanPart]
@@ -254,7 +254,7 @@ class _PageWork:
 
     async def _with_next_row(self, plan: PagePlan, parts: Parts) -> tuple[Parts, PageRows]:
         """Get the next row alone. This is needed if the row is larger than the share of its shard, or lies behind many
-        expired rows: until it is known, no row can be shown. The shard begins anew, so that all its rows are of one
+        expired rows: until it is known, no row can be shown. The shard starts over, so that all its rows are of one
         state."""
         least = frontier(plan, parts)
         if least is None:

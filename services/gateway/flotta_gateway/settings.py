@@ -39,7 +39,7 @@ class GatewaySettings(TracedSettings, SignedTokenSettings, MirrorSettings):
     value_bytes_max: SizeBytes = Field(
         default=VALUE_BYTES_MAX,
         le=VALUE_BYTES_MAX,
-        description="Longest value of a Put; longer values are refused with PAYLOAD_TOO_LARGE.",
+        description="Maximum size of a value in a Put; larger values are refused with PAYLOAD_TOO_LARGE.",
     )
     deadline_default_ms: DurationMs = Field(
         default=5_000, description="Time a request may take when its client sets no deadline."
@@ -51,7 +51,7 @@ class GatewaySettings(TracedSettings, SignedTokenSettings, MirrorSettings):
     )
     attempt_ms: DurationMs = Field(
         default=1_500,
-        description="Reads, and writes with a request id, are sent again after this long without an answer.",
+        description="Reads, and writes with a request id, are retried after this long without a response.",
     )
     requests_max: int = Field(
         default=20_000, ge=1, description="Open requests on this gateway; further ones are refused with RATE_LIMITED."
@@ -64,8 +64,9 @@ class GatewaySettings(TracedSettings, SignedTokenSettings, MirrorSettings):
         default=0,
         ge=0,
         le=10_000_000,
-        description="Requests per second for each `tenant_id`. As many may come at once; further ones are refused with "
-        "RATE_LIMITED. All clients that send no `tenant_id`, the SDK among them, share one rate. 0: no limit.",
+        description="Requests per second for each `tenant_id`. This is also the burst size; further requests are "
+        "refused with RATE_LIMITED. All clients that send no `tenant_id`, the SDK among them, share one rate. "
+        "0: no limit.",
     )
     principal_rate_max: int = Field(
         default=0,
@@ -96,11 +97,11 @@ class GatewaySettings(TracedSettings, SignedTokenSettings, MirrorSettings):
         default=4 * 1024 * 1024,
         le=8 * 1024 * 1024,
         description="Bytes of keys and values that one page of a Kv/Scan may ask for; more are refused with "
-        "INVALID_ARGUMENT. A row that is larger than a page comes alone.",
+        "INVALID_ARGUMENT. A row larger than a page is returned on its own.",
     )
     scan_bytes_max: SizeBytes = Field(
         default=256 * 1024 * 1024,
-        description="Memory for all pages of scans that are being made; further scans are refused with RATE_LIMITED.",
+        description="Memory for all scan pages in progress; further scans are refused with RATE_LIMITED.",
     )
     watches_max: int = Field(
         default=20_000,
@@ -131,12 +132,12 @@ class GatewaySettings(TracedSettings, SignedTokenSettings, MirrorSettings):
     )
     regatta_listen: ListenAddress | None = Field(
         default=None,
-        description="host:port of a second port for clients of Armada and Regatta; `listen` serves them too then. "
+        description="host:port of a second port for clients of Armada and Regatta; if set, `listen` serves them too. "
         "Unset: they are not served.",
     )
     regatta_advertise: str = Field(
         default="",
-        description="URL of this gateway that clients of Armada and Regatta are told. Empty: "
+        description="URL that this gateway advertises to clients of Armada and Regatta. Empty: "
         "localhost with the port of `regatta_listen`, or its host if it names one.",
     )
     regatta_binary_keys: bool = Field(
@@ -165,34 +166,34 @@ class GatewaySettings(TracedSettings, SignedTokenSettings, MirrorSettings):
     )
     map_idle_ms: DurationMs = Field(
         default=5_000,
-        description="If the coordinator has sent no change of the shard map for this long, another one is asked.",
+        description="The gateway switches to another coordinator after this long without a shard map update.",
     )
 
     mirror_source: OptionalAddressList = Field(
         default=(),
-        description="host:port of gateways of another cluster, whose tables this cluster mirrors. One that "
-        "answers is enough. Give all gateways of a cluster the same. Unset: nothing is mirrored.",
+        description="host:port of gateways of another cluster, whose tables this cluster mirrors. One "
+        "reachable gateway is enough. Use the same value on all gateways of a cluster. Unset: nothing is mirrored.",
     )
     mirror_source_kind: SourceKind = Field(
         default=FLOTTA,
         description="`armada`: `mirror_source` has the replication addresses of an Armada or Regatta leader "
-        "cluster, whose tables move over. They are read-only here until they are promoted.",
+        "cluster, whose tables are migrated. They are read-only here until they are promoted.",
     )
     mirror_spool_bytes_max: SizeBytes = Field(
         default=8 * 1024 * 1024 * 1024,
-        description="Space in the folder for temporary files for the changes that arrive while tables are copied from "
+        description="Space in the temporary directory for changes that arrive while tables are copied from "
         "Armada. Beyond it, a copy fails if Armada compacts its log before the copy needs it.",
     )
     mirror_tables: StringList = Field(
         default=ALL_TABLES,
         min_length=1,
-        description="Names of the tables to mirror, in which `*` stands for any text. The table of a namespace is "
-        "called `ns/NAME`. Tables that are mirrored already stay mirrors. Give all gateways of a cluster the same.",
+        description="Names of the tables to mirror, where `*` matches any text. The table of a namespace is "
+        "called `ns/NAME`. Existing mirrors are kept. Use the same value on all gateways of a cluster.",
     )
     mirror_token: SecretStr | None = Field(
         default=None,
-        description="Token of a credential of the other cluster. It needs the right to read the tables, `write` if "
-        "clients write to the mirrors, and `admin` to promote one as planned. Unset: none is shown.",
+        description="Token of a credential of the other cluster. It needs `read` permission on the tables, `write` "
+        "if clients write to the mirrors, and `admin` for a planned promotion. Unset: no token is sent.",
     )
     mirror_token_file: OptionalPath = Field(
         default=None,
@@ -201,12 +202,12 @@ class GatewaySettings(TracedSettings, SignedTokenSettings, MirrorSettings):
     )
     mirror_tls_ca_file: OptionalPath = Field(
         default=None,
-        description="PEM file with authorities. If set, connections to `mirror_source` use TLS, and one of the "
-        "authorities must have signed the certificates of these gateways. New connections use a replaced file.",
+        description="PEM file with CA certificates. If set, connections to `mirror_source` use TLS, and the "
+        "certificates of those gateways must be signed by one of these CAs. New connections use a replaced file.",
     )
     mirror_tls_cert_file: OptionalPath = Field(
         default=None,
-        description="PEM file with the certificate chain that is shown to `mirror_source`, if it requires one.",
+        description="PEM file with the certificate chain presented to `mirror_source`, if it requires one.",
     )
     mirror_tls_key_file: OptionalPath = Field(
         default=None, description="PEM file with the private key of `mirror_tls_cert_file`, without a passphrase."

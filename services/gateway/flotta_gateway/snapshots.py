@@ -2,7 +2,7 @@
 from these views.
 
 Clients keep the snapshot and send it with each request. It names nodes by their ids, so that a forged one cannot send
-the gateway to other addresses. Nodes close views that nobody reads, and each view after an hour. `keep_open` reads the
+the gateway to other addresses. Nodes close idle views, and each view after an hour. `keep_open` reads the
 views of one long request while its client pauses.
 """
 
@@ -145,7 +145,7 @@ class TableSnapshots:
     def shards_of(self, snapshot: Snapshot) -> SnapshotShards:
         """The views, for `Scanner.page`. Raises InvalidArgument for a snapshot that `open` cannot have made."""
         if not _is_whole(snapshot):
-            raise InvalidArgument("snapshot is damaged: send it as Open has returned it")
+            raise InvalidArgument("snapshot is corrupt: send it exactly as Open returned it")
         return SnapshotShards(_parts_of(snapshot), self._dispatcher, self._route)
 
     def _close(self, snapshot: Snapshot, deadline_ms: float) -> None:

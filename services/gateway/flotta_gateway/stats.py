@@ -1,4 +1,4 @@
-"""The figures of a gateway for the console's plots."""
+"""The statistics of a gateway for the console's plots."""
 
 from __future__ import annotations
 

@@ -52,7 +52,7 @@ class Attempt(Generic[OwnerT]):
     payload: bytes  # the serialised request; empty once it is in a frame
     owner: OwnerT
     size: int = 0
-    dropped: bool = False  # nobody waits for it any more
+    dropped: bool = False  # no caller waits for it any more
 
     def __post_init__(self) -> None:
         self.size = len(self.payload)

@@ -32,14 +32,14 @@ class Telemetry:
             "flotta_gateway_requests_total", "Requests answered, by operation and status code.", ("operation", "code")
         )
         self._resent = metrics.counter(
-            "flotta_gateway_resends_total", "Attempts made after a failed one, by what it failed with.", ("code",)
+            "flotta_gateway_resends_total", "Retries, by the status code of the failed attempt.", ("code",)
         )
         self._turns = metrics.loop_histogram(
             "flotta_gateway_batch_requests", "Requests routed in one pass.", buckets=SIZE_BUCKETS
         )
         self._by_table = BusiestCounter(
             "flotta_gateway_table_requests_total",
-            "Requests about single keys, by table: of the busiest, and of the others together.",
+            "Single-key requests by table. The busiest tables are listed; the rest are summed.",
             ("table",),
         )
         metrics.registry.register(self._by_table)
@@ -61,11 +61,11 @@ class Telemetry:
             ("flotta_gateway_request_bytes_open", "Bytes in requests not yet answered."): (
                 lambda: dispatcher.bytes_open + router.bytes_open()
             ),
-            ("flotta_gateway_scan_bytes_open", "Bytes that pages of scans under way may take."): lambda: (
+            ("flotta_gateway_scan_bytes_open", "Bytes reserved for scan pages in progress."): lambda: (
                 scanner.bytes_open
             ),
             ("flotta_gateway_map_version", "Version of the cached shard map."): lambda: maps.current.version,
-            ("flotta_gateway_map_watch_up", "1 while a coordinator tells the gateway of changes of the shard map."): (
+            ("flotta_gateway_map_watch_up", "1 while the gateway receives shard map updates from a coordinator."): (
                 lambda: 1 if maps.watching else 0
             ),
             ("flotta_gateway_watches_open", "Open watches."): lambda: watches.open_count,
@@ -78,7 +78,7 @@ class Telemetry:
         for (name, text), read in gauges.items():
             self._metrics.gauge(name, text).set_function(read)
         counters: dict[tuple[str, str], Callable[[], int]] = {
-            ("flotta_gateway_map_refreshes_total", "Refreshes of the map that requests asked for."): lambda: (
+            ("flotta_gateway_map_refreshes_total", "Shard map refreshes triggered by requests."): lambda: (
                 maps.refreshes
             ),
             ("flotta_gateway_link_frames_total", "Frames sent to storage nodes."): lambda: pool.sent()[0],
@@ -93,7 +93,7 @@ class Telemetry:
         )
         self._metrics.read_counter(
             "flotta_gateway_watches_compacted_total",
-            "Watches that ended because changes were no longer known.",
+            "Watches closed because the history they needed was gone.",
             lambda: watches.compacted,
         )
 

@@ -1,7 +1,7 @@
 """Counts the requests that name a tenant or a principal, and holds callers to a rate if one is set.
 
 Clients name their tenant and principal themselves, and nothing checks these names. So the rates share a gateway between
-honest clients, and protect it from nobody.
+honest clients, but are no defence against malicious ones.
 
 The native router counts the requests that it sends to storage nodes. It may leave some of them to Python later. Python
 does not count these again. The router keeps the rates as well (`native/src/plain/rates.rs`), so that each caller has
@@ -51,7 +51,7 @@ class TenantRates:
         if tenant_ms or principal_ms:
             self._limited.add(caller)
             field, name = ("tenant_id", caller[0]) if tenant_ms else ("principal", caller[1])
-            text = f"ctx.{field} {name[:64]!r} has exceeded its rate of requests"
+            text = f"ctx.{field} {name[:64]!r} has exceeded its rate limit"
             raise RateLimited(text, retry_after_ms=tenant_ms or principal_ms)
 
     def counted(self, callers: Iterable[tuple[str, str, int]], others: int) -> None:

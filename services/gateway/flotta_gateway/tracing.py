@@ -1,7 +1,7 @@
 """A span for each request that its client traces. It is the parent of the storage node's span.
 
 A request without a trace context costs no more than the look at that field. An abandoned request leaves no span,
-because nobody learns what became of it.
+because its outcome is never known.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Numbers of nodes and shards for metrics and alarms. Pure."""
+"""Numbers of nodes and shards for metrics and alerts. Pure."""
 
 from __future__ import annotations
 

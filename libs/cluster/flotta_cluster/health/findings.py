@@ -108,12 +108,12 @@ def _restoring(state: pb.ClusterState) -> set[str]:
 
 
 def quorum_lost_text(table: str, shards: Sequence[str], dead: Sequence[str], running: Collection[str] = ()) -> str:
-    advice = "start the nodes again with their data directories, or, if those are lost, see `flotta recover`"
+    advice = "restart the nodes with their data directories or, if those are lost, see `flotta recover`"
     if cut_off := [node_id for node_id in dead if node_id in running]:
         advice = f"{_are(cut_off, 'still running')}, so restore the connection to the coordinators first"
     return (
-        f"{count(len(shards), 'shard')} of {table} ({name_some(shards)}) lost the quorum, because {_are(dead, 'DEAD')}"
-        f": nothing can be written there, and nothing moved or mended; {advice}"
+        f"{count(len(shards), 'shard')} of {table} ({name_some(shards)}) lost quorum because {_are(dead, 'DEAD')}"
+        f": writes, moves and repairs are blocked; {advice}"
     )
 
 
@@ -121,25 +121,27 @@ def no_leader_finding(
     silent: Sequence[str], asked: int, *, data_is_served: bool | None, unknown: Sequence[str] = ()
 ) -> ClusterFinding:
     """The finding when no coordinator returns the shard map. `silent`: the addresses that do not answer, of `asked`
-    ones. `data_is_served`: None if nobody is known who could tell. `unknown`: further addresses, of coordinators that
+    ones. `data_is_served`: None if no known process could report it. `unknown`: further addresses, of coordinators that
     cannot be asked but may be running. They are no evidence of a lost quorum."""
     answering = asked - len(silent) - len(unknown)
     if answering > asked // 2:
-        what = f"no coordinator leads, though {answering} of {asked} answer"
-        advice = "if that lasts more than a few seconds, check that they reach each other and have the same TLS "
+        what = f"the coordinators have no leader, although {answering} of {asked} respond"
+        advice = "if this lasts more than a few seconds, check that they can reach each other and have the same TLS "
         advice += "settings and internal token"
     elif unknown:
-        what = f"no leading coordinator is found: {name_some(unknown)} may be running, but cannot be asked from here"
-        advice = "fix the connection to them first" + (f", and start {name_some(silent)} again" if silent else "")
+        what = f"no coordinator leader was found: {name_some(unknown)} may be running, but cannot be queried from here"
+        advice = "fix the connection to them first" + (f", and restart {name_some(silent)}" if silent else "")
     else:
-        what = f"the coordinators lost their quorum: {answering} of {asked} {'answers' if answering == 1 else 'answer'}"
-        advice = f"start {name_some(silent)} again, or, if their disks are lost, see `flotta recover coordinators`"
+        what = f"the coordinators lost quorum: {answering} of {asked} {'responds' if answering == 1 else 'respond'}"
+        advice = f"restart {name_some(silent)} or, if their disks are lost, see `flotta recover coordinators`"
     served = (
-        "data is served meanwhile, where storage nodes run" if data_is_served else "no gateway says that it serves data"
+        "running storage nodes still serve data" if data_is_served else "no gateway reports that it is serving data"
     )
     if data_is_served is None:
-        served = "storage nodes and gateways that run go on serving data"
-    text = f"{what}; {served}; nodes, shards and tables cannot be shown, changed or mended before one leads; {advice}"
+        served = "running storage nodes and gateways keep serving data"
+    text = (
+        f"{what}; {served}; nodes, shards and tables cannot be listed, changed or repaired without a leader; {advice}"
+    )
     return ClusterFinding("no-coordinator-leads", "", text)
 
 
@@ -152,14 +154,14 @@ def _of_nodes(state: pb.ClusterState, held: Mapping[str, int], running: Collecti
     nodes = [state.nodes[name] for name in sorted(state.nodes)]
     for node in nodes:
         if node.status != pb.ALIVE:
-            advice = "" if node.node_id in running else ": look at its log, and start it again with its data directory"
+            advice = "" if node.node_id in running else ": check its log, then restart it with its data directory"
             yield ClusterFinding("node-away", node.node_id, _away(node, held.get(node.node_id, 0)) + advice)
     for node in nodes:
         yield from (finding_of_notice(notice.kind, node.node_id, notice.text) for notice in node.detail.notices)
 
 
 def _away(node: pb.NodeRecord, held: int) -> str:
-    has = f", which has replicas of {held} shards" if held > 1 else ""
+    has = f" and holds {held} replicas" if held > 1 else ""
     status = pb.NodeStatus.Name(node.status)
     return f"node {node.node_id} is {status}{has}"
 
@@ -178,8 +180,8 @@ def _without_quorum(shards: MapSurvey, running: Collection[str]) -> Iterator[Clu
         if doubtful:
             silent = sorted({node_id for quorum in doubtful.values() for node_id in quorum.silent})
             text = (
-                f"{count(len(doubtful), 'shard')} of {table} ({name_some(list(doubtful))}) may be without a quorum, "
-                f"because {_are(silent, 'SUSPECT')}: writes wait there until more nodes answer"
+                f"{count(len(doubtful), 'shard')} of {table} ({name_some(list(doubtful))}) may have lost quorum "
+                f"because {_are(silent, 'SUSPECT')}: writes are blocked until more nodes respond"
             )
             yield ClusterFinding("quorum-in-doubt", table, text)
 
@@ -188,7 +190,7 @@ def _leaderless(shards: Sequence[str]) -> Iterator[ClusterFinding]:
     if shards:
         one = shards[0]
         many = f"{one} has no leader" if len(shards) == 1 else f"{len(shards)} shards have no leader"
-        yield ClusterFinding("no-leader", one, f"{many}, so nothing can be written there; `flotta why {one}` says why")
+        yield ClusterFinding("no-leader", one, f"{many}, so writes are blocked; see `flotta why {one}`")
 
 
 def _weighed(note: ClusterFinding, thin_tables: Iterable[str]) -> ClusterFinding:
@@ -207,7 +209,7 @@ def _fewer_replicas(shards: Sequence[ThinShard]) -> Iterator[ClusterFinding]:
     least = min(shards, key=lambda shard: shard.has)
     many = f"{len(shards)} shards have" if len(shards) > 1 else f"{least.shard_id} has"
     example = f"; {least.shard_id} has {least.has}" if len(shards) > 1 else f": {least.has}"
-    text = f"{many} fewer replicas than {factor}{example}; `flotta why {least.shard_id}` says what they wait for"
+    text = f"{many} fewer than {count(factor, 'replica')}{example}; see `flotta why {least.shard_id}`"
     yield ClusterFinding(REPLICAS_MISSING, least.shard_id, text)
 
 

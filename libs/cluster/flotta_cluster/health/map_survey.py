@@ -1,7 +1,7 @@
 """Counts the shards of a map in one pass: which lack a quorum, a leader or replicas, and what each node holds. Pure.
 
-A map may have 20,000 shards, and the survey of a map never changes. So whoever judges one map several times keeps its
-survey.
+A map may have 20,000 shards, and the survey of a map never changes. So a caller that evaluates one map several times
+keeps its survey.
 """
 
 from __future__ import annotations

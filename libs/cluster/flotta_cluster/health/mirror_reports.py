@@ -1,7 +1,7 @@
 """The state of mirrors for operators, from the shard map and from the gateways that copy them. Pure.
 
 Example: `orders` follows a table of another cluster and lacks 12 changes. A mirror about which no gateway reports
-counts as standing still, except for its first seconds.
+counts as stalled, except for its first seconds.
 """
 
 from __future__ import annotations
@@ -19,15 +19,15 @@ from flotta_cluster.wording import count, name_some
 
 SILENT_MS: Final = 7_000  # a source that works answers more often
 SILENCE: Final = (
-    "no gateway has reported about it lately; if that lasts for more than some seconds, start a gateway with the same "
+    "no gateway has reported on it recently; if this lasts more than a few seconds, start a gateway with the same "
     "`mirror_source` as before"
 )
 
 
 @dataclass(frozen=True, slots=True)
 class MirrorReport:
-    """One mirror, or a table of the source that is not mirrored. A field is None if nobody tells it, or if there is
-    nothing to tell."""
+    """One mirror, or a table of the source that is not mirrored. A field is None if it is not reported, or does
+    not apply."""
 
     name: str
     table_id: str | None = None  # None: the table is not mirrored, and `problem` says why
@@ -37,7 +37,7 @@ class MirrorReport:
     rows: int | None = None  # that this copy has so far
     lag_changes: int | None = None  # at the source, and not here yet
     lag_ms: int | None = None  # for how long changes may have been missing here, as far as its gateway knows
-    problem: str | None = None  # why it stands still
+    problem: str | None = None  # why it is stalled
     promotion: str | None = None  # how far its promotion is
     only_unsafe: bool = False  # a planned promotion would wait for ever: the source was dropped, or may lack rows
     silent_ms: int | None = None  # since its gateway last heard from the source, or since the gateway's start
@@ -128,7 +128,7 @@ def mirror_findings(reports: Iterable[MirrorReport]) -> list[ClusterFinding]:
 def _subject(names: Sequence[str], *, is_mirror: bool) -> str:
     some, is_one = name_some(names), len(names) == 1
     if is_mirror:
-        return f"mirror {some} stands still" if is_one else f"mirrors {some} stand still"
+        return f"mirror {some} is stalled" if is_one else f"mirrors {some} are stalled"
     return f"{some} {'is' if is_one else 'are'} not mirrored"
 
 
@@ -145,20 +145,18 @@ def state_of(report: MirrorReport) -> str:
 def behind(report: MirrorReport) -> str:
     """How far a mirror is behind, as the end of a sentence about it."""
     if report.lag_changes is None:
-        return "nobody knows how many changes it lacks"
+        return "its lag is unknown"
     silent_ms = silence_of(report)
     if report.lag_changes:
-        text = (
-            f"it lacks {count(report.lag_changes, 'change')} of its source, the oldest for {span(report.lag_ms or 0)}"
-        )
+        text = f"it is {count(report.lag_changes, 'change')} and {span(report.lag_ms or 0)} behind its source"
     elif report.whole is False:
         text = "its copy is incomplete"
     else:
-        text = "it had all changes when it last heard from its source"
+        text = "it was up to date at its last contact with the source"
         if silent_ms < SILENT_MS:
             return f"{text}, {span(silent_ms)} ago" if silent_ms else text
     if silent_ms >= SILENT_MS:
-        what = "it has not followed the source" if report.only_unsafe else "the source has been silent"
+        what = "it has not followed the source" if report.only_unsafe else "the source has not responded"
         text += f"; {what} for at least {span(silent_ms)}, and any writes since then are missing"
         if report.newest_change_age_ms:
             text += f" (the newest change here is {span(report.newest_change_age_ms)} old)"
@@ -173,7 +171,7 @@ def silence_of(report: MirrorReport) -> int:
 
 
 def summary(reports: Iterable[MirrorReport]) -> str:
-    """All mirrors in one line; empty if there are none. Those whose state nobody tells are just counted."""
+    """All mirrors in one line; empty if there are none. Those whose state is not reported are just counted."""
     mirrors = [one for one in reports if one.table_id]
     moving = [one for one in mirrors if not one.problem]
     following = [one for one in moving if one.whole and not one.promotion]
@@ -183,7 +181,7 @@ def summary(reports: Iterable[MirrorReport]) -> str:
         f"following{behind}": len(following),
         "being copied": sum(one.whole is False and not one.promotion for one in moving),
         "being promoted": sum(one.promotion is not None for one in moving),
-        "standing still": len(mirrors) - len(moving),
+        "stalled": len(mirrors) - len(moving),
     }
     some = {what: number for what, number in counts.items() if number}
     if not mirrors or not some:

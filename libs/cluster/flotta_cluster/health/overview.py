@@ -1,4 +1,4 @@
-"""The state of a cluster, as `flotta status` and the admin service tell it. Pure."""
+"""The state of a cluster, as `flotta status` and the admin service report it. Pure."""
 
 from __future__ import annotations
 

@@ -28,7 +28,7 @@ from flotta_cluster.health.processes import (
 
 CLUSTERS_MIXED = "clusters-mixed"
 """The kind of finding for addresses of two clusters."""
-TLS_ADVICE = "compare the TLS settings on both sides; a running cluster changes them in steps, with tls_mode"
+TLS_ADVICE = "compare the TLS settings on both sides; to change them in a running cluster, use tls_mode"
 
 
 class AddressAdvice(NamedTuple):
@@ -94,8 +94,8 @@ def findings_of(
     probed: Sequence[ClusterFinding] = (),
     shards: MapSurvey | None = None,
 ) -> tuple[ClusterFinding, ...]:
-    """All findings about a cluster. `state`: the map with the nodes' notices; None: no coordinator tells it. With
-    `shards`, it need not have the shards. `is_served`: whether some process says that it serves data; None: nobody
+    """All findings about a cluster. `state`: the map with the nodes' notices; None: no coordinator returned it. With
+    `shards`, it need not have the shards. `is_served`: whether some process says that it serves data; None: no process
     could be asked. `probed`: findings about certificates and TLS settings. The subject of each is running."""
     notes = _notes(told.answers, named)
     return (
@@ -123,7 +123,7 @@ def newest_map(answers: Sequence[CoordinatorAnswer]) -> pb.ClusterState | None:
 
 
 def add_notices(state: pb.ClusterState, answers: Sequence[CoordinatorAnswer]) -> None:
-    """Give the nodes of a map the notices, the release and the last heartbeat that the leading coordinator heard of."""
+    """Give the nodes of a map the notices, the release and the last heartbeat that the leading coordinator received."""
     heard = next((answer.nodes for answer in answers if answer.nodes is not None), pb.ListNodesResponse())
     for node in heard.nodes:
         if node.node_id in state.nodes:
@@ -159,7 +159,7 @@ def _of_coordinators(
 ) -> Iterator[ClusterFinding]:
     for answer in answers:
         if answer.peer.state == OTHER_SERVICE:
-            text = f"what listens at {answer.peer.address} is not a coordinator: {advice.correct}"
+            text = f"the service at {answer.peer.address} is not a coordinator: {advice.correct}"
             yield ClusterFinding("coordinator-down", answer.peer.address, text)
     answers = [answer for answer in answers if answer.peer.state != OTHER_SERVICE]
     silent = [answer.peer for answer in answers if not answer.peer.up]
@@ -176,11 +176,11 @@ def _of_coordinators(
     for answer in answers:
         address = answer.peer.address
         if answer.not_ready and state is not None:
-            text = f"coordinator {address} takes no part: {answer.not_ready}; see whether the others reach it"
+            text = f"coordinator {address} is not participating: {answer.not_ready}; check that the others can reach it"
             yield ClusterFinding("coordinator-not-ready", address, text)
         yield from (finding_of_notice(notice.kind, address, notice.text) for notice in answer.notices)
     if state is not None and all(answer.nodes is None for answer in answers):
-        yield ClusterFinding("nodes-unheard", "", "no coordinator could tell what the nodes say is wrong with them")
+        yield ClusterFinding("nodes-unheard", "", "no coordinator returned the nodes' warnings")
 
 
 def _remarks(
@@ -196,22 +196,22 @@ def _remarks(
                 "gateway-down", peer.address, f"gateway {peer.address}: {peer.state}: {health.not_ready}"
             )
         elif peer.state == OTHER_TLS:  # its clients may have other settings than the caller
-            text = f"gateway {peer.address} cannot be asked from here: it {peer.why}"
+            text = f"gateway {peer.address} cannot be queried from here: it {peer.why}"
             yield ClusterFinding("gateway-not-reached", peer.address, text, False)
         elif peer.why:
             text = f"gateway {peer.address}: {peer.state}{_advice(peer)}"
             yield ClusterFinding("gateway-down", peer.address, text)
         elif not peer.answers:
             text = (
-                f"gateway {peer.address} runs, as it tells the coordinators, and is not reached from here: if clients "
-                "do not reach it either, start it with an address that they reach (--advertise HOST:PORT)"
+                f"gateway {peer.address} reports to the coordinators but is unreachable from here: if clients "
+                "cannot reach it either, start it with an address that they can reach (--advertise HOST:PORT)"
             )
             yield ClusterFinding("gateway-not-reached", peer.address, text, False)
     silent = {one.address: one.silent_ms for answer in answers if answer.gateways for one in answer.gateways.silent}
     for address, silent_ms in sorted(silent.items()):
         text = (
-            f"gateway {address} has said nothing for {silent_ms // 1000} s: if it still runs, it knows no revocation "
-            "since, for up to an hour"
+            f"gateway {address} has not reported for {silent_ms // 1000} s: if it is still running, it may "
+            "accept tokens revoked since then, for up to an hour"
         )
         yield ClusterFinding("gateway-silent", address, text, False)
 
@@ -222,5 +222,5 @@ def _advice(peer: Peer) -> str:
     if peer.state == UNRESOLVED:
         return "; correct the address or the DNS record, which on Kubernetes exists only while the pod does"
     if peer.why:
-        return f": {peer.why}; replace it, and no restart is needed"
-    return "; start it again, or look at its log" if peer.seems_down else ""
+        return f": {peer.why}; replace it (no restart is needed)"
+    return "; restart it, or check its log" if peer.seems_down else ""

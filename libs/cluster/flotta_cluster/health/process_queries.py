@@ -120,7 +120,7 @@ async def _health(call: Call, service: str, timeout_s: float) -> Health:
     trailers, is_ready = answer.trailers, answer.message == SERVING
     return Health(
         "serving" if is_ready else UNREADY,
-        "" if is_ready else trailers.get(NOT_READY) or "its log says why",
+        "" if is_ready else trailers.get(NOT_READY) or "see its log",
         trailers.get(REMARK),
         trailers.get(PROBLEM, ""),
         trailers.get(RELEASE) or UNKNOWN,

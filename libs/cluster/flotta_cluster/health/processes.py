@@ -1,7 +1,7 @@
 """What gateways, coordinators and admin services say about themselves when `flotta status` or the admin service asks
 them. Pure.
 
-A field that can be None is None if the process does not tell it, or if its release cannot. The others are never
+A field that can be None is None if the process does not report it, or if its release cannot. The others are never
 None. A release that an answer lacks is `UNKNOWN`.
 """
 
@@ -28,7 +28,7 @@ SAID = "heard of"
 OTHER_SERVICE = "not a coordinator"
 """Another service listens at the address."""
 UNKNOWN = "unknown"
-"""The release of a process that does not tell it."""
+"""The release of a process that does not report it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,8 +73,8 @@ class Health(NamedTuple):
     remark: str | None = None  # something that an operator should know; None: no answer, or a release without remarks
     problem: str = ""  # what is wrong with the process though it serves: its certificate ends soon
     release: str = ""
-    details: str = ""  # grpc's error; empty if the process told its health
-    checks_tokens: bool = True  # False: no credential exists yet; True also if the process does not tell
+    details: str = ""  # grpc's error; empty if the process reported its health
+    checks_tokens: bool = True  # False: no credential exists yet; True also if the process does not report it
 
 
 class GatewayAnswer(NamedTuple):

@@ -20,8 +20,8 @@ _CUT: Final = "…".encode()  # ends a text that was cut
 _NO_ROOM: Final = CallResponse(
     status=Status(
         code=Status.PAYLOAD_TOO_LARGE,
-        message="the call was done, but the results of this batch exceed the size limit of one response: to get this "
-        "result, repeat the call with the same request_id in a smaller batch",
+        message="the call completed, but the results of this batch exceed the size limit of one response: to get this "
+        "result, retry the call with the same request_id in a smaller batch",
     )
 ).SerializeToString()
 

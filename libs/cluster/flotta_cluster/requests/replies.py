@@ -18,8 +18,8 @@ KeyResponse = gateway.GetResponse | gateway.PutResponse | gateway.DeleteResponse
 
 
 def failure_message(response: type[KeyResponse], failure: Failure) -> KeyResponse:
-    """The response to a request that failed, or whose outcome is unknown. It has the shard's revision if the shard told
-    it, because sessions follow revisions of refused requests, too."""
+    """The response to a request that failed, or whose outcome is unknown. It has the shard's revision if the shard
+    returned it, because sessions follow revisions of refused requests, too."""
     said = response(status=status_of(failure), revision=failure.revision, shard_count=failure.shard_count)
     if failure.untimely and not isinstance(said, gateway.GetResponse):
         said.untimely, said.time_ms = True, failure.time_ms

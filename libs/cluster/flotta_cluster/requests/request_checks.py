@@ -71,9 +71,7 @@ def check_put(request: PutRequest, limits: RequestLimits) -> None:
     _check_write(request.ctx, options)
     check_ttl("options.ttl_ms", options.ttl_ms)
     if options.if_not_exists and options.if_version_equals:
-        raise InvalidArgument(
-            "options.if_not_exists and options.if_version_equals contradict each other; set one of them"
-        )
+        raise InvalidArgument("options.if_not_exists and options.if_version_equals are mutually exclusive")
 
 
 def check_delete(request: DeleteRequest) -> None:
@@ -82,9 +80,9 @@ def check_delete(request: DeleteRequest) -> None:
     _check_write(request.ctx, request.options)
     if request.HasField("options"):
         if request.options.if_not_exists:
-            raise InvalidArgument("options.if_not_exists has no meaning for a delete")
+            raise InvalidArgument("options.if_not_exists does not apply to a delete")
         if request.options.ttl_ms:
-            raise InvalidArgument("options.ttl_ms has no meaning for a delete")
+            raise InvalidArgument("options.ttl_ms does not apply to a delete")
 
 
 def _check_key(key: bytes) -> None:

@@ -137,7 +137,7 @@ def _check_keys(field: str, part: Any, *, ranged: bool | None = None) -> None:
         # A range may begin just after the longest key, which takes one byte more.
         check_size(f"{field}.{name}", len(getattr(part, name)), KEY_BYTES_MAX + is_range)
     if is_range and part.range_end and part.key > part.range_end:
-        raise InvalidArgument(f"{field}.key comes after its range_end; a range has its smaller key first")
+        raise InvalidArgument(f"{field}.key comes after its range_end; the smaller key must come first")
 
 
 def _check_sizes(field: str, step: Step, kind: str, limits: RequestLimits) -> None:

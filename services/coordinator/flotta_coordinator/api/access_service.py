@@ -46,7 +46,7 @@ class AccessService(access_pb2_grpc.AccessServicer):
 
     async def Watch(self, request: pb.WatchRequest, context: Context) -> AsyncIterator[pb.AccessNews]:
         if self._watchers >= WATCHERS_MAX:
-            raise RateLimited(f"{WATCHERS_MAX} watchers are connected already", retry_after_ms=RETRY_AFTER_MS)
+            raise RateLimited(f"{WATCHERS_MAX} watchers are already connected", retry_after_ms=RETRY_AFTER_MS)
         self._watchers += 1
         try:
             if request.dated:
@@ -149,7 +149,7 @@ def _scope(asked: pb.Grant, state: ClusterState) -> str:
     """The scope as grants store it: the id of a table, `ALL_TABLES` or `CLUSTER`."""
     if asked.scope != pb.TABLE:
         if asked.table:
-            raise InvalidArgument("table must be empty where the scope is not one table")
+            raise InvalidArgument("table must be empty unless the scope is a single table")
         return ALL_TABLES if asked.scope == pb.ALL_TABLES else CLUSTER
     table = state.table_named(asked.table)
     if table is None:

@@ -114,7 +114,7 @@ class ClusterService(cluster_pb2_grpc.ClusterServicer):
             for decision in state.decisions
             if decision.number > request.after_number and request.subject in ("", decision.subject)
         ]
-        page = chosen[:limit] if request.after_number else chosen[-limit:]  # a reader goes on after the last one
+        page = chosen[:limit] if request.after_number else chosen[-limit:]  # a reader resumes after the last one
         return pb.ListDecisionsResponse(decisions=[wire.decision_message(decision) for decision in page])
 
     @at_leader(reads=True, check=lambda request: require_text("shard_id", request.shard_id))
@@ -183,7 +183,7 @@ def news_in(
 
 def _taken(request: pb.NodeHelloRequest, other: str) -> str:
     return (
-        f"address: {request.address} belongs to {other}, which answers there; start {request.node_id} with an address "
+        f"address: {request.address} belongs to {other}, which responds there; start {request.node_id} with an address "
         "of its own (--advertise HOST:PORT)"
     )
 
@@ -192,7 +192,7 @@ def too_old(request: pb.NodeHeartbeatRequest, state: ClusterState) -> str:
     """Why a node is refused because some tables are closed, or mirrors, and its release does not know that; empty if it
     is not. It would let anybody with the internal token write closed tables, and end at the first entry of a mirror. It
     may have been away when such a table was created."""
-    text = "which this node's release does not know: upgrade it"
+    text = "which this node's release does not support: upgrade it"
     if request.level < credentials.LEVEL and any(table.options.closed for table in state.tables.values()):
         return f"some tables are closed to clients without a token, {text}"
     if request.level < mirrors.LEVEL and any(table.mirror is not None for table in state.tables.values()):
@@ -206,7 +206,7 @@ def _refusal(request: pb.NodeHeartbeatRequest, state: ClusterState) -> str:
     if node is None and request.node_id in state.gone:
         return f"{request.node_id} was removed from this cluster: once it has no replicas, it can be stopped"
     if node is None or not node.store_id:
-        return f"{request.node_id} has not said hello yet"
+        return f"{request.node_id} has not registered yet"
     if node.store_id != request.store_id:
-        return f"{request.node_id} is known with the data directory {node.store_id}, not with {request.store_id}"
+        return f"{request.node_id} is registered with data directory {node.store_id}, not {request.store_id}"
     return ""

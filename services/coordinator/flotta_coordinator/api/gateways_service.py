@@ -1,4 +1,4 @@
-"""`flotta.cluster.v1.Gateways`: which gateways and admin services the leading coordinator has heard of lately, and
+"""`flotta.cluster.v1.Gateways`: which gateways and admin services the leading coordinator has seen recently, and
 which have fallen silent. The leader also keeps the ids of unused sign-in codes for the admin services."""
 
 from __future__ import annotations
@@ -68,7 +68,7 @@ class GatewaysService(MemberService, gateways_pb2_grpc.GatewaysServicer):
         # Silent gateways matter only because they may accept credentials that were dropped since.
         matters = bool(self._member.store.state().credentials)
         return pb.GatewayList(
-            gateways=[wire.message_of(pb.Gateway, one, mirrors=()) for one in gateways],  # `Mirrors/List` tells these
+            gateways=[wire.message_of(pb.Gateway, one, mirrors=()) for one in gateways],  # `Mirrors/List` returns these
             admins=admins,
             silent=[pb.SilentGateway(address=one, silent_ms=ms) for one, ms in silent if matters and one not in heard],
             silent_addresses=sorted(({one for one, _ in silent} | silent_admins) - heard),

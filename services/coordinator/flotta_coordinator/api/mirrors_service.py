@@ -211,7 +211,7 @@ class MirrorsService(mirror_pb2_grpc.MirrorsServicer):
             return  # a repeat
         copied = await self._copied(table.table_id, context)
         if copied is None:
-            raise Unavailable(f"nobody knows whether {name} has all rows of its source: {SILENCE}")
+            raise Unavailable(f"it is unknown whether {name} has all rows of its source: {SILENCE}")
         if copied is Copied.SOME or (copied is Copied.NOTHING and not request.unsafe):
             raise PreconditionFailed(f"name: {name} does not have all rows of its source yet, so it cannot be promoted")
 

@@ -36,7 +36,7 @@ ANSWER_MS = 200  # part of the caller's time that is kept for the answer
 
 
 class TablesService(tables_pb2_grpc.TablesServicer):
-    """`replicas`: the replication factor of a table if its order names none."""
+    """`replicas`: the replication factor of a table if the request specifies none."""
 
     def __init__(self, member: CoordinatorMember, replicas: int) -> None:
         self._replicas = replicas
@@ -130,9 +130,7 @@ async def wait_for_nodes_to_follow(member: CoordinatorMember, table_id: str, don
         if not late:
             return
         if member.clock.monotonic_ms() >= give_up_ms:
-            raise Unfinished(
-                f"{done.message}, but {name_some(late)} did not confirm it in time: repeat the order to wait again"
-            )
+            raise Unfinished(f"{done.message}, but {name_some(late)} did not confirm it in time: retry to keep waiting")
         await member.leadership.wait_turn(LOOK_AGAIN_MS)
 
 
@@ -194,7 +192,7 @@ def check_nodes(member: CoordinatorMember, nodes: Iterable[Node], least: int, wh
         level = levels.get(node.node_id)
         if level is None:
             raise Unavailable(
-                f"{node.node_id} has not told the leading coordinator its release yet: try again in some seconds"
+                f"{node.node_id} has not reported its release to the coordinator leader yet: try again in a few seconds"
             )
         if level < least:
             raise PreconditionFailed(f"{node.node_id} runs a release without {what}: upgrade it first")

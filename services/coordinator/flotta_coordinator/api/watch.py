@@ -51,7 +51,7 @@ class Watchers:
         `from_version`: the version that the watcher has; 0: none, so the whole map comes first. Ends with
         PreconditionFailed, or with Unavailable if the coordinator stops. RateLimited if there are too many watchers."""
         if len(self._wakers) >= self._watchers_max:
-            raise RateLimited(f"{self._watchers_max} watchers are connected already", retry_after_ms=RETRY_AFTER_MS)
+            raise RateLimited(f"{self._watchers_max} watchers are already connected", retry_after_ms=RETRY_AFTER_MS)
         waker = asyncio.Event()
         self._wakers[waker] = None
         self._store.subscribe(waker)

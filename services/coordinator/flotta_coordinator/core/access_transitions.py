@@ -35,7 +35,7 @@ _MAY: Final[dict[int, str]] = {
     Right.ADMIN: "may administer",
 }
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._@|:+-]{0,127}", re.ASCII)  # fits names of identity providers
-_NAMES: Final = "may hold up to 128 letters, digits and . _ - @ | : +, and starts with a letter or digit"
+_NAMES: Final = "may contain up to 128 letters, digits and . _ - @ | : +, and must start with a letter or digit"
 _DIGEST = re.compile(r"[0-9a-f]{64}", re.ASCII)
 
 
@@ -49,11 +49,11 @@ def create_credential(draft: Draft, command: CreateCredential) -> Applied:
     known = draft.base.credentials.get(command.name)
     tokens = (Token(command.digest),) if command.digest else ()
     if known is not None and command.digest and known.tokens == tokens:
-        return draft.finish(f"{command.name} was created by this very request")
+        return draft.finish(f"{command.name} was already created by this request")
     if known is not None:
-        raise checks.already_exists("name", f"there is a credential {command.name} already")
+        raise checks.already_exists("name", f"credential {command.name} already exists")
     if len(draft.base.credentials) >= CREDENTIALS_MAX:
-        raise checks.unmet("name", f"there are {CREDENTIALS_MAX} credentials, the most there can be")
+        raise checks.unmet("name", f"there are {CREDENTIALS_MAX} credentials, the limit")
     draft.put_credential(Credential(command.name, draft.now_ms, tokens))
     return _finish(draft, "credential-created", command.name, f"{_who(command.by)} created it", "is created")
 
@@ -71,7 +71,7 @@ def drop_credential(draft: Draft, command: DropCredential) -> Applied:
 
 
 def rotate_credential(draft: Draft, command: RotateCredential) -> Applied:
-    """Add a token. Gateways that have heard of it take the earlier ones for at most `keep_ms`. This ends no signed
+    """Add a token. Gateways that have received it accept the earlier ones for at most `keep_ms`. This ends no signed
     tokens, which name the credential and are not stored."""
     known = _known(draft, command.name)
     _check_digest(command.digest)
@@ -81,7 +81,7 @@ def rotate_credential(draft: Draft, command: RotateCredential) -> Applied:
     if not command.digest:
         raise checks.invalid("digest", "must not be empty")
     if any(token.digest == command.digest and not token.until_ms for token in known.tokens):
-        return draft.finish(f"{command.name} has this token already")
+        return draft.finish(f"{command.name} already has this token")
     until_ms = draft.now_ms + command.keep_ms
     kept = tuple(
         replace(token, until_ms=min(token.until_ms or until_ms, until_ms))
@@ -89,7 +89,7 @@ def rotate_credential(draft: Draft, command: RotateCredential) -> Applied:
         if command.keep_ms and (not token.until_ms or token.until_ms > draft.now_ms)
     )
     if len(kept) >= TOKENS_MAX:
-        text = f"{known.name} has {TOKENS_MAX} tokens that count, the most there can be: wait until one has ended"
+        text = f"{known.name} has {TOKENS_MAX} valid tokens, the limit: wait until one expires"
         raise checks.unmet("name", f"{text}, or keep none")
     draft.put_credential(replace(known, tokens=(*kept, Token(command.digest))))
     reason = f"{_who(command.by)} gave it a new token; those of before count for {command.keep_ms // 1000} s"
@@ -113,9 +113,9 @@ def set_grant(draft: Draft, command: SetGrant) -> Applied:
     there = {one.scope: one for one in known.grants if one.scope in (ALL_TABLES, CLUSTER, *draft.base.tables)}
     if grant.scope not in there:
         if len(there) >= GRANTS_MAX:
-            raise checks.unmet("table", f"{command.name} has {GRANTS_MAX} grants, the most there can be")
+            raise checks.unmet("table", f"{command.name} has {GRANTS_MAX} grants, the limit")
         if sum(len(one.grants) for one in draft.base.credentials.values()) >= GRANTS_IN_ALL_MAX:
-            raise checks.unmet("table", f"there are {GRANTS_IN_ALL_MAX} grants, the most there can be")
+            raise checks.unmet("table", f"there are {GRANTS_IN_ALL_MAX} grants, the limit")
     there[grant.scope] = grant
     changed = replace(known, grants=tuple(there[scope] for scope in sorted(there)))
     may = f"{_MAY[command.right]} {subject}"

@@ -59,7 +59,8 @@ def check_id(field: str, value: str, chars_max: int = NODE_ID_CHARS_MAX) -> None
         raise invalid(field, f"must be at most {chars_max} characters, not {len(value)}")
     if not _ID.fullmatch(value):
         raise invalid(
-            field, f"may hold letters, digits, '.', '_' and '-', and starts with a letter or digit, not {shown(value)}"
+            field,
+            f"may contain letters, digits, '.', '_' and '-', and must start with a letter or digit, not {shown(value)}",
         )
 
 
@@ -75,7 +76,7 @@ def check_token(value: str) -> None:
 
 
 def check_shards_in_all(others: int, wanted: int) -> None:
-    """`others`: shards that stay. `wanted`: shards that the order makes."""
+    """`others`: shards that stay. `wanted`: shards that the command creates."""
     if others + wanted > SHARDS_IN_ALL_MAX:
         text = f"all tables together may have {SHARDS_IN_ALL_MAX} shards; {others} and {wanted} new ones are"
         raise unmet("num_shards", f"{text} {others + wanted}")

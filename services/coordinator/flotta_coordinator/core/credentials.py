@@ -1,10 +1,10 @@
 """Credentials and their rights, as the coordinators replicate them. Tokens are stored only as digests.
 
-Grants name tables by id, and ids are never used again. So nobody gets rights on a new table because of a dropped one
-with its name. But a credential that had fewer rights on the dropped table than on others gets no more on the new one,
-as long as `former` has this limit. Only tables that replace others, and restored ones, take over grants
-(`table_grants.py`). A credential's grant for all tables counts only for those tables for which it has no other grant.
-Whoever shows a valid token may also do what clients without one may do.
+Grants name tables by id, and ids are never used again. So no credential gets permissions on a new table because of a
+dropped one with its name. But a credential that had fewer rights on the dropped table than on others gets no more on
+the new one, as long as `former` has this limit. Only tables that replace others, and restored ones, take over grants
+(`table_grants.py`). A credential's grant for all tables counts only for those tables for which it has no other grant. A
+client with a valid token may also do what clients without one may do.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The words in which operators read stored decisions and operations.
+"""Rewords stored decisions and operations for display.
 
 A transition stores its sentences, and coordinators of two releases must store the same rows. So a stored sentence never
 changes, even if a better one is found. Its words are replaced here when it is shown.
@@ -28,14 +28,33 @@ _WORDS: Final = tuple(
         (r"^the division of (.+) from (\d+) into", r"the split of \1 from \2 into"),
         (r"^(operation \d+), the division of ", r"\1, the split of "),
         (r"^(\S+) is where it was wanted$", r"\1 has moved to the nodes that were chosen for it"),
-        (r"^(.+) ruled that it may ", r"\1 set its rights: it may "),
+        (r"^(.+) ruled that it may ", r"\1 set its permissions: it may "),
         (r"^an operator rules that ", "an operator changed the options of the table: "),
         (
             r"^(operation \d+) is to find out if default is unwritten$",
             r"\1 checks if default is empty; it takes no writes",
         ),
         (r" has all rows, and takes writes$", " has all rows, and takes writes unless it is read-only"),
-        (r"^no longer so: ", "this is over: "),
+        (r"^no longer so: ", "resolved: "),
+        (r"^an operator ordered it: ", "by operator request: "),
+        (r"goes on alone, whose log ended at index", "continues alone; its log ended at index"),
+        (r"(, and .+ (?:is|are)) given up(;|$)", r"\1 marked as lost\2"),
+        (r" goes on from its replica on ", " continues from its replica on "),
+        (r" is lost too, so (\S+) is to go on$", r" is lost too, so \1 takes over"),
+        (
+            r" is lost for good, so its data directory (\(number \d+\)) takes part no more,",
+            r" is permanently lost, so its data directory \1 is no longer used,",
+        ),
+        (r" came with an empty data directory, and takes part again as ", " rejoined with an empty data directory as "),
+        (r"^(\S+) said hello from ", r"\1 joined from "),
+        (r"^(\S+) had been welcomed by coordinators ", r"\1 had been registered by coordinators "),
+        (r", and ends to follow it$", ", and stops following it"),
+        (r" follows its source no more, and ", " no longer follows its source, and "),
+        (r" is no more: ", " no longer exists: "),
+        (r"^nobody fills (.+) any more: ", r"\1 is no longer being filled: "),
+        (r"; those of before count for (\d+) s$", r"; earlier tokens stay valid for \1 s"),
+        (r"^(an operator drains \S+ .+) are to leave it$", r"\1 will move off it"),
+        (r"^(\S+ leads \S+ in term \d+); before it was ", r"\1; the previous leader was "),
         (r" was dropped$", " was dropped or replaced"),  # why an operation ended; a restore replaces tables
     )
 )

@@ -63,7 +63,7 @@ class MapHistory:
             self._floor = dropped.version
 
     def reset(self, version: int) -> None:
-        """Begin anew at a version that did not come by `record`."""
+        """Start over at a version that did not come by `record`."""
         self._changes.clear()
         self._weight = 0
         self._floor = self._version = version

@@ -46,7 +46,7 @@ V = TypeVar("V")
 
 
 class Draft:
-    """`by`: who ordered the change. Its decisions and its operation name them."""
+    """`by`: who requested the change. Its decisions and its operation name them."""
 
     def __init__(self, base: ClusterState, now_ms: int, by: str = "") -> None:
         self.base = base
@@ -126,7 +126,7 @@ class Draft:
         return self._credentials[name] if name in self._credentials else self.base.credentials.get(name)
 
     def anonymous(self) -> Credential:
-        """The rights of clients that show no token."""
+        """The permissions of clients without a token."""
         return self.credential(ANONYMOUS) or OPEN
 
     def log_access(self, kind: str, credential: str, reason: str) -> None:

@@ -6,7 +6,7 @@ holds until an operator ends it or registers the node again.
 
 Only the leader has a failure detector. It makes a new one when its leadership begins, and each node then has the full
 timeout, since silence towards an earlier leader means nothing. The same holds after the coordinator itself was paused:
-unread heartbeats may be waiting, so nobody is judged by a late check.
+unread heartbeats may be waiting, so a late check changes no node's status.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ class Timeouts:
         if not 0 < self.pause_ms <= self.suspect_after_ms < self.dead_after_ms:
             raise ValueError(
                 f"pause_ms {self.pause_ms}, suspect_after_ms {self.suspect_after_ms} and dead_after_ms "
-                f"{self.dead_after_ms} must be positive and in this order, the last one greater"
+                f"{self.dead_after_ms} must be positive and ascending, the last one strictly"
             )
 
 
@@ -62,7 +62,7 @@ class FailureDetector:
 
     def has_heard_everybody(self, nodes: Iterable[Node], now_ms: int) -> bool:
         """Have all ALIVE nodes sent a heartbeat, and had the others time to? Registered nodes that never sent one count
-        as others. Begins anew after a pause."""
+        as others. Starts over after a pause."""
         if now_ms - self._began_ms < self._timeouts.suspect_after_ms:
             return False
         alive = (node for node in nodes if node.status is NodeStatus.ALIVE and node.placeable)

@@ -1,4 +1,4 @@
-"""Gateways, or admin services, that the leading coordinator has heard of lately, and those that fell silent.
+"""Gateways, or admin services, that the leading coordinator has seen recently, and those that fell silent.
 
 Example: a gateway announces itself every 5 seconds. 15 seconds after its last announcement it counts as silent, unless
 it said that it stops. It may still run, cut off from the coordinators, and accept credentials that were dropped since.

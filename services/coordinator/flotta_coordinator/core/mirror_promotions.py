@@ -26,7 +26,7 @@ LEVEL: Final = 12  # first release level whose promotions can be cancelled
 
 
 def promote_mirror(draft: Draft, command: PromoteMirror) -> Applied:
-    """Begin a promotion, or go on with a planned one without the source. The promotion may have ended before a repeat
+    """Begin a promotion, or continue a planned one without the source. The promotion may have ended before a repeat
     comes, so an ordinary table is no error."""
     name = command.name
     if fault := any_table_name_fault(name):
@@ -38,11 +38,11 @@ def promote_mirror(draft: Draft, command: PromoteMirror) -> Applied:
         check_free(draft.base, [name])
         raise checks.not_found("name", f"there is no table {checks.shown(name)}")
     if table.mirror is None and not table.dropping:
-        return draft.finish(f"{name} is an ordinary table already")
+        return draft.finish(f"{name} is already an ordinary table")
     table, mirror = found_mirror(draft, table.table_id)
     promotion = Promotion.UNSAFE if command.unsafe else Promotion.PLANNED
     if promotion <= mirror.promotion:
-        return draft.finish(f"{name} is being promoted already")
+        return draft.finish(f"{name} is already being promoted")
     check_shards_stay(draft, table)
     began = mirror.began or (draft.base.map_version if command.cancellable else 0)
     draft.put_table(replace(table, mirror=replace(mirror, promotion=promotion, began=began)))
@@ -52,18 +52,18 @@ def promote_mirror(draft: Draft, command: PromoteMirror) -> Applied:
 
 
 def commit_mirror(draft: Draft, command: CommitMirror) -> Applied:
-    """A planned promotion has all changes of the source. Its shards may end their mirror from now on."""
+    """A planned promotion has all changes of the source. Its shards may stop mirroring from now on."""
     table, mirror = found_mirror(draft, command.table_id)
     if mirror.promotion is Promotion.NONE or mirror.began != command.began:
         raise checks.unmet("table_id", f"this promotion of {table.name} was cancelled")
     if mirror.promotion is Promotion.UNSAFE:
-        return draft.finish(f"{table.name} is being promoted with the rows that it has already")
+        return draft.finish(f"{table.name} is already being promoted with its current rows")
     mirror = replace(mirror, promotion=Promotion.UNSAFE, source_moved_at=command.source_moved_at)
     draft.put_table(replace(table, mirror=mirror))
     draft.decide(
         "mirror-promotion", table.table_id, f"{table.name} has all changes of its source, and ends to follow it"
     )
-    return draft.finish(f"the shards of {table.name} may end their mirror")
+    return draft.finish(f"the shards of {table.name} may stop mirroring")
 
 
 def cancel_mirror(draft: Draft, command: CancelMirror) -> Applied:
@@ -71,13 +71,13 @@ def cancel_mirror(draft: Draft, command: CancelMirror) -> Applied:
     name = table.name
     if mirror.promotion is Promotion.UNSAFE:
         raise checks.unmet(
-            "table_id", f"it is too late to cancel the promotion of {name}, which takes writes in a moment"
+            "table_id", f"it is too late to cancel the promotion of {name}, which is about to accept writes"
         )
     if mirror.promotion is Promotion.PLANNED and not mirror.began:
         raise checks.unmet(
             "table_id", f"the promotion of {name} began with an earlier release of Flotta, and cannot be cancelled"
         )
-    advice = f"if that is read-only, `flotta table set {name} --writable --yes` lets it take writes, in its own cluster"
+    advice = f"if that is read-only, `flotta table set {name} --writable --yes` in the source cluster makes it writable"
     if mirror.promotion is Promotion.PLANNED:
         draft.put_table(replace(table, mirror=replace(mirror, promotion=Promotion.NONE, began=0)))
         draft.decide("mirror-promotion", table.table_id, f"an operator cancels the promotion of {name}")
@@ -87,7 +87,7 @@ def cancel_mirror(draft: Draft, command: CancelMirror) -> Applied:
 def finish_mirror(draft: Draft, command: FinishMirror) -> Applied:
     table = draft.base.tables.get(command.table_id)
     if table is not None and not table.dropping and table.mirror is None:
-        return draft.finish(f"{table.name} is no mirror any more")
+        return draft.finish(f"{table.name} is no longer a mirror")
     table, mirror = found_mirror(draft, command.table_id)
     if mirror.promotion is Promotion.NONE:
         raise checks.unmet("table_id", f"{table.name} is not being promoted")

@@ -41,9 +41,9 @@ def rejoin_mirror(draft: Draft, command: RejoinMirror) -> Applied:
     checks.check_range("num_shards", command.num_shards, 1, checks.SHARDS_MAX)
     known = mirror_of(draft.base, command.cluster_id, command.source_id)
     if known is not None and known.table_id == table.table_id:
-        return draft.finish(f"{name} is a mirror of this table already")
+        return draft.finish(f"{name} is already a mirror of this table")
     if known is not None:
-        raise checks.already_exists("source_id", f"{known.name} is a mirror of this table already")
+        raise checks.already_exists("source_id", f"{known.name} is already a mirror of this table")
     _check_may_lose_rows(draft.base, table, command)
     check_shards_stay(draft, table)
     if has_tags(command.source_id) != table.tags:
@@ -77,4 +77,4 @@ def _check_may_lose_rows(state: ClusterState, table: Table, command: RejoinMirro
     elif mirror.promotion is not Promotion.NONE:
         raise checks.unmet("table_id", f"{name} is being promoted")
     elif mirror.cluster_id == command.cluster_id or not command.confirmed:
-        raise checks.unmet("table_id", f"{name} is a mirror of cluster {mirror.cluster_id} already")
+        raise checks.unmet("table_id", f"{name} is already a mirror of cluster {mirror.cluster_id}")

@@ -71,7 +71,7 @@ def create_mirror(draft: Draft, command: CreateMirror) -> Applied:
     known = mirror_of(state, mirror.cluster_id, mirror.table_id)
     if known is not None:
         check_stays(state, known)
-        return draft.finish(f"{known.name} is a mirror of this table already")
+        return draft.finish(f"{known.name} is already a mirror of this table")
     check_free(state, [name])
     known = state.table_named(name)
     if known is not None:
@@ -114,37 +114,35 @@ def show_mirror(draft: Draft, command: ShowMirror) -> Applied:
     table, _ = found_mirror(draft, command.table_id)
     name = table.stands_for
     if not name:
-        return draft.finish(f"{table.table_id} has the name {table.name} already")
+        return draft.finish(f"{table.table_id} is already named {table.name}")
     check_free(draft.base, [name])
     if draft.base.table_named(name) is not None:
-        raise checks.already_exists("name", f"there is another table {checks.shown(name)} by now")
+        raise checks.already_exists("name", f"another table is now named {checks.shown(name)}")
     draft.put_table(apply_limits_of_name(draft, replace(table, name=name, stands_for="")))
     draft.decide("mirror-shown", table.table_id, f"{table.name} has all rows of its source: it is {name} now")
     return draft.finish(f"{table.table_id} has the name {name}")
 
 
 def copy_mirror(draft: Draft, command: CopyMirror) -> Applied:
-    """Order a new copy. If the source has another number of shards, the mirror's is changed, too."""
+    """Request a new copy. If the source has another number of shards, the mirror's is changed, too."""
     checks.check_range("num_shards", command.num_shards, 0, checks.SHARDS_MAX)
     checks.check_range("copy", command.known_copy, 0, COPIES_MAX)
     table, mirror = found_mirror(draft, command.table_id)
     source_id = command.source_id or mirror.table_id
     _check_source(source_id, table.stands_for or table.name)
     if 0 < command.known_copy < mirror.copy:
-        return draft.finish(f"copy {mirror.copy} of {table.name} is under way already")
+        return draft.finish(f"copy {mirror.copy} of {table.name} is already in progress")
     if mirror.promotion is Promotion.UNSAFE:
         raise checks.unmet("table_id", f"{table.name} is being promoted with the rows that it has")
     if command.by_operator and mirror.promotion is not Promotion.NONE:
-        text = (
-            f"{table.name} is being promoted, and a new copy could delete rows that this is to keep: nothing was done"
-        )
+        text = f"{table.name} is being promoted, and a new copy could delete rows that it must keep: nothing was changed"
         raise checks.unmet("table_id", text)
     if has_tags(source_id) != table.tags:
-        text = f"the source spreads its keys in another way than {table.name}: drop the mirror, and it is made anew"
+        text = f"the source partitions its keys differently from {table.name}: drop the mirror to have it recreated"
         raise checks.unmet("source_id", text)
     other = mirror_of(draft.base, mirror.cluster_id, source_id)
     if other is not None and other.table_id != table.table_id:
-        raise checks.already_exists("source_id", f"{other.name} is a mirror of this table already")
+        raise checks.already_exists("source_id", f"{other.name} is already a mirror of this table")
     guarded = command.guarded and not table.stands_for  # no client has seen the rows of a hidden mirror
     mirror = replace(
         mirror, table_id=source_id, copy=mirror.copy + 1, guarded=guarded, copied_before=command.copied_before
@@ -152,7 +150,7 @@ def copy_mirror(draft: Draft, command: CopyMirror) -> Applied:
     table = replace(table, mirror=mirror)
     draft.put_table(table)
     draft.decide("mirror-copy", table.table_id, f"copy {mirror.copy} of {table.name} begins, from {_source(mirror)}")
-    message, number = f"all rows of {table.name} are copied anew", 0
+    message, number = f"all rows of {table.name} will be copied again", 0
     if command.num_shards:
         reason = f"the source of {table.name} has {count(command.num_shards, 'shard')} instead of {table.num_shards}"
         change, number = change_shard_count(draft, table, command.num_shards, reason)
@@ -164,12 +162,12 @@ def drop_mirror(draft: Draft, command: DropMirror) -> Applied:
     """A gateway that was cut off may order this for a table that was promoted meanwhile, and has the only rows."""
     known = draft.base.tables.get(command.table_id)
     if known is not None and known.dropping:
-        return draft.finish(f"{known.name} is being dropped already")
+        return draft.finish(f"{known.name} is already being dropped")
     table, mirror = found_mirror(draft, command.table_id)
     if mirror.promotion is not Promotion.NONE:
         raise checks.unmet("table_id", f"{table.name} is being promoted")
     if (mirror.cluster_id, mirror.table_id) != (command.cluster_id, command.source_id):
-        raise checks.unmet("source_id", f"{table.name} follows another table by now")
+        raise checks.unmet("source_id", f"{table.name} now follows a different table")
     if table.name == DEFAULT_TABLE:
         raise checks.unmet("table_id", "default cannot be dropped: KvDB's clients need it")
     begin_drop(draft, table, f"the source of {table.name} was dropped")
@@ -184,7 +182,7 @@ def found_mirror(draft: Draft, table_id: str) -> tuple[Table, MirrorRecord]:
     if table.dropping:
         raise checks.unmet("table_id", f"{table.name} is being dropped")
     if table.mirror is None:
-        raise checks.unmet("table_id", f"{table.name} is no mirror")
+        raise checks.unmet("table_id", f"{table.name} is not a mirror")
     check_stays(draft.base, table)
     return table, table.mirror
 
@@ -215,14 +213,16 @@ def _mark(draft: Draft, table: Table, mirror: MirrorRecord, num_shards: int) -> 
     name = table.name
     if table.mirror is not None or not (name == DEFAULT_TABLE or is_of_namespace(name)):
         what = "" if table.mirror is None else f", a mirror of {_source(table.mirror)}"
-        raise checks.already_exists("name", f"there is a table {checks.shown(name)} already{what}")
+        raise checks.already_exists("name", f"table {checks.shown(name)} already exists{what}")
     check_stays(draft.base, table)
     if table.restoring is not None:
         raise checks.unmet("name", f"{name} is being restored")
     check_shards_stay(draft, table)
     if table.num_shards != num_shards:
         here = count(table.num_shards, "shard")
-        raise checks.unmet("num_shards", f"{name} has {here} here and {num_shards} at the source, so it is no mirror")
+        raise checks.unmet(
+            "num_shards", f"{name} has {here} here and {num_shards} at the source, so it cannot be a mirror"
+        )
     draft.put_table(replace(table, mirror=mirror))
     _tell_source(draft, table, mirror)
     limit_new(draft, table, mirror)
@@ -232,7 +232,7 @@ def check_shards_stay(draft: Draft, table: Table) -> None:
     """Refuse while the number of the table's shards is changed."""
     operation = running(draft.base, (OperationKind.SHARD_COUNT,), table.table_id)
     if operation is not None:
-        raise checks.unmet("name", f"operation {operation.number}, {operation.text}, is under way; wait for it")
+        raise checks.unmet("name", f"operation {operation.number}, {operation.text}, is in progress; wait for it")
 
 
 def limit_new(draft: Draft, table: Table, mirror: MirrorRecord) -> None:

@@ -1,6 +1,6 @@
 """Addresses that storage nodes report, and whether the nodes answer there.
 
-Only the leading coordinator has this, and makes it anew when its leadership begins. Heartbeats of older releases carry
+Only the leading coordinator has this, and rebuilds it when its leadership begins. Heartbeats of older releases carry
 no address. Such a node is never in doubt, and its heartbeats do not change its recorded address.
 """
 
@@ -15,10 +15,10 @@ from flotta_coordinator.core.state import Node
 LOOK_AGAIN_MS: Final = 15_000  # pause between two probes of a node that answers
 RETRY_MS: Final = 1_000  # the same if it does not answer, or if its recorded address is another
 PATIENCE_MS: Final = 3_000  # an address that fails for longer is in doubt; the node may be about to open its port
-BUSY_MS: Final = 30_000  # the same if the node answered there before, and nobody does now: it may be overloaded
+BUSY_MS: Final = 30_000  # the same if the node answered there before, and nothing does now: it may be overloaded
 SILENT_MS: Final = 10_000  # an address that was reported longer ago is forgotten
 NOT_FOUND: Final = "not-reached"  # the kind of the notice
-NOBODY_ANSWERS: Final = "nobody answers there"
+NOBODY_ANSWERS: Final = "nothing responds there"
 _WILDCARDS: Final = ("0.0.0.0", "[::]")
 
 
@@ -108,19 +108,19 @@ class NodeAddresses:
             return ""
         if now_ms - seen.failing_ms < (BUSY_MS if seen.is_busy else PATIENCE_MS):
             return ""
-        advice = "start it with an address at which others reach it (--advertise HOST:PORT)"
+        advice = "start it with an address that other processes can reach (--advertise HOST:PORT)"
         if seen.is_busy:
-            advice = "it answered there before: check its load, and the network between it and the coordinators"
+            advice = "it responded there before: check its load, and the network between it and the coordinators"
         return (
-            f"{node_id} says that others reach it at {seen.place.address}, but {seen.problem}: it gets no replicas and "
-            f"no leaderships; {advice}"
+            f"{node_id} advertises {seen.place.address}, but {seen.problem}: it gets no replicas and "
+            f"leads no shards; {advice}"
         )
 
 
 def unusable(address: str) -> str:
     """Why an address can never lead to one machine; empty if it may."""
     host = address.rpartition(":")[0]
-    return "that address stands for all interfaces of a machine" if host in _WILDCARDS else ""
+    return "that is a wildcard address" if host in _WILDCARDS else ""
 
 
 def problem_of(node_id: str, store_id: str, who: PingAnswer | None) -> str:
@@ -129,4 +129,4 @@ def problem_of(node_id: str, store_id: str, who: PingAnswer | None) -> str:
         return NOBODY_ANSWERS
     if who == (node_id, store_id):
         return ""
-    return f"{who.node_id or 'something else'} answers there"
+    return f"{who.node_id or 'something else'} responds there"

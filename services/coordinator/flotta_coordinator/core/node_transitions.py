@@ -162,13 +162,13 @@ def _check_node_fields(node_id: str, address: str, zone: str) -> None:
 def _check_not_removed(draft: Draft, node_id: str) -> None:
     if node_id in draft.base.gone:
         raise checks.unmet(
-            "node_id", f"{node_id} was removed from this cluster, and ids are not used again: choose another one"
+            "node_id", f"{node_id} was removed from this cluster, and ids cannot be reused: choose another one"
         )
 
 
 def _check_room(draft: Draft) -> None:
     if len(draft.base.nodes) >= checks.NODES_MAX:
-        raise checks.unmet("node_id", f"the cluster already has {checks.NODES_MAX} nodes, the most it can hold")
+        raise checks.unmet("node_id", f"the cluster already has {checks.NODES_MAX} nodes, the limit")
 
 
 def _welcomed_unseen(draft: Draft, command: HelloNode) -> bool:
@@ -195,7 +195,7 @@ def _check_membership(draft: Draft, command: HelloNode) -> None:
     if known is not None and known.store_id and known.store_id != command.store_id:
         raise refuse(
             "store_id",
-            f"{command.node_id} is known with another data directory (store {known.store_id}, "
+            f"{command.node_id} is registered with a different data directory (store {known.store_id}, "
             f"here {command.store_id}): start it with that directory, or give this one a new node id",
         )
     owner = base.node_by_store(command.store_id)
@@ -207,5 +207,5 @@ def _check_membership(draft: Draft, command: HelloNode) -> None:
         raise refuse(
             "store_id",
             f"the data directory of {command.node_id} says that it is part of this cluster, "
-            f"but store {command.store_id} was never welcomed",
+            f"but store {command.store_id} was never registered",
         )

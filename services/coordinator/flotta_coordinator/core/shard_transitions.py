@@ -2,7 +2,7 @@
 
 The coordinators never change the members of a shard. They record what is wanted, and what the shard has committed and
 reported. A report counts only if its (epoch, term, configuration index) is greater than the recorded one, and its
-configuration index is not smaller. If all three are equal and the leader is the same, the report can still tell
+configuration index is not smaller. If all three are equal and the leader is the same, the report can still carry
 progress, such as a split. The first report after an unsafe recovery may have a smaller configuration index.
 """
 
@@ -122,7 +122,7 @@ def _chosen(draft: Draft, kind: OperationKind, shard_id: str, text: str, steps: 
     try:
         return draft.begin_operation(kind, shard_id, text, steps, target=target).number
     except CommandRefused:
-        return 0  # there are too many operations to record another; the order itself is carried out all the same
+        return 0  # there are too many operations to record another; the command is still carried out
 
 
 def check_not_recovered(shard: Shard) -> None:
@@ -146,8 +146,8 @@ def moved_by_hand(shard: Shard, targets: tuple[PlacedReplica, ...], leader: str)
 
 def without_move(shard: Shard) -> Shard:
     """The shard without its move. Cancelling an operator's placement also ends its protection from balancing, because
-    nobody chose the nodes that remain. The same holds for a move of all voters that is half done: the new ones arrive
-    before the last old one leaves."""
+    no operator chose the nodes that remain. The same holds for a move of all voters that is half done: the new ones
+    arrive before the last old one leaves."""
     members, targets = {*shard.members}, {*shard.targets}
     half_way = bool(targets) and (members.isdisjoint(targets) or targets < members)
     pinned = shard.replicas_pinned and shard.purpose is not Purpose.OPERATOR and not half_way
@@ -202,7 +202,7 @@ def report_shard_leader(draft: Draft, command: ReportShardLeader) -> Applied:
         raise checks.unmet(
             "epoch",
             f"{shard.shard_id} is known at epoch {shard.epoch}, term {shard.leader_term}; "
-            f"epoch {command.epoch}, term {command.term} is not news",
+            f"epoch {command.epoch}, term {command.term} is not newer",
         )
     after = _led_by(shard, member.node_id, command.term)
     draft.put_shard(after)
@@ -283,8 +283,8 @@ def _members(state: ClusterState, shard: Shard, voters: Sequence[int]) -> tuple[
 
 
 def _with_fresh_targets(draft: Draft, before: Shard, after: Shard) -> Shard:
-    """The shard with new replica ids for targets that it has just removed, as when an operator changes an order during
-    a move. A removed replica never comes back."""
+    """The shard with new replica ids for targets that it has just removed, as when an operator changes the placement
+    during a move. A removed replica never comes back."""
     removed = set(before.members) - set(after.members)
     if removed.isdisjoint(after.targets):
         return after
@@ -320,7 +320,7 @@ def _check_replica_list(replicas: tuple[str, ...]) -> tuple[str, ...]:
         checks.check_id(f"replicas[{position}]", node_id)
     if len(set(replicas)) != len(replicas):
         twice = sorted({node_id for node_id in replicas if replicas.count(node_id) > 1})
-        raise checks.invalid("replicas", f"must name each node once; {', '.join(twice)} is there twice")
+        raise checks.invalid("replicas", f"must name each node once; {', '.join(twice)} appears twice")
     return replicas
 
 

@@ -97,8 +97,8 @@ class PlacedReplica:
 
 @dataclass(frozen=True, slots=True)
 class ShardSurvivor:
-    """The only replica from which a shard without a quorum goes on. Its term must exceed `term_min`, and its epoch must
-    reach `epoch_min`."""
+    """The only replica from which a shard without a quorum continues. Its term must exceed `term_min`, and its epoch
+    must reach `epoch_min`."""
 
     node_id: str
     replica_id: int  # the new replica's id
@@ -193,7 +193,7 @@ class MirrorRecord:
 
     cluster_id: str  # of the source
     table_id: str  # of the source
-    copy: int = 1  # grows when all rows are to be copied anew
+    copy: int = 1  # grows when all rows are to be copied from scratch
     promotion: Promotion = Promotion.NONE
     began: int = later(0)  # version of the map before the promotion; 0: there is none
     anonymous: int | None = later(None)  # the `Right` of clients without a token at the source; None: not followed
@@ -245,7 +245,7 @@ class Decision:
     kind: str
     subject: str  # node, shard or table; also a coordinator, a credential, a backup's directory, or the cluster
     reason: str  # one sentence
-    by: str = later("")  # who ordered it; "": nobody, or unknown
+    by: str = later("")  # who requested it; "": automatic or unknown
 
 
 @dataclass(frozen=True, slots=True)
@@ -296,7 +296,7 @@ class Operation:
     number: int  # from 1
     kind: OperationKind
     subject: str
-    text: str  # the order, in words
+    text: str  # the request, in words
     steps: int  # at the beginning; OUTSIDE: as last reported
     begun_ms: int  # group time
     status: OperationStatus = OperationStatus.RUNNING
@@ -306,7 +306,7 @@ class Operation:
     before: int = 0  # REPLICATION_FACTOR, SHARD_COUNT: the number before
     target: str = ""  # SHARD_COUNT: the new number; MOVE, RECOVER, LEADERSHIP: the node; PLACEMENT: nodes, with commas
     reported_ms: int = 0  # OUTSIDE: group time of the last report; 0: none yet
-    by: str = later("")  # who ordered it; "": unknown
+    by: str = later("")  # who requested it; "": unknown
 
 
 @dataclass(frozen=True, slots=True)
@@ -429,7 +429,7 @@ class ClusterState:
         return frozenset(shard.parent for shard in self.shards.values() if shard.parent)
 
     def node_by_num(self, node_num: int) -> Node | None:
-        """Includes removed nodes: a shard may have committed a replica there before it heard of the removal."""
+        """Includes removed nodes: a shard may have committed a replica there before it learned of the removal."""
         known = (*self.nodes.values(), *self.gone.values())
         return next((node for node in known if node.node_num == node_num), None) if node_num else None
 

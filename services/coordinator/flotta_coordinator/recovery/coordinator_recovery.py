@@ -1,7 +1,8 @@
-"""Recovery of the coordinators after their quorum is lost for good, or has only an outdated log: one of them goes on
-alone. Otherwise `replacement.py` replaces a lost one. `core/recovery/recovery_rules.py` says when either is allowed.
+"""Recovery of the coordinators after their quorum is permanently lost, or has only an outdated log: one of them
+continues alone. Otherwise `replacement.py` replaces a lost one. `core/recovery/recovery_rules.py` says when either is
+allowed.
 
-Before a coordinator goes on alone, it asks the others itself. It then writes one frame to its log
+Before a coordinator continues alone, it asks the others itself. It then writes one frame to its log
 (`RaftHost.recover_group`): a new replica id, a higher term, itself as the only voter, and the command that lets
 counters and the map's version leap. A coordinator that learns that it was given up ends its process, even if it leads.
 """
@@ -100,7 +101,7 @@ class QuorumRecovery:
                 raise _ended(mine, name)
 
     async def watch_objections(self) -> None:
-        """Ends only with StartupError. A follower need not ask: its leader does, and tells it by the log."""
+        """Ends only with StartupError. A follower need not ask: its leader does, and informs it through the log."""
         role = self._member.role
         while True:
             await asyncio.sleep(OBJECTIONS_MS / 1000)
@@ -108,22 +109,23 @@ class QuorumRecovery:
                 await self.check_objections()
 
     async def recover(self, request: pb.SeizeRosterRequest) -> pb.SeizeRosterResponse:
-        """Go on alone. PreconditionFailed, without any change, if a quorum answers whose log is not outdated, or if a
-        silent coordinator is not named as `gone`. Timeout if this coordinator goes on alone, but does not lead in time.
+        """Continue alone. PreconditionFailed, without any change, if a quorum answers whose log is not outdated, or if
+        a silent coordinator is not named as `gone`. Timeout if this coordinator continues alone, but does not lead in
+        time.
 
-        The request names coordinators that are `gone` (silent, and by the operator's word lost for good), and others
-        that are `given_up`: they answer, but hold no more than this one."""
+        The request names coordinators that are `gone` (silent, and permanently lost according to the operator), and
+        others that are `given_up`: they answer, but hold no more than this one."""
         async with self._recovering:
             host, identity = self._host, self._identity()
             mine = await self.survey(pb.CoordinatorIdentity())
             if host is None or not mine.replica:
                 raise Unavailable(f"{identity.node_id} is not part of a cluster yet")
             if any(getattr(mine, field) != getattr(request, field) for field in ("replica", "last_term", "last_index")):
-                raise PreconditionFailed(f"the log of {identity.node_id} has changed: look again and repeat the order")
+                raise PreconditionFailed(f"the log of {identity.node_id} has changed: check its state and retry")
             heard = await self.ask_others()
             if refusal := why_not_alone(identity.node_id, mine, heard, request.gone, request.given_up):
                 raise PreconditionFailed(refusal)
-            message = f"{identity.node_id} goes on alone, from index {mine.last_index} of its log"
+            message = f"{identity.node_id} continues alone, from index {mine.last_index} of its log"
             if request.dry_run:
                 return pb.SeizeRosterResponse(message=message, map_version=mine.map_version)
             await self._go_on_alone(host, identity, mine, request)
@@ -145,12 +147,12 @@ class QuorumRecovery:
         entry = payload([with_known_author(command, self._member.level())], self._member.pipeline.now_ms())
         fresh = replica_id(identity.node_num, sequence_of(mine.replica) + 1)
         self._log.warning(
-            "goes on alone", was=mine.replica, replica=fresh, last_index=mine.last_index, gone=list(request.gone)
+            "continuing alone", was=mine.replica, replica=fresh, last_index=mine.last_index, gone=list(request.gone)
         )
         try:
             await host.recover_group(GROUP, UnsafeRecovery(mine.replica, fresh, request.seen_term, [entry]))
         except ValueError as error:
-            raise PreconditionFailed(f"{identity.node_id} cannot go on alone: {error}") from error
+            raise PreconditionFailed(f"{identity.node_id} cannot continue alone: {error}") from error
         host.campaign(GROUP)
         generation = mine.identity.generation
         give_up_ms = self._member.clock.monotonic_ms() + GO_ON_MS
@@ -159,7 +161,9 @@ class QuorumRecovery:
             if ready and self._member.store.state().recoveries.generation > generation:
                 return
             await self._member.leadership.wait_turn(100)
-        raise Timeout(f"{identity.node_id} goes on alone and will lead soon: check `flotta status` in some seconds")
+        raise Timeout(
+            f"{identity.node_id} continues alone and will be the leader soon: check `flotta status` in a few seconds"
+        )
 
     def _is_given_up(self) -> bool:
         said = self._self()
@@ -205,6 +209,6 @@ async def ask(target: Channel, said: pb.CoordinatorIdentity) -> Answer:
 
 def _ended(mine: str, source: str) -> StartupError:
     return StartupError(
-        f"the coordinators went on without the data directory of {mine}, as {source} reports: "
+        f"the coordinators continued without the data directory of {mine}, as {source} reports: "
         f"move it away and start {mine} with an empty one, which will be accepted"
     )

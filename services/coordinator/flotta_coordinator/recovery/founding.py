@@ -46,11 +46,11 @@ def check_members(directory: DataDirectory, coordinators: Coordinators) -> None:
 
 async def admission(target: Channel, mine: Identity) -> Admitted | AdmissionDelayed | None:
     """The number that the coordinators give to this directory. None if the asked coordinator does not know that they
-    gave up this name, `AdmissionDelayed` if it is silent or nobody can decide yet. StartupError if they refuse the
-    directory."""
+    gave up this name, `AdmissionDelayed` if it is silent or no coordinator can decide yet. StartupError if they refuse
+    the directory."""
     said = await ask(target, roster_pb2.CoordinatorIdentity(node_id=mine.node_id, store_id=mine.store_id))
     if said is SILENT:  # it may know that they gave up the name
-        return AdmissionDelayed(f"waiting for {target.address} to tell who the coordinators are")
+        return AdmissionDelayed(f"waiting for {target.address} to list the coordinators")
     if not isinstance(said, roster_pb2.RosterSurvey) or not (said.admits or said.identity.generation):
         return None
     request = roster_pb2.AdmitCoordinatorRequest(node_id=mine.node_id, store_id=mine.store_id)

@@ -20,17 +20,17 @@ from flotta_coordinator.recovery.coordinator_recovery import QuorumRecovery
 async def replace_coordinator(
     member: CoordinatorMember, recovery: QuorumRecovery, name: str, place: int, *, dry_run: bool
 ) -> str:
-    """Give up a coordinator, or (`dry_run`) tell what would happen. PreconditionFailed if that is not allowed. `place`:
-    its place among the configured coordinators, from 1."""
+    """Give up a coordinator, or (`dry_run`) report what would happen. PreconditionFailed if that is not allowed.
+    `place`: its place among the configured coordinators, from 1."""
     number = holder_of(member.store.state().recoveries, name, place)
     if not number:
-        return f"{name} is given up already: start it with an empty data directory"
+        return f"{name} is already marked as lost: start it with an empty data directory"
     refusal = why_not_replaced(name, await _coordinators_seen(member, recovery, number, name))
     if refusal:
         raise PreconditionFailed(refusal)
     if dry_run:
         return (
-            f"{name} is given up: its data directory (number {number}) is not used any more, "
+            f"{name} is marked as lost: its data directory (number {number}) is no longer used, "
             "and an empty one may take its place"
         )
     command = ReplaceCoordinator(name, place, number)
@@ -45,7 +45,7 @@ async def _coordinators_seen(
     asked = await recovery.ask_others()
     status = await recovery.status()
     if status is None:
-        raise Unavailable(f"{mine} is about to stop: repeat the order")
+        raise Unavailable(f"{mine} is about to stop: retry the request")
     voting = [node_of(one) for one in status.membership.voters]
     follow = {other for other, said in asked.items() if isinstance(said, pb.RosterSurvey) and said.leader_id == mine}
     return CoordinatorsSeen(

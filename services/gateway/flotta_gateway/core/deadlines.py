@@ -19,7 +19,7 @@ Item = TypeVar("Item")
 
 
 def early_ms(remaining_ms: float) -> float:
-    """How much earlier an answer has to be ready for somebody who waits `remaining_ms`."""
+    """How much earlier an answer has to be ready for a caller that waits `remaining_ms`."""
     return min(_EARLY_MS_MAX, remaining_ms * _EARLY_SHARE)
 
 

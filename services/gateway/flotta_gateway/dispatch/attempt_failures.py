@@ -1,4 +1,4 @@
-"""Failures of attempts that nobody has answered, with the reason that the client is told."""
+"""Failures of unanswered attempts, with the reason that is returned to the client."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def late(call: GatewayCall, reason: Reason) -> Failure:
 
 
 def no_reply(call: GatewayCall, address: str, reason: Reason, message: str) -> Failure:
-    """Nobody has answered from `address`, or the request was not sent there: `reason` tells."""
+    """`address` did not answer, or the request was not sent there: `reason` says which."""
     shard_id = call.route.shard_id if call.route else ""
     if reason is Reason.OVERLOAD:
         wait_ms = OVERLOAD_RETRY_AFTER_MS
@@ -48,12 +48,12 @@ def no_node(call: GatewayCall, route: Route | None, maps: Maps, permissions: Per
         shard_id = route.shard_id
         why = f"no node holds {shard_id} yet"
     elif call.table != DEFAULT_TABLE and maps.current.table(call.table) is None:
-        # The table may be new. Only a map that was asked for after the call came can tell that there is none.
+        # The table may be new. Only a map that was asked for after the call came can prove that there is none.
         if maps.asked_ms > call.began_ms:
             return retry.failure_of_error(permissions.missing_table(call.presented, call.table))
         why = f"this gateway does not know yet whether table {call.table!r} exists"
     elif not maps.answered:
-        why = "no coordinator has given this gateway a shard map yet; its log says why"
+        why = "this gateway has not received a shard map from a coordinator yet; see its log"
     elif not maps.current.initialised:
         why = NO_SHARDS
     else:

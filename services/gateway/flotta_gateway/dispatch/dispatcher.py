@@ -371,7 +371,7 @@ class Dispatcher:
     # Time, and a changed map
 
     def map_changed(self) -> None:
-        """Let each waiting call go on if its route has changed."""
+        """Resume each waiting call if its route has changed."""
         self._open.map_changed(self._maps.current)
 
     def _resume(self, calls: Sequence[GatewayCall]) -> None:

@@ -95,7 +95,7 @@ class NativeHandlers:
                 )
             except ServiceError as error:
                 if attempts:  # the router has sent what is refused here, and some of it may have been done
-                    error = Timeout(f"the request may have been done, though it is refused: {error.message}")
+                    error = Timeout(f"the request was refused, but may already have been applied: {error.message}")
                 replier.fail(number, error)
                 continue
             if not made:

@@ -35,7 +35,7 @@ class OpenCalls:
         self.bytes = 0  # the `size` of all open calls
         self._ticker: asyncio.TimerHandle | None = None
         self._waiting: dict[GatewayCall, None] = {}  # each has a timer
-        self._resumed: list[GatewayCall] = []  # to go on at the end of this turn
+        self._resumed: list[GatewayCall] = []  # to resume at the end of this turn
 
     def start_ticker(self) -> None:
         """Look at the deadlines from now on, for as long as calls are open."""
@@ -93,7 +93,7 @@ class OpenCalls:
         return self.give_up_attempt(call)
 
     def close(self, call: GatewayCall) -> None:
-        """Forget a call that was answered, or that nobody waits for."""
+        """Forget a call that was answered, or abandoned."""
         if call.timer is not None:
             self.stop_waiting(call)
         if call.attempt is not None:

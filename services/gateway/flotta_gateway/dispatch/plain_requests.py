@@ -1,8 +1,8 @@
 """Keeps the router of the native transport up to date, which answers most plain requests there without Python. Plain
 requests are gets, puts and deletes of single keys, and batches of these.
 
-At each change of the map, the router gets the new routes of the tables that clients may name. `storage_link.py` tells
-it which links are up.
+At each change of the map, the router gets the new routes of the tables that clients may name. `storage_link.py`
+notifies it which links are up.
 
 While credentials are enforced, the router learns a right when a request was allowed here. It forgets all rights when
 this gateway hears of changed credentials, for example of a revoked token. It also forgets each right after a second,
@@ -66,11 +66,11 @@ class PlainRequests:
         self.rights_changed()  # the map says, too, whether anonymous clients may write a table
 
     def rights_changed(self) -> None:
-        """Let the router forget all rights, and tell it whether everybody may do everything."""
+        """Clear the router's cached permissions, and set whether access is unrestricted."""
         self.router.allow_everybody(self._permissions.is_open)
 
     def allow(self, call: GatewayCall) -> None:
-        """Tell the router that this call was allowed."""
+        """Record in the router that this call was allowed."""
         if call.presented is None or isinstance(call.presented, str):
             self.router.allow(call.presented, call.table, writes=call.kind != GET, now_us=self.now_us())
 

@@ -56,7 +56,7 @@ class ReplyMemory:
         if size <= TINY_BYTES:
             return
         if self.free_bytes(size) <= 0:
-            raise RateLimited("too many replies of this gateway are unread", retry_after_ms=RETRY_AFTER_MS)
+            raise RateLimited("this gateway has too many unread replies", retry_after_ms=RETRY_AFTER_MS)
 
         def ended(_: object) -> None:
             self.release(size)

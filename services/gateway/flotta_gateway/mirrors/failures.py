@@ -40,7 +40,7 @@ class SourceChanging(MirrorFailure):
 
 
 class SourceForgot(MirrorFailure):
-    """The source cannot tell the wanted changes. A mirror that needs them has to be copied anew."""
+    """The source cannot return the requested changes. A mirror that needs them must be copied from scratch."""
 
 
 class SourceDoubtful(MirrorFailure):

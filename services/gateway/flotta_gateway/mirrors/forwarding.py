@@ -5,15 +5,15 @@ A transaction that has conditions takes the same way even if it writes nothing, 
 data to decide it. The exception is Armada, whose rows have other versions than those here. All other reads stay here.
 
 Example: a client puts a key into the mirror `orders`. The gateway sends the put to the cluster that has the source of
-`orders`, and waits until the shard here shows it. Then the client gets its answer. So whoever hears of the write finds
-it with a STRONG read here, too.
+`orders`, and waits until the shard here shows it. Then the client gets its answer. So any client that learns of the
+write finds it with a STRONG read here, too.
 
 To the dispatcher the source is one more node. Therefore request ids, repetitions and deadlines are the same as for any
 write.
 
 While rows are copied from the source, which may take long, the shard here cannot show a write to a key that was not
 copied yet. Such a write is kept back. So its client learns that it was not done, and not that it may have happened. If
-the shard stands still until an operator decides, the write is refused.
+the shard is stalled until an operator decides, the write is refused.
 
 Invariants:
 - A client hears of a success only after the shard here shows the write. A refusal due to a row of the source waits for
@@ -21,7 +21,7 @@ Invariants:
 - This gateway never sends a write to the shard here if the source may have done it. Its client learns that it may have
   happened.
 - The source's answer to a read counts only if the shard here still follows the source afterwards. A source that has
-  moved refuses writes, but it answers reads, and this gateway may not have heard of the promotion yet.
+  moved refuses writes, but it answers reads, and this gateway may not have learned of the promotion yet.
 """
 
 from __future__ import annotations
@@ -170,7 +170,7 @@ class SourceLink:
             found.revision = await self._source.reach(mirror_id, index, reply.revision, deadline_ms, key)
         except NotReached as error:
             if reply.code == Status.OK:
-                text = f"the source has done the write, and this cluster does not show it yet: {error}"
+                text = f"the source applied the write, but it is not visible in this cluster yet: {error}"
                 return Reply(code=Status.TIMEOUT, message=text, shard_id=route.shard_id)
         return found
 
@@ -187,7 +187,7 @@ class SourceLink:
         try:
             answer.revision = await self._source.reach(mirror_id, index, reply.revision, call.deadline_ms)
         except NotReached as error:
-            text = f"this cluster does not show yet what the source has read: {error}"
+            text = f"what the source read is not visible in this cluster yet: {error}"
         else:
             if await self._still_follows(call.table, mirror_id, index):
                 return answer
@@ -229,7 +229,7 @@ def is_for_source(request: Operation, link: SourceLink | None) -> bool:
 def held_back(route: Route) -> Failure:
     """The failure of a request that has to wait until its mirror is an ordinary table."""
     if route.source is not None and route.source.promoting:
-        text = "this table is being promoted, and did not take writes in time"
+        text = "this table is being promoted, and did not become writable in time"
     else:
         text = "only the source of this mirror can decide a transaction, and this gateway has no `mirror_source`"
     return Failure(Fate.REPLIED, KvCode.UNAVAILABLE, text, SOURCE, route.shard_id)

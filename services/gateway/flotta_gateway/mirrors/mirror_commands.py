@@ -1,4 +1,4 @@
-"""The orders by which a gateway has mirrors created, copied anew, shown and dropped. Each may be given twice."""
+"""The commands with which a gateway creates, recopies, shows and drops mirrors. Each is idempotent."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ CREATED_AT_ONCE: Final = 16
 
 
 class MirrorOrders:
-    """`is_wanted` tells whether a table of the source is to be mirrored."""
+    """`is_wanted` returns whether a table of the source is to be mirrored."""
 
     def __init__(
         self,
@@ -139,8 +139,8 @@ class MirrorOrders:
         return await self._order(MirrorsStub, "Limit", request)
 
     async def give(self, table: TableMirror, there: SourceTables | None) -> bool:
-        """Give the order that a mirror needs now. Returns whether there was one. Raises a MirrorFailure, RequestFailed
-        or ServiceError."""
+        """Submit the command that a mirror needs now. Returns whether there was one. Raises a MirrorFailure,
+        RequestFailed or ServiceError."""
         mirror = table.mirror
         if there is not None and mirror.of.table_id in there.dropped:
             return await self._outlive(table, there)
@@ -155,23 +155,23 @@ class MirrorOrders:
         return False
 
     async def _end_loop(self, table: TableMirror, there: SourceTables) -> bool:
-        """Two clusters have made mirrors of each other's table at the same time, so neither takes writes. If nobody has
-        written there, one of the two becomes an ordinary table again. After a rejoin an operator decides: both may have
-        rows, or the source's gateway may have a map from before its promotion."""
+        """Two clusters have made mirrors of each other's table at the same time, so neither takes writes. If no client
+        has written there, one of the two becomes an ordinary table again. After a rejoin an operator decides: both may
+        have rows, or the source's gateway may have a map from before its promotion."""
         mirror = table.mirror
         if mirror.of.first_copy:
             table.problem = "the source mirrors this table in turn: promote the one with the right rows with --unsafe"
             return False
         if self._maps.current.cluster_id > there.cluster_id:
             return False
-        self._log.info("a mirror is given up, as the source mirrors this table", table=mirror.name)
+        self._log.info("abandoning a mirror because its source mirrors this table", table=mirror.name)
         return await self._order(MirrorsStub, "Promote", PromoteMirrorRequest(name=mirror.name, unsafe=True))
 
     async def renew(self, table: TableMirror, there: SourceTables | None) -> bool:
-        """Order a new copy if the mirror cannot go on without one. Returns and raises the same as `give`."""
+        """Request a new copy if the mirror cannot continue without one. Returns and raises the same as `give`."""
         mirror = table.mirror
         if (reason := table.forgotten) and not mirror.is_changing and not table.only_unsafe:
-            self._log.info("a mirror is copied anew", table=mirror.name, reason=reason)
+            self._log.info("copying a mirror from scratch", table=mirror.name, reason=reason)
             return await self._copy(table, Renewal("", 0))
         if there is not None and (renewal := renewal_of(mirror, there)) is not None:
             landed = await asyncio.gather(*(shard.local.progress() for shard in table.shards))
@@ -204,14 +204,14 @@ class MirrorOrders:
         del self._dropped[_source_of(mirror)]
         if heir is not None:
             return await self._renew(table, heir)
-        self._log.info("a mirror is dropped, as its source was", table=mirror.name)
+        self._log.info("dropping a mirror because its source was dropped", table=mirror.name)
         cluster_id, source_id = _source_of(mirror)
         request = DropMirrorRequest(table_id=mirror.table.table_id, cluster_id=cluster_id, source_id=source_id)
         return await self._order(MirrorsStub, "Drop", request)
 
     async def _renew(self, table: TableMirror, renewal: Renewal, *, by_operator: bool = False) -> bool:
         mirror = table.mirror
-        self._log.info("a mirror is copied anew", table=mirror.name, reason="its source has changed")
+        self._log.info("copying a mirror from scratch", table=mirror.name, reason="its source has changed")
         return await self._copy(table, renewal, by_operator=by_operator)
 
     async def _copy(self, table: TableMirror, renewal: Renewal, *, by_operator: bool = False) -> bool:
@@ -248,7 +248,7 @@ class MirrorOrders:
                     raise SourceDoubtful(UNPROVEN)
 
     async def _order(self, stub: Callable[[Any], Any], method: str, request: Any) -> bool:
-        """Returns once the order is carried out, and this gateway's map shows that or the deadline has passed."""
+        """Returns once the command is carried out, and this gateway's map shows that or the deadline has passed."""
         deadline_ms = self._parts.clock.monotonic_ms() + ORDER_MS
         answer = await self._coordinators.call(stub, method, request, deadline_ms)
         while self._maps.current.version < answer.map_version and self._parts.clock.monotonic_ms() < deadline_ms:

@@ -19,11 +19,12 @@ class MirrorMetrics(Collector):
     def collect(self) -> Iterator[Metric]:
         changes = _by_table(
             "flotta_gateway_mirror_lag_changes",
-            "Changes that the source of a mirror has, and this cluster has not. Only the gateway that copies the "
+            "Changes at the source that the mirror has not applied yet. Only the gateway that replicates the "
             "mirror reports it.",
         )
         seconds = _by_table(
-            "flotta_gateway_mirror_lag_seconds", "How long a mirror has lacked the oldest of these changes."
+            "flotta_gateway_mirror_lag_seconds",
+            "How long the oldest change that the mirror has not applied has been pending.",
         )
         stopped = _by_table(
             "flotta_gateway_mirror_stopped",

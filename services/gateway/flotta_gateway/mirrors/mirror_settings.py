@@ -52,7 +52,7 @@ class MirrorSettings:
         if not self.mirror_source and self.mirror_source_kind != FLOTTA:
             raise ValueError("mirror_source is missing: mirror_source_kind has no effect without it")
         if self.mirror_source_kind == ARMADA and self.source_token():
-            raise ValueError("mirror_token has no effect: Armada's leaders take none from those who follow them")
+            raise ValueError("mirror_token has no effect: Armada's leaders do not accept tokens from followers")
         self._source_tls()
         self.source_token()
 

@@ -2,7 +2,7 @@
 
 Every few seconds, the gateway asks for the tables of the source, and compares them with the mirrors on the map. Of all
 gateways with the same `mirror_source`, one copies each table; for a while it may be two, which does no harm. The others
-look how far it is only while writes of their clients wait for it, and copy too if it stands still then.
+look how far it is only while writes of their clients wait for it, and copy too if it is stalled then.
 
 Invariant: a mirror is dropped, or gets another source, only if its source was certainly dropped, or if an operator
 orders it. `source_checks.py` says when a mirror keeps rows that its source lacks.
@@ -121,7 +121,7 @@ class Mirrors:
         self._look_at_map()
         mirror = self._mirrors.get(mirror_table_id)
         if mirror is None:
-            raise SourceLost(False, f"table {mirror_table_id} is no mirror any more")
+            raise SourceLost(False, f"table {mirror_table_id} is no longer a mirror")
         of = mirror.of  # tables of two clusters may have the same id
         return await self._source.ask(of.cluster_id, of.table_id, shard_index, request, deadline_ms)
 
@@ -129,11 +129,12 @@ class Mirrors:
         self, mirror_table_id: str, shard_index: int, revision: int, deadline_ms: float, key: bytes | None = None
     ) -> int:
         """Wait until a shard here has everything up to the source's `revision`. Returns a revision of the local shard
-        that shows it. While all rows are copied anew, a `key` that was copied already is enough. Raises NotReached."""
+        that shows it. While all rows are copied from scratch, a `key` that was copied already is enough. Raises
+        NotReached."""
         self._look_at_map()
         mirror = self._mirrors.get(mirror_table_id)
         if mirror is None or shard_index >= mirror.num_shards:
-            raise NotReached("the table is no mirror any more, or its shards have split or merged")
+            raise NotReached("the table is no longer a mirror, or its shards have split or merged")
         return await self._table(mirror).shards[shard_index].reach(revision, key, deadline_ms)
 
     # For operators
@@ -182,8 +183,8 @@ class Mirrors:
             has_changed = False
             try:
                 has_changed = await self._round()
-            except Exception as error:  # the mirrors that are followed go on
-                get_logger("gateway.mirrors").error("a look at all mirrors has failed", exc_info=error)
+            except Exception as error:  # existing mirrors keep replicating
+                get_logger("gateway.mirrors").error("checking the mirrors failed", exc_info=error)
             next_ms = self._clock.monotonic_ms() + SOON_MS if has_changed else began_ms + ROUND_MS
             if not has_changed:
                 self._news.await_until(next_ms, self._source_ids())
@@ -216,7 +217,7 @@ class Mirrors:
         async with asyncio.TaskGroup() as group:
             for number, mirror in enumerate(self._mirrors.values(), start=1):
                 if not number % TENDED_AT_ONCE:
-                    await asyncio.sleep(0)  # requests of clients go on
+                    await asyncio.sleep(0)  # yield to client requests
                 if self._mirrors.get(mirror.table.table_id) != mirror:
                     continue  # the map has changed meanwhile, and the next round is soon
                 table = self._table(mirror)
@@ -246,10 +247,10 @@ class Mirrors:
         return [mirror.of.table_id for mirror in self._mirrors.values()]
 
     async def _tend(self, table: TableMirror, there: SourceTables | None) -> bool:
-        """Follow a mirror, and give the order that it needs. Returns whether there was one."""
+        """Follow a mirror, and submit the command that it needs. Returns whether there was one."""
         mirror = table.mirror
         is_of_source = there is None or there.cluster_id == mirror.of.cluster_id
-        if mirror.of.promotion != MirrorOf.NONE:  # its last problem is told until it ends or has another one
+        if mirror.of.promotion != MirrorOf.NONE:  # its last problem is reported until it ends or has another one
             return await self._promote(table, there if is_of_source else None)
         table.problem, table.is_source_gone, table.rejoin = "", False, None
         if there is not None and not is_of_source:
@@ -283,12 +284,12 @@ class Mirrors:
             except Failures as failure:
                 table.fail(failure)
             except Exception as error:  # the other mirrors are tended
-                get_logger("gateway.mirrors").error("an order for a mirror has failed", exc_info=error)
-                table.problem = "this gateway failed to give an order for it: its log says why"
+                get_logger("gateway.mirrors").error("a mirror command failed", exc_info=error)
+                table.problem = "this gateway failed to submit a command for it: see its log"
             return False
 
     async def _promote(self, table: TableMirror, there: SourceTables | None) -> bool:
-        """Go on with a promotion. A planned one first needs a copy of all rows if the source has split, for example.
+        """Continue a promotion. A planned one first needs a copy of all rows if the source has split, for example.
         Returns whether that was ordered."""
         mirror, table.is_followed = table.mirror, True
         table_id = mirror.table.table_id

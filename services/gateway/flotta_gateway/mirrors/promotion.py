@@ -2,11 +2,10 @@
 
 1. If the promotion is planned, the source is made read-only, and each shard reaches the source's newest revision and
    imports its request ids. Most ids are imported while the source still takes writes. Armada cannot be made read-only:
-   an operator has to stop the writes there. Then the coordinators are told that the promotion cannot be cancelled any
-   more.
-2. Each shard logs that its mirror has ended, unless clients wrote to it before it could follow the source. No step
-   lands after that.
-3. The coordinators remove the mark, and nodes take writes of clients, unless the table is read-only.
+   an operator has to stop the writes there. Then the coordinators are notified that the promotion cannot be cancelled
+   any more. 2. Each shard logs that its mirror has ended, unless clients wrote to it before it could follow the source.
+   No step lands after that. 3. The coordinators remove the mark, and nodes take writes of clients, unless the table is
+   read-only.
 """
 
 from __future__ import annotations
@@ -54,7 +53,7 @@ class MirrorPromotion:
 
     async def run(self, there: SourceTables | None) -> None:
         """`there`: the tables of the source's cluster, if it answers. Raises a MirrorFailure, RequestFailed or
-        ServiceError; then the next attempt goes on."""
+        ServiceError; then the next attempt resumes."""
         table, of = self._table, self._table.mirror.of  # a later one may be of another promotion
         if of.promotion == MirrorOf.PLANNED:
             # An earlier release may have ended shards of a cancelled promotion. They lack the newest changes.
@@ -63,11 +62,11 @@ class MirrorPromotion:
                 await self._catch_up(there)
             if of.began:  # otherwise it cannot be cancelled
                 await self._commit(of)
-        table.promotion = "the shards end their mirror"
+        table.promotion = "stopping replication on the shards"
         table.leave()
         is_loop = there is not None and not of.first_copy and table.mirror.table.table_id in there.mirrored
         await asyncio.gather(*(self._end(shard, is_loop=is_loop) for shard in table.shards))
-        table.promotion = "the nodes are told to take writes"
+        table.promotion = "enabling writes on the nodes"
         request = MirrorRequest(table_id=table.mirror.table.table_id, first_copy=of.first_copy)
         await self._coordinators.call(MirrorsStub, "Finish", request, self._in(ORDER_MS))
 
@@ -84,10 +83,10 @@ class MirrorPromotion:
         if of.table_id in there.dropped:
             raise SourceDoubtful("the source has dropped this table: promote it with --unsafe to keep its rows")
         if source is None:
-            raise PreconditionFailed("the source does not show this table, so it cannot be made read-only")
-        table.promotion = "the request ids of the source are copied"
+            raise PreconditionFailed("the source does not list this table, so it cannot be made read-only")
+        table.promotion = "copying the source's request ids"
         cursors = await _all(self._import_ids(shard, b"", until_end=False) for shard in table.shards)
-        table.promotion = "the source is made read-only"
+        table.promotion = "making the source read-only"
         deadline_ms = self._in(ORDER_MS)
         self._moved_at = await self._parts.source.forbid_writes(of.cluster_id, source.name, self._own_id, deadline_ms)
         self._tell_reached()
@@ -97,7 +96,7 @@ class MirrorPromotion:
         table = self._table
         request = CommitMirrorRequest(table_id=table.mirror.table.table_id, began=of.began, has_request_ids=True)
         request.moved_at = self._moved_at
-        table.is_committed = True  # the map may tell it before the answer comes
+        table.is_committed = True  # the map may show it before the answer comes
         try:
             await self._coordinators.call(MirrorsStub, "Commit", request, self._in(ORDER_MS))
         except ServiceError:
@@ -158,7 +157,7 @@ class MirrorPromotion:
         after.ended_ms = 1  # the node writes the shard's time
         step = Step(before=before, after=after, num_shards=len(self._table.shards), source_is_mirror=is_loop)
         if not (await shard.local.take(step)).progress.ended_ms:
-            raise MovedOn("another gateway still copies rows")
+            raise MovedOn("another gateway is still copying rows")
 
     def _in(self, ms: int) -> float:
         return self._parts.clock.monotonic_ms() + ms

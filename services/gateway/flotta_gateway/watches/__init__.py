@@ -1,4 +1,4 @@
-"""Watches: clients are told each change of a table's keys.
+"""Watches: clients receive each change of a table's keys.
 
 - `shard_feed.py` decides which watcher gets which change of a shard, `prefixes.py` finds the watchers of a key,
   `batches.py` selects their rows, and `messages.py` makes the messages. They do no I/O.

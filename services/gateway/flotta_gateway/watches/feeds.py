@@ -69,7 +69,7 @@ class _FeedRequest(Generic[W]):
         self.call: ChangesCall | None = None
         self.timer: asyncio.TimerHandle | None = None
         self.address = ""  # the replica that is asked; empty: the leader
-        self.tried: set[str] = set()  # replicas that cannot tell these changes
+        self.tried: set[str] = set()  # replicas that cannot return these changes
         self.too_old: ServiceError | None = None  # set once a replica no longer knows these changes
         self.leader_is_older = False  # the leader's release knows no watches
         self.has_advanced = True  # by the last answer; otherwise the next request waits for a change
@@ -108,11 +108,11 @@ class Feed(Generic[W]):
         return watcher in self._watchers
 
     def join(self, watcher: W, position: int, newest: int = 0) -> None:
-        """Tell a watcher everything after `position`. `newest`: a revision that the shard has reached."""
+        """Deliver to a watcher every change after `position`. `newest`: a revision that the shard has reached."""
         self._begin(self._watchers.join(watcher, position, newest))
 
     def leave(self, watcher: W) -> int:
-        """Forget a watcher. Returns up to which revision it was told everything."""
+        """Forget a watcher. Returns the revision up to which all changes were delivered to it."""
         position, unwanted = self._watchers.leave(watcher)
         if unwanted is not None:
             self._abandon(unwanted)
@@ -167,7 +167,7 @@ class Feed(Generic[W]):
         loop = asyncio.get_running_loop()
 
         def done(answer: tuple[str, bytes] | Failure) -> None:
-            # Later, so that the other requests in this turn do not wait until all watchers are told.
+            # Later, so that the other requests in this turn do not wait until all watchers are notified.
             loop.call_soon(self._take, request, answer)
 
         after = request.reading.after
@@ -176,7 +176,7 @@ class Feed(Generic[W]):
 
     def _take(self, request: _FeedRequest[W], answer: tuple[str, bytes] | Failure) -> None:
         if self._requests.get(request.reading) is not request:
-            return  # nobody waits for it any more
+            return  # no watcher waits for it any more
         try:
             self._release(request)
             if isinstance(answer, Failure):
@@ -185,7 +185,7 @@ class Feed(Generic[W]):
                 self._answered(request, answer)
         except Exception as error:  # without an end, the watches would be silent for ever
             get_logger("gateway.watches").error("a feed has failed", table=self.table.name, exc_info=error)
-            self._end_all(UnexpectedError("this gateway failed to tell a change: its log says why"))
+            self._end_all(UnexpectedError("this gateway failed to deliver a change: see its log"))
 
     def _answered(self, request: _FeedRequest[W], answer: tuple[str, bytes]) -> None:
         address, value = answer
@@ -231,7 +231,7 @@ class Feed(Generic[W]):
             request.leader_is_older = True
         is_busy = failure.code is KvCode.RATE_LIMITED  # it may be the only replica that knows the changes
         if (request.address and not is_busy) or failure.code is KvCode.INVALID_ARGUMENT:
-            text = f"no replica of {failure.shard_id or 'a shard'} can tell its changes: {failure.message}"
+            text = f"no replica of {failure.shard_id or 'a shard'} can return its changes: {failure.message}"
             self._ask_another(request, request.address or failure.address, Unavailable(text))
             return
         self._maps.refresh_soon()
@@ -257,7 +257,7 @@ class Feed(Generic[W]):
         return 2 * len(dead.intersection(route.replicas)) >= len(route.replicas) > 0
 
     def _ask_another(self, request: _FeedRequest[W], address: str, why: ServiceError) -> None:
-        """`address` cannot tell these changes. If no other replica can, the watchers that need them end, with `why`
+        """`address` cannot return these changes. If no other replica can, the watchers that need them end, with `why`
         unless a replica no longer knew the changes."""
         request.tried.add(address)
         routes = self.table.routes_in(self._maps.current)

@@ -24,7 +24,7 @@ def position_message(revisions: Mapping[Residue, int], cluster_id: str = "", tab
 
 def change_messages(residue: Residue, changes: Sequence[Change], upto: int) -> list[bytes]:
     """Messages with all these changes of a shard. Only the last one moves the position, so that a client that gets only
-    some of them goes on before them."""
+    some of them resumes before them."""
     index, count = residue
     position = Position(shards=(ShardPosition(shard_index=index, shard_count=count, revision=upto),))
     whole = WatchResponse(changes=changes, position=position).SerializeToString()

@@ -46,7 +46,7 @@ class NewestRevisions:
         return found
 
     async def _serve(self, table: WatchedTable) -> None:
-        """Ask until nobody waits. A question that has begun is too old for those who come later."""
+        """Ask until no caller waits (single-flight). A question that has begun is too old for those who come later."""
         try:
             while (answer := self._next.pop(table, None)) is not None:
                 found: Revisions | str
@@ -55,8 +55,8 @@ class NewestRevisions:
                 except (ServiceError, RequestFailed) as error:
                     found = str(error)
                 except Exception as error:  # without an answer, those who wait would do so for ever
-                    get_logger("gateway.watches").error("no revisions were found", table=table.name, exc_info=error)
-                    found = "this gateway failed to find out how far the table is: its log says why"
+                    get_logger("gateway.watches").error("looking up revisions failed", table=table.name, exc_info=error)
+                    found = "this gateway failed to look up the table's current revisions: see its log"
                 answer.set_result(found)
         finally:
             self._running.discard(table)

@@ -12,7 +12,7 @@ from flotta_gateway.core.scans import Residue, missing_residues
 from flotta_gateway.watches.shard_requests import WatchedTable
 
 SHARDS_MAX: Final = 4096
-_READ_ANEW: Final = "read the rows anew, and watch from there"
+_READ_ANEW: Final = "read the rows again, and watch from there"
 
 
 def revisions_of(position: Position) -> dict[Residue, int]:
@@ -25,7 +25,7 @@ def revisions_of(position: Position) -> dict[Residue, int]:
         and missing_residues(found) == []
     )
     if not is_whole or not position.cluster_id or not position.table_id:
-        raise InvalidArgument("after is damaged: send the position as the watch has told it")
+        raise InvalidArgument("after is corrupt: send the position exactly as the watch returned it")
     return found
 
 
@@ -34,12 +34,12 @@ def check_origin(position: Position, cluster_id: str, table: WatchedTable) -> No
     if position.cluster_id != cluster_id:
         raise HistoryCompacted(f"after belongs to another cluster, {position.cluster_id[:64]!r}: {_READ_ANEW}")
     if position.table_id != table.table_id:
-        raise HistoryCompacted(f"after belongs to another table than {table.name!r} is now: {_READ_ANEW}")
+        raise HistoryCompacted(f"after belongs to a table other than the current {table.name!r}: {_READ_ANEW}")
 
 
 def check_reached(revisions: Mapping[Residue, int], newest: Mapping[Residue, int]) -> None:
     """Raise HistoryCompacted if the shards have split or merged since the position, or have not reached it. `newest`
-    covers all changes that any watch has been told."""
+    covers all changes that any watch has received."""
     if revisions.keys() != newest.keys():
         raise changed_shards()
     for residue, revision in revisions.items():

@@ -55,7 +55,7 @@ class PresentRows:
         snapshot, self.revisions = await self._snapshots.open_at(self._table.name, deadline_ms)
         self._source, self.close = self._snapshots.begin_reading(snapshot)
         if any(table_of(part.shard_id) != self._table.table_id for part in snapshot.parts):
-            raise Unavailable(f"table {self._table.name!r} was made anew")
+            raise Unavailable(f"table {self._table.name!r} was recreated")
 
     @property
     def are_sent(self) -> bool:

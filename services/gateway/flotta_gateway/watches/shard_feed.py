@@ -1,15 +1,15 @@
 """Decides which watcher gets which change of one shard. Pure.
 
-A *reading* asks the shard for what comes after a revision, and goes on from there. Nearly all watchers share one
+A *reading* asks the shard for what comes after a revision, and continues from there. Nearly all watchers share one
 reading, the *front*: it waits until something changes. A watcher that resumes or has read slowly may lack changes that
-the front has told. It then gets another reading, and joins the front when nothing lies between the two any more.
+the front has delivered. It then gets another reading, and joins the front when nothing lies between the two any more.
 
-Example: the front waits at revision 100, and the newest change that it told had revision 97. A watcher that has
+Example: the front waits at revision 100, and the newest change that it delivered had revision 97. A watcher that has
 everything up to 98 joins it at once, and one at 95 reads the changes after 95 first.
 
 Invariants:
-- Each watcher is told every change of its prefix after its position, once and in order, until `compacted` ends it.
-- The position of a watcher never passes a change that it has still to be told.
+- Each watcher receives every change of its prefix after its position, once and in order, until `compacted` ends it.
+- The position of a watcher never passes a change that it has yet to receive.
 - Watchers of the same reading never wait for each other.
 """
 
@@ -78,7 +78,8 @@ class ShardFeed(Generic[W]):
         return watcher in self._readings
 
     def join(self, watcher: W, position: int, newest: int = 0) -> Reading[W] | None:
-        """Tell a watcher everything after `position` from now on. `newest`: a revision that the shard has reached."""
+        """Deliver to a watcher every change after `position` from now on. `newest`: a revision that the shard has
+        reached."""
         self._newest = max(self._newest, newest, position)
         reading = self._front
         if reading is None or reading.is_passed_by(position):
@@ -93,7 +94,7 @@ class ShardFeed(Generic[W]):
         return reading if is_new else None
 
     def leave(self, watcher: W) -> tuple[int, Reading[W] | None]:
-        """Forget a watcher. Returns its position, and its reading if nobody else waits for that: abandon it."""
+        """Forget a watcher. Returns its position, and its reading if no other watcher waits for that: abandon it."""
         reading = self._readings.pop(watcher)
         position = reading.ahead.pop(watcher, reading.after)
         if position == reading.after:
@@ -104,7 +105,7 @@ class ShardFeed(Generic[W]):
         return position, reading
 
     def position_of(self, watcher: W) -> int:
-        """Up to which revision a watcher has been told everything."""
+        """The revision up to which a watcher has received all changes."""
         reading = self._readings[watcher]
         return reading.ahead.get(watcher, reading.after)
 
@@ -133,7 +134,7 @@ class ShardFeed(Generic[W]):
         return updates, reading if reading is self._front else self._go_on(reading)
 
     def compacted(self, reading: Reading[W]) -> tuple[list[W], Reading[W] | None]:
-        """No replica can tell the changes after `reading.after`. Returns the watchers that this ends, and the reading
+        """No replica can return the changes after `reading.after`. Returns the watchers that this ends, and the reading
         of those that have come further."""
         ended = list(reading.level)
         for watcher in ended:

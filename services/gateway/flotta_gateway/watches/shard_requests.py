@@ -74,7 +74,7 @@ class NewestCall(_WatchCall):
 
 
 class ChangesCall(_WatchCall):
-    """Asks a shard for the changes after a revision, and waits until there is something to tell or its time is up.
+    """Long polling: asks a shard for the changes after a revision, and waits until there are any or it times out.
     With `at_once` it does not wait. `address` names the replica to ask; empty: the leader. The answer is the address of
     the node that answered, and its serialised `ShardChanges`."""
 

@@ -33,9 +33,9 @@ from flotta_gateway.watches.watcher import Watcher, Writer
 
 LOOK_MS: Final = 1_000  # how often the right and the table of a watch are checked
 LOOKS: Final = 10  # in this time, so that many watches do not hold up requests
-REMIND_MS: Final = 8_000  # a watch without changes is told its positions after this time
+REMIND_MS: Final = 8_000  # a watch without changes is sent its positions after this time
 RETRY_AFTER_MS: Final = 1_000
-_STOPPING: Final = "this gateway is stopping: go on at another one, from your last position"
+_STOPPING: Final = "this gateway is stopping: resume at another one, from your last position"
 
 
 class Watches:

@@ -1,6 +1,6 @@
 """Every change of the cluster's metadata, as a value; a module for each subject.
 
-A command says what somebody asked for or observed. `transitions.apply` works out what follows from it (placement, ids,
+A command carries a request or an observation. `transitions.apply` works out what follows from it (placement, ids,
 epochs, sentences), the same on every coordinator. `transitions.COMMANDS` has the name of each command in the log.
 """
 
@@ -22,7 +22,7 @@ AUTHORS_LEVEL: Final = 13
 class ClusterCommand:
     """Base of all commands. Each is a frozen dataclass."""
 
-    author: str = later("")  # who ordered it, as in "credential ann"; "": unknown, or nobody
+    author: str = later("")  # who requested it, as in "credential ann"; "": unknown or automatic
 
 
 C = TypeVar("C", bound=ClusterCommand)

@@ -16,21 +16,21 @@ class FoundCluster(ClusterCommand):
 
 @dataclass(frozen=True, slots=True)
 class RecoverCoordinators(ClusterCommand):
-    """One coordinator goes on alone, because the quorum is lost for good, or has only an outdated log. No leader logs
-    this command: it is in the entry with which that coordinator begins."""
+    """One coordinator continues alone, because the quorum is permanently lost, or has only an outdated log. No leader
+    logs this command: it is in the entry with which that coordinator begins."""
 
     node_id: str
     node_num: int
     store_id: str
     last_index: int  # the end of its log before the recovery
-    gone: tuple[str, ...]  # coordinators that are lost for good, as the operator says
+    gone: tuple[str, ...]  # coordinators that are permanently lost, according to the operator
     given_up: tuple[str, ...]  # coordinators that still answer; none of them has a more complete log
     seen_map_version: int  # the newest that the coordinators and storage nodes that answered had seen
 
 
 @dataclass(frozen=True, slots=True)
 class ReplaceCoordinator(ClusterCommand):
-    """Give up the data directory of a coordinator that is lost for good; the others have a quorum."""
+    """Give up the data directory of a coordinator that is permanently lost; the others have a quorum."""
 
     node_id: str
     place: int  # position among the configured coordinators, from 1

@@ -19,7 +19,7 @@ class BeginCopy(ClusterCommand):
 
 @dataclass(frozen=True, slots=True)
 class BeginCompaction(ClusterCommand):
-    """Nodes were told to compact this many replicas."""
+    """Nodes were asked to compact this many replicas."""
 
     steps: int
     any_table: bool = codec.later(False)  # the cluster may lack `default`
@@ -75,7 +75,7 @@ class CreateTablesForRestore(ClusterCommand):
 
 @dataclass(frozen=True, slots=True)
 class HoldDefault(ClusterCommand):
-    """Let `default` take no writes. A restore then checks that nobody has ever written there, and replaces its shards.
+    """Let `default` take no writes. A restore then checks that it has never been written to, and replaces its shards.
     If the restore ends before that, `default` takes writes again."""
 
     number: int
@@ -107,7 +107,7 @@ class RestoredTable:
 
 @dataclass(frozen=True, slots=True)
 class RestoreTables(ClusterCommand):
-    """Create the tables of a restore whose backup was found complete, or go on with those of an interrupted restore."""
+    """Create the tables of a restore whose backup was found complete, or resume those of an interrupted restore."""
 
     number: int
     backup: str  # id of the backup

@@ -52,7 +52,7 @@ class ShowMirror(ClusterCommand):
 
 @dataclass(frozen=True, slots=True)
 class CopyMirror(ClusterCommand):
-    """Let gateways copy all rows anew."""
+    """Have gateways copy all rows from scratch."""
 
     table_id: str
     source_id: str  # "": the same source as before

@@ -10,7 +10,7 @@ from flotta_coordinator.core.state import NodeStart
 
 @dataclass(frozen=True, slots=True)
 class RegisterNode(ClusterCommand):
-    """An operator adds a node, or tells that it is back or has another address."""
+    """An operator adds a node, or reports that it is back or has another address."""
 
     node_id: str
     address: str

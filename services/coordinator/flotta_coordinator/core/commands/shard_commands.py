@@ -89,12 +89,12 @@ class Rebalance(ClusterCommand):
 
 @dataclass(frozen=True, slots=True)
 class RecoverShard(ClusterCommand):
-    """An operator lets a shard that lost its quorum for good go on from one replica."""
+    """An operator lets a shard that permanently lost its quorum continue from one replica."""
 
     shard_id: str
     epoch: int  # as the operator saw it
     node_id: str
-    replica_id: int  # the present id of the replica that goes on; it gets a new one
+    replica_id: int  # the current id of the surviving replica; it gets a new one
     last_index: int  # the end of its log
     seen_term: int  # the greatest term that a replica which answered has seen
     seen_epoch: int  # the greatest epoch, likewise

@@ -26,7 +26,7 @@ class CreateTable(ClusterCommand):
     name: str
     num_shards: int
     replication_factor: int
-    token: str  # from the caller, another one for each order: a table that has it was created by an earlier try
+    token: str  # the caller's idempotency token: a table that has it was created by an earlier try
     tags: bool = codec.later(False)  # only a part of each key is hashed (`flotta_cluster.hashing`)
     avoid: tuple[str, ...] = codec.later(())  # nodes that get no replicas at first, unless there are no others
 

@@ -2,7 +2,7 @@
 
 Only one backup or restore runs at a time. A restore creates its tables once it has found its backup complete, and only
 under free names. So it never overwrites a table in use. Restored rows keep their versions, and each later write has a
-greater one than all of them. `restore_transitions.py` creates these tables, also in place of a `default` that nobody
+greater one than all of them. `restore_transitions.py` creates these tables, also in place of a `default` that no client
 has ever written to. Two functions here create them while some coordinator runs an earlier release. Restores by clients
 of Armada are no operations, and replace tables in use (`staged_tables.py`).
 
@@ -46,7 +46,9 @@ def begin_copy(draft: Draft, command: BeginCopy) -> Applied:
     _check_directory(command.directory)
     operation = running_copy(draft.base)
     if operation is not None:
-        raise checks.unmet("directory", f"operation {operation.number}, {operation.text}, is under way; one at a time")
+        raise checks.unmet(
+            "directory", f"operation {operation.number}, {operation.text}, is in progress; only one can run at a time"
+        )
     resharding = (OperationKind.SHARD_COUNT, OperationStatus.RUNNING)
     if any((one.kind, one.status) == resharding for one in draft.base.operations.values()):
         raise checks.unmet("directory", "the number of shards is being changed; wait until that is done")
@@ -74,7 +76,7 @@ def begin_compaction(draft: Draft, command: BeginCompaction) -> Applied:
         raise checks.unmet("steps", "there are no shards yet, so there is nothing to compact")
     operation = running(draft.base, (OperationKind.COMPACTION,), DEFAULT_TABLE)
     if operation is not None:
-        return draft.finish(f"{operation.text} is under way already", operation=operation.number)
+        return draft.finish(f"{operation.text} is already in progress", operation=operation.number)
     of_table = "" if draft.base.default_table is None else f" of {DEFAULT_TABLE}"
     text = f"the compaction of {count(command.steps, 'replica')}{of_table}"
     operation = draft.begin_operation(OperationKind.COMPACTION, DEFAULT_TABLE, text, command.steps)
@@ -96,7 +98,7 @@ def create_for_restore(draft: Draft, command: CreateForRestore) -> Applied:
     checks.check_range("revision_base", command.revision_base, 0, REVISION_MAX)
     shards = (shard for shard in draft.base.shards.values() if shard.table == DEFAULT_TABLE)
     if any(shard.revision_base != command.revision_base for shard in shards):
-        raise checks.unmet("number", "somebody else has created shards since this restore began")
+        raise checks.unmet("number", "another client has created shards since this restore began")
     made = init_shards(draft, InitShards(command.num_shards, command.replication_factor, command.revision_base))
     return replace(made, reply=replace(made.reply, operation=operation.number))
 

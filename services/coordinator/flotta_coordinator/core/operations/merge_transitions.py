@@ -8,7 +8,7 @@ When a target reports that it has all but the newest rows, its sources are seale
 cancelled. When the target reports that it counts m shards, the sources leave the map. Their groups are recorded on the
 target, and later on its own target, for nodes that have been away.
 
-What must hold: no source seals before the map says so; an order is cancelled only while no source is known to be
+What must hold: no source seals before the map says so; an operation is cancelled only while no source is known to be
 sealed; a source leaves the map only after its target has reported that it owns the keys; reports about an earlier order
 change nothing.
 """
@@ -36,7 +36,7 @@ from flotta_coordinator.core.wording import count, name_some
 
 
 def begin(draft: Draft, table: Table, num_shards: int, order: int) -> None:
-    """Order a merge of the table's shards until `num_shards` are left. `order`: the number of its operation."""
+    """Request a merge of the table's shards until `num_shards` are left. `order`: the number of its operation."""
     for shard in shards_of(draft, table.table_id):
         into = shard_name(table.table_id, shard.shard_index % num_shards) if shard.shard_index >= num_shards else ""
         draft.put_shard(replace(shard, into=into, order=order, sealing=False, caught_up=False))
@@ -61,7 +61,7 @@ def reported(state: ClusterState, after: Shard, report: ShardReport) -> Shard:
     if after.into:
         return (
             replace(after, sealing=True) if report.sealed else after
-        )  # recovered coordinators may lack the order to seal
+        )  # recovered coordinators may lack the command to seal
     if not after.order:
         return after
     table = state.tables[after.table]
@@ -112,7 +112,7 @@ def cancel(draft: Draft, operation: Operation) -> None:
     if any(shard.sealing for shard in shards) or not any(shard.into for shard in shards):
         raise checks.unmet(
             "number",
-            f"operation {operation.number} can no longer be cancelled: a split always runs to its end, and so "
+            f"operation {operation.number} can no longer be cancelled: a split always runs to completion, and so "
             "does a merge once its first source is sealed",
         )
     had = max(shard.shard_count for shard in shards)

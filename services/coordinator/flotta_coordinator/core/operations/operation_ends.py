@@ -26,7 +26,7 @@ BY_HAND = (
     OperationKind.LEADERSHIP,
     OperationKind.RECOVER,
 )
-"""Operations that go on while the planner is set to move nothing, as those `OUTSIDE` do."""
+"""Operations that continue while automatic moves are disabled, as those `OUTSIDE` do."""
 
 
 def ended(
@@ -54,17 +54,17 @@ def end_of_silent(operation: Operation, silent_ms: int) -> EndOperation:
     """End an operation whose process stopped reporting. A restore whose tables take writes already is done."""
     if operation.outcome:
         return EndOperation(operation.number, OperationStatus.DONE, operation.outcome)
-    text = f"the process that did it has not reported for more than {silent_ms // 1000} s"
+    text = f"the process running it has not reported for more than {silent_ms // 1000} s"
     return EndOperation(operation.number, OperationStatus.FAILED, text)
 
 
 def _outcome(
     state: ClusterState, view: ClusterView, policy: Policy, operation: Operation, levelled: bool
 ) -> tuple[bool, str] | None:
-    """Whether the order was fulfilled, and a sentence about it; None while it is under way."""
+    """Whether the operation succeeded, and a sentence about it; None while it is under way."""
     kind, subject, target = operation.kind, operation.subject, operation.target
     if policy.moves_max == 0 and kind not in BY_HAND:
-        return False, "the planner is set to move nothing: moves_max is 0"
+        return False, "automatic moves are disabled: moves_max is 0"
     if kind is OperationKind.REBALANCE:
         return (True, _levelled(state)) if levelled else None
     if left(state, operation):
@@ -81,17 +81,17 @@ def _outcome(
         )
     shard = state.shards[subject]
     if kind is OperationKind.RECOVER:
-        serves = f"{subject} serves again, led by {shard.leader} at epoch {shard.epoch}"
+        serves = f"{subject} is serving again, led by {shard.leader} at epoch {shard.epoch}"
         return True, f"{serves}; it gets more replicas as soon as nodes can take them"
     if kind is OperationKind.MOVE:
         reached = shard.member_on(target) is not None
         text = f"{subject} has {'a' if reached else 'no'} replica on {target}"
     elif kind is OperationKind.LEADERSHIP:
-        reached, text = shard.leader == target, f"{subject} is led by {shard.leader or 'nobody'}"
+        reached, text = shard.leader == target, f"{subject} is led by {shard.leader or 'no node'}"
     else:
         members = [member.node_id for member in shard.members]
         reached, text = sorted(members) == sorted(target.split(",")), f"{subject} is on {', '.join(members)}"
-    return reached, text if reached else f"{text}: `flotta decisions` tells why"
+    return reached, text if reached else f"{text}: see `flotta decisions`"
 
 
 def _reshard_outcome(

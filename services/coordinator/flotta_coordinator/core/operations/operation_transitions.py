@@ -29,7 +29,7 @@ def end_operation(draft: Draft, command: EndOperation) -> Applied:
         and operation.kind is not OperationKind.REBALANCE
         and left(draft.base, operation)
     ):
-        raise checks.unmet("number", f"operation {operation.number} has not ended after all")
+        raise checks.unmet("number", f"operation {operation.number} has not finished yet")
     draft.end_operation(operation, command.status, command.outcome)
     if (
         operation.kind is OperationKind.DECOMMISSION
@@ -41,7 +41,7 @@ def end_operation(draft: Draft, command: EndOperation) -> Applied:
 
 
 def cancel_operation(draft: Draft, command: CancelOperation) -> Applied:
-    """Withdraw the order behind an operation. The planner may then reverse steps that are done. Refused if it is too
+    """Withdraw the request behind an operation. The planner may then reverse steps that are done. Refused if it is too
     late, as for a recovery or a split."""
     operation = running_operation(draft, command.number)
     if operation.kind is OperationKind.SHARD_COUNT:
@@ -92,12 +92,12 @@ def running_operation(draft: Draft, number: int) -> Operation:
     if operation is None:
         raise checks.not_found("number", f"there is no operation {number}")
     if operation.status is not OperationStatus.RUNNING:
-        raise checks.unmet("number", f"operation {number} has ended already: it is {operation.status.value}")
+        raise checks.unmet("number", f"operation {number} has already finished: it is {operation.status.value}")
     return operation
 
 
 def running_restore(draft: Draft, number: int) -> Operation:
     operation = running_operation(draft, number)
     if operation.kind is not OperationKind.RESTORE:
-        raise checks.unmet("number", f"operation {operation.number} is no restore")
+        raise checks.unmet("number", f"operation {operation.number} is not a restore")
     return operation

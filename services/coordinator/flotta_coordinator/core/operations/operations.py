@@ -1,9 +1,9 @@
 """Progress of the operations that operators ordered.
 
-An operation does nothing itself. The order is in the state: a node is draining, a table has another replication factor,
-a shard has targets. The planner and the nodes work towards it, and the operation only counts the steps that are left.
-So it survives whatever the state survives, and cannot disagree with it. Only backups, restores and compactions differ:
-other processes do them, and report their progress.
+An operation does nothing itself. The request is recorded in the state: a node is draining, a table has another
+replication factor, a shard has targets. The planner and the nodes work towards it, and the operation only counts the
+steps that are left. So it survives whatever the state survives, and cannot disagree with it. Only backups, restores and
+compactions differ: other processes do them, and report their progress.
 """
 
 from __future__ import annotations

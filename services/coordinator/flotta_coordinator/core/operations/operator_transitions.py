@@ -125,7 +125,7 @@ def set_replication_factor(draft: Draft, command: SetReplicationFactor) -> Appli
     operation = running(draft.base, (OperationKind.REPLICATION_FACTOR,), table.table_id)
     if table.replication_factor == wanted:
         number = operation.number if operation is not None else 0
-        return draft.finish(f"the replication factor is {wanted} already{capped}", operation=number)
+        return draft.finish(f"the replication factor is already {wanted}{capped}", operation=number)
     if operation is not None:
         draft.end_operation(
             operation, OperationStatus.CANCELLED, f"an operator changed the replication factor to {wanted} instead"
@@ -161,7 +161,7 @@ def rebalance(draft: Draft, command: Rebalance) -> Applied:
     if operation is None:
         text = f"the rebalance of {'all tables' if draft.base.default_table is None else DEFAULT_TABLE}"
         operation = draft.begin_operation(OperationKind.REBALANCE, DEFAULT_TABLE, text, uneven(draft.base))
-    message = f"{count(freed, 'shard')} placed by hand may be moved again; all others are balanced anyway"
+    message = f"{count(freed, 'shard')} placed manually may be moved again; all others are balanced anyway"
     return draft.finish(message, operation=operation.number)
 
 
@@ -179,7 +179,7 @@ def move_replica(draft: Draft, command: MoveReplica) -> Applied:
         raise checks.unmet("shard_id", f"{shard.shard_id} is still being created")
     check_not_recovered(shard)
     if shard.moving:
-        raise checks.unmet("shard_id", f"{shard.shard_id} is moving already; cancel that first")
+        raise checks.unmet("shard_id", f"{shard.shard_id} is already moving; cancel that first")
     if shard.member_on(leaving) is None:
         raise checks.unmet("from_node_id", f"{leaving} holds no replica of {shard.shard_id}")
     if shard.member_on(coming) is not None:

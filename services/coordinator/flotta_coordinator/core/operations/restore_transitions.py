@@ -2,7 +2,7 @@
 
 A table of such a restore is *unfinished* from its creation until it has all rows. It takes no writes until then, so
 another restore of the same backup may load all rows once more. `default` may exist before a restore. Then it is held
-first, so that nobody can write into it, and the restoring process checks whether anybody ever has. If nobody has, new
+first, so that no client can write to it, and the restoring process checks whether any ever has. If none has, new
 shards take the place of the old ones.
 
 What must hold: a restore replaces the shards of `default` only while they are held for its own operation; new shards
@@ -64,7 +64,7 @@ def hold_default(draft: Draft, command: HoldDefault) -> Applied:
     if table is None:
         return draft.finish("there are no shards yet", operation=operation.number)
     if table.restoring is not None and table.restoring.number == operation.number:
-        return draft.finish("default is held already", operation=operation.number)
+        return draft.finish("default is already held", operation=operation.number)
     if table.restoring is not None:
         raise _unfinished(table)
     if table.mirror is not None:
@@ -73,7 +73,7 @@ def hold_default(draft: Draft, command: HoldDefault) -> Applied:
         raise checks.unmet("number", "the number of shards is being changed; wait until that is done")
     draft.put_table(replace(table, restoring=Restoring(operation.number, operation.subject)))
     draft.decide("table-held", table.table_id, f"operation {operation.number} is to find out if default is unwritten")
-    return draft.finish("default takes no writes", operation=operation.number)
+    return draft.finish("default accepts no writes", operation=operation.number)
 
 
 def restore_tables(draft: Draft, command: RestoreTables) -> Applied:
@@ -88,7 +88,7 @@ def restore_tables(draft: Draft, command: RestoreTables) -> Applied:
         if table is not None and table.restoring is not None and table.restoring.backup:
             raise _unfinished(table)
         if table is not None and (table.restoring is None or table.restoring.number != operation.number):
-            raise checks.already_exists("name", f"there is a table {checks.shown(one.name)} already")
+            raise checks.already_exists("name", f"table {checks.shown(one.name)} already exists")
     if fresh:
         check_restore_fits(draft, fresh, held)
     told = Restoring(operation.number, command.directory, command.backup)
@@ -98,7 +98,7 @@ def restore_tables(draft: Draft, command: RestoreTables) -> Applied:
     for one in fresh:
         _drop_hidden_mirror(draft, one.name)
         _make(draft, one, replace(told, saved_name=one.saved_name), command)
-    what = f"{count(len(fresh), 'table')} created" if fresh else f"the restore from {command.directory} goes on"
+    what = f"{count(len(fresh), 'table')} created" if fresh else f"the restore from {command.directory} resumes"
     return draft.finish(what, operation=operation.number)
 
 
@@ -113,7 +113,7 @@ def finish_restore(draft: Draft, command: FinishRestore) -> Applied:
         draft.decide("table-restored", table.table_id, f"{table.name} has all rows, and takes writes")
     if operation.outcome != command.outcome:
         draft.put_operation(replace(operation, outcome=command.outcome, left=0, reported_ms=max(1, draft.now_ms)))
-    return draft.finish("the tables take writes, unless they are read-only", operation=operation.number)
+    return draft.finish("the tables accept writes, unless they are read-only", operation=operation.number)
 
 
 def abandon_restore(draft: Draft, command: AbandonRestore) -> Applied:

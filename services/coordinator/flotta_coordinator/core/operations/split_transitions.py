@@ -2,13 +2,13 @@
 residue of the key hash. Merges go from n to a divisor of n, without a split (`merge_transitions.py`). Any other number
 is reached by a split to the least common multiple of both, then a merge.
 
-The order creates the children in the map as AWAITED, with their ids, groups and residues. Each shard splits by one
+The command creates the children in the map as AWAITED, with their ids, groups and residues. Each shard splits by one
 entry of its own log, and no node creates children before that entry. Once a shard reports that it has split, routers
 find its children by its own `shard_count`. The table's `num_shards` rises when every shard has split and every child
 has a leader.
 
-What must hold: an order is accepted only while every shard of the table is at rest and has a quorum; each table has one
-order at a time; a split cannot be cancelled; only a shard's own reports change its `shard_count`.
+What must hold: a request is accepted only while every shard of the table is at rest and has a quorum; each table has
+one order at a time; a split cannot be cancelled; only a shard's own reports change its `shard_count`.
 """
 
 from __future__ import annotations
@@ -63,9 +63,11 @@ def change_shard_count(draft: Draft, table: Table, num_shards: int, reason: str)
     number of the operation; 0 if there is nothing to change. `reason`: the beginning of the decision."""
     operation = running(draft.base, (OperationKind.SHARD_COUNT,), table.table_id)
     if operation is not None and operation.target == str(num_shards):
-        return f"{table.name} is on its way to {num_shards} shards already", operation.number
+        return f"{table.name} is already being resharded to {num_shards} shards", operation.number
     if operation is not None:
-        raise checks.unmet("num_shards", f"operation {operation.number}, {operation.text}, is under way; one at a time")
+        raise checks.unmet(
+            "num_shards", f"operation {operation.number}, {operation.text}, is in progress; only one can run at a time"
+        )
     if num_shards == table.num_shards:
         return f"{table.name} has {count(table.num_shards, 'shard')} already", 0
     shards = sorted((one for one in draft.base.shards.values() if one.table == table.table_id), key=_by_index)
@@ -101,8 +103,8 @@ def _split(draft: Draft, table: Table, parents: list[Shard], shard_count: int) -
 
 
 def _way(table: Table, num_shards: int, multiple: int) -> str:
-    """The steps, as the decision tells them. These words are stored, and coordinators of two releases must store the
-    same, so they never change."""
+    """The steps, as the decision describes them. These words are stored, and coordinators of two releases must store
+    the same, so they never change."""
     parts, joined = multiple // table.num_shards, multiple // num_shards
     if joined == 1:
         return f"each divides into {parts}"
@@ -158,7 +160,7 @@ def check_not_splitting(state: ClusterState, shard: Shard) -> None:
         raise checks.unmet(
             "shard_id",
             f"{shard.shard_id} is splitting: its replicas stay where they are until every replica of "
-            f"{name_some([child.shard_id for child in children])} has been made",
+            f"{name_some([child.shard_id for child in children])} has been created",
         )
 
 
@@ -212,7 +214,7 @@ def _check_way(table: Table, num_shards: int, multiple: int) -> None:
     raise checks.unmet(
         "num_shards",
         f"a change from {table.num_shards} to {num_shards} shards needs {multiple} shards for a while; the limit is "
-        f"{checks.SHARDS_MAX}; close to it are {', '.join(map(str, near))}, or make the change in two steps",
+        f"{checks.SHARDS_MAX}; choose a nearby count ({', '.join(map(str, near))}), or make the change in two steps",
     )
 
 
@@ -220,7 +222,7 @@ def _check_at_rest(draft: Draft, parents: list[Shard]) -> None:
     base = draft.base
     copy = running_copy(base)
     if copy is not None:
-        raise checks.unmet("num_shards", f"operation {copy.number}, {copy.text}, is under way")
+        raise checks.unmet("num_shards", f"operation {copy.number}, {copy.text}, is in progress")
     for shard in parents:
         if shard.phase is not ShardPhase.ACTIVE:
             raise checks.unmet("num_shards", f"{shard.shard_id} is still being created")
@@ -231,4 +233,4 @@ def _check_at_rest(draft: Draft, parents: list[Shard]) -> None:
         if shard.moving:
             raise checks.unmet("num_shards", f"{shard.shard_id} is moving; wait for it, or cancel the move")
         if not base.has_quorum(shard):
-            raise checks.unmet("num_shards", f"{shard.shard_id} has lost its quorum")
+            raise checks.unmet("num_shards", f"{shard.shard_id} has lost quorum")

@@ -1,6 +1,6 @@
 """What holds up a running operation or a part of it, and what an operator can do.
 
-Each sentence stays the same while it is true, so that whoever waits for an operation can leave out repeats.
+Each sentence stays the same while it is true, so that a client that waits for an operation can skip duplicates.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ _OF_TABLES = (OperationKind.REPLICATION_FACTOR, OperationKind.SHARD_COUNT)
 
 def waits(state: ClusterState, view: ClusterView, progress: Callable[[str], ReportedProgress | None]) -> dict[int, str]:
     """What holds operations up, by their numbers. Backups, restores and compactions never have a reason, even if they
-    stand still. `progress`: reports about moves."""
+    stall. `progress`: reports about moves."""
     running = (one for one in state.operations.values() if is_running(state, one.number) and one.kind not in OUTSIDE)
     found = {one.number: _reason(state, view, one, progress) for one in running}
     return {number: reason for number, reason in found.items() if reason}
@@ -38,7 +38,7 @@ def waits(state: ClusterState, view: ClusterView, progress: Callable[[str], Repo
 
 def standing(state: ClusterState, waits_for: Mapping[int, str]) -> list[Note]:
     """All notes for operators: the recorded ones, and one for each operation that waits for a reason which these do not
-    tell. A note about a restore that was just finished is left out; the planner removes it in its next run."""
+    give. A note about a restore that was just finished is left out; the planner removes it in its next run."""
     unfinished = {table.restoring.directory for table in state.tables.values() if table.restoring is not None}
     notes = [
         note for _, note in sorted(state.notes.items()) if note.kind not in RESTORE_KINDS or note.subject in unfinished
@@ -48,7 +48,7 @@ def standing(state: ClusterState, waits_for: Mapping[int, str]) -> list[Note]:
         Note(
             OPERATION_WAITS,
             str(number),
-            f"operation {number} ({in_plain_words(state.operations[number].text)}) cannot go on: {reason}",
+            f"operation {number} ({in_plain_words(state.operations[number].text)}) is blocked: {reason}",
         )
         for number, reason in sorted(waits_for.items())
         if reason not in told
@@ -87,7 +87,7 @@ def _without_quorum(view: ClusterView, shards: list[ShardView]) -> Iterator[str]
         dead = sorted({node_id for shard in lost for node_id in shard.members if not view.living((node_id,))})
         have = "has" if len(lost) == 1 else "have"
         names = name_some([shard.shard_id for shard in lost])
-        yield f"{names} {have} no quorum: start {name_some(dead)} again, or see `flotta recover`"
+        yield f"{names} {have} no quorum: restart {name_some(dead)}, or see `flotta recover`"
 
 
 def _noted(state: ClusterState, operation: Operation) -> Iterator[str]:
@@ -110,12 +110,12 @@ def _stalled(
         said = progress(shard.shard_id)
         why = said.waits_for if said is not None and said.waits_for else "it has made no progress for a while"
         if silent:
-            why = f"{name_some(silent)} {'does' if len(silent) == 1 else 'do'} not answer"
-        yield f"{shard.shard_id} is on its way to {name_some(coming)}: {why}; `flotta why {shard.shard_id}` tells more"
+            why = f"{name_some(silent)} {'does' if len(silent) == 1 else 'do'} not respond"
+        yield f"{shard.shard_id} is moving to {name_some(coming)}: {why}; see `flotta why {shard.shard_id}`"
 
 
 def _away(view: ClusterView, shards: list[ShardView]) -> Iterator[str]:
     away = sorted({node_id for shard in shards for node_id in shard.members if not view.alive((node_id,))})
     if away:
         it = f"{away[0]} does" if len(away) == 1 else f"{name_some(away)} do"
-        yield f"{it} not answer: start {name_some(away)} again, or give up on a node with `flotta drain NODE --remove`"
+        yield f"{it} not respond: restart {name_some(away)}, or remove a node with `flotta drain NODE --remove`"

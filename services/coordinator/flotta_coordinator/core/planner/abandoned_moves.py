@@ -1,4 +1,4 @@
-"""Moves and hand-overs in flight that cannot succeed, or that nobody wants any more.
+"""Moves and hand-overs in flight that cannot succeed, or are no longer needed.
 
 Giving one up is safe at any moment. The shard removes the replicas that it has added. If it has already committed the
 move when it hears of this, the coordinators accept its new members. A shard without a quorum keeps its move, which it
@@ -13,18 +13,18 @@ from flotta_coordinator.core.planner.plan_view import ShardView
 from flotta_coordinator.core.state import Purpose
 from flotta_coordinator.core.wording import seconds
 
-COPYING_PATIENCE = 10  # times `stall_ms` for a snapshot: it may begin anew, and older nodes do not report its progress
+COPYING_PATIENCE = 10  # times `stall_ms` for a snapshot: it may restart, and older nodes do not report its progress
 
 
 def give_up(draft: PlanDraft, shard: ShardView) -> GiveUp | None:
-    """The command that gives up what is in flight for this shard; None to let it go on."""
+    """The command that gives up what is in flight for this shard; None to let it continue."""
     if not shard.active or shard.survivor or draft.view.margin(shard.members) < 0:
         return None
     if shard.targets and (reason := _why_not_move(draft, shard)):
-        text = f"the move of {shard.shard_id} to {', '.join(shard.targets)} is given up: {reason}"
+        text = f"the move of {shard.shard_id} to {', '.join(shard.targets)} is abandoned: {reason}"
         return GiveUp(shard.shard_id, shard.target_ids, "", text)
     if shard.target_leader and not shard.targets and (reason := _why_not_lead(draft, shard)):
-        text = f"{shard.target_leader} is no longer to lead {shard.shard_id}: {reason}"
+        text = f"the leadership transfer of {shard.shard_id} to {shard.target_leader} is abandoned: {reason}"
         return GiveUp(shard.shard_id, (), shard.target_leader, text)
     return None
 
@@ -47,7 +47,7 @@ def _why_not_move(draft: PlanDraft, shard: ShardView) -> str:
 
 
 def _purpose_gone(draft: PlanDraft, shard: ShardView) -> str:
-    """Why nobody wants this move any more; empty if it is still wanted.
+    """Why this move is no longer needed; empty if it is still wanted.
 
     A drain may have ended, dead nodes may have come back and stayed, or the move may overshoot a new replication
     factor. Moves that balance replicas, spread them over zones or follow an operator's order stay wanted.
@@ -55,9 +55,9 @@ def _purpose_gone(draft: PlanDraft, shard: ShardView) -> str:
     """
     leaving = [node for node_id in shard.members if node_id not in shard.targets and (node := draft.nodes.get(node_id))]
     if shard.purpose is Purpose.DRAIN and not any(node.draining for node in leaving):
-        return "the drain that it was for has ended"
+        return "the drain that required it has ended"
     if shard.purpose is Purpose.DEAD and leaving and all(node.settled(draft.policy) for node in leaving):
-        return f"{' and '.join(node.node_id for node in leaving)} came back and stayed"
+        return f"{' and '.join(node.node_id for node in leaving)} came back and stayed up"
     too_many = shard.purpose is Purpose.MISSING and len(shard.targets) > shard.wanted
     too_few = shard.purpose is Purpose.SURPLUS and len(shard.targets) < shard.wanted
     return f"the replication factor is {shard.wanted} now" if too_many or too_few else ""

@@ -177,8 +177,8 @@ def level_leaderships(draft: PlanDraft) -> None:
             if not draft.may_hand_over():
                 return
             reason = (
-                f"{most} leads {count(draft.leads[most], 'shard')}, more than its share, so {coming} is to lead "
-                f"{shard.shard_id} in place of {shard.leader}"
+                f"{most} leads {count(draft.leads[most], 'shard')}, more than its share, so {coming} will lead "
+                f"{shard.shard_id} instead of {shard.leader}"
             )
             draft.hand_over(shard, coming, reason)
 

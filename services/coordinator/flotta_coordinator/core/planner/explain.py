@@ -27,7 +27,7 @@ class ShardExplanation:
     shard_id: str
     health: str  # of its replicas: CREATING, QUORUM_LOST, MOVING, DEGRADED, TOO_FEW, TOO_MANY or HEALTHY
     now: tuple[str, ...]
-    next: tuple[str, ...]  # empty only while a move or a hand-over is under way
+    next: tuple[str, ...]  # empty only while a move or a leadership transfer is in progress
 
 
 def explain(
@@ -57,20 +57,20 @@ def _health(view: ClusterView, shard: ShardView) -> str:
 
 def _placed(view: ClusterView, shard: ShardView) -> str:
     if shard.awaited:
-        return f"{shard.shard_id} of {shard.table} is to be a child of {shard.parent}, which has not split yet"
+        return f"{shard.shard_id} of {shard.table} will be a child of {shard.parent}, which has not split yet"
     where = ", ".join(_named(view, shard, node_id) for node_id in shard.members)
     led = "" if _leader(view, shard) else "; its leader is unknown"
     return f"{shard.shard_id} of {shard.table} has replicas on {where}; the replication factor is {shard.wanted}{led}"
 
 
 def _leader(view: ClusterView, shard: ShardView) -> str:
-    """The leader, if the shard has a quorum. Without one, nobody leads it any more."""
+    """The leader, if the shard has a quorum. Without one, it has no leader."""
     return shard.leader if view.has_quorum(shard.members) else ""
 
 
 def _named(view: ClusterView, shard: ShardView, node_id: str) -> str:
     node = view.nodes.get(node_id)
-    remarks = ["leads"] if node_id == _leader(view, shard) else []
+    remarks = ["leader"] if node_id == _leader(view, shard) else []
     if node is not None and node.status is not NodeStatus.ALIVE:
         remarks.append(f"{node.status.name} for {seconds(node.age_ms)}")
     if node is not None and node.draining:
@@ -82,20 +82,20 @@ def _named(view: ClusterView, shard: ShardView, node_id: str) -> str:
 
 def _in_flight(shard: ShardView, because: str, progress: ReportedProgress | None) -> Iterator[str]:
     if shard.survivor:
-        yield f"it is being recovered by an operator's order: it will go on from the replica on {shard.survivor} alone"
+        yield f"an operator started an unsafe recovery: it will continue from the replica on {shard.survivor} alone"
     if shard.targets:
         why = f", because {because}" if because else ""
         yield f"it is moving to {', '.join(shard.targets)}{why}"
         nodes = dict(zip(shard.target_ids, shard.targets, strict=True))
         for replica, lag in sorted((progress.lags if progress is not None else {}).items()):
             if replica in nodes:
-                yield f"the new replica on {nodes[replica]} still lacks {lag} log entries"
+                yield f"the new replica on {nodes[replica]} is {lag} log entries behind"
         if progress is not None and progress.copying:
-            yield "a new replica is getting a snapshot"
+            yield "a new replica is receiving a snapshot"
         if progress is not None and progress.waits_for:
-            yield f"its leader waits: {progress.waits_for}"
+            yield f"its leader is waiting: {progress.waits_for}"
     if shard.target_leader:
-        yield f"{shard.target_leader} is to lead it"
+        yield f"its leadership is being transferred to {shard.target_leader}"
 
 
 def _exempt(shard: ShardView) -> Iterator[str]:
@@ -108,27 +108,27 @@ def _exempt(shard: ShardView) -> Iterator[str]:
     if shard.parent and not shard.awaited:
         yield f"it is a child of {shard.parent}, which keeps its rows until all replicas of the child exist"
     if shard.into:
-        yield f"it merges into {shard.into}, which copies its rows; then it is removed"
+        yield f"it is merging into {shard.into}, and will be removed once its rows are copied"
     elif shard.merging:
-        yield "it is the target of a merge, and copies other shards' rows"
+        yield "it is the target of a merge, and is copying other shards' rows"
     if shard.dropped:
         yield "its table is being dropped; the shard is removed once it refuses all keys"
     if shard.held:
-        yield "an operator cancelled a move lately, so the planner leaves it alone for now"
+        yield "an operator recently cancelled a move, so the planner leaves it alone for now"
     if shard.avoid:
-        yield f"it avoids {', '.join(sorted(shard.avoid))} for now, where a new replica or a hand-over failed"
+        yield f"it avoids {', '.join(sorted(shard.avoid))} for now, where a new replica or a leadership transfer failed"
 
 
 def _next(view: ClusterView, policy: Policy, shard: ShardView) -> Iterator[str]:
     if not view.ready:
-        yield "nothing yet: the leading coordinator is new, and still waits for heartbeats of all nodes"
+        yield "nothing yet: the coordinator leader is new and is still waiting for heartbeats from all nodes"
         return
     if not view.has_quorum(shard.members):
         if shard.survivor:
             yield f"it gets new replicas once {shard.survivor} has begun to serve"
             return
-        yield "nothing before more of its nodes are back: without a quorum, it cannot change its replicas"
-        yield f"if they are lost for good, `flotta recover --unsafe {shard.shard_id}` lets it go on without them"
+        yield "nothing until more of its nodes are back: without a quorum, it cannot change its replicas"
+        yield f"if they are permanently lost, `flotta recover --unsafe {shard.shard_id}` recovers it without them"
         return
     if shard.held:
         yield "nothing while the planner leaves it alone"
@@ -139,18 +139,18 @@ def _next(view: ClusterView, policy: Policy, shard: ShardView) -> Iterator[str]:
     for command in wanted:
         said = True
         off = policy.moves_max == 0 if isinstance(command, MoveShard) else policy.hand_overs_max == 0
-        when = "not done, because the planner is set to move nothing" if off else "when its turn comes"
+        when = "skipped, because automatic moves are disabled" if off else "queued"
         yield command.reason if due else f"{when}: {command.reason}"
     if not wanted and view.upset_ms < policy.settle_ms:
         left = seconds(policy.settle_ms - view.upset_ms)
         for command in _about(plan(replace(view, upset_ms=NEVER_MS), unlimited), shard):
             said = True
-            yield f"in {left}, unless leaderships go on moving by themselves: {command.reason}"
+            yield f"in {left}, unless leaders keep changing on their own: {command.reason}"
     for sentence in _waits_for(view, policy, shard, decided=bool(wanted)):
         said = True
         yield sentence
     if not said and not shard.targets and not shard.target_leader:
-        yield "nothing: it is as it should be"
+        yield "nothing: no change is needed"
 
 
 def _about(commands: tuple[ClusterCommand, ...], shard: ShardView) -> list[MoveShard | HandOver | GiveUp]:

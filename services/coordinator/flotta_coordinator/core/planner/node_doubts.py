@@ -26,11 +26,11 @@ def doubts_about(address_problem: str, notices: Iterable[ReportedNotice]) -> Nod
     one of these problems counts, and that of the address first."""
     kinds = {notice.kind for notice in notices}
     if address_problem:
-        return NodeDoubts("cannot be reached at the address that it gives")
+        return NodeDoubts("is unreachable at its advertised address")
     if DISK_NEARLY_FULL in kinds:
         return NodeDoubts("has a disk that is nearly full", gives_leaderships_away=True)
     if DISK_FAILING in kinds:
-        return NodeDoubts("has a disk that damages files", gives_leaderships_away=True)
+        return NodeDoubts("has a disk that corrupts files", gives_leaderships_away=True)
     if ROWS_UNREADABLE in kinds:
         return NodeDoubts("", "has replicas whose rows cannot be read")
-    return NodeDoubts("", "has a disk that takes seconds for a sync") if LOG_SYNCS_SLOW in kinds else NONE
+    return NodeDoubts("", "has a disk that takes seconds to fsync") if LOG_SYNCS_SLOW in kinds else NONE

@@ -57,7 +57,7 @@ def _dead_kept(draft: PlanDraft, shards: list[ShardView]) -> Iterator[Standing]:
             DEAD_KEPT,
             node_id,
             f"{node_id} has been DEAD for too long, and no other node can take its replicas of {_names(held)}: "
-            "start it again, or add a node",
+            "restart it, or add a node",
         )
 
 
@@ -78,7 +78,7 @@ def _drains(draft: PlanDraft, shards: list[ShardView]) -> Iterator[Standing]:
             yield Standing(
                 DRAIN_STUCK,
                 node.node_id,
-                f"{node.node_id} cannot be emptied, because no other node can take its replicas of {_names(stuck)}: "
+                f"{node.node_id} cannot be drained, because no other node can take its replicas of {_names(stuck)}: "
                 "add a node, or end the drain",
             )
         elif not draft.held[node.node_id] and not any(node.node_id in shard.members for shard in draft.view.shards):
@@ -94,8 +94,8 @@ def _flapping(draft: PlanDraft) -> Iterator[Standing]:
             yield Standing(
                 NODE_FLAPPING,
                 node.node_id,
-                f"{node.node_id} came back {node.flaps} times lately: it gets no replicas and no leaderships before it "
-                f"has been ALIVE for {seconds(node.settle_ms(policy))}",
+                f"{node.node_id} came back {node.flaps} times recently: it gets no replicas and leads no shards until "
+                f"it has been ALIVE for {seconds(node.settle_ms(policy))}",
             )
 
 
@@ -103,17 +103,15 @@ def _restores(draft: PlanDraft) -> Iterator[Standing]:
     for one in draft.view.unfinished:
         tables, lack = name_some(one.tables), "lacks" if len(one.tables) == 1 else "lack"
         if one.operation:
-            text = (
-                f"{tables} {lack} rows, and nobody can write there, until operation {one.operation} has restored them"
-            )
+            text = f"{tables} {lack} rows and cannot be written to until operation {one.operation} has restored them"
             yield Standing(RESTORE_RUNNING, one.directory, f"{text} from {one.directory}")
             continue
         order = f"flotta restore {shlex.quote(one.directory)}"
         yield Standing(
             RESTORE_INTERRUPTED,
             one.directory,
-            f"{tables} {lack} rows, and nobody can write there, because the restore from {one.directory} was "
-            f"interrupted: `{order}` goes on with it, `{order} --abandon` drops what is there",
+            f"{tables} {lack} rows and cannot be written to, because the restore from {one.directory} was "
+            f"interrupted: `{order}` resumes it, `{order} --abandon` drops the partial data",
         )
 
 

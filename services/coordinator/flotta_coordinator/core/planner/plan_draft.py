@@ -22,8 +22,8 @@ class NoNode(enum.Enum):
     """Why no node can be chosen for a replica."""
 
     NONE = "no other node can take one"
-    UNSETTLED = "the nodes that could take one have not been ALIVE for long enough, or failed to take it lately"
-    TURN = "the nodes that could take one already take part in as many moves as they may"
+    UNSETTLED = "the nodes that could take one have not been ALIVE for long enough, or recently failed to take it"
+    TURN = "the nodes that could take one are at their limit of concurrent moves"
 
 
 @dataclass(frozen=True, slots=True)

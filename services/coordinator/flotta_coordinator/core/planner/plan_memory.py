@@ -3,8 +3,8 @@
 Durations are counted by the leader's monotonic clock, so a jump of the wall clock changes nothing. Only what began
 before the leader's first view, and the returns of nodes, are dated by recorded group times.
 
-Nothing here is logged, so a new leader begins anew. It may give up a stalled move later. It may also repeat a move that
-was given up just before, and balance the cluster although a leadership has just moved by itself.
+Nothing here is logged, so a new leader starts from scratch. It may give up a stalled move later. It may also repeat a
+move that was given up just before, and balance the cluster although a leadership has just moved by itself.
 """
 
 from __future__ import annotations
@@ -231,8 +231,8 @@ class PlanMemory:
         )
 
     def _idle_ms(self, shard: Shard, progress: ReportedProgress | None, now_ms: int) -> int:
-        """Time since the order, or since the last progress: a step was taken for the first time, the lag fell to a new
-        low, or a snapshot came further than before or is being installed."""
+        """Time since the command, or since the last progress: a step was taken for the first time, the lag fell to a
+        new low, or a snapshot came further than before or is being installed."""
         if not shard.targets and not shard.target_leader:
             self._courses.pop(shard.shard_id, None)
             return 0

@@ -18,7 +18,7 @@ NEVER_MS = 1 << 60
 
 @dataclass(frozen=True, slots=True)
 class Policy:
-    """Patience and limits of the planner. It leaves the replicas of a shard without an ALIVE quorum as they are."""
+    """Timeouts and limits of the planner. It leaves the replicas of a shard without an ALIVE quorum as they are."""
 
     replace_after_ms: int = 300_000  # a DEAD node loses its replicas after this time, or sooner if it is drained
     settle_ms: int = (
@@ -91,7 +91,7 @@ class ShardView:
     purpose: Purpose = Purpose.NONE
     replicas_pinned: bool = False
     leader_pinned: bool = False
-    held: bool = False  # an operator cancelled a move lately
+    held: bool = False  # an operator recently cancelled a move
     avoid: frozenset[str] = frozenset()  # nodes that lately failed to become a replica or the leader
     idle_ms: int = 0  # time since the move or hand-over last made progress
     copying: bool = False  # a snapshot is on its way to a new replica
@@ -101,7 +101,7 @@ class ShardView:
     merging: bool = False  # it is the source or the target of a merge
     dropped: bool = False  # its table is being dropped or replaced
     awaited: bool = False  # its parent has yet to split
-    survivor: str = ""  # the node whose replica goes on alone, during an unsafe recovery
+    survivor: str = ""  # the node whose replica continues alone, during an unsafe recovery
 
     @property
     def placed(self) -> tuple[str, ...]:
@@ -110,7 +110,7 @@ class ShardView:
 
     @property
     def led_by(self) -> str:
-        """Its leader once all orders are fulfilled; empty: whoever is elected after the leader has left."""
+        """Its leader once all commands are carried out; empty: whichever is elected after the leader has left."""
         leader = self.target_leader or self.leader
         return leader if leader in self.placed else ""
 
@@ -137,7 +137,7 @@ class ClusterView:
     notes: Mapping[str, str] = field(default_factory=dict)  # recorded problems: key -> sentence
     copies: Mapping[int, int] = field(default_factory=dict)  # backup, restore or compaction -> ms since its last report
     ready: bool = True  # every node has had the time to be heard by this leader
-    upset_ms: int = NEVER_MS  # time since a leadership moved to another node without an order
+    upset_ms: int = NEVER_MS  # time since a leadership moved to another node without a command
     unfinished: tuple[UnfinishedRestore, ...] = ()
     resharded: Mapping[int, int] = field(default_factory=dict)  # reshard without steps left -> ms since the last one
     # Caches: thousands of shards have the same few sets of nodes, and each is looked at several times.

@@ -1,6 +1,6 @@
 """The planner: `plan(view, policy)` proposes the next steps of the cluster. A pure function.
 
-`PlanMemory.view` makes the view from the map and from what nodes report. Each order for a shard has a sentence that
+`PlanMemory.view` makes the view from the map and from what nodes report. Each command for a shard has a sentence that
 gives its reason, and is checked again when it is applied (`planner_transitions.py`), since the map may have changed.
 The same view always gives the same commands. These are only the next steps: `Policy` limits how much is in flight, and
 balancing waits for repairs that cannot begin yet and for nodes that come or go (`is_calm`). So others may be due once
@@ -28,7 +28,7 @@ def plan(view: ClusterView, policy: Policy) -> tuple[ClusterCommand, ...]:
         return ()
     draft = PlanDraft(view, policy)
 
-    # 1. Moves and hand-overs that cannot succeed, or that nobody wants any more, are given up.
+    # 1. Moves and hand-overs that cannot succeed, or are no longer needed, are given up.
     draft.commands += [command for shard in view.shards if (command := give_up(draft, shard)) is not None]
 
     # 2. Nodes that are being drained, or whose disk is nearly full or damages files, hand their leaderships over.
@@ -42,7 +42,7 @@ def plan(view: ClusterView, policy: Policy) -> tuple[ClusterCommand, ...]:
             draft.waiting = True
             break
         why = "is being drained" if node.draining else node.doubts.takes_nothing
-        reason = f"{node.node_id} {why}, so {successor} is to lead {shard.shard_id} in its place"
+        reason = f"{node.node_id} {why}, so {successor} will lead {shard.shard_id} instead"
         draft.hand_over(shard, successor, reason)
 
     # 3. Each shard gets the replicas that it needs, the most endangered shard first.

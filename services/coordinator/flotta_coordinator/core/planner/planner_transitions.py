@@ -3,7 +3,7 @@
 The planner saw one state, and the log may have moved on. So a move is refused unless its purpose still holds, its new
 nodes may take replicas, and a quorum of replicas lives before and after it. A move for ZONES or BALANCE needs a healthy
 shard; whether it still helps is not checked. A hand-over needs a member that may lead, and giving up needs that the
-same thing is still in flight. A refused command has no effect, and the planner decides anew.
+same thing is still in flight. A refused command has no effect, and the planner decides again.
 """
 
 from __future__ import annotations
@@ -31,7 +31,9 @@ def move_shard(draft: Draft, command: MoveShard) -> Applied:
     coming = [draft.node(node_id, "nodes") for node_id in command.nodes if node_id not in now_on]
     leaving = [draft.node(node_id, "nodes") for node_id in now_on if node_id not in command.nodes]
     if not command.nodes or len(set(command.nodes)) != len(command.nodes) or not (coming or leaving):
-        raise checks.unmet("nodes", f"{', '.join(command.nodes)} must name each node once, and change the present ones")
+        raise checks.unmet(
+            "nodes", f"{', '.join(command.nodes)} must name each node once, and differ from the current ones"
+        )
     for node in coming:
         if not may_take_replicas(node):
             raise checks.unmet("nodes", f"{node.node_id} cannot take a replica now")
@@ -52,7 +54,9 @@ def hand_over(draft: Draft, command: HandOver) -> Applied:
     if shard.member_on(node.node_id) is None or not may_take_replicas(node):
         raise checks.unmet("leader_node_id", f"{node.node_id} cannot lead {shard.shard_id} now")
     if shard.target_leader or shard.leader == node.node_id:
-        raise checks.unmet("leader_node_id", f"{shard.shard_id} is led by this node, or a hand-over is under way")
+        raise checks.unmet(
+            "leader_node_id", f"{shard.shard_id} is led by this node, or a leadership transfer is in progress"
+        )
     draft.put_shard(replace(shard, target_leader=node.node_id))
     draft.decide("shard-leader-wanted", shard.shard_id, command.reason)
     return draft.finish("handing over")
@@ -69,7 +73,7 @@ def give_up(draft: Draft, command: GiveUp) -> Applied:
         draft.put_shard(replace(shard, target_leader=""))
         draft.decide("shard-leader-given-up", shard.shard_id, command.reason)
     else:
-        raise checks.unmet("shard_id", f"{shard.shard_id} has other targets by now")
+        raise checks.unmet("shard_id", f"{shard.shard_id} now has different targets")
     return draft.finish("given up")
 
 
@@ -94,7 +98,7 @@ def _at_rest(draft: Draft, shard_id: str, epoch: int) -> Shard:
         raise checks.unmet("shard_id", f"{shard_id} is still being created")
     check_not_recovered(shard)
     if shard.moving:
-        raise checks.unmet("shard_id", f"{shard_id} is moving already")
+        raise checks.unmet("shard_id", f"{shard_id} is already moving")
     if shard.epoch != epoch:
         raise checks.unmet("epoch", f"{shard_id} is at epoch {shard.epoch}, not {epoch}")
     return shard

@@ -1,12 +1,12 @@
-"""Recovery of the coordinators: one goes on alone, or one is replaced while the others have a quorum, and empty data
+"""Recovery of the coordinators: one continues alone, or one is replaced while the others have a quorum, and empty data
 directories take the places of the lost ones.
 
-A replacement loses nothing. But when the quorum was lost, nobody knows which numbers and map versions the lost
+A replacement loses nothing. But when the quorum was lost, it is unknown which numbers and map versions the lost
 coordinators gave out last. So the map's version leaps over more than that can be, and so do the next numbers of nodes,
-groups, replicas and operations. Otherwise somebody could take the new map for an old one.
+groups, replicas and operations. Otherwise a process could mistake the new map for an old one.
 
-What must hold: a coordinator's number belongs to one data directory for ever, as far as the survivor's log tells.
-Numbers that are given out here are above those of all configured coordinators, and tell which place they fill.
+What must hold: a coordinator's number belongs to one data directory forever, as far as the survivor's log shows.
+Numbers that are given out here are above those of all configured coordinators, and encode which place they fill.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ def holder_of(recoveries: Recoveries, node_id: str, place: int) -> int:
 
 
 def recover_coordinators(draft: Draft, command: RecoverCoordinators) -> Applied:
-    """Record that one coordinator goes on alone. Never refused: this entry is what it goes on with."""
+    """Record that one coordinator continues alone. Never refused: it continues from this entry."""
     base = draft.base
     seat = Seat(command.node_id, command.node_num, command.store_id)
     counters = draft.counters
@@ -91,9 +91,9 @@ def replace_coordinator(draft: Draft, command: ReplaceCoordinator) -> Applied:
     name, recoveries = command.node_id, draft.recoveries
     holder = holder_of(recoveries, name, command.place)
     if not holder or command.node_num in recoveries.replaced:
-        return draft.finish(f"{name} is given up already: start it with an empty data directory")
+        return draft.finish(f"{name} is already marked as lost: start it with an empty data directory")
     if holder != command.node_num:
-        raise checks.unmet("node_id", f"{name} has another data directory now (number {holder}): repeat the order")
+        raise checks.unmet("node_id", f"{name} now has a different data directory (number {holder}): retry the request")
     seats = tuple(seat for seat in recoveries.seats if seat.node_id != name)
     draft.recoveries = replace(recoveries, seats=seats, replaced=(*recoveries.replaced, holder))
     draft.decide(
@@ -102,7 +102,7 @@ def replace_coordinator(draft: Draft, command: ReplaceCoordinator) -> Applied:
         f"an operator ordered it: {name} is lost for good, so its data directory (number {holder}) takes part no more, "
         "and an empty one may take its place",
     )
-    return draft.finish(f"{name} is given up: start it with an empty data directory, and it is taken in again")
+    return draft.finish(f"{name} is marked as lost: start it with an empty data directory, and it will rejoin")
 
 
 def admit_coordinator(draft: Draft, command: AdmitCoordinator) -> Applied:
@@ -118,7 +118,7 @@ def admit_coordinator(draft: Draft, command: AdmitCoordinator) -> Applied:
         store = f" (store {known.store_id})" if known is not None else ""
         raise checks.unmet(
             "node_id",
-            f"{command.node_id} is known with another data directory{store}; "
+            f"{command.node_id} is registered with a different data directory{store}; "
             "a coordinator that lost its directory cannot come back under its old name, "
             f"{unless_replaced(command.node_id)}",
         )
@@ -134,8 +134,8 @@ def admit_coordinator(draft: Draft, command: AdmitCoordinator) -> Applied:
 
 
 def unless_replaced(node_id: str) -> str:
-    """The advice for an operator whose coordinator has lost its directory for good."""
-    return f"unless it is given up first: flotta recover coordinators --replace {node_id}"
+    """The advice for an operator whose coordinator has permanently lost its directory."""
+    return f"unless it is marked as lost first: flotta recover coordinators --replace {node_id}"
 
 
 def _are(number: int) -> str:

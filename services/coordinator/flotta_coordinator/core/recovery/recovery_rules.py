@@ -1,15 +1,15 @@
-"""Rules for recoveries from lost disks: who may go on alone.
+"""Rules for recoveries from lost disks: who may continue alone.
 
- - `why_shard_keeps_waiting`: a shard goes on from one replica (`recovery_transitions.py`).
- - `why_not_alone`: one coordinator goes on without a quorum (`flotta_coordinator/recovery/coordinator_recovery.py`).
- - `why_not_replaced`: the coordinators go on without one of them (`flotta_coordinator/recovery/replacement.py`).
+ - `why_shard_keeps_waiting`: a shard continues from one replica (`recovery_transitions.py`).
+ - `why_not_alone`: one coordinator continues without a quorum (`flotta_coordinator/recovery/coordinator_recovery.py`).
+ - `why_not_replaced`: the coordinators continue without one of them (`flotta_coordinator/recovery/replacement.py`).
 
 The first two lose acknowledged writes that the survivor lacks. So they are refused unless a quorum is lost, or, for
 coordinators, has only an outdated copy of the log. A storage node counts as lost after `lost_after_ms` as DEAD, and a
 silent coordinator if the operator calls it lost, even if they are only switched off.
 
 The third loses nothing. It needs a quorum both with and without the lost coordinator: with it to commit its removal,
-without it to go on.
+without it to continue.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ def is_lost(state: ClusterState, node_id: str, command: RecoverShard, now_ms: in
 
 
 def why_shard_keeps_waiting(state: ClusterState, shard: Shard, command: RecoverShard, now_ms: int) -> str:
-    """Why the shard must not go on from one replica; empty if it may."""
+    """Why the shard must not continue from one replica; empty if it may."""
     members = [member.node_id for member in shard.members]
     left = [node_id for node_id in members if not is_lost(state, node_id, command, now_ms)]
     if not has_quorum(len(left), len(members)):
@@ -58,7 +58,7 @@ Answer = RosterSurvey | str | None
 
 
 def is_given_up(recoveries: Recoveries, cluster_id: str, directory: CoordinatorIdentity) -> bool:
-    """Did the coordinators go on without this data directory?"""
+    """Did the coordinators continue without this data directory?"""
     if not directory.node_num or directory.cluster_id != cluster_id:
         return False
     if any((seat.node_num, seat.store_id) == (directory.node_num, directory.store_id) for seat in recoveries.seats):
@@ -70,31 +70,31 @@ def is_given_up(recoveries: Recoveries, cluster_id: str, directory: CoordinatorI
 def why_not_alone(
     name: str, mine: RosterSurvey, heard: Mapping[str, Answer], gone: Collection[str], given_up: Collection[str]
 ) -> str:
-    """Why the coordinator `name` must not go on alone; empty if it may. `heard`: what the others answered when `name`
-    itself asked them. `gone`: coordinators that the operator calls lost. `given_up`: coordinators that answered
+    """Why the coordinator `name` must not continue alone; empty if it may. `heard`: what the others answered when
+    `name` itself asked them. `gone`: coordinators that the operator calls lost. `given_up`: coordinators that answered
     the operator, and that are given up; none of them has a more complete log."""
     if mine.leader_id:
-        return f"the coordinators have a quorum: {name} is in touch with {mine.leader_id}, which leads"
+        return f"the coordinators have a quorum: {name} is in contact with the leader, {mine.leader_id}"
     answers = {other: said for other, said in sorted(heard.items()) if said is not SILENT}
     for other, said in answers.items():
         if other in gone:
-            return f"{other} is not lost: it answers {name}"
+            return f"{other} is not lost: it responds to {name}"
         if not isinstance(said, RosterSurvey):
             text = "but not as a coordinator of this release and cluster"
-            return f"{other} answers {name}, {text}: start it like the others, or stop it for good"
+            return f"{other} responds to {name}, {text}: start it like the others, or stop it permanently"
         if other not in given_up:
-            return f"{other} answers {name} now: repeat the order"
+            return f"{other} now responds to {name}: retry the request"
         if said.leader_id:
-            return f"the coordinators have a quorum: {other} is in touch with {said.leader_id}, which leads"
+            return f"the coordinators have a quorum: {other} is in contact with the leader, {said.leader_id}"
         if _log_end(said) > _log_end(mine):
-            return f"{other} has more of the log than {name} now: repeat the order"
+            return f"{other} now has a more recent log than {name}: retry the request"
     # A quorum of outdated copies serves nothing, and may be recovered.
     if not mine.outdated and has_quorum(sum(voter in {name, *answers} for voter in mine.voters), len(mine.voters)):
-        return "the coordinators that answer are a quorum: they will elect a leader by themselves"
+        return "the responding coordinators form a quorum: they will elect a leader on their own"
     if silent := sorted(heard.keys() - answers.keys() - {*gone}):
         verb = "does" if len(silent) == 1 else "do"
-        text = "start them again, or name those that are lost for good with --gone (in the API: gone)"
-        return f"{', '.join(silent)} {verb} not answer {name}: {text}"
+        text = "restart them, or list the permanently lost ones with --gone (in the API: gone)"
+        return f"{', '.join(silent)} {verb} not respond to {name}: {text}"
     return ""
 
 
@@ -111,7 +111,7 @@ class CoordinatorsSeen:
     voters: int  # how many vote now
     staying: frozenset[str]  # voters that were not replaced before
     in_touch: frozenset[str]  # the leader, and those that follow it
-    answers: bool  # the coordinator in question answers, and tells no other data directory than the known one
+    answers: bool  # the coordinator in question answers, and reports no other data directory than the known one
     heard: bool  # it was heard lately, even if it does not answer
 
 
@@ -119,14 +119,14 @@ def why_not_replaced(name: str, seen: CoordinatorsSeen) -> str:
     """Why the coordinator `name` must not be replaced now; empty if it may."""
     leader = seen.leader
     if name == leader:
-        return f"{name} is not lost: it leads the coordinators"
+        return f"{name} is not lost: it is the coordinator leader"
     if seen.answers:
-        return f"{name} is not lost: it answers {leader}"
+        return f"{name} is not lost: it responds to {leader}"
     if seen.heard:
-        return f"{leader} heard {name} a moment ago: repeat the order in some seconds, if it stays silent"
+        return f"{leader} heard from {name} a moment ago: if it stays down, retry in a few seconds"
     staying = seen.staying - {name}
     here = staying & seen.in_touch
     if has_quorum(len(here), len(staying)) and has_quorum(len(here), seen.voters):
         return ""
     silent = ", ".join(sorted(staying - here))
-    return f"without {name}, the coordinators that answer are no quorum: start {silent} first"
+    return f"without {name}, the responding coordinators do not form a quorum: start {silent} first"

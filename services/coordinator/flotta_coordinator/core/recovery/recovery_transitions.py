@@ -1,4 +1,4 @@
-"""Unsafe recovery: an operator lets a shard that lost its quorum for good go on from one replica.
+"""Unsafe recovery: an operator lets a shard that permanently lost its quorum continue from one replica.
 
 Writes that this replica lacks are gone, also acknowledged ones. `recovery_rules.py` says when this is allowed. It
 cannot be undone, since the survivor may have begun. The low half of each earlier replica's id is below the shard's new
@@ -32,7 +32,7 @@ from flotta_coordinator.core.wording import name_some
 
 
 def recover_shard(draft: Draft, command: RecoverShard) -> Applied:
-    """Let the shard go on from one survivor, under a replica id that was never used."""
+    """Let the shard continue from one survivor, under a replica id that was never used."""
     checks.check_id("shard_id", command.shard_id)
     checks.check_id("node_id", command.node_id)
     shard = draft.shard(command.shard_id)
@@ -44,10 +44,10 @@ def recover_shard(draft: Draft, command: RecoverShard) -> Applied:
     if shard.parent:
         raise checks.unmet("shard_id", f"{shard.shard_id} is a child of {shard.parent}, which still has its rows")
     if command.epoch != shard.epoch:
-        text = f"{shard.shard_id} is at epoch {shard.epoch} now, not {command.epoch}: look again and repeat the order"
+        text = f"{shard.shard_id} is at epoch {shard.epoch} now, not {command.epoch}: check its state and retry"
         raise checks.unmet("epoch", text)
     if shard.heir is not None and not is_lost(draft.base, shard.heir.node_id, command, draft.now_ms):
-        raise checks.unmet("shard_id", f"{shard.shard_id} is being recovered already, from {shard.heir.node_id}")
+        raise checks.unmet("shard_id", f"{shard.shard_id} is already being recovered from {shard.heir.node_id}")
     if refusal := why_shard_keeps_waiting(draft.base, shard, command, draft.now_ms):
         raise checks.unmet("shard_id", refusal)
     members = [member.node_id for member in shard.members]
@@ -97,7 +97,7 @@ def _check_survivor(draft: Draft, shard: Shard, survivor: Node, command: Recover
     known = 0 < sequence < draft.counters.replica_sequence
     if command.replica_id >> REPLICA_SEQUENCE_BITS != survivor.node_num or not known:
         raise checks.unmet(
-            "replica_id", f"{command.replica_id} is no replica of {shard.shard_id} on {survivor.node_id}"
+            "replica_id", f"{command.replica_id} is not a replica of {shard.shard_id} on {survivor.node_id}"
         )
     if survivor.status is NodeStatus.DEAD:
         raise checks.unmet("node_id", f"{survivor.node_id} is DEAD")

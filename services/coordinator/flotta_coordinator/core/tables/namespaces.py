@@ -25,7 +25,7 @@ SHARED_LEVEL: Final = 15
 
 def create_namespace(draft: Draft, command: CreateNamespace) -> Applied:
     """Create a namespace for `owner`. A namespace that exists stays as it is, and the reply is a success if the owner
-    may write there. Whoever may neither create a namespace nor read this one is not told whether it exists."""
+    may write there. A caller that may neither create a namespace nor read this one cannot learn whether it exists."""
     if fault := namespace_name_fault(command.name):
         raise checks.invalid("namespace", fault)
     name = table_of_namespace(command.name)
@@ -39,10 +39,10 @@ def create_namespace(draft: Draft, command: CreateNamespace) -> Applied:
 
     right = right_on(known.table_id) if known is not None else Right.NONE
     if right >= Right.WRITE or (command.shared and known is not None):
-        return draft.finish(f"there is a namespace {command.name}")
+        return draft.finish(f"namespace {command.name} already exists")
     may_create = command.shared or right_on(CLUSTER) >= Right.WRITE or right_on(ALL_TABLES) >= Right.ADMIN
     if right < Right.READ and not may_create:
-        text = f"namespace: {owner.name} needs the right to write on the cluster, or admin on all tables, to create one"
+        text = f"namespace: {owner.name} needs write permission on the cluster, or admin on all tables, to create one"
         raise CommandRefused(RejectCode.PERMISSION_DENIED, "namespace", text)
     if known is not None:
         raise checks.already_exists("namespace", f"{checks.shown(command.name)} belongs to another credential")

@@ -54,7 +54,7 @@ def stage_table(draft: Draft, command: StageTable) -> Applied:
         raise checks.unmet("name", "default cannot be replaced: KvDB's clients need it")
     known = staged(draft.base, name)
     if known is not None and command.token and known.token == command.token:
-        return draft.finish(f"{known.name} was created by this very request")
+        return draft.finish(f"{known.name} was already created by this request")
     if known is not None:
         check_stays(draft.base, known)
         begin_drop(draft, known, f"another table is to take the place of {name}")
@@ -88,7 +88,7 @@ def replace_table(draft: Draft, command: ReplaceTable) -> Applied:
         raise checks.not_found("table_id", text)
     name = table.stands_for
     if not name:
-        return draft.finish(f"{table.table_id} has the name {table.name} already")
+        return draft.finish(f"{table.table_id} is already named {table.name}")
     if table.mirror is not None:
         raise checks.unmet("table_id", f"{table.name} is a mirror, which gets its name once all rows are copied")
     old = draft.base.table_named(name)

@@ -22,7 +22,7 @@ FORMER_MAX: Final = 1_000  # limits on dropped tables that each credential keeps
 
 
 def close(draft: Draft, table_ids: Iterable[str]) -> None:
-    """Tell storage nodes, by an option of each table, which of these tables clients without a token may not write."""
+    """Set the table option by which storage nodes know that clients without a token may not write these tables."""
     anonymous = draft.anonymous()
     for table_id in table_ids:
         table = draft.tables.get(table_id) or draft.base.tables.get(table_id)
@@ -98,7 +98,7 @@ def limit_restored_table(draft: Draft, table_id: str, copied: RestoredTable) -> 
     A credential with a grant of its own for the saved table gets that grant for the new one, too. If the grant has
     changed since the backup, the lesser right counts.
 
-    If nobody knows who could use the saved table, clients without a token may use the copy only in a cluster without
+    If it is unknown who could use the saved table, clients without a token may use the copy only in a cluster without
     any credentials, where all tables are open.
     """
     saved = {one.credential: one for one in copied.grants or ()}

@@ -1,4 +1,4 @@
-"""Options of tables that operators set: read-only, and the greatest size of values."""
+"""Options of tables that operators set: read-only, and the maximum size of values."""
 
 from __future__ import annotations
 

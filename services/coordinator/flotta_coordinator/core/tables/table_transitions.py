@@ -60,9 +60,9 @@ def create_table(draft: Draft, command: CreateTable) -> Applied:
     named = draft.base.tables_named(command.name)
     known = next((one for one in named if not one.dropping), None)
     if known is not None and command.token and known.token == command.token:
-        return draft.finish(f"{command.name} was created by this very request")
+        return draft.finish(f"{command.name} was already created by this request")
     if known is not None or command.name == DEFAULT_TABLE:
-        raise checks.already_exists("name", f"there is a table {checks.shown(command.name)} already")
+        raise checks.already_exists("name", f"table {checks.shown(command.name)} already exists")
     if named:
         check_free(draft.base, [command.name])
     check_not_mirrored(draft.base, command.name)
@@ -105,10 +105,10 @@ def restore_tables(draft: Draft, command: CreateTablesForRestore, token: str) ->
     names = check_restored(command.tables)
     known = [draft.base.table_named(name) for name in names]
     if all(table is not None and table.token == token for table in known):
-        return draft.finish("they were created by this very restore")
+        return draft.finish("they were already created by this restore")
     taken = next((table.name for table in known if table is not None), "")
     if taken:
-        raise checks.already_exists("name", f"there is a table {checks.shown(taken)} already")
+        raise checks.already_exists("name", f"table {checks.shown(taken)} already exists")
     check_restore_fits(draft, command.tables)
     for one in command.tables:
         number = 0 if one.name == DEFAULT_TABLE else draft.new_table_number()
@@ -151,7 +151,7 @@ def drop_table(draft: Draft, command: DropTable) -> Applied:
     if table.name == DEFAULT_TABLE:
         raise checks.unmet("name", "default cannot be dropped: KvDB's clients need it")
     if table.dropping:
-        return draft.finish(f"{table.name} is being dropped already")
+        return draft.finish(f"{table.name} is already being dropped")
     check_stays(draft.base, table)
     begin_drop(draft, table, f"an operator drops {table.name}")
     return draft.finish(f"{table.name} is being dropped")
@@ -185,15 +185,15 @@ def check_can_seal(state: ClusterState, table: Table) -> list[Shard]:
     commit the entry that seals a shard. Without one, an old leader might still return and acknowledge writes."""
     operation = running(state, (OperationKind.SHARD_COUNT,), table.table_id)
     if operation is not None:
-        raise checks.unmet("name", f"operation {operation.number}, {operation.text}, is under way; wait for it")
+        raise checks.unmet("name", f"operation {operation.number}, {operation.text}, is in progress; wait for it")
     shards = [shard for shard in state.shards.values() if shard.table == table.table_id]
     for shard in shards:
         name = f"{shard.shard_id} of {table.name}"
         if shard.heir is not None:
             raise checks.unmet("name", f"{name} is being recovered; try again later")
         if not state.has_quorum(shard):
-            text = f"start its nodes again, or see `flotta recover --unsafe {shard.shard_id}`"
-            raise checks.unmet("name", f"{name} has lost its quorum and cannot be sealed: {text}")
+            text = f"restart its nodes, or see `flotta recover --unsafe {shard.shard_id}`"
+            raise checks.unmet("name", f"{name} has lost quorum and cannot be sealed: {text}")
     return shards
 
 
@@ -337,7 +337,7 @@ def drop_progress(state: ClusterState, name: str) -> str:
     tables = {one.table_id for one in state.tables.values() if one.name == name and (one.dropping or one.successor)}
     left = sorted(shard.shard_id for shard in state.shards.values() if shard.table in tables)
     return (
-        f"{name_some(left)} must confirm that first; `flotta why {left[0]}` tells more"
+        f"{name_some(left)} must confirm that first; see `flotta why {left[0]}`"
         if left
         else "it will be gone in a moment"
     )
@@ -372,7 +372,7 @@ def check_nodes_ready(draft: Draft, replication_factor: int) -> list[str]:
             RejectCode.FAILED_PRECONDITION,
             "replication_factor",
             f"only {len(node_ids)} of {len(node_ids) + len(missing)} registered nodes can take replicas yet: "
-            f"{', '.join(missing)} never sent a heartbeat; start them, or try again in some seconds "
+            f"{', '.join(missing)} never sent a heartbeat; start them, or try again in a few seconds "
             "to place without them",
             passing=True,
         )

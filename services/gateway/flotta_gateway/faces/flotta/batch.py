@@ -137,7 +137,7 @@ class Batch:
 def _not_begun(position: int, status: Status) -> Failure:
     if status.code in (Status.NO_TABLE, Status.PERMISSION_DENIED):
         return Failure(Fate.NOT_SENT, KvCode(status.code), status.message)
-    message = f"not begun, because items[{position}] has the same key, and has failed or may have failed"
+    message = f"not started, because items[{position}] has the same key, and has failed or may have failed"
     if len(status.message) < _RESULT_BYTES // 4:
         message = f"{message}: {status.message}"
     # INVALID_ARGUMENT: the earlier item was refused for the time in its request id alone. The client sends it again at

@@ -1,8 +1,8 @@
 """Calls of functions: one, or many that came in one request.
 
 The calls for one shard go to its leader together, unless tenants or principals have rates: then each goes alone. If the
-leader could take only some of them, each of the others goes on alone, because the shard may have split or changed its
-leader meanwhile. So does a call with a request id if the leader answers that it does not know the outcome.
+leader could take only some of them, each of the others continues separately, because the shard may have split or
+changed its leader meanwhile. So does a call with a request id if the leader answers that it does not know the outcome.
 """
 
 from __future__ import annotations

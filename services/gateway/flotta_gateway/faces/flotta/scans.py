@@ -61,9 +61,9 @@ def plan_of(request: ScanRequest, settings: GatewaySettings) -> PagePlan:
     for name in ("prefix", "start", "end"):
         check_size(name, len(getattr(request, name)), KEY_BYTES_MAX)
     if request.end and request.start > request.end:
-        raise InvalidArgument("start comes after end; a range has its smaller key first, in reverse too")
+        raise InvalidArgument("start comes after end; the smaller key must come first, even in a reverse scan")
     if request.keys_only and request.count_only:
-        raise InvalidArgument("keys_only and count_only contradict each other; set one of them")
+        raise InvalidArgument("keys_only and count_only are mutually exclusive")
     for name, value, most in (
         ("limit", request.limit, settings.scan_rows_max),
         ("limit_bytes", request.limit_bytes, settings.scan_page_bytes_max),
@@ -97,7 +97,7 @@ def _check_same_table(request: ScanRequest, found: ScanPage) -> None:
     """Raise if the token is of another table. A table may be dropped between two pages, and another one created with
     the same name."""
     if request.page_token and any(_table_in(request.page_token) != table_of(part.shard_id) for part in found.parts):
-        text = "page_token is of another table, or of an earlier one with this name: begin again without it"
+        text = "page_token belongs to another table, or to an earlier one with this name: start over without it"
         raise InvalidArgument(text)
 
 
@@ -145,8 +145,8 @@ def _bound_in(token: bytes, identity: bytes) -> bytes:
     is_known = token[:1] in (_TOKEN_VERSION, _TABLE_TOKEN_VERSION)
     if not is_known or token[1:_HEAD_BYTES] != _checksum(identity, rest) or not rest:
         raise InvalidArgument(
-            "page_token is damaged, or of another scan: send it with the prefix, start, end and reverse of the request "
-            "that returned it, or begin again without it"
+            "page_token is corrupt or from another scan: send it with the prefix, start, end and reverse of the "
+            "request that returned it, or start over without it"
         )
     return rest if token[:1] == _TOKEN_VERSION else rest[1 + rest[0] :]
 

@@ -1,4 +1,4 @@
-"""`flotta.watch.v1.Watches`: clients are told the changes of a table, or of its keys with one prefix."""
+"""`flotta.watch.v1.Watches`: clients receive the changes of a table, or of its keys with one prefix."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ class WatchesService:
             raise InvalidArgument(f"table {fault}")
         check_size("prefix", len(request.prefix), KEY_BYTES_MAX)
         if request.present and request.HasField("after"):
-            raise InvalidArgument("present and after contradict each other; set one of them")
+            raise InvalidArgument("present and after are mutually exclusive")
         try:
             await self._gateway.watches.serve(request, self._gateway.deadline_ms(context), context)
         except RequestFailed as failed:

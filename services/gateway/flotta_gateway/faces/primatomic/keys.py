@@ -94,7 +94,7 @@ class KeyValueService(KeyValueServiceServicer):
             try:
                 rows = await self._rows.list(table, bounds, deadline_ms, **most, keys_only=True)
             except TooManyRows:
-                text = "there are too many keys for one answer: give a limit, or a longer prefix"
+                text = "there are too many keys for one response: set a limit, or use a longer prefix"
                 raise PreconditionFailed(text) from None
         return pb.ListKeysResponse(keys=[key.decode() for key, _ in rows], status=_OK)
 
@@ -122,7 +122,7 @@ class KeyValueService(KeyValueServiceServicer):
                     return response
 
     async def _time_ms(self, table: str, key: bytes, context: Any) -> int:
-        """The time of the shard, by which keys expire. A shard tells it only to requests with an id."""
+        """The time of the shard, by which keys expire. A shard returns it only for requests with an id."""
         txn = Txn(success=[Step(get=GetStep(key=key, keys_only=True))])
         read = Operation(kind=READ_TXN, key=key, value=txn.SerializeToString(), request_id=uuid4().hex)
         return (await reply_to(self._gateway.dispatcher, table, read, self._gateway.deadline_ms(context))).time_ms

@@ -1,12 +1,12 @@
 """Speaks for a gateway's clients with the node that keeps the locks of a namespace (the *keeper*).
 
 While clients hold locks or wait for them, one request waits at the keeper for news of all. If another node becomes the
-keeper, it is told all claims, and the places in the queue of those with an open request.
+keeper, it is sent all claims, and the places in the queue of those with an open request.
 
 A lock with a `ttl_ms` ends at the keeper unless its client renews it (`HolderService.KeepAlive`). The broker never
 renews one.
 
-Invariants: the keeper forgets a claim whose client has gone, even if the message about it is lost, because it is told
+Invariants: the keeper forgets a claim whose client has gone, even if the message about it is lost, because it is sent
 all claims again and again; a waiting request is answered once, even if the keeper repeats its news.
 
 When the namespace moves to another cluster, waiting requests fail. The broker keeps the claims of holders for as long
@@ -82,7 +82,7 @@ class LockBroker:
         self._keeper = ""
         self._newest_grant = 0
         self._must_tell_waiting = True  # the keeper does not know the waiting claims
-        self._told_all_ms = 0  # when the keeper was told all claims
+        self._told_all_ms = 0  # when the keeper was last sent all claims
         self._checked_clients_ms = 0  # when this last looked for clients that have gone
         self._is_listening = False
 
@@ -181,8 +181,8 @@ class LockBroker:
         claim.presence.seen()
 
     def lose(self, claim_ids: list[str]) -> None:
-        """The keeper does not have these claims. Those with a lock have lost it. The keeper is told again of clients
-        that still wait here."""
+        """The keeper does not have these claims. Those with a lock have lost it. The keeper is notified again of
+        clients that still wait here."""
         for claim_id in claim_ids:
             claim = self._claims.get(claim_id)
             if claim is None:
@@ -190,7 +190,7 @@ class LockBroker:
             if claim.token or (claim.waits and claim.outcome is None):
                 del self._claims[claim_id]
             elif claim.waits:
-                self._must_tell_waiting = True  # the keeper is told again, with the place in the queue
+                self._must_tell_waiting = True  # the keeper is notified again, with the place in the queue
 
     # --- requests
 
@@ -215,7 +215,7 @@ class LockBroker:
         self._dispatcher.submit((call,), self.table)
 
     def _give_up(self, claim_id: str, claim: ClientClaim) -> None:
-        """Forget a claim, and tell the keeper. If this message is lost, the next list of all claims corrects it."""
+        """Forget a claim, and notify the keeper. If this message is lost, the next list of all claims corrects it."""
         if self._claims.get(claim_id) is claim:
             del self._claims[claim_id]
             request = claim.request

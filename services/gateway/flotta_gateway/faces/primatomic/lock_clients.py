@@ -1,4 +1,4 @@
-"""Recognises the clients that use locks, and tells whether they are still there.
+"""Recognises the clients that use locks, and tracks whether they are still there.
 
 For each of its claims, a client that sends a session name is there until `SILENT_MS` after its last request about this
 claim has ended. Any other client is there while its connection is open. grpc.aio does not say when a connection ends,

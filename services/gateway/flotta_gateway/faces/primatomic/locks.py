@@ -108,7 +108,7 @@ class LockService(LockServiceServicer):
     ) -> pb.AcquireLockResponse:
         wait_ms = request.timeout_ms if request.HasField("timeout_ms") else None  # None: no limit; 0: do not wait
         if self._brokers.waiting >= WAITING_MAX:
-            text = f"{WAITING_MAX} clients of this gateway are waiting for locks already"
+            text = f"{WAITING_MAX} clients of this gateway are already waiting for locks"
             raise RateLimited(text, retry_after_ms=FULL_RETRY_AFTER_MS)
         check_ttl("ttl_ms", request.ttl_ms)
         async with namespace_table(self._gateway, context, request.namespace) as table:
@@ -244,9 +244,9 @@ def _check_code(code: LockAnswer.Code.ValueType, key: str, namespace: str) -> No
     if code == LockAnswer.NO_LOCK:
         raise NotFound(f"there is no lock {key!r} in namespace {namespace!r}")
     if code == LockAnswer.NOT_HELD:
-        raise PreconditionFailed(f"this client does not have the lock {key!r}")
+        raise PreconditionFailed(f"this client does not hold the lock {key!r}")
     if code == LockAnswer.CLAIMED:
-        raise PreconditionFailed(f"this client has the lock {key!r} already, or waits for it")
+        raise PreconditionFailed(f"this client already holds or is waiting for the lock {key!r}")
     if code == LockAnswer.TOO_MANY:
-        text = f"too many clients have locks of namespace {namespace!r}, or wait for them"
+        text = f"too many clients hold or are waiting for locks in namespace {namespace!r}"
         raise RateLimited(text, retry_after_ms=FULL_RETRY_AFTER_MS)

@@ -1,7 +1,7 @@
 """Rights and errors of all requests from Primatomic's clients.
 
 Invariant, where rights are enforced: a client that may not use a namespace does not learn whether it exists, nor does
-one with a wrong token. Only an attempt to create the namespace tells that its name is taken.
+one with a wrong token. Only an attempt to create the namespace reveals that its name is taken.
 """
 
 from __future__ import annotations

@@ -78,7 +78,7 @@ class MemoryService(MemoryServiceServicer):
             )
             made = await self._rows.commit(table, key, txn, deadline_ms)
             if not made.succeeded:
-                raise AlreadyExists(f"there is a region {request.key!r} in namespace {request.namespace!r} already")
+                raise AlreadyExists(f"region {request.key!r} already exists in namespace {request.namespace!r}")
             await self._delete_freed(table, deadline_ms)
         return pb.AllocateMemoryResponse(
             key=request.key, namespace=request.namespace, size_bytes=request.size_bytes, status=_OK

@@ -23,7 +23,7 @@ from flotta_gateway.faces.regatta.table_access import TableAccess
 from flotta_gateway.scanner import ShardCall
 
 VERSION: Final = "0.10.0"
-"""The version of Armada that its clients are told."""
+"""The Armada version that is reported to its clients."""
 
 
 class RegattaClusterService(ClusterServicer):

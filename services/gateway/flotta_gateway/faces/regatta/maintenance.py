@@ -79,7 +79,7 @@ class MaintenanceService(MaintenanceServicer):
         return pb.RestoreResponse()
 
     async def Reset(self, request: pb.ResetRequest, context: Any) -> pb.ResetResponse:
-        """Order new copies of mirrors from their source. Reads go on meanwhile."""
+        """Request new copies of mirrors from their source. Reads continue meanwhile."""
         check_token(context, self._token, self._gateway.permissions)
         if not self._gateway.settings.mirror_source:
             raise Unimplemented("only clusters that follow another one can be reset")

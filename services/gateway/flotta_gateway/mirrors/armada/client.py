@@ -93,14 +93,14 @@ class ArmadaClient:
                     if size >= bytes_max:
                         break
             if newest is None:
-                raise SourceLost(True, f"{channel.address} has ended its answer early")
+                raise SourceLost(True, f"{channel.address} closed its response stream early")
             return LogPart(entries, newest)
 
         return await self._first_answer(ask)
 
     async def newest(self, table: str, known: int) -> int:
         """The newest index of the table, which covers all writes that were acknowledged before. It is asked for with an
-        index near it, such as `known`: a log tells it only together with entries that it has."""
+        index near it, such as `known`: a log returns it only together with entries that it has."""
         low, high, probe = 1, INDEX_MAX, known + 1
         while low < high:
             try:
@@ -110,7 +110,7 @@ class ArmadaClient:
             except LeaderBehind:
                 high = probe
             probe = min(2 * low, (low + high) // 2)
-        raise SourceLost(True, f"Armada tells no index of its table {table}")
+        raise SourceLost(True, f"Armada returned no index for its table {table}")
 
     async def group_id(self, table: str) -> int:
         """The id of the table's Raft group. A table that is restored, or deleted and created again, gets a new one,
@@ -202,7 +202,7 @@ class ArmadaClient:
             async for part in KVStub(channel.grpc).IterateRange(request, timeout=ANSWER_S):
                 for row in part.kvs:
                     if found and row.key <= found[-1][0]:
-                        text = f"{channel.address} repeats rows when it is asked for a range of table {table}"
+                        text = f"{channel.address} returned duplicate rows for a range of table {table}"
                         raise SourceLost(True, text)  # the next answer may be right
                     found.append((row.key, row.value))
             return found

@@ -26,13 +26,15 @@ AT_ONCE: Final = 64  # entries that are taken apart in one step of the event loo
 READ_BYTES_MAX: Final = 8 << 20  # an answer ends after so many bytes of rows that transactions may have written
 CATCH_UP_MS: Final = 250
 IDLE_MS: Final = 5_000  # longest wait for changes, because a restore of the table is noticed only after a wait
-_ADVICE: Final = "promote the mirror with --unsafe to keep its rows, or order a new copy to take those of Armada"
+_ADVICE: Final = (
+    "promote the mirror with --unsafe to keep its rows, or request a new copy to replace them with Armada's"
+)
 
 
 class ArmadaShard:
     """Has the methods of `SourceShard`, which fail in the same ways, or with SourceDoubtful if the table went back.
 
-    Armada soon forgets its log, and never goes on with a copy that was cut off. So the entries that the shard here may
+    Armada soon forgets its log, and never resumes a copy that was cut off. So the entries that the shard here may
     still need are kept until the next turn begins, also while that shard takes no steps.
     """
 
@@ -47,7 +49,7 @@ class ArmadaShard:
         self._reached = 0  # where the newest turn began; the shard here has come to the one before it, at least
         self._group_id = 0  # of the table that is followed; 0: unknown
         self._keeper: asyncio.Task[None] | None = None
-        self._unasked = asyncio.Event()  # nobody waits for the next entries
+        self._unasked = asyncio.Event()  # no caller waits for the next entries
         self._unasked.set()
         self._lost: SourceForgot | OSError | None = None  # why the log has a gap
         self._pages: AsyncGenerator[CopiedPage, None] | None = None
@@ -81,7 +83,7 @@ class ArmadaShard:
         if self._coming is None or self._coming[0] != start:
             self._coming = start, await self._next_page(start, after)
         self._keep()
-        coming = self._coming[1]  # it goes on if this call is cancelled
+        coming = self._coming[1]  # it keeps running if this call is cancelled
         while not coming.done():  # Armada makes the whole snapshot before it sends the first row
             if self._lost is not None:
                 raise self._lost
@@ -120,8 +122,8 @@ class ArmadaShard:
             raise SourceDoubtful(f"Armada's table {self._table} was restored or created again: {_ADVICE}")
 
     async def _next_page(self, start: bytes, after: int) -> asyncio.Task[CopiedPage]:
-        """Go on with the snapshot, or ask for another one. Armada sends all rows then, and those before `start` are
-        skipped. Raises SourceForgot if Armada cannot tell what has changed in these after a revision."""
+        """Continue the snapshot, or ask for another one. Armada sends all rows then, and those before `start` are
+        skipped. Raises SourceForgot if Armada cannot report what has changed in these after a revision."""
         if start and self._pages is not None and self._recent and self._recent[-1][1].end == start:
             self._turn(after)
         else:
@@ -134,7 +136,7 @@ class ArmadaShard:
             self._lost = None
             self._pages = snapshot_pages(self._client, self._table, start, index, self._clock.wall_ms())
         coming = asyncio.create_task(_first(self._pages))
-        coming.add_done_callback(lambda ended: ended.cancelled() or ended.exception())  # nobody may wait for it
+        coming.add_done_callback(lambda ended: ended.cancelled() or ended.exception())  # it may never be awaited
         return coming
 
     def _end_copy(self) -> None:
@@ -209,7 +211,7 @@ class ArmadaShard:
                 some = []
                 if size > READ_BYTES_MAX:
                     break
-                await asyncio.sleep(0)  # requests of clients go on
+                await asyncio.sleep(0)  # yield to client requests
         return told, upto
 
     async def _resolve(self, changes: Sequence[ArmadaChange]) -> int:

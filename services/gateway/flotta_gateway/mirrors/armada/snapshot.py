@@ -1,6 +1,6 @@
-"""Rows of one Armada table, page by page, from a single snapshot. A copy that was cut off goes on from another one.
+"""Rows of one Armada table, page by page, from a single snapshot. A copy that was cut off resumes from another one.
 
-Armada tells the index of a snapshot at its end. Until then the pages have an index from before the snapshot began. The
+Armada sends the index of a snapshot at its end. Until then the pages have an index from before the snapshot began. The
 snapshot has the entries in between already, and they may be written again: in the end the rows are the same. The last
 page has the right index, so these entries come with it.
 """
@@ -35,7 +35,7 @@ async def snapshot_pages(
         async with aclosing(client.snapshot(table)) as pieces:
             async for piece in pieces:
                 for rows in unpacker.feed(piece):
-                    await asyncio.sleep(0)  # requests of clients go on
+                    await asyncio.sleep(0)  # yield to client requests
                     for key, value in rows:
                         if key <= last:
                             raise MirrorFailure(f"Armada repeats the key {key[:64]!r} in the copy of its table {table}")

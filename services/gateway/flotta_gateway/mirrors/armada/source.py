@@ -1,8 +1,8 @@
 """An Armada cluster as the source of mirrors, so that its tables move over while they are in use.
 
-Programs go on writing to Armada until the operator stops them. Here the tables are read-only until they are promoted.
+Programs keep writing to Armada until the operator stops them. Here the tables are read-only until they are promoted.
 
-Each table has one shard, and a log of its own. Armada tells other clusters no ids, neither its own nor those of tables.
+Each table has one shard, and a log of its own. Armada gives other clusters no ids, neither its own nor those of tables.
 So all its clusters count as the same one, and a table is known by its name. A table may exist although no leader names
 it, and no mirror is dropped because of that.
 """
@@ -30,7 +30,7 @@ from flotta_gateway.mirrors.failures import SourceLost
 CLUSTER: Final = "armada"
 QUIET_MS: Final = 1_000
 _WRITE_THERE: Final = (
-    "the table is still copied from Armada, and read-only here: write to Armada until `flotta mirror promote` has ended"
+    "the table still mirrors Armada and is read-only here: write to Armada until `flotta mirror promote` has finished"
 )
 _OWN_NAME: Final = "Flotta uses this name itself: copy the table to another one in Armada, or restore it from a backup"
 
@@ -58,7 +58,7 @@ class ArmadaSource:
             async with asyncio.timeout(max(0.0, deadline_ms - self._clock.monotonic_ms()) / 1000):
                 names = await self._client.tables()
         except TimeoutError:
-            raise SourceLost(True, "Armada has not told its tables in time") from None
+            raise SourceLost(True, "Armada did not list its tables in time") from None
         self.unfit = {DEFAULT_TABLE: _OWN_NAME} if DEFAULT_TABLE in names else {}
         self._names = {source_id(name): name for name in names}
         tables = [
@@ -87,7 +87,7 @@ class ArmadaSource:
         shard.rest()
         if found.changes:
             raise PreconditionFailed(
-                f"programs still write to {table} in Armada: stop them, and the promotion goes on by itself"
+                f"clients are still writing to {table} in Armada: stop them, and the promotion will continue"
             )
         return 0
 

@@ -27,7 +27,7 @@ class ReachedRevisions:
 
     @property
     def lowest_wanted(self) -> int:
-        """The first revision for which somebody waits; 0: nobody does."""
+        """The first revision that a caller waits for; 0: none."""
         return min((revision for revision, _ in self._waiting.values()), default=0)
 
     @property
@@ -53,7 +53,7 @@ class ReachedRevisions:
             self._answer()
 
     def give_up(self, reason: str) -> None:
-        """Nobody who waits now will see what he waits for."""
+        """Fail all current waiters."""
         for future in self._waiting:
             if not future.done():
                 future.set_exception(NotReached(reason))

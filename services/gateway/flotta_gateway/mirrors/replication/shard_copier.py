@@ -2,7 +2,7 @@
 
 While the steps of one answer land, the next answer is fetched, except after the last page. The mirror's shard takes a
 step only if it is exactly where the step begins, or if the step begins a later copy. So nothing is lost if this gateway
-fails, or if two gateways follow the same shard: whoever comes late asks the shard how far it is.
+fails, or if two gateways follow the same shard: the later one asks the shard how far it is.
 """
 
 from __future__ import annotations
@@ -47,11 +47,11 @@ from flotta_gateway.mirrors.replication.source_turns import SourceTurns
 from flotta_gateway.mirrors.replication.steps import fold
 
 CHANGES_BYTES_MAX: Final = 8 << 20  # that one turn keeps in memory, give or take an answer
-CHECK_AFTER_MS: Final = 2_000  # in a shorter silence, nobody has given the source other disks
+CHECK_AFTER_MS: Final = 2_000  # in a shorter silence, the source's disks cannot have been replaced
 SHORT_MS: Final = 100  # a source that answers sooner without changes is asked again only after this time
 FAST_EVERY_MS: Final = 40
-"""So often at most the source is asked while mirrors change fast and nobody waits for a revision: each answer is a log
-entry."""
+"""Limits how often the source is polled while mirrors change fast and no caller waits for a revision: each answer is a
+log entry."""
 TERMS_EVERY_MS: Final = 60_000  # how often a source without a term log is asked to start one, as after its upgrade
 TELL_AFTER_MS: Final = 5_000  # shorter problems end by themselves
 
@@ -105,7 +105,7 @@ class ShardMirror:
         self._newest = 0  # the newest revision of the source that is known here
         self.at = Progress()
         self.rows = 0  # that this copy has, as far as this gateway knows
-        self.stopped: SourceDoubtful | SourceForgot | None = None  # why it stands still until a new copy is ordered
+        self.stopped: SourceDoubtful | SourceForgot | None = None  # why it is stalled until a new copy is requested
 
     @property
     def is_whole(self) -> bool:
@@ -113,7 +113,7 @@ class ShardMirror:
 
     @property
     def problem(self) -> str:
-        """Why the shard stands still, or empty. What may pass by itself is told after `TELL_AFTER_MS`."""
+        """Why the shard is stalled, or empty. A problem that may be transient is reported after `TELL_AFTER_MS`."""
         if self.stopped is not None:
             return self.stopped.message
         is_old = self._clock.monotonic_ms() - self._problem_ms >= TELL_AFTER_MS
@@ -145,7 +145,7 @@ class ShardMirror:
             except MovedOn:
                 pass  # after a short pause, so that one of the two gateways gets ahead
             except (SourceDoubtful, SourceForgot) as failure:
-                get_logger("gateway.mirrors").warning("a mirror stands still", reason=failure.message)
+                get_logger("gateway.mirrors").warning("a mirror is stalled", reason=failure.message)
                 self.stopped = failure
                 if isinstance(failure, SourceDoubtful):
                     self._reached.give_up(failure.message)
@@ -155,9 +155,9 @@ class ShardMirror:
                 if isinstance(failure, SourceLost):
                     self._turns.lost()
                 self._failed(str(failure))
-            except Exception as error:  # without another attempt, the mirror would stand still for ever
+            except Exception as error:  # without another attempt, the mirror would stall forever
                 get_logger("gateway.mirrors").error("a mirror has failed", exc_info=error)
-                self._failed("this gateway failed to follow the source: its log says why")
+                self._failed("this gateway failed to follow the source: see its log")
             pauses = pauses + 1 if self.at == before else 0
             await asyncio.sleep(pause_ms(pauses, self._jitter()) / 1000)
             await self._turns.wait()
@@ -177,7 +177,7 @@ class ShardMirror:
         if at.ended_ms:
             return
         if at.copy > self._copy:
-            raise MirrorFailure("this gateway does not know yet that a new copy was ordered")
+            raise MirrorFailure("this gateway does not know yet that a new copy was requested")
         if at.copy < self._copy:
             at = Progress(copy=self._copy)
         self.at, self._is_settled, self._has_caught_up = at, False, False
@@ -237,7 +237,7 @@ class ShardMirror:
 
     def _begin_turn(self, at: Progress) -> asyncio.Task[_MirrorTurn]:
         turn = asyncio.create_task(self._follow(at) if at.whole else self._copy_page(at))
-        turn.add_done_callback(lambda ended: ended.cancelled() or ended.exception())  # nobody may wait for it
+        turn.add_done_callback(lambda ended: ended.cancelled() or ended.exception())  # it may never be awaited
         return turn
 
     async def _land(self, turn: _MirrorTurn) -> None:
@@ -306,7 +306,7 @@ class ShardMirror:
             found = await self._source.changes(upto, at_once=True)
             if found.upto <= upto:
                 if self._clock.monotonic_ms() - began_ms >= ANSWER_MS:
-                    raise MirrorFailure("the source has rows of a newer state than the changes that it tells")
+                    raise MirrorFailure("the source has rows that are newer than the changes it returned")
                 await asyncio.sleep(SHORT_MS / 1000)  # a replica that is behind has answered
             changes += found.changes
             size, upto = size + found.ByteSize(), max(upto, found.upto)

@@ -71,7 +71,7 @@ class MirrorShard:
         self._task: asyncio.Task[None] | None = None
         self._helper: asyncio.Task[None] | None = None
         self._only_helps = False  # this gateway follows the source only because writes wait
-        self._stopped: MirrorFailure | None = None  # why the shard stood still when this gateway last looked
+        self._stopped: MirrorFailure | None = None  # why the shard was stalled when this gateway last looked
         self._looked_ms = -CHECK_AFTER_MS  # when that was
         self._looking: asyncio.Task[None] | None = None
 
@@ -109,7 +109,7 @@ class MirrorShard:
 
     def begin_copy(self, copy: int, *, is_guarded: bool = False) -> None:
         """A new copy of all rows was ordered. This gateway makes it if it follows the source. Writes that wait for a
-        revision go on waiting."""
+        revision keep waiting."""
         is_followed = self.following is not None
         self.leave()
         self._copy, self._is_guarded, self._stopped = copy, is_guarded, None
@@ -124,7 +124,7 @@ class MirrorShard:
 
     async def reach(self, revision: int, key: bytes | None, deadline_ms: float) -> int:
         """Wait until the shard shows a revision of the source. Returns a local revision that shows it. Raises
-        NotReached at the deadline, or earlier if the shard stands still until it is copied anew."""
+        NotReached at the deadline, or earlier if the shard is stalled until it is copied from scratch."""
         self._look_soon()
         if self._stopped is not None:
             await self._looked(deadline_ms)
@@ -133,7 +133,7 @@ class MirrorShard:
             self._helper = self._parts.spawn(f"{self._name} writes", self._help())
         shown = await self.reached.wait((revision, key), deadline_ms)
         if revision > ANY_REVISION:
-            # A source with older disks counts its revisions anew, so the shard seems to show them already.
+            # A source with older disks reuses revision numbers, so the shard seems to show them already.
             await self._looked(deadline_ms)
             self._raise_if_stopped()
         return shown
@@ -173,7 +173,7 @@ class MirrorShard:
                     self.reached.give_up(failure.message)
 
     async def _help(self) -> None:
-        """Find out how far the shard is, as long as somebody waits."""
+        """Find out how far the shard is, as long as a caller waits."""
         pause_ms, idle_ms = HELP_AFTER_MS, 0
         while self.reached.lowest_wanted or (self._only_helps and idle_ms < LINGER_MS):
             await asyncio.sleep(pause_ms / 1000)

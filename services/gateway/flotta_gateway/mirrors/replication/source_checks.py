@@ -20,7 +20,9 @@ from flotta_gateway.mirrors.replication.steps import has_part
 LEAP_MIN: Final = (1 << 32) - (1 << 28)
 """An unsafe recovery raises a shard's revision by 2^32, from that of the survivor. This may lack many of the writes
 that are here."""
-_ADVICE: Final = "promote the mirror with --unsafe to keep its rows, or order a new copy to take those of the source"
+_ADVICE: Final = (
+    "promote the mirror with --unsafe to keep its rows, or request a new copy to replace them with the source's"
+)
 UNPROVEN: Final = (
     f"the source cannot prove that it ever had the newest rows of this cluster, so its disks may be older: {_ADVICE}"
 )
@@ -69,8 +71,8 @@ def _had_all_keys(term: Term, log: TermLog) -> bool:
 
 
 def why_doubtful(at: Progress, revision: int) -> str:
-    """Why a mirror's shard must not go on with a source whose shard is at this revision; empty if the revision does
-    not tell against it."""
+    """Why a mirror's shard must not continue with a source whose shard is at this revision; empty if the revision does
+    not rule it out."""
     known = max(at.revision, at.changed)
     if revision < known:
         return f"the source has gone back from revision {known} to {revision}, as if its disks were older: {_ADVICE}"
@@ -85,7 +87,7 @@ def newest_change(at: Progress) -> int:
 
 
 def why_other_history(at: Progress, changes: Sequence[Change]) -> str:
-    """The same as `why_doubtful`, for the changes that the source tells from `newest_change` on."""
+    """The same as `why_doubtful`, for the changes that the source returns from `newest_change` on."""
     if changes and (changes[0].revision, changes[0].time_ms) == (at.changed, at.changed_ms):
         return ""
-    return f"the source has another change at revision {at.changed} than it had, as if its disks were a copy: {_ADVICE}"
+    return f"the source now has a different change at revision {at.changed}, as if its disks were a copy: {_ADVICE}"

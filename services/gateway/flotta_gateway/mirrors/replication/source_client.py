@@ -34,7 +34,7 @@ from flotta_gateway.mirrors.replication.source_shard import SourceShard
 
 CALLS_MAX: Final = 500  # on one connection: a server takes up calls beyond 1,000 later, and many calls wait for changes
 REACH_MS: Final = 2_000  # longest wait for a connection to one gateway
-OLDER: Final = "runs a release that knows no mirrors, or is no gateway"
+OLDER: Final = "runs a release without mirror support, or is not a gateway"
 
 
 class _Connections:
@@ -148,4 +148,4 @@ class SourceClient:
                 raise answered from failure
             self._first = position % len(self._addresses)
             return answer
-        raise SourceLost(False, f"no gateway of the source takes requests: {refusal}")
+        raise SourceLost(False, f"no gateway of the source accepts requests: {refusal}")

@@ -1,4 +1,4 @@
-"""What the source tells of its tables.
+"""The source's list of tables, kept current by long polling.
 
 Between two looks, one request waits there until these change. So a new table is mirrored soon, and a source at rest
 gets one request for each look. Armada and earlier releases answer at once: they are asked only at each look.
@@ -19,7 +19,7 @@ from flotta_gateway.mirrors.replication.table_plan import SourceTables
 from flotta_gateway.mirrors.replication.table_sources import TableSource
 
 LATE_MS: Final = 1_000  # a source that answers does so by then
-OWN: Final = "mirror_source names gateways of this very cluster, so nothing is mirrored: name those of another one"
+OWN: Final = "mirror_source points to this cluster's own gateways, so nothing is mirrored: point it to another cluster"
 
 
 class SourceNews:
@@ -28,9 +28,9 @@ class SourceNews:
         self._clock = clock
         self._heard_ms = clock.monotonic_ms()
         self._own_id = ""
-        self._state = b""  # of the tables that the source has told last; empty: its answers never wait
+        self._state = b""  # of the tables that the source last reported; empty: its answers never wait
         self._coming: asyncio.Task[DescribeResponse] | None = None
-        self._misses = 0  # so often in a row the source has not told its tables
+        self._misses = 0  # consecutive failures to list the source's tables
         self.problem = ""
         self.refusal: Exception | None = None  # why the last look failed
 
@@ -49,7 +49,9 @@ class SourceNews:
         if self._state:
             coming = self._source.describe(table_ids, at_ms + LATE_MS, self._state, self._own_id)
             self._coming = asyncio.create_task(coming)
-            self._coming.add_done_callback(lambda ended: ended.cancelled() or ended.exception())  # nobody may ask
+            self._coming.add_done_callback(
+                lambda ended: ended.cancelled() or ended.exception()
+            )  # it may never be awaited
 
     def stop(self) -> None:
         if self._coming is not None:
@@ -57,7 +59,7 @@ class SourceNews:
             self._coming = None
 
     def have_come(self) -> bool:
-        """Whether the tables have changed. After a failure, the source is asked anew at the next look."""
+        """Whether the tables have changed. After a failure, the source is asked again at the next look."""
         coming = self._coming
         if coming is None or not coming.done():
             return False

@@ -91,7 +91,7 @@ class SourceShard:
         self, after: int, *, wait_ms: int = TRANSFER_MS, at_once: bool = False, bytes_max: int = CHANGES_BYTES
     ) -> ShardChanges:
         """The next changes after a revision, once there are any. After nearly `wait_ms`, or with `at_once`, the answer
-        may be that nothing has changed. Raises SourceForgot if the source cannot tell them any more."""
+        may be that nothing has changed. Raises SourceForgot if the source cannot return them any more."""
         index, count = self._residue
         wanted = ChangesWanted(after=after, shard_index=index, shard_count=count, bytes_max=bytes_max, at_once=at_once)
         found = await self._changes(wanted, wait_ms)
@@ -109,7 +109,7 @@ class SourceShard:
         for key, entry in zip(part.keys, part.entries, strict=True):
             rows.append(row_of(key, KeyValue.FromString(entry)))
             if not len(rows) % ROWS_AT_ONCE:
-                await asyncio.sleep(0)  # requests of clients go on
+                await asyncio.sleep(0)  # yield to client requests
         return CopiedPage(rows, part.rest, part.revision)
 
     async def terms(self) -> TermLog:
@@ -140,7 +140,7 @@ class SourceShard:
         return page
 
     def rest(self) -> None:
-        """Nobody follows the shard here for the time being. The source keeps nothing for its mirrors."""
+        """The shard is not followed here for the time being. The source keeps nothing for its mirrors."""
 
     async def _scan(self, scan: ScanRange) -> ScanPart:
         reply = await self._reply(Operation(kind=SCAN, consistency=STRONG, scan=scan), TRANSFER_MS)

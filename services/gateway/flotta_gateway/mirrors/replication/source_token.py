@@ -1,4 +1,4 @@
-"""The token that is shown to the source."""
+"""The token that is sent to the source."""
 
 from __future__ import annotations
 

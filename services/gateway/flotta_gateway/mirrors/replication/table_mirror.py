@@ -47,7 +47,7 @@ class TableMirror:
         self.mirror = mirror
 
     def fail(self, failure: Exception) -> None:
-        """Take over why an order or a promotion has failed."""
+        """Record why a command or a promotion has failed."""
         self.problem = str(failure)
         self.is_source_gone |= isinstance(failure, SourceDoubtful)
 
@@ -73,7 +73,7 @@ class TableMirror:
 
     @property
     def forgotten(self) -> str:
-        """Why the source cannot tell the next changes of a shard that is followed here; empty if it can."""
+        """Why the source cannot return the next changes of a shard that is followed here; empty if it can."""
         stopped = (one.stopped for one in self._following())
         return next((failure.message for failure in stopped if isinstance(failure, SourceForgot)), "")
 

@@ -49,7 +49,7 @@ def mirrors_of(current: ShardMap) -> dict[str, LocalMirror]:
 
 
 class SourceTables(NamedTuple):
-    """What the source has told of its tables, for one look at each of thousands of mirrors."""
+    """What the source has reported about its tables, for one look at each of thousands of mirrors."""
 
     cluster_id: str
     by_id: Mapping[str, SourceTable]

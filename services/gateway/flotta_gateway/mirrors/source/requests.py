@@ -37,7 +37,7 @@ TOO_MANY_WAIT: Final = (
     "too many shards of mirrors wait for changes at this gateway: name more gateways in mirror_source, or raise its "
     "requests_max"
 )
-_OWN_FIELDS: Final = ("call", "shard_id", "epoch", "deadline_ms", "view")  # this gateway sets them, or nobody
+_OWN_FIELDS: Final = ("call", "shard_id", "epoch", "deadline_ms", "view")  # only this gateway may set them
 
 
 class SourceCall(GatewayCall):
@@ -129,7 +129,7 @@ class SourceRequests:
         """The table of a request that may be made."""
         kind, current = wanted.request.kind, self._gateway.scanner.maps.current
         if kind not in TAKEN:
-            raise InvalidArgument(f"request.kind {kind} is none that other clusters may send")
+            raise InvalidArgument(f"request.kind {kind} is not allowed from other clusters")
         found = current.table_by_id(wanted.table_id)
         if found is None or found.table_id != wanted.table_id:
             missing = self._gateway.permissions.missing_table(PRESENTED.get(), wanted.table_id[:64])

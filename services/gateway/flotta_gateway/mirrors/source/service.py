@@ -78,7 +78,7 @@ class SourcesService(SourcesServicer):
     def _known_map(self) -> ShardMap:
         current = self._gateway.scanner.maps.current
         if not current.version:
-            raise Unavailable("no coordinator has given this gateway a shard map yet")
+            raise Unavailable("this gateway has not received a shard map from a coordinator yet")
         return current
 
 
