@@ -51,7 +51,7 @@ def test_a_lost_quorum_is_told_once_for_each_table_by_its_name() -> None:
         ("quorum-lost", "orders"),
     ]
     text = findings["quorum-lost", "orders"].text
-    assert text.startswith("1 shard of orders (t10012-0) lost the quorum, because node-1, node-2 are DEAD: nothing can")
+    assert text.startswith("1 shard of orders (t10012-0) lost quorum because node-1, node-2 are DEAD: writes,")
     assert findings["quorum-lost", "default"].text != note.text
     assert "no-leader" not in {kind for kind, _ in findings}, "that is said already"
     assert quorum_of(state, state.shards["shard-0"]).dead == ("node-1", "node-2")
@@ -60,7 +60,7 @@ def test_a_lost_quorum_is_told_once_for_each_table_by_its_name() -> None:
 def test_silence_alone_is_only_a_doubt() -> None:
     state = cluster(dead=("node-1",), suspect=("node-2",))
     findings = found(state)
-    assert "may be without a quorum, because node-2 is SUSPECT" in findings["quorum-in-doubt", "default"].text
+    assert "may have lost quorum because node-2 is SUSPECT" in findings["quorum-in-doubt", "default"].text
     assert not quorum_of(state, state.shards["shard-0"]).is_lost
 
 
@@ -93,13 +93,13 @@ def test_a_table_with_as_many_replicas_as_there_are_nodes_is_no_problem() -> Non
     assert judge(state, [note]) == (note._replace(is_problem=False),)
     state.shards["t10012-0"].replicas.pop()
     assert judge(state, [note]) == (note,), "the note says more than that there are fewer"
-    assert "t10012-0 has fewer replicas than 3: 2" in judge(state)[0].text
+    assert "t10012-0 has fewer than 3 replicas: 2" in judge(state)[0].text
 
 
 def test_what_matters_for_a_node_or_a_shard() -> None:
     state = cluster(dead=("node-1", "node-2"))
     waits = finding_of_notice(
-        "operation-waits", "7", "operation 7 (the move of shard-1) cannot go on: shard-1 has no quorum"
+        "operation-waits", "7", "operation 7 (the move of shard-1) is blocked: shard-1 has no quorum"
     )
     all_of_it = judge(state, [waits])
     subjects = {
@@ -127,12 +127,15 @@ def test_why_a_shard_takes_no_writes_while_its_table_lacks_rows() -> None:
 @pytest.mark.parametrize(
     ("silent", "words"),
     [
-        (("a:1", "b:1"), ("lost their quorum: 1 of 3 answers", "start a:1, b:1 again")),
-        (("a:1", "b:1", "c:1"), ("lost their quorum: 0 of 3 answer",)),
-        (("a:1",), ("no coordinator leads, though 2 of 3 answer",)),
+        (("a:1", "b:1"), ("lost quorum: 1 of 3 responds", "start a:1, b:1 again")),
+        (("a:1", "b:1", "c:1"), ("lost quorum: 0 of 3 respond",)),
+        (("a:1",), ("the coordinators have no leader, although 2 of 3 respond",)),
     ],
 )
 def test_coordinators_without_a_leader(silent: tuple[str, ...], words: tuple[str, ...]) -> None:
-    for is_served, served in ((True, "data is served meanwhile"), (False, "no gateway says that it serves data")):
+    for is_served, served in (
+        (True, "running storage nodes still serve data"),
+        (False, "no gateway reports that it is serving data"),
+    ):
         finding = no_leader_finding(silent, 3, data_is_served=is_served)
         assert finding.is_problem and all(word in finding.text for word in (*words, served))

@@ -96,7 +96,7 @@ def test_a_mirror_that_stands_still_is_one_problem_and_a_table_that_is_none_a_no
     ]
     assert with_mirrors(notices, reports) == (
         *notices[2:],
-        ClusterFinding("mirror-stopped", "orders", "mirror orders stands still: the link is cut"),
+        ClusterFinding("mirror-stopped", "orders", "mirror orders is stalled: the link is cut"),
         ClusterFinding("mirror-left-out", "own", "own is not mirrored: taken", False),
     )
     assert with_mirrors(notices, []) == tuple(notices)

@@ -53,7 +53,7 @@ NOT_FOUND, UNMET, BAD = RejectCode.NOT_FOUND, RejectCode.FAILED_PRECONDITION, Re
         (MoveReplica("shard-0", "n1", "n1"), UNMET, "n1 already holds a replica of shard-0"),
         (MoveReplica("shard-0", "n5", "n1"), UNMET, "n5 holds no replica of shard-0"),
         (MoveReplica("shard-9", "n1", "n5"), NOT_FOUND, "there is no shard 'shard-9'"),
-        (SetShardReplicas("shard-0", ("n1", "n1")), BAD, "n1 is there twice"),
+        (SetShardReplicas("shard-0", ("n1", "n1")), BAD, "n1 appears twice"),
         (SetShardReplicas("shard-0", ()), BAD, "must name at least one node"),
         (SetShardLeader("shard-0", 1, "n5"), UNMET, "n5 is not a replica of shard-0"),
         (SetShardLeader("shard-0", 7, "n2"), UNMET, "at epoch 1, not 7"),
@@ -64,7 +64,7 @@ NOT_FOUND, UNMET, BAD = RejectCode.NOT_FOUND, RejectCode.FAILED_PRECONDITION, Re
         (InitShards(2, 3), RejectCode.ALREADY_EXISTS, "already initialized"),
         # operations that are none
         (CancelOperation(99), NOT_FOUND, "there is no operation 99"),
-        (CancelOperation(1), UNMET, "operation 1 has ended already"),
+        (CancelOperation(1), UNMET, "operation 1 has already finished"),
         (RemoveNode("n1"), UNMET, "n1 still holds replicas of 1 shard; drain it first"),
         (RemoveNode("n5"), UNMET, "n5 is ALIVE; drain it first, or stop it"),
     ],
@@ -104,7 +104,7 @@ def test_ordering_a_drain_twice_is_one_operation_and_it_is_cancelled_once(world:
     world.do(CancelOperation(first.reply.operation))
     before = world.state
     twice = world.submit(CancelOperation(first.reply.operation))
-    assert isinstance(twice, CommandRejection) and "has ended already: it is CANCELLED" in twice.message
+    assert isinstance(twice, CommandRejection) and "has already finished: it is CANCELLED" in twice.message
     assert world.state is before
 
 

@@ -80,7 +80,10 @@ def test_a_backup_is_as_far_as_it_was_reported(world: World) -> None:
 def test_one_copy_at_a_time(world: World) -> None:
     operation = begin(world)
     message = refused(world, BeginCopy(False, "/b/2"))
-    assert message == f"directory: operation {operation.number}, the backup to /b/1, is under way; one at a time"
+    assert (
+        message
+        == f"directory: operation {operation.number}, the backup to /b/1, is in progress; only one can run at a time"
+    )
     accepted(world, EndCopy(operation.number, True, "the disk is full", 4, 3))
     failed = world.state.operations[operation.number]
     assert (failed.status, failed.steps, failed.left) == (OperationStatus.FAILED, 4, 3)
@@ -92,7 +95,7 @@ def test_what_was_cancelled_takes_no_more_reports_and_is_not_cancelled_twice(wor
     accepted(world, ReportCopy(operation.number, 4, 3))
     accepted(world, CancelOperation(operation.number))
     assert world.state.operations[operation.number].left == 3
-    ended = f"number: operation {operation.number} has ended already: it is CANCELLED"
+    ended = f"number: operation {operation.number} has already finished: it is CANCELLED"
     assert refused(world, ReportCopy(operation.number, 4, 2)) == ended
     assert refused(world, EndCopy(operation.number, False, "done", 1, 0)) == ended
     assert refused(world, CancelOperation(operation.number)) == ended
@@ -110,7 +113,7 @@ def test_one_that_nobody_reports_on_has_failed(world: World) -> None:
     ended = world.state.operations[operation.number]
     assert (ended.status, ended.outcome) == (
         OperationStatus.FAILED,
-        "the process that did it has not reported for more than 60 s",
+        "the process running it has not reported for more than 60 s",
     )
 
 
@@ -131,7 +134,7 @@ def test_shards_that_appeared_meanwhile_are_not_restored_into(empty: World) -> N
     operation = begin(empty, restore=True)
     accepted(empty, InitShards(8, 3))
     message = refused(empty, CreateForRestore(operation.number, 8, 3, 5_000))
-    assert message == "number: somebody else has created shards since this restore began"
+    assert message == "number: another client has created shards since this restore began"
 
 
 def of_restore(operation: Operation, *names: str, above: int = 5_000) -> CreateTablesForRestore:
@@ -173,7 +176,7 @@ def test_a_copy_is_no_other_operation(world: World) -> None:
     drain = accepted(world, DrainNode("n1", True)).reply.operation
     assert "neither a backup, a restore nor a compaction" in refused(world, ReportCopy(drain, 1, 1))
     backup = begin(world)
-    assert "is no restore" in refused(world, CreateForRestore(backup.number, 4, 3, 0))
+    assert "is not a restore" in refused(world, CreateForRestore(backup.number, 4, 3, 0))
     assert "left" in refused(world, ReportCopy(backup.number, 3, 4))
     assert "outcome" in refused(world, EndCopy(backup.number, True, "", 1, 1))
 
@@ -210,7 +213,7 @@ def test_a_compaction_is_on_record_once_and_ends_as_whoever_follows_it_says(empt
     second = accepted(empty, BeginCompaction(6)).reply.operation
     assert second != number
     accepted(empty, CancelOperation(second))
-    assert "has ended already" in refused(empty, ReportCopy(second, 6, 2))
+    assert "has already finished" in refused(empty, ReportCopy(second, 6, 2))
 
 
 def test_a_compaction_that_nobody_reports_on_has_failed(world: World) -> None:

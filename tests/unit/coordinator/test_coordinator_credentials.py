@@ -136,9 +136,9 @@ def test_a_node_of_an_earlier_release_is_not_heard_while_a_table_is_closed(world
 @pytest.mark.parametrize(
     ("command", "code", "text"),
     [
-        (CreateCredential("billing", OTHER, ""), RejectCode.ALREADY_EXISTS, "name: there is a credential"),
+        (CreateCredential("billing", OTHER, ""), RejectCode.ALREADY_EXISTS, "name: credential billing already exists"),
         (CreateCredential(ANONYMOUS, "", ""), RejectCode.ALREADY_EXISTS, "stands for all clients without a token"),
-        (CreateCredential("a b", "", ""), RejectCode.INVALID_ARGUMENT, "name may hold up to 128 letters"),
+        (CreateCredential("a b", "", ""), RejectCode.INVALID_ARGUMENT, "name may contain up to 128 letters"),
         (CreateCredential("new", "secret", ""), RejectCode.INVALID_ARGUMENT, "digest must be a SHA-256"),
         (DropCredential("nobody", ""), RejectCode.NOT_FOUND, "name: there is no credential 'nobody'"),
         (RotateCredential(ANONYMOUS, OTHER, 0, ""), RejectCode.NOT_FOUND, "there is no credential"),
@@ -197,7 +197,7 @@ def test_names_that_sign_ons_give_to_people_are_names_of_credentials(world: Worl
     for name in ("ann@example.com", "auth0|5f7c", "system:serviceaccount:ns:app", "a" * 128):
         create(world, name)
     for name in ("", "a" * 129, "a/b", "@ann", "ann\n"):
-        assert "name may hold up to 128" in refused(world, CreateCredential(name, "", "")).message
+        assert "name may contain up to 128" in refused(world, CreateCredential(name, "", "")).message
 
 
 def test_anonymous_is_dropped_once_and_for_all(world: World) -> None:
@@ -212,16 +212,16 @@ def test_their_number_is_bounded(world: World, monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.setattr(access_transitions, "CREDENTIALS_MAX", 1)
     monkeypatch.setattr(access_transitions, "GRANTS_MAX", 1)
     create(world, "billing")
-    assert "the most there can be" in refused(world, CreateCredential("search", "", "")).message
+    assert "the limit" in refused(world, CreateCredential("search", "", "")).message
     grant(world, "billing", CLUSTER, Right.READ)
-    assert "the most there can be" in refused(world, SetGrant("billing", "*", 1, 0, 0, 0, "")).message
+    assert "the limit" in refused(world, SetGrant("billing", "*", 1, 0, 0, 0, "")).message
     monkeypatch.setattr(access_transitions, "GRANTS_MAX", 10)
     monkeypatch.setattr(access_transitions, "GRANTS_IN_ALL_MAX", 1)
     assert "there are 1 grants" in refused(world, SetGrant("billing", "*", 1, 0, 0, 0, "")).message
     for number in range(8):
         order = RotateCredential("billing", f"{number}" * 64, 60_000, "")
         last = world.submit(order)
-    assert not isinstance(last, Applied) and "8 tokens that count" in last.message
+    assert not isinstance(last, Applied) and "8 valid tokens" in last.message
     world.do(RotateCredential("billing", OTHER, 0, ""))
 
 

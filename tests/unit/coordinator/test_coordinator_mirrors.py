@@ -101,14 +101,14 @@ def test_a_mirror_is_hidden_until_all_rows_are_copied(world: World) -> None:
     expected = MirrorOf(cluster_id=ROME, table_id=SOURCE, copy=1, name="orders")
     options = wire.table_options(table)
     assert options is not None and (options.read_only, options.restoring, options.mirror) == (True, False, expected)
-    assert repeat(world, ORDERS) == f"{table.name} is a mirror of this table already"
+    assert repeat(world, ORDERS) == f"{table.name} is already a mirror of this table"
 
     world.do(ShowMirror(table.table_id))
     assert world.state.table_named("orders") == replace(table, name="orders", stands_for="")
     options = wire.table_options(now(world))
     assert options is not None and (options.read_only, options.mirror.name) == (True, "")
-    assert repeat(world, ShowMirror(table.table_id)) == f"{table.table_id} has the name orders already"
-    assert repeat(world, ORDERS) == "orders is a mirror of this table already"
+    assert repeat(world, ShowMirror(table.table_id)) == f"{table.table_id} is already named orders"
+    assert repeat(world, ORDERS) == "orders is already a mirror of this table"
 
 
 def test_a_mirror_of_a_table_with_tags_has_tags(world: World) -> None:
@@ -130,7 +130,7 @@ def test_a_new_copy_has_the_next_number(world: World) -> None:
     table = shown(world)
     world.do(CopyMirror(table.table_id, "", 0, 0))
     assert now(world).mirror == MirrorRecord(ROME, SOURCE, copy=2)
-    assert repeat(world, CopyMirror(table.table_id, "", 0, 1)) == "copy 2 of orders is under way already"
+    assert repeat(world, CopyMirror(table.table_id, "", 0, 1)) == "copy 2 of orders is already in progress"
     world.do(CopyMirror(table.table_id, "t10020", 2, 2))
     assert world.state.tables[table.table_id].mirror == MirrorRecord(ROME, "t10020", copy=3)
     assert running(world.state, (OperationKind.SHARD_COUNT,), table.table_id) is None, "it has 2 shards already"
@@ -145,7 +145,7 @@ def test_a_mirror_gets_as_many_shards_as_its_source(world: World, wanted: int) -
     assert (operation.kind, operation.before, operation.target) == (OperationKind.SHARD_COUNT, 2, str(wanted))
     assert f"the source of orders has {wanted} shard" in world.sentences[-1 if wanted == 4 else -2]
     assert now(world).mirror == MirrorRecord(ROME, SOURCE, copy=2)
-    assert "is under way; one at a time" in refused(world, CopyMirror(table.table_id, "", 3, 0)).message
+    assert "is in progress; only one can run at a time" in refused(world, CopyMirror(table.table_id, "", 3, 0)).message
     if wanted == 4:
         for index in (0, 1):
             world.report(f"{table.table_id}-{index}", shard_count=4)
@@ -173,20 +173,20 @@ def test_a_promoted_mirror_is_an_ordinary_table(world: World) -> None:
     assert now(world).mirror == MirrorRecord(ROME, SOURCE, promotion=Promotion.PLANNED, began=began)
     options = wire.table_options(now(world))
     assert options is not None and options.mirror.promotion == MirrorOf.PLANNED
-    assert repeat(world, PromoteMirror("orders", False)) == "orders is being promoted already"
+    assert repeat(world, PromoteMirror("orders", False)) == "orders is already being promoted"
     world.do(CopyMirror(table.table_id, "", 0, 0))
     world.do(PromoteMirror("orders", True))
     assert now(world).mirror == MirrorRecord(ROME, SOURCE, copy=2, promotion=Promotion.UNSAFE, began=began), (
         "the source was lost meanwhile"
     )
-    assert repeat(world, PromoteMirror("orders", False)) == "orders is being promoted already"
+    assert repeat(world, PromoteMirror("orders", False)) == "orders is already being promoted"
     assert "is being promoted with the rows" in refused(world, CopyMirror(table.table_id, "", 0, 0)).message
     world.do(FinishMirror(table.table_id))
     promoted = world.state.table_named("orders")
     assert promoted == replace(table, mirror=None) and wire.table_options(promoted) is None
-    assert repeat(world, FinishMirror(table.table_id)) == "orders is no mirror any more"
+    assert repeat(world, FinishMirror(table.table_id)) == "orders is no longer a mirror"
     for unsafe in (False, True):
-        assert repeat(world, PromoteMirror("orders", unsafe)) == "orders is an ordinary table already"
+        assert repeat(world, PromoteMirror("orders", unsafe)) == "orders is already an ordinary table"
     assert refused(world, ORDERS).code is EXISTS
 
 
@@ -222,11 +222,11 @@ def test_a_promotion_of_an_earlier_release_goes_on_as_it_did(world: World) -> No
 def test_a_mirror_is_dropped_only_while_it_follows_the_source_that_was(world: World) -> None:
     """A gateway that was cut off from the coordinators may not have heard of its promotion."""
     table_id = shown(world).table_id
-    assert "follows another table by now" in refused(world, DropMirror(table_id, ROME, "t9")).message
+    assert "now follows a different table" in refused(world, DropMirror(table_id, ROME, "t9")).message
     world.do(PromoteMirror("orders", False))
     assert "is being promoted" in refused(world, DropMirror(table_id, ROME, SOURCE)).message
     world.do(FinishMirror(table_id))
-    assert refused(world, DropMirror(table_id, ROME, SOURCE)).message == "table_id: orders is no mirror"
+    assert refused(world, DropMirror(table_id, ROME, SOURCE)).message == "table_id: orders is not a mirror"
     assert world.state.table_named("orders") is not None
 
 
@@ -234,7 +234,7 @@ def test_a_mirror_is_dropped_after_its_source(world: World) -> None:
     table_id = shown(world).table_id
     world.do(DropMirror(table_id, ROME, SOURCE))
     assert world.state.table_named("orders") is None and world.state.tables[table_id].dropping
-    assert repeat(world, DropMirror(table_id, ROME, SOURCE)) == "orders is being dropped already"
+    assert repeat(world, DropMirror(table_id, ROME, SOURCE)) == "orders is already being dropped"
 
 
 def test_an_unsafe_promotion_is_not_cancelled(world: World) -> None:
@@ -260,7 +260,7 @@ def test_a_mirror_whose_shards_split_is_not_promoted(world: World, unsafe: bool)
     table = shown(world)
     world.do(CopyMirror(table.table_id, "", 4, 0))
     rejection = refused(world, PromoteMirror("orders", unsafe))
-    assert rejection.code is UNMET and "is under way; wait for it" in rejection.message
+    assert rejection.code is UNMET and "is in progress; wait for it" in rejection.message
 
 
 def test_a_hidden_mirror_is_not_promoted(world: World) -> None:
@@ -280,17 +280,17 @@ def test_default_becomes_a_mirror_in_place(world: World) -> None:
     assert world.state.shards == shards
     config = wire.cluster_state(world.state, wire.MapScope.DEFAULT).partitioning
     assert config.options.read_only and config.options.mirror.table_id == "default"
-    assert repeat(world, DEFAULT) == "default is a mirror of this table already"
+    assert repeat(world, DEFAULT) == "default is already a mirror of this table"
     rejection = refused(world, replace(DEFAULT, cluster_id="paris"))
-    text = "name: there is a table 'default' already, a mirror of table default of cluster rome"
+    text = "name: table 'default' already exists, a mirror of table default of cluster rome"
     assert (rejection.code, rejection.message) == (EXISTS, text)
 
 
 def test_default_becomes_no_mirror_with_another_number_of_shards(world: World) -> None:
-    text = "num_shards: default has 2 shards here and 3 at the source, so it is no mirror"
+    text = "num_shards: default has 2 shards here and 3 at the source, so it is not a mirror"
     assert refused(world, replace(DEFAULT, num_shards=3)).message == text
     world.do(SetShardCount("default", 4))
-    assert "is under way; wait for it" in refused(world, DEFAULT).message
+    assert "is in progress; wait for it" in refused(world, DEFAULT).message
 
 
 def test_default_is_made_if_it_is_missing() -> None:
@@ -299,7 +299,7 @@ def test_default_is_made_if_it_is_missing() -> None:
     assert refused(World(), DEFAULT).message.startswith("replication_factor: no node can take replicas")
     table = mirror(world, DEFAULT)
     assert (table.name, table.stands_for, table.mirror) == ("default", "", MirrorRecord(ROME, "default"))
-    assert repeat(world, ShowMirror("default")) == "default has the name default already"
+    assert repeat(world, ShowMirror("default")) == "default is already named default"
 
 
 def test_a_namespace_becomes_a_mirror_in_place(world: World) -> None:
@@ -370,7 +370,7 @@ def test_a_name_belongs_to_the_mirror_that_will_get_it(world: World) -> None:
 def test_an_ordinary_table_is_left_alone(world: World) -> None:
     make(world, "orders")
     rejection = refused(world, ORDERS)
-    assert (rejection.code, rejection.message) == (EXISTS, "name: there is a table 'orders' already")
+    assert (rejection.code, rejection.message) == (EXISTS, "name: table 'orders' already exists")
 
 
 def test_a_restore_drops_the_hidden_mirror_of_its_name(world: World) -> None:
@@ -489,9 +489,9 @@ def test_shards_of_mirrors_are_moved_as_any_others(world: World) -> None:
         (replace(ORDERS, num_shards=4097), BAD, "num_shards must be between 1 and 4096, not 4097"),
         (replace(ORDERS, replication_factor=0), BAD, "replication_factor must be between 1 and 16, not 0"),
         (ShowMirror("t1"), NOT_FOUND, "table_id: there is no table 't1'"),
-        (ShowMirror("default"), UNMET, "table_id: default is no mirror"),
+        (ShowMirror("default"), UNMET, "table_id: default is not a mirror"),
         (CopyMirror("t1", "", 0, 0), NOT_FOUND, "table_id: there is no table 't1'"),
-        (CopyMirror("default", "", 0, 0), UNMET, "table_id: default is no mirror"),
+        (CopyMirror("default", "", 0, 0), UNMET, "table_id: default is not a mirror"),
         (CopyMirror("default", "", 4097, 0), BAD, "num_shards must be between 0 and 4096, not 4097"),
         (CopyMirror("default", "", 0, -1), BAD, "copy must be between 0 and"),
         (PromoteMirror("", False), BAD, "name must not be empty"),
@@ -510,8 +510,8 @@ def test_a_mirror_takes_no_source_that_does_not_fit(world: World) -> None:
     for source_id, code, words in (
         ("x", BAD, "source_id must be the id of a table, not 'x'"),
         ("default", BAD, "source_id must be default for the table default"),
-        ("g10020", UNMET, "drop the mirror, and it is made anew"),
-        ("t10009", EXISTS, "is a mirror of this table already"),
+        ("g10020", UNMET, "drop the mirror to have it recreated"),
+        ("t10009", EXISTS, "is already a mirror of this table"),
     ):
         rejection = refused(world, CopyMirror(table.table_id, source_id, 0, 0))
         assert (rejection.code, words in rejection.message) == (code, True), rejection
@@ -531,7 +531,7 @@ def test_a_node_of_an_earlier_release_is_not_heard_while_there_are_mirrors(world
     old, new = NodeHeartbeatRequest(level=LEVEL - 1), NodeHeartbeatRequest(level=LEVEL)
     assert not too_old(old, world.state)
     mirror(world)
-    text = "some tables are mirrors, which this node's release does not know: upgrade it"
+    text = "some tables are mirrors, which this node's release does not support: upgrade it"
     assert (too_old(old, world.state), too_old(new, world.state)) == (text, "")
 
 
@@ -547,7 +547,7 @@ def test_the_newest_report_without_a_problem_counts(world: World) -> None:
     cut = MirrorStatus(name="orders", table_id=orders.table_id, problem="no gateway of the source answers")
     stands = MirrorStatus(name="lines", table_id=lines.table_id, problem="its source is another cluster")
     earlier = MirrorStatus(name="lines", table_id=lines.table_id, problem="the disk is full")
-    taken = MirrorStatus(name="jobs", problem="there is a table 'jobs' already")
+    taken = MirrorStatus(name="jobs", problem="table 'jobs' already exists")
     promoted = MirrorStatus(name="people", table_id="t10001")
     gateways = [
         Gateway(mirrors=[stands, cut, promoted]),

@@ -28,12 +28,14 @@ def test_a_namespace_belongs_to_the_credential_that_made_it(world: World) -> Non
     grant(world, ANONYMOUS, ALL_TABLES, Right.READ)
     rejection = refused(world, CreateNamespace("app", "billing"))
     assert (
-        rejection.code is RejectCode.PERMISSION_DENIED
-        and "needs the right to write on the cluster" in rejection.message
+        rejection.code is RejectCode.PERMISSION_DENIED and "needs write permission on the cluster" in rejection.message
     )
     for name in ("billing", "search"):
         grant(world, name, CLUSTER, Right.WRITE)
-    assert [make(world, "app", "billing") for _ in range(2)] == ["namespace app is created", "there is a namespace app"]
+    assert [make(world, "app", "billing") for _ in range(2)] == [
+        "namespace app is created",
+        "namespace app already exists",
+    ]
     table = world.state.table_named("ns/app")
     assert table is not None and (table.num_shards, table.options.closed) == (1, True)
     rights = [world.state.credentials[name].right_on(table.table_id) for name in ("billing", "search", ANONYMOUS)]
@@ -41,7 +43,7 @@ def test_a_namespace_belongs_to_the_credential_that_made_it(world: World) -> Non
     rejection = refused(world, CreateNamespace("app", "search"))
     assert rejection.code is RejectCode.ALREADY_EXISTS and "belongs to another credential" in rejection.message
     grant(world, "search", table.table_id, Right.WRITE)
-    assert make(world, "app", "search") == "there is a namespace app"
+    assert make(world, "app", "search") == "namespace app already exists"
 
 
 def test_which_namespaces_there_are_is_told_to_whoever_may_create_or_read_them(world: World) -> None:

@@ -50,16 +50,16 @@ def test_a_node_is_looked_for_at_once_and_then_now_and_then() -> None:
     soon_ms = 20 + LOOK_AGAIN_MS + RETRY_MS
     assert known.due(RECORDS, soon_ms) == []
     assert known.due({"n": replace(RECORDS["n"], address="h:9")}, soon_ms) == [("n", HOME)], "its record is wrong"
-    known.probed("n", HOME, "nobody answers there", 20 + LOOK_AGAIN_MS)
+    known.probed("n", HOME, "nothing responds there", 20 + LOOK_AGAIN_MS)
     assert known.due(RECORDS, soon_ms) == [("n", HOME)]
 
 
 def test_a_node_that_is_not_found_is_doubted_after_a_while() -> None:
     known = NodeAddresses()
     known.heard("n", HOME, 0)
-    known.probed("n", HOME, "nobody answers there", 0)
+    known.probed("n", HOME, "nothing responds there", 0)
     assert not known.doubt("n", PATIENCE_MS - 1) and not known.found("n")
-    assert "reach it at h:1, but nobody answers there" in known.doubt("n", PATIENCE_MS)
+    assert "advertises h:1, but nothing responds there" in known.doubt("n", PATIENCE_MS)
     known.heard("n", AWAY, PATIENCE_MS)
     known.probed("n", HOME, "", PATIENCE_MS)
     assert not known.found("n"), "the answer came from where it was before"
@@ -83,7 +83,7 @@ def test_what_a_silent_node_said_is_forgotten() -> None:
     ("who", "problem"),
     [
         (PingAnswer("n", "store"), ""),
-        (None, "nobody answers there"),
+        (None, "nothing responds there"),
         (PingAnswer("m", "other"), "m answers there"),
         (PingAnswer("n", "other"), "n answers there"),
         (PingAnswer("", ""), "something else answers there"),
@@ -118,7 +118,7 @@ def test_a_node_that_was_found_is_not_in_doubt_while_it_is_too_busy_to_answer() 
     known.probed("n", HOME, "", 0)
     known.probed("n", HOME, NOBODY_ANSWERS, 0)
     assert not known.doubt("n", BUSY_MS - 1)
-    assert "nobody answers there" in known.doubt("n", BUSY_MS) and "check its load" in known.doubt("n", BUSY_MS)
+    assert "nothing responds there" in known.doubt("n", BUSY_MS) and "check its load" in known.doubt("n", BUSY_MS)
     known.probed("n", HOME, "m answers there", 0)
     assert "--advertise" in known.doubt("n", PATIENCE_MS)
 

@@ -110,7 +110,7 @@ def test_a_cancelled_drain_leaves_the_node_where_it_is_and_cannot_be_cancelled_t
     assert not world.state.nodes["n2"].draining
     twice = world.submit(CancelOperation(begun.number))
     assert isinstance(twice, CommandRejection)
-    assert "has ended already: it is CANCELLED" in twice.message
+    assert "has already finished: it is CANCELLED" in twice.message
     unknown = world.submit(CancelOperation(99))
     assert isinstance(unknown, CommandRejection) and unknown.message == "number: there is no operation 99"
     world.tick(60_000)
@@ -319,12 +319,12 @@ def test_a_placement_by_hand_is_followed_and_cancelled_and_gives_way_to_another(
     world.do(CancelOperation(instead.number))
     assert not world.state.shards["shard-0"].moving
     refused = world.submit(CancelOperation(instead.number))
-    assert isinstance(refused, CommandRejection) and "has ended already: it is CANCELLED" in refused.message
+    assert isinstance(refused, CommandRejection) and "has already finished: it is CANCELLED" in refused.message
     dropped = begin(world, SetShardReplicas("shard-0", tuple(names)))
     world.do(CancelMove("shard-0"))
     world.run(2)
     ended = operation(world, dropped.number)
-    assert ended.status is OperationStatus.FAILED and "tells why" in ended.outcome
+    assert ended.status is OperationStatus.FAILED and "see `flotta decisions`" in ended.outcome
 
 
 def test_a_leadership_by_hand_is_followed_and_cancelled(world: World) -> None:
@@ -388,7 +388,7 @@ def test_a_planner_that_may_move_nothing_says_so(world: World) -> None:
     world.policy = POLICY.__class__(moves_max=0)
     begun = begin(world, Rebalance())
     world.round()
-    assert operation(world, begun.number).outcome == "the planner is set to move nothing: moves_max is 0"
+    assert operation(world, begun.number).outcome == "automatic moves are disabled: moves_max is 0"
 
 
 def test_the_record_of_operations_is_bounded_and_those_under_way_are_kept(world: World) -> None:

@@ -97,7 +97,7 @@ def test_the_notices_of_a_silent_node_do_not_come_back_with_its_status(pinned: b
 
 @pytest.mark.parametrize("bad", [(0, 5, 1), (3000, 3000, 1000), (3000, 9000, 4000), (3000, 9000, 0)])
 def test_timeouts_must_be_in_order(bad: tuple[int, int, int]) -> None:
-    with pytest.raises(ValueError, match="must be positive and in this order"):
+    with pytest.raises(ValueError, match="must be positive, with pause_ms"):
         Timeouts(*bad)
 
 

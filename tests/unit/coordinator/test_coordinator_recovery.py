@@ -125,9 +125,9 @@ def test_what_does_not_fit_the_shard_is_refused(world: World) -> None:
     assert "no node" in refusal(world, order(world, node_id="n9"))
     assert "n1 is DEAD" in refusal(world, order(world, "n1"))
     assert "at epoch 1 now" in refusal(world, order(world, epoch=2))
-    assert "is no replica of" in refusal(world, order(world, replica_id=4 << 32 | 1))
-    assert "is no replica of" in refusal(world, order(world, replica_id=3 << 32 | 4_000))
-    assert "is no replica of" in refusal(world, order(world, replica_id=3 << 32))
+    assert "is not a replica of" in refusal(world, order(world, replica_id=4 << 32 | 1))
+    assert "is not a replica of" in refusal(world, order(world, replica_id=3 << 32 | 4_000))
+    assert "is not a replica of" in refusal(world, order(world, replica_id=3 << 32))
     assert "last_index" in refusal(world, order(world, last_index=0))
 
 
@@ -167,7 +167,7 @@ def test_rows_carry_it_and_rows_of_before_are_read(world: World) -> None:
 def test_ordering_it_twice_is_refused_until_the_survivor_is_lost_too(world: World) -> None:
     world.do(SetShardReplicas("shard-0", ("n1", "n2", "n3")))
     record, operation = recover(world)
-    assert "being recovered already, from n3" in refusal(world, order(world))
+    assert "already being recovered from n3" in refusal(world, order(world))
     assert "cannot be cancelled" in refusal(world, CancelOperation(operation.number))
     world.observe("n3", NodeStatus.DEAD)
     world.observe("n2", NodeStatus.ALIVE)
@@ -213,7 +213,7 @@ def test_the_survivors_report_makes_it_the_only_member_even_with_a_shorter_log(w
     assert (shard.leader, shard.epoch, shard.conf_index, shard.heir) == ("n3", record.epoch_min, 3, None)
     world.round()
     ended = world.state.operations[operation.number]
-    assert ended.status is OperationStatus.DONE and "serves again, led by n3 at epoch 2" in ended.outcome
+    assert ended.status is OperationStatus.DONE and "is serving again, led by n3 at epoch 2" in ended.outcome
     world.converge(100)
     assert {member.node_id for member in world.state.shards["shard-0"].members} == {"n3", "n4"}
     world.observe("n1", NodeStatus.ALIVE)
@@ -257,7 +257,7 @@ def test_it_is_explained(world: World) -> None:
     assert any("flotta recover --unsafe shard-0" in sentence for sentence in explanation.next)
     record, _ = recover(world)
     explanation = explain(world.view(), world.policy, "shard-0", "", None)
-    assert any("it will go on from the replica on n3 alone" in sentence for sentence in explanation.now)
+    assert any("it will continue from the replica on n3 alone" in sentence for sentence in explanation.now)
     assert any("once n3 has begun to serve" in sentence for sentence in explanation.next)
     went_on(world, record)
     assert explain(world.view(), world.policy, "shard-0", "", None).health == "TOO_FEW"

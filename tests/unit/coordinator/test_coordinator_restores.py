@@ -112,11 +112,11 @@ def notes(world: World) -> list[str]:
 def test_that_tables_lack_rows_stands_until_somebody_has_seen_to_it(world: World) -> None:
     number = restore(world, table("orders"), table("people"))
     assert notes(world) == [
-        f"orders, people lack rows, and nobody can write there, until operation {number} has restored them from monday"
+        f"orders, people lack rows and cannot be written to until operation {number} has restored them from monday"
     ]
     fail(world, number)
     [text] = notes(world)
-    assert "`flotta restore monday` goes on with it, `flotta restore monday --abandon` drops what is there" in text
+    assert "`flotta restore monday` resumes it, `flotta restore monday --abandon` drops the partial data" in text
     world.do(AbandonRestore(tuple(world.state.tables)))
     assert notes(world) == []
 

@@ -68,10 +68,10 @@ def directory(cluster: str, number: int, store: str, generation: int = 0, recove
         ({"c2": MINE, "c3": SILENT}, ("c2", "c3"), (), "c2 is not lost"),
         ({"c2": UNREADABLE, "c3": SILENT}, ("c2", "c3"), (), "c2 is not lost"),
         ({"c2": UNREADABLE, "c3": SILENT}, ("c3",), ("c2",), "but not as a coordinator of this release"),
-        ({"c2": MINE, "c3": SILENT}, ("c3",), (), "c2 answers c1 now: repeat the order"),
-        ({"c2": MINE, "c3": SILENT}, ("c3",), ("c2",), "are a quorum"),
-        ({"c2": changed(MINE, last_index=101), "c3": SILENT}, ("c3",), ("c2",), "c2 has more of the log"),
-        ({"c2": changed(MINE, leader_id="c3"), "c3": SILENT}, ("c3",), ("c2",), "in touch with c3"),
+        ({"c2": MINE, "c3": SILENT}, ("c3",), (), "c2 now responds to c1: retry the request"),
+        ({"c2": MINE, "c3": SILENT}, ("c3",), ("c2",), "form a quorum"),
+        ({"c2": changed(MINE, last_index=101), "c3": SILENT}, ("c3",), ("c2",), "c2 now has a more recent log"),
+        ({"c2": changed(MINE, leader_id="c3"), "c3": SILENT}, ("c3",), ("c2",), "in contact with the leader, c3"),
     ],
 )
 def test_alone_only_when_no_quorum_can_come_back(
@@ -85,7 +85,7 @@ def test_two_of_five_are_no_quorum_and_whoever_is_led_does_not_go_alone() -> Non
     mine = changed(MINE, voters=("c1", "c2", "c3", "c4", "c5"))
     answers: dict[str, Answer] = {"c2": changed(mine, last_index=90), "c3": SILENT, "c4": SILENT, "c5": SILENT}
     assert not why_not_alone("c1", mine, answers, ("c3", "c4", "c5"), ("c2",))
-    assert "has more" in why_not_alone(
+    assert "has a more recent log" in why_not_alone(
         "c1",
         mine,
         answers | {"c2": changed(mine, identity=CoordinatorIdentity(generation=1))},
@@ -97,7 +97,7 @@ def test_two_of_five_are_no_quorum_and_whoever_is_led_does_not_go_alone() -> Non
 
 def test_a_quorum_that_nodes_have_overtaken_may_be_recovered() -> None:
     answers: dict[str, Answer] = {"c2": MINE, "c3": SILENT}
-    assert "are a quorum" in why_not_alone("c1", MINE, answers, ("c3",), ("c2",))
+    assert "form a quorum" in why_not_alone("c1", MINE, answers, ("c3",), ("c2",))
     assert not why_not_alone("c1", changed(MINE, outdated=True), answers, ("c3",), ("c2",))
 
 
@@ -136,14 +136,14 @@ def test_a_node_that_only_the_lost_ones_had_welcomed_keeps_its_number() -> None:
     hello = HelloNode("n7", "n7:1", "", "store-7", "x", number)
     for state in (before, made(RECOVER, state=before)):
         foreign = apply(state, replace(hello, node_num=1 << 20), 2_000)
-        assert isinstance(foreign, CommandRejection) and "never welcomed" in foreign.message
+        assert isinstance(foreign, CommandRejection) and "never registered" in foreign.message
     assert isinstance(apply(before, hello, 2_000), CommandRejection)
     after = made(RECOVER, hello, HelloNode("n8", "n8:1", "", "store-8", ""), state=before)
     assert after.nodes["n7"].node_num == number and after.nodes["n8"].node_num > number
     again = apply(after, hello, 3_000)
     assert isinstance(again, Applied) and again.reply.node_num == number
     other = apply(after, replace(hello, node_id="n9", store_id="store-9"), 3_000)
-    assert isinstance(other, CommandRejection) and "never welcomed" in other.message
+    assert isinstance(other, CommandRejection) and "never registered" in other.message
 
 
 def test_each_directory_gets_a_number_of_its_own_in_its_place() -> None:
@@ -152,7 +152,7 @@ def test_each_directory_gets_a_number_of_its_own_in_its_place() -> None:
     assert place_of(number) == 3 and not is_founder(number) and is_founder(3)
     assert len(state.recoveries.seats) == 2
     refused = apply(state, AdmitCoordinator("c3", 3, "other"), 2_000)
-    assert isinstance(refused, CommandRejection) and "another data directory" in refused.message
+    assert isinstance(refused, CommandRejection) and "different data directory" in refused.message
     again = made(replace(RECOVER, node_id="c3", node_num=number, store_id="new"), state=state, now_ms=5_000)
     assert again.recoveries.generation == 2
     later = made(AdmitCoordinator("c1", 1, "third"), state=again).recoveries.seats[-1].node_num
@@ -174,11 +174,14 @@ FIVE = frozenset({"c1", "c2", "c3", "c4", "c5"})
     ("standing", "words"),
     [
         (STANDING, ""),
-        (replace(STANDING, leader="c3"), "it leads the coordinators"),
-        (replace(STANDING, answers=True), "c3 is not lost: it answers c1"),
+        (replace(STANDING, leader="c3"), "it is the coordinator leader"),
+        (replace(STANDING, answers=True), "c3 is not lost: it responds to c1"),
         (replace(STANDING, heard=True), "heard c3 a moment ago"),
         (replace(STANDING, in_touch=frozenset({"c1"})), "start c2 first"),
-        (replace(STANDING, voters=2, staying=frozenset({"c1", "c3"}), in_touch=frozenset({"c1"})), "are no quorum"),
+        (
+            replace(STANDING, voters=2, staying=frozenset({"c1", "c3"}), in_touch=frozenset({"c1"})),
+            "do not form a quorum",
+        ),
         (replace(STANDING, voters=2, staying=frozenset({"c1", "c2"})), ""),  # c3 has no vote yet
         (replace(STANDING, voters=5, staying=FIVE, in_touch=frozenset({"c1", "c2", "c4"})), ""),
         (replace(STANDING, voters=5, staying=FIVE, in_touch=frozenset({"c1", "c2"})), "start c4, c5 first"),
@@ -202,14 +205,14 @@ def test_a_place_is_open_once_its_directory_is_given_up() -> None:
     (text,) = [decision.reason for decision in open_.decisions if decision.kind == "coordinator-given-up"]
     assert "c3 is lost for good" in text and "number 3" in text
     refused = apply(open_, AdmitCoordinator("c2", 2, "new"), 2_000)
-    assert isinstance(refused, CommandRejection) and "c2 is known with another" in refused.message
+    assert isinstance(refused, CommandRejection) and "c2 is registered with a different" in refused.message
     taken = made(AdmitCoordinator("c3", 3, "new"), state=open_)
     assert holder_of(taken.recoveries, "c3", 3) == 3 + PLACES
     for state in (open_, taken):  # asked twice, or late
         again = apply(state, give_up, 2_000)
         assert isinstance(again, Applied) and not again.changed and "already" in again.reply.message
     wrong = apply(taken, replace(give_up, node_num=7), 2_000)
-    assert isinstance(wrong, CommandRejection) and "another data directory now" in wrong.message
+    assert isinstance(wrong, CommandRejection) and "now has a different data directory" in wrong.message
     third = made(
         ReplaceCoordinator("c3", 3, 3 + PLACES),
         ReplaceCoordinator("c1", 1, 1),

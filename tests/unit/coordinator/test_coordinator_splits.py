@@ -100,8 +100,8 @@ def test_what_cannot_be_is_refused_with_what_can(world: World) -> None:
     other = refused(world, SetShardCount("default", 4095))
     assert (other.field, other.message) == (
         "num_shards",
-        "num_shards: a change from 2 to 4095 shards needs 8190 shards for a while; the limit is 4096; close to it are "
-        "4090, 4092, 4094, 4096, or make the change in two steps",
+        "num_shards: a change from 2 to 4095 shards needs 8190 shards for a while; the limit is 4096; choose a "
+        "nearby count (4090, 4092, 4094, 4096), or make the change in two steps",
     )
     assert refused(world, SetShardCount("default", 0)).message == "num_shards must be between 1 and 4096, not 0"
     assert refused(world, SetShardCount("default", 8192)).field == "num_shards"
@@ -113,7 +113,7 @@ def test_what_cannot_be_is_refused_with_what_can(world: World) -> None:
 
 def test_one_at_a_time_and_not_beside_what_else_moves_or_copies(world: World) -> None:
     assert isinstance(world.submit(BeginCopy(False, "backup")), Applied)
-    assert "the backup to backup, is under way" in refused(world, SetShardCount("default", 4)).message
+    assert "the backup to backup, is in progress" in refused(world, SetShardCount("default", 4)).message
     world.do(CancelOperation(1))
     here = [member.node_id for member in world.state.shards["shard-1"].members]
     free = next(node_id for node_id in NODES if node_id not in here)
@@ -125,7 +125,7 @@ def test_one_at_a_time_and_not_beside_what_else_moves_or_copies(world: World) ->
     assert isinstance(again, Applied) and not again.changed and again.reply.operation == operation.number
     assert f"operation {operation.number}" in refused(world, SetShardCount("default", 8)).message
     assert "the number of shards is being changed" in refused(world, BeginCopy(False, "b")).message
-    assert "a split always runs to its end" in refused(world, CancelOperation(operation.number)).message
+    assert "a split always runs to completion" in refused(world, CancelOperation(operation.number)).message
 
 
 def split_until_children_lead(world: World) -> int:
@@ -169,7 +169,7 @@ def test_a_split_ends_without_a_replica_that_does_not_come(is_node_down: bool) -
 def test_a_shard_without_a_quorum_is_not_asked_to_split(world: World) -> None:
     for node_id in [member.node_id for member in world.state.shards["shard-0"].members][:2]:
         world.observe(node_id, NodeStatus.DEAD)
-    assert "has lost its quorum" in refused(world, SetShardCount("default", 4)).message
+    assert "has lost quorum" in refused(world, SetShardCount("default", 4)).message
 
 
 def test_the_voters_of_a_shard_stay_until_its_children_are_whole(world: World) -> None:
@@ -186,7 +186,7 @@ def test_the_voters_of_a_shard_stay_until_its_children_are_whole(world: World) -
         assert "shard-0 is splitting" in refused(world, command).message
     assert "which has not split yet" in refused(world, MoveReplica("shard-2", here[0], free)).message
     assert "it is splitting" in " ".join(explain(world.view(), POLICY, "shard-0", "", None).now)
-    assert "is to be a child of shard-0" in explain(world.view(), POLICY, "shard-2", "", None).now[0]
+    assert "will be a child of shard-0" in explain(world.view(), POLICY, "shard-2", "", None).now[0]
     world.report("shard-0", shard_count=4)
     world.report("shard-2")
     assert "shard-0 is splitting" in refused(world, requests[0]).message

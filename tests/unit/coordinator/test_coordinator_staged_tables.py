@@ -118,7 +118,7 @@ def test_what_cannot_be_replaced(world: World) -> None:
     new = stage(world, "orders")
     world.do(SetShardCount("orders", 2))
     for command in (ReplaceTable(new.table_id), StageTable("orders", "", 0)):
-        assert "is under way; wait for it" in refused(world, command).message
+        assert "is in progress; wait for it" in refused(world, command).message
     assert not world.state.tables[old.table_id].dropping
 
 

@@ -52,7 +52,7 @@ def test_a_name_is_free_once_every_shard_has_said_its_greatest_version(world: Wo
         assert (rejection.code, rejection.field, rejection.passing) == (RejectCode.FAILED_PRECONDITION, "name", True)
         last = f"{table.table_id}-1"
         text = f"name: an earlier table 'orders' is still being dropped: {last} must confirm that first"
-        assert rejection.message == f"{text}; `flotta why {last}` tells more"
+        assert rejection.message == f"{text}; see `flotta why {last}`"
     make(world, "others", 1)
     world.report(f"{table.table_id}-1", sealed=True, revision=900)
     successor = make(world, "orders", 1)

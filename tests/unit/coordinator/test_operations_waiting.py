@@ -38,7 +38,7 @@ def test_a_drain_without_another_node_is_told_once_among_the_notes(world: World)
     number = begin(world, DrainNode("n3", draining=True))
     world.run(5)
     reason = why(world, number)
-    assert reason.startswith("n3 cannot be emptied, because no other node can take its replicas")
+    assert reason.startswith("n3 cannot be drained, because no other node can take its replicas")
     notes = standing(world.state, {number: reason})
     assert [(note.kind, note.text) for note in notes] == [("drain-stuck", reason)]
     world.join("n4")
@@ -57,9 +57,9 @@ def test_nothing_goes_on_in_a_shard_without_a_quorum(world: World, command: Clus
     for node_id in ("n1", "n2"):
         world.observe(node_id, NodeStatus.DEAD)
     reason = why(world, number)
-    assert reason == "shard-0, shard-1, shard-2, shard-3 have no quorum: start n1, n2 again, or see `flotta recover`"
+    assert reason == "shard-0, shard-1, shard-2, shard-3 have no quorum: restart n1, n2, or see `flotta recover`"
     (note,) = (finding for finding in standing(world.state, {number: reason}) if finding.kind == "operation-waits")
-    assert (note.subject, note.text.endswith(f" cannot go on: {reason}")) == (str(number), True)
+    assert (note.subject, note.text.endswith(f" is blocked: {reason}")) == (str(number), True)
 
 
 def test_a_move_that_comes_no_closer_names_who_does_not_answer(world: World) -> None:
@@ -69,15 +69,15 @@ def test_a_move_that_comes_no_closer_names_who_does_not_answer(world: World) -> 
     world.run(2, succeeds=lambda shard_id, node_id: False)
     assert why(world, number) == "", "it has only begun"
     world.tick(10_000)
-    more = "; `flotta why shard-1` tells more"
-    assert why(world, number) == f"shard-1 is on its way to n4: it has made no progress for a while{more}"
+    more = "; see `flotta why shard-1`"
+    assert why(world, number) == f"shard-1 is moving to n4: it has made no progress for a while{more}"
     world.observe("n4", NodeStatus.SUSPECT)
-    assert why(world, number) == f"shard-1 is on its way to n4: n4 does not answer{more}"
+    assert why(world, number) == f"shard-1 is moving to n4: n4 does not respond{more}"
 
 
 def test_a_rebalance_waits_for_whoever_may_come_back(world: World) -> None:
     number = begin(world, Rebalance())
     world.observe("n2", NodeStatus.SUSPECT)
-    assert why(world, number).startswith("n2 does not answer: start n2 again")
+    assert why(world, number).startswith("n2 does not respond: restart n2")
     world.observe("n2", NodeStatus.ALIVE)
     assert why(world, number) == ""

@@ -62,7 +62,10 @@ def test_a_wish_for_such_a_leader_is_given_up() -> None:
     world.do(SetShardLeader("shard-0", 1, "c"))
     assert not any(isinstance(command, GiveUp) for command in decided(world))
     (given_up,) = [command for command in decided(world, c=SLOW) if isinstance(command, GiveUp)]
-    assert given_up.reason == "c is no longer to lead shard-0: c has a disk that takes seconds for a sync"
+    assert (
+        given_up.reason
+        == "the leadership transfer of shard-0 to c is abandoned: c has a disk that takes seconds to fsync"
+    )
 
 
 @pytest.mark.parametrize(
@@ -79,5 +82,5 @@ def test_replicas_go_where_there_is_room_and_a_way(against: NodeDoubts, moves: b
 def test_leaderships_leave_a_node_that_takes_no_puts_as_long_as_another_does() -> None:
     commands = decided(three_nodes("a"), a=FULL)
     assert commands and all(isinstance(one, HandOver) for one in commands)
-    assert "a has a disk that is nearly full, so b is to lead shard-0 in its place" in str(commands)
+    assert "a has a disk that is nearly full, so b will lead shard-0 instead" in str(commands)
     assert decided(three_nodes("a"), a=FULL, b=FULL, c=FULL) == []

@@ -75,7 +75,7 @@ def test_no_node_gets_a_replica_that_cannot_take_one(world: World) -> None:
     world.do(DrainNode("n5", True))
     assert "n5 cannot take a replica now" in move(world, "n1", "n2", "n5", purpose=Purpose.DEAD)
     assert "must name each node once" in move(world, "n1", "n2", "n2", purpose=Purpose.DEAD)
-    assert "change the present ones" in move(world, "n1", "n2", "n3", purpose=Purpose.DEAD)
+    assert "differ from the current ones" in move(world, "n1", "n2", "n3", purpose=Purpose.DEAD)
 
 
 def test_nothing_moves_below_or_without_a_quorum(world: World) -> None:
@@ -90,7 +90,7 @@ def test_another_epoch_or_a_move_in_flight_refuses(world: World) -> None:
     world.observe("n3", NodeStatus.DEAD)
     assert "at epoch 1, not 2" in move(world, "n1", "n2", "n4", purpose=Purpose.DEAD, epoch=2)
     assert move(world, "n1", "n2", "n4", purpose=Purpose.DEAD) == ""
-    assert "is moving already" in move(world, "n1", "n2", "n5", purpose=Purpose.DEAD)
+    assert "is already moving" in move(world, "n1", "n2", "n5", purpose=Purpose.DEAD)
 
 
 def test_a_hand_over_needs_a_member_that_may_lead(world: World) -> None:
@@ -104,7 +104,7 @@ def test_a_hand_over_needs_a_member_that_may_lead(world: World) -> None:
     world.observe("n2", NodeStatus.SUSPECT)
     assert "cannot lead" in refused("n2")
     assert refused("n3") == ""
-    assert "a hand-over is under way" in refused("n3")
+    assert "a leadership transfer is in progress" in refused("n3")
 
 
 def test_only_the_very_intent_is_given_up(world: World) -> None:
@@ -112,7 +112,7 @@ def test_only_the_very_intent_is_given_up(world: World) -> None:
     assert move(world, "n1", "n2", "n4", purpose=Purpose.DEAD) == ""
     targets = tuple(target.replica_id for target in world.state.shards["shard-0"].targets)
     other = world.submit(GiveUp("shard-0", targets[:2], "", "shard-0 stays"))
-    assert isinstance(other, CommandRejection) and "other targets" in other.message
+    assert isinstance(other, CommandRejection) and "different targets" in other.message
     assert isinstance(world.submit(GiveUp("shard-0", targets, "", "shard-0 stays")), Applied)
     shard = world.state.shards["shard-0"]
     assert (shard.targets, shard.purpose) == ((), Purpose.NONE)

@@ -72,5 +72,5 @@ def test_it_is_told_what_is_waited_for(level):
     level.round()
     level.tick(1_000)
     steps = [explain(level.view(), POLICY, shard_id, "", None).next for shard_id in level.state.shards]
-    waiting = [line for lines in steps for line in lines if line.startswith("in 3 s, unless leaderships go on moving")]
+    waiting = [line for lines in steps for line in lines if line.startswith("in 3 s, unless leaders keep changing")]
     assert len(waiting) == 4

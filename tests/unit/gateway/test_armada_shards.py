@@ -381,7 +381,7 @@ async def test_an_idle_mirror_compares_its_newest_entry(move: Move, monkeypatch:
     restored.batch((b"a", b"new"))
     async with asyncio.timeout(20):
         await move.running[0]
-    assert "has another change at revision 3" in mirror.problem
+    assert "has a different change at revision 3" in mirror.problem
 
 
 async def test_a_restored_table_is_told(move: Move) -> None:
@@ -447,7 +447,7 @@ async def test_a_range_that_repeats_is_read_again(move: Move) -> None:
     await move.same()
     move.leader.repeats = True
     assert not move.table.txn([there(b"missing")], [delete(b"1", b"5")], [put(b"2", b"newer")])
-    await move.until(lambda: "repeats rows when it is asked for a range of table orders" in mirror._problem)
+    await move.until(lambda: "returned duplicate rows for a range of table orders" in mirror._problem)
     move.leader.repeats = False
     await move.same()
     assert move.leader.copies == 1

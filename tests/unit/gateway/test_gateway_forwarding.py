@@ -311,7 +311,7 @@ async def test_time_that_runs_out_before_the_shard_here_shows_it(
 @pytest.mark.parametrize(
     ("reply", "code", "says"),
     [
-        (told(version=5, revision=5), Status.TIMEOUT, "the source has done the write"),
+        (told(version=5, revision=5), Status.TIMEOUT, "the source applied the write"),
         (told(Status.NOT_FOUND, message="no such key", revision=5), Status.NOT_FOUND, "no such key"),
     ],
 )

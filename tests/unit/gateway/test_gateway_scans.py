@@ -169,12 +169,12 @@ async def test_a_row_larger_than_its_share_comes_alone_and_is_bounded() -> None:
         ({"prefix": b"k" * 1_025}, "prefix is 1025 bytes long; the limit is 1024"),
         ({"start": b"k" * 2_000}, "start is 2000 bytes"),
         ({"end": b"k" * 2_000}, "end is 2000 bytes"),
-        ({"keys_only": True, "count_only": True}, "contradict"),
+        ({"keys_only": True, "count_only": True}, "mutually exclusive"),
         ({"options": gw.ReadOptions(consistency=9)}, "options.consistency has the unknown value 9"),  # type: ignore[arg-type]
         ({"options": gw.ReadOptions(session_revision=3)}, "options.session_revision"),
         ({"ctx": gw.RequestContext(tenant_id="t" * 300)}, "ctx.tenant_id"),
-        ({"page_token": b"\x01"}, "page_token is damaged"),
-        ({"page_token": b"\x02abcdefgh"}, "page_token is damaged"),
+        ({"page_token": b"\x01"}, "page_token is corrupt"),
+        ({"page_token": b"\x02abcdefgh"}, "page_token is corrupt"),
     ],
 )
 async def test_what_can_never_be_served_is_said(fields: dict[str, Any], words: str) -> None:
@@ -190,7 +190,7 @@ async def test_tokens_are_of_one_scan_and_notice_damage() -> None:
     token = (await world.page(prefix=b"user:", limit=10)).next_page_token
     for fields in ({"prefix": b"user"}, {"prefix": b"user:", "reverse": True}, {"prefix": b"user:", "end": b"z"}, {}):
         page = await world.page(page_token=token, **fields)
-        assert (page.status.code, "of another scan" in page.status.message) == (Status.INVALID_ARGUMENT, True)
+        assert (page.status.code, "from another scan" in page.status.message) == (Status.INVALID_ARGUMENT, True)
     for position in range(len(token)):
         damaged = token[:position] + bytes((token[position] ^ 0x55,)) + token[position + 1 :]
         assert (await world.page(prefix=b"user:", page_token=damaged)).status.code == Status.INVALID_ARGUMENT
@@ -367,7 +367,7 @@ async def test_without_shards_or_without_a_map_it_says_so() -> None:
     assert (page.status.code, "the cluster has no shards yet" in page.status.message) == (Status.UNAVAILABLE, True)
     world.answered = False
     page = await world.page(timeout_ms=200)
-    assert (page.status.code, "has given this gateway a shard map" in page.status.message) == (Status.UNAVAILABLE, True)
+    assert (page.status.code, "did not receive a shard map" in page.status.message) == (Status.UNAVAILABLE, True)
 
 
 async def test_a_map_that_comes_late_is_waited_for() -> None:

@@ -97,7 +97,7 @@ async def test_a_mirror_that_fails_does_not_stop_the_others(monkeypatch: pytest.
         return False
 
     monkeypatch.setattr(site.mirrors._orders, "give", give)
-    problem = "this gateway failed to give an order for it: its log says why"
+    problem = "this gateway failed to submit a command for it: see its log"
     assert await site.problems() == {"orders": problem, "web": ""}
     assert given == ["web"]
 
@@ -253,5 +253,5 @@ async def test_a_write_goes_to_the_cluster_that_its_mirror_follows() -> None:
     await site.mirrors.ask("t10001", 0, put, 5)
     await site.mirrors.ask("t10002", 1, put, 5)
     assert site.asked == [("rome", "t7", 0, put, 5), ("milan", "t7", 1, put, 5)]
-    with pytest.raises(SourceLost, match="table t7 is no mirror any more"):
+    with pytest.raises(SourceLost, match="table t7 is no longer a mirror"):
         await site.mirrors.ask("t7", 0, put, 5)

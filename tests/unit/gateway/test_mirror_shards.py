@@ -212,7 +212,7 @@ async def test_a_copy_of_the_disks_is_no_source(site: Site) -> None:
     site.source.changes[-1].time_ms += 1
     site.source.change(put(b"written to the copy"))
     mirror = site.follow()
-    assert "another change at revision 32" in await site.stopped(mirror)
+    assert "a different change at revision 32" in await site.stopped(mirror)
     assert b"written to the copy" not in site.local.rows
 
 
@@ -224,7 +224,7 @@ async def test_a_copy_of_the_disks_is_no_source_though_nothing_changed_since_the
     await site.leave()
     site.source.changes[-1].time_ms += 1
     site.source.change(put(b"written to the copy"))
-    assert "another change at revision 30" in await site.stopped(site.follow())
+    assert "a different change at revision 30" in await site.stopped(site.follow())
     assert b"written to the copy" not in site.local.rows
 
 
@@ -440,7 +440,7 @@ async def test_a_source_that_tells_no_changes_is_a_problem_after_a_while(
         while not mirror._problem:
             await site.source.next_request()
     site.clock.advance(TELL_AFTER_MS)
-    assert mirror.problem == "the source has rows of a newer state than the changes that it tells"
+    assert mirror.problem == "the source has rows that are newer than the changes it returned"
 
 
 async def test_a_revoked_token_is_a_problem_after_a_while(site: Site) -> None:

@@ -13,7 +13,7 @@ from flotta_cluster.errors import KvCode, OtherCluster, PermissionDenied, Servic
 from flotta_cluster.grpc_errors import grpc_code, trailers
 from flotta_gateway.mirrors.failures import SourceLost
 from flotta_gateway.mirrors.replication.source_client import SourceClient
-from flotta_gateway.mirrors.replication.source_token import LOOK_MS, SourceToken
+from flotta_gateway.mirrors.replication.table_sources import LOOK_MS, SourceToken
 from flotta_gateway.settings import GatewaySettings
 from flotta_proto.flotta.mirror_pb2 import AskRequest, AskResponse, DescribeResponse
 from flotta_proto.flotta.storage_pb2 import PUT, Operation, Reply
@@ -107,7 +107,7 @@ async def test_a_gateway_without_room_gets_no_further_requests() -> None:
 
 async def test_nobody_takes_the_request() -> None:
     client, _ = source(UNREACHED, Unavailable("it stops"))
-    with pytest.raises(SourceLost, match="no gateway of the source takes requests: gateway-1:1: it stops") as caught:
+    with pytest.raises(SourceLost, match="no gateway of the source accepts requests: gateway-1:1: it stops") as caught:
         await put(client)
     assert not caught.value.was_sent
 

@@ -29,7 +29,7 @@ class Timeouts:
         if not 0 < self.pause_ms <= self.suspect_after_ms < self.dead_after_ms:
             raise ValueError(
                 f"pause_ms {self.pause_ms}, suspect_after_ms {self.suspect_after_ms} and dead_after_ms "
-                f"{self.dead_after_ms} must be positive and ascending, the last one strictly"
+                f"{self.dead_after_ms} must be positive, with pause_ms <= suspect_after_ms < dead_after_ms"
             )
 
 

@@ -135,7 +135,9 @@ def copy_mirror(draft: Draft, command: CopyMirror) -> Applied:
     if mirror.promotion is Promotion.UNSAFE:
         raise checks.unmet("table_id", f"{table.name} is being promoted with the rows that it has")
     if command.by_operator and mirror.promotion is not Promotion.NONE:
-        text = f"{table.name} is being promoted, and a new copy could delete rows that it must keep: nothing was changed"
+        text = (
+            f"{table.name} is being promoted, and a new copy could delete rows that it must keep: nothing was changed"
+        )
         raise checks.unmet("table_id", text)
     if has_tags(source_id) != table.tags:
         text = f"the source partitions its keys differently from {table.name}: drop the mirror to have it recreated"

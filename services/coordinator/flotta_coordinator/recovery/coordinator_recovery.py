@@ -1,6 +1,6 @@
 """Recovery of the coordinators after their quorum is permanently lost, or has only an outdated log: one of them
-continues alone. Otherwise `replacement.py` replaces a lost one. `core/recovery/recovery_rules.py` says when either is
-allowed.
+continues alone. Otherwise `api/recovery_service.py` replaces a lost one. `core/recovery/recovery_rules.py` says when
+either is allowed.
 
 Before a coordinator continues alone, it asks the others itself. It then writes one frame to its log
 (`RaftHost.recover_group`): a new replica id, a higher term, itself as the only voter, and the command that lets

@@ -1,4 +1,4 @@
-"""Finds the revisions that the shards of a table have reached. Watches that open together share one answer."""
+"""Finds the revisions that the shards of a table have reached. Concurrent watches share a lookup (single-flight)."""
 
 from __future__ import annotations
 

@@ -2,7 +2,7 @@
 
  - `why_shard_keeps_waiting`: a shard continues from one replica (`recovery_transitions.py`).
  - `why_not_alone`: one coordinator continues without a quorum (`flotta_coordinator/recovery/coordinator_recovery.py`).
- - `why_not_replaced`: the coordinators continue without one of them (`flotta_coordinator/recovery/replacement.py`).
+ - `why_not_replaced`: the coordinators continue without one of them (`flotta_coordinator/api/recovery_service.py`).
 
 The first two lose acknowledged writes that the survivor lacks. So they are refused unless a quorum is lost, or, for
 coordinators, has only an outdated copy of the log. A storage node counts as lost after `lost_after_ms` as DEAD, and a

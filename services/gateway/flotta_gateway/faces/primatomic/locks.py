@@ -1,5 +1,5 @@
 """`primatomic.v1.LockService` and `HolderService`: locks of namespaces, and writes that are done only while a lock is
-held."""
+held, which its fencing token proves."""
 
 from __future__ import annotations
 

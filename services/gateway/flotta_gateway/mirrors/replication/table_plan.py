@@ -117,8 +117,8 @@ def able(gateways: Sequence[Gateway]) -> set[str]:
 
 
 def owner_of(table_id: str, gateways: Sequence[Gateway]) -> str:
-    """The id of the gateway that is to copy a table, of those that mirror the same source. While some of them cannot
-    reach the source, it is one of the others."""
+    """The id of the gateway that copies a table, chosen by rendezvous hashing among those that mirror the same source.
+    While some of them cannot reach the source, it is one of the others."""
     return max((_weight(gateway_id, table_id) for gateway_id in able(gateways)), default=(b"", ""))[1]
 
 
