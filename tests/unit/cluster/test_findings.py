@@ -127,7 +127,7 @@ def test_why_a_shard_takes_no_writes_while_its_table_lacks_rows() -> None:
 @pytest.mark.parametrize(
     ("silent", "words"),
     [
-        (("a:1", "b:1"), ("lost quorum: 1 of 3 responds", "start a:1, b:1 again")),
+        (("a:1", "b:1"), ("lost quorum: 1 of 3 responds", "restart a:1, b:1")),
         (("a:1", "b:1", "c:1"), ("lost quorum: 0 of 3 respond",)),
         (("a:1",), ("the coordinators have no leader, although 2 of 3 respond",)),
     ],

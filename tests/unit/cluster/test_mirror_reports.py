@@ -111,7 +111,7 @@ def test_what_stops_several_mirrors_is_told_once() -> None:
     ]
     source = finding_of_notice("mirror-stopped", "paris:7000", f"mirrors: {cut}")
     assert with_mirrors([source], reports) == (
-        ClusterFinding("mirror-stopped", "", f"mirrors t0, t1, t2, t3, t4 and 2 more stand still: {cut}"),
+        ClusterFinding("mirror-stopped", "", f"mirrors t0, t1, t2, t3, t4 and 2 more are stalled: {cut}"),
         ClusterFinding("mirror-left-out", "", "a, b are not mirrored: taken", False),
     )
 
@@ -124,7 +124,7 @@ def test_all_mirrors_in_one_line() -> None:
     assert summary([fine]) == "1 mirror following"
     assert summary([fine, late]) == "2 mirrors following, 0.4 s behind at most"
     assert summary([fine, late, copied, promoted, stopped]) == (
-        "5 mirrors: 2 following, 0.4 s behind at most; 1 being copied; 1 being promoted; 1 standing still"
+        "5 mirrors: 2 following, 0.4 s behind at most; 1 being copied; 1 being promoted; 1 stalled"
     )
 
 

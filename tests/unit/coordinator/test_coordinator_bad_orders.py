@@ -93,7 +93,7 @@ def test_a_replication_factor_above_the_number_of_nodes_is_taken_and_says_what_w
     assert "only 4 nodes can take replicas, so shards get 4 until there are more" in result.reply.message
     again = world.submit(SetReplicationFactor(5))
     assert isinstance(again, Applied) and not again.changed
-    assert "is 5 already; only 4 nodes can take replicas" in again.reply.message
+    assert "is already 5; only 4 nodes can take replicas" in again.reply.message
 
 
 def test_ordering_a_drain_twice_is_one_operation_and_it_is_cancelled_once(world: World) -> None:

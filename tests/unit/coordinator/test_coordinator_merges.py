@@ -51,7 +51,7 @@ def test_each_target_takes_the_keys_of_its_sources_and_they_are_gone_when_it_has
     assert [world.state.shards[name].into for name in names(world)] == ["", "", *(["shard-0", "shard-1"] * 2)]
     assert {shard.order for shard in world.state.shards.values()} == {operation.number}
     assert homes(world, 6) == shards_to(6), "until they have merged keys are where they were"
-    assert "merges into shard-0" in " ".join(explain(world.view(), POLICY, "shard-4", "", None).now)
+    assert "is merging into shard-0" in " ".join(explain(world.view(), POLICY, "shard-4", "", None).now)
     assert "it is the target of a merge" in " ".join(explain(world.view(), POLICY, "shard-0", "", None).now)
     seal(world, "shard-0", operation)
     assert [name for name in names(world) if world.state.shards[name].sealing] == ["shard-2", "shard-4"]

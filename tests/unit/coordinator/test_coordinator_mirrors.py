@@ -287,7 +287,7 @@ def test_default_becomes_a_mirror_in_place(world: World) -> None:
 
 
 def test_default_becomes_no_mirror_with_another_number_of_shards(world: World) -> None:
-    text = "num_shards: default has 2 shards here and 3 at the source, so it is not a mirror"
+    text = "num_shards: default has 2 shards here and 3 at the source, so it cannot be a mirror"
     assert refused(world, replace(DEFAULT, num_shards=3)).message == text
     world.do(SetShardCount("default", 4))
     assert "is in progress; wait for it" in refused(world, DEFAULT).message

@@ -84,9 +84,9 @@ def test_what_a_silent_node_said_is_forgotten() -> None:
     [
         (PingAnswer("n", "store"), ""),
         (None, "nothing responds there"),
-        (PingAnswer("m", "other"), "m answers there"),
-        (PingAnswer("n", "other"), "n answers there"),
-        (PingAnswer("", ""), "something else answers there"),
+        (PingAnswer("m", "other"), "m responds there"),
+        (PingAnswer("n", "other"), "n responds there"),
+        (PingAnswer("", ""), "something else responds there"),
     ],
 )
 def test_who_answers_decides(who: PingAnswer | None, problem: str) -> None:
@@ -119,7 +119,7 @@ def test_a_node_that_was_found_is_not_in_doubt_while_it_is_too_busy_to_answer() 
     known.probed("n", HOME, NOBODY_ANSWERS, 0)
     assert not known.doubt("n", BUSY_MS - 1)
     assert "nothing responds there" in known.doubt("n", BUSY_MS) and "check its load" in known.doubt("n", BUSY_MS)
-    known.probed("n", HOME, "m answers there", 0)
+    known.probed("n", HOME, "m responds there", 0)
     assert "--advertise" in known.doubt("n", PATIENCE_MS)
 
 

@@ -63,8 +63,8 @@ def directory(cluster: str, number: int, store: str, generation: int = 0, recove
     ("heard", "gone", "given_up", "words"),
     [
         ({"c2": SILENT, "c3": SILENT}, ("c2", "c3"), (), ""),
-        ({"c2": SILENT, "c3": SILENT}, ("c2",), (), "c3 does not answer c1"),
-        ({"c2": SILENT, "c3": SILENT}, (), (), "c2, c3 do not answer c1"),
+        ({"c2": SILENT, "c3": SILENT}, ("c2",), (), "c3 does not respond to c1"),
+        ({"c2": SILENT, "c3": SILENT}, (), (), "c2, c3 do not respond to c1"),
         ({"c2": MINE, "c3": SILENT}, ("c2", "c3"), (), "c2 is not lost"),
         ({"c2": UNREADABLE, "c3": SILENT}, ("c2", "c3"), (), "c2 is not lost"),
         ({"c2": UNREADABLE, "c3": SILENT}, ("c3",), ("c2",), "but not as a coordinator of this release"),
@@ -92,7 +92,7 @@ def test_two_of_five_are_no_quorum_and_whoever_is_led_does_not_go_alone() -> Non
         ["c3", "c4", "c5"],
         ["c2"],
     )
-    assert "c4, which leads" in why_not_alone("c1", changed(mine, leader_id="c4"), answers, (), ())
+    assert "the leader, c4" in why_not_alone("c1", changed(mine, leader_id="c4"), answers, (), ())
 
 
 def test_a_quorum_that_nodes_have_overtaken_may_be_recovered() -> None:
@@ -176,7 +176,7 @@ FIVE = frozenset({"c1", "c2", "c3", "c4", "c5"})
         (STANDING, ""),
         (replace(STANDING, leader="c3"), "it is the coordinator leader"),
         (replace(STANDING, answers=True), "c3 is not lost: it responds to c1"),
-        (replace(STANDING, heard=True), "heard c3 a moment ago"),
+        (replace(STANDING, heard=True), "heard from c3 a moment ago"),
         (replace(STANDING, in_touch=frozenset({"c1"})), "start c2 first"),
         (
             replace(STANDING, voters=2, staying=frozenset({"c1", "c3"}), in_touch=frozenset({"c1"})),

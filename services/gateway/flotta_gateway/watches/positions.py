@@ -34,7 +34,7 @@ def check_origin(position: Position, cluster_id: str, table: WatchedTable) -> No
     if position.cluster_id != cluster_id:
         raise HistoryCompacted(f"after belongs to another cluster, {position.cluster_id[:64]!r}: {_READ_ANEW}")
     if position.table_id != table.table_id:
-        raise HistoryCompacted(f"after belongs to a table other than the current {table.name!r}: {_READ_ANEW}")
+        raise HistoryCompacted(f"after belongs to another table, not the current {table.name!r}: {_READ_ANEW}")
 
 
 def check_reached(revisions: Mapping[Residue, int], newest: Mapping[Residue, int]) -> None:
