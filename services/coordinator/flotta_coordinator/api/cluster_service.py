@@ -206,7 +206,7 @@ def _refusal(request: pb.NodeHeartbeatRequest, state: ClusterState) -> str:
     if node is None and request.node_id in state.gone:
         return f"{request.node_id} was removed from this cluster: once it has no replicas, it can be stopped"
     if node is None or not node.store_id:
-        return f"{request.node_id} has not registered yet"
+        return f"{request.node_id} has not sent its hello yet"
     if node.store_id != request.store_id:
         return f"{request.node_id} is registered with data directory {node.store_id}, not {request.store_id}"
     return ""
