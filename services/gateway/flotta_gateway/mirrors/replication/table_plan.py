@@ -49,7 +49,7 @@ def mirrors_of(current: ShardMap) -> dict[str, LocalMirror]:
 
 
 class SourceTables(NamedTuple):
-    """What the source has told of its tables, for one look at each of thousands of mirrors."""
+    """What the source has reported about its tables, for one look at each of thousands of mirrors."""
 
     cluster_id: str
     by_id: Mapping[str, SourceTable]
@@ -117,8 +117,8 @@ def able(gateways: Sequence[Gateway]) -> set[str]:
 
 
 def owner_of(table_id: str, gateways: Sequence[Gateway]) -> str:
-    """The id of the gateway that is to copy a table, of those that mirror the same source. While some of them cannot
-    reach the source, it is one of the others."""
+    """The id of the gateway that copies a table, chosen by rendezvous hashing among those that mirror the same source.
+    While some of them cannot reach the source, it is one of the others."""
     return max((_weight(gateway_id, table_id) for gateway_id in able(gateways)), default=(b"", ""))[1]
 
 
