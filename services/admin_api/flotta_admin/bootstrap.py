@@ -41,7 +41,7 @@ def bootstrap(
     say: Callable[[str], None],
 ) -> None:
     """`nodes`: addresses by name, or how many must be ALIVE. `timeout_s` is the limit for each step. Raises the last
-    error of a step that takes longer, and at once one that repetition cannot mend."""
+    error of a step that takes longer, and at once one that a retry cannot fix."""
     retry = Retrying(
         retry=retry_if_exception(may_succeed_later),
         wait=wait_fixed(0.1),
@@ -66,7 +66,7 @@ def bootstrap(
     sizes = {"num_shards": shards, "replication_factor": replication_factor}
     retry(api.post, "admin", "config", "shard-init", body=sizes)
     retry(lambda: check_led(api))
-    say(f"{shards} shards with {replication_factor} replicas are created: each has a leader")
+    say(f"{shards} shards with {replication_factor} replicas were created: each has a leader")
 
 
 def differences(
@@ -162,19 +162,17 @@ def main() -> int:
         "--nodes",
         type=node_list,
         required=True,
-        help="names and gRPC addresses of the storage nodes: node-1=host:port,…; or their number, if they register "
-        "themselves",
+        help="names and gRPC addresses of the storage nodes: node-1=host:port,…; or the number of nodes, if they "
+        "register themselves",
     )
-    parser.add_argument(
-        "--zone", default="", help="failure zone of those nodes that have no zone in their own settings"
-    )
+    parser.add_argument("--zone", default="", help="failure zone for nodes that do not set their own")
     parser.add_argument("--shards", type=int, default=8, help="number of shards; default: %(default)s")
-    parser.add_argument("--rf", type=int, default=3, help="replicas of each shard; default: %(default)s")
+    parser.add_argument("--rf", type=int, default=3, help="replicas per shard; default: %(default)s")
     parser.add_argument(
         "--timeout-s",
         type=float,
         default=60,
-        help="longest time for each step: each node's registration, their heartbeats, the shards, their leaders; "
+        help="timeout for each step (node registration, heartbeats, shard creation, leader election); "
         "default: %(default)s",
     )
     given = parser.parse_args()

@@ -9,7 +9,7 @@ LARGE_BODIES: Final = {f"{PATH}/edit-key": 18 << 20}
 
 
 def sign_in_path(code: str) -> str:
-    """The page that signs in whoever has this code, relative to the address of the admin service."""
+    """The sign-in page for this code, relative to the admin service's address."""
     return f"{PATH[1:]}/sign-in?code={code}"
 
 

@@ -41,6 +41,6 @@ class Context:
 
 
 async def check_disk(context: Context) -> None:
-    """Unavailable if the disk with the backups does not answer. Whoever asks it then would wait for good."""
+    """Unavailable if the disk with the backups does not answer. Accessing it then would block forever."""
     if context.backups is not None:
         await context.backups.check()

@@ -62,7 +62,7 @@ class AdminService:
     def __init__(self, settings: AdminSettings) -> None:
         self.metrics = Metrics("admin")
         self.port = 0
-        self._readiness = (False, "no coordinator was asked yet")
+        self._readiness = (False, "no coordinator has been contacted yet")
         self._tls = settings.tls()
         self._certificates = CertificateTimes(self._tls, self.metrics)
         own = OwnCluster()
@@ -178,7 +178,7 @@ class AdminService:
         await self._supervisor.wait()
 
     def sign_in_path(self) -> str:
-        """A page of the console that signs in whoever opens it first, within a minute. Relative to the address."""
+        """A one-time console sign-in link, valid for a minute and relative to this service's address."""
         return console_paths.sign_in_path(self._codes.issue_locally())
 
     async def stop(self) -> None:
@@ -220,9 +220,9 @@ class AdminService:
         while True:
             try:
                 await self._coordinators.probe()
-                self._readiness = (True, "a coordinator leader answers")
+                self._readiness = (True, "a coordinator leader is reachable")
             except ServiceError as error:
-                self._readiness = (False, f"no coordinator leader answers: {error.message}")
+                self._readiness = (False, f"no coordinator leader is reachable: {error.message}")
             await asyncio.sleep(PROBE_EVERY_S)
 
 

@@ -41,7 +41,7 @@ def _networks(values: tuple[str, ...]) -> tuple[str, ...]:
         except ValueError as error:
             raise ValueError(f"{value!r} is not an IP network such as 10.0.0.0/8: {error}") from error
     if not values:
-        raise ValueError("the list is empty, so nobody could use the API; name at least one network")
+        raise ValueError("the list is empty, so no client could use the API; name at least one network")
     return values
 
 
@@ -49,10 +49,10 @@ def _archive(value: str | None) -> str | None:
     if value is None:
         return None
     if "://" in value:
-        raise ValueError("only folders below backup_dir can be an archive here")
+        raise ValueError("only folders below backup_dir are supported as an archive here")
     path = PurePosixPath(value)
     if path.is_absolute() or ".." in path.parts or not path.parts or "\0" in value or value.endswith(PARTIAL):
-        raise ValueError(f"it must be the name of a folder below backup_dir, and not end in {PARTIAL}")
+        raise ValueError(f"must be the name of a folder below backup_dir and must not end in {PARTIAL}")
     return str(path)
 
 
@@ -73,73 +73,75 @@ class AdminSettings(TokenSettings, SignedTokenSettings, S3Settings):
     listen: ListenAddress = Field(default="0.0.0.0:8089", description="host:port of the HTTP admin API.")
     root_path: Annotated[str, AfterValidator(check_root_path)] = Field(
         default="",
-        description="Path under which a reverse proxy serves this API, such as /flotta. Only for a proxy that leaves "
-        "the path in the requests.",
+        description="Path prefix under which a reverse proxy serves this API, such as /flotta. Set it only if the "
+        "proxy does not strip the prefix.",
     )
     coordinators: AddressList = COORDINATORS
     api_key: SecretStr | None = Field(
         default=None,
-        description="The key that callers send in the header X-Admin-Api-Key, unless they send a credential's token.",
+        description="The key that callers send in the X-Admin-Api-Key header, unless they send a credential's token.",
         json_schema_extra=env("KVDB_ADMIN_SECURITY_API_KEY") | {"chosen": "required, here or as `api_key_file`"},
     )
     api_key_file: OptionalPath = Field(
         default=None,
-        description="File with the API key; used if `api_key` is unset or blank. It is read again every second.",
+        description="File with the API key; used if `api_key` is unset or blank. Reloaded every second.",
     )
     api_key_also_file: OptionalPath = Field(
         default=None,
-        description="File with a second API key, to change the key without an outage. It is read again every second, "
-        "and may be missing or empty.",
+        description="File with a second API key, for rotating the key without downtime. Reloaded every second; the "
+        "file may be missing or empty.",
     )
     allowed_ips: NetworkList = Field(
         default=("127.0.0.1/32", "::1/128", "172.16.0.0/12", "10.0.0.0/8", "192.168.0.0/16"),
-        description="Networks (CIDR) whose requests are accepted. The socket's address counts; headers such as "
+        description="Networks (CIDR) allowed to send requests. Only the socket's address is checked; headers such as "
         "X-Forwarded-For are ignored.",
         json_schema_extra=env("KVDB_ADMIN_SECURITY_ALLOWED_IPS"),
     )
     call_timeout_ms: DurationMs = Field(
         default=1_500,
-        description="Time that one coordinator has to answer a read, in ms; then another one is asked.",
+        description="Timeout for a read from one coordinator, in ms; after it, another one is tried.",
     )
     request_timeout_ms: DurationMs = Field(
         default=5_000,
-        description="Time for all attempts of one question or order to the coordinators, in ms. An HTTP request may "
-        "need several.",
+        description="Total timeout for one coordinator request, including retries, in ms. An HTTP request may "
+        "make several.",
     )
-    ping_timeout_ms: DurationMs = Field(default=1_000, description="Time that a node has to answer a ping, in ms.")
+    ping_timeout_ms: DurationMs = Field(default=1_000, description="Timeout for pinging a node, in ms.")
     rate_limit_enabled: bool = Field(
         default=False,
-        description="Whether `rate_limit_per_minute` applies. /livez, /readyz, /metrics, the API's description and "
-        "reading the console do not count.",
+        description="Whether `rate_limit_per_minute` applies. /livez, /readyz, /metrics, the API docs and console "
+        "reads are exempt.",
         json_schema_extra=env("KVDB_ADMIN_SECURITY_RATE_LIMIT_ENABLED"),
     )
     rate_limit_per_minute: int = Field(
         default=100,
         ge=1,
         le=1_000_000,
-        description="Requests that one address may make in a minute on average, and the most that it may make at once. "
-        "Further ones get the status 429.",
+        description="Average requests per minute allowed from one address, and also its burst size. Excess requests "
+        "get status 429.",
     )
     backup_dir: OptionalPath = Field(
         default=None,
-        description="Directory of this machine for backups. Without it this service makes and restores none.",
+        description="Local directory for backups. If unset, this service cannot back up or restore.",
     )
     archive: Annotated[OptionalName, AfterValidator(_place)] = Field(
         default=None,
-        description="Name of a folder below `backup_dir`, or s3://bucket/folder. There this service archives all "
-        "changes from then on, and the full backups that a restore to any moment needs.",
+        description="A folder below `backup_dir`, or s3://bucket/folder. If set, this service continuously archives "
+        "changes and full backups there for point-in-time restore.",
     )
     archive_full_every: LongDuration = Field(
-        default=86_400_000, description="How often the archive gets a full backup of each table."
+        default=86_400_000, description="Interval between full backups of each table into the archive."
     )
     archive_keep: LongDuration = Field(
         default=7 * 86_400_000,
-        description="How far back the archive reaches. What only a restore to an earlier moment needs is deleted.",
+        description="How much history the archive keeps. Files needed only for older restore points are deleted.",
     )
     archive_confirm_keep: bool = Field(
         default=False, description="Confirms an `archive_keep` of less than 3 hours, which otherwise deletes nothing."
     )
-    connections_max: int = Field(default=512, ge=8, le=65_536, description="Most HTTP connections at the same time.")
+    connections_max: int = Field(
+        default=512, ge=8, le=65_536, description="Maximum number of concurrent HTTP connections."
+    )
 
     @model_validator(mode="after")
     def _keys_are_usable(self) -> Self:
@@ -158,12 +160,12 @@ class AdminSettings(TokenSettings, SignedTokenSettings, S3Settings):
         return self
 
     def archive_keep_warning(self) -> str:
-        """Why `archive_keep` is not applied, in a sentence; empty if it is."""
+        """Why `archive_keep` is not applied; empty if it is."""
         if self.archive is None or self.archive_keep >= SHORT_KEEP_MS or self.archive_confirm_keep:
             return ""
         return (
             f"the archive keeps all history, because an archive_keep of {duration(self.archive_keep)} may have the "
-            "wrong unit (a year is 365d): if it is meant, set archive_confirm_keep"
+            "wrong unit (a year is 365d): if it is intended, set archive_confirm_keep"
         )
 
     def archive_keep_ms(self) -> int:

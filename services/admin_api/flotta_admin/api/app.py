@@ -39,12 +39,12 @@ from flotta_admin.operations.sign_in_codes import SignInCodes
 DESCRIPTION = """
 Registers storage nodes, creates the shards, and shows and changes the shard map of a Flotta cluster.
 
-Callers need the header `X-Admin-Api-Key`, or `Authorization: Bearer TOKEN` of a credential with a right on the
-cluster, and an address in `allowed_ips`. Health checks, metrics and this description need only the address.
-Every answer has an `X-Correlation-ID`: the caller's, or a new one.
-An error has the body `ErrorBody`. Only 401 and 403 have `GuardBody`, the 429 of `rate_limit_per_minute` is a text, and
-the 503 of a health check has the same fields as its 200.
-An answer 4xx means that nothing was changed.
+Callers need the header `X-Admin-Api-Key`, or `Authorization: Bearer TOKEN` of a credential with a cluster
+permission, and an address in `allowed_ips`. Health checks, metrics and this description need only the address.
+Every response has an `X-Correlation-ID`: the caller's, or a new one.
+Errors have the body `ErrorBody`, with three exceptions: 401 and 403 have `GuardBody`, the 429 of
+`rate_limit_per_minute` is plain text, and the 503 of a health check has the same fields as its 200.
+A 4xx response means that nothing was changed.
 """
 
 

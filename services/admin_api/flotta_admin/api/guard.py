@@ -1,16 +1,16 @@
 """The layer around the app: access, rate limits, correlation id, access log and metrics of every HTTP request, and a
 body for every 500.
 
-The checks, in this order:
+The checks, in this request:
 
 1. the socket's address must be in `allowed_ips` (403); headers such as X-Forwarded-For are ignored;
 2. an address that sent too many wrong keys has to wait (429);
-3. the API key, or the token of a credential (401; 403 if the credential lacks the right; 503 while the credentials are
+3. the API key, or the token of a credential (401; 403 if the credential lacks permission; 503 while the credentials are
    not known yet);
 4. the rate of the address, if one is set (429).
 
-Paths that need no key (`needs_key`) skip the checks 2 and 3. `OPEN_PATHS` skip check 4, too, and so does whoever reads
-the console: an open page asks every two seconds, and all who come through one proxy share an address.
+Paths that need no key (`needs_key`) skip the checks 2 and 3. `OPEN_PATHS` skip check 4, too, and so does reading the
+console: an open page asks every two seconds, and all who come through one proxy share an address.
 """
 
 from __future__ import annotations
@@ -54,8 +54,8 @@ CALLER = "flotta.by"
 """Key of the ASGI scope for the caller's name, which the log of requests has, and that of credential changes."""
 OPEN_TREES = ("/admin/actuator/health", "/admin/actuator/info", console_paths.PATH)  # the console lets people sign in
 _MESSAGES = {
-    "too_many_wrong_api_keys": "this address has sent too many wrong keys; repeat the request in a second",
-    "credentials_not_known_yet": "this service has not received the credentials yet; repeat the request in a second",
+    "too_many_wrong_api_keys": "too many failed authentication attempts from this address; retry in a second",
+    "credentials_not_known_yet": "this service has not received the credentials yet; retry in a second",
 }
 
 

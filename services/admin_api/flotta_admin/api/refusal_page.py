@@ -27,16 +27,16 @@ code {{ overflow-wrap: anywhere; }}
 </main>
 </html>
 """
-_NOT_ALLOWED: Final = """<p>The request came from <code>{client}</code>, which is in no network of the setting
-<code>allowed_ips</code>. If a proxy is between, this is the proxy's address.</p>
-<p>To let it in, add its network to <code>allowed_ips</code> (<code>FLOTTA_ADMIN_ALLOWED_IPS</code>), and restart the
+_NOT_ALLOWED: Final = """<p>The request came from <code>{client}</code>, which is not in any network listed in
+<code>allowed_ips</code>. Behind a proxy, this is the proxy's address.</p>
+<p>To allow it, add its network to <code>allowed_ips</code> (<code>FLOTTA_ADMIN_ALLOWED_IPS</code>), and restart the
 admin service.</p>
-<p>Or, if you can log in to the machine of the admin service, run <code>ssh -L {port}:localhost:{port} MACHINE</code>
-with its name, and open <code>{scheme}://localhost:{port}/</code>.</p>
+<p>Or, if you can log in to the admin service's host, run <code>ssh -L {port}:localhost:{port} HOST</code>
+and open <code>{scheme}://localhost:{port}/</code>.</p>
 """
-_TOO_MANY: Final = """<p>Too many requests came from <code>{client}</code> in the last minute. Wait for {wait_s} s, and
-load this page again.</p>
-<p>The setting <code>rate_limit_per_minute</code> says how many are allowed. All who use the same proxy share them.</p>
+_TOO_MANY: Final = """<p>Too many requests came from <code>{client}</code> in the last minute. Wait {wait_s} s and
+reload this page.</p>
+<p>The limit is set by <code>rate_limit_per_minute</code>. All clients behind the same proxy share it.</p>
 """
 
 
@@ -47,7 +47,7 @@ def wants_page(headers: Mapping[bytes, bytes]) -> bool:
 
 def not_allowed(client: str, scheme: str, port: int) -> HTMLResponse:
     text = _NOT_ALLOWED.format(client=escape(client), scheme=scheme, port=port)
-    return _page("This address may not use the admin service", text, 403)
+    return _page("This address is not allowed to use the admin service", text, 403)
 
 
 def too_many(client: str, wait_s: int) -> HTMLResponse:

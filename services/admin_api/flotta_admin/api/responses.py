@@ -81,7 +81,7 @@ def install(app: FastAPI) -> None:
     async def on_flotta_error(request: Request, error: ServiceError) -> Response:
         if isinstance(error, Timeout) and request.method in _READS:
             # A read changes nothing, so it can be repeated whatever happened to it.
-            error = Unavailable(f"no answer in time; repeat the request: {error.message}", shard_id=error.shard_id)
+            error = Unavailable(f"the request timed out; retry it: {error.message}", shard_id=error.shard_id)
         headers = {"Retry-After": str(-(-error.retry_after_ms // 1000))} if error.retry_after_ms else None
         return error_answer(error.name, error.message, error.http_status, headers, error)
 
@@ -89,22 +89,22 @@ def install(app: FastAPI) -> None:
     async def on_bad_request(request: Request, error: RequestValidationError) -> Response:
         kind = request.headers.get("content-type", "application/json").partition(";")[0].strip().lower()
         if isinstance(error.body, bytes) and not kind.endswith("json"):
-            text = f"body: its Content-Type is {kind[:64]!r}; send JSON with Content-Type: application/json"
+            text = f"body: unsupported Content-Type {kind[:64]!r}; send JSON with Content-Type: application/json"
             return error_answer("UNSUPPORTED_MEDIA_TYPE", text, 415)
         return error_answer("INVALID_ARGUMENT", explain(error.errors(), _body_name(request)), 400)
 
     @app.exception_handler(HTTPException)
     async def on_http_error(request: Request, error: HTTPException) -> Response:
         text = {
-            400: "body: it is not valid JSON",
+            400: "body: not valid JSON",
             404: f"there is no route {request.url.path}; /docs lists all routes",
-            405: f"{request.url.path} does not support {request.method}; the header Allow lists its methods",
-            413: "body: it is larger than the limit of 1048576 bytes",
+            405: f"{request.url.path} does not support {request.method}; the Allow header lists the supported methods",
+            413: "body: exceeds the limit of 1048576 bytes",
         }.get(error.status_code, str(error.detail))
         headers = {"Allow": _allowed_methods(request)} if error.status_code == 405 else error.headers
         return error_answer(_NAMES.get(error.status_code, "ERROR"), text, error.status_code, headers)
 
     @app.exception_handler(Exception)
     async def on_unexpected(request: Request, error: Exception) -> Response:
-        text = "unexpected error; the admin service's log has it under this answer's X-Correlation-ID"
+        text = "unexpected error; search the admin service's log for this response's X-Correlation-ID"
         return error_answer("INTERNAL_ERROR", text, 500)

@@ -1,7 +1,8 @@
-"""Restores tables from an archive: makes an ordinary backup of their state at a moment, or the newest, and restores it.
+"""Restores tables from an archive: makes an ordinary backup of their state at a point in time, or the latest, and
+restores it.
 
-The backup stands beside the archive. It is deleted after the restore, or if that has changed nothing, unless an
-interrupted restore needs it to go on.
+The backup is stored next to the archive. It is deleted after the restore, or if that has changed nothing, unless an
+interrupted restore needs it to resume.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ TRIES: Final = 30
 PAUSE_S: Final = 1.0  # until the next round of the archiver
 
 MakeRestore = Callable[[str, bool], Restore]
-"""(what to add to the outcome, whether this order has made the backup); it is complete by then. Blocks."""
+"""(what to add to the outcome, whether this request created the backup); it is complete by then. Blocks."""
 
 
 class RestoreAsOf:

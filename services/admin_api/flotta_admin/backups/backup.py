@@ -114,7 +114,7 @@ class Backup:
             saved = [file for task in saving[table_id] if (file := task.result()) is not None]
             if table_id not in there and table.name in names_now:
                 raise Unavailable(
-                    f"{table.name} was dropped and created again during the backup; begin the backup again"
+                    f"{table.name} was dropped and created again during the backup; start the backup again"
                 )
             if table_id not in there:
                 dropped.append(table.name)
@@ -122,7 +122,7 @@ class Backup:
                 await to_its_end(asyncio.to_thread(files.remove_rows, growing, gone))
                 continue
             if len(saved) != len(wanted[table_id]) or owners_of(now, table_id) != owners_of(state, table_id):
-                raise Unavailable("shards split or merged during the backup; begin it again")
+                raise Unavailable("shards split or merged during the backup; start it again")
             made.append(
                 SavedTable(
                     name=table.name,
@@ -144,10 +144,10 @@ class Backup:
             has_rights=True,
             credentials=credentials_of(access, self._clock.wall_ms()),
         )
-        without = f"; without {name_some(dropped)}, dropped meanwhile" if dropped else ""
+        without = f"; without {name_some(dropped)}, dropped during the backup" if dropped else ""
         without += f"; without {name_some(unfinished)}, only partly restored" if unfinished else ""
         copied = await self._being_copied(tables)
-        without += f"; {name_some(copied)} may lack rows that the source has: a copy was under way" if copied else ""
+        without += f"; {name_some(copied)} may lack rows that the source has: a copy was in progress" if copied else ""
         return manifest, without
 
     async def _being_copied(self, tables: Collection[coordinator_pb2.TableRecord]) -> list[str]:
@@ -167,8 +167,8 @@ class Backup:
             return ""
         if self.keep_ms < SHORT_KEEP_MS and not self._confirm_keep:
             return (
-                f"; no backup was removed, because a retention of {duration(self.keep_ms)} may have the wrong unit "
-                '(a year is 365d): if it is meant, add --confirm-keep, or "confirm_keep": true, to the next backup'
+                f"; no backup was removed, because a retention of {duration(self.keep_ms)} may have the wrong unit (a "
+                'year is 365d): if it is intended, add --confirm-keep, or "confirm_keep": true, to the next backup'
             )
         removed: list[str] = []
         wrong = ""
@@ -251,7 +251,7 @@ def saved_shard(
     """The file of a shard for the manifest. Unavailable if the shard did not have the keys that the map says."""
     detail = shard.detail
     if (head.table, head.shard_index, head.shard_count) != (detail.table, detail.shard_index, detail.shard_count):
-        raise Unavailable(f"{shard.shard_id} was splitting or merging; begin the backup again")
+        raise Unavailable(f"{shard.shard_id} was splitting or merging; start the backup again")
     return ShardFile(
         shard_id=head.shard_id,
         shard_index=head.shard_index,

@@ -1,7 +1,7 @@
 """Knows the backups in `backup_dir`, also those in folders of folders, by their manifests.
 
-However many ask, the disk is asked once, in a thread. A disk that does not answer costs that thread and no more: who
-asks is told after `WAIT_S`, and gets the backups that were found before.
+Scans are single-flight and run in a thread, so a hung disk blocks only that thread. Callers get an error after
+`WAIT_S`, along with the backups found earlier.
 """
 
 from __future__ import annotations
@@ -78,8 +78,8 @@ class BackupFolder:
         except TimeoutError:
             problem = self._silence()
             if self._found is None:
-                raise Unavailable(f"{problem}, so nobody knows which backups there are") from None
-            return replace(self._found, problem=f"{problem}: these are the backups of before")
+                raise Unavailable(f"{problem}, so the backups cannot be listed") from None
+            return replace(self._found, problem=f"{problem}: showing the last known backups")
         now_ms = self._clock.monotonic_ms()
         self._fresh_until_ms = now_ms + max(FRESH_MS, RESTS * (now_ms - self._began_ms))
         return self._found
@@ -108,7 +108,8 @@ class BackupFolder:
             backups = newest_first([one for one in self._inside(self.root, 1, problems) if not one.is_made])
         except FileNotFoundError:
             problems.append(
-                f"{self.root} does not exist. The first backup makes it; if there should be some, is its disk mounted?"
+                f"{self.root} does not exist. The first backup creates it; if you expected backups, check that the "
+                "disk is mounted."
             )
         except OSError as error:
             problems.append(f"{self.root} cannot be read: {error.strerror}")
@@ -117,7 +118,7 @@ class BackupFolder:
 
     def _silence(self) -> str:
         silent_ms = self._clock.monotonic_ms() - self._began_ms
-        return f"the disk of {self.root} has not answered for {duration(silent_ms)}"
+        return f"the disk of {self.root} has not responded for {duration(silent_ms)}"
 
     def _inside(self, folder: Path, depth: int, problems: list[str]) -> Iterator[SavedBackup]:
         """The backups in a folder, and the folder itself if it is an archive."""

@@ -73,7 +73,7 @@ class Copy(Protocol):
         """Make a backup complete. Does nothing for a restore."""
 
     def undo(self) -> None:
-        """Remove a backup. Does nothing for a restore: its rows stay, and usually the same order can continue it."""
+        """Remove a backup. Does nothing for a restore: its rows stay, and usually the same request can resume it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -126,7 +126,9 @@ class Copier:
         """The operation that has begun. `tables`: only these. `armada`: in Armada's format. `keep_ms`: older backups
         are removed afterwards."""
         if armada and keep_ms is not None:
-            raise InvalidArgument("keep_ms: a backup in the format armada lacks TTLs and versions, so it replaces none")
+            raise InvalidArgument(
+                "keep_ms: a backup in the armada format has no TTLs or versions, so it cannot replace older backups"
+            )
         path = await self._new_path(directory)
         if tables is not None:
             chosen_tables(await self._coordinators.state(all_tables=True), tables)
@@ -149,7 +151,7 @@ class Copier:
 
     async def _new_path(self, directory: str) -> Path:
         if in_s3(directory):
-            raise InvalidArgument(f"directory: {directory!r:.100} is in S3, where only an archive can be")
+            raise InvalidArgument(f"directory: {directory!r:.100} is in S3, which is supported only for archives")
         path = self.path(directory)
         # The system reports this only once the parent exists.
         if (size := max(len(os.fsencode(name)) for name in path.parts)) > NAME_BYTES_MAX:
@@ -157,10 +159,10 @@ class Copier:
             raise InvalidArgument(text)
         try:
             is_there = await asyncio.to_thread(path.exists)
-        except OSError as error:  # the path is too long, or nobody may look there
+        except OSError as error:  # the path is too long, or permission is denied
             raise InvalidArgument(f"directory: {directory!r:.100} cannot be used: {error.strerror}") from error
         if is_there:
-            raise AlreadyExists(f"directory: {path} exists already; choose a new name")
+            raise AlreadyExists(f"directory: {path} already exists; choose a new name")
         return path
 
     async def begin_restore(
@@ -186,7 +188,7 @@ class Copier:
         path, manifest = chosen.path, chosen.manifest
         request = pb.BeginCopyRequest(restore=True, directory=str(path), beside=True)
         if unfinished is None and (ordered.credentials or ordered.credentials_only):
-            raise PreconditionFailed("credentials: some coordinators run an earlier release; upgrade them first")
+            raise PreconditionFailed("credentials: some coordinators run an older release; upgrade them first")
         if ordered.credentials_only:
             restored_credentials.saved_ids(manifest, (), state)
             return PlannedRestore(chosen, (), request, CredentialsRestore(self._coordinators, self._clock, manifest))
@@ -271,7 +273,7 @@ class Copier:
     def path(self, directory: str) -> Path:
         """The path of a directory that a caller names; always inside the root. For an archive in S3, its stand-in."""
         if self._root is None:
-            raise PreconditionFailed("directory: this admin service has no directory for backups; set its backup_dir")
+            raise PreconditionFailed("directory: this admin service has no backup directory; set backup_dir")
         root = self._root.resolve()
         if in_s3(directory):
             try:

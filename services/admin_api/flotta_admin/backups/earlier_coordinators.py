@@ -25,14 +25,14 @@ def check_possible(wanted: Sequence[Target], state: ClusterState) -> None:
     closed = [one.saved.name for one in wanted if "rights" in one.saved.options]
     if closed:
         text = (
-            f"tables: the rights of {name_some(closed)} cannot be restored, because some coordinators run an "
-            "earlier release"
+            f"tables: the permissions of {name_some(closed)} cannot be restored, because some coordinators run an "
+            "older release"
         )
         raise PreconditionFailed(f"{text}: upgrade them first")
     there = {table.name for table in tables_of(state)}
     taken = [one.name for one in wanted if one.name in there]
     if taken and all(one.name != DEFAULT_TABLE for one in wanted):
-        raise AlreadyExists(f"tables: there is a table {taken[0]!r:.100} already; restore it under another name")
+        raise AlreadyExists(f"tables: table {taken[0]!r:.100} already exists; restore it under another name")
 
 
 async def make_tables(
@@ -53,8 +53,8 @@ async def finish(coordinators: CoordinatorClient, wanted: Sequence[Target]) -> N
 def remains(wanted: Sequence[Target]) -> str:
     """What an interrupted restore leaves, and what to do about it."""
     if any(one.name == DEFAULT_TABLE for one in wanted):  # it cannot be dropped
-        return "only a part of the rows is restored: restore again into a new cluster"
-    return f"only a part of the rows is restored: drop {name_some([one.name for one in wanted])}, then restore again"
+        return "only some rows were restored: restore again into a new cluster"
+    return f"only some rows were restored: drop {name_some([one.name for one in wanted])}, then restore again"
 
 
 def _creation(number: int, revision_base: int, wanted: Sequence[Target]) -> tuple[str, Any]:

@@ -1,4 +1,4 @@
-"""Metrics that tell how old the newest backup is, and how far the archive is behind."""
+"""Metrics for the age of the newest backup and for archive lag."""
 
 from __future__ import annotations
 
@@ -47,23 +47,23 @@ class BackupTimes(Collector):
         report = self._archiver.report if self._archiver is not None else None
         yield _gauge(
             "flotta_admin_backup_last_success_timestamp_seconds",
-            "When the newest complete backup in backup_dir or the archive ended, in seconds since 1970.",
+            "Completion time of the newest complete backup in backup_dir or the archive, as a Unix timestamp.",
             max(self.newest_ms, report.full_ms if report is not None else 0),
         )
         yield _gauge(
             "flotta_admin_backup_last_tried_timestamp_seconds",
-            "When the newest backup ended that `flotta check DIR --restore` has restored successfully, in seconds "
-            "since 1970. For an archive: the moment up to which it was restored.",
+            "Completion time of the newest backup that passed `flotta check DIR --restore`, as a Unix timestamp. For "
+            "an archive, the point in time that was restored.",
             self.newest_tried_ms,
         )
         yield _gauge(
             "flotta_admin_archive_until_timestamp_seconds",
-            "The newest moment to which the archive can restore every table that it has, in seconds since 1970.",
+            "The latest point in time to which every archived table can be restored, as a Unix timestamp.",
             report.until_ms if report is not None else 0,
         )
         yield _gauge(
             "flotta_admin_archive_lag_seconds",
-            "How far the archive is behind.",
+            "How far the archive lags behind the cluster.",
             report.lag_ms(self._clock.wall_ms()) if report is not None else None,
         )
 

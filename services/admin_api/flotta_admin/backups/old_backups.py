@@ -1,4 +1,4 @@
-"""Removes old backups once a new one is complete, if its order says so. `retention.py` decides which. Everything
+"""Removes old backups once a new one is complete, if the request asks for it. `retention.py` decides which. Everything
 here blocks.
 
 Only complete backups in Flotta's own format that lie beside the new one are ever removed. An archive, a link, and a

@@ -44,7 +44,7 @@ async def look_at_backups(
     tables: tuple[str, ...] | None
     known = await known_map.look()  # an open page asks every two seconds, and the map can be large
     if known.silence:
-        problem = problem or f"It is not known whether there are new tables without a backup: {known.silence}"
+        problem = problem or f"Cannot check for new tables without a backup: {known.silence}"
     if known.told_ms:
         cluster_id, tables = known.state.cluster_id, tuple(table.name for table in chosen_tables(known.state, None))
     else:

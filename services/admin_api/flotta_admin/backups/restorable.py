@@ -44,8 +44,8 @@ class Restorable:
 
 NO_PLACE: Final = Restorable(
     "bad",
-    "Nothing could be restored: this admin service has no directory for backups",
-    "Set `FLOTTA_ADMIN_BACKUP_DIR` for it, and start it again.",
+    "Nothing can be restored: this admin service has no backup directory",
+    "Set `FLOTTA_ADMIN_BACKUP_DIR` and restart it.",
     0,
 )
 
@@ -58,8 +58,8 @@ def judge(
     archive: ArchiveReach | None,
     root: str,
 ) -> Restorable:
-    """`tables`: the names of those that there are; None: nobody knows them. `backups`: the newest first. `root`: the
-    folder with all backups."""
+    """`tables`: the names of existing tables, or None if unknown. `backups`: the newest first. `root`: the folder with
+    all backups."""
     good = [one for one in backups if one.is_good and one.cluster_id == cluster_id]
     if tables is None:
         tables = archive.tables if archive is not None else ()
@@ -71,8 +71,8 @@ def judge(
         sources["the archive"] = archive.until_ms
     own = next((one for one in backups if archive and f"{root}/{one.directory}" == archive.place), None)
     if own is not None and own.trial is not None and own.trial.problem:
-        advice = f"{sentence(own.trial.problem)} Run `flotta archive --full-backup`, and repeat the trial."
-        return Restorable("bad", "The last trial of the archive has failed", advice, 0)
+        advice = f"{sentence(own.trial.problem)} Run `flotta archive --full-backup`, then test the restore again."
+        return Restorable("bad", "The last restore test of the archive failed", advice, 0)
     for one in good:
         if not left:
             break
@@ -84,27 +84,27 @@ def judge(
     is_coming = archive is not None and left <= archive.coming
     if not sources and is_coming:
         return Restorable(
-            "warn", "Nothing could be restored yet", "The first full backup for the archive is under way.", 0
+            "warn", "Nothing can be restored yet", "The first full backup for the archive is in progress.", 0
         )
     if not sources:
         advice = _failed(backups, cluster_id) or "Back up now, and then at least once a day."
         advice = f"{sentence(archive.problem)} {advice}" if archive is not None and archive.problem else advice
-        return Restorable("bad", "Nothing could be restored: there is no good backup of this cluster", advice, 0)
+        return Restorable("bad", "Nothing can be restored: this cluster has no usable backup", advice, 0)
     as_of_ms = min(sources.values())
     tried_ms = max((one.trial.tried_ms for one in good if one.trial is not None), default=0)
     age = duration(now_ms - as_of_ms)
     if left and is_coming:
-        text = f"All tables but {name_some(sorted(left))} could be restored as they were {age} ago"
-        return Restorable("warn", text, "Their full backup for the archive is under way.", as_of_ms, tried_ms)
+        text = f"All tables except {name_some(sorted(left))} can be restored as of {age} ago"
+        return Restorable("warn", text, "Their full backup for the archive is in progress.", as_of_ms, tried_ms)
     if left:
-        text = f"Not everything could be restored: no good backup has {name_some(sorted(left))}"
-        advice = f"Back up now. The other tables could be restored as they were {age} ago."
+        text = f"Not all tables can be restored: no usable backup contains {name_some(sorted(left))}"
+        advice = f"Back up now. The other tables can be restored as of {age} ago."
         return Restorable("bad", text, advice, as_of_ms, tried_ms)
     if archive is not None and archive.problem:
-        text = f"What changed in the last {age} could be lost"
+        text = f"Changes from the last {age} could be lost"
         return Restorable("bad", text, f"{sentence(archive.problem)} Back up now.", as_of_ms, tried_ms)
     source = next(iter(sources)) if len(sources) == 1 else count(len(sources), "backup")
-    text = f"All tables could be restored as they were {age} ago, from {source}"
+    text = f"All tables can be restored as of {age} ago, from {source}"
     if now_ms - as_of_ms > OLD_MS:
         advice = "Later changes would be lost. Back up now, and then at least once a day."
     elif archive is not None and archive.warning:
@@ -120,11 +120,9 @@ def _failed(backups: Sequence[SavedBackup], cluster_id: str) -> str:
     if newest is None or newest.is_good:
         return ""
     if newest.damage:
-        return (
-            f"{newest.directory} is damaged: {newest.damage}. Back up again, and find out what is wrong with its disk."
-        )
+        return f"{newest.directory} is corrupt: {newest.damage}. Back up again and check the disk."
     assert newest.trial is not None
-    return f"{newest.directory} could not be restored when it was tried: {newest.trial.problem}. Back up again."
+    return f"{newest.directory} failed its restore test: {newest.trial.problem}. Back up again."
 
 
 def _untried(now_ms: int, tried_ms: int, good: Sequence[SavedBackup], archive: ArchiveReach | None, root: str) -> str:
@@ -134,8 +132,8 @@ def _untried(now_ms: int, tried_ms: int, good: Sequence[SavedBackup], archive: A
     place = f"{root}/{good[0].directory}" if good else archive.place if archive is not None else root
     since = f"for {duration(now_ms - tried_ms)}" if tried_ms else "yet"
     return (
-        f"No restore was tried {since}. On the machine of the admin service, `{trial_command(place)}` does it in "
-        "seconds, in a small cluster of its own."
+        f"No restore has been tested {since}. Run `{trial_command(place)}` on the admin service's host; it takes "
+        "seconds and uses a small temporary cluster."
     )
 
 

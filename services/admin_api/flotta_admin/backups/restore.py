@@ -2,11 +2,11 @@
 
 1. Read and check the files of these tables. Nothing is changed before that.
 2. Create the tables, all or none. Their revisions begin above all revisions of the backup. If `default` exists, it gets
-   new shards, provided that nobody has ever written to it.
+   new shards, provided that it has never been written to.
 3. On request, restore the credentials (`restored_credentials.py`).
 4. Load each row into the shard that owns its key.
 
-Clients cannot write to the tables before every row is there. An interrupted restore continues when it is ordered again,
+Clients cannot write to the tables before every row is there. An interrupted restore resumes when it is requested again,
 since loading the same rows twice changes nothing. Both hold only if all coordinators run releases with resumable
 restores (`earlier_coordinators.py`).
 """
@@ -89,8 +89,8 @@ class Batches:
 
 class Restore:
     """A restore of `wanted`, which `copier.py` carries out. `source` is None if the coordinators cannot remember it
-    (`earlier_coordinators.py`). `about` is added to the outcome. `is_fresh`: this order has just made the
-    backup, so its files are only checked while they are loaded. `has_begun`: tables may have been created."""
+    (`earlier_coordinators.py`). `about` is added to the outcome. `is_fresh`: this request has just made the backup, so
+    its files are only checked while they are loaded. `has_begun`: tables may have been created."""
 
     def __init__(
         self,
@@ -243,7 +243,7 @@ def _remains(source: RestoreSource | None, wanted: Sequence[Target]) -> str:
     if source is None:
         return earlier_coordinators.remains(wanted)
     names = name_some([one.name for one in wanted])
-    return f"{names} may lack rows and accept no writes: order the same restore again to continue it"
+    return f"{names} may be incomplete and will reject writes: run the same restore again to resume it"
 
 
 def outcome(manifest: Manifest, wanted: Sequence[Target], now_ms: int) -> str:
@@ -320,7 +320,7 @@ async def _led_shards(coordinators: CoordinatorClient, wanted: Sequence[Target])
             least, end = num_shards - led, now() + LEADERS_S
         elif now() > end:
             raise Unavailable(
-                f"{num_shards - led} shards have had no leader for {LEADERS_S:.0f} s; `flotta why SHARD` says what "
-                "one waits for"
+                f"{num_shards - led} shards have had no leader for {LEADERS_S:.0f} s; `flotta why SHARD` shows what a "
+                "shard is waiting for"
             )
         await asyncio.sleep(LOOK_EVERY_S)

@@ -33,9 +33,9 @@ def saved_ids(manifest: Manifest, wanted: Sequence[Target], state: ClusterState)
     restored into this cluster."""
     ids = {table.name: table.table_id for table in manifest.tables} | {one.name: one.saved.table_id for one in wanted}
     if manifest.credentials is None:
-        raise PreconditionFailed("credentials: the backup has none; it is from an earlier release, or for Armada")
+        raise PreconditionFailed("credentials: the backup has none; it is from an older release, or in Armada's format")
     if manifest.cluster_id == state.cluster_id:
-        raise PreconditionFailed("credentials: the backup is of this cluster, so revoked tokens would be valid again")
+        raise PreconditionFailed("credentials: the backup is from this cluster, so revoked tokens would be valid again")
     if others := [table.name for table in tables_of(state) if table.name not in ids and table.name != DEFAULT_TABLE]:
         text = f"they need a new cluster, since their grants on all tables would apply to {name_some(others)} too"
         raise PreconditionFailed(f"credentials: {text}")

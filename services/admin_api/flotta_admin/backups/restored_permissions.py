@@ -30,8 +30,8 @@ def who_may(manifest: Manifest, wanted: Sequence[Target], state: ClusterState, a
     if names := [] if is_known else [name for name, found in rights.items() if found > Right.READ]:
         order = f"flotta credential revoke {ANONYMOUS} --table {shlex.quote(names[0])}"
         said += (
-            f"; everybody may use {name_some(names)}, since the backup does not say who might: `{order}` closes "
-            f"{names[0]}"
+            f"; all clients can use {name_some(names)}, because the backup does not record permissions: `{order}` "
+            f"closes {names[0]}"
         )
     known = {one.name for one in access.credentials} | {ANONYMOUS}
     saved = [(one.name, *item) for one in wanted for item in one.saved.options.get("rights", {}).items()]

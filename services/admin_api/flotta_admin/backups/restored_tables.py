@@ -1,7 +1,7 @@
 """The tables of a restore, which accept no writes until every row is there.
 
-Each order is repeated until there is an answer; a repetition changes nothing. `default` may already have shards, as in
-a new cluster of `flotta dev`. They are replaced if nobody ever wrote to them: first they take no more writes, then each
+Each request is idempotent and is retried until it gets a response. `default` may already have shards, as in a new
+cluster of `flotta dev`. They are replaced if they were never written to: first they take no more writes, then each
 shard is asked.
 """
 
@@ -43,11 +43,11 @@ async def check_unwritten(client: ShardClient, state: ClusterState, *, to_the_en
     shards = [shard.shard_id for shard in shards_of(state, DEFAULT_TABLE)]
     asked = (client.written(shard_id, to_the_end=to_the_end, patience_s=LOOK_S) for shard_id in shards)
     answers = await asyncio.gather(*asked, return_exceptions=True)
-    text = "directory: the table default has shards already"
+    text = "directory: the default table already has shards"
     for shard_id, answer in zip(shards, answers, strict=True):
         if isinstance(answer, ServiceError):
             raise PreconditionFailed(
-                f"{text}, and {shard_id} does not answer whether it was ever written to: {answer.message}"
+                f"{text}, and {shard_id} did not report whether it was ever written to: {answer.message}"
             )
         if isinstance(answer, BaseException):
             raise answer
@@ -99,7 +99,7 @@ def _table(one: Target, manifest: Manifest, source_id: str) -> pb.RestoreTablesR
 
 
 async def insist(send: Callable[[str, Any], Awaitable[object]], method: str, request: Any) -> None:
-    """Repeat the order until there is an answer. After `TRIES` attempts, raises the last Timeout or Unavailable."""
+    """Retry the request until it gets a response. After `TRIES` attempts, raises the last Timeout or Unavailable."""
     for left in reversed(range(TRIES)):
         try:
             await send(method, request)

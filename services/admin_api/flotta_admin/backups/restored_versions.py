@@ -1,4 +1,4 @@
-"""The version above which a restored table goes on, so that no version is given twice. Pure.
+"""The version above which a restored table continues, so that no version is given twice. Pure.
 
 After the backup the old cluster gave further versions, and so may have a cluster that was restored from it before.
 These are not known, but no shard gives a million versions a second. Example: a backup has versions up to 500 and is

@@ -33,7 +33,7 @@ def outdated(
 ) -> list[OldBackup]:
     """Those that ended before a moment and are not needed any more, the oldest first. `saved`: the tables of the new
     backup; unless it `has_all`, it replaces only backups without other tables. `needed`: fingerprints of backups from
-    which interrupted restores go on."""
+    which interrupted restores resume."""
     ours = sorted((one for one in found if one.cluster_id == cluster_id), key=lambda one: (one.ended_ms, one.name))
     newest_good = {table: one.name for one in ours if one.is_good for table in one.tables}
     kept = {newest_good[table] for table in saved if table in newest_good}

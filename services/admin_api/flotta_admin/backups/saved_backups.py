@@ -10,8 +10,8 @@ from flotta_cluster.errors import InvalidArgument
 
 @dataclass(frozen=True, slots=True)
 class LastTrial:
-    """The last time somebody tried to restore a backup. `ended_ms`: the moment whose rows were tried. `problem` is
-    empty after a success."""
+    """The last restore test of a backup. `ended_ms`: the moment whose rows were tried. `problem` is empty after a
+    success."""
 
     tried_ms: int
     ended_ms: int
@@ -56,7 +56,7 @@ def page_of(
     if after:
         place = next((index for index, one in enumerate(found) if one.directory == after), None)
         if place is None:
-            raise InvalidArgument(f"after: there is no backup {after!r:.100} any more; begin with the first page")
+            raise InvalidArgument(f"after: backup {after!r:.100} no longer exists; start from the first page")
         found = found[place + 1 :]
     wanted = [one for one in found if q in one.directory or q in one.tables] if q else found
     return list(wanted[:limit]), wanted[limit - 1].directory if len(wanted) > limit else ""

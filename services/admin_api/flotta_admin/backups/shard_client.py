@@ -142,7 +142,7 @@ class ShardClient:
                 return await _translated(once(address))
             except _AGAIN as error:
                 if patience.over:
-                    text = f"{shard_id}: no answer for {patience.seconds:.0f} s: {error.message}"
+                    text = f"{shard_id}: no response for {patience.seconds:.0f} s: {error.message}"
                     raise Unavailable(text, shard_id=shard_id) from error
                 hint = (error.leader_hint or "") if isinstance(error, NotLeader) else ""
                 self._map = None
@@ -154,7 +154,7 @@ class ShardClient:
             self._map = await self._coordinators.state(all_tables=True)
         shard = self._map.shards.get(shard_id)
         if shard is None or is_dropping(self._map, shard_id):
-            raise ShardGone(f"{shard_id} does not exist any more", shard_id=shard_id)
+            raise ShardGone(f"{shard_id} no longer exists", shard_id=shard_id)
         others = [node_id for node_id in shard.replicas if node_id != shard.leader]
         names = [name for name in (shard.leader, *others) if name in self._map.nodes]
         if not names:

@@ -1,8 +1,8 @@
-"""Decides which tables an order restores if an earlier restore was interrupted. Pure.
+"""Decides which tables a request restores if an earlier restore was interrupted. Pure.
 
-An order for the name of a partly restored table continues it if backup and saved table are the same, and the order
-names no other number of shards or replicas. Otherwise the order is refused. An order with neither tables nor new names
-is for the unfinished tables of its backup, or, if there are none, for all tables of the backup.
+A request for the name of a partly restored table continues it if backup and saved table are the same, and the request
+names no other number of shards or replicas. Otherwise the request is rejected. A request with neither tables nor new
+names is for the unfinished tables of its backup, or, if there are none, for all tables of the backup.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ _LOCK_TABLE = table_of_namespace(LOCK_NAMESPACE)
 def wanted_tables(
     manifest: Manifest, ordered: RestoreOrder, backup: str, unfinished: Unfinished, state: ClusterState
 ) -> list[Target]:
-    """The tables to make or to continue. A ServiceError for an order that cannot be carried out."""
+    """The tables to make or to continue. A ServiceError for a request that cannot be carried out."""
     there = {table.name: table for table in tables_of(state)}
     ours = [one for one in unfinished if one.backup == backup and one.name in there]
     saved = {table.name: table for table in manifest.tables}
@@ -46,7 +46,7 @@ def wanted_tables(
         if begun is not None:
             text = f"tables: {one.name} is only partly restored from {begun.directory}"
             order = f"flotta restore {shlex.quote(begun.directory)}"
-            raise PreconditionFailed(f"{text}: `{order}` continues that restore, `{order} --abandon` drops the table")
+            raise PreconditionFailed(f"{text}: `{order}` resumes that restore, `{order} --abandon` drops the table")
         found.append(one)
     return found
 
@@ -57,7 +57,7 @@ def check_names(wanted: Sequence[Target], state: ClusterState) -> None:
     there = {table.name for table in tables_of(state)} - {DEFAULT_TABLE}
     for one in wanted:
         if one.name in there and not one.goes_on:
-            raise AlreadyExists(f"tables: there is a table {one.name!r:.100} already; restore it under another name")
+            raise AlreadyExists(f"tables: table {one.name!r:.100} already exists; restore it under another name")
 
 
 def _gone_on_with(one: Target, ordered: RestoreOrder, record: TableRecord, *, alone: bool) -> Target:
@@ -69,7 +69,7 @@ def _gone_on_with(one: Target, ordered: RestoreOrder, record: TableRecord, *, al
     ):
         if number not in (0, has):
             text = (
-                f"{field}: the unfinished restore of {one.name} has {has}; leave the number out, or abandon that "
+                f"{field}: the unfinished restore of {one.name} has {has}; omit the number, or abandon that "
                 "restore first"
             )
             raise InvalidArgument(text)

@@ -58,7 +58,7 @@ async def _check_shard(
     coordinators: CoordinatorClient, orders: NodeOrders, shard_id: str, table: str
 ) -> CheckedShard | None:
     """None if the shard's table was dropped meanwhile."""
-    text = "the map does not have this shard any more"
+    text = "this shard is no longer in the map"
     found = CheckedShard(shard_id=shard_id, table=table, state="SILENT", text=text, replicas=[])
     for attempt in range(TRIES):
         if attempt:
@@ -109,11 +109,11 @@ def _judged(shard_id: str, table: str, found: dict[str, storage_pb2.ReplicaDiges
         state, text = "DIFFER", f"replicas that have applied the log up to {index} hold different rows"
     elif silent or not digests:
         told = ", ".join(f"{one.node_id}: {one.wrong}" for one in silent) or "it has no replica"
-        state, text = "SILENT", f"not every replica answers ({told})"
+        state, text = "SILENT", f"not every replica responded ({told})"
     elif len(by_index) > 1:
         state, text = (
             "BUSY",
-            "writes kept its replicas at different entries of the log; check again when fewer writes arrive",
+            "concurrent writes kept its replicas at different log positions; check again under a lighter write load",
         )
     return CheckedShard(shard_id=shard_id, table=table, state=state, text=text, replicas=replicas)
 

@@ -23,8 +23,8 @@ from flotta_proto.kvdb import coordinator_pb2 as pb
 from flotta_admin.cluster.counted_map import CountedMap
 
 ADVICE: Final = AddressAdvice(
-    "correct the setting `coordinators` of the admin service",
-    "add them to the setting `coordinators` of the admin service",
+    "correct the admin service's `coordinators` setting",
+    "add them to the admin service's `coordinators` setting",
 )
 
 
@@ -55,8 +55,8 @@ class ProcessAnswers:
 
 
 def overview_of(view: CountedMap, answers: ProcessAnswers) -> Overview:
-    """The same as `flotta status` tells, without the rows of shards. While no coordinator leads, the nodes and numbers
-    are those of the last known map, and nothing is said about its shards."""
+    """What `flotta status` reports, without the rows of shards. While no coordinator leads, the nodes and numbers are
+    those of the last known map, and nothing is said about its shards."""
     state = with_notices(view, answers)
     findings = findings_of(
         answers.told,

@@ -1,4 +1,4 @@
-"""Makes the admin API's JSON of the map and of operations. Pure; the same state always gives the same order."""
+"""Converts the map and operations to the admin API's JSON, in a deterministic order. Pure."""
 
 from __future__ import annotations
 

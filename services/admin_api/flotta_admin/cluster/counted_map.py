@@ -1,6 +1,6 @@
 """One version of the map, counted and sorted for people who look at it. Pure.
 
-All pages and requests share it, so nobody may change its records.
+All pages and requests share it, so its records must not be modified.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Reads and writes keys through gateways, with the token of whoever asks. So the gateways decide who may do what.
+"""Reads and writes keys through gateways, with the caller's token. So the gateways decide who may do what.
 
 Invariants:
 - Without a token the gateway gets a request of `anonymous`. The internal token never goes to a gateway.
@@ -41,7 +41,7 @@ LIST_S: Final = 1.0  # longest wait for a new list, if there is an old one
 
 _ERRORS: Final[dict[int, type[ServiceError]]] = {
     pb.Status.INVALID_ARGUMENT: errors.InvalidArgument,
-    pb.Status.ALREADY_EXISTS: VersionMismatch,  # whoever creates a key expects that there is none
+    pb.Status.ALREADY_EXISTS: VersionMismatch,  # a create expects the key not to exist
     pb.Status.NOT_FOUND: VersionMismatch,  # a write was meant for a version that is gone
     pb.Status.VERSION_MISMATCH: VersionMismatch,
     pb.Status.PRECONDITION_FAILED: errors.PreconditionFailed,
@@ -51,9 +51,7 @@ _ERRORS: Final[dict[int, type[ServiceError]]] = {
     pb.Status.NO_TABLE: errors.NotFound,
     pb.Status.PERMISSION_DENIED: errors.PermissionDenied,
 }
-_UNKNOWN: Final = (
-    "No gateway said in time whether this was done. Look at the key before you repeat it. The reason was: "
-)
+_UNKNOWN: Final = "Timed out: the change may or may not have been applied. Check the key before you retry. Cause: "
 
 
 class KeyClient:
@@ -112,7 +110,7 @@ class KeyClient:
             await self._write(token, KvStub, "Put", kv_tables_pb2.PutRequest(table=table, put=put))
 
     async def touch(self, token: str, table: str, key: bytes, ttl_ms: int, version: int) -> None:
-        """Change only the life span of this version. Raises VersionMismatch if there is another one."""
+        """Change only the TTL of this version. Raises VersionMismatch if there is another one."""
         same = txn_pb2.Compare(key=key, target=txn_pb2.Compare.VERSION, version=version)
         touch = txn_pb2.Step(touch=txn_pb2.TouchStep(key=key, ttl_ms=ttl_ms))
         txn = txn_pb2.Txn(compares=[same], success=[touch])
@@ -164,7 +162,7 @@ class KeyClient:
             self._silent = address
         if in_doubt:
             raise _in_doubt(reason)
-        raise Unavailable(f"No gateway answers, so keys cannot be shown. The last one asked was {reason}")
+        raise Unavailable(f"No gateway is responding, so keys cannot be shown. The last one tried was {reason}")
 
     async def _gateways(self, *, is_write: bool) -> Sequence[str]:
         """The addresses of gateways, the best first."""
@@ -179,7 +177,7 @@ class KeyClient:
                     raise
             self._known_until_s = loop.time() + KNOWN_S
         if not self._known:
-            raise Unavailable("No gateway runs, so keys cannot be shown. Start one, and look again.")
+            raise Unavailable("No gateway is running, so keys cannot be shown. Start one and reload the page.")
 
         def order(one: tuple[str, bool]) -> tuple[bool, bool]:
             address, passes_on = one
@@ -194,7 +192,7 @@ class KeyClient:
             async with asyncio.timeout(REQUEST_S):
                 await self._values.acquire()
         except TimeoutError:
-            text = "Earlier requests for keys still wait for their answers. Try again in a few seconds."
+            text = "Earlier key requests are still pending. Try again in a few seconds."
             raise Unavailable(text) from None
         try:
             yield

@@ -1,8 +1,8 @@
-"""Keeps the last map that a coordinator told, for everybody who looks at the cluster.
+"""Caches the last map received from a coordinator, for status requests and the console.
 
 Invariants:
-- Coordinators are asked only while somebody looks, and once for all who look at the same time.
-- Whoever looks after a change that this service has made sees it, unless no coordinator answers in time.
+- Coordinators are asked only on demand, and concurrent callers share one request (single-flight).
+- A caller that reads after a change that this service has made sees it, unless no coordinator answers in time.
 - While no coordinator answers, there is the last map, with its age and the reason.
 - A map that takes long to read is read less often, so that reading takes at most `SHARE_MAX` of the time.
 """
@@ -28,7 +28,7 @@ SHARE_MAX: Final = 0.1
 PATIENCE_S: Final = 0.15  # after that, the last map is shown
 WHOLE_MAX: Final = 500  # shards
 WAIT_S: Final = 1.5  # while there is no map, or an older one than this service has seen
-NOT_YET: Final = "no coordinator has told the map yet"
+NOT_YET: Final = "no coordinator has sent the map yet"
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,11 +62,11 @@ class MapKeeper:
 
     @property
     def is_empty(self) -> bool:
-        """Whether no coordinator has told a map yet, or the first one is still being read."""
+        """Whether no coordinator has sent a map yet, or the first one is still being read."""
         return not self._known.told_ms
 
     def prepare(self) -> None:
-        """Begin to fetch the first map, because somebody is about to look."""
+        """Prefetch the first map, because a request for it is about to arrive."""
         if self.is_empty:
             self._refresh_once()
 
@@ -94,7 +94,7 @@ class MapKeeper:
         is_worth_it = self._is_behind() and self._known.silence in ("", NOT_YET)
         await asyncio.wait((refreshing,), timeout=WAIT_S if is_worth_it else PATIENCE_S)
         if refreshing.done():
-            refreshing.result()  # raises what nobody expects
+            refreshing.result()  # re-raises unexpected errors
 
     def _refresh_once(self) -> asyncio.Task[None]:
         """The refresh that runs, or a new one."""

@@ -75,9 +75,7 @@ def troubles(state: pb.ClusterState) -> Iterator[str]:
             yield f"{node_id} is {pb.NodeStatus.Name(node.status)}"
     for table in tables_of(state):
         if table.options.restoring:
-            yield (
-                f"{table.name} is only partly restored and accepts no writes; order the same restore again to finish it"
-            )
+            yield (f"{table.name} is only partly restored and rejects writes; run the same restore again to finish it")
     kept = {table.table_id for table in tables_of(state)}
     for shard_id, shard in sorted(state.shards.items()):
         wanted, found = replicas_wanted(state, shard), len(shard.detail.members)

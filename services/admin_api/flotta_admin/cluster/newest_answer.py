@@ -1,4 +1,4 @@
-"""Answers that several people look at: asked for only while somebody looks, and once for all of them."""
+"""A single-flight cache: a response is fetched only on demand, and once for all concurrent callers."""
 
 from __future__ import annotations
 
@@ -30,10 +30,10 @@ class NewestAnswer(Generic[T]):
         """The newest answer, or the last one if that takes too long. None: there is none after `wait_s` either."""
         if self._clock.monotonic_ms() >= self._next_ms:
             if self._asking is None or self._asking.done():
-                self._asking = asyncio.create_task(self._answered(), name="for people who look")
+                self._asking = asyncio.create_task(self._answered(), name="shared status request")
             await asyncio.wait((self._asking,), timeout=wait_s if self._answer is None else PATIENCE_S)
             if self._asking.done():
-                self._asking.result()  # raises what nobody expects
+                self._asking.result()  # re-raises unexpected errors
         return self._answer
 
     async def close(self) -> None:

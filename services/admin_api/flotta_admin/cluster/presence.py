@@ -1,4 +1,4 @@
-"""Tells the coordinators every few seconds that this admin service runs, its release and its notices, for `flotta
+"""Announces this admin service, with its release and notices, to the coordinators every few seconds, for `flotta
 status`."""
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ class AdminPresence:
             await asyncio.sleep(PERIOD_S)
 
     async def leave(self) -> None:
-        """Tell the coordinators that this service stops. No request depends on it."""
+        """Notify the coordinators that this service is stopping. No request depends on it."""
         with suppress(ServiceError, TimeoutError):
             async with asyncio.timeout(LEAVE_S):
                 await self._coordinators.announce(self._mine, leaving=True)

@@ -56,7 +56,7 @@ class NodeProbe(NodeCalls):
                     kvstore_pb2.PingRequest(), timeout=self.timeout_s, metadata=connection.metadata
                 )
             except grpc.aio.AioRpcError as error:
-                return False, f"{address} did not answer: {error.details() or error.code().name}"
+                return False, f"{address} did not respond: {error.details() or error.code().name}"
             if answer.node_id not in ("", node_id):
                 return False, f"{answer.node_id} answers at {address}, not {node_id}"
             return True, answer.message

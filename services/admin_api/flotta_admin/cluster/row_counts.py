@@ -1,4 +1,4 @@
-"""Counts the rows of a table for somebody who is about to drop it, if that is quick."""
+"""Counts the rows of a table before it is dropped, if that is quick."""
 
 from __future__ import annotations
 

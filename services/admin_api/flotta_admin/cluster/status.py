@@ -1,6 +1,6 @@
 """Asks the processes of a cluster how they are, for `GET /admin/status` and the console's first page.
 
-Each question has a deadline, and nobody is asked while nobody looks. Without a leading coordinator, the storage nodes
+Each question has a deadline, and processes are asked only on demand. Without a leading coordinator, the storage nodes
 of the last known map say whether data is served.
 """
 
@@ -73,7 +73,7 @@ class StatusReader:
         self._coordinators = coordinators
         self._probe = probe
         self._keeper = keeper
-        self._gateways: tuple[str, ...] = ()  # that the coordinators told last
+        self._gateways: tuple[str, ...] = ()  # as last reported by the coordinators
         self._newest = NewestAnswer(self._ask, clock)
         self._decisions = NewestAnswer(partial(coordinators.decisions, ListDecisionsRequest(limit=DECISIONS)), clock)
         self._operations = NewestAnswer(partial(coordinators.operations, ListJobsRequest()), clock)
@@ -86,12 +86,12 @@ class StatusReader:
         return ClusterStatus(known, overview_of(known.view, answers), answers)
 
     async def decisions(self) -> Sequence[Decision] | None:
-        """The newest decisions, newest first; None: no coordinator has told any yet."""
+        """The newest decisions, newest first; None: no coordinator has reported any yet."""
         found = await self._decisions.look(ANSWER_S)
         return None if found is None else found.decisions[::-1]
 
     async def running(self) -> Sequence[Job] | None:
-        """The running operations; None: no coordinator has told them yet."""
+        """The running operations; None: no coordinator has reported them yet."""
         found = await self._operations.look(ANSWER_S)
         return None if found is None else [one for one in found.jobs if one.status == "RUNNING"]
 

@@ -1,4 +1,4 @@
-"""Answers of processes that may hang. A page waits for them only briefly, and then shows the last ones."""
+"""A single-flight cache of responses from processes that may hang. A page waits briefly, then uses the last one."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from flotta_runtime.clock import Clock
 
 T = TypeVar("T")
 
-PATIENCE_S: Final = 1.0  # for the first answer
-GLANCE_S: Final = 0.1  # for a newer one
-KEPT_MS: Final = 4_000  # for this long nobody is asked the same again
+FIRST_WAIT_S: Final = 1.0  # for the first answer
+REFRESH_WAIT_S: Final = 0.1  # for a newer one
+KEPT_MS: Final = 4_000  # a response is reused for this long
 OUTDATED_MS: Final = 60_000  # an older answer is not shown
 DEADLINE_S: Final = 15.0
 QUESTIONS_MAX: Final = 100  # asked at once
@@ -42,13 +42,13 @@ class AnswerCache:
             task = self._asked.get(question)
             if task is None:
                 if len(self._asked) >= QUESTIONS_MAX:
-                    return "too many questions wait for an answer; look again in some seconds"
+                    return "too many requests are pending; try again in a few seconds"
                 task = self._asked[question] = asyncio.create_task(self._ask(question, ask))
-            await asyncio.wait([task], timeout=PATIENCE_S if known is None else GLANCE_S)
+            await asyncio.wait([task], timeout=FIRST_WAIT_S if known is None else REFRESH_WAIT_S)
             if task.done():
                 task.result()  # an unexpected error is this page's, too
             known = self._known.get(question)
-        return "it has not answered yet" if known is None else cast("T | str", known.content)
+        return "no response yet" if known is None else cast("T | str", known.content)
 
     async def close(self) -> None:
         asked = list(self._asked.values())
@@ -64,7 +64,7 @@ class AnswerCache:
         except ServiceError as error:
             content = error.message
         except TimeoutError:
-            content = f"no answer within {DEADLINE_S:.0f} s"
+            content = f"no response within {DEADLINE_S:.0f} s"
         finally:
             del self._asked[question]
         self._known[question] = _Answer(self._clock.monotonic_ms(), content)

@@ -73,15 +73,15 @@ VIEWS: Final = (
 FILES: Final = frozenset(file.name for file in STATIC.iterdir())
 
 OTHER_SITE: Final = (
-    "This form was sent by another site, so nothing was done. If it was sent by the console itself, a proxy hides the "
-    "console's name: let the proxy pass on the header Host, or use HTTPS."
+    "The request was blocked by CSRF protection because the form came from another site. If it came from the "
+    "console, a proxy is hiding the host name: make the proxy forward the Host header, or use HTTPS."
 )
 HTTP_ERRORS: Final = {
-    404: "There is no such page.",
-    405: "This address only takes forms of the console. Begin again at the first page.",
-    413: "This is larger than the limit.",
+    404: "Page not found.",
+    405: "This URL only accepts form submissions from the console. Go back to the overview and try again.",
+    413: "The request exceeds the size limit.",
 }
-UNEXPECTED: Final = "An unexpected error happened here. The log of the admin service has its reason."
+UNEXPECTED: Final = "An unexpected error occurred. See the admin service's log for details."
 
 
 def make_console(context: Context, callers: Callers, seals: Seals, codes: SignInCodes, answers: AnswerCache) -> AsgiApp:
@@ -107,7 +107,7 @@ def make_console(context: Context, callers: Callers, seals: Seals, codes: SignIn
 
 
 def _checked(app: AsgiApp, parts: Parts) -> AsgiApp:
-    """An app that refuses forms of other sites, and adds the headers that every answer has."""
+    """Wrap an app with CSRF protection, and add the security headers to every response."""
 
     async def served(scope: Scope, receive: Receive, send: Send) -> None:
         async def sending(message: MutableMapping[str, Any]) -> None:
@@ -127,8 +127,8 @@ def _checked(app: AsgiApp, parts: Parts) -> AsgiApp:
 
 
 def is_own_form(request: Request) -> bool:
-    """Whether a form comes from a page of this console. Browsers say so for pages with TLS and those of the same
-    machine; otherwise the page's host must be the one that was asked, by its name at the proxy if there is one."""
+    """The CSRF check: whether a form comes from this console. Browsers send `Sec-Fetch-Site` over TLS and to localhost.
+    Without it, `Origin` must match `Host`, or `X-Forwarded-Host` behind a proxy."""
     if site := request.headers.get("sec-fetch-site"):
         return site == "same-origin"
     origin = urlsplit(request.headers.get("origin", "")).netloc
@@ -143,12 +143,12 @@ def _install_errors(app: FastAPI, parts: Parts) -> None:
         return parts.pages.show(request, viewer, "error.html", status, text=text)
 
     @app.exception_handler(SignInNeeded)
-    async def on_stranger(request: Request, error: SignInNeeded) -> Response:
-        if "hx-request" in request.headers:  # an open page updates itself: let it load anew, which leads to the form
+    async def on_unauthenticated(request: Request, error: SignInNeeded) -> Response:
+        if "hx-request" in request.headers:  # an auto-refresh: reload the page, which leads to the sign-in form
             is_out = error.status == 401  # otherwise the page stays as it is, and asks again
             return Response(status_code=error.status, headers={"hx-refresh": "true"} if is_out else None)
         if request.method != "GET":  # a form, whose page may be gone after the signing in
-            problem = f"{error.reason or 'You are not signed in any more.'} Nothing was changed."
+            problem = f"{error.reason or 'You are no longer signed in.'} Nothing was changed."
             return parts.pages.show(request, None, "sign_in.html", error.status, page=".", problem=problem)
         page = request.url.path.rpartition("/")[2] + (f"?{request.url.query}" if request.url.query else "")
         if error.reason:

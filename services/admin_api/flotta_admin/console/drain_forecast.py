@@ -39,21 +39,22 @@ class DrainForecast:
     def sentences(self) -> list[str]:
         """What a drain does, and what is in its way."""
         if not self.held:
-            return [f"{self.node_id} holds no replicas, so it is drained at once."]
+            return [f"{self.node_id} has no replicas, so the drain finishes immediately."]
         told = []
         if self.leaderships:
-            told.append(f"First {_moves(self.leaderships, 'leadership')}.")
+            told.append(f"First {_moves(self.leaderships, 'leader')}.")
         if self.replicas:
             told.append(f"{'Then ' if self.leaderships else ''}{_moves(self.replicas, 'replica')}.")
         if self.without_node:
             told.append(
-                f"In the way: no other node can take {_replicas_of(self.without_node)}. "
-                "The drain waits there until you add a node, or end the drain."
+                f"Blocked: no other node can take {_replicas_of(self.without_node)}. "
+                "The drain will wait until you add a node or stop it."
             )
         if self.without_quorum:
             told.append(
-                f"In the way: {_replicas_of(self.without_quorum)} cannot move, because too many nodes of "
-                f"{'the shard' if len(self.without_quorum) == 1 else 'these shards'} do not answer. Start those first."
+                f"Blocked: {_replicas_of(self.without_quorum)} cannot move, because too many nodes of "
+                f"{'the shard' if len(self.without_quorum) == 1 else 'these shards'} are not responding. "
+                "Start them first."
             )
         return told
 

@@ -1,4 +1,4 @@
-"""The figures and sentences of the console's first page. Pure."""
+"""The summary tiles and sentences of the console's first page. Pure."""
 
 from __future__ import annotations
 
@@ -11,7 +11,12 @@ from flotta_cluster.health.overview import Overview
 from flotta_admin.cluster.cluster_status import ProcessAnswers
 from flotta_admin.cluster.counted_map import CountedMap
 
-SHARD_STATES = {"STABLE": "stable", "MOVING": "moving", "CREATING": "being made", QUORUM_LOST_STATE: "without a quorum"}
+SHARD_STATES = {
+    "STABLE": "stable",
+    "MOVING": "moving",
+    "CREATING": "being created",
+    QUORUM_LOST_STATE: "without a quorum",
+}
 GOOD, WARN, BAD = "good", "warn", "bad"
 
 
@@ -48,21 +53,21 @@ def figures_of(overview: Overview, view: CountedMap) -> list[Figure]:
         Figure("Nodes", "nodes", len(overview.nodes), _by_status(nodes, "")),
         Figure("Tables", "tables", len(view.tables), ()),
         Figure("Shards", "tables", sum(shards.states.values()), states),
-        Figure("Replicas", "nodes", sum(replicas.values()), _by_status(replicas, "on nodes that are ")),
+        Figure("Replicas", "nodes", sum(replicas.values()), _by_status(replicas, "on nodes marked ")),
     ]
 
 
 def still_works(answers: ProcessAnswers) -> str:
-    """What goes on while no coordinator leads, in sentences."""
+    """What still works while the coordinators have no leader, in sentences."""
     told = []
     if answers.nodes:
-        told.append(f"Storage nodes that answer: {sum(answers.nodes.values())} of {len(answers.nodes)}.")
+        told.append(f"Storage nodes responding: {sum(answers.nodes.values())} of {len(answers.nodes)}.")
     if answers.gateways:
         serving = sum(answer.peer.up for answer in answers.gateways)
-        told.append(f"Gateways that serve, as seen from here: {serving} of {len(answers.gateways)}.")
+        told.append(f"Gateways serving, as seen from this service: {serving} of {len(answers.gateways)}.")
     if answers.is_served is False:
-        return " ".join(("Data may not be served either.", *told))
-    return " ".join(("Reads and writes of data go on where storage nodes and gateways run.", *told))
+        return " ".join(("Reads and writes may also be unavailable.", *told))
+    return " ".join(("Reads and writes continue wherever storage nodes and gateways are running.", *told))
 
 
 def _by_status(numbers: Mapping[str, int], prefix: str) -> list[Part]:

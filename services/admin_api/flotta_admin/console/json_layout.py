@@ -52,8 +52,8 @@ def _check(text: str) -> None:
         reason = error.msg[:1].lower() + error.msg[1:]
         raise NotJson(f"This is not valid JSON. Line {error.lineno}, column {error.colno}: {reason}.") from error
     except RecursionError as error:
-        raise NotJson("This JSON is nested too deeply to be read.") from error
+        raise NotJson("This JSON is nested too deeply to parse.") from error
 
 
 def _refuse(word: str) -> Any:
-    raise NotJson(f"This is not valid JSON: {word} is no number there.")
+    raise NotJson(f"This is not valid JSON: {word} is not a JSON number.")

@@ -1,9 +1,9 @@
 """How people see and type keys and values of any bytes. Pure.
 
 Invariants:
-- `shown` tells text from bytes: each piece is one or the other, whatever characters it has.
+- `shown` distinguishes text from bytes: each piece is one or the other, whatever characters it has.
 - What `as_text` returns comes back unchanged from a text field of a browser, apart from its line ends.
-- `with_line_ends_of` gives these back: a text that nobody changed comes to the same bytes.
+- `with_line_ends_of` gives these back: unchanged text yields the same bytes.
 """
 
 from __future__ import annotations
@@ -87,14 +87,16 @@ def to_hex(data: bytes) -> str:
 
 
 def from_hex(typed: str, name: str) -> bytes:
-    """The bytes that somebody has typed in hex. Spaces and line ends do not matter. `name`: of the field, for the
+    """Parse hex input. Spaces and line ends do not matter. `name`: of the field, for the
     message of InvalidArgument."""
     if found := _NOT_HEX.search(typed):
-        place = f"line {typed.count(chr(10), 0, found.start()) + 1}" if "\n" in typed else f"place {found.start() + 1}"
-        raise InvalidArgument(f"{name}: {found[0]!r} at {place} is no hex digit. Type only 0 to 9 and a to f.")
+        place = (
+            f"line {typed.count(chr(10), 0, found.start()) + 1}" if "\n" in typed else f"position {found.start() + 1}"
+        )
+        raise InvalidArgument(f"{name}: {found[0]!r} at {place} is not a hex digit. Use only 0 to 9 and a to f.")
     digits = "".join(typed.split())
     if len(digits) % 2:
-        raise InvalidArgument(f"{name}: it has {len(digits)} hex digits, and each byte needs two. One is missing.")
+        raise InvalidArgument(f"{name}: odd number of hex digits ({len(digits)}). Each byte needs two.")
     return bytes.fromhex(digits)
 
 

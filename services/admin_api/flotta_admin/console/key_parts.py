@@ -56,7 +56,7 @@ def sentence(error: ServiceError) -> str:
 
 
 def needs_token(viewer: Viewer, error: ServiceError) -> bool:
-    """Whether another token may help: a gateway refuses somebody who has signed in with the admin key."""
+    """Whether another token may help: a gateway refuses a user who signed in with the admin key."""
     return viewer.has_key and isinstance(error, PermissionDenied | Unauthenticated)
 
 
@@ -75,14 +75,14 @@ def view_of(value: bytes, wanted: str = "") -> ShownValue:
     text = key_bytes.as_text(part, is_cut=len(value) > TEXT_BYTES)
     if text is None or wanted == HEX:
         if wanted in (TEXT, JSON):
-            notes.append("This value is no text, so its bytes are shown.")
+            notes.append("This value is not text, so it is shown as hex.")
         part = value[:HEX_BYTES]
         return ShownValue(HEX, key_bytes.dump(part), notes + _cut(part, value))
     if key_bytes.has_direction_marks(text):
-        notes.append("This text has invisible characters that change the order of others. Look at it as hex.")
+        notes.append("This text contains invisible bidirectional control characters. View it as hex.")
     if wanted == JSON or (not wanted and text.lstrip()[:1] in ("{", "[")):
         if len(value) > TEXT_BYTES:
-            notes.append(f"JSON is indented up to {size(TEXT_BYTES)}.")
+            notes.append(f"JSON is formatted only up to {size(TEXT_BYTES)}.")
         else:
             try:
                 return ShownValue(JSON, indented(text), notes)
@@ -94,11 +94,11 @@ def view_of(value: bytes, wanted: str = "") -> ShownValue:
 def _cut(part: bytes, value: bytes) -> list[str]:
     if len(part) == len(value):
         return []
-    return [f"These are the first {size(len(part))} of {size(len(value))}. Download the value to see all of it."]
+    return [f"Showing the first {size(len(part))} of {size(len(value))}. Download the value to see all of it."]
 
 
 def size_of(row: KeyValue) -> str:
-    """The size of a value that a scan has left out; empty if a node of an earlier release has not told it."""
+    """The size of a value that a scan has left out; empty if a node of an earlier release did not report it."""
     return size(row.value_bytes) if row.HasField("value_bytes") else ""
 
 

@@ -1,4 +1,4 @@
-"""What orders about a storage node do, for people who are about to give them. Pure."""
+"""Describes the effects of node commands, for their confirmation pages. Pure."""
 
 from __future__ import annotations
 
@@ -23,20 +23,19 @@ def status_effects(state: pb.ClusterState, node_id: str) -> dict[str, str]:
     """What it means to set each status by hand."""
     held = [shard for shard in state.shards.values() if node_id in shard.replicas]
     without = _lost_without(state, node_id)
-    dead = "The coordinators take it for lost, though it may still run."
+    dead = "The coordinators treat the node as lost, even if it is still running."
     if held:
         dead += (
             f" Its {count(len(held), 'replica')} {'is' if len(held) == 1 else 'are'} replaced on other nodes after 5 "
         )
-        dead += "minutes, unless replace_after_ms has another value."
+        dead += "minutes, unless replace_after_ms is set differently."
     if without:
-        dead += f" {count(without, 'shard')} then {'counts' if without == 1 else 'count'} as without a quorum: nothing "
-        dead += "is moved or mended there."
+        dead += f" {count(without, 'shard')} will be treated as having no quorum and will not be moved or repaired."
     return {
-        "ALIVE": "Heartbeats decide again. If it is silent, it becomes SUSPECT, and then DEAD.",
-        "SUSPECT": "It keeps its replicas and leaderships, and gets no new ones. This stays until you set ALIVE, "
-        "whatever its heartbeats say.",
-        "DEAD": f"{dead} This stays until you set ALIVE.",
+        "ALIVE": "Heartbeats determine the status again. Without them, the node becomes SUSPECT and then DEAD.",
+        "SUSPECT": "The node keeps its replicas and leaders but receives no new ones. The status stays until you set "
+        "ALIVE, regardless of heartbeats.",
+        "DEAD": f"{dead} The status stays until you set ALIVE.",
     }
 
 

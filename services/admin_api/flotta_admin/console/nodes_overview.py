@@ -20,12 +20,12 @@ from flotta_admin.cluster.counted_map import CountedMap
 DRAIN_STUCK: Final = "drain-stuck"
 DRAINS: Final = ("drain", "decommission")
 DISK: Final = {
-    DISK_FAILING: "damages files",
+    DISK_FAILING: "corrupting files",
     DISK_NEARLY_FULL: "nearly full",
     ROWS_UNREADABLE: "unreadable rows",
     "disk-filling": "filling up",
 }
-CLOCK: Final = {"clock-out-of-bounds": "wrong"}
+CLOCK: Final = {"clock-out-of-bounds": "skewed"}
 SYNCS: Final = {LOG_SYNCS_SLOW: "slow"}
 
 Drain = Literal["", "draining", "stuck", "drained"]

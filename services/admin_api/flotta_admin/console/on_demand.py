@@ -1,4 +1,4 @@
-"""Makes the console when somebody first opens it: its packages take longer to import than the rest of a start may."""
+"""Builds the console on first use, because importing its packages would slow down startup."""
 
 from __future__ import annotations
 

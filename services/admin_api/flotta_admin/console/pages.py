@@ -20,10 +20,10 @@ from flotta_admin.console.words import FILTERS
 from flotta_admin.operations.seals import Seals
 
 STATIC: Final = resources.files("flotta_admin.console") / "static"
-TOLD_S: Final = 60
+NOTICE_S: Final = 60
 SECRET: Final = ("keys.html", "key.html", "edit_key.html")
 """Pages with users' data. Browsers must not keep them, or the next user of the machine could go back to them."""
-TOLD_CHARS_MAX: Final = 700  # of up to four bytes: a browser drops cookies of more than 4,096
+NOTICE_CHARS_MAX: Final = 700  # of up to four bytes: a browser drops cookies of more than 4,096
 
 
 @cache
@@ -47,7 +47,7 @@ class Pages:
         self._templates.globals.update(static=static, release=release())
 
     @property
-    def _told(self) -> str:
+    def _notice_cookie(self) -> str:
         return f"flotta_told_{self._seals.cluster}"
 
     def show(
@@ -55,8 +55,8 @@ class Pages:
     ) -> Response:
         """A page. A browser that has the same page already gets 304. An open page that asks for news leaves the notice
         to the next page, which may be on its way in another tab."""
-        told = None if "hx-request" in request.headers else request.cookies.get(self._told)
-        notice = None if told is None else self._seals.open("notice", told, TOLD_S)
+        told = None if "hx-request" in request.headers else request.cookies.get(self._notice_cookie)
+        notice = None if told is None else self._seals.open("notice", told, NOTICE_S)
         body = self._templates.get_template(template).render(
             viewer=viewer, notice=notice, now_ms=self._clock.wall_ms(), query=f"?{request.url.query}", **content
         )
@@ -67,14 +67,16 @@ class Pages:
         if template in SECRET:
             answer.headers["cache-control"] = "no-store"
         if told is not None:
-            set_cookie(request, answer, self._told, "", 0)
+            set_cookie(request, answer, self._notice_cookie, "", 0)
         return answer
 
     def turn_to(self, request: Request, page: str, told: str = "") -> Response:
         """Send the browser to another page, which first says what was done."""
         answer = RedirectResponse(page, 303)
         if told:
-            set_cookie(request, answer, self._told, self._seals.seal("notice", told[:TOLD_CHARS_MAX]), TOLD_S)
+            set_cookie(
+                request, answer, self._notice_cookie, self._seals.seal("notice", told[:NOTICE_CHARS_MAX]), NOTICE_S
+            )
         return answer
 
     def confirm(

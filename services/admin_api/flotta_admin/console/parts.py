@@ -19,7 +19,7 @@ from flotta_admin.context import Context
 
 
 class SignInNeeded(Exception):
-    """Nobody has signed in, or the token does not count any more. `reason`: why, in a sentence; empty: not yet.
+    """The user is not signed in, or the token is no longer valid. `reason`: why, in a sentence; empty: not yet.
     `status`: 503 if the token cannot be checked now."""
 
     def __init__(self, reason: str = "", status: int = 401) -> None:
@@ -58,14 +58,16 @@ class Parts:
         """The viewer of a page about the cluster."""
         viewer = await self.signed_in(request)
         if not viewer.may_see:
-            raise PermissionDenied(f"{viewer.name} lacks read on the cluster; keys are open to it")
+            raise PermissionDenied(
+                f"{viewer.name} lacks read permission on the cluster; only the Keys page is available"
+            )
         return viewer
 
     async def acts(self, request: Request) -> Viewer:
         """The viewer who changes the cluster."""
         viewer = await self.sees(request)
         if not viewer.may_act:
-            raise PermissionDenied(f"{viewer.name} lacks admin on the cluster; nothing was changed")
+            raise PermissionDenied(f"{viewer.name} lacks admin permission on the cluster; nothing was changed")
         return viewer
 
 
@@ -95,13 +97,13 @@ Acts = Annotated[Viewer, Depends(_acts)]
 
 
 def reason_of(refusal: RefusedCaller) -> str:
-    """Why somebody cannot sign in, in a sentence."""
+    """Why sign-in was refused, in a sentence."""
     return {
-        "invalid_api_key": "This is neither the admin key nor a token that counts. A token may have been revoked.",
-        "too_many_wrong_api_keys": "Too many wrong keys came from this address. Try again in a second.",
-        "credentials_not_known_yet": "This service does not know the credentials yet. Try again in a second.",
-        "token_too_long": "This token is too long for a browser, which keeps at most "
-        f"{TOKEN_CHARS_MAX:,} characters of it. Use another one, or the command line.",
+        "invalid_api_key": "Invalid admin key or token. The token may have been revoked.",
+        "too_many_wrong_api_keys": "Too many failed attempts from this address. Try again in a second.",
+        "credentials_not_known_yet": "This service has not loaded the credentials yet. Try again in a second.",
+        "token_too_long": f"This token is too long for a browser cookie (at most {TOKEN_CHARS_MAX:,} characters). Use "
+        "another token or the command line.",
     }[refusal.error]
 
 

@@ -1,6 +1,6 @@
-"""What the console's plots show, and how figures of several processes become one line. Pure.
+"""What the console's plots show, and how metrics of several processes become one line. Pure.
 
-Processes tell how old their values are, not at what time they measured them. So their clocks do not matter.
+Processes report the age of their values, not timestamps, so their clocks do not matter.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ class PlotKind(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Measured:
-    """The figures of one process. `ages_ms`: those of the values, oldest first."""
+    """The metrics of one process. `ages_ms`: those of the values, oldest first."""
 
     ages_ms: Sequence[int]
     figures: Mapping[str, Sequence[float]]
@@ -66,55 +66,53 @@ class DrawnLine:
 
 
 REQUESTS: Final = PlotKind(
-    "Requests", "/s", 1, (Line("Gets", "gets", 1), Line("Puts", "puts", 2), Line("Others", "others", 3))
+    "Requests", "/s", 1, (Line("Gets", "gets", 1), Line("Puts", "puts", 2), Line("Other", "others", 3))
 )
 LATENCY: Final = PlotKind(
     "Latency",
     "ms",
     1,
     (
-        Line("Gets, median", "get_median_ms", 1),
-        Line("Gets, p99", "get_p99_ms", 1, is_dashed=True),
-        Line("Puts, median", "put_median_ms", 2),
-        Line("Puts, p99", "put_p99_ms", 2, is_dashed=True),
+        Line("Get p50", "get_median_ms", 1),
+        Line("Get p99", "get_p99_ms", 1, is_dashed=True),
+        Line("Put p50", "put_median_ms", 2),
+        Line("Put p99", "put_p99_ms", 2, is_dashed=True),
     ),
-    "at the slowest gateway",
+    "slowest gateway",
 )
 ERRORS: Final = PlotKind(
     "Errors",
     "/s",
     1,
-    (Line("Not served", "failed", 2), Line("Refused", "refused", 3, is_dashed=True)),
-    "refused: wrong, or not allowed",
+    (Line("Failed", "failed", 2), Line("Rejected", "refused", 3, is_dashed=True)),
+    "rejected: invalid or not permitted",
 )
 CPU: Final = PlotKind("CPU", "%", 10, (Line("Process", "cpu", 1),), "of one core")
 MEMORY: Final = PlotKind("Memory", "bytes", 1 << 20, (Line("Process", "memory_bytes", 1),))
-PAUSES: Final = PlotKind(
-    "Longest pause", "ms", 10, (Line("Event loop", "loop_delay_ms", 1),), "in which nothing is done"
-)
+PAUSES: Final = PlotKind("Event loop delay", "ms", 10, (Line("Delay", "loop_delay_ms", 1),), "longest stall")
 DISK: Final = PlotKind(
     "Disk", "bytes", 1 << 20, (Line("Used", "disk_used_bytes", 1), Line("Free", "disk_free_bytes", 2, is_dashed=True))
 )
 SYNCS: Final = PlotKind(
-    "Syncs of the Raft log",
+    "Raft log fsync latency",
     "ms",
     1,
-    (Line("Median", "sync_median_ms", 1), Line("p99", "sync_p99_ms", 2, is_dashed=True)),
+    (Line("p50", "sync_median_ms", 1), Line("p99", "sync_p99_ms", 2, is_dashed=True)),
 )
-LOG: Final = PlotKind("Raft log", "bytes", 1 << 20, (Line("Size", "log_bytes", 1),))
+LOG: Final = PlotKind("Raft log size", "bytes", 1 << 20, (Line("Size", "log_bytes", 1),))
 WORK: Final = PlotKind(
-    "Work",
+    "Throughput",
     "/s",
     1,
-    (Line("Requests", "requests", 1), Line("Log entries applied", "applied", 2), Line("Not served", "failed", 3)),
+    (Line("Requests", "requests", 1), Line("Log entries applied", "applied", 2), Line("Failed", "failed", 3)),
 )
-CLOCK: Final = PlotKind("Clock", "ms", 10, (Line("Ahead", "clock_ahead_ms", 1),), "compared with most other nodes")
+CLOCK: Final = PlotKind("Clock offset", "ms", 10, (Line("Offset", "clock_ahead_ms", 1),), "ahead of most other nodes")
 CHANGES: Final = PlotKind("Changes", "/s", 1, (Line("Log entries applied", "applied", 1),))
-LEADS: Final = PlotKind("Leadership", "", 1, (Line("Leads", "leads", 1),), "1 while it leads")
+LEADS: Final = PlotKind("Leadership", "", 1, (Line("Is leader", "leads", 1),), "1 while leader")
 
 LED: Final = PlotKind("Leadership", "", 1, (Line("Shards led", "led", 1),))
 
-ANSWERS: Final = PlotKind("HTTP requests", "/s", 1, (Line("Answered", "answered", 1), Line("Failed", "failed", 2)))
+ANSWERS: Final = PlotKind("HTTP requests", "/s", 1, (Line("Served", "answered", 1), Line("Failed", "failed", 2)))
 
 OF_CLUSTER: Final = (REQUESTS, LATENCY, ERRORS)
 OF_GATEWAY: Final = (*OF_CLUSTER, CPU, MEMORY, PAUSES)
@@ -124,7 +122,7 @@ OF_ADMIN: Final = (ANSWERS, CPU, MEMORY, PAUSES)
 
 
 class Merged:
-    """The figures of several processes at `times_ms`."""
+    """The metrics of several processes at `times_ms`."""
 
     def __init__(self, processes: Sequence[Measured], now_ms: int) -> None:
         self._processes = [(process.figures, _newest_at(process.ages_ms, now_ms)) for process in processes]

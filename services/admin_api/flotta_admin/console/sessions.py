@@ -1,5 +1,5 @@
-"""Who looks at a page. The browser keeps the key or token that somebody signed in with, sealed, in a cookie that no
-script can read. The token is checked for each request, so a revoked one counts no more."""
+"""Console sessions. The browser keeps the sign-in key or token in an encrypted HttpOnly cookie. The token is checked
+on every request, so revoking it ends the session."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ class Sessions:
         return f"flotta_console_{self._seals.cluster}"
 
     async def find(self, request: Request) -> Viewer | RefusedCaller | None:
-        """None: nobody has signed in. A refusal: the token does not count any more, or cannot be checked now."""
+        """None: not signed in. A refusal: the token is no longer valid, or cannot be checked now."""
         sealed = request.cookies.get(self._cookie)
         text = None if sealed is None else self._seals.open("session", sealed, SIGNED_IN_S)
         if text is None:
@@ -67,7 +67,7 @@ class Sessions:
         return _viewer(await self._callers.holder(f"Bearer {token}"), token)
 
     async def check(self, request: Request, secret: str) -> Viewer | RefusedCaller:
-        """Whether somebody may sign in with this admin key or token."""
+        """Authenticate a sign-in with this admin key or token."""
         address = "" if request.client is None else request.client.host
         return _viewer(await self._callers.sign_in(address, secret), secret)
 

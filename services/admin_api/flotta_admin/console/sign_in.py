@@ -15,8 +15,10 @@ from flotta_admin.console.parts import Parts, form_of, reason_of
 from flotta_admin.console.sessions import TOKEN_CHARS_MAX, Viewer
 from flotta_admin.operations.sign_in_codes import SignInCodes
 
-CODE_ENDED: Final = "This code was used before, or is not valid any more. `flotta console` prints a new address."
-CODE_UNCHECKED: Final = "No coordinator answers, so this code cannot be checked. `flotta console` prints a new address."
+CODE_EXPIRED: Final = "This sign-in link has already been used or has expired. Run `flotta console` for a new one."
+CODE_UNCHECKED: Final = (
+    "No coordinator is responding, so this link cannot be verified. Run `flotta console` for a new one."
+)
 
 
 def router(parts: Parts, codes: SignInCodes) -> APIRouter:
@@ -28,7 +30,7 @@ def router(parts: Parts, codes: SignInCodes) -> APIRouter:
     @routes.get("/sign-in")
     async def ask(request: Request, code: str = "", to: str = ".") -> Response:
         if not code:
-            parts.context.known_map.prepare()  # a large map is read while somebody types the key
+            parts.context.known_map.prepare()  # a large map is read while the user types the key
             return form(request, to)
         try:
             token = await codes.redeem(code)
@@ -38,7 +40,7 @@ def router(parts: Parts, codes: SignInCodes) -> APIRouter:
             # The address may have been opened twice.
             if isinstance(await parts.sessions.find(request), Viewer):
                 return parts.pages.turn_to(request, _own_page(to))
-            return form(request, to, CODE_ENDED, 401)
+            return form(request, to, CODE_EXPIRED, 401)
         if not token:
             return begin(request, Viewer(THE_ADMIN_KEY.name, THE_ADMIN_KEY.cluster), to)
         return begin(request, await parts.sessions.by_token(token), to)
@@ -49,7 +51,7 @@ def router(parts: Parts, codes: SignInCodes) -> APIRouter:
         page = given.get("to", ".")
         secret = given.get("secret", "").strip()
         if not secret:
-            return form(request, page, "Type the admin key, or a token.", 400)
+            return form(request, page, "Enter the admin key or a token.", 400)
         return begin(request, await parts.sessions.check(request, secret), page)
 
     @routes.post("/sign-out")

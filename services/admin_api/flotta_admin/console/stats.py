@@ -1,6 +1,6 @@
-"""Asks processes of the cluster for their figures of the last hour.
+"""Asks processes of the cluster for their metrics of the last hour.
 
-All are asked at once. Whoever does not answer in time is named, and the others' figures are shown.
+All are asked at once. Those that time out are named, and the metrics of the rest are shown.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ ANSWER_S: Final = 2.0
 
 @dataclass(frozen=True, slots=True)
 class FoundFigures:
-    """`missing`: a sentence for each process without figures."""
+    """`missing`: a sentence for each process without metrics."""
 
     plots: Sequence[PlotKind]
     processes: Sequence[Measured]
@@ -36,18 +36,18 @@ class FoundFigures:
 
 
 class FigureReader:
-    """`own`: the figures of this admin service."""
+    """`own`: the metrics of this admin service."""
 
     def __init__(self, coordinators: CoordinatorClient, calls: NodeOrders, own: FigureRecorder | None = None) -> None:
         self._own = own
         self._coordinators = coordinators
         self._calls = calls
-        self._gateways: Sequence[str] = ()  # addresses that the coordinators told last
+        self._gateways: Sequence[str] = ()  # addresses that the coordinators last reported
         self._nodes: Mapping[str, str] = {}
 
     async def read(self, subject: str) -> FoundFigures:
         """`subject`: `CLUSTER`, `ADMIN`, the id of a storage node, or the address of a gateway or a coordinator. Raises
-        NotFound for any other, and Unavailable if no coordinator has ever told what there is."""
+        NotFound for any other, and Unavailable if no coordinator has ever listed the processes."""
         if subject == ADMIN and self._own is not None:
             return FoundFigures(OF_ADMIN, [_measured(self._own.last_hour())], ())
         if subject in self._coordinators.addresses:
@@ -57,7 +57,9 @@ class FigureReader:
                 await self._look_up()
         except (ServiceError, TimeoutError) as error:  # plots help most while no coordinator leads
             if not self._gateways and not self._nodes:
-                raise Unavailable("no coordinator tells which processes there are, so nobody can be asked") from error
+                raise Unavailable(
+                    "metrics are unavailable: no coordinator has listed the cluster's processes"
+                ) from error
         if subject == CLUSTER:
             return await self._ask(OF_CLUSTER, {f"Gateway {address}": address for address in self._gateways})
         if subject in self._nodes:
@@ -69,7 +71,7 @@ class FigureReader:
     async def _look_up(self) -> None:
         listed, nodes = await asyncio.gather(self._coordinators.gateways(), self._coordinators.nodes())
         self._gateways = tuple(dict.fromkeys(one.address for one in listed.gateways))
-        # Others were only registered: whoever did that chose the address, which must not get the internal token.
+        # Others were only registered: the caller chose the address, which must not get the internal token.
         self._nodes = {node.node_id: node.address for node in nodes if node.detail.node_num}
 
     async def _ask(self, plots: Sequence[PlotKind], addresses: Mapping[str, str]) -> FoundFigures:
@@ -85,11 +87,11 @@ class FigureReader:
             async with asyncio.timeout(ANSWER_S), self._calls.connection(address) as connection:
                 return await FiguresStub(connection.grpc).Read(ReadFiguresRequest(), metadata=connection.metadata)
         except TimeoutError:
-            return f"did not answer within {ANSWER_S:.0f} s"
+            return f"did not respond within {ANSWER_S:.0f} s"
         except grpc.aio.AioRpcError as error:
             if error.code() is grpc.StatusCode.UNIMPLEMENTED:
-                return "runs an earlier release, which keeps no figures"
-            return f"did not answer: {error.details() or error.code().name}"
+                return "runs an older release that does not record metrics"
+            return f"did not respond: {error.details() or error.code().name}"
 
 
 def _measured(answer: ReadFiguresResponse) -> Measured:

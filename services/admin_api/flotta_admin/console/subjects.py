@@ -21,7 +21,7 @@ class Place(NamedTuple):
 
 
 def place_of(view: CountedMap, subject: str, kind: str = "") -> Place | None:
-    """None if no page is about the subject, or if nobody knows it any more. Only the kind tells a node from a table
+    """None if no page is about the subject, or if it no longer exists. Only the kind distinguishes a node from a table
     with the same name."""
     if kind in ABOUT_OPERATIONS and subject.isdecimal():
         return Place(f"operation?number={subject}", f"Operation {subject}")

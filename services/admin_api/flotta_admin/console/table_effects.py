@@ -1,4 +1,4 @@
-"""What a change of a table will do, in sentences for the one who is about to order it. Pure."""
+"""What a change of a table will do, for its confirmation page. Pure."""
 
 from __future__ import annotations
 
@@ -15,15 +15,15 @@ def of_shard_count(table: pb.TableRecord, shards: Sequence[pb.ShardRecord], want
     multiple = math.lcm(before, wanted)
     replicas = sum(len(one.replicas) for one in shards)
     per_shard = max((len(one.replicas) for one in shards), default=table.replication_factor)
-    effects = [f"{way_between(before, wanted)}. Reads and writes go on meanwhile."]
+    effects = [f"{way_between(before, wanted)}. Reads and writes continue during the change."]
     if multiple > before:
-        effects.append("The new shards begin on the nodes of the old ones. A split cannot be cancelled.")
+        effects.append("The new shards start on the same nodes as the old ones. A split cannot be cancelled.")
     if multiple > wanted:
         effects.append(
             f"For the merge, the rows of {count(multiple - wanted, 'shard')} are copied into the other {wanted}. "
-            "It can be cancelled until the first of these shards stops taking writes."
+            "It can be cancelled until the first of these shards stops accepting writes."
         )
-    return [*effects, f"The table has {count(replicas, 'replica')} now, and {wanted * per_shard} afterwards."]
+    return [*effects, f"The table has {count(replicas, 'replica')} now and will have {wanted * per_shard}."]
 
 
 def of_replicas(nodes: int, shards: Sequence[pb.ShardRecord], wanted: int) -> list[str]:
@@ -33,29 +33,31 @@ def of_replicas(nodes: int, shards: Sequence[pb.ShardRecord], wanted: int) -> li
     fewer = sum(max(0, len(one.replicas) - wanted) for one in shards)
     effects = []
     if more:
-        effects.append(f"{count(more, 'replica')} will be added, with a copy of the rows of {_its(more)}.")
+        effects.append(f"{count(more, 'replica')} will be added by copying the rows of {_its(more)}.")
     if fewer:
         effects.append(f"{count(fewer, 'replica')} will be removed.")
-    effects.append("Reads and writes go on meanwhile." if effects else "No replica will be added or removed now.")
+    effects.append(
+        "Reads and writes continue during the change." if effects else "No replicas will be added or removed now."
+    )
     if wanted > nodes:
         effects.append(
-            f"Only {count(nodes, 'node')} can hold replicas, so each shard has {reached} until there are more nodes."
+            f"Only {count(nodes, 'node')} can hold replicas, so each shard will have {reached} until you add nodes."
         )
-    return [*effects, _bears(reached)]
+    return [*effects, _fault_tolerance(reached)]
 
 
 def of_drop(shards: Sequence[pb.ShardRecord], rows: int, *, all_counted: bool) -> list[str]:
     """`rows`: how many were counted."""
     if all_counted:
-        lost = "The table has no rows." if not rows else f"All rows of this table will be deleted: {_rows(rows)}."
+        lost = "The table has no rows." if not rows else f"All rows in this table will be deleted: {_rows(rows)}."
     else:
-        lost = f"All rows of this table will be deleted{f': more than {_rows(rows)}' if rows else ''}."
+        lost = f"All rows in this table will be deleted{f': more than {_rows(rows)}' if rows else ''}."
     nodes = len({node_id for one in shards for node_id in one.replicas})
     replicas = sum(len(one.replicas) for one in shards)
     return [
         lost,
         f"It has {count(len(shards), 'shard')} with {count(replicas, 'replica')} on {count(nodes, 'node')}.",
-        *(["Only a backup or an archive can bring them back."] if rows or not all_counted else []),
+        *(["They can be recovered only from a backup or an archive."] if rows or not all_counted else []),
     ]
 
 
@@ -67,12 +69,12 @@ def _its(replicas: int) -> str:
     return "its shard" if replicas == 1 else "their shards"
 
 
-def _bears(replicas: int) -> str:
+def _fault_tolerance(replicas: int) -> str:
     """How many nodes may be away."""
     if replicas == 1:
-        return "With 1 replica, a shard is away with its node, and a lost disk loses its rows."
+        return "With 1 replica, a shard is unavailable while its node is down, and losing the disk loses its data."
     spare = (replicas - 1) // 2
     if not spare:
-        return f"With {replicas} replicas, a shard takes no writes while one of their nodes is away."
-    many = "one of their nodes is" if spare == 1 else f"{spare} of their nodes are"
-    return f"With {replicas} replicas, a shard still takes writes while {many} away."
+        return f"With {replicas} replicas, a shard rejects writes while one of its nodes is down."
+    many = "one of its nodes is" if spare == 1 else f"{spare} of its nodes are"
+    return f"With {replicas} replicas, a shard still accepts writes while {many} down."

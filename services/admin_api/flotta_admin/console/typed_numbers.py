@@ -15,4 +15,4 @@ def whole_number(typed: str, least: int, most: int) -> tuple[int, str]:
     text = _BETWEEN_THOUSANDS.sub("", typed.strip())
     if text.isascii() and text.isdecimal() and len(text) <= DIGITS_MAX and least <= int(text) <= most:
         return int(text), ""
-    return least, f"Type a whole number from {least} to {most}" + (f", not {typed[:32]!r}." if text else ".")
+    return least, f"Enter a whole number from {least} to {most}" + (f", not {typed[:32]!r}." if text else ".")

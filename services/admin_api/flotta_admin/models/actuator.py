@@ -12,7 +12,7 @@ from flotta_admin.models.base import Answer
 class ActuatorHealth(Answer):
     """Whether this service can reach a coordinator leader."""
 
-    status: Literal["UP", "DOWN"] = Field(description="UP if a coordinator leader answers.")
+    status: Literal["UP", "DOWN"] = Field(description="UP if a coordinator leader is reachable.")
 
 
 class AppInfo(Answer):
@@ -35,10 +35,10 @@ class MetricNames(Answer):
 
 
 class Measurement(Answer):
-    """One number of a metric."""
+    """One measurement of a metric."""
 
-    statistic: str = Field(description="Kind of number: VALUE, COUNT or TOTAL.")
-    value: float = Field(description="The number, summed over all tags.")
+    statistic: str = Field(description="The statistic: VALUE, COUNT or TOTAL.")
+    value: float = Field(description="The value, summed over all tags.")
 
 
 class MetricTag(Answer):
@@ -54,5 +54,5 @@ class MetricDetail(Answer):
     name: str = Field(description="The metric's name.")
     description: str = Field(description="What it counts.")
     baseUnit: str | None = Field(description="Its unit, when it has one.")
-    measurements: list[Measurement] = Field(description="Its numbers.")
+    measurements: list[Measurement] = Field(description="Its measurements.")
     availableTags: list[MetricTag] = Field(description="Its labels.")

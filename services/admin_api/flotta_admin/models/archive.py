@@ -15,46 +15,47 @@ class ArchiveGap(Answer):
     until_ms: int | None = Field(
         description="The first time after it; null until a new full backup of the table is complete."
     )
-    why: str = Field(description="Why changes are missing, in a sentence.")
+    why: str = Field(description="Why changes are missing.")
 
 
 class Archive(Answer):
-    """Where the archive is, and to which moments tables can be restored."""
+    """The archive's location and restore window."""
 
-    archive: str = Field(description="The folder on the admin service's machine, or its place in S3.")
+    archive: str = Field(description="The directory on the admin service's host, or the S3 location.")
     from_ms: int | None = Field(
-        description="The earliest moment of all tables, in ms since the epoch; null while no full backup is known."
+        description="The earliest restore point across all tables, in ms since the epoch; null while no full "
+        "backup is known."
     )
-    until_ms: int | None = Field(description="The newest moment; null until this service has stored changes.")
-    lag_ms: int = Field(description="How long ago that was, or the start of this service, in ms.")
+    until_ms: int | None = Field(description="The latest restore point; null until this service has stored changes.")
+    lag_ms: int = Field(description="Time since the latest restore point, or since this service started, in ms.")
     gaps: list[ArchiveGap] = Field(description="Periods that cannot be restored.")
     waiting: list[str] = Field(
-        description="Names of tables that cannot be restored to the newest moment, because their full backup is not "
-        "complete."
+        description="Names of tables that cannot be restored to the latest restore point, because their full backup "
+        "is not complete."
     )
     full_backup_ms: int | None = Field(
         description="Every table has a full backup that began at this time or later; null while one has none."
     )
-    bytes: int = Field(description="Size of all files.")
-    problem: str | None = Field(description="What is wrong with the archive, in a sentence; null: nothing.")
+    bytes: int = Field(description="Total size of all files.")
+    problem: str | None = Field(description="The archive's current problem; null if there is none.")
 
 
 class FullBackupRequested(Answer):
-    """A full backup of all tables begins."""
+    """A full backup of all tables has started."""
 
     requested_ms: int = Field(description="It is complete once full_backup_ms of the archive is at least this.")
 
 
 class ArchivedTable(Answer):
-    """A table as it was at a time."""
+    """A table at a point in time."""
 
     name: str = Field(description="Its name at that time.")
     num_shards: int = Field(description="Its number of shards.")
-    problem: str | None = Field(description="Why it cannot be restored to that time; null: it can.")
+    problem: str | None = Field(description="Why it cannot be restored to that time; null if it can.")
 
 
 class ArchivedTables(Answer):
-    """The tables in an archive at a time."""
+    """The tables in an archive at a point in time."""
 
     time_ms: int = Field(description="The time, in ms since the epoch.")
-    tables: list[ArchivedTable] = Field(description="By name.")
+    tables: list[ArchivedTable] = Field(description="The tables, sorted by name.")

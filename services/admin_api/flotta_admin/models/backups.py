@@ -14,8 +14,8 @@ KEEP_MS_MAX = 36_500 * 86_400_000
 
 
 class BackupRequest(Request):
-    """Orders a backup. One of all tables with `keep_ms` also removes old backups that have only dropped tables, even if
-    they were restored successfully as a trial."""
+    """A backup request. A backup of all tables with `keep_ms` also removes old backups that contain only dropped
+    tables, even if they passed a restore test."""
 
     directory: StrictStr = Field(
         min_length=1,
@@ -25,8 +25,8 @@ class BackupRequest(Request):
     tables: list[StrictStr] | None = Field(
         default=None,
         min_length=1,
-        description="Names of the tables to save; null: all that are not partly restored, but with the format armada "
-        "neither default nor namespaces.",
+        description="Names of the tables to back up. If null, all tables except partly restored ones; the armada "
+        "format also excludes default and namespaces.",
     )
     format: Literal["flotta", "armada"] = Field(
         default="flotta", description="armada: the format of Armada and Regatta, which has no TTLs and no versions."
@@ -35,8 +35,8 @@ class BackupRequest(Request):
         default=None,
         ge=1,
         le=KEEP_MS_MAX,
-        description="Once this backup is complete, remove those beside it that are older, in ms; null: remove none. "
-        "Of each table that this one has, the newest that was restored successfully as a trial stays.",
+        description="Once this backup completes, remove backups in the same folder that are older than this, in ms; "
+        "null removes none. For each table in this backup, the newest backup that passed a restore test is kept.",
     )
     confirm_keep: StrictBool = Field(
         default=False, description="Confirms a keep_ms of less than 3 hours, which otherwise removes nothing."
@@ -44,7 +44,7 @@ class BackupRequest(Request):
 
 
 class RestoreRequest(Request):
-    """Orders a restore, or gives up an unfinished one."""
+    """A request to start a restore, or to abandon an unfinished one."""
 
     directory: StrictStr = Field(
         min_length=1,
@@ -55,12 +55,12 @@ class RestoreRequest(Request):
     until: StrictStr | None = Field(
         default=None,
         max_length=PATH_CHARS_MAX,
-        description="For an archive: restore what changed before this moment, such as 2026-12-24T09:30:00Z; null: the "
-        "newest state.",
+        description="Point-in-time restore from an archive: include changes made before this time, such as "
+        "2026-12-24T09:30:00Z; null for the latest.",
     )
     partial: StrictBool = Field(
         default=False,
-        description="For an archive that lacks something: restore what is there. The outcome lists what is missing.",
+        description="For an incomplete archive: restore what is available. The outcome lists what is missing.",
     )
     tables: list[StrictStr] | None = Field(
         default=None,
@@ -69,20 +69,20 @@ class RestoreRequest(Request):
         "the unfinished ones of an interrupted restore.",
     )
     names: dict[StrictStr, StrictStr] | None = Field(
-        default=None, description="New names of tables, by their names in the backup."
+        default=None, description="New table names, keyed by their names in the backup."
     )
     num_shards: StrictInt | None = Field(
         default=None,
         ge=1,
         le=SHARDS_MAX,
-        description="Number of shards of default, or of the only table that is restored; null: as in the backup, or as "
-        "the interrupted restore has it.",
+        description="Number of shards of default, or of the only table that is restored; if null, as in the backup, "
+        "or in the interrupted restore.",
     )
     replication_factor: StrictInt | None = Field(
         default=None,
         ge=1,
         le=REPLICAS_MAX,
-        description="Replicas of each shard; null: as in the backup, or as the interrupted restore has it.",
+        description="Replicas per shard; if null, as in the backup, or in the interrupted restore.",
     )
     credentials: StrictBool = Field(
         default=False,
@@ -91,52 +91,52 @@ class RestoreRequest(Request):
     )
     credentials_only: StrictBool = Field(
         default=False,
-        description="Restore the credentials and no table, such as after a restore without them. Only directory and "
+        description="Restore only the credentials, for example after a restore without them. Only directory and "
         "until may be sent with it.",
     )
     abandon: StrictBool = Field(
         default=False,
-        description="Give up an unfinished restore from this directory, and drop its tables; default becomes empty "
+        description="Abandon an unfinished restore from this directory, and drop its tables; default becomes empty "
         "instead. Only directory may be sent with it.",
     )
 
 
 class TriedRestore(Answer):
-    """The last trial of a restore, by `flotta check DIRECTORY --restore`."""
+    """The last restore test, run by `flotta check DIRECTORY --restore`."""
 
-    tried_ms: int = Field(description="When it was tried, in ms since the epoch.")
-    problem: str | None = Field(description="Why the backup could not be restored, in a sentence; null: it could be.")
+    tried_ms: int = Field(description="When it was tested, in ms since the epoch.")
+    problem: str | None = Field(description="Why the restore test failed; null if it passed.")
 
 
 class FoundBackup(Answer):
-    """A backup or an archive, by what its manifest says. `flotta check` reads all its files."""
+    """A backup or an archive, as described by its manifest. `flotta check` reads all its files."""
 
     directory: str = Field(description="Its directory, relative to the admin service's backup_dir.")
-    archive: bool = Field(description="Whether it is an archive, which can be restored to any moment.")
-    complete: bool = Field(description="false: it is being written, or its service was killed.")
-    damaged: str | None = Field(description="What is wrong with its manifest, in a sentence; null: nothing.")
+    archive: bool = Field(description="Whether it is an archive, which supports point-in-time restore.")
+    complete: bool = Field(description="False while it is being written, or if the service writing it was killed.")
+    damaged: str | None = Field(description="What is wrong with its manifest; null if nothing is.")
     begun_ms: int | None = Field(
-        description="When it began, in ms since the epoch; of an archive, the end of its oldest full backup; null: "
-        "unknown."
+        description="Start time, in ms since the epoch; for an archive, the end of its oldest full backup; "
+        "null if unknown."
     )
     ended_ms: int | None = Field(
-        description="When it ended, in ms since the epoch; of an archive, its newest moment; null: unknown."
+        description="End time, in ms since the epoch; for an archive, its latest restore point; null if unknown."
     )
     num_tables: int = Field(description="Number of its tables.")
     tables: list[str] = Field(description="Names of its first 20 tables.")
-    keys: int | None = Field(description="Number of its keys; null: unknown.")
-    bytes: int | None = Field(description="Size of its files with keys; null: unknown.")
-    cluster_id: str | None = Field(description="The cluster that it is of; null: unknown, or of Armada.")
-    tried: TriedRestore | None = Field(description="The last trial of a restore; null: none is known.")
+    keys: int | None = Field(description="Number of its keys; null if unknown.")
+    bytes: int | None = Field(description="Size of its data files; null if unknown.")
+    cluster_id: str | None = Field(description="The cluster it was taken from; null if unknown or from Armada.")
+    tried: TriedRestore | None = Field(description="The last restore test; null if none is known.")
 
 
 class FoundBackups(Answer):
-    """The backups in `backup_dir`, and what could be restored today."""
+    """The backups in `backup_dir`, and what can be restored today."""
 
-    directory: str | None = Field(description="The admin service's backup_dir; null: it is not set.")
-    state: Literal["good", "warn", "bad"] = Field(description="bad: some tables could not be restored.")
-    message: str = Field(description="What could be restored, in a sentence.")
-    advice: str | None = Field(description="What to do about it, in sentences; null: nothing.")
-    problem: str | None = Field(description="Why the list may lack backups, in a sentence; null: it is complete.")
-    backups: list[FoundBackup] = Field(description="The newest first.")
-    next: str | None = Field(description="The `after` of the next page; null: there is none.")
+    directory: str | None = Field(description="The admin service's backup_dir; null if not set.")
+    state: Literal["good", "warn", "bad"] = Field(description="bad: some tables cannot be restored.")
+    message: str = Field(description="What can be restored.")
+    advice: str | None = Field(description="The recommended action; null if none is needed.")
+    problem: str | None = Field(description="Why the list may be incomplete; null if it is complete.")
+    backups: list[FoundBackup] = Field(description="The backups, newest first.")
+    next: str | None = Field(description="The `after` value for the next page; null on the last page.")

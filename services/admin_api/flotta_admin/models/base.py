@@ -17,10 +17,10 @@ from pydantic import BaseModel, ConfigDict, Field, StrictInt
 INT32_MAX = 2**31 - 1
 ID_CHARS_MAX = 128
 CountOfShards = Annotated[StrictInt, Field(ge=1, le=INT32_MAX)]
-MapVersionNumber = Annotated[int, Field(description="Version of the map; only grows.")]
-Epoch = Annotated[int, Field(description="Grows when the shard's replicas change, and when it splits or merges.")]
-Replicas = Annotated[list[str], Field(description="Ids of the nodes that hold a replica.")]
-Leader = Annotated[str, Field(description="Id of the last known leader; empty if none is known, or without a quorum.")]
+MapVersionNumber = Annotated[int, Field(description="Version of the map; increases monotonically.")]
+Epoch = Annotated[int, Field(description="Increases when the shard's replicas change, and when it splits or merges.")]
+Replicas = Annotated[list[str], Field(description="IDs of the nodes that hold a replica.")]
+Leader = Annotated[str, Field(description="ID of the last known leader; empty if none is known, or without a quorum.")]
 ConfigState = Annotated[
     Literal["STABLE", "MOVING", "CONFIG_STATE_UNSPECIFIED"],
     Field(

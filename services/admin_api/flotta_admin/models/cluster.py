@@ -12,7 +12,7 @@ from flotta_admin.models.shards import Shard
 
 
 class Partitioning(Answer):
-    """Numbers of the table `default`."""
+    """Shard count and replication factor of the `default` table."""
 
     num_shards: int = Field(description="Number of shards; 0 before shard-init.")
     replication_factor: int = Field(description="Replicas that each shard should have; 0 before shard-init.")
@@ -26,12 +26,12 @@ class PartitioningStrings(Answer):
 
 
 class ShardMapSnapshot(Answer):
-    """All nodes, and the shards of the table `default`, at one version of the shard map."""
+    """All nodes, and the shards of the `default` table, at one version of the shard map."""
 
     map_version: MapVersionNumber
     nodes: dict[str, Node] = Field(description="Nodes by id.")
-    shards: dict[str, Shard] = Field(description="Shards of the table default, by id.")
-    partitioning: Partitioning = Field(description="Shard count and replication factor of the table default.")
+    shards: dict[str, Shard] = Field(description="Shards of the default table, by id.")
+    partitioning: Partitioning = Field(description="Shard count and replication factor of the default table.")
 
 
 class MapVersion(Answer):
@@ -41,54 +41,55 @@ class MapVersion(Answer):
 
 
 class Finding(Answer):
-    """Something that is wrong with the cluster, or worth knowing."""
+    """A cluster problem or warning."""
 
-    kind: str = Field(description="Kind of finding, for programs: quorum-lost, drain-stuck, node-drained, …")
-    subject: str = Field(description="The node, table, shard or operation that it is about; empty: the cluster.")
-    text: str = Field(description="What was found and what to do, in a sentence.")
+    kind: str = Field(description="Machine-readable kind: quorum-lost, drain-stuck, node-drained, …")
+    subject: str = Field(description="The node, table, shard or operation concerned; empty for the whole cluster.")
+    text: str = Field(description="A description and the recommended action.")
     is_problem: bool = Field(description="Whether an operator may have to act.")
 
 
 class Findings(Answer):
-    """What the coordinators know about the state of a cluster. `flotta status` also asks the processes themselves."""
+    """What the coordinators know about the state of a cluster. `flotta status` also queries the processes directly."""
 
     findings: list[Finding] = Field(description="Problems and notes.")
 
 
 class ClusterSummary(Answer):
-    """The cluster at a glance. Its shards are those of the table `default`; the problems and notes are about all
-    tables."""
+    """A cluster summary. Its shards are those of the `default` table; the problems and notes are about all tables."""
 
     map_version: MapVersionNumber
     total_nodes: int = Field(description="Registered nodes.")
     alive_nodes: int = Field(description="Nodes that are ALIVE.")
     suspect_nodes: int = Field(description="Nodes that are SUSPECT.")
     dead_nodes: int = Field(description="Nodes that are DEAD.")
-    total_shards: int = Field(description="Shards of the table default.")
+    total_shards: int = Field(description="Shards of the default table.")
     stable_shards: int = Field(description="Shards of default that are STABLE and have a quorum.")
     moving_shards: int = Field(description="Shards of default that are MOVING.")
     replication_factor: int = Field(description="Replicas that each shard should have; 0 before shard-init.")
-    partitioning_config: PartitioningStrings = Field(description="Numbers of the table default, as strings.")
+    partitioning_config: PartitioningStrings = Field(
+        description="Shard count and replication factor of the default table, as strings."
+    )
     nodes: list[Node] = Field(description="The nodes, by id.")
     shards: list[Shard] = Field(description="The shards of default, by index.")
     problems: list[str] = Field(
         default=[],
         exclude_if=lambda problems: not problems,
-        description="What is wrong with the cluster and what to do, a sentence each; left out if nothing is.",
+        description="Problems and recommended actions; omitted if there are none.",
     )
     notes: list[str] = Field(
         default=[],
         exclude_if=lambda notes: not notes,
-        description="What is worth knowing though nothing is wrong, a sentence each; left out if there is none.",
+        description="Warnings that need no action; omitted if there are none.",
     )
 
 
 class ClusterConfig(Partitioning, MapVersion):
-    """The numbers of the table `default`, and the version of the shard map."""
+    """The shard count and replication factor of the `default` table, and the version of the shard map."""
 
 
 class ConfigRequest(Request):
-    """Changes numbers of the table `default`. A field that is left out stays as it is."""
+    """Changes the shard count or replication factor of the `default` table. A field that is omitted is unchanged."""
 
     num_shards: CountOfShards | None = Field(default=None, description="New number of shards, from 1 to 4096.")
     replication_factor: CountOfShards | None = Field(
@@ -100,14 +101,14 @@ class ConfigRequest(Request):
 
 
 class ShardInitRequest(Request):
-    """Creates the shards, once. Repeating it with the numbers that they have now changes nothing."""
+    """Creates the shards, once. Repeating it with the current values changes nothing."""
 
     num_shards: CountOfShards = Field(default=8, description="How many shards to create.")
     replication_factor: CountOfShards = Field(default=2, description="How many replicas each shard gets.")
 
 
 class ShardInitAnswer(Answer):
-    """The numbers of the created shards."""
+    """The shard count and replication factor of the new shards."""
 
     success: bool = Field(description="Always true; a refusal is an error status.")
     num_shards: int = Field(description="The number in the request.")
@@ -117,14 +118,15 @@ class ShardInitAnswer(Answer):
 class Decision(Answer):
     """A decision of the coordinators, with its reason."""
 
-    number: int = Field(description="Grows by one with every decision.")
+    number: int = Field(description="Increases by one with every decision.")
     time_ms: int = Field(description="Time of the decision, in ms since the epoch.")
     map_version: int = Field(description="Version of the map after the decision.")
     kind: str = Field(description="Kind of decision: node-dead, shard-leader, shard-move, …")
     subject: str = Field(description="The node, shard, table, coordinator, credential or directory that it is about.")
-    reason: str = Field(description="The reason, in one sentence.")
+    reason: str = Field(description="The reason for the decision.")
     by: str = Field(
-        description='Who ordered it: "credential ann" or "the admin key"; empty if nobody did, or if that is unknown.'
+        description='Who requested it: "credential ann" or "the admin key"; empty if it was automatic or the '
+        "author is unknown."
     )
 
 

@@ -8,7 +8,7 @@ from flotta_admin.models.base import Answer
 
 
 class ConsoleCode(Answer):
-    """A code with which one person can sign in to the console, in a browser."""
+    """A one-time console sign-in code."""
 
     code: str = Field(description="The code. Each admin service accepts it once, for a minute.")
-    path: str = Field(description="The page that takes it, relative to this service's address.")
+    path: str = Field(description="The sign-in URL, relative to this service's address.")

@@ -1,4 +1,4 @@
-"""The JSON of orders about coordinators that are lost for good."""
+"""Request and response bodies for recovering from permanently lost coordinators."""
 
 from __future__ import annotations
 
@@ -8,32 +8,33 @@ from flotta_admin.models.base import ID_CHARS_MAX, Answer, Request
 
 
 class RecoverCoordinatorsRequest(Request):
-    """Lets one coordinator go on alone when their quorum is lost for good, or has only an outdated log. Changes that
-    only the others had are lost."""
+    """Makes one coordinator the only member when the quorum is permanently lost or has only an outdated log. Changes
+    that only the others had are lost."""
 
     gone: list[StrictStr] = Field(
         default=[],
         max_length=16,
-        description="Ids of the coordinators that are lost for good. Their data directories must never be used again.",
+        description="IDs of the coordinators that are permanently lost. Their data directories must never "
+        "be used again.",
     )
     dry_run: StrictBool = Field(
-        default=False, description="Change nothing; say what would happen and what may be lost."
+        default=False, description="Change nothing; report what would happen and what may be lost."
     )
     confirm: StrictStr = Field(
         default="",
         max_length=ID_CHARS_MAX,
-        description="Id of the coordinator that goes on, as a dry run names it. Not needed for a dry run.",
+        description="ID of the coordinator that survives, as reported by a dry run. Not needed for a dry run.",
     )
 
 
 class ReplaceCoordinatorRequest(Request):
-    """Removes one coordinator that is lost for good while the others have a quorum."""
+    """Removes one coordinator that is permanently lost while the others have a quorum."""
 
     node_id: StrictStr = Field(
-        min_length=1, max_length=ID_CHARS_MAX, description="The coordinator whose data directory is lost for good."
+        min_length=1, max_length=ID_CHARS_MAX, description="The coordinator whose data directory is permanently lost."
     )
     dry_run: StrictBool = Field(
-        default=False, description="Change nothing; say what would happen, or why it would be refused."
+        default=False, description="Change nothing; report what would happen, or why it would be refused."
     )
 
 
@@ -42,40 +43,40 @@ class CoordinatorHolding(Answer):
 
     node_id: str = Field(description="Its id.")
     state: str = Field(
-        description="ANSWERS, SILENT, or UNREADABLE: something answers at its address, but not as this coordinator in "
-        "this release."
+        description="ANSWERS, SILENT, or UNREADABLE: something responds at its address, but not as this coordinator "
+        "in this release."
     )
     last_term: int = Field(description="Term of the last entry of its log.")
     last_index: int = Field(description="Index of the last entry of its log.")
     applied_index: int = Field(description="Index of the last entry that it has applied.")
     map_version: int = Field(description="Version of its map.")
-    leader_id: str | None = Field(description="Id of the leader that it knows; null if it knows none.")
+    leader_id: str | None = Field(description="ID of the leader that it knows; null if it knows none.")
 
 
 class CoordinatorRecovery(Answer):
-    """The coordinator that goes on alone, or why none can."""
+    """The surviving coordinator, or why none can be chosen."""
 
-    message: str = Field(description="What happens now, in a sentence; empty if the order is refused.")
+    message: str = Field(description="What happens next; empty if the request is rejected.")
     dry_run: bool = Field(description="True if nothing was changed.")
-    refused: str = Field(description="In a dry run: why the order would be refused; empty if it would be carried out.")
-    node_id: str = Field(description="The coordinator that goes on alone; empty if the order is refused.")
+    refused: str = Field(description="In a dry run: why the request would be rejected; empty if it would succeed.")
+    node_id: str = Field(description="The surviving coordinator; empty if the request is rejected.")
     map_version: int = Field(
-        description="Version of its map, after the recovery if there was one; 0 if the order is refused."
+        description="Version of its map, after the recovery if there was one; 0 if the request is rejected."
     )
     seen_map_version: int = Field(
-        description="The newest map version that the coordinators and storage nodes that answer have seen."
+        description="The newest map version seen by any reachable coordinator or storage node."
     )
-    voters: list[str] = Field(description="Ids of the voters before the order, according to the most complete log.")
-    coordinators: list[CoordinatorHolding] = Field(description="All coordinators before the order.")
+    voters: list[str] = Field(description="IDs of the voters before the request, according to the most complete log.")
+    coordinators: list[CoordinatorHolding] = Field(description="All coordinators before the request.")
 
 
 class CoordinatorReplacement(Answer):
     """Whether a lost coordinator is removed, or why it cannot be."""
 
-    message: str = Field(description="What happens now, in a sentence; empty if the order is refused.")
+    message: str = Field(description="What happens next; empty if the request is rejected.")
     dry_run: bool = Field(description="True if nothing was changed.")
-    refused: str = Field(description="In a dry run: why the order would be refused; empty if it would be carried out.")
-    node_id: str = Field(description="The coordinator that the order names.")
-    leader_id: str = Field(description="The leader, which carries out the order; empty if no leader is known.")
-    voters: list[str] = Field(description="Ids of the voters before the order.")
-    coordinators: list[CoordinatorHolding] = Field(description="All coordinators before the order.")
+    refused: str = Field(description="In a dry run: why the request would be rejected; empty if it would succeed.")
+    node_id: str = Field(description="The coordinator named in the request.")
+    leader_id: str = Field(description="The leader, which performs the removal; empty if no leader is known.")
+    voters: list[str] = Field(description="IDs of the voters before the request.")
+    coordinators: list[CoordinatorHolding] = Field(description="All coordinators before the request.")

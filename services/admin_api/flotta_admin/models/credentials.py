@@ -21,23 +21,23 @@ PerSecond = Annotated[StrictInt, Field(ge=0, le=1 << 50)]
 
 
 class Grant(Answer):
-    """A right of a credential."""
+    """One permission of a credential."""
 
     scope: Scope
     table: str = Field(description="The table's name if the scope is `table`, otherwise empty.")
-    right: Right = Field(description="none, read, write or admin; each right includes those before it.")
-    rate: int = Field(description="Requests a second at each gateway; 0: no limit.")
-    bytes: int = Field(description="Bytes of keys and values that it may write a second at each gateway; 0: no limit.")
-    keys: int = Field(description="Keys that it may name or find a second at each gateway; 0: no limit.")
+    right: Right = Field(description="none, read, write or admin; each level includes those before it.")
+    rate: int = Field(description="Requests per second per gateway; 0 for no limit.")
+    bytes: int = Field(description="Bytes of keys and values written per second per gateway; 0 for no limit.")
+    keys: int = Field(description="Keys requested or found per second per gateway; 0 for no limit.")
 
 
 class Credential(Answer):
-    """A credential: the identity of a program or a person."""
+    """A credential: the identity of an application or a person."""
 
     name: str = Field(description="Its name.")
     tokens: int = Field(description="Number of valid tokens; more than one while old ones stay valid.")
     created_ms: int = Field(description="When it was created, in ms since the epoch.")
-    grants: list[Grant] = Field(description="All its rights.")
+    grants: list[Grant] = Field(description="Its permissions.")
 
 
 class CreateCredentialRequest(Request):
@@ -50,26 +50,27 @@ class CreateCredentialRequest(Request):
 
 
 class GrantRequest(Request):
-    """Sets a right, or takes it away."""
+    """Grants or revokes a permission."""
 
     scope: Scope = "table"
     table: StrictStr = Field(default="", description="The table's name; only for the scope `table`.")
     right: Right = Field(
-        description="none takes the right away, on a table also the one that the credential has on all tables."
+        description="none revokes the permission; on a table, it also overrides the credential's permission "
+        "on all tables."
     )
-    rate: PerSecond = Field(default=0, description="Requests a second at each gateway; 0: no limit.")
-    bytes: PerSecond = Field(default=0, description="Bytes written a second at each gateway; 0: no limit.")
-    keys: PerSecond = Field(default=0, description="Keys a second at each gateway; 0: no limit.")
+    rate: PerSecond = Field(default=0, description="Requests per second per gateway; 0 for no limit.")
+    bytes: PerSecond = Field(default=0, description="Bytes written per second per gateway; 0 for no limit.")
+    keys: PerSecond = Field(default=0, description="Keys per second per gateway; 0 for no limit.")
 
     @model_validator(mode="after")
     def _table_is_named(self) -> Self:
         if (self.scope == "table") != bool(self.table):
-            raise ValueError("table: name a table if the scope is 'table', and leave it out for the other scopes")
+            raise ValueError("table: required if the scope is 'table', and not allowed for other scopes")
         return self
 
 
 class RotateRequest(Request):
-    """Asks for a new token."""
+    """A token rotation request."""
 
     keep_ms: Annotated[StrictInt, Field(ge=0, le=KEEP_MS_MAX)] = Field(
         default=0, description="How long the old tokens stay valid at most, in ms, up to 30 days."
@@ -77,15 +78,15 @@ class RotateRequest(Request):
 
 
 class NewToken(Answer):
-    """A new token. It is shown only in this answer."""
+    """A new token. It is returned only in this response."""
 
     name: str = Field(description="The credential's name.")
-    token: str = Field(description="The token that programs send; empty if the order said `signed`.")
-    message: str = Field(description="The outcome, in a sentence.")
+    token: str = Field(description="The token that clients send; empty if the request set `signed`.")
+    message: str = Field(description="The outcome.")
 
 
 class CredentialChanged(Answer):
     """The outcome of a change."""
 
     name: str = Field(description="Its name.")
-    message: str = Field(description="The outcome, in a sentence.")
+    message: str = Field(description="The outcome.")

@@ -11,7 +11,7 @@ from flotta_admin.models.base import Answer
 
 
 class ErrorBody(Answer):
-    """The body of every error but 401 and 403, and the 429 of a rate limit, which is a text."""
+    """The body of every error except 401, 403 and the plain-text 429 of the rate limit."""
 
     error: str = Field(description="Kind of error: INVALID_ARGUMENT, NOT_FOUND, UNAVAILABLE, …")
     message: str = Field(description="One sentence that names the field and the limit.")

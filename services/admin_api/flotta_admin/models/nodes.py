@@ -13,10 +13,10 @@ NodeStatusName = Literal["ALIVE", "SUSPECT", "DEAD", "NODE_STATUS_UNSPECIFIED"]
 
 
 class Notice(Answer):
-    """Something that is wrong with a node. The node itself reports it, or the leading coordinator sees it."""
+    """A warning about a node, raised by the node itself or by the coordinator leader."""
 
-    kind: str = Field(description="Kind of notice, for programs: clock-out-of-bounds, marks-passed, …")
-    text: str = Field(description="What is wrong and what to do, in a sentence.")
+    kind: str = Field(description="Machine-readable kind: clock-out-of-bounds, marks-passed, …")
+    text: str = Field(description="A description and the recommended action.")
 
 
 class Node(Answer):
@@ -28,15 +28,15 @@ class Node(Answer):
     rack: str = Field(description="Rack; always empty, kept for KvDB's clients.")
     status: NodeStatusName = Field(description="ALIVE, SUSPECT or DEAD, from its heartbeats or set by an operator.")
     last_heartbeat_ms: int = Field(
-        description="Time of its last heartbeat, in ms since the epoch; 0: it has never run. If the leading "
-        "coordinator has heard none: the last change of the node's record."
+        description="Time of its last heartbeat, in ms since the epoch; 0 if it has never run. If the coordinator "
+        "leader has not received one, the last change of the node's record."
     )
     capacity_hints: dict[str, str] = Field(description="Free-form hints; empty, kept for KvDB's clients.")
     notices: list[Notice] = Field(
         default=[],
         exclude_if=lambda notices: not notices,
-        description="What is wrong with the node; left out if nothing is. Its own reports are here only while it is "
-        "ALIVE. What the coordinators see, such as copy-refused, is here whatever its status is.",
+        description="Warnings about the node; omitted if there are none. The node's own reports appear only while it "
+        "is ALIVE. Those from the coordinators, such as copy-refused, appear in any status.",
     )
 
 
@@ -46,7 +46,7 @@ class RegisterNodeRequest(Request):
 
     node_id: StrictStr = Field(description="The node's name: letters, digits, '.', '_' or '-'.")
     address: StrictStr = Field(description="host:port of its gRPC port.")
-    zone: StrictStr | None = Field(default="", max_length=ID_CHARS_MAX, description="Failure zone; may be left out.")
+    zone: StrictStr | None = Field(default="", max_length=ID_CHARS_MAX, description="Failure zone; optional.")
     rack: Any = Field(default=None, description="Accepted and ignored.")
     status: Any = Field(default=None, description="Accepted and ignored; heartbeats decide.")
     last_heartbeat_ms: Any = Field(default=None, description="Accepted and ignored.")
@@ -66,6 +66,6 @@ class RegisterNodeRequest(Request):
 class NodeHealth(Answer):
     """The result of a ping."""
 
-    status: Literal["UP", "DOWN"] = Field(description="UP if this node answered.")
-    message: str = Field(description="Its answer, or why it is DOWN.")
+    status: Literal["UP", "DOWN"] = Field(description="UP if this node responded.")
+    message: str = Field(description="Its response, or why it is DOWN.")
     timestamp_ms: int = Field(description="Time of the ping, in ms since the epoch.")

@@ -1,4 +1,4 @@
-"""The JSON of unsafe recovery: a shard that lost its quorum for good goes on from one replica."""
+"""Bodies for unsafe recovery, which restarts a shard from one replica after it has permanently lost its quorum."""
 
 from __future__ import annotations
 
@@ -9,20 +9,21 @@ from flotta_admin.models.operations import Order
 
 
 class RecoverRequest(Request):
-    """Lets a shard that lost its quorum for good go on from one replica. Writes that only the others had are lost."""
+    """Recovers a shard from one replica after it has permanently lost its quorum. Writes that only the others had are
+    lost."""
 
     dry_run: StrictBool = Field(
-        default=False, description="Change nothing; say what would happen and what may be lost."
+        default=False, description="Change nothing; report what would happen and what may be lost."
     )
     confirm: StrictStr = Field(
         default="",
         max_length=ID_CHARS_MAX,
-        description="The shard's id once more: acknowledged writes may be lost. Not needed for a dry run.",
+        description="The shard ID again, to confirm that acknowledged writes may be lost. Not needed for a dry run.",
     )
 
 
 class Survivor(Answer):
-    """A replica that answered."""
+    """A replica that responded."""
 
     node_id: str = Field(description="The node that holds it.")
     last_index: int = Field(description="Index of the last entry of its log.")
@@ -30,10 +31,10 @@ class Survivor(Answer):
 
 
 class Recovery(Order):
-    """The replica from which the shard goes on."""
+    """The replica from which the shard is recovered."""
 
     dry_run: bool = Field(description="True if nothing was changed.")
     shard_id: str = Field(description="The shard.")
-    node_id: str = Field(description="The node whose replica goes on.")
+    node_id: str = Field(description="The node whose replica survives.")
     last_index: int = Field(description="Index of the last entry of that replica's log; later writes are lost.")
-    survivors: list[Survivor] = Field(description="All replicas that answered.")
+    survivors: list[Survivor] = Field(description="All replicas that responded.")

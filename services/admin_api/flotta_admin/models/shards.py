@@ -8,8 +8,8 @@ from flotta_admin.models.base import ID_CHARS_MAX, Answer, ConfigState, Epoch, L
 
 
 class KeyRange(Answer):
-    """An even part of the positive 32-bit numbers, as KvDB shows it for a shard. It does not tell which keys the shard
-    has: that is decided by the key's hash modulo the number of shards."""
+    """An equal slice of the positive 32-bit numbers, as KvDB shows it for a shard. It does not indicate which keys the
+    shard has: that is decided by the key's hash modulo the number of shards."""
 
     start_key: str = Field(description="First number, 4 bytes big-endian, base64.")
     end_key: str = Field(description="Number after the last, 4 bytes big-endian, base64.")
@@ -23,7 +23,7 @@ class Shard(Answer):
     replicas: Replicas
     leader: Leader
     config_state: ConfigState
-    key_range: KeyRange | None = Field(description="For information; null if the coordinator names none.")
+    key_range: KeyRange | None = Field(description="Informational; null if the coordinator provides none.")
 
 
 class Explanation(Answer):
@@ -34,8 +34,8 @@ class Explanation(Answer):
         description="The first that applies: QUORUM_LOST, CREATING, MOVING, DEGRADED (a replica is not ALIVE), TOO_FEW "
         "or TOO_MANY replicas (unless an operator chose the nodes), or HEALTHY."
     )
-    now: list[str] = Field(description="Its state, in sentences.")
-    next: list[str] = Field(description="What the coordinators will do with it and what they wait for, in sentences.")
+    now: list[str] = Field(description="A description of its state.")
+    next: list[str] = Field(description="What the coordinators will do with it and what they are waiting for.")
 
 
 class MoveRequest(Request):

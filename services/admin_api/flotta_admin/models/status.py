@@ -17,9 +17,9 @@ class Process(Answer):
         description="leader, follower or serving; not ready, unreachable or no answer; heard of, if it reports to the "
         "coordinators and was not reached or asked; otherwise the error that it answered with."
     )
-    node_id: str = Field(description="Id of a coordinator that leads; empty for all others.")
+    node_id: str = Field(description="ID of a coordinator that leads; empty for all others.")
     term: int = Field(description="Term of a coordinator; 0 for all others.")
-    release: str = Field(description="The release that it runs; empty or unknown if it did not tell one.")
+    release: str = Field(description="The release that it runs; empty or unknown if it did not report one.")
     why: str = Field(description="The certificate that makes it unreachable; empty if none is known to.")
 
 
@@ -33,26 +33,26 @@ class StatusNode(Answer):
     shards_led: int = Field(description="Number of shards that it leads.")
     replicas: int = Field(description="Number of replicas that it holds.")
     notices: list[Notice] = Field(description="What the node says is wrong with it.")
-    release: str = Field(description="The release that it runs; unknown if it did not tell one.")
+    release: str = Field(description="The release that it runs; unknown if it did not report one.")
 
 
 class Status(Answer):
-    """Whether anything is wrong with the cluster, and what to do: the same words as `flotta status`."""
+    """The cluster's health and recommended actions, as `flotta status` reports them."""
 
-    healthy: bool = Field(description="Whether there is no problem.")
-    problems: list[str] = Field(description="What is wrong and what to do, a sentence each.")
-    remarks: list[str] = Field(description="What is worth knowing though nothing is wrong, a sentence each.")
+    healthy: bool = Field(description="True if there are no problems.")
+    problems: list[str] = Field(description="Problems and recommended actions.")
+    remarks: list[str] = Field(description="Warnings that need no action.")
     findings: list[Finding] = Field(description="Problems and remarks with their kinds and subjects.")
-    cluster_id: str = Field(description="Id of the cluster; empty while no map is known.")
+    cluster_id: str = Field(description="ID of the cluster; empty while no map is known.")
     map_version: MapVersionNumber
     map_told_ms: int = Field(
-        description="When a coordinator last confirmed the map, in ms since the epoch; 0: never. Nodes and numbers are "
-        "of that moment, also while no coordinator leads."
+        description="When a coordinator last confirmed the map, in ms since the epoch; 0: never. Nodes and counts "
+        "are as of that time, even while the coordinators have no leader."
     )
-    map_silence: str = Field(description="Why no coordinator confirms the map now, in a sentence; empty if one does.")
+    map_silence: str = Field(description="Why no coordinator confirms the map now; empty if one does.")
     num_tables: int = Field(description="Number of tables.")
     shards: dict[str, int] = Field(
-        description="Numbers of shards by state: STABLE, MOVING, CREATING, QUORUM_LOST or CONFIG_STATE_UNSPECIFIED."
+        description="Shard counts by state: STABLE, MOVING, CREATING, QUORUM_LOST or CONFIG_STATE_UNSPECIFIED."
     )
     shards_without_leader: int = Field(description="Number of shards that have a quorum and no leader.")
     coordinators: list[Process] = Field(description="The coordinators in this service's settings.")

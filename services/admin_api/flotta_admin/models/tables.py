@@ -15,16 +15,16 @@ class Table(Answer):
     table_id: str = Field(
         description="The table's id, never used again. The names of its shards begin with it, except in `default`."
     )
-    num_shards: int = Field(description="Number of shards, without those that come or go.")
+    num_shards: int = Field(description="Number of shards, excluding those being created or removed.")
     replication_factor: int = Field(
         description="Replicas that each shard should have, unless an operator chose its nodes."
     )
     read_only: bool = Field(description="Whether it is set to refuse writes.")
     value_bytes_max: int = Field(
-        description="Largest value that it accepts, in bytes, if the storage nodes accept as much; 0: their limit."
+        description="Maximum value size in bytes, capped by the storage nodes' limit; 0 uses their limit."
     )
     tags: bool = Field(description="Whether the part of a key between { and }, if it has one, decides its shard.")
-    mirror: bool = Field(description="Whether it follows a table of another cluster, which alone takes writes.")
+    mirror: bool = Field(description="Whether it follows a table in another cluster; only that table accepts writes.")
 
 
 class TableShard(Answer):
@@ -52,7 +52,7 @@ class CreateTableRequest(Request):
     num_shards: CountOfShards = Field(default=1, description="Number of shards, from 1 to 4096.")
     replication_factor: CountOfShards | None = Field(
         default=None,
-        description="Replicas of each shard, from 1 to 16; null: the coordinators' table_replicas, by default 3.",
+        description="Replicas per shard, from 1 to 16; null: the coordinators' table_replicas, by default 3.",
     )
     tags: StrictBool = Field(
         default=False, description="Let the part of a key between { and }, if it has one, decide its shard."
@@ -60,23 +60,23 @@ class CreateTableRequest(Request):
 
 
 class TableOptionsRequest(Request):
-    """Changes options of a table. An option that is left out stays as it is."""
+    """Changes options of a table. An option that is omitted is unchanged."""
 
     read_only: StrictBool | None = Field(default=None, description="Refuse writes. Rows still expire.")
     value_bytes_max: StrictInt | None = Field(
         default=None,
         ge=0,
         le=VALUE_BYTES_MAX,
-        description="Largest value that it accepts, in bytes, up to 16777216, if the storage nodes accept as much; "
-        "0: their limit.",
+        description="Maximum value size in bytes, up to 16777216 and capped by the storage nodes' limit; 0 uses "
+        "their limit.",
     )
 
 
 class DroppedTable(Answer):
     """A table that was dropped."""
 
-    name: str = Field(description="Its name, which another table can have now.")
-    table_id: str = Field(description="Its id, which is never used again.")
+    name: str = Field(description="Its name, which can now be reused.")
+    table_id: str = Field(description="Its id, which is never reused.")
     map_version: int = Field(description="Version of the map after the drop.")
 
 

@@ -1,10 +1,10 @@
-"""Compactions: sends the order to the storage nodes and follows it as an operation.
+"""Compactions: sends the request to the storage nodes and follows it as an operation.
 
-The nodes queue the work and are then asked how many replicas are left. A DEAD node gets the order only if the request
-names it. One operation runs at a time, and an order that the same admin service gets meanwhile joins it. If the
-operation is cancelled, the nodes are told to drop what they have not begun. The operation fails if a node cannot
+The nodes queue the work and are then asked how many replicas are left. A DEAD node is included only if the request
+names it. One operation runs at a time, and a request that the same admin service gets meanwhile joins it. If the
+operation is cancelled, the nodes are asked to drop what they have not begun. The operation fails if a node cannot
 compact a replica or restarts before it has finished. It also fails if some node is silent at each of `SILENCES_MAX`
-questions in a row, or if this service stops; then the nodes go on.
+questions in a row, or if this service stops; then the nodes continue.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from flotta_admin.operations.operation import OperationEnded, RunningOperation, 
 
 LOOK_EVERY_S: Final = 1.0
 SILENCES_MAX: Final = 60  # questions in a row to which some node gave no answer
-STOPPED: Final = "the admin service that followed it was stopped; the nodes continue the work"
+STOPPED: Final = "the admin service that tracked it was stopped; the nodes continue the work"
 
 
 class _Target(NamedTuple):
@@ -66,10 +66,10 @@ class Compactions:
         self._log = get_logger("admin.compactions")
 
     async def order(self, shard_ids: Collection[str], node_ids: Collection[str]) -> tuple[int, int]:
-        """The number of replicas to compact, and the operation's number; two zeros if there is nothing to compact. If
-        a compaction is running already, the number is that of its operation. That follows these replicas, too, unless
+        """The number of replicas to compact, and the operation's number; two zeros if there is nothing to compact. If a
+        compaction is running already, the number is that of its operation. That follows these replicas, too, unless
         another admin service runs it; the nodes compact them in either case. Unavailable if a node did not accept the
-        order; others may have, and repeating it does no harm. PreconditionFailed if no operation can begin; then the
+        request; others may have, and repeating it does no harm. PreconditionFailed if no operation can begin; then the
         nodes drop what they have not begun."""
         state = await self._coordinators.state(all_tables=True)
         asked, shards = _nodes(state, shard_ids, node_ids), tuple(sorted(shard_ids))
@@ -77,8 +77,7 @@ class Compactions:
         answers, failed = await self._ask(targets, storage_pb2.CompactRequest.ORDER)
         if failed:
             raise Unavailable(
-                f"{len(failed)} of {len(asked)} nodes did not accept the order; repeat it later: "
-                f"{'; '.join(failed[:3])}"
+                f"{len(failed)} of {len(asked)} nodes did not accept the request; retry later: {'; '.join(failed[:3])}"
             )
         counts = sum(answer.replicas for answer in answers.values())
         if not counts:
@@ -91,7 +90,7 @@ class Compactions:
             raise
 
     async def _operation(self, steps: int, targets: Mapping[str, _Target], runs: Mapping[str, int]) -> int:
-        """The number of the operation that follows this order: the one that is running, or a new one."""
+        """The number of the operation that follows this request: the one that is running, or a new one."""
         request = pb.BeginCompactionRequest(steps=steps)
         while True:
             async with self._begins:
@@ -128,7 +127,7 @@ class Compactions:
         operation.steps = steps
         try:
             why = await operation.while_wanted(self._until_done(operation, followed))
-            await operation.end(why or f"{operation.steps} replicas are compacted", failed=bool(why))
+            await operation.end(why or f"{operation.steps} replicas compacted", failed=bool(why))
         except OperationEnded:
             found = await self._coordinators.operations(pb.ListJobsRequest(number=number))
             if [one.status for one in found.jobs] == ["CANCELLED"]:
@@ -137,7 +136,7 @@ class Compactions:
             await operation.fail(STOPPED)
             raise
         except ServiceError as error:
-            self._log.info("stopped following a compaction", operation=number, reason=error.message)
+            self._log.info("stopped tracking a compaction", operation=number, reason=error.message)
         finally:
             followed.is_over = True
 
@@ -149,7 +148,7 @@ class Compactions:
             orders = followed.orders
             answers, silent = await self._ask(dict(followed.targets), storage_pb2.CompactRequest.ASK)
             if followed.orders != orders:
-                continue  # the answers may be older than the order that has joined
+                continue  # the answers may be older than the request that has joined
             silences = silences + 1 if silent else 0
             for node_id, answer in answers.items():
                 if answer.failure:
@@ -167,7 +166,7 @@ class Compactions:
                     return "; ".join(f"{node_id}: {why}" for node_id, why in failures.items())
             if silences >= SILENCES_MAX:
                 followed.is_over = True
-                return f"some node gave no answer {SILENCES_MAX} times in a row: {'; '.join(silent[:3])}"
+                return f"a node failed to respond {SILENCES_MAX} times in a row: {'; '.join(silent[:3])}"
             await asyncio.sleep(LOOK_EVERY_S)
 
     async def _ask(

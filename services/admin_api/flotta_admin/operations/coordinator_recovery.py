@@ -1,10 +1,10 @@
-"""Orders about coordinators that are lost for good. If their quorum is lost, the most complete one goes on alone;
+"""Recovery from permanently lost coordinators. If their quorum is lost, the most complete one continues alone;
 otherwise the leader removes the lost one.
 
-Before a recovery, storage nodes that answer tell the newest version of the map that they have seen. Changes up to there
-that the surviving coordinator lacks are lost, and the answer says how many there are at most. More may be lost than it
-says. It does not count newer changes of the map, which nobody who answers has seen. Nor does it count changes outside
-of the map, such as those of credentials: one that was revoked may be valid again.
+Before a recovery, storage nodes that answer report the newest version of the map that they have seen. Changes up to
+there that the surviving coordinator lacks are lost, and the answer says how many there are at most. More may be lost
+than it says. It does not count newer changes of the map, which no responding process has seen. Nor does it count
+changes outside of the map, such as those of credentials: one that was revoked may be valid again.
 """
 
 from __future__ import annotations
@@ -38,8 +38,8 @@ from flotta_admin.operations.surviving_coordinator import (
 ASK_TIMEOUT_S = 2.0
 ORDER_TIMEOUT_S = 15.0
 NOBODY_LEADS = (
-    "no coordinator that answers knows a leader: wait some seconds. If they have lost their quorum for good, "
-    "let one go on alone with POST /admin/coordinators/recover"
+    "no reachable coordinator knows a leader: wait a few seconds. If the quorum is permanently lost, recover from "
+    "one coordinator with POST /admin/coordinators/recover"
 )
 NOBODY_THERE = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED)
 
@@ -54,9 +54,10 @@ class CoordinatorOrders:
         self._orders = orders
 
     async def recover(self, gone: Collection[str], confirm: str, *, dry_run: bool) -> CoordinatorRecovery:
-        """Let the most complete coordinator go on alone. InvalidArgument unless `confirm` is its name. A dry run
-        ignores `confirm`, and only says whether the order is possible. PreconditionFailed for any other refusal without
-        a dry run, and always if no coordinator answers. After a Timeout the coordinator may go on alone already."""
+        """Make the most complete coordinator the only member. InvalidArgument unless `confirm` is its name. A dry run
+        ignores `confirm`, and only says whether the request is possible. PreconditionFailed for any other refusal
+        without a dry run, and always if no coordinator answers. After a Timeout the recovery may already have
+        happened."""
         surveys, peers, states = await self._survey_all()
         seen = await self._seen_map_version(surveys)
         node_id, message, refused, map_version = "", "", "", 0
@@ -77,15 +78,15 @@ class CoordinatorOrders:
             if not dry_run:
                 if confirm != name:
                     raise InvalidArgument(
-                        f"confirm: it must be {name}, the coordinator that would go on alone; changes that only "
-                        "the others had are lost"
+                        f"confirm: must be {name}, the coordinator that would continue alone; changes that only the "
+                        "others had are lost"
                     )
                 request.dry_run = False
                 reply = await self._order(address, "Seize", request)
             node_id, message, map_version = name, reply.message, reply.map_version
             if seen > best.map_version:
                 lacking = seen - best.map_version
-                message += f"; it lacks up to {lacking} changes of the map that storage nodes have seen"
+                message += f"; it lacks up to {lacking} map changes that storage nodes have seen"
         except PreconditionFailed as error:
             if not dry_run:
                 raise
@@ -146,11 +147,10 @@ class CoordinatorOrders:
         surveys = _surveys(asked)
         if not surveys and UNREADABLE in asked.values():
             raise PreconditionFailed(
-                "no coordinator answers with the TLS settings and the internal token of the admin service: see "
-                "`flotta status`"
+                "no coordinator responds with the admin service's TLS settings and internal token: see `flotta status`"
             )
         if not surveys:
-            raise PreconditionFailed("no coordinator answers: start at least one that has its data directory")
+            raise PreconditionFailed("no coordinator is responding: start at least one that has its data directory")
         return surveys, peers, {name: _state(name, surveys, asked.get(address)) for name, address in peers.items()}
 
     async def _survey(self, addresses: Collection[str]) -> dict[str, pb.RosterSurvey | str]:

@@ -39,7 +39,7 @@ class KnownCredentials:
         return [_shown(one, self.tables) for one in wanted[:limit]], following
 
     def token_ends(self, name: str) -> list[int]:
-        """For each token of a credential, how long it still counts in ms; 0: for good."""
+        """The remaining validity of each of a credential's tokens, in ms; 0 means no expiry."""
         return [token.left_ms for one in self.state.credentials if one.name == name for token in one.tokens]
 
 

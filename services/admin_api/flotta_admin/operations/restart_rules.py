@@ -76,7 +76,7 @@ def of_node(
     verdict.reasons += [f"{name_some(shards)}: {why}" for why, shards in sentences.items()]
     if alone:
         verdict.remarks.append(
-            f"{name_some(alone)}: with fewer than three replicas, writes and STRONG reads wait while {node_id} is away"
+            f"{name_some(alone)}: with fewer than three replicas, writes and STRONG reads wait while {node_id} is down"
         )
     upsetting = (one for one in operations if one.status == "RUNNING" and one.kind in UPSETTING)
     verdict.reasons += [f"operation {one.number} is running: {one.text}" for one in upsetting]
@@ -105,12 +105,14 @@ def of_coordinator(surveys: Mapping[str, RosterSurvey], node_id: str) -> Verdict
     verdict = Verdict()
     if len(others) < 2:
         verdict.remarks.append(
-            f"while {node_id} is away, clients are served, but no shard is repaired and no table is created or changed"
+            f"while {node_id} is down, clients are served, but no shard is repaired and no table is created or changed"
         )
-        verdict.reasons += [f"{name} does not answer, or has not caught up" for name in others if name not in there]
+        verdict.reasons += [f"{name} is not responding or has not caught up" for name in others if name not in there]
     elif sum(name in there for name in others) <= len(voters) // 2:
         missing = [name for name in others if name not in there]
-        verdict.reasons.append(f"{name_some(missing)}: no answer, or not caught up, so the others would have no quorum")
+        verdict.reasons.append(
+            f"{name_some(missing)}: not responding or not caught up, so the others would have no quorum"
+        )
     return verdict
 
 
@@ -118,7 +120,7 @@ def of_gateway(addresses: Collection[str], address: str) -> Verdict:
     """The verdict for a gateway: it can always be restarted. If it is the only one, there is a remark."""
     if set(addresses) - {address}:
         return Verdict()
-    return Verdict(remarks=["it is the only gateway, so no client is served while it is away"])
+    return Verdict(remarks=["it is the only gateway, so no client is served while it is down"])
 
 
 def _nodes(replicas: Iterable[pb.ReplicaRef]) -> list[str]:

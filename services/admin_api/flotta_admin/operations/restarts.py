@@ -57,7 +57,7 @@ async def _behind(
         return {"": f"it is {coordinator_pb2.NodeStatus.Name(node.status)}"}
     answer = await orders.caught_up(node.address, shard_ids)
     if isinstance(answer, str):
-        return {"": f"it does not answer: {answer}"}
+        return {"": f"it is not responding: {answer}"}
     if answer is not None:
         return {one.shard_id: f"{node_id} is catching up: {one.reason}" for one in answer.behind}
     found = await asyncio.gather(*(_lags(orders, state, node_id, shard_id) for shard_id in shard_ids))
@@ -74,9 +74,9 @@ async def _lags(orders: NodeOrders, state: coordinator_pb2.ClusterState, node_id
         orders.survey(leader.address, shard_id), orders.survey(state.nodes[node_id].address, shard_id)
     )
     if first is None or own is None:
-        return f"{node_id} or its leader does not answer"
+        return f"{node_id} or its leader is not responding"
     lag = first.last_index - own.applied_index
-    return f"{node_id} is catching up: it lacks {lag:,} entries" if lag > LAG_MAX or not own.applied_index else ""
+    return f"{node_id} is catching up: it is {lag:,} entries behind" if lag > LAG_MAX or not own.applied_index else ""
 
 
 def _answer(name: str, kind: str, verdict: rules.Verdict) -> MayRestart:

@@ -26,7 +26,7 @@ class Seals:
     def use_keys(self, api_keys: Iterable[str]) -> None:
         """Texts that were sealed under another set of keys become invalid, so no session outlives its key."""
         keys = "\n".join(sorted(api_keys)).encode()
-        # An API key can be short. Whoever has a sealed text could then find it by trying, but for the second secret.
+        # An API key can be short. Without the second secret, it could be brute-forced from a sealed text.
         self._secret = hmac.digest(self._internal_token.encode(), b"flotta console\0" + keys, "sha256")
         self._fernet = Fernet(urlsafe_b64encode(self._secret))
         self.cluster = hmac.digest(self._secret, b"name", "sha256").hex()[:8]
@@ -38,7 +38,7 @@ class Seals:
         return self._fernet.encrypt_at_time(f"{use}\0{text}".encode(), self._now_s()).decode()
 
     def open(self, use: Use, sealed: str, valid_s: int) -> str | None:
-        """The text; None if it was sealed more than `valid_s` ago, for another use, or by nobody of this cluster."""
+        """The text; None if it was sealed more than `valid_s` ago, for another use, or not by this cluster."""
         try:
             content = self._fernet.decrypt_at_time(sealed, valid_s, self._now_s()).decode()
         except (InvalidToken, ValueError):  # ValueError: letters that are not ASCII

@@ -1,4 +1,4 @@
-"""Lets a shard that lost its quorum for good go on from its best surviving replica.
+"""Recovers a shard that has permanently lost its quorum from its best surviving replica.
 
 Every node that is not DEAD is asked for a replica, and so are DEAD members of the shard: a node that answers is not
 lost, even if it has other TLS settings or another internal token.

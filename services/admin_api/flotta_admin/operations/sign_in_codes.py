@@ -47,7 +47,7 @@ class SignInCodes:
             async with asyncio.timeout(ISSUE_TIMEOUT_S):
                 await self._coordinators.add_console_code(code_id)
         except (ServiceError, TimeoutError) as error:
-            reason = str(error) or "no coordinator answered in time"
+            reason = str(error) or "no coordinator responded in time"
             self._log.info("a sign-in code works at this admin service only", reason=reason)
             return self.issue_locally(token)
         return self._code(code_id, token)

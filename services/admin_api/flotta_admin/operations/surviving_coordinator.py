@@ -1,7 +1,7 @@
-"""Chooses the coordinator that should go on alone when their quorum is lost, or has only an outdated log. Pure.
+"""Chooses the coordinator that should continue alone when their quorum is lost, or has only an outdated log. Pure.
 
 The most complete log wins: first the one of the latest recovery, then as in a Raft election. The chosen coordinator
-asks the others itself. It refuses the order if a quorum answers whose log is not outdated, or if a silent one is not
+asks the others itself. It refuses the request if a quorum answers whose log is not outdated, or if a silent one is not
 named as `gone`.
 """
 
@@ -33,19 +33,20 @@ def known_leader(surveys: Iterable[RosterSurvey]) -> str:
 def choose_coordinator(
     surveys: Mapping[str, RosterSurvey], states: Mapping[str, str], gone: Collection[str]
 ) -> RosterSurvey:
-    """The survey of the coordinator with the most complete log. PreconditionFailed if none may go on alone. `states`:
-    whether each configured coordinator answers. `gone`: those that the operator gives up, which must be silent."""
+    """The survey of the coordinator with the most complete log. PreconditionFailed if none may continue alone.
+    `states`: whether each configured coordinator answers. `gone`: those that the operator gives up, which must be
+    silent."""
     for name in sorted(gone):
         if name not in states:
             raise PreconditionFailed(f"gone: there is no coordinator {name}; choose from {', '.join(sorted(states))}")
         if states[name] != SILENT:
-            raise PreconditionFailed(f"gone: {name} is not lost, it answers")
+            raise PreconditionFailed(f"gone: {name} is not lost, it is responding")
     for name, survey in sorted(surveys.items()):
         if survey.leader_id:
-            text = f"the coordinators have a quorum: {name} is in touch with {survey.leader_id}, which leads"
+            text = f"the coordinators have a quorum: {name} is connected to the leader, {survey.leader_id}"
             raise PreconditionFailed(text)
     able = [survey for _, survey in sorted(surveys.items()) if survey.replica and survey.last_index]
     if not able:
-        text = "no coordinator that answers has the cluster's data: start one that has, or restore a backup"
+        text = "no reachable coordinator has the cluster's data: start one that does, or restore a backup"
         raise PreconditionFailed(text)
     return max(able, key=completeness)

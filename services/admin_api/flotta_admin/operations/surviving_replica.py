@@ -1,4 +1,4 @@
-"""Chooses the replica from which a shard without a quorum goes on. Pure.
+"""Chooses the replica from which a shard without a quorum is recovered. Pure.
 
 A recovery is refused here if a node answers that is DEAD for the coordinators, since it still runs, or if the usable
 replicas that answer may have a quorum. The coordinators refuse it if silent nodes could bring a quorum back, but only
@@ -33,7 +33,7 @@ class SurvivingReplica:
 
 @dataclass(frozen=True, slots=True)
 class ReplicaChoice:
-    """The replica that goes on, the greatest term that a survivor has seen, and the greatest epoch of a usable one."""
+    """The replica to recover from, the highest term that a survivor has seen, and the highest epoch of a usable one."""
 
     best: SurvivingReplica
     seen_term: int
@@ -41,11 +41,11 @@ class ReplicaChoice:
 
 
 def choose_replica(shard_id: str, survivors: Sequence[SurvivingReplica], dead: Collection[str]) -> ReplicaChoice | str:
-    """The choice, or a sentence why no replica can go on. `dead`: nodes that are DEAD for the coordinators."""
+    """The choice, or a sentence why no replica can be used. `dead`: nodes that are DEAD for the coordinators."""
     undead = sorted(one.node_id for one in survivors if one.node_id in dead)
     if undead:
         return (
-            f"{', '.join(undead)} answers, but its heartbeats do not reach the coordinators: repair that "
+            f"{', '.join(undead)} is responding, but its heartbeats do not reach the coordinators: repair that "
             "connection instead"
         )
     led = next((one for one in survivors if one.survey.leader_replica and not one.given_up), None)
@@ -53,13 +53,11 @@ def choose_replica(shard_id: str, survivors: Sequence[SurvivingReplica], dead: C
         return f"{shard_id} has a leader: its replica on {led.node_id} is connected to it"
     usable = [one for one in survivors if one.survey.epoch and one.survey.last_index and not one.behind]
     if not usable:
-        return (
-            f"no node that answers has a usable replica of {shard_id}: start a node that has one, or restore a backup"
-        )
+        return f"no reachable node has a usable replica of {shard_id}: start a node that has one, or restore a backup"
     answering = {one.survey.replica_id for one in usable}
     for survey in (one.survey for one in usable if not one.given_up):
         if _has_quorum(survey.voters, answering) and _has_quorum(survey.outgoing or survey.voters, answering):
-            return f"the replicas of {shard_id} that answer are a quorum: wait until they elect a leader"
+            return f"the reachable replicas of {shard_id} form a quorum: wait until they elect a leader"
     best = max(sorted(usable, key=lambda one: one.node_id), key=lambda one: one.rank)
     return ReplicaChoice(best, max(one.survey.term for one in survivors), max(one.survey.epoch for one in usable))
 

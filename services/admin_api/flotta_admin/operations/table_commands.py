@@ -44,7 +44,7 @@ async def drop_table(coordinators: CoordinatorClient, name: str, table_id: str =
     if found is None:
         raise NotFound(f"Table not found: {name}")
     if table_id not in ("", found.table_id):
-        raise PreconditionFailed(f"table: {name} was dropped meanwhile, and another table has its name now")
+        raise PreconditionFailed(f"table: {name} was dropped in the meantime, and another table now has its name")
     dropped = await coordinators.drop_table(found.table_id)
     return DroppedTable(name=name, table_id=dropped.table_id, map_version=dropped.map_version)
 
@@ -55,7 +55,7 @@ async def set_shard_count(coordinators: CoordinatorClient, name: str, num_shards
 
 
 async def set_replication_factor(coordinators: CoordinatorClient, name: str, replicas: int) -> Order:
-    if name == DEFAULT_TABLE:  # an order that coordinators of all releases know
+    if name == DEFAULT_TABLE:  # a request that coordinators of all releases know
         order = operator_pb2.SetReplicationFactorRequest(replication_factor=replicas)
         return convert.order(await coordinators.order("SetReplicationFactor", order))
     request = operator_pb2.SetTableReplicationFactorRequest(table=name, replication_factor=replicas)

@@ -9,9 +9,9 @@ from pydantic import BaseModel
 
 from flotta_admin.models.errors import ErrorBody, GuardBody
 
-NodeIdPath = Annotated[str, Path(description="The node's id.")]
+NodeIdPath = Annotated[str, Path(description="The node ID.")]
 ShardIdPath = Annotated[
-    str, Path(description="The shard's id: shard-<index> for the table default, otherwise as the table lists it.")
+    str, Path(description="The shard ID: shard-<index> in the default table, otherwise as listed by its table.")
 ]
 TablePath = Annotated[str, Path(min_length=1, max_length=255, description="The table's name, percent-encoded.")]
 
@@ -30,22 +30,26 @@ def error_response(description: str, body: type[BaseModel] = ErrorBody) -> dict[
     return {"description": description, "content": {"application/json": {"schema": schema}}}
 
 
-_TOO_MANY = error_response("The caller's address sent too many wrong keys, or (as text) too many requests.")
+_TOO_MANY = error_response(
+    "Too many failed authentication attempts from this address, or (plain text) rate limit exceeded."
+)
 _TOO_MANY["content"]["text/plain"] = {}
 GUARDED: Responses = {
-    401: error_response("The admin key, or the token, is missing or wrong.", GuardBody),
-    403: error_response("The caller's address is not on the allowlist, or its credential lacks the right.", GuardBody),
+    401: error_response("The admin key or token is missing or invalid.", GuardBody),
+    403: error_response("The caller's address is not on the allowlist, or its credential lacks permission.", GuardBody),
     429: _TOO_MANY,
     503: error_response("This service has not received the credentials yet."),
 }
 COORDINATOR: Responses = {
-    502: error_response("The coordinators refuse this service's internal token."),
-    503: error_response("No coordinator leads, or a node did not answer. Repeat the request: a part may be done."),
-    504: error_response("No answer in time; the change may have happened."),
+    502: error_response("The coordinators rejected this service's internal token."),
+    503: error_response(
+        "The coordinators have no leader, or a node did not respond. The request may be partly applied; retry it."
+    ),
+    504: error_response("Timed out; the change may have been applied."),
 }
-BAD_REQUEST: Responses = {400: error_response("The request is wrong; the message names the field.")}
-UNKNOWN: Responses = {404: error_response("There is no such node, shard or table.")}
+BAD_REQUEST: Responses = {400: error_response("Invalid request; the message names the field.")}
+UNKNOWN: Responses = {404: error_response("Node, shard or table not found.")}
 CONFLICT: Responses = {
-    409: error_response("The request contradicts what exists; nothing was changed."),
-    412: error_response("The cluster is not in the state that this needs; nothing was changed."),
+    409: error_response("The request conflicts with the current state; nothing was changed."),
+    412: error_response("The cluster is not in the required state; nothing was changed."),
 }

@@ -15,7 +15,7 @@ from flotta_admin.api.routes import UNKNOWN, Responses
 from flotta_admin.context import Context
 from flotta_admin.models import actuator as models
 
-_NOT_READY: Responses = {503: {"description": "No coordinator leader answers."}}
+_NOT_READY: Responses = {503: {"description": "No coordinator leader is reachable."}}
 
 
 def router(context: Context) -> APIRouter:
@@ -23,23 +23,23 @@ def router(context: Context) -> APIRouter:
 
     @routes.get("/admin/actuator/health", tags=["actuator"], responses=_NOT_READY, response_model=models.ActuatorHealth)
     async def health() -> Response:
-        """UP while a coordinator leader answers."""
+        """Health check: UP while a coordinator leader is reachable."""
         ready, _ = context.readiness()
         return PrettyJson({"status": "UP" if ready else "DOWN"}, status_code=200 if ready else 503)
 
     @routes.get("/admin/actuator/info", tags=["actuator"])
     async def info() -> models.ActuatorInfo:
-        """Name and version."""
+        """Get the service name and version."""
         return models.ActuatorInfo(app=models.AppInfo(name="flotta-admin", version=release()))
 
     @routes.get("/admin/actuator/metrics", tags=["actuator"])
     async def metric_names() -> models.MetricNames:
-        """The names of this service's metrics."""
+        """List this service's metric names."""
         return models.MetricNames(names=sorted(found.name for found in context.metrics.registry.collect()))
 
     @routes.get("/admin/actuator/metrics/{name}", tags=["actuator"], responses=UNKNOWN)
-    async def metric(name: Annotated[str, Path(description="One of the names.")]) -> models.MetricDetail:
-        """One metric, summed over its labels."""
+    async def metric(name: Annotated[str, Path(description="The metric name.")]) -> models.MetricDetail:
+        """Get one metric, summed over its labels."""
         for found in context.metrics.registry.collect():
             if found.name == name:
                 return _detail(found)
@@ -47,19 +47,19 @@ def router(context: Context) -> APIRouter:
 
     @routes.get("/livez", tags=["probes"])
     async def livez() -> dict[str, str]:
-        """200 while the process runs its event loop."""
+        """Liveness probe: 200 while the event loop is running."""
         return {"status": "ok", "reason": "alive", "release": release()}
 
     @routes.get("/readyz", tags=["probes"], responses=_NOT_READY)
     async def readyz() -> Response:
-        """200 while a coordinator leader answers, otherwise 503."""
+        """Readiness probe: 200 while a coordinator leader is reachable, otherwise 503."""
         ready, reason = context.readiness()
         content = {"status": "ok" if ready else "unavailable", "reason": reason, "release": release()}
         return PrettyJson(content, status_code=200 if ready else 503)
 
     @routes.get("/metrics", tags=["probes"], response_class=Response)
     async def prometheus() -> Response:
-        """This service's metrics for Prometheus."""
+        """Get this service's metrics in Prometheus format."""
         return Response(await context.metrics.scraped(), media_type=CONTENT_TYPE)
 
     return routes

@@ -21,29 +21,37 @@ def router(context: Context) -> APIRouter:
 
     def archiver() -> Archiver:
         if context.archiver is None:
-            raise PreconditionFailed("this admin service archives nothing; set its archive")
+            raise PreconditionFailed("archiving is off on this admin service; set its archive setting")
         return context.archiver
 
     @routes.get("/archive")
     async def archive() -> Archive:
-        """Where the archive is, to which moments its files can restore tables, and how far it is behind."""
+        """Get the archive's location, restore window and lag."""
         return await look_at_archive(archiver(), context.clock.wall_ms())
 
     @routes.post("/archive/full-backups")
     async def full_backup() -> FullBackupRequested:
-        """Begin a full backup of all tables for the archive now."""
+        """Start a full backup of all tables into the archive."""
         return FullBackupRequested(requested_ms=archiver().request_full_backup())
 
     @routes.get("/archive/tables", responses=BAD_REQUEST)
     async def archived_tables(
         at: Annotated[
-            str, Query(max_length=PATH_CHARS_MAX, description="Such as 2026-12-24T09:30:00Z; empty: the newest state.")
+            str,
+            Query(
+                max_length=PATH_CHARS_MAX,
+                description="A point in time, such as 2026-12-24T09:30:00Z; empty for the latest.",
+            ),
         ] = "",
         directory: Annotated[
-            str, Query(max_length=PATH_CHARS_MAX, description="As for a restore; empty: this service's archive.")
+            str,
+            Query(
+                max_length=PATH_CHARS_MAX,
+                description="The archive, named as in a restore; empty for this service's own.",
+            ),
         ] = "",
     ) -> ArchivedTables:
-        """The tables in an archive at a time, and whether each can be restored."""
+        """List the tables in an archive at a point in time, and whether each can be restored."""
         time = parse_moment(at) if at else None
         await check_disk(context)
         return await context.copier.archived_tables(directory or archiver().report.place, time)

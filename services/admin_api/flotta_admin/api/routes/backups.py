@@ -23,11 +23,12 @@ LIMIT_MAX: Final = 1_000
 Search = Annotated[
     str,
     Query(
-        max_length=PATH_CHARS_MAX, description="Only directories with this text, and backups of the table of this name."
+        max_length=PATH_CHARS_MAX,
+        description="Only backups whose directory contains this text, or that contain a table with this name.",
     ),
 ]
-After = Annotated[str, Query(max_length=PATH_CHARS_MAX, description="The `next` of the page before.")]
-Limit = Annotated[int, Query(ge=1, le=LIMIT_MAX, description="Most backups in the answer.")]
+After = Annotated[str, Query(max_length=PATH_CHARS_MAX, description="The `next` value of the previous page.")]
+Limit = Annotated[int, Query(ge=1, le=LIMIT_MAX, description="Maximum number of backups to return.")]
 
 
 def router(context: Context) -> APIRouter:
@@ -35,8 +36,8 @@ def router(context: Context) -> APIRouter:
 
     @routes.get("/backups", responses=BAD_REQUEST)
     async def list_backups(q: Search = "", after: After = "", limit: Limit = LIMIT_MAX) -> FoundBackups:
-        """What could be restored today, and the backups in `backup_dir`, also in its folders. Only their manifests are
-        read."""
+        """List the backups in `backup_dir` and its subdirectories, and report what can be restored now. Only manifests
+        are read."""
         found = await look_at_backups(context.backups, context.archiver, context.known_map, context.clock.wall_ms())
         shown, following = page_of(found.backups, q, after, limit)
         return FoundBackups(
@@ -51,8 +52,8 @@ def router(context: Context) -> APIRouter:
 
     @routes.post("/backups", responses={**BAD_REQUEST, **UNKNOWN, **CONFLICT})
     async def backup(body: BackupRequest) -> Order:
-        """Begin a backup of all tables, or of some. Each shard is saved as of one moment. `GET /admin/ops/{id}` tells
-        the progress."""
+        """Start a backup of all or selected tables. Each shard is saved as a consistent snapshot. `GET /admin/ops/{id}`
+        reports progress."""
         return convert.order(
             await context.copier.begin_backup(
                 body.directory,
@@ -65,16 +66,16 @@ def router(context: Context) -> APIRouter:
 
     @routes.post("/restores", responses={**BAD_REQUEST, **UNKNOWN, **CONFLICT})
     async def restore(body: RestoreRequest) -> Order:
-        """Begin to restore all tables of a backup, or some. First the files are checked; the tables are created only if
-        none is damaged. They accept no writes until they have every row. Tables can be restored into a cluster in use,
-        under names that are free. The table `default` can be restored only while nobody has written to it. The same
-        order continues a restore that was interrupted. An archive is restored as it was at a moment."""
+        """Start restoring all or selected tables from a backup. The files are verified first, and tables are created
+        only if none is corrupt. The tables reject writes until fully restored. You can restore into a live cluster
+        under unused names. The `default` table can be restored only if it has never been written to. Repeating the
+        request resumes an interrupted restore. An archive supports point-in-time restore."""
         if body.abandon:
             if body.model_fields_set - {"directory", "abandon"}:
-                raise InvalidArgument("abandon: it gives up the whole restore; send only directory with it")
+                raise InvalidArgument("abandon: applies to the whole restore; send only directory with it")
             return convert.order(await context.copier.abandon(body.directory))
         if body.credentials_only and (body.tables or body.names or body.num_shards or body.replication_factor):
-            raise InvalidArgument("credentials_only: it restores no table; send only directory and until with it")
+            raise InvalidArgument("credentials_only: restores no tables; send only directory and until with it")
         ordered = RestoreOrder(
             *(body.tables, body.names or {}, body.num_shards or 0, body.replication_factor or 0),
             credentials=body.credentials,

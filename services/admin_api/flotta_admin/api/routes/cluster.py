@@ -29,17 +29,15 @@ def router(context: Context) -> APIRouter:
 
     @routes.get("/cluster/summary", tags=["cluster"])
     async def cluster_summary() -> models.ClusterSummary:
-        """Nodes, shards and their states at a glance, with the problems that the coordinators know."""
+        """Get a summary of nodes and shards, with the problems known to the coordinators."""
         return convert.summary(*await context.coordinators.findings())
 
     @routes.get("/cluster/findings", tags=["cluster"])
     async def cluster_findings(
-        about: Annotated[
-            str, Query(max_length=128, description="Only findings that matter for this node or shard.")
-        ] = "",
+        about: Annotated[str, Query(max_length=128, description="Only findings relevant to this node or shard.")] = "",
     ) -> models.Findings:
-        """What the coordinators know to be wrong with the cluster, or worth knowing. `flotta status` also asks the
-        processes themselves."""
+        """List the problems and warnings known to the coordinators. `flotta status` also queries the processes
+        directly."""
         state, found = await context.coordinators.findings()
         return models.Findings.model_validate(
             {"findings": findings.findings_about(state, found, about) if about else found}
@@ -47,46 +45,47 @@ def router(context: Context) -> APIRouter:
 
     @routes.get("/status", tags=["cluster"])
     async def status() -> Status:
-        """Whether anything is wrong and what to do, in the same words as `flotta status`. Coordinators and gateways are
-        asked now. While no coordinator leads, the nodes and numbers are those of the last known map."""
+        """Get the cluster's health and recommended actions, as `flotta status` reports them. Coordinators and gateways
+        are queried live. While the coordinators have no leader, nodes and counts come from the last known map."""
         found = await context.status.look()
         if found is None:
-            raise Unavailable("the map of the cluster is still being read; repeat the request in a second")
+            raise Unavailable("the cluster map is still loading; retry in a second")
         return status_json(found.overview, found.known.view, found.known.told_ms, found.known.silence)
 
     @routes.get("/cluster/shard-map", tags=["cluster"])
     async def shard_map() -> models.ShardMapSnapshot:
-        """All nodes, and the shards of the table `default`, at the newest version of the shard map."""
+        """Get all nodes and the shards of the `default` table from the latest shard map."""
         return convert.snapshot(await context.coordinators.state_with_notices())
 
     @routes.get("/cluster/shard-map/version", tags=["cluster"])
     async def shard_map_version() -> models.MapVersion:
-        """The version of the shard map."""
+        """Get the shard map version."""
         return models.MapVersion(map_version=(await context.coordinators.state()).map_version)
 
     @routes.get("/check", tags=["cluster"], responses={412: CONFLICT[412]})
     async def check() -> Check:
-        """Whether the map is consistent, every node is ALIVE, and the replicas of every shard hold the same rows. This
-        reads all rows of all replicas."""
+        """Check that the map is consistent, every node is ALIVE, and the replicas of every shard hold the same rows.
+        This reads all rows of all replicas."""
         return await cluster_check.check(context.coordinators, context.orders)
 
     @routes.get("/may-restart/{name}", tags=["cluster"], responses=UNKNOWN)
     async def may_restart(
-        name: Annotated[str, Path(description="Id of a storage node or a coordinator, or the address of a gateway.")],
+        name: Annotated[str, Path(description="ID of a storage node or a coordinator, or the address of a gateway.")],
     ) -> MayRestart:
-        """Whether a process can be restarted now, or should wait. What every restart of it interrupts is only a remark:
-        the only gateway may be restarted. The storage nodes or coordinators that would go on without it are asked."""
+        """Check whether a process is safe to restart now. Interruptions that any restart would cause are only remarks,
+        so the only gateway may be restarted. The remaining storage nodes or coordinators are queried."""
         return await restarts.may_restart(context.coordinators, context.orders, context.coordinator_orders, name)
 
     @routes.get("/config", tags=["config"])
     async def read_config() -> models.ClusterConfig:
-        """Shard count and replication factor of the table `default`; zeros before shard-init."""
+        """Get the shard count and replication factor of the `default` table; zeros before shard-init."""
         return convert.config(await context.coordinators.state())
 
     @routes.post("/config/shard-init", tags=["config"], responses={**BAD_REQUEST, 409: CONFLICT[409]})
     async def shard_init(body: models.ShardInitRequest) -> models.ShardInitAnswer:
-        """Create the shards of the table `default` on the registered nodes, once. Repeating it with the numbers that
-        the table has now changes nothing. Other numbers are a 409, and so are nodes that cannot hold replicas yet."""
+        """Create the shards of the `default` table on the registered nodes, once. Repeating the request with the
+        table's current values changes nothing. Returns 409 for other values, or if the nodes cannot hold replicas
+        yet."""
         sizes = {"num_shards": body.num_shards, "replication_factor": body.replication_factor}
         try:
             await context.coordinators.write("InitShards", coordinator_pb2.InitShardsRequest(**sizes))
@@ -96,12 +95,14 @@ def router(context: Context) -> APIRouter:
 
     @routes.get("/decisions", tags=["decisions"], responses=BAD_REQUEST)
     async def decisions(
-        after: Annotated[int, Query(ge=0, le=2**63 - 1, description="Only decisions with a greater number.")] = 0,
-        limit: Annotated[int, Query(ge=1, le=DECISIONS_MAX, description="At most this many.")] = 100,
+        after: Annotated[int, Query(ge=0, le=2**63 - 1, description="Only decisions with a higher number.")] = 0,
+        limit: Annotated[
+            int, Query(ge=1, le=DECISIONS_MAX, description="Maximum number of decisions to return.")
+        ] = 100,
         subject: Annotated[str, Query(max_length=128, description="Only decisions about this node or shard.")] = "",
     ) -> models.Decisions:
-        """What the coordinators decided and why, oldest first: the newest `limit` decisions, or with `after` the first
-        `limit` after that number."""
+        """List the coordinators' decisions and their reasons, oldest first: the newest `limit` decisions, or with
+        `after` the first `limit` after that number."""
         request = cluster_pb2.ListDecisionsRequest(after_number=after, limit=limit, subject=subject)
         return models.Decisions.model_validate(await context.coordinators.decisions(request))
 

@@ -1,4 +1,4 @@
-"""/admin/console/codes: lets whoever has the admin key, or a token, open the console without typing it in a browser."""
+"""/admin/console/codes: one-time codes that sign a key or token holder in to the console without typing the secret."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ def router(codes: SignInCodes) -> APIRouter:
 
     @routes.post("/codes")
     async def make_code(request: Request) -> ConsoleCode:
-        """Make a code with which one person can sign in to the console within a minute, with the caller's rights."""
+        """Create a one-time console sign-in code. It is valid for one minute and carries the caller's permissions."""
         has_key = request.scope.get(CALLER) == THE_ADMIN_KEY.name
         token = "" if has_key else request.headers.get("authorization", "").partition(" ")[2].strip()
         code = await codes.issue(token)

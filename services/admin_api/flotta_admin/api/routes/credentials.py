@@ -15,7 +15,7 @@ from flotta_admin.operations.credential_commands import CredentialOrders
 
 CHANGES: Responses = {**BAD_REQUEST, **UNKNOWN, **CONFLICT}
 NamePath = Annotated[
-    str, Path(max_length=128, description="The credential's name; `anonymous` for programs without a token.")
+    str, Path(max_length=128, description="The credential's name; `anonymous` for clients without a token.")
 ]
 
 
@@ -25,34 +25,35 @@ def router(context: Context) -> APIRouter:
 
     @routes.get("")
     async def list_credentials() -> list[models.Credential]:
-        """All credentials with their rights. `anonymous` is listed once its rights were changed."""
+        """List all credentials and their permissions. `anonymous` is listed once its permissions have been changed."""
         return (await orders.known()).all()
 
     @routes.get("/log")
     async def read_log() -> Decisions:
-        """The last thousand changes of credentials, oldest first, with who made them."""
+        """Get the audit log: the last 1,000 credential changes and their authors, oldest first."""
         return await orders.log()
 
     @routes.post("", responses=CHANGES)
     async def create_credential(body: models.CreateCredentialRequest, request: Request) -> models.NewToken:
-        """Create a credential without any right. Its token is shown only in this answer."""
+        """Create a credential with no permissions. Its token is returned only in this response."""
         return await orders.create(body, _by(request))
 
     @routes.post("/{name}/grants", responses=CHANGES)
     async def grant(name: NamePath, body: models.GrantRequest, request: Request) -> models.CredentialChanged:
-        """Set the right of a credential for one table, for all tables for which it has no grant of its own, or for the
+        """Set a credential's permission on one table, on all tables that have no grant of their own, or on the
         cluster."""
         return await orders.grant(name, body, _by(request))
 
     @routes.post("/{name}/token", responses=CHANGES)
     async def rotate(name: NamePath, body: models.RotateRequest, request: Request) -> models.NewToken:
-        """Give a credential a new token, which is shown only in this answer. Its old tokens stay valid for at most
-        `keep_ms`."""
+        """Rotate a credential's token. The new token is returned only in this response. Old tokens stay valid for at
+        most `keep_ms`."""
         return await orders.rotate(name, body, _by(request))
 
     @routes.delete("/{name}", responses=CHANGES)
     async def drop_credential(name: NamePath, request: Request) -> models.CredentialChanged:
-        """Drop a credential; its tokens become invalid. Dropping `anonymous` opens all tables to everybody again."""
+        """Drop a credential and invalidate its tokens. Dropping `anonymous` restores full anonymous access to all
+        tables."""
         return await orders.drop(name, _by(request))
 
     return routes

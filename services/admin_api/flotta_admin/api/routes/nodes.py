@@ -29,17 +29,17 @@ def router(context: Context) -> APIRouter:
 
     @routes.get("")
     async def list_nodes() -> list[Node]:
-        """All registered nodes, by id."""
+        """List all registered nodes by ID."""
         return convert.nodes(await context.coordinators.state_with_notices())
 
     @routes.get("/{node_id}", responses=UNKNOWN)
     async def read_node(node_id: NodeIdPath) -> Node:
-        """One node."""
+        """Get a node."""
         return await find(node_id)
 
     @routes.get("/{node_id}/health", responses=UNKNOWN)
     async def node_health(node_id: NodeIdPath) -> NodeHealth:
-        """Ping the node now. The answer is 200 with the status DOWN if the node does not answer."""
+        """Ping a node. Returns 200 with status DOWN if the node does not respond."""
         node = await find(node_id)
         asked_ms = context.clock.wall_ms()
         alive, message = await context.probe.ping(node.address, node_id)
@@ -47,7 +47,7 @@ def router(context: Context) -> APIRouter:
 
     @routes.post("", responses={**BAD_REQUEST, **CONFLICT})
     async def register_node(body: RegisterNodeRequest) -> Node:
-        """Register a node, or report that a known one is back: it becomes ALIVE, even if its status was set by hand. A
+        """Register a node, or report that a known one is back: it becomes ALIVE, even if its status was set manually. A
         node that has joined keeps the address that it reported itself, and its zone while it is ALIVE."""
         message = coordinator_pb2.RegisterNodeRequest(node_id=body.node_id, address=body.address, zone=body.zone or "")
         await context.coordinators.write("RegisterNode", message)
@@ -55,8 +55,8 @@ def router(context: Context) -> APIRouter:
 
     @routes.post("/{node_id}/status", responses={**BAD_REQUEST, **UNKNOWN, **CONFLICT}, openapi_extra=STATUS_BODY)
     async def set_status(node_id: NodeIdPath, request: Request) -> Node:
-        """Set the status of a node by hand. SUSPECT and DEAD stay until you set ALIVE or register the node again; then
-        heartbeats decide. The body is the bare word, not a JSON string."""
+        """Set a node's status manually. SUSPECT and DEAD persist until you set ALIVE or register the node again;
+        heartbeats then determine the status. The body is plain text, not a JSON string."""
         await set_node_status(context.coordinators, node_id, await read_text(request, "status"))
         return await find(node_id)
 

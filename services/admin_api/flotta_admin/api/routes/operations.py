@@ -40,8 +40,10 @@ from flotta_admin.models.tables import ReplicationFactorRequest, ShardCountReque
 from flotta_admin.operations import shard_recovery, table_commands
 
 REPLICAS_HEADER = "X-Replicas"
-TriggerBody = Annotated[TriggerRequest | None, Body(description="What to compact; without a body: everything.")]
-RebalanceBody = Annotated[TriggerRequest | None, Body(description="KvDB's order; can be left out.")]
+TriggerBody = Annotated[
+    TriggerRequest | None, Body(description="What to compact; omit the body to compact everything.")
+]
+RebalanceBody = Annotated[TriggerRequest | None, Body(description="KvDB's request body; optional.")]
 OpNumber = Annotated[int, Path(ge=1, le=2**63 - 1, description="The operation's number.")]
 
 
@@ -54,34 +56,35 @@ def router(context: Context) -> APIRouter:
 
     @routes.post("/nodes/{node_id}/drain", responses=refusals)
     async def drain(node_id: NodeIdPath) -> Order:
-        """Move all leaderships and replicas off a node. It serves requests until its last replica has left. It gets no
-        new ones until the drain is cancelled, also once it is empty."""
+        """Move all leaders and replicas off a node. It keeps serving until its last replica has moved. Even when empty,
+        it receives no new replicas until the drain is cancelled."""
         return await order("DrainNode", pb.DrainNodeRequest(node_id=node_id))
 
     @routes.delete("/nodes/{node_id}/drain", responses=refusals)
     async def undrain(node_id: NodeIdPath) -> Order:
-        """Cancel a drain or a decommission. Replicas that have left return only when the planner levels the nodes."""
+        """Cancel a drain or a decommission. Replicas that have moved return only when the planner rebalances the
+        cluster."""
         return await order("DrainNode", pb.DrainNodeRequest(node_id=node_id, cancel=True))
 
     @routes.post("/nodes/{node_id}/decommission", responses=refusals)
     async def decommission(node_id: NodeIdPath) -> Order:
-        """Drain a node, and remove it from the map once it is empty. Its id is never used again."""
+        """Drain a node, and remove it from the map once it is empty. Its id is never reused."""
         return await order("DrainNode", pb.DrainNodeRequest(node_id=node_id, remove=True))
 
     @routes.delete("/nodes/{node_id}", responses=refusals)
     async def remove(node_id: NodeIdPath) -> Order:
-        """Remove a node from the map that holds no replica and is DEAD or drained. Its id is never used again."""
+        """Remove an empty node that is DEAD or drained. Its ID is never reused."""
         return await order("RemoveNode", pb.RemoveNodeRequest(node_id=node_id))
 
     @routes.post("/cluster/rebalance", responses=CONFLICT)
     async def rebalance() -> Order:
-        """Level replicas and leaderships over the nodes. Shards that were placed by hand can be moved again."""
+        """Rebalance replicas and leaders across the nodes. Manually placed shards may be moved again."""
         return await order("Rebalance", pb.RebalanceRequest())
 
     async def trigger_rebalance(body: TriggerRequest, answer: Response) -> TriggerRequest:
         for field, targets in (("target_shards", body.target_shards), ("target_nodes", body.target_nodes)):
             if targets:
-                raise InvalidArgument(f"{field}: leave it empty, since a rebalance is always for the whole cluster")
+                raise InvalidArgument(f"{field}: must be empty, because a rebalance always covers the whole cluster")
         made = (await rebalance()).operation
         if made is not None:
             answer.headers[OPERATION_HEADER] = str(made.id)
@@ -90,7 +93,7 @@ def router(context: Context) -> APIRouter:
     @routes.post("/shards/rebalance", responses={**BAD_REQUEST, **CONFLICT})
     @routes.post("/ops/rebalance", responses={**BAD_REQUEST, **CONFLICT})
     async def rebalance_as_in_kvdb(answer: Response, body: RebalanceBody = None) -> TriggerRequest:
-        """The same as POST /admin/cluster/rebalance, with KvDB's body and answer."""
+        """Same as POST /admin/cluster/rebalance, with KvDB's request and response bodies."""
         return await trigger_rebalance(body or TriggerRequest(), answer)
 
     async def trigger_compaction(body: TriggerRequest, answer: Response) -> TriggerRequest:
@@ -102,16 +105,16 @@ def router(context: Context) -> APIRouter:
 
     @routes.post("/ops/compact", responses={**BAD_REQUEST, **UNKNOWN, **CONFLICT})
     async def compact(request: Request, answer: Response, body: TriggerBody = None) -> TriggerRequest:
-        """Rewrite the files of replicas without rows that were deleted, expired or replaced. The answer comes once the
-        nodes have queued the work; its header X-Operation-Id has the operation's number. Without a body all replicas
-        are compacted, except those on DEAD nodes."""
+        """Compact replicas: rewrite their files without deleted, expired or overwritten rows. Returns once the nodes
+        have queued the work, with the operation's number in the X-Operation-Id header. Without a body all replicas are
+        compacted, except those on DEAD nodes."""
         if "content-type" in request.headers and not await request.body():  # a body with targets got lost
-            raise InvalidArgument("body: it is empty although there is a Content-Type; send {} to compact everything")
+            raise InvalidArgument("body: empty although Content-Type is set; send {} to compact everything")
         return await trigger_compaction(body or TriggerRequest(), answer)
 
     @routes.post("/ops/trigger", responses={**BAD_REQUEST, **UNKNOWN, **CONFLICT})
     async def trigger(body: TriggerRequest, answer: Response) -> TriggerRequest:
-        """Begin the operation that the body names."""
+        """Start the operation named in the body."""
         named = (body.operation or "").upper()
         if named == "REBALANCE":
             return await trigger_rebalance(body, answer)
@@ -122,7 +125,7 @@ def router(context: Context) -> APIRouter:
 
     @routes.post("/config", tags=["config"], responses={**BAD_REQUEST, **CONFLICT}, response_model_exclude_unset=True)
     async def change_config(body: ConfigRequest, answer: Response) -> ConfigRequest:
-        """Change the replication factor or the number of shards of the table `default`, one of them at a time."""
+        """Change the replication factor or the number of shards of the `default` table, one of them at a time."""
         table = (await context.coordinators.state()).partitioning
         if not table.num_shards:
             raise PreconditionFailed("num_shards: there are no shards yet; send POST /admin/config/shard-init first")
@@ -143,18 +146,18 @@ def router(context: Context) -> APIRouter:
 
     @routes.post("/tables/{table}/shards", responses=refusals)
     async def shard_count(table: TablePath, body: ShardCountRequest) -> Order:
-        """Change the number of shards of a table while it serves. Its shards split, merge, or first split and then
+        """Change the number of shards of a table without downtime. Its shards split, merge, or first split and then
         merge. A merge can be cancelled until its first source is sealed."""
         return await table_commands.set_shard_count(context.coordinators, table, body.num_shards)
 
     @routes.post("/cluster/replication-factor", responses={**BAD_REQUEST, **CONFLICT})
     async def replication_factor(body: ReplicationFactorRequest) -> Order:
-        """Change how many replicas each shard of the table `default` has, while it serves."""
+        """Change how many replicas each shard of the `default` table has, without downtime."""
         return await table_commands.set_replication_factor(context.coordinators, DEFAULT_TABLE, body.replication_factor)
 
     @routes.post("/tables/{table}/replication-factor", responses=refusals)
     async def table_replication_factor(table: TablePath, body: ReplicationFactorRequest) -> Order:
-        """Change how many replicas each shard of a table has, while it serves."""
+        """Change how many replicas each shard of a table has, without downtime."""
         return await table_commands.set_replication_factor(context.coordinators, table, body.replication_factor)
 
     @routes.post("/shards/{shard_id}/move", responses=refusals)
@@ -165,44 +168,44 @@ def router(context: Context) -> APIRouter:
 
     @routes.post("/shards/{shard_id}/recover", responses=refusals)
     async def recover(shard_id: ShardIdPath, body: RecoverRequest) -> Recovery:
-        """Let a shard that lost its quorum for good go on from its best surviving replica. Refused while a quorum is
-        ALIVE, SUSPECT, or DEAD for less than `recover_after_ms` (1 minute). Its replicas on nodes that are DEAD for
-        longer are given up, even if the nodes are only switched off. Writes that only the lost replicas had are lost,
-        and the order cannot be cancelled."""
+        """Recover a shard that has permanently lost its quorum from its best surviving replica (unsafe recovery).
+        Rejected while a quorum is ALIVE, SUSPECT, or DEAD for less than `recover_after_ms` (1 minute). Replicas on
+        nodes that have been DEAD for longer are abandoned, even if those nodes are only powered off. Writes that only
+        those replicas had are lost. The recovery cannot be cancelled."""
         if not body.dry_run and body.confirm != shard_id:
             raise InvalidArgument(
-                f"confirm: it must be {shard_id[:64]}, the shard's id, because acknowledged writes may be lost"
+                f"confirm: must be the shard's id, {shard_id[:64]}, because acknowledged writes may be lost"
             )
         return await shard_recovery.recover(context.coordinators, context.orders, shard_id, dry_run=body.dry_run)
 
     @routes.post("/coordinators/recover", responses={**BAD_REQUEST, 412: CONFLICT[412]})
     async def recover_coordinators(body: RecoverCoordinatorsRequest) -> CoordinatorRecovery:
-        """Let the most complete coordinator go on alone when their quorum is lost for good, or has only an outdated
-        log. Refused if a quorum answers whose log is not outdated, or if `gone` does not name a silent coordinator.
-        Changes that only the others had are lost, and the order cannot be cancelled. After a 504 the coordinator may go
-        on alone already."""
+        """Make the most up-to-date coordinator the only member when the coordinators have permanently lost their
+        quorum, or the quorum has only an outdated log. Rejected if a quorum with a current log responds, or if an
+        unreachable coordinator is not listed in `gone`. Changes that only the others had are lost. The recovery cannot
+        be cancelled, and after a 504 it may already have happened."""
         return await context.coordinator_orders.recover(frozenset(body.gone), body.confirm, dry_run=body.dry_run)
 
     @routes.post("/coordinators/replace", responses={**BAD_REQUEST, 412: CONFLICT[412]})
     async def replace_coordinator(body: ReplaceCoordinatorRequest) -> CoordinatorReplacement:
-        """Remove a coordinator whose data directory is lost for good; an empty one can take its place. Refused unless
-        the others have a quorum. Nothing is lost."""
+        """Remove a coordinator whose data directory is permanently lost, so that an empty one can replace it. Rejected
+        unless the others have a quorum. No data is lost."""
         return await context.coordinator_orders.replace(body.node_id, dry_run=body.dry_run)
 
     @routes.post("/shards/{shard_id}/cancel", responses=refusals)
     async def cancel_move(shard_id: ShardIdPath) -> Order:
-        """Cancel the move of a shard, or of its leadership. The planner then leaves the shard alone for a while."""
+        """Cancel a shard's move or leader transfer. The planner then does not move the shard for a while."""
         return await order("CancelMove", pb.CancelMoveRequest(shard_id=shard_id))
 
     @routes.get("/ops")
     async def operations() -> Operations:
-        """All running operations and the newest ended ones, newest first."""
+        """List running and recently finished operations, newest first."""
         reply = await context.coordinators.operations(pb.ListJobsRequest())
         return Operations(operations=[convert.operation(job) for job in reply.jobs])
 
     @routes.get("/ops/{number}", responses={**BAD_REQUEST, **UNKNOWN})
     async def operation(number: OpNumber) -> Operation:
-        """One operation and its progress."""
+        """Get an operation and its progress."""
         reply = await context.coordinators.operations(pb.ListJobsRequest(number=number))
         if not reply.jobs:
             raise NotFound(f"Operation not found: {number}")
@@ -210,8 +213,8 @@ def router(context: Context) -> APIRouter:
 
     @routes.post("/ops/{number}/cancel", responses=refusals)
     async def cancel(number: OpNumber) -> Order:
-        """Cancel an operation. A drain ends, moves end, and a replication factor gets its old value again. A recovery
-        and a split cannot be cancelled, nor can a merge once its first source is sealed."""
+        """Cancel an operation. Drains and moves stop, and a replication factor reverts to its previous value. A
+        recovery and a split cannot be cancelled, nor can a merge once its first source is sealed."""
         return await order("CancelJob", pb.CancelJobRequest(number=number))
 
     return routes

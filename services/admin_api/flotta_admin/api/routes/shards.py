@@ -16,10 +16,10 @@ from flotta_admin.context import Context
 from flotta_admin.models.base import ID_CHARS_MAX
 from flotta_admin.models.shards import Explanation, Shard
 
-LEADER_BODY: dict[str, Any] = text_body("Id of the node that should lead, as raw text", "node-2")
+LEADER_BODY: dict[str, Any] = text_body("ID of the node that should lead, as raw text", "node-2")
 NodeIds = Annotated[
     list[Annotated[StrictStr, Field(min_length=1, max_length=ID_CHARS_MAX)]],
-    Body(min_length=1, max_length=64, description="Ids of the nodes that should hold a replica."),
+    Body(min_length=1, max_length=64, description="IDs of the nodes that should hold a replica."),
 ]
 
 
@@ -43,34 +43,34 @@ def router(context: Context) -> APIRouter:
 
     @routes.get("")
     async def list_shards(
-        all_tables: Annotated[bool, Query(description="Also the shards of all other tables.")] = False,
+        all_tables: Annotated[bool, Query(description="Include the shards of all other tables.")] = False,
     ) -> list[Shard]:
-        """All shards of the table default, by index; empty before shard-init."""
+        """List the shards of the default table by index; empty before shard-init."""
         return convert.shards(await context.coordinators.state(all_tables=all_tables))
 
     @routes.get("/{shard_id}", responses=UNKNOWN)
     async def read_shard(shard_id: ShardIdPath) -> Shard:
-        """One shard, of any table."""
+        """Get a shard of any table."""
         return await find(shard_id)
 
     @routes.get("/{shard_id}/explain", responses=UNKNOWN)
     async def explain(shard_id: ShardIdPath) -> Explanation:
-        """Why the shard is in its state, and what the coordinators will do with it next."""
+        """Explain a shard's state and what the coordinators will do with it next."""
         return Explanation.model_validate(await context.coordinators.explain(shard_id))
 
     @routes.post("/{shard_id}/replicas", responses={**BAD_REQUEST, **UNKNOWN, **CONFLICT})
     async def set_replicas(shard_id: ShardIdPath, replicas: NodeIds, answer: Response) -> Shard:
-        """Move the shard to these nodes. It is MOVING until they have its data, and serves requests all the time.
-        Balancing leaves it there until an operator orders a rebalance. The header X-Operation-Id has the number of the
-        operation, if there is one."""
+        """Move the shard to these nodes. It is MOVING until they have its data, and keeps serving requests. Balancing
+        leaves it there until an operator requests a rebalance. The X-Operation-Id header holds the operation's number,
+        if there is one."""
         request = coordinator_pb2.SetShardReplicasRequest(shard_id=shard_id, replicas=replicas)
         return await begun(shard_id, await context.coordinators.write("SetShardReplicas", request), answer)
 
     @routes.post("/{shard_id}/leader", responses={**BAD_REQUEST, **UNKNOWN, **CONFLICT}, openapi_extra=LEADER_BODY)
     async def set_leader(shard_id: ShardIdPath, request: Request, answer: Response) -> Shard:
-        """Let another replica lead the shard. The body is the bare id of its node. Balancing leaves the leadership
-        there until an operator orders a rebalance. The header X-Operation-Id has the number of the operation, if there
-        is one."""
+        """Transfer the shard's leadership to another replica. The body is the node ID as plain text. Balancing leaves
+        the leadership there until an operator requests a rebalance. The X-Operation-Id header holds the operation's
+        number, if there is one."""
         leader = await read_text(request, "leader")
         epoch = (await find(shard_id)).epoch
         message = coordinator_pb2.SetShardLeaderRequest(shard_id=shard_id, epoch=epoch, leader_node_id=leader)

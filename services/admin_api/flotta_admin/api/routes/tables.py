@@ -20,19 +20,19 @@ TABLES_PAGE_MAX: Final = 1_000
 TEXT_CHARS_MAX: Final = 255  # names that the system gives are longer than those that people give
 After = Annotated[str, Query(max_length=TEXT_CHARS_MAX, description="Only tables whose names come after this one.")]
 Limit = Annotated[
-    int | None, Query(ge=1, le=TABLES_PAGE_MAX, description="At most this many tables, the first by name.")
+    int | None, Query(ge=1, le=TABLES_PAGE_MAX, description="Maximum number of tables to return, sorted by name.")
 ]
 Search = Annotated[
     str,
     Query(
         max_length=TEXT_CHARS_MAX,
-        description="Only tables with this text in their name, in upper or lower case; or the table with this id, or "
-        "with this shard.",
+        description="Only tables whose name contains this text (case-insensitive), or the table with this table ID "
+        "or shard ID.",
     ),
 ]
 SLOW: Responses = {
     503: error_response(
-        "No coordinator leader answered, or it does not know the release of each node yet; the message says which."
+        "No coordinator leader responded, or it does not know every node's release yet; the message says which."
     )
 }
 
@@ -42,21 +42,21 @@ def router(context: Context) -> APIRouter:
 
     @routes.get("", responses=BAD_REQUEST)
     async def list_tables(after: After = "", limit: Limit = None, q: Search = "") -> list[models.Table]:
-        """All tables by name, without those that are being dropped; `default` once it has shards. To read them in
-        pages, give a `limit`, and then the last name of each page as `after`, until a page is not full."""
+        """List tables by name, except those being dropped. `default` is listed once it has shards. To paginate, set
+        `limit` and pass the last name of each page as `after` until a page is not full."""
         tables = tables_by_name(await context.coordinators.state(all_tables=True))
         page = page_of(matching(tables, q) if q else tables, after, limit or len(tables))
         return [convert.table_facts(one) for one in page.tables]
 
     @routes.post("", status_code=201, responses={**BAD_REQUEST, **CONFLICT, **SLOW})
     async def create_table(body: models.CreateTableRequest) -> models.Table:
-        """Create a table. The answer comes once each of its shards has a leader."""
+        """Create a table. Returns once each of its shards has a leader."""
         made = await table_commands.create_table(context.coordinators, body)
         return convert.table_facts(made.table)
 
     @routes.get("/{table:path}", responses=UNKNOWN)
     async def read_table(table: TablePath) -> models.TableWithShards:
-        """One table and its shards."""
+        """Get a table and its shards."""
         found = convert.table(await context.coordinators.state(all_tables=True), table)
         if found is None:
             raise NotFound(f"Table not found: {table}")
@@ -64,14 +64,13 @@ def router(context: Context) -> APIRouter:
 
     @routes.patch("/{table:path}", responses={**BAD_REQUEST, **UNKNOWN, **CONFLICT, **SLOW})
     async def set_table_options(table: TablePath, body: models.TableOptionsRequest) -> models.Table:
-        """Make a table read-only or writable, or limit the size of its values. The answer comes once the table's
-        nodes apply that. A DEAD node is waited for only if it leads one of the table's shards."""
+        """Make a table read-only or writable, or limit the size of its values. Returns once the table's nodes have
+        applied the change. A DEAD node is waited for only if it leads one of the table's shards."""
         return convert.table_facts((await table_commands.set_table_options(context.coordinators, table, body)).table)
 
     @routes.delete("/{table:path}", responses={**BAD_REQUEST, **UNKNOWN, **CONFLICT, **SLOW})
     async def drop_table(table: TablePath) -> models.DroppedTable:
-        """Drop a table with all its rows. The answer comes once it accepts no more writes. `default` cannot be
-        dropped."""
+        """Drop a table with all its rows. Returns once it accepts no more writes. `default` cannot be dropped."""
         return await table_commands.drop_table(context.coordinators, table)
 
     return routes

@@ -20,7 +20,7 @@ async def read_text(request: Request, field: str) -> str:
     except UnicodeDecodeError as error:
         raise InvalidArgument(f"{field}: the body must be UTF-8 text") from error
     if not text:
-        raise InvalidArgument(f"{field}: the body is empty; send the bare word")
+        raise InvalidArgument(f"{field}: the body is empty; send the value as plain text")
     return text
 
 

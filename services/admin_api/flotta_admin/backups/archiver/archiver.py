@@ -86,9 +86,9 @@ class Archiver:
                 await self._archive()
             except* (OSError, ServiceError) as errors:
                 self.report.store_problem = reason(errors)
-                self._log.warning("the archiver begins again", reason=reason(errors))
+                self._log.warning("restarting the archiver", reason=reason(errors))
             except* Exception as errors:
-                self.report.store_problem = "the archiver has failed: the log of this service says why"
+                self.report.store_problem = "the archiver failed: see this service's log"
                 self._log.error("unexpected error in the archiver", exc_info=errors)
             await asyncio.sleep(AGAIN_S)
 
@@ -105,7 +105,7 @@ class Archiver:
                 return await asyncio.shield(task)
         except TimeoutError as error:
             why = self.report.problem(self._clock.wall_ms())
-            raise Unavailable(why or f"the archive in {self.report.place} does not answer") from error
+            raise Unavailable(why or f"the archive in {self.report.place} is not responding") from error
         except OSError as error:
             raise Unavailable(f"the archive in {self.report.place} cannot be read: {reason(error)}") from error
 
@@ -131,7 +131,7 @@ class Archiver:
         self._last, self._fresh_until_ms = coverage, began_ms + RESTS * taken_ms if taken_ms > QUICK_MS else 0
         self.report.take(coverage)
         if changes is not None and (names := chains.check(coverage, roots, stored)):
-            self._log.error("files of the archive are lost; a new full backup begins", tables=name_some(names))
+            self._log.error("archive files are missing; starting a new full backup", tables=name_some(names))
             self.report.lost, self.report.lost_ms = name_some(names), self._clock.wall_ms()
         return coverage
 
@@ -179,7 +179,7 @@ class Archiver:
                     await self._tidy(coverage, changes, fulls)
             except (OSError, ValueError, Unavailable) as error:
                 pause_s = SURVEY_S
-                self._log.warning("the archive cannot be maintained", reason=reason(error))
+                self._log.warning("archive maintenance failed", reason=reason(error))
             with suppress(TimeoutError):
                 async with asyncio.timeout(min(pause_s, TIDY_MS / 1000)):
                     await self._alarmed.wait()
@@ -188,7 +188,7 @@ class Archiver:
     async def _tidy(self, coverage: Coverage, changes: ChangeLog, fulls: FullBackups) -> None:
         now_ms = self._clock.wall_ms()
         if old := outdated_files(coverage, self.chains.wanted.keys(), now_ms, self._keep_ms, fulls.given_up):
-            self._log.info("what is too old is deleted from the archive", files=len(old))
+            self._log.info("deleted expired files from the archive", files=len(old))
             await asyncio.to_thread(self._store.remove, old)
             coverage = await self._survey()
         await asyncio.to_thread(self._store.remove_unfinished, now_ms - REMAINS_MS)

@@ -82,7 +82,7 @@ class FullBackups:
         begin_chain = partial(self._begin_chain, self._clock.wall_ms() - CLOCKS_DIFFER_MS)
         backup = FullBackup(self._coordinators, client, self._store, self._clock, begin_chain)
         manifest: Manifest | None = None
-        why = "its changes since then are not complete"
+        why = "its later changes are incomplete"
         try:
             manifest = await backup.save(name, table_ids)
         except* (ServiceError, OSError) as errors:
@@ -116,14 +116,14 @@ class FullBackups:
             if self._chains.take_root(table.table_id, manifest.begun_ms, read_as_of):
                 rooted.add(table.table_id)
         self._report.full_ms = max(self._report.full_ms, manifest.ended_ms)
-        self._log.info("a full backup is complete", name=str(name), what=manifest.what)
+        self._log.info("full backup completed", name=str(name), what=manifest.what)
         return rooted
 
     def _failed(self, table_id: str, why: str) -> None:
         times = self._failures[table_id].times + 1 if table_id in self._failures else 1
         next_ms = self._clock.monotonic_ms() + min(PAUSE_MS_MAX, PAUSE_MS * 2 ** min(times, 10))
         self._failures[table_id] = _Failure(times, next_ms, why)
-        self._log.info("a table lacks a full backup", table=table_id, reason=why)
+        self._log.info("a table has no full backup", table=table_id, reason=why)
 
     def _remove(self, name: FullName) -> None:
         """Delete what a failed backup has left."""
@@ -131,4 +131,4 @@ class FullBackups:
             self._store.remove([file.name for file in self._store.files() if file.name.startswith(f"{name}/")])
         except OSError as error:
             self.given_up.add(str(name))
-            self._log.warning("an incomplete full backup stays", name=str(name), reason=str(error))
+            self._log.warning("could not remove an incomplete full backup", name=str(name), reason=str(error))

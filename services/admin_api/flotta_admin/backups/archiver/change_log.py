@@ -15,7 +15,7 @@ from flotta_backup.stores.store import Store
 from flotta_proto.flotta.archive_pb2 import Behind, Block, Catalog, Round, ShardBlock, Span, Summary
 
 BYTES_MAX: Final = 64 << 20
-"""Of changes in memory. While there are more, nobody is asked for others."""
+"""Limit on changes held in memory. Above it, no more are requested."""
 CATALOG_BYTES_MAX: Final = BLOCK_BYTES_MAX // 2  # in one summary
 JOINED_BYTES_MAX: Final = 1 << 30
 LEFT_MS: Final = 1_200_000  # an archiver that runs has joined its files by then
@@ -39,7 +39,7 @@ class ChangeLog:
         self._positions: Sequence[Span] = ()
         self._catalog = Catalog()
         self._upto_ms = 0  # end of the last stored file
-        self._named_ms = 0  # in the newest name; a write that was cancelled may still go on under it
+        self._named_ms = 0  # in the newest name; a write that was cancelled may still be running under it
         self.stored: Sequence[Span] = ()
 
     @property

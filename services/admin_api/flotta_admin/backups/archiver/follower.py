@@ -158,7 +158,7 @@ class Follower:
             if chain.covered_ms >= wall_ms - BEHIND_MS:
                 least = min(least, chain.covered_ms)
                 continue
-            why = (shard.why if shard is not None else "") or "its changes come faster than they can be archived"
+            why = (shard.why if shard is not None else "") or "its changes arrive faster than they can be archived"
             behind.append(Behind(**key._asdict(), since_ms=chain.covered_ms, why=why))
         return least, behind
 

@@ -30,7 +30,7 @@ from flotta_admin.operations.operation import to_its_end
 SHARDS_AT_ONCE: Final = 2
 
 OnHead = Callable[[DumpHead], None]
-"""Told as of which revision a shard is read, before its rows are."""
+"""Called with the revision at which a shard is read, before its rows are read."""
 
 
 class FullBackup:
@@ -77,7 +77,7 @@ class FullBackup:
             if table_id in saved and table_id not in there:
                 self.left_out[table_id] = f"{table.name} was dropped"
             elif table_id in saved and owners_of(now, table_id) != owners_of(state, table_id):
-                self.left_out[table_id] = f"shards of {table.name} split or merged meanwhile"
+                self.left_out[table_id] = f"shards of {table.name} split or merged during the backup"
             if table_id in self.left_out:
                 files = [f"{name}/{file_of(shard.shard_id)}" for shard in shards_of(state, table_id)]
                 await asyncio.to_thread(self._store.remove, files)

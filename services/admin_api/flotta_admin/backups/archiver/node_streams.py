@@ -54,7 +54,7 @@ class NodeStreams:
         await self._channels.close()
 
     async def _run(self, address: str) -> None:
-        why = "the node ended the stream"
+        why = "the node closed the stream"
         try:
             channel = self._channels[address]
             await channel.reach(REACH_S)
@@ -96,4 +96,4 @@ class NodeStreams:
                 if requests := self._unsent.pop(address, None):
                     await call.write(OperationFrame(operations=requests))
         finally:
-            call.cancel()  # nobody waits for answers to requests that were not sent
+            call.cancel()  # requests that were not sent get no responses

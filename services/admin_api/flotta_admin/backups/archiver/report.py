@@ -1,4 +1,4 @@
-"""What an archiver tells people: how far it is, and what is wrong. Pure."""
+"""The archiver's status report: its progress and problems. Pure."""
 
 from __future__ import annotations
 
@@ -40,8 +40,8 @@ class ArchiveReport:
     def failure(self, now_ms: int) -> str:
         """Why recent changes may be lost."""
         if self.store_problem:
-            follows = "no changes are archived until that is mended"
-            return f"the archive in {self.place} does not work: {self.store_problem}; {follows}"
+            follows = "no changes are archived until that is fixed"
+            return f"the archive in {self.place} is failing: {self.store_problem}; {follows}"
         if self.lag_ms(now_ms) > LATE_MS:
             why = f": {self.behind}" if self.behind else ""
             return f"the archive in {self.place} is {self.lag_ms(now_ms) // 1000} s behind{why}"
@@ -51,8 +51,8 @@ class ArchiveReport:
 
     def _warning(self, now_ms: int) -> str:
         if self.damage:
-            advice = "restores do without them; check its disk, and delete them, of a full backup the whole folder"
-            return f"the archive in {self.place} has damaged files: {self.damage}; {advice}"
+            advice = "restores skip them; check the disk and delete them (for a full backup, its whole folder)"
+            return f"the archive in {self.place} has corrupt files: {self.damage}; {advice}"
         if self.lost and now_ms - self.lost_ms < LOST_SHOWN_MS:
             advice = "a new full backup replaces them, and `flotta archive` shows which times can still be restored"
             return f"the archive in {self.place} has lost files of {self.lost}; {advice}"

@@ -1,6 +1,6 @@
 """Which files of an archive are too old. Pure.
 
-Everything stays that a restore to a moment after `horizon_ms` needs: for each table that was there since then the
+Keeps everything that a point-in-time restore after `horizon_ms` needs: for each table that was there since then the
 newest full backup before that moment, all later ones, and all changes since the oldest of them began. A full backup
 that is still being made stays, too, with all changes since it began.
 """

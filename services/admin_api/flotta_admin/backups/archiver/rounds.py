@@ -81,7 +81,7 @@ class ArchiveRounds:
         limits = [(shard.since_ms, shard.why) for shard in behind if shard.table_id in self._chains.wanted]
         limits += [
             (covered_ms, ""),
-            (self._catalog.until_ms, "the coordinators do not answer, or their clock is wrong"),
+            (self._catalog.until_ms, "the coordinators are not responding, or their clock is wrong"),
         ]
         self._report.until_ms, self._report.behind = min(limits)
 

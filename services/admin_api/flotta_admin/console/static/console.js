@@ -1,4 +1,4 @@
-// Brings pages up to date, shows times in the viewer's zone, and makes `/` go to the search. Pages work without it.
+// Refreshes pages, shows times in the viewer's zone, and makes `/` focus the search box. Pages work without it.
 "use strict";
 
 const REFRESH_MS = 2000;
@@ -28,7 +28,7 @@ function showTimes() {
   const button = document.getElementById("zone");
   if (!button) return;
   button.hidden = false;
-  button.textContent = local ? `Times: ${zone}` : "Times: UTC";
+  button.textContent = local ? `Time zone: ${zone}` : "Time zone: UTC";
 }
 
 let answered = new Date();

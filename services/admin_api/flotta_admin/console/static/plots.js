@@ -44,23 +44,23 @@
   }
 
   class Plot {
-    constructor(told, times) {
-      this.take(told, times);
+    constructor(spec, times) {
+      this.take(spec, times);
       this.figure = make("figure", "", "plot");
-      const title = make("figcaption", told.title);
-      if (told.hint) title.append(" ", make("span", told.hint));
+      const title = make("figcaption", spec.title);
+      if (spec.hint) title.append(" ", make("span", spec.hint));
       this.area = make("div", "", "plot-area");
       this.area.setAttribute("aria-hidden", "true"); // the table says it
       const table = make("table");
       const head = table.createTHead().insertRow();
-      this.heads = ["Line", "Now", "Least", "Greatest"].map((text) => {
+      this.heads = ["Series", "Current", "Min", "Max"].map((text) => {
         const cell = make("th", text);
         cell.scope = "col";
         head.append(cell);
         return cell;
       });
       const body = table.createTBody();
-      this.rows = told.lines.map((line, number) => {
+      this.rows = spec.lines.map((line, number) => {
         const row = body.insertRow();
         const name = make("th");
         name.scope = "row";
@@ -80,7 +80,7 @@
     }
 
     options() {
-      const { unit } = this.told;
+      const { unit } = this.spec;
       const colour = () => getComputedStyle(this.area).color;
       const font = "12px system-ui, sans-serif";
       const axis = { stroke: colour, font, ticks: { show: false }, grid: { stroke: () => getComputedStyle(this.figure).borderTopColor, width: 1 } };
@@ -90,8 +90,8 @@
         legend: { show: false },
         cursor: { y: false, points: { size: 6 }, drag: { x: false, y: false }, sync: { key: "plots" } },
         scales: {
-          x: { time: true, range: () => this.told.range },
-          y: { range: (_, least, greatest) => uPlot.rangeNum(Math.min(0, least ?? 0), greatest > 0 ? greatest : this.told.top, 0.1, true) },
+          x: { time: true, range: () => this.spec.range },
+          y: { range: (_, least, greatest) => uPlot.rangeNum(Math.min(0, least ?? 0), greatest > 0 ? greatest : this.spec.top, 0.1, true) },
         },
         axes: [
           { ...axis, size: 24, gap: 4, values: (_, at) => at.map((seconds) => clock(seconds)), grid: { show: false }, space: 60 },
@@ -102,32 +102,32 @@
           {},
           ...this.rows.map(({ key, number }) => {
             const stroke = () => getComputedStyle(key).color;
-            const dash = this.told.lines[number].dashed ? [5, 4] : undefined;
+            const dash = this.spec.lines[number].dashed ? [5, 4] : undefined;
             const points = { show: false, filter: (_, series) => lone(this.data[series]), size: 4, stroke, fill: stroke };
             return { stroke, dash, points, width: 1.5 };
           }),
         ],
-        hooks: { setCursor: [() => this.tell()] },
+        hooks: { setCursor: [() => this.updateLegend()] },
       };
     }
 
-    take(told, times) {
-      this.told = { ...told, range: [times[0], times.at(-1)] };
-      this.data = [times, ...told.lines.map((line) => line.values)];
+    take(spec, times) {
+      this.spec = { ...spec, range: [times[0], times.at(-1)] };
+      this.data = [times, ...spec.lines.map((line) => line.values)];
     }
 
-    update(told, times) {
-      this.take(told, times);
+    update(spec, times) {
+      this.take(spec, times);
       this.plot.setData(this.data);
-      this.tell();
+      this.updateLegend();
     }
 
     // The newest values, or those under the pointer.
-    tell() {
-      const { lines, unit } = this.told;
+    updateLegend() {
+      const { lines, unit } = this.spec;
       const at = this.plot?.cursor.idx;
       const isPointed = at !== null && at !== undefined;
-      this.heads[1].textContent = isPointed ? clock(this.data[0][at], true) : "Now";
+      this.heads[1].textContent = isPointed ? clock(this.data[0][at], true) : "Current";
       this.rows.forEach(({ cells, number }) => {
         const line = lines[number];
         const texts = [isPointed ? line.values[at] : line.now, line.least, line.greatest].map((value) => words(value, unit));
@@ -144,12 +144,12 @@
 
   async function refresh() {
     if (document.hidden) return;
-    const told = await ask().catch(() => ({ plots: [], notes: ["The figures did not arrive. The next try follows in ten seconds."] }));
-    for (const one of told.plots) {
-      if (!drawn.has(one.title)) drawn.set(one.title, new Plot(one, told.times));
-      drawn.get(one.title).update(one, told.times);
+    const spec = await ask().catch(() => ({ plots: [], notes: ["Could not load metrics. Retrying in 10 seconds."] }));
+    for (const one of spec.plots) {
+      if (!drawn.has(one.title)) drawn.set(one.title, new Plot(one, spec.times));
+      drawn.get(one.title).update(one, spec.times);
     }
-    note(told.notes);
+    note(spec.notes);
   }
 
   // The answer to a wrong request has notes, too.

@@ -1,4 +1,4 @@
-"""Access: who may do what? Credentials, their rights, and the log of changes."""
+"""Access: who may do what? Credentials, their permissions, and the log of changes."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from flotta_admin.operations.credential_commands import CredentialOrders, KnownC
 
 SHOWN_MAX: Final = 100
 NEWEST_CHANGES: Final = 10
-KEEP_TIMES: Final = {"0": "not at all", "3600000": "1 hour", "86400000": "1 day", "604800000": "7 days"}
+KEEP_TIMES: Final = {"0": "none", "3600000": "1 hour", "86400000": "1 day", "604800000": "7 days"}
 """How long the old tokens may count once there is a new one, by the time in ms."""
 
 
@@ -80,5 +80,5 @@ def find(known: KnownCredentials, name: str) -> Credential:
     if found is None and name == ANONYMOUS:
         return Credential(name=ANONYMOUS, tokens=0, created_ms=0, grants=access_words.AT_FIRST)
     if found is None:
-        raise NotFound(f"There is no credential {name!r:.150}. It may have been dropped.")
+        raise NotFound(f"Credential {name!r:.150} not found. It may have been dropped.")
     return found

@@ -42,7 +42,7 @@ def router(parts: Parts) -> APIRouter:
         """One operation, and what happens if it is cancelled."""
         reply = await coordinators.operations(pb.ListJobsRequest(number=number))
         if not reply.jobs:
-            raise NotFound(f"There is no operation {number}. The cluster remembers the newest 200.")
+            raise NotFound(f"Operation {number} not found. The cluster keeps the last 200.")
         view = (await parts.known_map()).view
         return reply.jobs[0], cancelling(view.state, reply.jobs[0]), view
 
@@ -110,7 +110,7 @@ def router(parts: Parts) -> APIRouter:
             viewer,
             title=f"Cancel {found.text}?",
             effects=after.effects,
-            button="Cancel the operation",
+            button="Cancel operation",
             action="cancel-operation",
             back=f"operation?number={number}",
             fields={"number": str(number)},
@@ -121,7 +121,7 @@ def router(parts: Parts) -> APIRouter:
         given = (await form_of(request)).get("number", "")
         number = int(given) if given.isdecimal() and len(given) < 19 else 0
         if not number:
-            raise NotFound("There is no such operation.")
+            raise NotFound("Operation not found.")
         reply = await coordinators.order("CancelJob", pb.CancelJobRequest(number=number))
         return parts.pages.turn_to(request, f"operation?number={number}", sentence(reply.message))
 

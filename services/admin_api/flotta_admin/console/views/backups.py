@@ -91,24 +91,24 @@ def router(parts: Parts) -> APIRouter:
     async def back_up(request: Request, viewer: Acts) -> Response:
         given = await form_of(request)
         try:
-            name, tables, keep_ms = _order(given)
+            name, tables, keep_ms = _parse_form(given)
             await check_disk(context)
             replaces = keep_ms is not None and (await context.copier.plan_backup(name, tables, keep_ms)).replaced
             if replaces and given.get("typed", "").strip() != name:
-                return await _confirmed(request, viewer, given, f"Type {name} to go on. Nothing was changed.")
+                return await _confirmed(request, viewer, given, f"Type {name} to confirm. Nothing was changed.")
             done = await context.copier.begin_backup(name, tables, keep_ms=keep_ms)
         except ServiceError as error:
             return _form(request, viewer, given, error.message)
-        return pages.turn_to(request, "backups", f"The backup {name} has begun, as operation {done.job.number}.")
+        return pages.turn_to(request, "backups", f"Backup {name} started as operation {done.job.number}.")
 
     async def _confirmed(request: Request, viewer: Viewer, given: dict[str, str], problem: str = "") -> Response:
-        name, tables, keep_ms = _order(given)
+        name, tables, keep_ms = _parse_form(given)
         await check_disk(context)
         planned = await context.copier.plan_backup(name, tables, keep_ms)
         what = f"{count(len(planned.tables), 'table')}: {name_some(planned.tables)}"
         effects = [
-            f"Every key is saved of {what}.",
-            f"The files go to {planned.path}, on the machine of the admin service. The cluster serves meanwhile.",
+            f"This backs up all keys in {what}.",
+            f"Files are written to {planned.path} on the admin service's host. The cluster stays available.",
         ]
         if planned.replaced:
             old = name_some(planned.replaced)
@@ -137,13 +137,13 @@ def router(parts: Parts) -> APIRouter:
 
 
 def _name_of(archive: Archive | None, root: Path | None) -> str:
-    """The archive as orders name it; empty if there is none."""
+    """The archive as requests name it; empty if there is none."""
     if archive is None or root is None or in_s3(archive.archive):
         return "" if archive is None else archive.archive
     return str(Path(archive.archive).relative_to(root))
 
 
-def _order(given: dict[str, str]) -> tuple[str, list[str] | None, int | None]:
+def _parse_form(given: dict[str, str]) -> tuple[str, list[str] | None, int | None]:
     """The directory, the tables and how old others may get."""
     name, tables = given.get("name", "").strip(), given.get("tables", "").splitlines()
     if not name:

@@ -92,7 +92,7 @@ def _add_number(routes: APIRouter, parts: Parts, what: _Number) -> None:
             return form(request, viewer, table, str(now), "")
         wanted, problem = whole_number(number, 1, what.most)
         if problem or wanted == now:
-            return form(request, viewer, table, number, problem or f"It is {now} already.")
+            return form(request, viewer, table, number, problem or f"The value is already {now}.")
         return parts.pages.confirm(
             request,
             viewer,
@@ -143,7 +143,7 @@ def _add_options(routes: APIRouter, parts: Parts) -> None:
         largest, problem = whole_number(given.get("largest", "") or "0", 0, VALUE_BYTES_MAX)
         if problem:
             return form(request, viewer, table, given, problem)
-        # Somebody else may have changed the options since the form was opened, so only its own changes are ordered.
+        # Another user may have changed the options since the form was opened, so send only its own changes.
         was_largest, _ = whole_number(given["was_largest"] or "0", 0, VALUE_BYTES_MAX)
         wanted = TableOptionsRequest(
             read_only=None if read_only == bool(given["was_read_only"]) else read_only,
@@ -154,22 +154,20 @@ def _add_options(routes: APIRouter, parts: Parts) -> None:
             return parts.pages.confirm(
                 request,
                 viewer,
-                title=f"Let {name} take writes again",
+                title=f"Make {name} writable again",
                 effects=[
-                    f"This table has moved to cluster {moved_to}, and nothing merges two tables.",
-                    "Go on only if that cluster has not taken it over, or is given up.",
+                    f"This table has moved to cluster {moved_to}, and the two copies cannot be merged.",
+                    "Continue only if that cluster has not taken the table over or is being abandoned.",
                 ],
-                button="Let it take writes",
+                button="Make writable",
                 action="table-options",
                 back=link_to(name),
                 fields={"name": name, "largest": str(largest)} | {one: given[one] for one in _options_of(table)},
                 name=name,
-                problem="This is not the table's name. Nothing was changed." if "typed" in given else "",
+                problem="The name does not match. Nothing was changed." if "typed" in given else "",
             )
         if wanted == TableOptionsRequest():
-            return parts.pages.turn_to(
-                request, link_to(name), "Nothing was changed: you left all options as they were."
-            )
+            return parts.pages.turn_to(request, link_to(name), "No options were changed.")
         try:
             done = await table_commands.set_table_options(coordinators, name, wanted)
         except ServiceError as error:
@@ -188,7 +186,7 @@ def _add_drop(routes: APIRouter, parts: Parts) -> None:
 
     async def confirm(request: Request, viewer: Viewer, name: str, table_id: str = "", problem: str = "") -> Response:
         if name == DEFAULT_TABLE:
-            raise PreconditionFailed("The table default cannot be dropped, because KvDB's clients need it.")
+            raise PreconditionFailed("The default table cannot be dropped because KvDB clients depend on it.")
         known = await known_map.look()
         table = find_table(known, name)
         shards = known.view.shards.get(table.table_id, ())
@@ -198,7 +196,7 @@ def _add_drop(routes: APIRouter, parts: Parts) -> None:
             viewer,
             title=f"Drop {name}",
             effects=table_effects.of_drop(shards, rows, all_counted=all_counted),
-            button="Drop the table",
+            button="Drop table",
             action="drop-table",
             back=link_to(name),
             fields={"name": name, "table_id": table_id or table.table_id},
@@ -215,12 +213,12 @@ def _add_drop(routes: APIRouter, parts: Parts) -> None:
         given = await form_of(request)
         name, table_id = given.get("name", ""), given.get("table_id", "")
         if not same_text(given.get("typed", ""), name):
-            return await confirm(request, viewer, name, table_id, "This is not the table's name. Nothing was dropped.")
+            return await confirm(request, viewer, name, table_id, "The name does not match. Nothing was dropped.")
         try:
             await table_commands.drop_table(coordinators, name, table_id)
         except ServiceError as error:
             return await confirm(request, viewer, name, table_id, field_and_reason(error.message)[1])
-        return parts.pages.turn_to(request, "tables", f"{name} is dropped.")
+        return parts.pages.turn_to(request, "tables", f"{name} was dropped.")
 
 
 def same_text(typed: str, wanted: str) -> bool:

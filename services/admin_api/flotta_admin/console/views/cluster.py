@@ -35,7 +35,7 @@ def router(parts: Parts) -> APIRouter:
         try:
             async with asyncio.timeout(FIRST_S if parts.context.known_map.is_empty else None):
                 found, decisions, running = await asyncio.gather(status.look(), status.decisions(), status.running())
-        except TimeoutError:  # what was asked goes on, for the next look
+        except TimeoutError:  # the requests keep running, for the next refresh
             found = None
         if found is None:
             return parts.pages.show(request, viewer, "cluster.html", overview=None)
@@ -55,8 +55,8 @@ def router(parts: Parts) -> APIRouter:
             viewer,
             "cluster.html",
             overview=overview,
-            problems=_told(view, (one for one in overview.findings if one.is_problem)),
-            remarks=_told(view, (one for one in overview.findings if not one.is_problem)),
+            problems=_shown_findings(view, (one for one in overview.findings if one.is_problem)),
+            remarks=_shown_findings(view, (one for one in overview.findings if not one.is_problem)),
             told_ms=known.told_ms,
             goes_on="" if found.answers.has_leader else still_works(found.answers),
             figures=figures_of(overview, view) if known.told_ms else (),
@@ -72,5 +72,5 @@ def router(parts: Parts) -> APIRouter:
     return routes
 
 
-def _told(view: CountedMap, findings: Iterable[ClusterFinding]) -> list[ShownFinding]:
+def _shown_findings(view: CountedMap, findings: Iterable[ClusterFinding]) -> list[ShownFinding]:
     return [ShownFinding(sentence(one.text), place_of(view, one.subject, one.kind)) for one in findings]

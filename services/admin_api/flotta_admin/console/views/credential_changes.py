@@ -40,8 +40,8 @@ def router(parts: Parts) -> APIRouter:
                 models.CreateCredentialRequest(name=name, signed=given.get("signed") == "yes"), viewer.name
             )
         except Timeout as error:
-            text = f"Nobody knows whether {name} was created: {error.message}."
-            return _creation(request, viewer, f"{text} If Access lists it, make a new token for it.", name)
+            text = f"{name} may or may not have been created: {error.message}."
+            return _creation(request, viewer, f"{text} If it is listed on the Access page, rotate its token.", name)
         except ServiceError as error:
             return _creation(request, viewer, error.message, name)
         return _token(request, viewer, made)
@@ -49,18 +49,17 @@ def router(parts: Parts) -> APIRouter:
     @routes.get("/rotate-token")
     async def ask_rotate(request: Request, viewer: Acts, name: str = "", keep_ms: str = "0") -> Response:
         found = find(await orders.known(), name)
-        kept = _order(models.RotateRequest, keep_ms=_number("keep_ms", keep_ms)).keep_ms
+        kept = _parse_form(models.RotateRequest, keep_ms=_number("keep_ms", keep_ms)).keep_ms
         old = f"Its old {'token' if found.tokens == 1 else 'tokens'}"
-        effects = [f"{name} gets a new token, which is shown once."]
+        effects = [f"{name} will get a new token, which is shown only once."]
         if found.tokens:
-            ends = f"{'counts' if found.tokens == 1 else 'count'} for another {duration(kept)}"
-            stops = "stops to count within a second" if found.tokens == 1 else "stop to count within a second"
-            effects.append(f"{old} {ends if kept else stops}. Give programs the new one before that.")
+            fate = f"stay valid for another {duration(kept)}" if kept else "stop working within a second"
+            effects.append(f"{old} will {fate}. Update your applications before then.")
         return pages.confirm(
             *(request, viewer),
-            title=f"New token for {name}",
+            title=f"Rotate the token of {name}",
             effects=effects,
-            button="Make a new token",
+            button="Rotate token",
             action="rotate-token",
             back=_page(name),
             fields={"name": name, "keep_ms": str(kept)},
@@ -69,13 +68,15 @@ def router(parts: Parts) -> APIRouter:
     @routes.post("/rotate-token")
     async def rotate(request: Request, viewer: Acts) -> Response:
         given = await form_of(request)
-        order = _order(models.RotateRequest, keep_ms=_number("keep_ms", given.get("keep_ms", "0")))
+        order = _parse_form(models.RotateRequest, keep_ms=_number("keep_ms", given.get("keep_ms", "0")))
         name = given.get("name", "")
         try:
             made = await orders.rotate(name, order, viewer.name)
         except Timeout as error:
-            text = f"Nobody knows whether {name} has a new token, which would never be shown: {error.message}."
-            raise Timeout(f"{text} Its old ones may count no more. Make a new token again.") from error
+            text = (
+                f"The token of {name} may or may not have been rotated, and a new one cannot be shown: {error.message}."
+            )
+            raise Timeout(f"{text} The old tokens may no longer be valid. Rotate the token again.") from error
         return _token(request, viewer, made)
 
     @routes.get("/set-right")
@@ -84,12 +85,12 @@ def router(parts: Parts) -> APIRouter:
         name, order, known = given.get("name", ""), _grant(given), await orders.known()
         find(known, name)
         if order.scope == "table" and order.table not in known.tables.values():
-            raise InvalidArgument(f"There is no table {order.table!r:.150}. Go back, and correct its name.")
+            raise InvalidArgument(f"Table {order.table!r:.150} not found. Go back and correct the name.")
         return pages.confirm(
             *(request, viewer),
             title=access_words.title_of(name, order),
             effects=access_words.of_grant(name, order, known.all()),
-            button="Take the right away" if order.right == "none" else "Set this right",
+            button="Revoke permission" if order.right == "none" else "Set permission",
             action="set-right",
             back=_page(name),
             fields={"name": name, **{field: str(value) for field, value in order.model_dump().items()}},
@@ -110,7 +111,7 @@ def router(parts: Parts) -> APIRouter:
         given = await form_of(request)
         name = given.get("name", "")
         if given.get("typed", "").strip() != name:
-            return await _dropping(request, viewer, name, f"Type {name} to drop it. Nothing was changed.")
+            return await _dropping(request, viewer, name, f"Type {name} to confirm. Nothing was changed.")
         done = await orders.drop(name, viewer.name)
         return pages.turn_to(request, "access", f"{done.message}.")
 
@@ -119,7 +120,7 @@ def router(parts: Parts) -> APIRouter:
             *(request, viewer),
             title=f"Drop {name}",
             effects=access_words.of_drop(find(await orders.known(), name)),
-            button="Drop it",
+            button="Drop credential",
             action="drop-credential",
             back=_page(name),
             fields={"name": name},
@@ -149,14 +150,14 @@ def _grant(given: dict[str, str]) -> models.GrantRequest:
     numbers = {field: _number(field, given.get(field, "")) for field, _ in access_words.LIMITS}
     scope, table = given.get("scope", "table"), given.get("table", "").strip()
     if scope == "table" and not table:
-        raise InvalidArgument("Name the table, or choose all tables or the cluster.")
-    return _order(
+        raise InvalidArgument("Enter a table name, or choose all tables or the cluster.")
+    return _parse_form(
         models.GrantRequest, scope=scope, table=table if scope == "table" else "", right=given.get("right"), **numbers
     )
 
 
-def _order(model: type[M], **fields: Any) -> M:
-    """The order in these fields of a form. InvalidArgument names the first wrong one."""
+def _parse_form(model: type[M], **fields: Any) -> M:
+    """Build a request from form fields. InvalidArgument names the first wrong one."""
     try:
         return model(**fields)
     except ValidationError as error:

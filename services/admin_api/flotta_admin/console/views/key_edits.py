@@ -43,9 +43,8 @@ TYPED_BYTES_MAX: Final = 1 << 20
 VERSIONS: Final = 1 << 64
 YEAR_10000_MS: Final = 253_402_300_800_000  # no page can show it
 LINES: Final = (4, 30)  # the least and the most that a text field shows
-ENDED: Final = (
-    "Nothing was saved, because nobody is signed in here any more: {} Sign in on another page of this console, then "
-    "save again here."
+SIGNED_OUT: Final = (
+    "Nothing was saved because you are no longer signed in: {} Sign in from another tab, then save again here."
 )
 
 
@@ -86,7 +85,7 @@ def router(parts: Parts) -> APIRouter:
         status: int = 200,
         stored: KeyValue | None = None,
     ) -> Response:
-        """The form. `stored`: the version that somebody else has saved meanwhile."""
+        """The form. `stored`: the version that another client saved in the meantime."""
         named = {"key": key} if key else {}
         action = link("edit-key", table=table, **named)
         content = {
@@ -134,7 +133,7 @@ def router(parts: Parts) -> APIRouter:
             if not _is_short(request):
                 raise
             async with request.form(max_files=1, max_fields=20) as given:
-                text = ENDED.format(error.reason or "the session has ended.")
+                text = SIGNED_OUT.format(error.reason or "the session has expired.")
                 return form(request, None, table, key, Typed.of(given), problem=text, status=401)
         try:
             async with request.form(max_files=1, max_fields=20, max_part_size=TYPED_BYTES_MAX) as given:
@@ -160,9 +159,9 @@ def router(parts: Parts) -> APIRouter:
         except ServiceError as error:
             text = sentence(error)
             if needs_token(viewer, error):
-                text += " Show a token on the page Keys, in another tab, and save again here."
+                text += " Enter a token on the Keys page in another tab, then save again here."
             return form(request, viewer, table, key, typed, problem=text, status=error.http_status)
-        told = f"{key_bytes.name_of(wanted)} is saved."
+        told = f"{key_bytes.name_of(wanted)} was saved."
         return parts.pages.turn_to(request, link("key", table=table, key=wanted), told)
 
     async def conflict(
@@ -172,16 +171,21 @@ def router(parts: Parts) -> APIRouter:
         try:
             row = await client.get(viewer.token, table, key)
         except ServiceError as error:
-            text = f"This key was changed meanwhile, so nothing was saved. Save again to see both. {sentence(error)}"
+            text = (
+                "This key was changed in the meantime, so nothing was saved. Save again to compare both values. "
+                f"{sentence(error)}"
+            )
             return form(request, viewer, table, key, typed, problem=text, status=error.http_status)
         if row is not None and row.value == value and typed.life == (ttl.KEEP if row.expire_time_ms else ttl.NEVER):
-            return parts.pages.turn_to(request, link("key", table=table, key=key), "This value is stored already.")
+            return parts.pages.turn_to(request, link("key", table=table, key=key), "This value is already stored.")
         if row is None:
-            text = "This key has been deleted since you opened it, or it has expired. Save creates it anew."
+            text = "This key was deleted or expired after you opened it. Saving will create it again."
             typed = replace(typed, version="0", expires="0")
         else:
-            what = "This key was changed while you edited it" if typed.version != "0" else "There is such a key already"
-            text = f"{what}. Nothing of yours was saved. Compare both, and decide."
+            what = (
+                "This key was changed while you were editing it" if typed.version != "0" else "This key already exists"
+            )
+            text = f"{what}. Your changes were not saved. Compare the two values and choose one."
             typed = replace(typed, version=str(row.version), expires=str(row.expire_time_ms))
         if typed.life == ttl.KEEP and typed.expires == "0":
             typed = replace(typed, life=ttl.NEVER)
@@ -200,22 +204,22 @@ def router(parts: Parts) -> APIRouter:
         try:
             await client.delete(viewer.token, table, key, version)
         except VersionMismatch:
-            text = "This key was changed after you opened this page. Nothing was deleted. Look at the key first."
+            text = "This key was changed after you opened this page. Nothing was deleted. Review the key first."
             return await confirm(request, viewer, table, key, text)
-        return parts.pages.turn_to(request, link("keys", table=table), f"{key_bytes.name_of(key)} is deleted.")
+        return parts.pages.turn_to(request, link("keys", table=table), f"{key_bytes.name_of(key)} was deleted.")
 
     async def confirm(request: Request, viewer: Viewer, table: str, key: bytes, problem: str = "") -> Response:
         name, back = key_bytes.name_of(key), link("key", table=table, key=key)
         row = await client.get(viewer.token, table, key)
         if row is None:
-            return parts.pages.turn_to(request, link("keys", table=table), f"{name} is not there any more.")
+            return parts.pages.turn_to(request, link("keys", table=table), f"{name} no longer exists.")
         return parts.pages.confirm(
             request,
             viewer,
             title=f"Delete {name}?",
             effects=(
-                f"The key and its value of {exact_size(row.value)} are deleted from table {table}.",
-                "They cannot be brought back, except from a backup.",
+                f"The key and its value of {exact_size(row.value)} will be deleted from table {table}.",
+                "They can be recovered only from a backup.",
             ),
             button="Delete",
             action=link("delete-key", table=table, key=key),
@@ -229,7 +233,7 @@ def router(parts: Parts) -> APIRouter:
 
 @dataclass(frozen=True, slots=True)
 class _Stored:
-    """The version that somebody else has saved."""
+    """The version that another client saved."""
 
     size: str
     written_ms: int
@@ -246,12 +250,15 @@ def _form_of(row: KeyValue, written: str) -> tuple[Typed, tuple[str, ...]]:
     notes: tuple[str, ...] = ()
     if written not in (TEXT, HEX, FILE) or (written == TEXT and text is None):
         if len(row.value) > TEXT_BYTES:
-            notes = (f"Values above {TEXT_BYTES >> 10} KiB are edited as files: download it, and send it back.",)
+            notes = (
+                f"Values larger than {TEXT_BYTES >> 10} KiB are edited as files: download the value, edit it "
+                "and upload it.",
+            )
         elif written == TEXT:
-            notes = ("This value is no text.",)
+            notes = ("This value is not text.",)
         written = TEXT if text is not None else HEX
     if written == HEX and len(row.value) > HEX_BYTES:
-        notes = notes or (f"Only values up to {HEX_BYTES >> 10} KiB are edited in hex.",)
+        notes = notes or (f"Only values up to {HEX_BYTES >> 10} KiB can be edited in hex.",)
         written = FILE
     value = "" if written == FILE else key_bytes.to_hex(row.value) if written == HEX else text or ""
     life = ttl.KEEP if row.expire_time_ms else ttl.NEVER
@@ -262,7 +269,7 @@ def _form_of(row: KeyValue, written: str) -> tuple[Typed, tuple[str, ...]]:
 def _typed_key(typed: Typed) -> bytes:
     key = key_bytes.from_hex(typed.key, "Key") if typed.key_written == HEX else typed.key.encode()
     if not key:
-        raise InvalidArgument("Type the key.")
+        raise InvalidArgument("Enter a key.")
     return key
 
 
@@ -283,21 +290,22 @@ def _is_number(typed: str, below: int) -> bool:
 def _number(typed: str, below: int = VERSIONS) -> int:
     """A hidden field of a form."""
     if not _is_number(typed, below):
-        raise InvalidArgument("This form is damaged. Open the key again.")
+        raise InvalidArgument("The form data is invalid. Open the key again.")
     return int(typed)
 
 
 def _is_short(request: Request) -> bool:
-    """Whether the body says that it is small enough for somebody who has not signed in."""
+    """Whether the body says that it is small enough for an unauthenticated client."""
     length = request.headers.get("content-length", "")
     return length.isdigit() and int(length[:12]) <= TYPED_BYTES_MAX
 
 
 def _too_large(error: HTTPException) -> ServiceError | HTTPException:
     if error.status_code == 413:
-        return PayloadTooLarge(f"This is larger than {VALUE_BYTES_MAX >> 20} MiB, so it was not saved.")
+        return PayloadTooLarge(f"The value is larger than {VALUE_BYTES_MAX >> 20} MiB, so it was not saved.")
     if "maximum size" in str(error.detail):
         return PayloadTooLarge(
-            "More than 1 MiB was typed, so it was not saved. Go back, copy it into a file, and choose File there."
+            "The text is larger than 1 MiB, so it was not saved. Go back, copy it into a file, and upload "
+            "that under File."
         )
     return error

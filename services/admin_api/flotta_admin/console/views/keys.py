@@ -148,7 +148,7 @@ def _token_of(page: str) -> bytes:
     try:
         return urlsafe_b64decode(page.encode("ascii"))
     except ValueError as error:
-        raise InvalidArgument("This link to a page of keys is damaged. Begin again with the first page.") from error
+        raise InvalidArgument("This page link is invalid. Start again from the first page.") from error
 
 
 async def _chunks(value: bytes) -> AsyncIterator[bytes]:

@@ -18,13 +18,14 @@ from flotta_admin.console.views.tables import find_table, link_to
 from flotta_admin.operations import mirror_commands
 
 PLANNED: Final = (
-    "The source takes no more writes to this table, and its last changes are copied: nothing is lost.",
-    "If the source is Armada, first stop the programs that write there.",
-    "Then this table takes writes of its own. That cannot be undone.",
+    "The source stops accepting writes to this table and its remaining changes are copied, so nothing is lost.",
+    "If the source is Armada, first stop the applications that write to it.",
+    "This table then becomes writable. This cannot be undone.",
 )
 UNSAFE: Final = (
-    "The source is not asked. Changes that it has and this cluster lacks are lost: do this only if the source is lost.",
-    "Then this table takes writes of its own. That cannot be undone.",
+    "The source is not contacted. Changes that have not been replicated are lost, so do this only if the "
+    "source is gone.",
+    "This table then becomes writable. This cannot be undone.",
 )
 
 
@@ -38,12 +39,12 @@ def router(parts: Parts) -> APIRouter:
         reports = reports_of_list(await coordinators.mirrors(), known.state)
         found = next((one for one in reports if one.table_id == table.table_id), None)
         if found is None:
-            raise PreconditionFailed(f"{name} is an ordinary table, not a mirror.")
+            raise PreconditionFailed(f"{name} is a regular table, not a mirror.")
         return found
 
     async def confirm(request: Request, viewer: Viewer, name: str, *, unsafe: bool, problem: str = "") -> Response:
         report = await find(name)
-        now = f"Now {behind(report)}."
+        now = f"Currently {behind(report)}."
         return parts.pages.confirm(
             request,
             viewer,
@@ -66,7 +67,7 @@ def router(parts: Parts) -> APIRouter:
         given = await form_of(request)
         name, unsafe = given.get("name", ""), bool(given.get("unsafe"))
         if unsafe and not same_text(given.get("typed", ""), name):
-            problem = "This is not the table's name. Nothing was done."
+            problem = "The name does not match. Nothing was changed."
             return await confirm(request, viewer, name, unsafe=True, problem=problem)
         report = await find(name)
         try:
@@ -86,7 +87,7 @@ def router(parts: Parts) -> APIRouter:
                 "This table follows its source again.",
                 "The source stays read-only until its own cluster makes it writable.",
             ],
-            button="Cancel the promotion",
+            button="Cancel promotion",
             action="cancel-promotion",
             back=link_to(name),
             fields={"name": name},

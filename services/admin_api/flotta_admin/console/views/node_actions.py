@@ -1,4 +1,4 @@
-"""Orders about storage nodes. Each page says first what will happen."""
+"""Actions on storage nodes, each with a confirmation page."""
 
 from __future__ import annotations
 
@@ -39,7 +39,8 @@ def router(parts: Parts) -> APIRouter:
             title=f"Drain {id}?",
             effects=[
                 *await _forecast(seen, id),
-                f"{id} serves until its last replica has left. It gets no new ones until you end the drain.",
+                f"{id} keeps serving until its last replica has moved. It receives no new replicas until you stop "
+                "draining it.",
             ],
             button="Drain",
             action="drain",
@@ -55,15 +56,13 @@ def router(parts: Parts) -> APIRouter:
     @routes.get("/end-drain")
     async def ask_end(request: Request, viewer: Acts, id: str) -> Response:
         summary = (await look(context)).summary(id)
-        left = (
-            f"{id} keeps the replicas that have not left yet." if summary.replicas else f"{id} holds no replicas now."
-        )
+        left = f"{id} keeps the replicas that have not moved yet." if summary.replicas else f"{id} has no replicas."
         return parts.pages.confirm(
             request,
             viewer,
-            title=f"End the drain of {id}?",
+            title=f"Stop draining {id}?",
             effects=[left, returns(id)],
-            button="End the drain",
+            button="Stop draining",
             action="end-drain",
             back=page_of(id),
             fields={"id": id},
@@ -80,14 +79,14 @@ def router(parts: Parts) -> APIRouter:
         seen.summary(node_id)
         at_once = removed_at_once(seen.state, node_id, seen.drains.get(node_id, ""))
         if at_once:
-            first = [f"{node_id} holds no replicas, and leaves the cluster at once."]
+            first = [f"{node_id} has no replicas and will be removed immediately."]
         else:
-            first = [*await _forecast(seen, node_id), "Once it is empty, it leaves the cluster."]
+            first = [*await _forecast(seen, node_id), "Once it is empty, it will be removed from the cluster."]
         return parts.pages.confirm(
             request,
             viewer,
-            title=f"Remove {node_id} for good?",
-            effects=[*first, "Its id and its data directory are never accepted again."],
+            title=f"Permanently remove {node_id}?",
+            effects=[*first, "Its ID and data directory can never rejoin the cluster."],
             button="Remove",
             action="remove-node",
             back=page_of(node_id),
@@ -105,7 +104,9 @@ def router(parts: Parts) -> APIRouter:
         given = await form_of(request)
         node_id, seen = given.get("id", ""), await look(context)
         if given.get("typed", "").strip() != node_id:
-            return await confirm_removal(request, viewer, seen, node_id, f"Type {node_id}. Nothing was changed.")
+            return await confirm_removal(
+                request, viewer, seen, node_id, f"Type {node_id} to confirm. Nothing was changed."
+            )
         if not removed_at_once(seen.state, node_id, seen.drains.get(node_id, "")):
             message = pb.DrainNodeRequest(node_id=node_id, remove=True)
             return await order(request, node_id, "DrainNode", message)
@@ -139,8 +140,8 @@ def router(parts: Parts) -> APIRouter:
         try:
             await set_node_status(context.coordinators, node_id, word)
         except InvalidArgument:
-            return await status_form(request, viewer, node_id, "Choose one of the three.")
-        return parts.pages.turn_to(request, page_of(node_id), f"{node_id} is set to {word}.")
+            return await status_form(request, viewer, node_id, "Choose a status.")
+        return parts.pages.turn_to(request, page_of(node_id), f"{node_id} was set to {word}.")
 
     return routes
 

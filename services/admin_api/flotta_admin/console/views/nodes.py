@@ -62,7 +62,7 @@ class Seen:
         """NotFound if there is no such node."""
         found = next((one for one in self.summaries() if one.record.node_id == node_id), None)
         if found is None:
-            raise NotFound(f"There is no node {node_id[:128]!r}. It may have been removed.")
+            raise NotFound(f"Node {node_id[:128]!r} not found. It may have been removed.")
         return found
 
 

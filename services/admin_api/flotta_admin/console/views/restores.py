@@ -73,7 +73,7 @@ def router(parts: Parts) -> APIRouter:
             *(request, viewer),
             title=f"Restore {given['table']} as {planned.wanted[0].name}",
             effects=effects,
-            button="Restore it",
+            button="Restore",
             action="restore-table",
             back=f"backup?name={quote(given.get('from', ''), safe='')}",
             fields={field: given.get(field, "") for field in FIELDS},
@@ -83,12 +83,12 @@ def router(parts: Parts) -> APIRouter:
     async def restore(request: Request, viewer: Acts) -> Response:
         given = await form_of(request)
         try:
-            directory, ordered, until = _order(given)
+            directory, ordered, until = _parse_form(given)
             await check_disk(context)
             done = await context.copier.begin_restore(directory, ordered, until)
         except ServiceError as error:
             return await _form(request, viewer, given, error.message)
-        text = f"{given['table']} is being restored as {ordered.names[given['table']]}, by operation {done.job.number}."
+        text = f"{given['table']} is being restored as {ordered.names[given['table']]} (operation {done.job.number})."
         return pages.turn_to(request, "backups", text)
 
     @routes.get("/continue-restore")
@@ -100,21 +100,21 @@ def router(parts: Parts) -> APIRouter:
         names = name_some([one.name for one in planned.wanted])
         return pages.confirm(
             *(request, viewer),
-            title=f"Continue the restore from {directory}",
-            effects=[f"All keys of {names} are loaded, also those that are there already.", AFTERWARDS],
-            button="Continue it",
+            title=f"Resume the restore from {directory}",
+            effects=[f"All keys of {names} will be loaded, including those already restored.", AFTERWARDS],
+            button="Resume restore",
             action="continue-restore",
             back="backups",
             fields={"from": directory},
         )
 
     @routes.post("/continue-restore")
-    async def go_on(request: Request, viewer: Acts) -> Response:
+    async def resume(request: Request, viewer: Acts) -> Response:
         directory = (await form_of(request)).get("from", "")
         await _unfinished(directory)
         await check_disk(context)
         done = await context.copier.begin_restore(directory, RestoreOrder())
-        return pages.turn_to(request, "backups", f"The restore goes on, as operation {done.job.number}.")
+        return pages.turn_to(request, "backups", f"Restore resumed as operation {done.job.number}.")
 
     @routes.get("/abandon-restore")
     async def ask_to_abandon(request: Request, viewer: Acts) -> Response:
@@ -125,7 +125,7 @@ def router(parts: Parts) -> APIRouter:
         given = await form_of(request)
         directory = given.get("from", "")
         if given.get("typed", "").strip() != directory:
-            return await _abandoning(request, viewer, directory, f"Type {directory} to go on. Nothing was changed.")
+            return await _abandoning(request, viewer, directory, f"Type {directory} to confirm. Nothing was changed.")
         await check_disk(context)
         done = await context.copier.abandon(directory)
         return pages.turn_to(request, "backups", f"{done.message[:1].upper()}{done.message[1:]}.")
@@ -135,12 +135,12 @@ def router(parts: Parts) -> APIRouter:
         others = [name for name in names if name != "default"]
         effects = [f"{name_some(others)} will be dropped, with all keys that were restored."] if others else []
         if "default" in names:
-            effects.append("All keys of default will be deleted, and it takes writes again.")
+            effects.append("All keys in the default table will be deleted, and it will accept writes again.")
         return pages.confirm(
             *(request, viewer),
             title=f"Abandon the restore from {directory}",
-            effects=[*effects, "The backup stays as it is."],
-            button="Abandon it",
+            effects=[*effects, "The backup is not changed."],
+            button="Abandon restore",
             action="abandon-restore",
             back="backups",
             fields={"from": directory},
@@ -149,7 +149,7 @@ def router(parts: Parts) -> APIRouter:
         )
 
     async def _unfinished(directory: str) -> list[str]:
-        """The tables that lack keys of this backup. Without any, the same order would restore all of it."""
+        """The tables that lack keys of this backup. Without any, the same request would restore all of it."""
         unfinished = await context.coordinators.unfinished()
         names = [one.name for one in unfinished.tables if one.directory == directory] if unfinished else []
         if not names:
@@ -163,14 +163,14 @@ def router(parts: Parts) -> APIRouter:
         return pages.show(request, viewer, "restore.html", status, found=found, problem=problem, given=filled)
 
     async def _plan(given: dict[str, str]) -> tuple[PlannedRestore, Moment | None]:
-        directory, ordered, until = _order(given)
+        directory, ordered, until = _parse_form(given)
         await check_disk(context)
         return await context.copier.plan_restore(directory, ordered, until), until
 
     return routes
 
 
-AFTERWARDS: Final = "Until every key is there, clients cannot write to it. An interrupted restore can be continued."
+AFTERWARDS: Final = "Clients cannot write to it until the restore finishes. An interrupted restore can be resumed."
 
 
 def effects_of(planned: PlannedRestore, given: dict[str, str], until: Moment | None, nodes: int) -> list[str]:
@@ -186,11 +186,11 @@ def effects_of(planned: PlannedRestore, given: dict[str, str], until: Moment | N
     replicas = one.num_shards * one.replication_factor
     return [
         keys,
-        f"They go into a new table, {one.name}. Every table that there is stays as it is.",
+        f"They are written to a new table, {one.name}. Existing tables are not changed.",
         f"The new table gets {count(one.num_shards, 'shard')} with {count(one.replication_factor, 'replica')} each: "
         f"{count(replicas, 'replica')} on {count(nodes, 'node')}.",
-        f"Nobody may do more with {one.name} than with {one.saved.name}. {AFTERWARDS}",
-        "The files are checked first: if one is damaged, nothing is changed.",
+        f"No client gets more access to {one.name} than it has to {one.saved.name}. {AFTERWARDS}",
+        "The files are verified first: if any is corrupt, nothing is changed.",
     ]
 
 
@@ -206,21 +206,21 @@ async def _find(parts: Parts, name: str) -> tuple[SavedBackup, str]:
         return SavedBackup(name, coverage.from_ms, coverage.until_ms, names, is_archive=True), name
     backups = parts.context.backups
     if backups is None:
-        raise PreconditionFailed("This admin service has no directory for backups: set its backup_dir.")
+        raise PreconditionFailed("This admin service has no backup directory: set backup_dir.")
     found = await backups.find(name)
     if found is None:
-        raise NotFound(f"There is no backup {name!r:.150} in {backups.root}. It may have been removed.")
+        raise NotFound(f"Backup {name!r:.150} not found in {backups.root}. It may have been removed.")
     return found, str(backups.root)
 
 
-def _order(given: dict[str, str]) -> tuple[str, RestoreOrder, Moment | None]:
+def _parse_form(given: dict[str, str]) -> tuple[str, RestoreOrder, Moment | None]:
     table, name, until = (given.get(field, "").strip() for field in ("table", "as", "until"))
     if not table:
-        raise InvalidArgument("Name the table to restore.")
+        raise InvalidArgument("Enter the name of the table to restore.")
     numbers: dict[str, Any] = {}
     for field, text in (("num_shards", given.get("shards", "")), ("replication_factor", given.get("replicas", ""))):
         if text.strip() and not (text.strip().isdecimal() and len(text.strip()) < 5 and int(text)):
-            raise InvalidArgument(f"{field}: {text!r:.50} is not a number from 1 on")
+            raise InvalidArgument(f"{field}: {text!r:.50} is not a whole number from 1 to 9999")
         numbers[field] = int(text) if text.strip() else 0
     return given.get("from", ""), RestoreOrder([table], {table: name or table}, **numbers), _moment(until)
 

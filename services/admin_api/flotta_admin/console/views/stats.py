@@ -1,4 +1,4 @@
-"""The figures of the last hour: for the plots of `plots.html`, and as text."""
+"""The metrics of the last hour: for the plots of `plots.html`, and as text."""
 
 from __future__ import annotations
 

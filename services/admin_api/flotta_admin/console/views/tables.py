@@ -90,8 +90,8 @@ def find_table(known: KnownMap, name: str) -> pb.TableRecord:
     if found is not None:
         return found
     if known.silence:
-        raise Unavailable(f"Tables cannot be looked up, because no coordinator tells the map: {known.silence}")
-    raise NotFound(f"There is no table {name[:SEARCH_CHARS_MAX]!r}. It may have been dropped.")
+        raise Unavailable(f"Cannot look up tables because no coordinator has sent the cluster map: {known.silence}")
+    raise NotFound(f"Table {name[:SEARCH_CHARS_MAX]!r} not found. It may have been dropped.")
 
 
 def link_to(name: str) -> str:
@@ -133,7 +133,7 @@ async def _mirror(parts: Parts, state: pb.ClusterState, table: pb.TableRecord) -
             reports: Sequence[MirrorReport] = reports_of_list(await parts.context.coordinators.mirrors(), state)
     except (ServiceError, TimeoutError):
         reports = list(mirrors_on_map(state))
-        missing = "No coordinator says now how far this mirror is."
+        missing = "This mirror's progress is unavailable: no coordinator is reporting it."
     report = next((one for one in reports if one.table_id == table.table_id), None)
     if report is None:
         return None, missing
@@ -146,6 +146,6 @@ async def _operations(parts: Parts, table: pb.TableRecord, shard_ids: set[str]) 
         async with asyncio.timeout(EXPLAIN_S):
             jobs = (await parts.context.coordinators.operations(ListJobsRequest())).jobs
     except (ServiceError, TimeoutError):
-        return [], "No coordinator says now which operations are under way."
+        return [], "Running operations are unavailable: no coordinator is reporting them."
     found = (convert.operation(one) for one in jobs if one.subject in shard_ids or one.subject == table.table_id)
     return [one for one in found if one.status == "RUNNING"], ""
