@@ -34,22 +34,22 @@ def test_a_credential_sees_what_it_may_until_it_is_dropped(console: Console, bro
     """All of it with the keyboard alone."""
     page = console.sign_in()
     follow(page, "Access", "Credentials")
-    follow(page, "Create a credential", "Create a credential")
+    follow(page, "Create credential", "Create credential")
     press_to(page, "Name")
     page.keyboard.type("browser-viewer")
-    follow(page, "Create it", "The token of browser-viewer")
+    follow(page, "Create", "Token for browser-viewer")
     token = page.get_by_label("Token", exact=True).input_value()
     assert token.startswith("flotta_") and console.faults() == []
     press_to(page, "Copy")
     page.keyboard.press("Enter")
     page.get_by_role("button", name="Copied").wait_for()
-    follow(page, "Say what it may do", "browser-viewer")
+    follow(page, "Set permissions", "browser-viewer")
     assert console.faults() == []
-    press_to(page, "On")
+    press_to(page, "Scope")
     page.keyboard.type("the cluster")
-    follow(page, "See what it does", "Let browser-viewer see the cluster")
-    assert "The right changes from none to read." in page.get_by_role("main").inner_text()
-    follow(page, "Set this right", "browser-viewer")
+    follow(page, "Review", "Allow browser-viewer to view the cluster")
+    assert "The permission changes from none to read." in page.get_by_role("main").inner_text()
+    follow(page, "Set permission", "browser-viewer")
     assert page.get_by_role("status").inner_text() == "browser-viewer may read the cluster."
 
     other = Console(browser, console.run)
@@ -59,18 +59,18 @@ def test_a_credential_sees_what_it_may_until_it_is_dropped(console: Console, bro
     seen.get_by_role("navigation").wait_for()
     while not seen.get_by_role("link", name="browser-viewer").is_visible():  # the service hears of it within a second
         other.open("access")
-    assert not seen.get_by_role("link", name="Create a credential").is_visible()
+    assert not seen.get_by_role("link", name="Create credential").is_visible()
     other.open("create-credential")
     assert "lacks admin on the cluster" in seen.get_by_role("alert").inner_text()
 
     follow(page, "Drop this credential", "Drop browser-viewer")
-    press_to(page, "Type browser-viewer to go on")
+    press_to(page, "Type browser-viewer to confirm")
     page.keyboard.type("browser")
     page.keyboard.press("Enter")
     assert "Nothing was changed" in page.get_by_role("alert").inner_text()
-    press_to(page, "Type browser-viewer to go on")
+    press_to(page, "Type browser-viewer to confirm")
     page.keyboard.type("browser-viewer")
-    follow(page, "Drop it", "Credentials")
+    follow(page, "Drop credential", "Credentials")
     assert page.get_by_role("status").inner_text() == "browser-viewer is gone."
     assert "the admin key dropped it" in page.get_by_role("region", name="Changes").inner_text()
 
@@ -98,7 +98,7 @@ def test_bad_input_is_named_and_changes_nothing(signed_in: httpx.Client) -> None
                 "keep_ms: &#39;1h&#39; is not a whole number",
             ),
             ("rotate-token", {"name": "browser-bad", "keep_ms": "-1"}, "keep_ms: Input should be greater"),
-            ("set-right", {"name": "browser-bad", "right": "read"}, "Name the table"),
+            ("set-right", {"name": "browser-bad", "right": "read"}, "Enter a table name"),
             ("set-right", {"name": "browser-bad", "right": "read", "table": "none"}, "there is no table"),
             ("set-right", {"name": "browser-bad", "right": "all", "scope": "cluster"}, "right: Input should be"),
             ("set-right", {"name": "browser-bad", "right": "read", "scope": "world"}, "scope: Input should be"),

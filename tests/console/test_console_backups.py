@@ -43,27 +43,27 @@ def test_a_table_is_saved_and_restored_under_another_name(console: Console, clus
     page = console.sign_in("backups")
     page.get_by_role("link", name="Back up now").click()
     assert console.faults() == []
-    page.get_by_label("Name of a new directory").fill("browser/orders")
-    page.get_by_label("Tables, one a line").fill(orders)
-    page.get_by_role("button", name="See what it does").click()
-    assert f"Every key is saved of 1 table: {orders}." in page.get_by_role("main").inner_text()
+    page.get_by_label("Backup name").fill("browser/orders")
+    page.get_by_label("Tables (one per line)").fill(orders)
+    page.get_by_role("button", name="Review").click()
+    assert f"This backs up all keys in 1 table: {orders}." in page.get_by_role("main").inner_text()
     page.get_by_role("button", name="Back up now").click()
-    page.get_by_text("The backup browser/orders has begun").wait_for()
+    page.get_by_text("Backup browser/orders started").wait_for()
 
     page.get_by_role("link", name="browser/orders", exact=True).click()  # the page shows it once it is complete
     assert console.faults() == []
     page.get_by_role("link", name=f"Restore {orders}").click()
-    assert page.get_by_label("Name of the new table").input_value() == f"{orders}-restored"
-    page.get_by_label("Name of the new table").fill(orders)
-    page.get_by_role("button", name="See what it does").click()
+    assert page.get_by_label("New table name").input_value() == f"{orders}-restored"
+    page.get_by_label("New table name").fill(orders)
+    page.get_by_role("button", name="Review").click()
     assert "restore it under another name" in page.get_by_role("alert").inner_text()
-    page.get_by_label("Name of the new table").fill(f"{orders}-restored")
-    page.get_by_role("button", name="See what it does").click()
+    page.get_by_label("New table name").fill(f"{orders}-restored")
+    page.get_by_role("button", name="Review").click()
     told = page.get_by_role("main").inner_text()
     assert f"3 keys are copied from {orders} in browser/orders." in told
     assert "2 shards with 1 replica each: 2 replicas on 1 node." in told
     assert console.faults() == []
-    page.get_by_role("button", name="Restore it").click()
+    page.get_by_role("button", name="Restore").click()
     page.get_by_text("3 keys of 2 shards into 2").wait_for()
     found = cluster.cli("get", "order:1", "--table", f"{orders}-restored")
     assert found.stdout.strip() == b"paid", found.stderr
@@ -76,7 +76,7 @@ def test_the_list_of_backups_is_for_everybody(web: httpx.Client, orders: str) ->
     for query, message in (
         ("limit=0", "limit: input should be greater than or equal to 1"),
         ("limit=many", "limit: input should be a valid integer"),
-        ("after=gone", "after: there is no backup 'gone' any more"),
+        ("after=gone", "after: backup 'gone' no longer exists"),
         (f"q={'q' * 1025}", "q: string should have at most 1024 characters"),
     ):
         answer = web.get(f"/admin/backups?{query}")
@@ -90,11 +90,11 @@ def test_bad_input_is_named_and_changes_nothing(web: httpx.Client, orders: str) 
         ("back-up-now", {"name": "../out"}, "must be inside"),
         ("back-up-now", {"name": "n" * 300}, "has a name of 300 bytes; the limit is 255"),
         ("back-up-now", {"name": "new/" + "é" * 128}, "has a name of 256 bytes; the limit is 255"),
-        ("back-up-now", {"name": "s3://bucket/folder"}, "where only an archive can be"),
+        ("back-up-now", {"name": "s3://bucket/folder"}, "supported only for archives"),
         ("back-up-now", {"name": "n", "tables": "none"}, "there is no table &#39;none&#39;"),
         ("back-up-now", {"name": "n", "keep": "-1"}, "is not one of 7, 30, 90, 365 days"),
-        ("restore-table", {"from": "gone", "table": "t"}, "There is no backup &#39;gone&#39;"),
-        ("restore-table", {"from": "<b>", "table": "t"}, "There is no backup &#39;&lt;b&gt;&#39;"),
+        ("restore-table", {"from": "gone", "table": "t"}, "Backup &#39;gone&#39; not found"),
+        ("restore-table", {"from": "<b>", "table": "t"}, "Backup &#39;&lt;b&gt;&#39; not found"),
         ("continue-restore", {"from": "gone"}, "There is no unfinished restore from"),
         ("abandon-restore", {"from": "gone", "typed": "gone"}, "no unfinished restore from"),
         ("abandon-restore", {"from": "gone", "typed": "other"}, "There is no unfinished restore from"),
@@ -113,15 +113,15 @@ def test_bad_input_of_a_restore_comes_back_with_its_form(web: httpx.Client, orde
         time.sleep(0.1)
     good = {"from": "for-forms", "table": orders, "as": "forms"}
     for wrong, message in (
-        ({"table": ""}, "Name the table to restore"),
+        ({"table": ""}, "Enter the name of the table to restore"),
         ({"table": "none"}, "the backup has no table"),
-        ({"as": orders}, "there is a table"),
+        ({"as": orders}, "already exists"),
         ({"as": "a/b/c\n"}, "names: a name"),
         ({"until": "yesterday"}, "is not a time such as"),
         ({"until": "2026-12-24"}, "is the backup of one moment, and no archive"),
-        ({"shards": "0"}, "num_shards: &#39;0&#39; is not a number from 1 on"),
-        ({"shards": "9" * 5000}, "is not a number from 1 on"),
-        ({"replicas": "²"}, "replication_factor: &#39;²&#39; is not a number from 1 on"),
+        ({"shards": "0"}, "num_shards: &#39;0&#39; is not a whole number from 1 to 9999"),
+        ({"shards": "9" * 5000}, "is not a whole number from 1 to 9999"),
+        ({"replicas": "²"}, "replication_factor: &#39;²&#39; is not a whole number from 1 to 9999"),
     ):
         for answer in (
             web.get("/console/restore-table", params=good | wrong),

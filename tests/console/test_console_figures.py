@@ -22,8 +22,8 @@ def test_plots_have_titles_lines_and_no_faults(console: Console) -> None:
     for title in ("Requests", "Latency", "Errors"):
         plot = page.get_by_role("figure", name=title)
         plot.locator("canvas").wait_for()
-        assert plot.get_by_role("columnheader").all_inner_texts() == ["Line", "Now", "Least", "Greatest"]
-    assert page.get_by_role("rowheader", name="Puts, p99").count() == 2  # with the plot, and as text
+        assert plot.get_by_role("columnheader").all_inner_texts() == ["Series", "Current", "Min", "Max"]
+    assert page.get_by_role("rowheader", name="Put p99").count() == 2  # with the plot, and as text
     assert page.locator(".plots-notes").inner_text() == ""
     assert console.faults(colors=True) == []
     assert sum(len(gzip.compress(one.body())) for one in loaded) < PAGE_BYTES_MAX

@@ -106,7 +106,7 @@ def test_a_key_of_any_bytes_is_created_found_and_deleted(
     assert "<script>alert" not in page + listed
     assert admin.http.post(f"delete-key?{place(table, key)}", data={"version": entry.version}).status_code == 303
     assert client.table(table).get(key) is None
-    assert "There is no such key" in admin.see(f"key?{place(table, key)}", 404)
+    assert "Key not found" in admin.see(f"key?{place(table, key)}", 404)
 
 
 @pytest.mark.parametrize("value", ["\na\r\nb\n\n", "\r\n", "a\rb\nc", "<b> &amp; </textarea>é\t", "\ufeffx"])
@@ -139,20 +139,20 @@ def test_a_life_span_is_changed_without_the_value(admin: Visitor, client: Client
 def test_wrong_input_is_named_and_kept(admin: Visitor, client: Client, table: str) -> None:
     new = f"edit-key?table={table}"
     for typed, problem in (
-        ({"key": "", "value": "mine"}, "Type the key"),
-        ({"key": "0g", "key_written": "hex", "value": "mine"}, "is no hex digit"),
+        ({"key": "", "value": "mine"}, "Enter a key"),
+        ({"key": "0g", "key_written": "hex", "value": "mine"}, "is not a hex digit"),
         ({"key": "k" * 1025, "value": "mine"}, "the limit is 1024"),
-        ({"key": "k", "value": "mine", "life": "after", "number": "soon"}, "is no whole number"),
-        ({"key": "k", "value": "mine", "version": "x"}, "form is damaged"),
-        ({"key": "k", "value": "mine", "version": str(1 << 64)}, "form is damaged"),
-        ({"key": "k", "value": "mine", "expires": "9" * 20}, "form is damaged"),
+        ({"key": "k", "value": "mine", "life": "after", "number": "soon"}, "is not a positive whole number"),
+        ({"key": "k", "value": "mine", "version": "x"}, "form data is invalid"),
+        ({"key": "k", "value": "mine", "version": str(1 << 64)}, "form data is invalid"),
+        ({"key": "k", "value": "mine", "expires": "9" * 20}, "form data is invalid"),
     ):
         page = admin.save(new, 400, **typed)
         assert problem in page
         assert fields_of(page)["value"] == "mine"
     assert "hex digits" in admin.save(f"{new}&written=hex", 400, key="k", value="abc")
-    assert "is no hex digit" in admin.see(f"keys?table={table}&prefix=xy&written=hex", 400)
-    assert "link to a page of keys is damaged" in admin.see(f"keys?table={table}&page=%C3%A9", 400)
+    assert "is not a hex digit" in admin.see(f"keys?table={table}&prefix=xy&written=hex", 400)
+    assert "page link is invalid" in admin.see(f"keys?table={table}&page=%C3%A9", 400)
     assert "page_token is damaged" in admin.see(f"keys?table={table}&page=AAAA", 400)
     assert "There is no table" in admin.see("keys?table=nowhere", 404)
     assert "There is no table" in admin.see("key?table=nowhere&key=k", 404)
@@ -181,7 +181,7 @@ def test_a_large_value_comes_and_goes(admin: Visitor, client: Client, table: str
     assert "the first 16 KiB of 3.0 MiB" in shown
     assert len(shown) < 100_000
     assert "larger than 16 MiB" in admin.save(page, 413, file=bytes(20 << 20))
-    assert "1 MiB was typed" in admin.save(f"edit-key?table={table}", 413, key="k", value="x" * (1 << 20 | 1))
+    assert "text is larger than 1 MiB" in admin.save(f"edit-key?table={table}", 413, key="k", value="x" * (1 << 20 | 1))
     client.table(table).delete("large")
 
 

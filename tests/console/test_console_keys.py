@@ -55,7 +55,7 @@ def test_a_key_is_found_and_edited_with_the_keyboard(console: Console, client: C
     page.keyboard.press("Control+a")
     page.keyboard.type("\nBob and\nEve\n")
     page.get_by_role("button", name="Save").press("Enter")
-    assert "user_2 is saved" in page.get_by_role("status").inner_text()
+    assert "user_2 was saved" in page.get_by_role("status").inner_text()
     assert value.text_content() == "\nBob and\nEve\n"
     assert stored(table, "user_2") == "\nBob and\nEve\n"
 
@@ -80,18 +80,18 @@ def test_the_second_of_two_editors_sees_both_versions_and_decides(
     save(console.page, "by Ann")
     console.page.get_by_role("status").wait_for()
     save(other.page, "by Bob")
-    assert "changed while you edited it" in other.page.get_by_role("alert").inner_text()
-    assert other.page.get_by_label("Stored now").locator("pre").inner_text() == "by Ann"
+    assert "changed while you were editing it" in other.page.get_by_role("alert").inner_text()
+    assert other.page.get_by_label("Stored value").locator("pre").inner_text() == "by Ann"
     assert other.page.get_by_role("textbox", name="Value").input_value() == "by Bob"
     assert other.faults(colors=True) == []
     assert stored(table, "k") == "by Ann"
-    other.page.get_by_role("button", name="Save mine over it").click()
+    other.page.get_by_role("button", name="Overwrite").click()
     other.page.get_by_role("status").wait_for()
     assert stored(table, "k") == "by Bob"
 
     console.page.get_by_role("link", name="Delete").click()
     console.page.get_by_role("button", name="Delete").click()
-    assert "k is deleted" in console.page.get_by_role("status").inner_text()
+    assert "k was deleted" in console.page.get_by_role("status").inner_text()
     other.check()
 
 

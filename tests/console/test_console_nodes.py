@@ -51,17 +51,17 @@ def test_a_node_is_drained_by_keyboard_and_then_removed(two_nodes: Console) -> N
     go_to(page, "Nodes")
     page.get_by_text("2 storage nodes, all ALIVE.").wait_for()
     go_to(page, "node-1")
-    page.get_by_role("heading", name="May it be restarted now?").wait_for()
+    page.get_by_role("heading", name="Safe to restart?").wait_for()
     go_to(page, "Drain")
     page.get_by_text("1 replica moves: 1 to node-2").wait_for()
     page.keyboard.press("Enter")  # the button has the focus
     expect(page.get_by_role("status").first).to_contain_text("node-1 is being drained")
-    page.get_by_text("It holds no replicas.").wait_for()  # the page brings itself up to date
+    page.get_by_text("This node has no replicas.").wait_for()  # the page brings itself up to date
     page.get_by_text("drained", exact=True).wait_for()
 
     page.get_by_role("link", name="Remove").click()
-    page.get_by_text("node-1 holds no replicas, and leaves the cluster at once.").wait_for()
-    page.get_by_label("Type node-1 to go on").fill("node-1")
+    page.get_by_text("node-1 has no replicas and will be removed immediately.").wait_for()
+    page.get_by_label("Type node-1 to confirm").fill("node-1")
     page.get_by_role("button", name="Remove").click()
     page.get_by_text("node-1 is removed.").wait_for()
     page.get_by_text("1 storage node, all ALIVE.").wait_for()
@@ -73,21 +73,21 @@ def test_a_node_is_drained_by_keyboard_and_then_removed(two_nodes: Console) -> N
 def test_a_drain_that_waits_is_cancelled(console: Console) -> None:
     page = console.sign_in(f"node?id={NODE_ID}")
     page.get_by_role("link", name="Drain").click()
-    page.get_by_text("In the way: no other node can take").wait_for()
+    page.get_by_text("Blocked: no other node can take").wait_for()
     page.get_by_role("button", name="Drain").click()
     page.get_by_role("link", name="Operation").click()
-    page.get_by_text("It waits: ").wait_for()
+    page.get_by_text("Waiting: ").wait_for()
     assert console.faults() == []
     page.get_by_role("link", name="Cancel").click()
-    page.get_by_text(f"The drain of {NODE_ID} ends.").wait_for()
-    page.get_by_role("button", name="Cancel the operation").click()
+    page.get_by_text(f"The drain of {NODE_ID} stops.").wait_for()
+    page.get_by_role("button", name="Cancel operation").click()
     page.get_by_text("CANCELLED", exact=True).wait_for()
     console.open("activity")
-    page.get_by_label("Words in decisions").fill("ended the DRAIN")
+    page.get_by_label("Search decisions").fill("ended the DRAIN")
     page.keyboard.press("Enter")
     page.get_by_role("link", name="All activity").wait_for()
     newest = page.locator("tbody tr").first
-    expect(newest).to_contain_text(f"an operator ended the drain of {NODE_ID} · ordered by the admin key")
+    expect(newest).to_contain_text(f"an operator ended the drain of {NODE_ID} · requested by the admin key")
 
 
 @pytest.mark.system
@@ -101,25 +101,25 @@ def test_a_node_that_hangs_is_shown_and_removed(console: Console) -> None:
         httpx.post(f"{address}admin/nodes", json=body, headers=headers).raise_for_status()
         page = console.sign_in("node?id=hangs")
         page.get_by_text("did not answer").wait_for()
-        page.get_by_role("link", name="Set its status").click()
+        page.get_by_role("link", name="Set status").click()
         page.get_by_label("DEAD", exact=True).check()
         assert console.faults() == []
         page.get_by_role("button", name="Set the status").click()
         page.get_by_text("hangs is set to DEAD.").wait_for()
         page.get_by_role("link", name="Remove").click()
-        page.get_by_label("Type hangs to go on").fill("hang")
+        page.get_by_label("Type hangs to confirm").fill("hang")
         page.get_by_role("button", name="Remove").click()
         expect(page.get_by_role("alert")).to_contain_text("Nothing was changed")
-        page.get_by_label("Type hangs to go on").fill("hangs")
+        page.get_by_label("Type hangs to confirm").fill("hangs")
         page.get_by_role("button", name="Remove").click()
         page.get_by_text("hangs is removed.").wait_for()
 
 
 def test_what_is_not_there_is_said(signed_in: httpx.Client) -> None:
     for address, text in {
-        "node?id=%3Cb%3Enode": "There is no node '<b>node'",
-        "drain?id=other": "There is no node 'other'",
-        "operation?number=999": "There is no operation 999",
+        "node?id=%3Cb%3Enode": "Node '<b>node' not found",
+        "drain?id=other": "Node 'other' not found",
+        "operation?number=999": "Operation 999 not found",
         "operation?number=-1": "number",
         "activity?before=x": "before",
     }.items():

@@ -16,7 +16,7 @@ def test_a_wrong_key_is_refused_and_the_right_one_lets_in(console: Console) -> N
     page.goto(console.address)
     page.get_by_label("Admin key").fill("wrong")
     page.get_by_role("button", name="Sign in").click()
-    assert "neither the admin key nor a token" in page.get_by_role("alert").inner_text()
+    assert "Invalid admin key or token" in page.get_by_role("alert").inner_text()
     assert console.faults() == []
     page.get_by_label("Admin key").fill(console.key())
     page.get_by_role("button", name="Sign in").click()
@@ -90,7 +90,7 @@ def test_an_open_page_leads_to_the_form_once_its_session_has_ended(console: Cons
 @pytest.mark.system
 def test_a_page_without_answers_keeps_what_it_shows_and_says_since_when(console: Console) -> None:
     page = console.sign_in()
-    title, notice = page.locator("#live h1"), page.get_by_text("No answer since")
+    title, notice = page.locator("#live h1"), page.get_by_text("No response since")
     shown = title.inner_text()
     for answer in (lambda route: route.fulfill(status=503, body="<p>no</p>"), lambda route: route.abort()):
         page.route("**/console/", answer)

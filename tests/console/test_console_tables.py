@@ -37,13 +37,13 @@ def follow(page: Page, text: str, heading: str) -> None:
 def test_a_table_is_created_found_and_dropped_with_the_keyboard_alone(console: Console) -> None:
     page = console.sign_in()
     follow(page, "Tables", "Tables")
-    follow(page, "Create a table", "Create a table")
+    follow(page, "Create table", "Create table")
     tab_to(page, "Name")
     page.keyboard.insert_text(ODD)
     tab_to(page, "Shards")
     page.keyboard.type("x")  # after the 1 that is there
     page.keyboard.press("Enter")
-    expect(page.get_by_text("Type a whole number from 1 to 4096")).to_be_visible()
+    expect(page.get_by_text("Enter a whole number from 1 to 4096")).to_be_visible()
     assert page.get_by_label("Name").input_value() == ODD
     assert console.faults(colors=True) == []
     page.keyboard.press("Control+a")  # the focus is on the field with the error
@@ -65,10 +65,10 @@ def test_a_table_is_created_found_and_dropped_with_the_keyboard_alone(console: C
     expect(page.get_by_text("The table has no rows.")).to_be_visible()
     page.keyboard.insert_text(ODD[:-1])  # the focus is on the field
     page.keyboard.press("Enter")
-    expect(page.get_by_role("alert")).to_have_text("This is not the table's name. Nothing was dropped.")
+    expect(page.get_by_role("alert")).to_have_text("The name does not match. Nothing was dropped.")
     page.keyboard.insert_text(ODD)
     page.keyboard.press("Enter")
-    expect(page.get_by_role("status")).to_have_text(f"{ODD} is dropped.")
+    expect(page.get_by_role("status")).to_have_text(f"{ODD} was dropped.")
     assert page.get_by_text("заказы").count() == 1  # in the notice
     assert page.locator("main img").count() == 0
 
@@ -94,11 +94,11 @@ def test_options_and_numbers_change_after_the_page_has_said_what_will_happen(con
     page = console.sign_in(f"table?name={quote(name)}")
     page.get_by_role("link", name="Change options").click()
     page.get_by_label("Read-only").check()
-    page.get_by_label("Largest value").fill("16777217")
+    page.get_by_label("Max value size").fill("16777217")
     page.get_by_role("button", name="Change").click()
-    expect(page.get_by_text("Type a whole number from 0 to 16777216")).to_be_visible()
+    expect(page.get_by_text("Enter a whole number from 0 to 16777216")).to_be_visible()
     assert page.get_by_label("Read-only").is_checked()
-    page.get_by_label("Largest value").fill("1000")
+    page.get_by_label("Max value size").fill("1000")
     page.get_by_role("button", name="Change").click()
     expect(page.get_by_text("read-only, values up to 1000 bytes")).to_be_visible()
 
@@ -117,7 +117,7 @@ def test_an_option_that_somebody_else_sets_meanwhile_stays(console: Console) -> 
     with admin(console) as web:
         web.post("tables", json={"name": name}).raise_for_status()
         page = console.sign_in(f"table-options?name={name}")
-        page.get_by_label("Largest value").fill("1000")
+        page.get_by_label("Max value size").fill("1000")
         web.patch(f"tables/{name}", json={"read_only": True}).raise_for_status()
     page.get_by_role("button", name="Change").click()
     expect(page.get_by_text("read-only, values up to 1000 bytes")).to_be_visible()
@@ -128,7 +128,7 @@ def test_default_cannot_be_dropped_and_a_table_that_is_gone_says_so(signed_in: h
     assert 'href="table-shards?' in page and "drop-table" not in page
     assert "default cannot be dropped" in alert_of(signed_in.get("drop-table?name=default").text)
     for missing in ("table", "drop-table", "table-shards", "table-options"):
-        assert "There is no table 'nobody<b>'" in alert_of(signed_in.get(f"{missing}?name=nobody%3Cb%3E").text)
+        assert "Table 'nobody<b>' not found" in alert_of(signed_in.get(f"{missing}?name=nobody%3Cb%3E").text)
 
 
 @contextmanager

@@ -52,7 +52,7 @@ async def test_a_code_lets_in_once(cluster: Cluster) -> None:
         assert (await web.get(f"/{made['path']}")).status_code == 303, "the same browser opens it twice"
         async with browser(service) as other:
             answer = await other.get(f"/{made['path']}")
-            assert answer.status_code == 401 and "prints a new address" in answer.text
+            assert answer.status_code == 401 and "for a new one" in answer.text
             assert "set-cookie" not in answer.headers
             assert (await other.get("/console/sign-in?code=nonsense")).status_code == 401
 
@@ -118,7 +118,7 @@ async def test_forms_of_other_sites_are_refused(cluster: Cluster) -> None:
                 answer = await sign_in(web)
             assert answer.status_code == status, headers
             if status == 403:
-                assert "let the proxy pass on the header Host" in answer.text and "set-cookie" not in answer.headers
+                assert "make the proxy forward the Host header" in answer.text and "set-cookie" not in answer.headers
 
 
 async def test_a_cookie_is_for_the_console_alone_and_secure_under_tls(cluster: Cluster, tmp_path: Path) -> None:

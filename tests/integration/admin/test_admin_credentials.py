@@ -45,11 +45,11 @@ async def check_bad_input(web: httpx.AsyncClient) -> None:
         ("", {"name": "a b"}, "name may hold up to 128 letters"),
         ("", {}, "name"),
         ("/billing/grants", {"table": "default", "right": "all"}, "right"),
-        ("/billing/grants", {"right": "read"}, "table: name a table if the scope"),
+        ("/billing/grants", {"right": "read"}, "table: required if the scope"),
         (
             "/billing/grants",
             {"scope": "tables", "table": "default", "right": "read"},
-            "table: name a table if the scope",
+            "table: required if the scope",
         ),
         ("/billing/grants", {"table": "default", "right": "read", "rate": -1}, "rate"),
         ("/billing/token", {"keep_ms": 1 << 40}, "keep_ms"),

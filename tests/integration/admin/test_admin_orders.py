@@ -130,7 +130,7 @@ async def test_an_order_for_one_shard_never_becomes_one_for_all(
     requests = orders(nodes)
     assert all(shards == ["shard-1"] for of_node in requests for shards in of_node) and any(requests)
     lost = await web.post("/admin/ops/compact", headers={"Content-Type": "application/json"})
-    assert lost.status_code == 400 and "body: it is empty although there is a Content-Type" in lost.json()["message"]
+    assert lost.status_code == 400 and "body: empty although Content-Type is set" in lost.json()["message"]
     assert orders(nodes) == requests
 
 
@@ -234,7 +234,7 @@ async def test_a_compaction_fails_if_nodes_do_not_answer_for_long(
     number = int((await web.post("/admin/ops/compact", json={})).headers["x-operation-id"])
     ended = await followed(cluster, number, lambda operation: operation.status != "RUNNING")
     assert ended.status == "FAILED" and "it is away" in ended.outcome
-    assert ended.outcome.startswith("some node gave no answer 3 times in a row: node-2: ")
+    assert ended.outcome.startswith("a node failed to respond 3 times in a row: node-2: ")
 
 
 async def test_a_compaction_of_some_shards_goes_to_their_nodes(

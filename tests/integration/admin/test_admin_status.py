@@ -53,7 +53,7 @@ async def page(web: httpx.AsyncClient) -> str:
     async def look() -> str:
         return (await web.get("/console/")).text
 
-    return await until(look, lambda text: "Looking at the cluster" not in text)
+    return await until(look, lambda text: "Checking the cluster" not in text)
 
 
 async def test_a_healthy_cluster(web: httpx.AsyncClient) -> None:
@@ -65,7 +65,7 @@ async def test_a_healthy_cluster(web: httpx.AsyncClient) -> None:
         ("node-2", 0, 1),
     ]
     assert [one["state"] for one in found["coordinators"]] == ["follower"] * 3
-    assert "Nothing is wrong" in await page(web)
+    assert "No problems" in await page(web)
 
 
 async def test_a_dead_node_and_a_shard_without_a_leader(cluster: Cluster, web: httpx.AsyncClient) -> None:
@@ -97,9 +97,9 @@ async def test_the_last_map_is_shown_while_no_coordinator_leads(cluster: Cluster
         text = await page(web)
     assert "1 problem" in text
     assert (
-        "Reads and writes of data go on where storage nodes and gateways run. Storage nodes that answer: 1 of 2" in text
+        "Reads and writes continue wherever storage nodes and gateways are running. Storage nodes responding: 1 of 2" in text
     )
-    assert "when a coordinator last told the map" in text
+    assert "when a coordinator last sent the cluster map" in text
 
 
 async def test_no_coordinator_runs(cluster: Cluster) -> None:
@@ -126,5 +126,5 @@ async def test_a_page_of_ten_thousand_tables_is_as_short_as_any(cluster: Cluster
     cluster.changed("tables", "")
     cluster.decisions.clear()
     text = await until(lambda: page(web), lambda text: "10,000" in text)
-    assert "Nothing is wrong" in text
+    assert "No problems" in text
     assert len(text) < len(short) + 1_000

@@ -90,7 +90,7 @@ async def test_the_admin_service_reports_it_and_refuses_a_recovery(files):
         problems = (await api.get("/admin/status")).json()["problems"]
         refusal = await api.post("/admin/coordinators/recover", json={"dry_run": True})
     assert "answers only with TLS" in problems[1] and "recover" not in "".join(problems)
-    assert "no coordinator answers with the TLS settings" in refusal.text
+    assert "no coordinator responds with the admin service's TLS settings" in refusal.text
 
 
 @pytest.mark.parametrize(("server", "how"), [("ours", "answers only with TLS"), (None, "answers")])
@@ -130,7 +130,7 @@ async def test_a_shard_is_not_recovered_while_a_member_runs_with_other_settings(
             refusal = await api.post("/admin/shards/shard-0/recover", json={"confirm": "shard-0"})
         assert f"node-2 may still have its replica: a process at {node.address} {how}" in refusal.text
         refusal = await api.post("/admin/shards/shard-0/recover", json={"confirm": "shard-0"})
-        assert "no node that answers has a usable replica" in refusal.text
+        assert "no reachable node has a usable replica" in refusal.text
 
 
 @pytest.mark.parametrize(

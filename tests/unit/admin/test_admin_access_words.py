@@ -15,28 +15,28 @@ def credential(name: str, *grants: Grant) -> Credential:
     return Credential(name=name, tokens=1, created_ms=1, grants=list(grants))
 
 
-ALL = "Without a token, everybody may do everything with all tables"
+ALL = "Anonymous clients can fully access all tables"
 
 
 @pytest.mark.parametrize(
     ("grants", "state", "message", "detail"),
     [
         (None, "warn", ALL, "tokens are not checked"),
-        ([grant("tables", "admin")], "warn", ALL, "Everybody may also create tables."),
-        ([grant("tables", "admin"), grant("table", "none", "a")], "warn", f"{ALL} but a", "nobody may use a"),
+        ([grant("tables", "admin")], "warn", ALL, "Anonymous clients can also create tables."),
+        ([grant("tables", "admin"), grant("table", "none", "a")], "warn", f"{ALL} except a", "cannot access a"),
         (
             [grant("tables", "admin"), grant("table", "none", "a"), grant("table", "read", "b")],
-            *("warn", f"{ALL} but 2", "everybody may read b"),
+            *("warn", f"{ALL} except 2", "clients can read b"),
         ),
-        ([grant("tables", "none")], "good", "Nobody may use a table without a token", "the admin key"),
-        ([], "good", "Nobody may use a table without a token", "the admin key"),
-        ([grant("tables", "read")], "good", "Without a token, everybody may read all tables", "the admin key"),
+        ([grant("tables", "none")], "good", "All tables require a token", "the admin key"),
+        ([], "good", "All tables require a token", "the admin key"),
+        ([grant("tables", "read")], "good", "Anonymous clients can read all tables", "the admin key"),
         (
             [grant("table", "write", "a"), grant("tables", "none")],
             *(
                 "warn",
-                "Without a token, everybody may read and write a",
-                "All other tables, also new ones, need a token.",
+                "Anonymous clients can read and write a",
+                "All other tables, including new ones, require a token.",
             ),
         ),
     ],
@@ -59,35 +59,35 @@ CLOSED = credential("anonymous", grant("tables", "none"))
             GrantRequest(table="a", right="write", rate=100),
             [CLOSED, credential("app")],
             "Let app read and write a",
-            ["The right changes from none to write.", "Limit: 100 requests a second at each gateway."],
+            ["The permission changes from none to write.", "Rate limit: 100 requests per second per gateway."],
         ),
         (
             "app",
             GrantRequest(table="a", right="none"),
             [credential("app", grant("tables", "read"))],
-            "Revoke the right of app on a",
-            ["changes from read to none", "But everybody may read, write, configure and drop a without a token"],
+            "Revoke access for app to a",
+            ["changes from read to none", "anonymous clients can read, write, configure and drop a, so app can too"],
         ),
         (
             "anonymous",
             GrantRequest(table="a", right="none"),
             [credential("app", grant("table", "read", "a")), credential("other")],
-            "Revoke the right of everybody without a token on a",
-            ["changes from admin to none", "Programs without a token lose this right. app may still do more with a."],
+            "Revoke access for anonymous clients to a",
+            ["changes from admin to none", "Anonymous clients will lose this permission. app will still have more access to a."],
         ),
         (
             "anonymous",
             GrantRequest(table="a", right="none"),
             [],
-            "Revoke the right of everybody without a token on a",
-            ["changes from admin to none", "no credential has a greater one on a"],
+            "Revoke access for anonymous clients to a",
+            ["changes from admin to none", "no credential has a higher one on a"],
         ),
         (
             "app",
             GrantRequest(scope="cluster", right="read"),
             [credential("app", grant("cluster", "read"))],
-            "Let app see the cluster",
-            ["It is so already"],
+            "Allow app to view the cluster",
+            ["is already set"],
         ),
     ],
 )

@@ -96,10 +96,10 @@ async def test_a_disk_that_does_not_answer_is_named_and_waited_for_only_once(
         for _ in range(3):
             found = await folder.found()
             assert [one.directory for one in found.backups] == ["monday"]
-            assert f"the disk of {tmp_path} has not answered for" in found.problem
+            assert f"the disk of {tmp_path} has not responded for" in found.problem
         with pytest.raises(Unavailable, match="nothing was changed"):
             await folder.check()
-        with pytest.raises(Unavailable, match="nobody knows which backups"):
+        with pytest.raises(Unavailable, match="the backups cannot be listed"):
             await BackupFolder(tmp_path, SYSTEM_CLOCK).found()
     finally:
         writer = os.open(pipe, os.O_RDWR)  # threads that wait go on, and later ones find no file
@@ -121,15 +121,15 @@ BOTH = ("orders", "users")
 @pytest.mark.parametrize(
     ("backups", "archive", "state", "message", "advice"),
     [
-        ([], None, "bad", "Nothing could be restored", "Back up now"),
+        ([], None, "bad", "Nothing can be restored", "Back up now"),
         ([backup("b", NOW_MS - 5 * HOUR_MS, *BOTH, trial=TRIED)], None, "good", "as they were 5 h ago", ""),
         ([backup("my b", NOW_MS - 5 * HOUR_MS, *BOTH)], None, "warn", "5 h ago", "flotta check '/b/my b' --restore"),
         ([backup("b", NOW_MS - 99 * HOUR_MS, *BOTH, trial=TRIED)], None, "warn", "4 days ago", "Back up now"),
-        ([backup("b", NOW_MS - 5 * HOUR_MS, "orders")], None, "bad", "no good backup has users", "5 h ago"),
-        ([backup("b", NOW_MS, *BOTH, damage="torn")], None, "bad", "Nothing could be restored", "b is damaged: torn"),
+        ([backup("b", NOW_MS - 5 * HOUR_MS, "orders")], None, "bad", "no usable backup contains users", "5 h ago"),
+        ([backup("b", NOW_MS, *BOTH, damage="torn")], None, "bad", "Nothing can be restored", "b is corrupt: torn"),
         (
             [backup("c", NOW_MS, *BOTH, trial=FAILED), backup("b", NOW_MS - 5 * HOUR_MS, *BOTH)],
-            *(None, "warn", "5 h ago", "c could not be restored when it was tried: orders: 1 of 20"),
+            *(None, "warn", "5 h ago", "c failed its restore test: orders: 1 of 20"),
         ),
         (
             [backup("b", NOW_MS - 5 * HOUR_MS, "users", trial=TRIED)],
@@ -139,15 +139,15 @@ BOTH = ("orders", "users")
         (
             [backup("b", NOW_MS - 5 * HOUR_MS, "users", trial=TRIED)],
             ArchiveReach("/b/archive", NOW_MS, frozenset(), frozenset({"orders"})),
-            *("warn", "All tables but orders could be restored as they were 5 h ago", "is under way"),
+            *("warn", "All tables except orders can be restored as of 5 h ago", "is in progress"),
         ),
-        ([], ArchiveReach("a", 0, frozenset(), frozenset(BOTH)), "warn", "Nothing could be restored yet", "under way"),
+        ([], ArchiveReach("a", 0, frozenset(), frozenset(BOTH)), "warn", "Nothing can be restored yet", "in progress"),
         ([], ArchiveReach("s3://b/a", NOW_MS - 3_000, frozenset(BOTH)), "warn", "3 s ago", "flotta check s3://b/a"),
         (
             [],
             ArchiveReach("a", NOW_MS - 3_000, frozenset(BOTH), problem="the archive in a is full"),
             "bad",
-            "What changed in the last 3 s could be lost",
+            "Changes from the last 3 s could be lost",
             "The archive in a is full. Back up now.",
         ),
     ],
@@ -167,5 +167,5 @@ def test_pages_of_backups() -> None:
     assert ([one.directory for one in first + second], last) == (["b0", "b1", "b2", "b3", "b4"], "")
     assert [one.directory for one in page_of(found, q="orders")[0]] == ["b1", "b3"]
     assert [one.directory for one in page_of(found, q="b4")[0]] == ["b4"]
-    with pytest.raises(InvalidArgument, match="after: there is no backup 'gone' any more"):
+    with pytest.raises(InvalidArgument, match="after: backup 'gone' no longer exists"):
         page_of(found, after="gone")

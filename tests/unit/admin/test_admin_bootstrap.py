@@ -60,7 +60,7 @@ def test_shards_wait_for_so_many_nodes_that_register_themselves():
     with pytest.raises(UnavailableError, match="1 of 2 nodes have sent a heartbeat"):
         run(cluster, nodes=2)
     cluster.nodes[1] = node("node-2", "a:8002")
-    assert run(cluster, nodes=2) == ["4 shards with 2 replicas are created: each has a leader"]
+    assert run(cluster, nodes=2) == ["4 shards with 2 replicas were created: each has a leader"]
     assert [path for path, _ in cluster.orders] == ["admin/config/shard-init"]
     assert run(cluster, nodes=3) == ["the cluster already has its 4 shards: each has a leader"]
 

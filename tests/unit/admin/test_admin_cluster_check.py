@@ -37,4 +37,4 @@ async def test_the_digest_of_another_node_at_the_address_does_not_count(monkeypa
         "SILENT",
         ["", "node-1 answers at h:1, not node-2"],
     )
-    assert report.problems == ["shard-0: not every replica answers (node-2: node-1 answers at h:1, not node-2)"]
+    assert report.problems == ["shard-0: not every replica responded (node-2: node-1 answers at h:1, not node-2)"]

@@ -40,12 +40,12 @@ async def test_a_process_that_hangs_holds_nobody_up() -> None:
         return 0
 
     with mock.patch.multiple(module, PATIENCE_S=0.001, GLANCE_S=0.001):
-        assert await answers.get("x", ask) == "it has not answered yet"
+        assert await answers.get("x", ask) == "no response yet"
         assert await answers.get("y", quick) == 0
         clock.advance(KEPT_MS)
         assert await answers.get("y", ask) == 0  # the last answer
         clock.advance(OUTDATED_MS)
-        assert await answers.get("y", ask) == "it has not answered yet"
+        assert await answers.get("y", ask) == "no response yet"
     hangs.set()
     assert await answers.get("x", ask) == 1
 
@@ -67,6 +67,6 @@ async def test_no_question_outlives_the_console() -> None:
             ended.set()
 
     with mock.patch.object(module, "PATIENCE_S", 0.001):
-        assert await answers.get("x", ask) == "it has not answered yet"
+        assert await answers.get("x", ask) == "no response yet"
     await answers.close()
     assert ended.is_set()

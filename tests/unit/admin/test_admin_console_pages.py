@@ -63,11 +63,11 @@ async def test_a_notice_is_shown_once_and_not_lost_to_an_open_page(
     tag = ""
     for _ in range(2):
         assert (await browser.post("/delete-key?table=t&key=k", data={"version": "1"})).status_code == 303
-        assert "k is deleted." not in (await browser.get("/keys?table=t", headers={"hx-request": "true"})).text
+        assert "k was deleted." not in (await browser.get("/keys?table=t", headers={"hx-request": "true"})).text
         page = await browser.get("/keys?table=t", headers={"if-none-match": tag})
-        assert "k is deleted." in page.text
+        assert "k was deleted." in page.text
         tag = page.headers["etag"]
-        assert "k is deleted." not in (await browser.get("/keys?table=t")).text
+        assert "k was deleted." not in (await browser.get("/keys?table=t")).text
 
 
 async def test_an_open_page_stays_while_tokens_cannot_be_checked(browser: httpx.AsyncClient, callers: Callers) -> None:
@@ -89,7 +89,7 @@ async def test_an_order_without_a_session_is_said_to_have_done_nothing(
 ) -> None:
     drop = {"name": "orders", "typed": "orders", "table_id": "t1"}
     answer = await browser.post("/drop-table", data=drop)
-    assert answer.status_code == 401 and "not signed in any more. Nothing was changed." in answer.text
+    assert answer.status_code == 401 and "no longer signed in. Nothing was changed." in answer.text
     with mock.patch.object(
         callers, "holder", mock.AsyncMock(return_value=Caller("credential ann", Right.ADMIN))
     ) as ann:
@@ -107,9 +107,9 @@ async def test_a_token_that_may_have_been_made_is_made_again(
     context.coordinators.change_credential = mock.AsyncMock(side_effect=Timeout("no answer"))
     await browser.post("/sign-in", data={"secret": "key"})
     page = (await browser.post("/rotate-token", data={"name": "ann"})).text
-    assert "Its old ones may count no more. Make a new token again." in page
+    assert "The old tokens may no longer be valid. Rotate the token again." in page
     page = (await browser.post("/create-credential", data={"name": "ann"})).text
-    assert "Nobody knows whether ann was created: no answer. If Access lists it, make a new token for it." in page
+    assert "ann may or may not have been created: no answer. If it is listed on the Access page, rotate its token." in page
 
 
 async def test_a_browser_keeps_a_file_only_for_pages_of_the_same_release(browser: httpx.AsyncClient) -> None:
@@ -138,5 +138,5 @@ async def test_backups_are_judged_by_the_last_known_map(context: mock.MagicMock)
     context.known_map.look = mock.AsyncMock(return_value=KnownMap(CountedMap(MAP), 1, "nobody leads"))
     found = await look_at_backups(context.backups, context.archiver, context.known_map, context.clock.wall_ms())
     assert found.judged.state == "bad"
-    assert found.problem == "It is not known whether there are new tables without a backup: nobody leads"
+    assert found.problem == "Cannot check for new tables without a backup: nobody leads"
     context.coordinators.state.assert_not_called()

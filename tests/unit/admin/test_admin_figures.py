@@ -86,8 +86,8 @@ async def test_the_cluster_is_shown_without_those_that_do_not_answer(
     assert found.plots == OF_CLUSTER
     assert sorted(one.figures["gets"][0] for one in found.processes) == [1, 2]
     assert found.missing == [
-        f"Gateway {earlier} runs an earlier release, which keeps no figures.",
-        f"Gateway {hanging} did not answer within 1 s.",
+        f"Gateway {earlier} runs an older release that does not record metrics.",
+        f"Gateway {hanging} did not respond within 1 s.",
     ]
 
 
@@ -106,7 +106,7 @@ async def test_plots_go_on_while_no_coordinator_leads(serve: Serve) -> None:
     coordinators = Coordinators([await serve(recorder(5))])
     coordinators.is_there = False
     reading = reader(coordinators)
-    with pytest.raises(Unavailable, match="no coordinator tells"):
+    with pytest.raises(Unavailable, match="no coordinator has listed"):
         await reading.read(CLUSTER)
     coordinators.is_there = True
     await reading.read(CLUSTER)

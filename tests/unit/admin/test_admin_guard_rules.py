@@ -153,7 +153,7 @@ async def test_a_refusal_for_now_has_the_body_of_errors_and_the_path() -> None:
         (too_many, "too_many_wrong_api_keys", "429"),
     ):
         assert (body["error"], body["code"], body["path"]) == (error, code, "/admin/nodes")
-        assert ErrorBody.model_validate(body).message.endswith("repeat the request in a second")
+        assert ErrorBody.model_validate(body).message.endswith("retry in a second")
 
 
 def test_kvdbs_names_of_settings_work() -> None:

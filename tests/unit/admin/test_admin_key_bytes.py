@@ -127,7 +127,7 @@ def test_indented_json_means_the_same(value: object) -> None:
     [
         ('{"a": }', "Line 1, column 7: expecting value"),
         ("[1,\n2", "Line 2, column 2"),
-        ("[NaN]", "NaN is no number"),
+        ("[NaN]", "NaN is not a JSON number"),
         ("", "Line 1, column 1"),
         ("[" * (DEPTH_MAX + 1) + "0" + "]" * (DEPTH_MAX + 1), "nested more than 64"),
         ("[" * 60_000 + "]" * 60_000, "nested"),
@@ -155,10 +155,10 @@ def test_life_spans(choice: str, number: str, unit: str, expires_ms: int, ttl_ms
 @pytest.mark.parametrize(
     ("choice", "number", "unit", "problem"),
     [
-        ("after", "", "hours", "'' is no whole number"),
-        ("after", "0", "hours", "'0' is no whole number"),
-        ("after", "-1", "hours", "'-1' is no whole number"),
-        ("after", "²", "hours", "'²' is no whole number"),
+        ("after", "", "hours", "'' is not a positive whole number"),
+        ("after", "0", "hours", "'0' is not a positive whole number"),
+        ("after", "-1", "hours", "'-1' is not a positive whole number"),
+        ("after", "²", "hours", "'²' is not a positive whole number"),
         ("after", "9" * 500, "days", f"at most {TTL_MS_MAX // 86_400_000} days"),
         ("after", "1", "weeks", "Choose"),
         ("", "", "", "Choose"),
@@ -170,5 +170,5 @@ def test_wrong_life_spans_are_named(choice: str, number: str, unit: str, problem
 
 
 def test_a_new_value_is_not_saved_for_a_moment_that_has_passed() -> None:
-    with pytest.raises(InvalidArgument, match="has passed"):
+    with pytest.raises(InvalidArgument, match="has already passed"):
         ttl_of("keep", "", "hours", expires_ms=2_000, now_ms=2_000)

@@ -73,7 +73,7 @@ async def test_a_write_is_done_once_though_its_answer_is_lost(site: Site) -> Non
 async def test_a_write_whose_fate_is_unknown_says_so(site: Site) -> None:
     for later in (grpc.StatusCode.UNAVAILABLE, Status(code=Status.PERMISSION_DENIED, message="revoked meanwhile")):
         site.rows.script = [grpc.StatusCode.UNAVAILABLE, later]
-        with pytest.raises(Timeout, match="Look at the key before you repeat it"):
+        with pytest.raises(Timeout, match="Check the key before you retry"):
             await site.client.put("", "t", b"k", b"v", 0, site.rows.version)
 
 
@@ -89,10 +89,10 @@ async def test_a_gateway_that_hangs_is_asked_last_afterwards(site: Site, monkeyp
 async def test_nobody_answers(site: Site) -> None:
     for gateway in site.gateways:
         await gateway.kill()
-    with pytest.raises(Unavailable, match="No gateway answers"):
+    with pytest.raises(Unavailable, match="No gateway is responding"):
         await site.client.get("", "t", b"k")
     empty = KeyClient(Coordinators(), dialer(None, None))  # type: ignore[arg-type]
-    with pytest.raises(Unavailable, match="No gateway runs"):
+    with pytest.raises(Unavailable, match="No gateway is running"):
         await empty.tables("")
 
 

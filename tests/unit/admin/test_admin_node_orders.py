@@ -58,7 +58,7 @@ def test_a_node_that_takes_nothing_is_in_the_way(obstacle: str) -> None:
     found = forecast(state, "a", ["d"] if obstacle == "draining" else ())
     assert (found.replicas, found.without_node) == ({}, ["shard-0"])
     assert found.leaderships == {"b": 1}
-    assert found.sentences()[-1].startswith("In the way: no other node can take the replica of shard-0.")
+    assert found.sentences()[-1].startswith("Blocked: no other node can take the replica of shard-0.")
 
 
 def test_a_shard_that_lacks_nodes_cannot_move() -> None:
@@ -70,7 +70,7 @@ def test_a_shard_that_lacks_nodes_cannot_move() -> None:
 
 
 def test_an_empty_node_is_drained_at_once() -> None:
-    assert forecast(state_of("abc"), "d", ()).sentences() == ["d holds no replicas, so it is drained at once."]
+    assert forecast(state_of("abc"), "d", ()).sentences() == ["d has no replicas, so the drain finishes immediately."]
 
 
 def test_only_an_empty_node_that_is_dead_or_drained_is_removed_at_once() -> None:
@@ -90,8 +90,8 @@ def test_a_status_set_by_hand_says_which_shards_it_stops() -> None:
     told = status_effects(state, "a")
     assert list(told) == ["ALIVE", "SUSPECT", "DEAD"]
     assert "Its 2 replicas are replaced" in told["DEAD"]
-    assert "2 shards then count as without a quorum" in told["DEAD"]
-    assert "1 shard then counts as without a quorum" in status_effects(state, "d")["DEAD"]
+    assert "2 shards will be treated as having no quorum" in told["DEAD"]
+    assert "1 shard will be treated as having no quorum" in status_effects(state, "d")["DEAD"]
 
 
 def job(kind: str, status: str = "RUNNING", subject: str = "a", left: int = 0) -> Job:

@@ -194,7 +194,7 @@ async def test_without_an_answer_about_interrupted_restores_nothing_is_removed(t
 
 
 async def test_a_backup_for_armada_replaces_none(tmp_path: Path) -> None:
-    with pytest.raises(InvalidArgument, match="keep_ms: a backup in the format armada"):
+    with pytest.raises(InvalidArgument, match="keep_ms: a backup in the armada format"):
         await copier_of(Coordinators(), tmp_path).begin_backup("b", armada=True, keep_ms=1)
 
 

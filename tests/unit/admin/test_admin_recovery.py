@@ -50,14 +50,14 @@ def test_the_order_has_the_greatest_term_and_epoch_of_all_survivors() -> None:
 @pytest.mark.parametrize(
     ("survivors", "dead", "words"),
     [
-        ([], (), "no node that answers"),
-        ([survivor(1, epoch=0)], (), "no node that answers"),
+        ([], (), "no reachable node"),
+        ([survivor(1, epoch=0)], (), "no reachable node"),
         ([survivor(1), survivor(2)], ("node-2", "node-3"), "node-2 answers"),
         ([survivor(1, behind=True)], (), "a usable replica"),
         ([survivor(1, leader_replica=4)], (), "has a leader"),
-        ([survivor(1), survivor(2), survivor(3)], (), "are a quorum"),
-        ([survivor(1, voters=(1,))], (), "are a quorum"),
-        ([survivor(1, voters=(1, 2, 3), outgoing=(1, 2, 4)), survivor(2, voters=())], (), "are a quorum"),
+        ([survivor(1), survivor(2), survivor(3)], (), "form a quorum"),
+        ([survivor(1, voters=(1,))], (), "form a quorum"),
+        ([survivor(1, voters=(1, 2, 3), outgoing=(1, 2, 4)), survivor(2, voters=())], (), "form a quorum"),
     ],
 )
 def test_a_recovery_is_refused_while_a_quorum_could_come_back(

@@ -46,7 +46,7 @@ def test_a_node_may_not_restart_while_a_neighbour_lacks_entries(behind: dict[str
 def test_permanent_obstacles_are_remarks() -> None:
     for replicas, neighbours_there in ((1, {}), (2, {"node-2": {}})):
         verdict = of_node(state_of(replicas), "node-1", neighbours_there, [])
-        assert not verdict.reasons and "wait while node-1 is away" in verdict.remarks[0]
+        assert not verdict.reasons and "wait while node-1 is down" in verdict.remarks[0]
     state = state_of(2)
     state.partitioning.replication_factor = 3
     assert of_node(state, "node-1", {"node-2": {}}, []).reasons == ["shard-0: it has 2 of 3 replicas"]

@@ -183,7 +183,7 @@ def test_credentials_are_refused_where_they_could_do_harm(lost: Cluster) -> None
     later = {"app": {"tokens": {}, "grants": {ALL_TABLES: {"right": "read", "prefix": "a"}}}}
     for changed, words in (
         ({"credentials": None}, "the backup has none"),
-        ({"cluster_id": state.cluster_id}, "is of this cluster"),
+        ({"cluster_id": state.cluster_id}, "is from this cluster"),
         ({"tables": backup.tables[:1]}, "would apply to secrets too"),
         ({"credentials": later}, "cannot read their grants"),
     ):

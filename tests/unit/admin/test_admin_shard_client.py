@@ -146,7 +146,7 @@ async def test_a_copy_without_answers_fails_with_the_last_reason(what: str, monk
     async with serving(1) as setup:
         setup.nodes[0].script = [Unavailable("no quorum")]
         work: Callable[[], Any] = setup.dump if what == "dump" else lambda: setup.links.load("shard-0", b"r", 1)
-        with pytest.raises(Unavailable, match="shard-0: no answer for 0 s: no quorum"):
+        with pytest.raises(Unavailable, match="shard-0: no response for 0 s: no quorum"):
             await work()
 
 

@@ -23,7 +23,7 @@ TABLE = pb.TableRecord(table_id="t1", name="orders", num_shards=4, replication_f
 )
 def test_a_change_of_shards_is_told(wanted: int, way: str, replicas: int, splits: bool, merges: bool) -> None:
     told = of_shard_count(TABLE, SHARDS, wanted)
-    assert told[0] == f"{way}. Reads and writes go on meanwhile."
+    assert told[0] == f"{way}. Reads and writes continue during the change."
     assert told[-1] == f"The table has 12 replicas now, and {replicas} afterwards."
     assert any("A split cannot be cancelled" in one for one in told) is splits
     assert any("For the merge" in one for one in told) is merges
@@ -31,30 +31,30 @@ def test_a_change_of_shards_is_told(wanted: int, way: str, replicas: int, splits
 
 def test_a_change_of_replicas_is_told() -> None:
     assert of_replicas(5, SHARDS, 5) == [
-        "8 replicas will be added, with a copy of the rows of their shards.",
-        "Reads and writes go on meanwhile.",
-        "With 5 replicas, a shard still takes writes while 2 of their nodes are away.",
+        "8 replicas will be added by copying the rows of their shards.",
+        "Reads and writes continue during the change.",
+        "With 5 replicas, a shard still accepts writes while 2 of its nodes are down.",
     ]
     assert of_replicas(5, SHARDS, 2)[::2] == [
         "4 replicas will be removed.",
-        "With 2 replicas, a shard takes no writes while one of their nodes is away.",
+        "With 2 replicas, a shard rejects writes while one of its nodes is down.",
     ]
     assert of_replicas(3, SHARDS, 5)[:2] == [
-        "No replica will be added or removed now.",
-        "Only 3 nodes can hold replicas, so each shard has 3 until there are more nodes.",
+        "No replicas will be added or removed now.",
+        "Only 3 nodes can hold replicas, so each shard will have 3 until you add nodes.",
     ]
 
 
 def test_a_drop_tells_what_is_lost() -> None:
     size = "It has 4 shards with 12 replicas on 3 nodes."
-    backup = "Only a backup or an archive can bring them back."
+    backup = "They can be recovered only from a backup or an archive."
     assert of_drop(SHARDS, 1234, all_counted=True) == [
-        "All rows of this table will be deleted: 1,234 rows.",
+        "All rows in this table will be deleted: 1,234 rows.",
         size,
         backup,
     ]
-    assert of_drop(SHARDS, 9, all_counted=False)[0] == "All rows of this table will be deleted: more than 9 rows."
-    assert of_drop(SHARDS, 0, all_counted=False) == ["All rows of this table will be deleted.", size, backup]
+    assert of_drop(SHARDS, 9, all_counted=False)[0] == "All rows in this table will be deleted: more than 9 rows."
+    assert of_drop(SHARDS, 0, all_counted=False) == ["All rows in this table will be deleted.", size, backup]
     assert of_drop(SHARDS, 0, all_counted=True) == ["The table has no rows.", size]
 
 
@@ -67,7 +67,7 @@ def test_numbers_are_read_as_people_write_them(typed: str, number: int) -> None:
     "typed", ["", "0", "4097", "-1", "1.5", "1,5", "1 2", "1,0000", ",100", "x", "²", "٣", "9" * 5000, "1e3"]
 )
 def test_what_is_no_number_in_the_limits_is_refused(typed: str) -> None:
-    assert whole_number(typed, 1, 4096)[1].startswith("Type a whole number from 1 to 4096")
+    assert whole_number(typed, 1, 4096)[1].startswith("Enter a whole number from 1 to 4096")
 
 
 def test_pages_lead_to_those_before_and_after() -> None:
