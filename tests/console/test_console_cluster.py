@@ -12,7 +12,7 @@ pytestmark = pytest.mark.system
 
 def test_the_first_page_says_whether_something_is_wrong_and_updates_itself(console: Console) -> None:
     page = console.sign_in()
-    verdict = page.get_by_role("heading", level=1, name=re.compile("No problems|problem"))
+    verdict = page.get_by_role("heading", level=1, name=re.compile("problem"))
     verdict.wait_for()
     assert page.get_by_role("cell", name=re.compile(r"127\.0\.0\.1:\d+")).first.is_visible()
 

@@ -95,11 +95,11 @@ def test_options_and_numbers_change_after_the_page_has_said_what_will_happen(con
     page.get_by_role("link", name="Change options").click()
     page.get_by_label("Read-only").check()
     page.get_by_label("Max value size").fill("16777217")
-    page.get_by_role("button", name="Change").click()
+    page.get_by_role("button", name="Save").click()
     expect(page.get_by_text("Enter a whole number from 0 to 16777216")).to_be_visible()
     assert page.get_by_label("Read-only").is_checked()
     page.get_by_label("Max value size").fill("1000")
-    page.get_by_role("button", name="Change").click()
+    page.get_by_role("button", name="Save").click()
     expect(page.get_by_text("read-only, values up to 1000 bytes")).to_be_visible()
 
     page.get_by_role("link", name="Change shards").click()
@@ -119,7 +119,7 @@ def test_an_option_that_somebody_else_sets_meanwhile_stays(console: Console) -> 
         page = console.sign_in(f"table-options?name={name}")
         page.get_by_label("Max value size").fill("1000")
         web.patch(f"tables/{name}", json={"read_only": True}).raise_for_status()
-    page.get_by_role("button", name="Change").click()
+    page.get_by_role("button", name="Save").click()
     expect(page.get_by_text("read-only, values up to 1000 bytes")).to_be_visible()
 
 

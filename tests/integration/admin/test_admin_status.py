@@ -97,7 +97,8 @@ async def test_the_last_map_is_shown_while_no_coordinator_leads(cluster: Cluster
         text = await page(web)
     assert "1 problem" in text
     assert (
-        "Reads and writes continue wherever storage nodes and gateways are running. Storage nodes responding: 1 of 2" in text
+        "Reads and writes continue wherever storage nodes and gateways are running. Storage nodes responding: 1 of 2"
+        in text
     )
     assert "when a coordinator last sent the cluster map" in text
 

@@ -73,7 +73,10 @@ CLOSED = credential("anonymous", grant("tables", "none"))
             GrantRequest(table="a", right="none"),
             [credential("app", grant("table", "read", "a")), credential("other")],
             "Revoke access for anonymous clients to a",
-            ["changes from admin to none", "Anonymous clients will lose this permission. app will still have more access to a."],
+            [
+                "changes from admin to none",
+                "Anonymous clients will lose this permission. app will still have more access to a.",
+            ],
         ),
         (
             "anonymous",

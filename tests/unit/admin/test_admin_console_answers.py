@@ -39,7 +39,7 @@ async def test_a_process_that_hangs_holds_nobody_up() -> None:
     async def quick() -> int:
         return 0
 
-    with mock.patch.multiple(module, PATIENCE_S=0.001, GLANCE_S=0.001):
+    with mock.patch.multiple(module, FIRST_WAIT_S=0.001, REFRESH_WAIT_S=0.001):
         assert await answers.get("x", ask) == "no response yet"
         assert await answers.get("y", quick) == 0
         clock.advance(KEPT_MS)
@@ -66,7 +66,7 @@ async def test_no_question_outlives_the_console() -> None:
         finally:
             ended.set()
 
-    with mock.patch.object(module, "PATIENCE_S", 0.001):
+    with mock.patch.object(module, "FIRST_WAIT_S", 0.001):
         assert await answers.get("x", ask) == "no response yet"
     await answers.close()
     assert ended.is_set()

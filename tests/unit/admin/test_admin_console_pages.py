@@ -109,7 +109,9 @@ async def test_a_token_that_may_have_been_made_is_made_again(
     page = (await browser.post("/rotate-token", data={"name": "ann"})).text
     assert "The old tokens may no longer be valid. Rotate the token again." in page
     page = (await browser.post("/create-credential", data={"name": "ann"})).text
-    assert "ann may or may not have been created: no answer. If it is listed on the Access page, rotate its token." in page
+    assert (
+        "ann may or may not have been created: no answer. If it is listed on the Access page, rotate its token." in page
+    )
 
 
 async def test_a_browser_keeps_a_file_only_for_pages_of_the_same_release(browser: httpx.AsyncClient) -> None:

@@ -6,9 +6,9 @@ import json
 
 import pytest
 from flotta_admin.console import key_bytes
+from flotta_admin.console.forms import ttl_of
 from flotta_admin.console.json_layout import DEPTH_MAX, NotJson, indented
 from flotta_admin.console.key_bytes import Piece, from_hex, shown, with_line_ends_of
-from flotta_admin.console.ttl import ttl_of
 from flotta_cluster.errors import InvalidArgument
 from flotta_cluster.requests.request_limits import TTL_MS_MAX
 from hypothesis import given

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from flotta_admin.cluster.newest_answer import PAUSE_MS, NewestAnswer
+from flotta_admin.cluster.status import PAUSE_MS, NewestAnswer
 from flotta_cluster.errors import Unavailable
 from manual_clock import ManualClock
 

@@ -184,7 +184,8 @@ def test_the_outcome_names_closed_tables_and_unknown_rights() -> None:
     )
     old = manifest(planned_tables[1].saved, has_rights=False)
     assert who_may(old, planned_tables[1:], state, known) == (
-        "; all clients can use my orders, because the backup does not record permissions: `flotta credential revoke anonymous "
+        "; all clients can use my orders, because the backup does not record permissions: `flotta credential "
+        "revoke anonymous "
         "--table 'my orders'` closes my orders"
     )
     assert who_may(manifest(planned_tables[1].saved), planned_tables[1:], state, known) == ""

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import pytest
 from flotta_admin.cluster.table_pages import page_of
-from flotta_admin.console.refusals import field_and_reason
+from flotta_admin.console.forms import field_and_reason, whole_number
 from flotta_admin.console.table_effects import of_drop, of_replicas, of_shard_count
-from flotta_admin.console.typed_numbers import whole_number
 from flotta_proto.kvdb import coordinator_pb2 as pb
 
 SHARDS = [pb.ShardRecord(shard_id=f"t1-{index}", replicas=["a", "b", "c"]) for index in range(4)]

@@ -1,7 +1,7 @@
 """The layer around the app: access, rate limits, correlation id, access log and metrics of every HTTP request, and a
 body for every 500.
 
-The checks, in this request:
+The checks, in order:
 
 1. the socket's address must be in `allowed_ips` (403); headers such as X-Forwarded-For are ignored;
 2. an address that sent too many wrong keys has to wait (429);

@@ -70,7 +70,7 @@ class RestoreAsOf:
             for left in reversed(range(TRIES)):
                 making = BackupAsOf(reader, growing, replace(wanted, waits=left > 0))
                 try:
-                    await in_steps(_told(making, operation))
+                    await in_steps(_reporting_progress(making, operation))
                     break
                 except NotYet:
                     await asyncio.sleep(PAUSE_S)
@@ -92,7 +92,7 @@ class RestoreAsOf:
                 shutil.rmtree(path, ignore_errors=True)
 
 
-def _told(making: BackupAsOf, operation: RunningOperation) -> Iterator[None]:
+def _reporting_progress(making: BackupAsOf, operation: RunningOperation) -> Iterator[None]:
     """The steps of a backup, which is the first half of the operation."""
     for _ in making.steps():
         operation.steps, operation.done = 2 * making.shards, making.written

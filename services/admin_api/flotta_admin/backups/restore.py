@@ -138,7 +138,7 @@ class Restore:
             operation.done = count
         else:
             await _verify(directory, wanted, operation)
-        await _check_room(self._coordinators)
+        await _check_free_space(self._coordinators)
         above = revision_base(manifest.revision, manifest.ended_ms, self._clock.wall_ms())
         credentials = CredentialsRestore(self._coordinators, self._clock, manifest, wanted)
         if self._credentials:
@@ -287,7 +287,7 @@ async def _verify(directory: Path, wanted: Sequence[Target], operation: RunningO
         operation.done += 1
 
 
-async def _check_room(coordinators: CoordinatorClient) -> None:
+async def _check_free_space(coordinators: CoordinatorClient) -> None:
     """PreconditionFailed if the disk of a node is nearly full: it would refuse rows in the middle of the restore."""
     nodes = (await coordinators.state_with_notices()).nodes
     for _, node in sorted(nodes.items()):

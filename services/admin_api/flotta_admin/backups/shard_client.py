@@ -32,7 +32,7 @@ from flotta_admin.cluster.coordinator import CoordinatorClient
 
 T = TypeVar("T")
 PATIENCE_S: Final = 60.0
-PIECE_TIMEOUT_S: Final = 20.0
+CHUNK_TIMEOUT_S: Final = 20.0
 LOAD_TIMEOUT_S: Final = 15.0
 PAUSE_S: Final = 0.05
 PAUSE_S_MAX: Final = 1.0
@@ -97,7 +97,7 @@ class ShardClient:
             finally:
                 call.cancel()
 
-        return await self._repeatedly(shard_id, once, patience, replicas=True)
+        return await self._with_retries(shard_id, once, patience, replicas=True)
 
     async def load(self, shard_id: str, rows: bytes, group_time_ms: int, *, group_id: int = 0) -> int:
         """Write rows into a shard; returns how many it did not have before the last attempt. With `group_id`, only the
@@ -117,7 +117,7 @@ class ShardClient:
                     self._earlier.add(address)
             return (await stub.Load(request, metadata=link.metadata, timeout=LOAD_TIMEOUT_S)).rows
 
-        return await self._repeatedly(shard_id, once, _IdleTimer(), replicas=False)
+        return await self._with_retries(shard_id, once, _IdleTimer(), replicas=False)
 
     async def written(self, shard_id: str, *, to_the_end: bool, patience_s: float) -> bool:
         """Whether anybody has ever written to the shard. `to_the_end`: also count log entries that may not be
@@ -129,9 +129,9 @@ class ShardClient:
             call = BackupsStub(link.grpc).Written(request, metadata=link.metadata, timeout=patience_s)
             return (await call).written
 
-        return await self._repeatedly(shard_id, once, _IdleTimer(patience_s), replicas=False)
+        return await self._with_retries(shard_id, once, _IdleTimer(patience_s), replicas=False)
 
-    async def _repeatedly(
+    async def _with_retries(
         self, shard_id: str, once: Callable[[str], Awaitable[T]], patience: _IdleTimer, *, replicas: bool
     ) -> T:
         """Call until there is an answer. `replicas`: any replica can answer, the leader is tried first."""
@@ -175,10 +175,10 @@ async def _read(
     head, end, taken = pb.DumpHead(), None, 0
     while True:
         try:
-            async with asyncio.timeout(PIECE_TIMEOUT_S):  # `wait_for` of Python 3.11 can swallow a cancellation
+            async with asyncio.timeout(CHUNK_TIMEOUT_S):  # `wait_for` of Python 3.11 can swallow a cancellation
                 part = await call.read()
         except TimeoutError as error:
-            raise Timeout(f"the node sent nothing for {PIECE_TIMEOUT_S:.0f} s") from error
+            raise Timeout(f"the node sent nothing for {CHUNK_TIMEOUT_S:.0f} s") from error
         if part is grpc.aio.EOF:
             break
         kind = part.WhichOneof("part")

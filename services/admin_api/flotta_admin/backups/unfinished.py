@@ -33,7 +33,7 @@ def wanted_tables(
     saved = {table.name: table for table in manifest.tables}
     if ordered.tables is None and not ordered.names and ours:
         left = [Target(saved[one.saved_name], one.name, 0, 0) for one in ours]
-        return [_gone_on_with(one, ordered, there[one.name], alone=len(left) == 1) for one in left]
+        return [_resumed_target(one, ordered, there[one.name], alone=len(left) == 1) for one in left]
     known, wanted = {one.name: one for one in unfinished}, targets(manifest, ordered)
     if ordered.tables is None and len(wanted) > 1 and _LOCK_TABLE in there.keys() - known.keys():
         wanted = [one for one in wanted if one.name != _LOCK_TABLE]  # any client.lock creates it, and it holds no data
@@ -41,7 +41,7 @@ def wanted_tables(
     for one in wanted:
         begun = known.get(one.name)
         if begun is not None and (begun.backup, begun.saved_name) == (backup, one.saved.name) and one.name in there:
-            found.append(_gone_on_with(one, ordered, there[one.name], alone=len(wanted) == 1))
+            found.append(_resumed_target(one, ordered, there[one.name], alone=len(wanted) == 1))
             continue
         if begun is not None:
             text = f"tables: {one.name} is only partly restored from {begun.directory}"
@@ -60,7 +60,7 @@ def check_names(wanted: Sequence[Target], state: ClusterState) -> None:
             raise AlreadyExists(f"tables: table {one.name!r:.100} already exists; restore it under another name")
 
 
-def _gone_on_with(one: Target, ordered: RestoreOrder, record: TableRecord, *, alone: bool) -> Target:
+def _resumed_target(one: Target, ordered: RestoreOrder, record: TableRecord, *, alone: bool) -> Target:
     """The target with the numbers that the unfinished table already has."""
     asked = ordered.num_shards if alone or one.name == DEFAULT_TABLE else 0
     for field, number, has in (

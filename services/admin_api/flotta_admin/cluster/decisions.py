@@ -12,7 +12,7 @@ from flotta_proto.flotta.operator_pb2 import Job
 
 from flotta_admin.cluster.coordinator import CoordinatorClient
 
-PIECE: Final = 1_000  # the coordinators return no more at once
+PAGE_SIZE: Final = 1_000  # the coordinators return no more at once
 KEPT: Final = 10_000  # and remember no more
 
 
@@ -22,18 +22,18 @@ async def find_decisions(
     """At most `limit` decisions, newest first. `subject`: the node, shard or table that they are about. `text`: words
     that they must have, in any order and case. `before`: only decisions with a smaller number; 0: all."""
     words = text.casefold().split()
-    is_simple = not words and not before and limit < PIECE
-    newest = (await _piece(coordinators, subject, 0, limit if is_simple else PIECE)).decisions
+    is_simple = not words and not before and limit < PAGE_SIZE
+    newest = (await _fetch_page(coordinators, subject, 0, limit if is_simple else PAGE_SIZE)).decisions
     found = _matching(newest, words, before)
-    if is_simple or len(newest) < PIECE:
+    if is_simple or len(newest) < PAGE_SIZE:
         return found[:limit]
     low = newest[0].number
-    for _ in range(KEPT // PIECE):
-        after = max(1, low - 1 - PIECE)  # 0 asks for the newest, so the founding of a busy cluster is never found
+    for _ in range(KEPT // PAGE_SIZE):
+        after = max(1, low - 1 - PAGE_SIZE)  # 0 asks for the newest, so the founding of a busy cluster is never found
         if len(found) >= limit or low <= after + 1:
             break
         if not before or after < before:
-            piece = (await _piece(coordinators, subject, after)).decisions
+            piece = (await _fetch_page(coordinators, subject, after)).decisions
             found += _matching((one for one in piece if one.number < low), words, before)
         low = after + 1
     return found[:limit]
@@ -45,15 +45,15 @@ async def steps_of(coordinators: CoordinatorClient, operation: Job, limit: int) 
     named = re.compile(rf"(?<![\w.-]){re.escape(operation.subject)}(?!\w)")
     found = [
         one
-        for one in (await _piece(coordinators, "", 0)).decisions
+        for one in (await _fetch_page(coordinators, "", 0)).decisions
         if operation.begun_ms <= one.time_ms <= (operation.ended_ms or one.time_ms)
         and named.search(f"{one.subject} {one.reason}")
     ]
     return found[::-1][:limit]
 
 
-async def _piece(
-    coordinators: CoordinatorClient, subject: str, after: int, limit: int = PIECE
+async def _fetch_page(
+    coordinators: CoordinatorClient, subject: str, after: int, limit: int = PAGE_SIZE
 ) -> pb.ListDecisionsResponse:
     request = pb.ListDecisionsRequest(after_number=after, limit=limit, subject=subject)
     return await coordinators.decisions(request)

@@ -93,7 +93,7 @@ class KeyClient:
 
     async def get(self, token: str, table: str, key: bytes) -> pb.KeyValue | None:
         request = kv_tables_pb2.GetRequest(table=table, get=pb.GetRequest(key=key))
-        async with self._room():
+        async with self._value_slot():
             answer: pb.GetResponse = await self._send(token, KvStub, "Get", request)
         if answer.status.code == pb.Status.NOT_FOUND:
             return None
@@ -106,7 +106,7 @@ class KeyClient:
             ttl_ms=ttl_ms, if_version_equals=version, if_not_exists=not version, require_idempotency=True
         )
         put = pb.PutRequest(ctx=_once(), key=key, value=value, options=options)
-        async with self._room():
+        async with self._value_slot():
             await self._write(token, KvStub, "Put", kv_tables_pb2.PutRequest(table=table, put=put))
 
     async def touch(self, token: str, table: str, key: bytes, ttl_ms: int, version: int) -> None:
@@ -186,7 +186,7 @@ class KeyClient:
         return [address for address, _ in sorted(self._known, key=order)]
 
     @asynccontextmanager
-    async def _room(self) -> AsyncIterator[None]:
+    async def _value_slot(self) -> AsyncIterator[None]:
         """Wait until there is room for a value."""
         try:
             async with asyncio.timeout(REQUEST_S):

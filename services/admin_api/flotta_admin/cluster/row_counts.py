@@ -18,7 +18,7 @@ from flotta_admin.cluster.probe import NodeOrders, joined
 
 COUNT_S: Final = 1.0
 SHARDS_MAX: Final = 64  # a table with more is not counted
-PIECE_ROWS: Final = 10_000  # that a shard counts before others have their turn
+CHUNK_ROWS: Final = 10_000  # that a shard counts before others have their turn
 
 
 class _Counter:
@@ -53,7 +53,7 @@ async def _count(orders: NodeOrders, address: str, shard_ids: Sequence[str], cou
         call = ShardsStub(channel.grpc).Execute(metadata=(*channel.metadata, CHECKS_CREDENTIALS), timeout=COUNT_S)
         try:
             await call.initial_metadata()
-            await call.write(OperationFrame(operations=[_piece(*one) for one in enumerate(shard_ids, 1)]))
+            await call.write(OperationFrame(operations=[_count_chunk(*one) for one in enumerate(shard_ids, 1)]))
             waiting = len(shard_ids)
             while waiting and isinstance(frame := await call.read(), ReplyFrame):
                 for reply in frame.replies:
@@ -64,7 +64,7 @@ async def _count(orders: NodeOrders, address: str, shard_ids: Sequence[str], cou
                     counter.rows += part.count
                     if part.rest:
                         waiting += 1
-                        await call.write(OperationFrame(operations=[_piece(reply.call, shard_id, part.rest)]))
+                        await call.write(OperationFrame(operations=[_count_chunk(reply.call, shard_id, part.rest)]))
                     else:
                         counter.unfinished.discard(shard_id)
         except (grpc.aio.AioRpcError, ServiceError):
@@ -73,8 +73,8 @@ async def _count(orders: NodeOrders, address: str, shard_ids: Sequence[str], cou
             call.cancel()
 
 
-def _piece(number: int, shard_id: str, start: bytes = b"") -> Operation:
-    scan = ScanRange(start=start, count_only=True, rows_max=PIECE_ROWS, bytes_max=1)
+def _count_chunk(number: int, shard_id: str, start: bytes = b"") -> Operation:
+    scan = ScanRange(start=start, count_only=True, rows_max=CHUNK_ROWS, bytes_max=1)
     deadline_ms = int(COUNT_S * 1000)
     return Operation(
         call=number, kind=SCAN, shard_id=shard_id, scan=scan, consistency=EVENTUAL, deadline_ms=deadline_ms

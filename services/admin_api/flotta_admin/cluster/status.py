@@ -7,10 +7,11 @@ of the last known map say whether data is served.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, Generic, TypeVar
 
 import grpc.aio
 from flotta_cluster.errors import ServiceError
@@ -33,8 +34,44 @@ from flotta_admin.cluster.cluster_status import ProcessAnswers, overview_of
 from flotta_admin.cluster.connections import ChannelPool
 from flotta_admin.cluster.coordinator import CoordinatorClient
 from flotta_admin.cluster.known_map import KnownMap, MapKeeper
-from flotta_admin.cluster.newest_answer import NewestAnswer
 from flotta_admin.cluster.probe import NodeProbe
+
+T = TypeVar("T")
+
+PAUSE_MS: Final = 500  # an answer is at most this much older than the question would take
+REFRESH_WAIT_S: Final = 0.15  # after that, the last answer is shown
+
+
+class NewestAnswer(Generic[T]):
+    """`ask` needs a deadline of its own. Its last answer stays if it raises a ServiceError."""
+
+    def __init__(self, ask: Callable[[], Awaitable[T]], clock: Clock) -> None:
+        self._ask = ask
+        self._clock = clock
+        self._answer: T | None = None
+        self._asking: asyncio.Task[None] | None = None
+        self._next_ms = 0
+
+    async def look(self, wait_s: float) -> T | None:
+        """The newest answer, or the last one if that takes too long. None: there is none after `wait_s` either."""
+        if self._clock.monotonic_ms() >= self._next_ms:
+            if self._asking is None or self._asking.done():
+                self._asking = asyncio.create_task(self._answered(), name="shared status request")
+            await asyncio.wait((self._asking,), timeout=wait_s if self._answer is None else REFRESH_WAIT_S)
+            if self._asking.done():
+                self._asking.result()  # re-raises unexpected errors
+        return self._answer
+
+    async def close(self) -> None:
+        if self._asking is not None:
+            self._asking.cancel()
+            await asyncio.gather(self._asking, return_exceptions=True)
+
+    async def _answered(self) -> None:
+        with suppress(ServiceError):
+            self._answer = await self._ask()
+        self._next_ms = self._clock.monotonic_ms() + PAUSE_MS
+
 
 ANSWER_S: Final = 2.0
 WAIT_S: Final = 3.0  # for the first answers

@@ -1,11 +1,22 @@
-"""Describes the effects of node commands, for their confirmation pages. Pure."""
+"""Describes the effects of node commands, for their confirmation pages. Pure.
+
+A drain forecast applies the coordinators' placement rules: another zone first, then the node with the fewest replicas.
+The actual moves differ only if the cluster changes in the meantime.
+"""
 
 from __future__ import annotations
 
-from flotta_cluster.health.map_survey import quorum_of
-from flotta_cluster.wording import count
-from flotta_proto.kvdb import coordinator_pb2 as pb
+from collections import Counter
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field
+from typing import Final
 
+from flotta_cluster.health.map_survey import quorum_of
+from flotta_cluster.wording import count, name_some
+from flotta_proto.kvdb import coordinator_pb2 as pb
+from flotta_runtime.notice_kinds import DISK_FAILING, DISK_NEARLY_FULL, LOG_SYNCS_SLOW, ROWS_UNREADABLE
+
+from flotta_admin.cluster.convert import natural_key
 from flotta_admin.console.nodes_overview import Drain
 
 
@@ -46,3 +57,116 @@ def _lost_without(state: pb.ClusterState, node_id: str) -> int:
         after.nodes[name].status = pb.DEAD if name == node_id else node.status
     held = (shard for shard in state.shards.values() if node_id in shard.replicas)
     return sum(quorum_of(after, shard).is_lost and not quorum_of(state, shard).is_lost for shard in held)
+
+
+NOT_REACHED: Final = "not-reached"
+"""The kind of notice for a node that does not answer at the address that it gives."""
+TAKES_NOTHING: Final = frozenset({NOT_REACHED, DISK_NEARLY_FULL, DISK_FAILING})
+TAKES_NO_LEADERSHIP: Final = TAKES_NOTHING | {ROWS_UNREADABLE, LOG_SYNCS_SLOW}
+
+
+@dataclass(slots=True)
+class DrainForecast:
+    """`replicas` and `leaderships`: how many each other node gets."""
+
+    node_id: str
+    held: int = 0
+    led: int = 0
+    replicas: Counter[str] = field(default_factory=Counter)
+    leaderships: Counter[str] = field(default_factory=Counter)
+    without_node: list[str] = field(default_factory=list)  # shards whose replica no other node can take
+    without_quorum: list[str] = field(default_factory=list)  # shards that cannot change their replicas now
+
+    def sentences(self) -> list[str]:
+        """What a drain does, and what is in its way."""
+        if not self.held:
+            return [f"{self.node_id} has no replicas, so the drain finishes immediately."]
+        told = []
+        if self.leaderships:
+            told.append(f"First {_moves(self.leaderships, 'leader')}.")
+        if self.replicas:
+            told.append(f"{'Then ' if self.leaderships else ''}{_moves(self.replicas, 'replica')}.")
+        if self.without_node:
+            told.append(
+                f"Blocked: no other node can take {_replicas_of(self.without_node)}. "
+                "The drain will wait until you add a node or stop it."
+            )
+        if self.without_quorum:
+            told.append(
+                f"Blocked: {_replicas_of(self.without_quorum)} cannot move, because too many nodes of "
+                f"{'the shard' if len(self.without_quorum) == 1 else 'these shards'} are not responding. "
+                "Start them first."
+            )
+        return told
+
+
+def forecast_drain(
+    state: pb.ClusterState, nodes: Mapping[str, pb.NodeRecord], node_id: str, draining: Collection[str]
+) -> DrainForecast:
+    """`nodes`: the records with the notices of the nodes. `draining`: nodes that are being drained already."""
+    found = DrainForecast(node_id)
+    takers = [
+        name
+        for name, node in sorted(nodes.items())
+        if name != node_id and name not in draining and _may_take(node, TAKES_NOTHING)
+    ]
+    leaders = {name for name in takers if _may_take(nodes[name], TAKES_NO_LEADERSHIP)}
+    placed = {shard_id: _placed(shard) for shard_id, shard in state.shards.items()}
+    holds = Counter(name for names in placed.values() for name in names)
+    leads = Counter(shard.leader for shard in state.shards.values())
+    for shard_id in sorted((one for one, names in placed.items() if node_id in names), key=natural_key):
+        shard, staying = state.shards[shard_id], [name for name in placed[shard_id] if name != node_id]
+        is_led = shard.leader == node_id
+        found.held += 1
+        found.led += is_led
+        if not _can_change(state, shard):
+            found.without_quorum.append(shard_id)
+            continue
+        next_leader = min(
+            (name for name in staying if name in leaders), key=lambda name: (leads[name], name), default=""
+        )
+        options = [name for name in takers if name not in staying]
+        if options:
+            apart = {name: _in_zone(state, staying, name) for name in options}
+            taker = min(options, key=lambda name: (apart[name], holds[name], name))
+            found.replicas[taker] += 1
+            holds[taker] += 1
+            next_leader = next_leader or taker
+        else:
+            found.without_node.append(shard_id)
+        if is_led and next_leader:
+            found.leaderships[next_leader] += 1
+            leads[next_leader] += 1
+    return found
+
+
+def _may_take(node: pb.NodeRecord, obstacles: Collection[str]) -> bool:
+    is_fit = node.status == pb.ALIVE and node.detail.placeable
+    return is_fit and not any(notice.kind in obstacles for notice in node.detail.notices)
+
+
+def _placed(shard: pb.ShardRecord) -> list[str]:
+    """The shard's nodes once it has moved."""
+    return [replica.node_id for replica in shard.detail.targets] or list(shard.replicas)
+
+
+def _can_change(state: pb.ClusterState, shard: pb.ShardRecord) -> bool:
+    quorum = quorum_of(state, shard)
+    return not quorum.is_lost and not quorum.is_doubtful
+
+
+def _in_zone(state: pb.ClusterState, staying: Collection[str], name: str) -> int:
+    """How many of the nodes that stay share the zone of this node."""
+    zone = state.nodes[name].zone
+    return sum(other in state.nodes and state.nodes[other].zone == zone for other in staying)
+
+
+def _moves(numbers: Counter[str], noun: str) -> str:
+    """`3 replicas move: 2 to node-2, 1 to node-3`."""
+    each = [f"{number} to {name}" for name, number in sorted(numbers.items(), key=lambda one: natural_key(one[0]))]
+    verb = "moves" if numbers.total() == 1 else "move"
+    return f"{count(numbers.total(), noun)} {verb}: {name_some(each)}"
+
+
+def _replicas_of(shards: list[str]) -> str:
+    return f"{'the replica' if len(shards) == 1 else f'the {len(shards)} replicas'} of {name_some(shards)}"

@@ -118,8 +118,10 @@ def _summary(
     kinds = {notice.kind for notice in node.detail.notices}
     is_heard = node.status == pb.ALIVE and node.detail.placeable
 
-    def told(problems: dict[str, str]) -> str:
+    def health(problems: dict[str, str]) -> str:
         return next((word for kind, word in problems.items() if kind in kinds), "ok" if is_heard else "")
 
     status = pb.NodeStatus.Name(node.status) if node.status in pb.NodeStatus.values() else "NODE_STATUS_UNSPECIFIED"
-    return NodeSummary(node, status, replicas, leads, drain, told(DISK), told(CLOCK), told(SYNCS), tuple(findings))
+    return NodeSummary(
+        node, status, replicas, leads, drain, health(DISK), health(CLOCK), health(SYNCS), tuple(findings)
+    )

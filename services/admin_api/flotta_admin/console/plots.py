@@ -89,7 +89,7 @@ ERRORS: Final = PlotKind(
 )
 CPU: Final = PlotKind("CPU", "%", 10, (Line("Process", "cpu", 1),), "of one core")
 MEMORY: Final = PlotKind("Memory", "bytes", 1 << 20, (Line("Process", "memory_bytes", 1),))
-PAUSES: Final = PlotKind("Event loop delay", "ms", 10, (Line("Delay", "loop_delay_ms", 1),), "longest stall")
+LOOP_DELAY: Final = PlotKind("Event loop delay", "ms", 10, (Line("Delay", "loop_delay_ms", 1),), "longest stall")
 DISK: Final = PlotKind(
     "Disk", "bytes", 1 << 20, (Line("Used", "disk_used_bytes", 1), Line("Free", "disk_free_bytes", 2, is_dashed=True))
 )
@@ -100,7 +100,7 @@ SYNCS: Final = PlotKind(
     (Line("p50", "sync_median_ms", 1), Line("p99", "sync_p99_ms", 2, is_dashed=True)),
 )
 LOG: Final = PlotKind("Raft log size", "bytes", 1 << 20, (Line("Size", "log_bytes", 1),))
-WORK: Final = PlotKind(
+THROUGHPUT: Final = PlotKind(
     "Throughput",
     "/s",
     1,
@@ -112,13 +112,13 @@ LEADS: Final = PlotKind("Leadership", "", 1, (Line("Is leader", "leads", 1),), "
 
 LED: Final = PlotKind("Leadership", "", 1, (Line("Shards led", "led", 1),))
 
-ANSWERS: Final = PlotKind("HTTP requests", "/s", 1, (Line("Served", "answered", 1), Line("Failed", "failed", 2)))
+HTTP_REQUESTS: Final = PlotKind("HTTP requests", "/s", 1, (Line("Served", "answered", 1), Line("Failed", "failed", 2)))
 
 OF_CLUSTER: Final = (REQUESTS, LATENCY, ERRORS)
-OF_GATEWAY: Final = (*OF_CLUSTER, CPU, MEMORY, PAUSES)
-OF_NODE: Final = (WORK, CPU, SYNCS, DISK, MEMORY, LED, PAUSES, LOG, CLOCK)
-OF_COORDINATOR: Final = (LEADS, CHANGES, SYNCS, DISK, CPU, MEMORY, PAUSES, LOG)
-OF_ADMIN: Final = (ANSWERS, CPU, MEMORY, PAUSES)
+OF_GATEWAY: Final = (*OF_CLUSTER, CPU, MEMORY, LOOP_DELAY)
+OF_NODE: Final = (THROUGHPUT, CPU, SYNCS, DISK, MEMORY, LED, LOOP_DELAY, LOG, CLOCK)
+OF_COORDINATOR: Final = (LEADS, CHANGES, SYNCS, DISK, CPU, MEMORY, LOOP_DELAY, LOG)
+OF_ADMIN: Final = (HTTP_REQUESTS, CPU, MEMORY, LOOP_DELAY)
 
 
 class Merged:

@@ -27,7 +27,7 @@ ANSWER_S: Final = 2.0
 
 
 @dataclass(frozen=True, slots=True)
-class FoundFigures:
+class FoundMetrics:
     """`missing`: a sentence for each process without metrics."""
 
     plots: Sequence[PlotKind]
@@ -45,11 +45,11 @@ class FigureReader:
         self._gateways: Sequence[str] = ()  # addresses that the coordinators last reported
         self._nodes: Mapping[str, str] = {}
 
-    async def read(self, subject: str) -> FoundFigures:
+    async def read(self, subject: str) -> FoundMetrics:
         """`subject`: `CLUSTER`, `ADMIN`, the id of a storage node, or the address of a gateway or a coordinator. Raises
         NotFound for any other, and Unavailable if no coordinator has ever listed the processes."""
         if subject == ADMIN and self._own is not None:
-            return FoundFigures(OF_ADMIN, [_measured(self._own.last_hour())], ())
+            return FoundMetrics(OF_ADMIN, [_measured(self._own.last_hour())], ())
         if subject in self._coordinators.addresses:
             return await self._ask(OF_COORDINATOR, {f"Coordinator {subject}": subject})
         try:
@@ -74,12 +74,12 @@ class FigureReader:
         # Others were only registered: the caller chose the address, which must not get the internal token.
         self._nodes = {node.node_id: node.address for node in nodes if node.detail.node_num}
 
-    async def _ask(self, plots: Sequence[PlotKind], addresses: Mapping[str, str]) -> FoundFigures:
+    async def _ask(self, plots: Sequence[PlotKind], addresses: Mapping[str, str]) -> FoundMetrics:
         answers = await asyncio.gather(*(self._answer(address) for address in addresses.values()))
         missing = [f"{name} {one}." for name, one in zip(addresses, answers, strict=True) if isinstance(one, str)]
         # Two addresses may lead to one process, which counts once.
         found = {one.process_id: one for one in answers if not isinstance(one, str)}
-        return FoundFigures(plots, [_measured(one) for one in found.values()], missing)
+        return FoundMetrics(plots, [_measured(one) for one in found.values()], missing)
 
     async def _answer(self, address: str) -> ReadFiguresResponse | str:
         """The process's answer, or why there is none."""

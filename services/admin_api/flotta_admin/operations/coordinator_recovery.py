@@ -36,16 +36,16 @@ from flotta_admin.operations.surviving_coordinator import (
 )
 
 ASK_TIMEOUT_S = 2.0
-ORDER_TIMEOUT_S = 15.0
-NOBODY_LEADS = (
+COMMAND_TIMEOUT_S = 15.0
+NO_LEADER = (
     "no reachable coordinator knows a leader: wait a few seconds. If the quorum is permanently lost, recover from "
     "one coordinator with POST /admin/coordinators/recover"
 )
-NOBODY_THERE = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED)
+UNREACHABLE_CODES = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED)
 
 
 class CoordinatorOrders:
-    """Gives these orders. Each call has a connection of its own, since such calls are rare."""
+    """Sends recovery commands to coordinators. Each call has a connection of its own, since such calls are rare."""
 
     def __init__(self, addresses: tuple[str, ...], dial: Dial, orders: NodeOrders, tls: Tls | None = None) -> None:
         self._tls = tls
@@ -74,7 +74,7 @@ class CoordinatorOrders:
                 seen_map_version=seen,
                 dry_run=True,
             )
-            reply = await self._order(address, "Seize", request)
+            reply = await self._send_command(address, "Seize", request)
             if not dry_run:
                 if confirm != name:
                     raise InvalidArgument(
@@ -82,7 +82,7 @@ class CoordinatorOrders:
                         "others had are lost"
                     )
                 request.dry_run = False
-                reply = await self._order(address, "Seize", request)
+                reply = await self._send_command(address, "Seize", request)
             node_id, message, map_version = name, reply.message, reply.map_version
             if seen > best.map_version:
                 lacking = seen - best.map_version
@@ -114,9 +114,9 @@ class CoordinatorOrders:
         message, refused = "", ""
         try:
             if not leader:
-                raise PreconditionFailed(NOBODY_LEADS)
+                raise PreconditionFailed(NO_LEADER)
             request = pb.ReplaceCoordinatorRequest(node_id=node_id, dry_run=dry_run)
-            message = (await self._order(peers[leader], "Replace", request)).message
+            message = (await self._send_command(peers[leader], "Replace", request)).message
         except PreconditionFailed as error:
             if not dry_run:
                 raise
@@ -162,7 +162,7 @@ class CoordinatorOrders:
                 try:
                     return await stub.Survey(request, timeout=ASK_TIMEOUT_S, metadata=channel.metadata)
                 except grpc.aio.AioRpcError as error:
-                    if error.code() not in NOBODY_THERE:
+                    if error.code() not in UNREACHABLE_CODES:
                         return UNREADABLE
             return UNREADABLE if (await asyncio.to_thread(probe_port, self._tls, address)).mismatch else SILENT
 
@@ -175,12 +175,12 @@ class CoordinatorOrders:
         seen = [one.map_version for one in answers if one is not None]
         return max([*seen, *(one.map_version for one in surveys.values())])
 
-    async def _order(self, address: str, method: str, request: Any) -> Any:
+    async def _send_command(self, address: str, method: str, request: Any) -> Any:
         async with self._connection(address) as channel:
-            await channel.reach(ORDER_TIMEOUT_S)
+            await channel.reach(COMMAND_TIMEOUT_S)
             call = getattr(roster_pb2_grpc.RosterStub(channel.grpc), method)
             try:
-                return await call(request, timeout=ORDER_TIMEOUT_S, metadata=channel.metadata)
+                return await call(request, timeout=COMMAND_TIMEOUT_S, metadata=channel.metadata)
             except grpc.aio.AioRpcError as error:
                 raise from_rpc_error(error) from error
 

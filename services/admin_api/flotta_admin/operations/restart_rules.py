@@ -20,7 +20,7 @@ from flotta_proto.kvdb import coordinator_pb2 as pb
 from flotta_admin.operations.surviving_coordinator import completeness
 
 LAG_MAX: Final = 1_000  # entries that a coordinator may lack
-UPSETTING: Final = frozenset({"shard-count", "restore", "recover"})
+DELAYED_BY_RESTART: Final = frozenset({"shard-count", "restore", "recover"})
 """Kinds of operations that the restart of a storage node would delay for long."""
 
 Behind = Mapping[str, str]
@@ -78,7 +78,7 @@ def of_node(
         verdict.remarks.append(
             f"{name_some(alone)}: with fewer than three replicas, writes and STRONG reads wait while {node_id} is down"
         )
-    upsetting = (one for one in operations if one.status == "RUNNING" and one.kind in UPSETTING)
+    upsetting = (one for one in operations if one.status == "RUNNING" and one.kind in DELAYED_BY_RESTART)
     verdict.reasons += [f"operation {one.number} is running: {one.text}" for one in upsetting]
     return verdict
 

@@ -45,19 +45,19 @@ def router(context: Context) -> APIRouter:
                 return _detail(found)
         raise NotFound(f"Metric not found: {name}")
 
-    @routes.get("/livez", tags=["probes"])
+    @routes.get("/livez", tags=["probes"], summary="Liveness Probe")
     async def livez() -> dict[str, str]:
         """Liveness probe: 200 while the event loop is running."""
         return {"status": "ok", "reason": "alive", "release": release()}
 
-    @routes.get("/readyz", tags=["probes"], responses=_NOT_READY)
+    @routes.get("/readyz", tags=["probes"], responses=_NOT_READY, summary="Readiness Probe")
     async def readyz() -> Response:
         """Readiness probe: 200 while a coordinator leader is reachable, otherwise 503."""
         ready, reason = context.readiness()
         content = {"status": "ok" if ready else "unavailable", "reason": reason, "release": release()}
         return PrettyJson(content, status_code=200 if ready else 503)
 
-    @routes.get("/metrics", tags=["probes"], response_class=Response)
+    @routes.get("/metrics", tags=["probes"], response_class=Response, summary="Prometheus Metrics")
     async def prometheus() -> Response:
         """Get this service's metrics in Prometheus format."""
         return Response(await context.metrics.scraped(), media_type=CONTENT_TYPE)

@@ -28,7 +28,7 @@ def router(context: Context) -> APIRouter:
         """List all credentials and their permissions. `anonymous` is listed once its permissions have been changed."""
         return (await orders.known()).all()
 
-    @routes.get("/log")
+    @routes.get("/log", summary="Audit Log")
     async def read_log() -> Decisions:
         """Get the audit log: the last 1,000 credential changes and their authors, oldest first."""
         return await orders.log()
@@ -38,13 +38,13 @@ def router(context: Context) -> APIRouter:
         """Create a credential with no permissions. Its token is returned only in this response."""
         return await orders.create(body, _by(request))
 
-    @routes.post("/{name}/grants", responses=CHANGES)
+    @routes.post("/{name}/grants", responses=CHANGES, summary="Set Permission")
     async def grant(name: NamePath, body: models.GrantRequest, request: Request) -> models.CredentialChanged:
         """Set a credential's permission on one table, on all tables that have no grant of their own, or on the
         cluster."""
         return await orders.grant(name, body, _by(request))
 
-    @routes.post("/{name}/token", responses=CHANGES)
+    @routes.post("/{name}/token", responses=CHANGES, summary="Rotate Token")
     async def rotate(name: NamePath, body: models.RotateRequest, request: Request) -> models.NewToken:
         """Rotate a credential's token. The new token is returned only in this response. Old tokens stay valid for at
         most `keep_ms`."""

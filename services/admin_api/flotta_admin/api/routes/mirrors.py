@@ -30,13 +30,13 @@ def router(context: Context) -> APIRouter:
         request changes nothing, except that `unsafe` stops an earlier promotion from waiting for the source."""
         return await mirror_commands.promote(coordinators, body.name, unsafe=body.unsafe)
 
-    @routes.post("/ops/mirrors/cancel", responses=refusals)
+    @routes.post("/ops/mirrors/cancel", responses=refusals, summary="Cancel Promotion")
     async def cancel(body: models.CancelRequest) -> models.MirrorChanged:
         """Cancel a planned promotion, so that the mirror follows its source again. The source stays read-only until its
         own cluster makes it writable. Rejected once the mirror has all changes, because it then accepts writes."""
         return await mirror_commands.cancel(coordinators, body.name)
 
-    @routes.post("/ops/mirrors/copy", responses=refusals)
+    @routes.post("/ops/mirrors/copy", responses=refusals, summary="Recopy Mirror")
     async def copy(body: models.CopyRequest) -> models.MirrorChanged:
         """Recopy all rows of a mirror from the current state of its source. Reads continue during the copy."""
         return await mirror_commands.copy(coordinators, body.name)

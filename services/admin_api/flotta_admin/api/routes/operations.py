@@ -91,7 +91,7 @@ def router(context: Context) -> APIRouter:
         return body
 
     @routes.post("/shards/rebalance", responses={**BAD_REQUEST, **CONFLICT})
-    @routes.post("/ops/rebalance", responses={**BAD_REQUEST, **CONFLICT})
+    @routes.post("/ops/rebalance", responses={**BAD_REQUEST, **CONFLICT}, summary="Rebalance (KvDB)")
     async def rebalance_as_in_kvdb(answer: Response, body: RebalanceBody = None) -> TriggerRequest:
         """Same as POST /admin/cluster/rebalance, with KvDB's request and response bodies."""
         return await trigger_rebalance(body or TriggerRequest(), answer)
@@ -112,7 +112,7 @@ def router(context: Context) -> APIRouter:
             raise InvalidArgument("body: empty although Content-Type is set; send {} to compact everything")
         return await trigger_compaction(body or TriggerRequest(), answer)
 
-    @routes.post("/ops/trigger", responses={**BAD_REQUEST, **UNKNOWN, **CONFLICT})
+    @routes.post("/ops/trigger", responses={**BAD_REQUEST, **UNKNOWN, **CONFLICT}, summary="Start Operation")
     async def trigger(body: TriggerRequest, answer: Response) -> TriggerRequest:
         """Start the operation named in the body."""
         named = (body.operation or "").upper()
@@ -166,7 +166,7 @@ def router(context: Context) -> APIRouter:
         request = pb.MoveReplicaRequest(shard_id=shard_id, from_node_id=body.from_node_id, to_node_id=body.to_node_id)
         return await order("MoveReplica", request)
 
-    @routes.post("/shards/{shard_id}/recover", responses=refusals)
+    @routes.post("/shards/{shard_id}/recover", responses=refusals, summary="Recover Shard")
     async def recover(shard_id: ShardIdPath, body: RecoverRequest) -> Recovery:
         """Recover a shard that has permanently lost its quorum from its best surviving replica (unsafe recovery).
         Rejected while a quorum is ALIVE, SUSPECT, or DEAD for less than `recover_after_ms` (1 minute). Replicas on
@@ -211,7 +211,7 @@ def router(context: Context) -> APIRouter:
             raise NotFound(f"Operation not found: {number}")
         return convert.operation(reply.jobs[0])
 
-    @routes.post("/ops/{number}/cancel", responses=refusals)
+    @routes.post("/ops/{number}/cancel", responses=refusals, summary="Cancel Operation")
     async def cancel(number: OpNumber) -> Order:
         """Cancel an operation. Drains and moves stop, and a replication factor reverts to its previous value. A
         recovery and a split cannot be cancelled, nor can a merge once its first source is sealed."""

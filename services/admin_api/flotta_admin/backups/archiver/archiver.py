@@ -176,7 +176,7 @@ class Archiver:
                 pause_s = max(SURVEY_S, RESTS * (self._clock.monotonic_ms() - began_ms) / 1000)
                 if began_ms >= due_ms:
                     due_ms = began_ms + TIDY_MS
-                    await self._tidy(coverage, changes, fulls)
+                    await self._apply_retention(coverage, changes, fulls)
             except (OSError, ValueError, Unavailable) as error:
                 pause_s = SURVEY_S
                 self._log.warning("archive maintenance failed", reason=reason(error))
@@ -185,7 +185,7 @@ class Archiver:
                     await self._alarmed.wait()
             self._alarmed.clear()
 
-    async def _tidy(self, coverage: Coverage, changes: ChangeLog, fulls: FullBackups) -> None:
+    async def _apply_retention(self, coverage: Coverage, changes: ChangeLog, fulls: FullBackups) -> None:
         now_ms = self._clock.wall_ms()
         if old := outdated_files(coverage, self.chains.wanted.keys(), now_ms, self._keep_ms, fulls.given_up):
             self._log.info("deleted expired files from the archive", files=len(old))

@@ -19,10 +19,9 @@ from starlette.responses import Response
 from flotta_admin.cluster.coordinator import CoordinatorClient
 from flotta_admin.cluster.row_counts import count_rows
 from flotta_admin.console import table_effects
+from flotta_admin.console.forms import field_and_reason, whole_number
 from flotta_admin.console.parts import Acts, Parts, form_of
-from flotta_admin.console.refusals import field_and_reason
 from flotta_admin.console.sessions import Viewer
-from flotta_admin.console.typed_numbers import whole_number
 from flotta_admin.console.views.create_table import REPLICAS_MAX, SHARDS_MAX
 from flotta_admin.console.views.tables import find_table, link_to
 from flotta_admin.models.operations import Order

@@ -11,10 +11,9 @@ from flotta_cluster.table_names import table_name_fault
 from starlette.requests import Request
 from starlette.responses import Response
 
+from flotta_admin.console.forms import field_and_reason, whole_number
 from flotta_admin.console.parts import Acts, Parts, form_of
-from flotta_admin.console.refusals import field_and_reason
 from flotta_admin.console.sessions import Viewer
-from flotta_admin.console.typed_numbers import whole_number
 from flotta_admin.console.views.tables import link_to
 from flotta_admin.models.tables import CreateTableRequest
 from flotta_admin.operations import table_commands

@@ -20,7 +20,7 @@ from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import Response
 
-from flotta_admin.console import key_bytes, ttl
+from flotta_admin.console import forms, key_bytes
 from flotta_admin.console.key_parts import (
     HEX,
     HEX_BYTES,
@@ -58,7 +58,7 @@ class Typed:
     value: str = ""
     key: str = ""
     key_written: str = TEXT
-    life: str = ttl.NEVER
+    life: str = forms.NEVER
     number: str = ""
     unit: str = "hours"
 
@@ -149,7 +149,7 @@ def router(parts: Parts) -> APIRouter:
             value = _value_of(typed, upload, row)
             if version and typed.written == TEXT and (row is None or row.version != version):
                 raise VersionMismatch("")
-            ttl_ms = ttl.ttl_of(typed.life, typed.number, typed.unit, expires_ms, clock.wall_ms())
+            ttl_ms = forms.ttl_of(typed.life, typed.number, typed.unit, expires_ms, clock.wall_ms())
             if value is None:
                 await client.touch(viewer.token, table, wanted, ttl_ms, version)
             else:
@@ -176,7 +176,7 @@ def router(parts: Parts) -> APIRouter:
                 f"{sentence(error)}"
             )
             return form(request, viewer, table, key, typed, problem=text, status=error.http_status)
-        if row is not None and row.value == value and typed.life == (ttl.KEEP if row.expire_time_ms else ttl.NEVER):
+        if row is not None and row.value == value and typed.life == (forms.KEEP if row.expire_time_ms else forms.NEVER):
             return parts.pages.turn_to(request, link("key", table=table, key=key), "This value is already stored.")
         if row is None:
             text = "This key was deleted or expired after you opened it. Saving will create it again."
@@ -187,8 +187,8 @@ def router(parts: Parts) -> APIRouter:
             )
             text = f"{what}. Your changes were not saved. Compare the two values and choose one."
             typed = replace(typed, version=str(row.version), expires=str(row.expire_time_ms))
-        if typed.life == ttl.KEEP and typed.expires == "0":
-            typed = replace(typed, life=ttl.NEVER)
+        if typed.life == forms.KEEP and typed.expires == "0":
+            typed = replace(typed, life=forms.NEVER)
         if typed.written == FILE:
             text += " Choose your file again to save it."
         return form(request, viewer, table, key, typed, problem=text, status=409, stored=row)
@@ -261,7 +261,7 @@ def _form_of(row: KeyValue, written: str) -> tuple[Typed, tuple[str, ...]]:
         notes = notes or (f"Only values up to {HEX_BYTES >> 10} KiB can be edited in hex.",)
         written = FILE
     value = "" if written == FILE else key_bytes.to_hex(row.value) if written == HEX else text or ""
-    life = ttl.KEEP if row.expire_time_ms else ttl.NEVER
+    life = forms.KEEP if row.expire_time_ms else forms.NEVER
     typed = Typed(str(row.version), str(row.expire_time_ms), written, value, life=life)
     return typed, notes
 

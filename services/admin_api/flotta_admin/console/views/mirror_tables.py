@@ -10,8 +10,8 @@ from flotta_cluster.health.mirror_reports import MirrorReport, behind, reports_o
 from starlette.requests import Request
 from starlette.responses import Response
 
+from flotta_admin.console.forms import field_and_reason
 from flotta_admin.console.parts import Acts, Parts, form_of
-from flotta_admin.console.refusals import field_and_reason
 from flotta_admin.console.sessions import Viewer
 from flotta_admin.console.views.change_table import same_text
 from flotta_admin.console.views.tables import find_table, link_to

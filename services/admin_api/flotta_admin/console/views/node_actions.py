@@ -13,8 +13,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from flotta_admin.console.cancelling import returns
-from flotta_admin.console.drain_forecast import forecast_drain
-from flotta_admin.console.node_effects import removed_at_once, status_effects
+from flotta_admin.console.node_effects import forecast_drain, removed_at_once, status_effects
 from flotta_admin.console.parts import Acts, Parts, form_of
 from flotta_admin.console.sessions import Viewer
 from flotta_admin.console.views.nodes import Seen, look, page_of

@@ -222,10 +222,10 @@ def _parse_form(given: dict[str, str]) -> tuple[str, RestoreOrder, Moment | None
         if text.strip() and not (text.strip().isdecimal() and len(text.strip()) < 5 and int(text)):
             raise InvalidArgument(f"{field}: {text!r:.50} is not a whole number from 1 to 9999")
         numbers[field] = int(text) if text.strip() else 0
-    return given.get("from", ""), RestoreOrder([table], {table: name or table}, **numbers), _moment(until)
+    return given.get("from", ""), RestoreOrder([table], {table: name or table}, **numbers), _parse_time(until)
 
 
-def _moment(text: str) -> Moment | None:
+def _parse_time(text: str) -> Moment | None:
     """A time without a zone is in UTC."""
     if not text:
         return None

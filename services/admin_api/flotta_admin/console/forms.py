@@ -1,7 +1,8 @@
-"""The TTL of an edited key. Pure."""
+"""Parses what users enter in forms, and finds the field that an error is about. Pure."""
 
 from __future__ import annotations
 
+import re
 from typing import Final
 
 from flotta_cluster.errors import InvalidArgument
@@ -15,7 +16,7 @@ UNITS: Final = {"seconds": 1_000, "minutes": 60_000, "hours": 3_600_000, "days":
 
 def ttl_of(choice: str, number: str, unit: str, expires_ms: int, now_ms: int) -> int:
     """The `ttl_ms` of a write; 0: the key does not expire. `choice`, `number` and `unit` come from the form.
-    `expires_ms`: when the key expires until now. Raises InvalidArgument."""
+    `expires_ms`: the current expiry time. Raises InvalidArgument."""
     if choice == NEVER or (choice == KEEP and not expires_ms):
         return 0
     if choice == KEEP:
@@ -31,3 +32,28 @@ def ttl_of(choice: str, number: str, unit: str, expires_ms: int, now_ms: int) ->
     if ttl_ms > TTL_MS_MAX:
         raise InvalidArgument(f"TTL: the maximum is {TTL_MS_MAX // UNITS[unit]} {unit}.")
     return ttl_ms
+
+
+DIGITS_MAX: Final = 18
+_BETWEEN_THOUSANDS: Final = re.compile(r"(?<=\d)[,\s](?=\d{3}(?!\d))")
+
+
+def whole_number(typed: str, least: int, most: int) -> tuple[int, str]:
+    """The number, and what is wrong with it, as a sentence; empty if it is valid. A space or a comma may
+    stand before each three digits, and nowhere else: `1,5` is not 15."""
+    text = _BETWEEN_THOUSANDS.sub("", typed.strip())
+    if text.isascii() and text.isdecimal() and len(text) <= DIGITS_MAX and least <= int(text) <= most:
+        return int(text), ""
+    return least, f"Enter a whole number from {least} to {most}" + (f", not {typed[:32]!r}." if text else ".")
+
+
+FIELDS: Final = frozenset({"name", "table", "num_shards", "replication_factor", "read_only", "value_bytes_max"})
+
+
+def field_and_reason(message: str) -> tuple[str, str]:
+    """The field, or an empty text, and the reason, for pages that show it beside the field.
+
+    `num_shards: shard-3 is moving` has the reason `shard-3 is moving`.
+    """
+    field, _, reason = message.partition(": ")
+    return (field, reason) if field in FIELDS and reason else ("", message)
