@@ -43,7 +43,7 @@ def choose_coordinator(
             raise PreconditionFailed(f"gone: {name} is not lost, it is responding")
     for name, survey in sorted(surveys.items()):
         if survey.leader_id:
-            text = f"the coordinators have a quorum: {name} is connected to the leader, {survey.leader_id}"
+            text = f"the coordinators have a quorum: {name} is in contact with the leader, {survey.leader_id}"
             raise PreconditionFailed(text)
     able = [survey for _, survey in sorted(surveys.items()) if survey.replica and survey.last_index]
     if not able:

@@ -38,10 +38,10 @@ class ArchiveReport:
         return self.failure(now_ms) or self._warning(now_ms)
 
     def failure(self, now_ms: int) -> str:
-        """Why recent changes may be lost."""
+        """Why recent changes may be lost. The command line matches " does not work: " and " lacks a full backup: "."""
         if self.store_problem:
             follows = "no changes are archived until that is fixed"
-            return f"the archive in {self.place} is failing: {self.store_problem}; {follows}"
+            return f"the archive in {self.place} does not work: {self.store_problem}; {follows}"
         if self.lag_ms(now_ms) > LATE_MS:
             why = f": {self.behind}" if self.behind else ""
             return f"the archive in {self.place} is {self.lag_ms(now_ms) // 1000} s behind{why}"
