@@ -61,7 +61,7 @@ def test_a_credential_sees_what_it_may_until_it_is_dropped(console: Console, bro
         other.open("access")
     assert not seen.get_by_role("link", name="Create credential").is_visible()
     other.open("create-credential")
-    assert "lacks admin on the cluster" in seen.get_by_role("alert").inner_text()
+    assert "lacks admin permission on the cluster" in seen.get_by_role("alert").inner_text()
 
     follow(page, "Drop this credential", "Drop browser-viewer")
     press_to(page, "Type browser-viewer to confirm")

@@ -53,7 +53,7 @@ def test_the_most_complete_log_wins(first: RosterSurvey, second: RosterSurvey, b
     [
         (held(), (*GONE, "c2"), "c2 is not lost"),
         (held(), (*GONE, "c9"), "there is no coordinator c9"),
-        (held(leader_id="c3"), GONE, "c2 is in touch with c3, which leads"),
+        (held(leader_id="c3"), GONE, "c2 is in contact with the leader, c3"),
         (held(replica=0), GONE, "has the cluster's data"),
     ],
 )

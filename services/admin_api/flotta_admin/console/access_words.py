@@ -150,7 +150,7 @@ def of_drop(one: Credential) -> list[str]:
 
 
 def _what(grant: Grant | GrantRequest) -> str:
-    return grant.table if grant.scope == "table" else "all tables by default"
+    return grant.table if grant.scope == "table" else "all tables without a per-table permission"
 
 
 def _still(table: str, right: str, credentials: Sequence[Credential]) -> str:

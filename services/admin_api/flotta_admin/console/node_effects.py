@@ -89,7 +89,7 @@ class DrainForecast:
         if self.without_node:
             told.append(
                 f"Blocked: no other node can take {_replicas_of(self.without_node)}. "
-                "The drain will wait until you add a node or stop it."
+                "The drain will wait until you add a node or stop draining."
             )
         if self.without_quorum:
             told.append(
