@@ -146,7 +146,7 @@ async def test_a_promotion_begins(web: httpx.AsyncClient, coordinator: Coordinat
 
 async def test_a_repeated_promotion_is_a_success(web: httpx.AsyncClient, coordinator: Coordinator) -> None:
     answer = await web.post(PROMOTE, json={"name": "own"})
-    message = "own is a regular table already"
+    message = "own is already a regular table"
     assert answer.json() == {"name": "own", "message": message, "map_version": 7, "read_only": False, "silent_ms": None}
     assert coordinator.asked == []
 

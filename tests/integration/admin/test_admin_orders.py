@@ -152,7 +152,7 @@ async def test_a_compaction_is_followed_to_its_end(
     assert (await followed(cluster, number, lambda operation: operation.left < 15)).left == 7
     nodes["node-1"].left = nodes["node-2"].left = 0
     ended = await followed(cluster, number, lambda operation: operation.status != "RUNNING")
-    assert (ended.status, ended.outcome, ended.left) == ("DONE", "15 replicas are compacted", 0)
+    assert (ended.status, ended.outcome, ended.left) == ("DONE", "15 replicas compacted", 0)
     assert not any(node.dropped for node in nodes.values())
 
 
@@ -186,7 +186,7 @@ async def test_an_order_joins_the_compaction_that_is_running(
     assert (await followed(cluster, number, lambda operation: operation.left == 1)).status == "RUNNING"
     nodes["node-2"].left = 0
     ended = await followed(cluster, number, lambda operation: operation.status != "RUNNING")
-    assert (ended.status, ended.outcome) == ("DONE", "2 replicas are compacted")
+    assert (ended.status, ended.outcome) == ("DONE", "2 replicas compacted")
     assert await order("node-1", "shard-0") == number + 1
 
 

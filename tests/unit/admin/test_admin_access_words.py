@@ -58,7 +58,7 @@ CLOSED = credential("anonymous", grant("tables", "none"))
             "app",
             GrantRequest(table="a", right="write", rate=100),
             [CLOSED, credential("app")],
-            "Let app read and write a",
+            "Allow app to read and write a",
             ["The permission changes from none to write.", "Rate limit: 100 requests per second per gateway."],
         ),
         (

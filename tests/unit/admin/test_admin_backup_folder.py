@@ -122,7 +122,7 @@ BOTH = ("orders", "users")
     ("backups", "archive", "state", "message", "advice"),
     [
         ([], None, "bad", "Nothing can be restored", "Back up now"),
-        ([backup("b", NOW_MS - 5 * HOUR_MS, *BOTH, trial=TRIED)], None, "good", "as they were 5 h ago", ""),
+        ([backup("b", NOW_MS - 5 * HOUR_MS, *BOTH, trial=TRIED)], None, "good", "as of 5 h ago", ""),
         ([backup("my b", NOW_MS - 5 * HOUR_MS, *BOTH)], None, "warn", "5 h ago", "flotta check '/b/my b' --restore"),
         ([backup("b", NOW_MS - 99 * HOUR_MS, *BOTH, trial=TRIED)], None, "warn", "4 days ago", "Back up now"),
         ([backup("b", NOW_MS - 5 * HOUR_MS, "orders")], None, "bad", "no usable backup contains users", "5 h ago"),
@@ -134,7 +134,7 @@ BOTH = ("orders", "users")
         (
             [backup("b", NOW_MS - 5 * HOUR_MS, "users", trial=TRIED)],
             ArchiveReach("/b/archive", NOW_MS - 3_000, frozenset({"orders"})),
-            *("good", "as they were 5 h ago", ""),
+            *("good", "as of 5 h ago", ""),
         ),
         (
             [backup("b", NOW_MS - 5 * HOUR_MS, "users", trial=TRIED)],

@@ -48,7 +48,12 @@ def test_each_byte_is_shown(data: bytes) -> None:
 
 @pytest.mark.parametrize(
     ("typed", "problem"),
-    [("0g", "'g' at place 2"), ("00\n0x1", "'x' at line 2"), ("abc", "3 hex digits"), ("٣٣", "'٣' at place 1")],
+    [
+        ("0g", "'g' at position 2"),
+        ("00\n0x1", "'x' at line 2"),
+        ("abc", r"odd number of hex digits \(3\)"),
+        ("٣٣", "'٣' at position 1"),
+    ],
 )
 def test_wrong_hex_is_named(typed: str, problem: str) -> None:
     with pytest.raises(InvalidArgument, match=problem):

@@ -35,7 +35,7 @@ def test_replicas_go_to_the_emptiest_nodes_and_leaderships_to_other_replicas() -
     assert found.replicas == {"d": 1, "c": 1}
     assert found.leaderships == {"c": 1, "d": 1}
     assert found.sentences() == [
-        "First 2 leaderships move: 1 to c, 1 to d.",
+        "First 2 leaders move: 1 to c, 1 to d.",
         "Then 2 replicas move: 1 to c, 1 to d.",
     ]
 
@@ -100,7 +100,7 @@ def job(kind: str, status: str = "RUNNING", subject: str = "a", left: int = 0) -
 def test_cancelling_a_drain_keeps_what_is_left() -> None:
     effects, refusal = cancelling(state_of("abc"), job("decommission", left=2))
     assert (effects[0], refusal) == (
-        "The drain of a ends. It keeps the 2 replicas that are still there. a is not removed.",
+        "The drain of a stops. It keeps the 2 replicas that are still there. a is not removed.",
         "",
     )
 

@@ -52,7 +52,7 @@ def test_the_order_has_the_greatest_term_and_epoch_of_all_survivors() -> None:
     [
         ([], (), "no reachable node"),
         ([survivor(1, epoch=0)], (), "no reachable node"),
-        ([survivor(1), survivor(2)], ("node-2", "node-3"), "node-2 answers"),
+        ([survivor(1), survivor(2)], ("node-2", "node-3"), "node-2 is responding"),
         ([survivor(1, behind=True)], (), "a usable replica"),
         ([survivor(1, leader_replica=4)], (), "has a leader"),
         ([survivor(1), survivor(2), survivor(3)], (), "form a quorum"),

@@ -23,7 +23,7 @@ TABLE = pb.TableRecord(table_id="t1", name="orders", num_shards=4, replication_f
 def test_a_change_of_shards_is_told(wanted: int, way: str, replicas: int, splits: bool, merges: bool) -> None:
     told = of_shard_count(TABLE, SHARDS, wanted)
     assert told[0] == f"{way}. Reads and writes continue during the change."
-    assert told[-1] == f"The table has 12 replicas now, and {replicas} afterwards."
+    assert told[-1] == f"The table has 12 replicas now and will have {replicas}."
     assert any("A split cannot be cancelled" in one for one in told) is splits
     assert any("For the merge" in one for one in told) is merges
 
