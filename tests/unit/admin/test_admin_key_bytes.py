@@ -164,7 +164,7 @@ def test_life_spans(choice: str, number: str, unit: str, expires_ms: int, ttl_ms
         ("after", "0", "hours", "'0' is not a positive whole number"),
         ("after", "-1", "hours", "'-1' is not a positive whole number"),
         ("after", "²", "hours", "'²' is not a positive whole number"),
-        ("after", "9" * 500, "days", f"at most {TTL_MS_MAX // 86_400_000} days"),
+        ("after", "9" * 500, "days", f"the maximum is {TTL_MS_MAX // 86_400_000} days"),
         ("after", "1", "weeks", "Choose"),
         ("", "", "", "Choose"),
     ],
