@@ -126,7 +126,7 @@ def test_an_option_that_somebody_else_sets_meanwhile_stays(console: Console) -> 
 def test_default_cannot_be_dropped_and_a_table_that_is_gone_says_so(signed_in: httpx.Client) -> None:
     page = signed_in.get("table?name=default").text
     assert 'href="table-shards?' in page and "drop-table" not in page
-    assert "default cannot be dropped" in alert_of(signed_in.get("drop-table?name=default").text)
+    assert "default table cannot be dropped" in alert_of(signed_in.get("drop-table?name=default").text)
     for missing in ("table", "drop-table", "table-shards", "table-options"):
         assert "Table 'nobody<b>' not found" in alert_of(signed_in.get(f"{missing}?name=nobody%3Cb%3E").text)
 
