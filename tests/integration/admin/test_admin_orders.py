@@ -130,7 +130,7 @@ async def test_an_order_for_one_shard_never_becomes_one_for_all(
     requests = orders(nodes)
     assert all(shards == ["shard-1"] for of_node in requests for shards in of_node) and any(requests)
     lost = await web.post("/admin/ops/compact", headers={"Content-Type": "application/json"})
-    assert lost.status_code == 400 and "body: it is empty although there is a Content-Type" in lost.json()["message"]
+    assert lost.status_code == 400 and "body: empty although Content-Type is set" in lost.json()["message"]
     assert orders(nodes) == requests
 
 
@@ -152,7 +152,7 @@ async def test_a_compaction_is_followed_to_its_end(
     assert (await followed(cluster, number, lambda operation: operation.left < 15)).left == 7
     nodes["node-1"].left = nodes["node-2"].left = 0
     ended = await followed(cluster, number, lambda operation: operation.status != "RUNNING")
-    assert (ended.status, ended.outcome, ended.left) == ("DONE", "15 replicas are compacted", 0)
+    assert (ended.status, ended.outcome, ended.left) == ("DONE", "15 replicas compacted", 0)
     assert not any(node.dropped for node in nodes.values())
 
 
@@ -186,7 +186,7 @@ async def test_an_order_joins_the_compaction_that_is_running(
     assert (await followed(cluster, number, lambda operation: operation.left == 1)).status == "RUNNING"
     nodes["node-2"].left = 0
     ended = await followed(cluster, number, lambda operation: operation.status != "RUNNING")
-    assert (ended.status, ended.outcome) == ("DONE", "2 replicas are compacted")
+    assert (ended.status, ended.outcome) == ("DONE", "2 replicas compacted")
     assert await order("node-1", "shard-0") == number + 1
 
 
@@ -234,7 +234,7 @@ async def test_a_compaction_fails_if_nodes_do_not_answer_for_long(
     number = int((await web.post("/admin/ops/compact", json={})).headers["x-operation-id"])
     ended = await followed(cluster, number, lambda operation: operation.status != "RUNNING")
     assert ended.status == "FAILED" and "it is away" in ended.outcome
-    assert ended.outcome.startswith("some node gave no answer 3 times in a row: node-2: ")
+    assert ended.outcome.startswith("a node failed to respond 3 times in a row: node-2: ")
 
 
 async def test_a_compaction_of_some_shards_goes_to_their_nodes(

@@ -6,9 +6,9 @@ import json
 
 import pytest
 from flotta_admin.console import key_bytes
+from flotta_admin.console.forms import ttl_of
 from flotta_admin.console.json_layout import DEPTH_MAX, NotJson, indented
 from flotta_admin.console.key_bytes import Piece, from_hex, shown, with_line_ends_of
-from flotta_admin.console.ttl import ttl_of
 from flotta_cluster.errors import InvalidArgument
 from flotta_cluster.requests.request_limits import TTL_MS_MAX
 from hypothesis import given
@@ -48,7 +48,12 @@ def test_each_byte_is_shown(data: bytes) -> None:
 
 @pytest.mark.parametrize(
     ("typed", "problem"),
-    [("0g", "'g' at place 2"), ("00\n0x1", "'x' at line 2"), ("abc", "3 hex digits"), ("٣٣", "'٣' at place 1")],
+    [
+        ("0g", "'g' at position 2"),
+        ("00\n0x1", "'x' at line 2"),
+        ("abc", r"odd number of hex digits \(3\)"),
+        ("٣٣", "'٣' at position 1"),
+    ],
 )
 def test_wrong_hex_is_named(typed: str, problem: str) -> None:
     with pytest.raises(InvalidArgument, match=problem):
@@ -127,7 +132,7 @@ def test_indented_json_means_the_same(value: object) -> None:
     [
         ('{"a": }', "Line 1, column 7: expecting value"),
         ("[1,\n2", "Line 2, column 2"),
-        ("[NaN]", "NaN is no number"),
+        ("[NaN]", "NaN is not a JSON number"),
         ("", "Line 1, column 1"),
         ("[" * (DEPTH_MAX + 1) + "0" + "]" * (DEPTH_MAX + 1), "nested more than 64"),
         ("[" * 60_000 + "]" * 60_000, "nested"),
@@ -155,11 +160,11 @@ def test_life_spans(choice: str, number: str, unit: str, expires_ms: int, ttl_ms
 @pytest.mark.parametrize(
     ("choice", "number", "unit", "problem"),
     [
-        ("after", "", "hours", "'' is no whole number"),
-        ("after", "0", "hours", "'0' is no whole number"),
-        ("after", "-1", "hours", "'-1' is no whole number"),
-        ("after", "²", "hours", "'²' is no whole number"),
-        ("after", "9" * 500, "days", f"at most {TTL_MS_MAX // 86_400_000} days"),
+        ("after", "", "hours", "'' is not a positive whole number"),
+        ("after", "0", "hours", "'0' is not a positive whole number"),
+        ("after", "-1", "hours", "'-1' is not a positive whole number"),
+        ("after", "²", "hours", "'²' is not a positive whole number"),
+        ("after", "9" * 500, "days", f"the maximum is {TTL_MS_MAX // 86_400_000} days"),
         ("after", "1", "weeks", "Choose"),
         ("", "", "", "Choose"),
     ],
@@ -170,5 +175,5 @@ def test_wrong_life_spans_are_named(choice: str, number: str, unit: str, problem
 
 
 def test_a_new_value_is_not_saved_for_a_moment_that_has_passed() -> None:
-    with pytest.raises(InvalidArgument, match="has passed"):
+    with pytest.raises(InvalidArgument, match="has already passed"):
         ttl_of("keep", "", "hours", expires_ms=2_000, now_ms=2_000)

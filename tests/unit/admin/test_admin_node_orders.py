@@ -6,8 +6,7 @@ from collections.abc import Sequence
 
 import pytest
 from flotta_admin.console.cancelling import TOO_LATE, cancelling
-from flotta_admin.console.drain_forecast import DrainForecast, forecast_drain
-from flotta_admin.console.node_effects import removed_at_once, status_effects
+from flotta_admin.console.node_effects import DrainForecast, forecast_drain, removed_at_once, status_effects
 from flotta_proto.flotta.operator_pb2 import Job
 from flotta_proto.kvdb import coordinator_pb2 as pb
 
@@ -36,7 +35,7 @@ def test_replicas_go_to_the_emptiest_nodes_and_leaderships_to_other_replicas() -
     assert found.replicas == {"d": 1, "c": 1}
     assert found.leaderships == {"c": 1, "d": 1}
     assert found.sentences() == [
-        "First 2 leaderships move: 1 to c, 1 to d.",
+        "First 2 leaders move: 1 to c, 1 to d.",
         "Then 2 replicas move: 1 to c, 1 to d.",
     ]
 
@@ -58,7 +57,7 @@ def test_a_node_that_takes_nothing_is_in_the_way(obstacle: str) -> None:
     found = forecast(state, "a", ["d"] if obstacle == "draining" else ())
     assert (found.replicas, found.without_node) == ({}, ["shard-0"])
     assert found.leaderships == {"b": 1}
-    assert found.sentences()[-1].startswith("In the way: no other node can take the replica of shard-0.")
+    assert found.sentences()[-1].startswith("Blocked: no other node can take the replica of shard-0.")
 
 
 def test_a_shard_that_lacks_nodes_cannot_move() -> None:
@@ -70,7 +69,7 @@ def test_a_shard_that_lacks_nodes_cannot_move() -> None:
 
 
 def test_an_empty_node_is_drained_at_once() -> None:
-    assert forecast(state_of("abc"), "d", ()).sentences() == ["d holds no replicas, so it is drained at once."]
+    assert forecast(state_of("abc"), "d", ()).sentences() == ["d has no replicas, so the drain finishes immediately."]
 
 
 def test_only_an_empty_node_that_is_dead_or_drained_is_removed_at_once() -> None:
@@ -90,8 +89,8 @@ def test_a_status_set_by_hand_says_which_shards_it_stops() -> None:
     told = status_effects(state, "a")
     assert list(told) == ["ALIVE", "SUSPECT", "DEAD"]
     assert "Its 2 replicas are replaced" in told["DEAD"]
-    assert "2 shards then count as without a quorum" in told["DEAD"]
-    assert "1 shard then counts as without a quorum" in status_effects(state, "d")["DEAD"]
+    assert "2 shards will be treated as having no quorum" in told["DEAD"]
+    assert "1 shard will be treated as having no quorum" in status_effects(state, "d")["DEAD"]
 
 
 def job(kind: str, status: str = "RUNNING", subject: str = "a", left: int = 0) -> Job:
@@ -101,7 +100,7 @@ def job(kind: str, status: str = "RUNNING", subject: str = "a", left: int = 0) -
 def test_cancelling_a_drain_keeps_what_is_left() -> None:
     effects, refusal = cancelling(state_of("abc"), job("decommission", left=2))
     assert (effects[0], refusal) == (
-        "The drain of a ends. It keeps the 2 replicas that are still there. a is not removed.",
+        "The drain of a stops. It keeps the 2 replicas that are still there. a is not removed.",
         "",
     )
 

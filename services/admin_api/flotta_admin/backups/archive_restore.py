@@ -1,7 +1,8 @@
-"""Restores tables from an archive: makes an ordinary backup of their state at a moment, or the newest, and restores it.
+"""Restores tables from an archive: makes an ordinary backup of their state at a point in time, or the latest, and
+restores it.
 
-The backup stands beside the archive. It is deleted after the restore, or if that has changed nothing, unless an
-interrupted restore needs it to go on.
+The backup is stored next to the archive. It is deleted after the restore, or if that has changed nothing, unless an
+interrupted restore needs it to resume.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ TRIES: Final = 30
 PAUSE_S: Final = 1.0  # until the next round of the archiver
 
 MakeRestore = Callable[[str, bool], Restore]
-"""(what to add to the outcome, whether this order has made the backup); it is complete by then. Blocks."""
+"""(what to add to the outcome, whether this request created the backup); it is complete by then. Blocks."""
 
 
 class RestoreAsOf:
@@ -69,7 +70,7 @@ class RestoreAsOf:
             for left in reversed(range(TRIES)):
                 making = BackupAsOf(reader, growing, replace(wanted, waits=left > 0))
                 try:
-                    await in_steps(_told(making, operation))
+                    await in_steps(_reporting_progress(making, operation))
                     break
                 except NotYet:
                     await asyncio.sleep(PAUSE_S)
@@ -91,7 +92,7 @@ class RestoreAsOf:
                 shutil.rmtree(path, ignore_errors=True)
 
 
-def _told(making: BackupAsOf, operation: RunningOperation) -> Iterator[None]:
+def _reporting_progress(making: BackupAsOf, operation: RunningOperation) -> Iterator[None]:
     """The steps of a backup, which is the first half of the operation."""
     for _ in making.steps():
         operation.steps, operation.done = 2 * making.shards, making.written

@@ -32,7 +32,7 @@ from flotta_admin.cluster.coordinator import CoordinatorClient
 
 T = TypeVar("T")
 PATIENCE_S: Final = 60.0
-PIECE_TIMEOUT_S: Final = 20.0
+CHUNK_TIMEOUT_S: Final = 20.0
 LOAD_TIMEOUT_S: Final = 15.0
 PAUSE_S: Final = 0.05
 PAUSE_S_MAX: Final = 1.0
@@ -97,7 +97,7 @@ class ShardClient:
             finally:
                 call.cancel()
 
-        return await self._repeatedly(shard_id, once, patience, replicas=True)
+        return await self._with_retries(shard_id, once, patience, replicas=True)
 
     async def load(self, shard_id: str, rows: bytes, group_time_ms: int, *, group_id: int = 0) -> int:
         """Write rows into a shard; returns how many it did not have before the last attempt. With `group_id`, only the
@@ -117,7 +117,7 @@ class ShardClient:
                     self._earlier.add(address)
             return (await stub.Load(request, metadata=link.metadata, timeout=LOAD_TIMEOUT_S)).rows
 
-        return await self._repeatedly(shard_id, once, _IdleTimer(), replicas=False)
+        return await self._with_retries(shard_id, once, _IdleTimer(), replicas=False)
 
     async def written(self, shard_id: str, *, to_the_end: bool, patience_s: float) -> bool:
         """Whether anybody has ever written to the shard. `to_the_end`: also count log entries that may not be
@@ -129,9 +129,9 @@ class ShardClient:
             call = BackupsStub(link.grpc).Written(request, metadata=link.metadata, timeout=patience_s)
             return (await call).written
 
-        return await self._repeatedly(shard_id, once, _IdleTimer(patience_s), replicas=False)
+        return await self._with_retries(shard_id, once, _IdleTimer(patience_s), replicas=False)
 
-    async def _repeatedly(
+    async def _with_retries(
         self, shard_id: str, once: Callable[[str], Awaitable[T]], patience: _IdleTimer, *, replicas: bool
     ) -> T:
         """Call until there is an answer. `replicas`: any replica can answer, the leader is tried first."""
@@ -142,7 +142,7 @@ class ShardClient:
                 return await _translated(once(address))
             except _AGAIN as error:
                 if patience.over:
-                    text = f"{shard_id}: no answer for {patience.seconds:.0f} s: {error.message}"
+                    text = f"{shard_id}: no response for {patience.seconds:.0f} s: {error.message}"
                     raise Unavailable(text, shard_id=shard_id) from error
                 hint = (error.leader_hint or "") if isinstance(error, NotLeader) else ""
                 self._map = None
@@ -154,7 +154,7 @@ class ShardClient:
             self._map = await self._coordinators.state(all_tables=True)
         shard = self._map.shards.get(shard_id)
         if shard is None or is_dropping(self._map, shard_id):
-            raise ShardGone(f"{shard_id} does not exist any more", shard_id=shard_id)
+            raise ShardGone(f"{shard_id} no longer exists", shard_id=shard_id)
         others = [node_id for node_id in shard.replicas if node_id != shard.leader]
         names = [name for name in (shard.leader, *others) if name in self._map.nodes]
         if not names:
@@ -175,10 +175,10 @@ async def _read(
     head, end, taken = pb.DumpHead(), None, 0
     while True:
         try:
-            async with asyncio.timeout(PIECE_TIMEOUT_S):  # `wait_for` of Python 3.11 can swallow a cancellation
+            async with asyncio.timeout(CHUNK_TIMEOUT_S):  # `wait_for` of Python 3.11 can swallow a cancellation
                 part = await call.read()
         except TimeoutError as error:
-            raise Timeout(f"the node sent nothing for {PIECE_TIMEOUT_S:.0f} s") from error
+            raise Timeout(f"the node sent nothing for {CHUNK_TIMEOUT_S:.0f} s") from error
         if part is grpc.aio.EOF:
             break
         kind = part.WhichOneof("part")

@@ -20,12 +20,12 @@ from flotta_admin.cluster.counted_map import CountedMap
 DRAIN_STUCK: Final = "drain-stuck"
 DRAINS: Final = ("drain", "decommission")
 DISK: Final = {
-    DISK_FAILING: "damages files",
+    DISK_FAILING: "corrupting files",
     DISK_NEARLY_FULL: "nearly full",
     ROWS_UNREADABLE: "unreadable rows",
     "disk-filling": "filling up",
 }
-CLOCK: Final = {"clock-out-of-bounds": "wrong"}
+CLOCK: Final = {"clock-out-of-bounds": "skewed"}
 SYNCS: Final = {LOG_SYNCS_SLOW: "slow"}
 
 Drain = Literal["", "draining", "stuck", "drained"]
@@ -118,8 +118,10 @@ def _summary(
     kinds = {notice.kind for notice in node.detail.notices}
     is_heard = node.status == pb.ALIVE and node.detail.placeable
 
-    def told(problems: dict[str, str]) -> str:
+    def health(problems: dict[str, str]) -> str:
         return next((word for kind, word in problems.items() if kind in kinds), "ok" if is_heard else "")
 
     status = pb.NodeStatus.Name(node.status) if node.status in pb.NodeStatus.values() else "NODE_STATUS_UNSPECIFIED"
-    return NodeSummary(node, status, replicas, leads, drain, told(DISK), told(CLOCK), told(SYNCS), tuple(findings))
+    return NodeSummary(
+        node, status, replicas, leads, drain, health(DISK), health(CLOCK), health(SYNCS), tuple(findings)
+    )

@@ -11,10 +11,9 @@ from flotta_cluster.table_names import table_name_fault
 from starlette.requests import Request
 from starlette.responses import Response
 
+from flotta_admin.console.forms import field_and_reason, whole_number
 from flotta_admin.console.parts import Acts, Parts, form_of
-from flotta_admin.console.refusals import field_and_reason
 from flotta_admin.console.sessions import Viewer
-from flotta_admin.console.typed_numbers import whole_number
 from flotta_admin.console.views.tables import link_to
 from flotta_admin.models.tables import CreateTableRequest
 from flotta_admin.operations import table_commands
@@ -54,11 +53,11 @@ def router(parts: Parts) -> APIRouter:
         except Unfinished as error:
             return parts.pages.turn_to(request, link_to(name), f"{error.message}.")
         except Timeout as error:
-            text = f"Nobody knows whether {name} was created: {error.message}. Look for it among the tables."
+            text = f"{name} may or may not have been created: {error.message}. Check the Tables page."
             return form(request, viewer, given, {"": text})
         except ServiceError as error:
             field, reason = field_and_reason(error.message)
             return form(request, viewer, given, {FIELDS.get(field, ""): reason})
-        return parts.pages.turn_to(request, link_to(name), f"{made.message or f'{name} is created'}.")
+        return parts.pages.turn_to(request, link_to(name), f"{made.message or f'{name} was created'}.")
 
     return routes
