@@ -1,4 +1,4 @@
-# Flotta: `make dev` runs it in one process, `make up` as a cluster, `make test` proves it, `make help` lists the rest.
+# Flotta: `make dev` runs it in one process, `make up` as a cluster, `make test` tests it, `make help` lists all targets.
 #
 # Sizes, zones and ports come from the environment: N_COORDINATORS N_NODES ZONES (a,b,c) N_GATEWAYS NUM_SHARDS RF
 # COORDINATOR_BASE_PORT NODE_BASE_PORT GATEWAY_PORT ADMIN_PORT DATA_DIR LOG_DIR.
@@ -8,12 +8,12 @@ SHELL := /bin/bash
 VENV := .venv
 PYTHON := $(VENV)/bin/python
 CLUSTER := $(PYTHON) scripts/local_cluster.py
-# Where it is set, every process compiles all sources anew: half of what its start costs.
+# If it is set, every process recompiles all sources, which doubles its startup time.
 unexport PYTHONDONTWRITEBYTECODE
-# Tests wait a good deal, so there are more workers than cores. Each worker costs the CPU time to import all tests.
+# Tests often wait, so there are more workers than cores. Each extra worker has to import all tests.
 EXTRA_WORKERS := 3
 DEFAULT_WORKERS = $$(python3 -c 'import os; print(min(16, len(os.sched_getaffinity(0)) + $(EXTRA_WORKERS)))')
-# A worker that crashes ends the run. Replacing it would retry its test, or hang.
+# A worker crash aborts the run. Replacing the worker would retry its test, or hang.
 SIDE_BY_SIDE = --numprocesses $(or $(WORKERS),$(DEFAULT_WORKERS)) --no-loadscope-reorder --max-worker-restart 0
 SLOWEST := --durations 15 --durations-min 5
 COLLECT := $(PYTHON) -m pytest --collect-only --quiet --quiet
@@ -28,20 +28,20 @@ COLLECT := $(PYTHON) -m pytest --collect-only --quiet --quiet
 
 ##@ Every day
 
-dev: ## Flotta in one process; builds what is missing first; ARGS="--data DIR …": options of `flotta dev`
+dev: ## run Flotta in one process, building it if needed; ARGS="--data DIR …" passes options to `flotta dev`
 	@python3 scripts/dev.py $(ARGS)
 
 up: setup build run-cluster bootstrap-cluster smoke-test ## build, start and bootstrap a local cluster, and run a smoke test
 	@scripts/next_steps.sh
 	@$(CLUSTER) console
 
-stop: ## stop the local cluster; data stays
+stop: ## stop the local cluster and keep its data
 	@python3 scripts/local_cluster.py stop
 
-test-quick: build ## the tests that start no cluster and are not slow
+test-quick: build ## run the fast tests that need no cluster
 	$(PYTHON) -m pytest $(SIDE_BY_SIDE) -m "not slow and not system" tests/unit tests/transcripts tests/in_process tests/releases
 
-test: ## build, lint and every test that needs only Python, Rust and a C compiler; for any user
+test: ## build, lint and run all tests that need only Python, Rust and a C compiler (no root)
 	@python3 scripts/run_tests.py test
 
 format: build ## format all sources
@@ -51,22 +51,22 @@ format: build ## format all sources
 
 ##@ Local cluster
 
-run-cluster: build ## start what is missing of the local cluster
+run-cluster: build ## start any local cluster processes that are not running
 	@$(CLUSTER) start
 
-run-gateway: build ## start the local gateway, where `START_GATEWAY=false make run-cluster` left it out
+run-gateway: build ## start the local gateway after `START_GATEWAY=false make run-cluster`
 	@$(CLUSTER) start gateway
 
-bootstrap-cluster: built ## register the nodes and create the shards over HTTP (safe to repeat)
+bootstrap-cluster: built ## register the nodes and create the shards over HTTP (idempotent)
 	@$(CLUSTER) bootstrap
 
 smoke-test: built ## put and get through every gateway
 	@$(CLUSTER) smoke
 
-cluster-status: ## which processes run, and which respond
+cluster-status: ## show which processes are running and responding
 	@python3 scripts/local_cluster.py status
 
-logs: ## the last lines of every log
+logs: ## show the last lines of every log
 	@python3 scripts/local_cluster.py logs
 
 wipe-data: ## delete the local cluster's data and logs (it must be stopped)
@@ -82,13 +82,13 @@ setup: ## check the tools and create the virtual environment
 build: ## install the Python packages and the native module into the virtual environment, if they changed
 	@python3 scripts/build.py
 
-build-release: ## the same with an optimised native module, for benchmarks and wheels
+build-release: ## build with an optimised native module, for benchmarks and wheels
 	@python3 scripts/build.py --release
 
 built:
 	@test -x $(PYTHON) || { echo 'nothing was built here: `make up` builds a cluster and starts it' >&2; exit 1; }
 
-wheels: $(if $(QUICK),build,build-release) ## every wheel that a server image or `make dev` needs, into dist/wheels; QUICK=1: with the native half that `make build` made, as tests do
+wheels: $(if $(QUICK),build,build-release) ## build all wheels for a server image or `make dev` in dist/wheels; QUICK=1 reuses the native module from `make build`
 	rm -rf dist/wheels && mkdir -p dist/wheels
 	$(PYTHON) -m pip wheel --quiet --wheel-dir dist/wheels --constraint constraints.txt $(if $(QUICK),--no-build-isolation $$(printf -- '--find-links %s ' build/native*),--find-links build/native) ".[server,s3]" pip
 
@@ -98,7 +98,7 @@ proto: built ## generate the protobuf stubs
 sync-client: built ## generate the blocking client from the asynchronous one
 	$(PYTHON) scripts/gen_sync_client.py
 
-clean: ## stop the cluster and delete everything that was built
+clean: ## stop the cluster and delete all build output
 	@if [ -x $(PYTHON) ] && [ -d data/pids ]; then $(CLUSTER) stop; fi
 	rm -rf build dist native/target bench/results .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache
 	find . -name __pycache__ -not -path './$(VENV)/*' -prune -exec rm -rf {} +
@@ -106,25 +106,25 @@ clean: ## stop the cluster and delete everything that was built
 
 ##@ Tests
 
-test-system: ## the tests that need root or other programs, which it installs; dist/wheels is then for tests, not for servers
+test-system: ## run the tests that need root or external programs, and install those; leaves test-only wheels in dist/wheels
 	@python3 scripts/run_tests.py test-system
 
-lint: build ## style, types and import rules
+lint: build ## check style, types and import rules
 	$(VENV)/bin/ruff format --check .
 	$(VENV)/bin/ruff check .
 	$(VENV)/bin/mypy
 	$(VENV)/bin/lint-imports
 	cargo fmt --check --manifest-path native/Cargo.toml
 
-test-native: ## the Rust tests and clippy
+test-native: ## run the Rust tests and clippy
 	scripts/test_native.sh
 
-test-python: build ## the Python tests of `make test`; WORKERS=1: one at a time
+test-python: build ## run the Python tests of `make test`; WORKERS=1 runs them serially
 	$(PYTHON) -m pytest $(SIDE_BY_SIDE) -m "not system" $(SLOWEST)
 
-# Collected once, so that the workers import only the files with such tests.
+# Collect once, so that workers import only the files that have system tests.
 test-python-system: EXTRA_WORKERS := 2
-test-python-system: build ## the Python tests of `make test-system`, once that has installed their programs
+test-python-system: build ## run the Python tests of `make test-system`, after it has installed their programs
 	set -o pipefail; files=$$($(COLLECT) -m system | tee build/collected | grep -o '^tests/.*\.py') || { cat build/collected; exit 1; }; \
 		$(PYTHON) -m pytest $(SIDE_BY_SIDE) -m system $(SLOWEST) $$files
 
@@ -135,122 +135,122 @@ compile-tests: build
 container-engine:
 	@python3 scripts/compose_test.py --check
 
-compose-test: container-engine wheels ## the docker-compose cluster, on a real engine, end to end
+compose-test: container-engine wheels ## test the Docker Compose cluster end to end
 	$(PYTHON) scripts/compose_test.py
 
-installing: build ## the documented ways to install Flotta elsewhere, compiling included (minutes); INTO=python3.13: for that one
+installing: build ## test the documented installation methods, including compilation (minutes); INTO=python3.13 selects the interpreter
 	COMPILE=1 INTO=$(INTO) $(PYTHON) -m pytest -q tests/e2e/test_installing.py
 
-test-frameworks: build ## the frameworks' own tests against flotta.contrib (minutes); ONLY=django: one of them; INTO=python3.13: with that Python
+test-frameworks: build ## run upstream framework tests against flotta.contrib (minutes); ONLY=django selects one, INTO=python3.13 the interpreter
 	$(PYTHON) scripts/test_frameworks.py --only "$(ONLY)" --python "$(INTO)"
 
-kvdb-sequences: build ## replay KvDB's own scripts and load tools, request by request; TRANSPORT=grpcio: over grpcio
+kvdb-sequences: build ## replay the requests of KvDB's scripts and load tools; TRANSPORT=grpcio uses grpcio
 	FLOTTA_TEST_TRANSPORT=$(TRANSPORT) $(PYTHON) -m pytest -q -s tests/e2e/test_kvdb_sequences.py
 
-mixed-releases: build ## OTHER=/path/to/a/built/checkout of another release: both in one cluster, while hours of group time pass (three minutes)
+mixed-releases: build ## test a cluster that mixes this release with the built checkout OTHER=/path (three minutes)
 	$(PYTHON) tests/releases/mixed_cluster.py $(OTHER)
 
 ##@ Simulators
 
-sim: build ## SEEDS=n: that many fresh seeds; SEED=k: replay one exactly and print its transcript
+sim: build ## simulate shards; SEEDS=n runs n new seeds, SEED=k replays one and prints its transcript
 	$(PYTHON) tests/simulation/run.py $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),50))
 
-sim-cluster: build ## SEEDS=n: that many fresh seeds of whole clusters; SEED=k: replay one exactly
+sim-cluster: build ## simulate whole clusters; SEEDS=n or SEED=k
 	$(PYTHON) tests/simulation/run.py --cluster $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),50))
 
-sim-locks: build ## SEEDS=n: that many fresh seeds of the SDK's lock client; SEED=k: replay one exactly
+sim-locks: build ## simulate the SDK's lock client; SEEDS=n or SEED=k
 	$(PYTHON) tests/simulation/run.py --locks $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),50))
 
-sim-sdk: build ## SEEDS=n: that many fresh seeds of the SDK on faulty networks; SEED=k: replay one exactly
+sim-sdk: build ## simulate the SDK on faulty networks; SEEDS=n or SEED=k
 	$(PYTHON) tests/simulation/run.py --sdk $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),50))
 
-sim-archive: build ## SEEDS=n: that many fresh seeds of archivers and restores; SEED=k: replay one exactly
+sim-archive: build ## simulate archivers and restores; SEEDS=n or SEED=k
 	$(PYTHON) tests/simulation/run.py --archive $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),50))
 
-sim-embedded: build ## SEEDS=n: that many seeds for each promise of the embedded database
+sim-embedded: build ## simulate the embedded database; SEEDS=n runs n seeds per guarantee
 	SIM_EMBEDDED_SEEDS=$(or $(SEEDS),12) $(PYTHON) -m pytest -q $(SIDE_BY_SIDE) tests/simulation/test_embedded_failover.py \
 		tests/simulation/test_embedded_nemesis.py tests/simulation/test_embedded_transfers.py
 
 sim-planted: build ## plant known bugs, one at a time, and count the seeds until the simulator finds each
 	$(PYTHON) tests/simulation/planted.py
 
-sim-cluster-planted: build ## the same for the simulator of whole clusters
+sim-cluster-planted: build ## plant bugs for the cluster simulator
 	$(PYTHON) tests/simulation/planted.py --cluster
 
-sim-locks-planted: build ## the same for the simulator of lock clients
+sim-locks-planted: build ## plant bugs for the lock simulator
 	$(PYTHON) tests/simulation/planted.py --locks
 
-sim-sdk-planted: build ## the same for the simulator of the SDK on faulty networks
+sim-sdk-planted: build ## plant bugs for the SDK simulator
 	$(PYTHON) tests/simulation/planted.py --sdk
 
-sim-archive-planted: build ## the same for the simulator of archives
+sim-archive-planted: build ## plant bugs for the archive simulator
 	$(PYTHON) tests/simulation/planted.py --archive
 
 ##@ Long tests
 
-bank: build ## MINUTES=5: transfers by transactions and calls while nodes are killed, paused and emptied; none may be lost
+bank: build ## check bank transfers while nodes are killed, paused and wiped; MINUTES=5
 	BANK_SECONDS=$$(($(or $(MINUTES),5) * 60)) $(PYTHON) -m pytest -q -s tests/robustness/test_bank.py
 
-bank-mirrored: build ## MINUTES=10 SEED=7: transfers at two sites that mirror each other, while both fail, are cut off and change roles
+bank-mirrored: build ## check bank transfers at two mirrored sites that fail, are partitioned and swap roles; MINUTES=10 SEED=7
 	BANK_SECONDS=$$(($(or $(MINUTES),10) * 60)) BANK_SEED=$(or $(SEED),7) $(PYTHON) -m pytest -q -s tests/robustness/test_mirrored_bank.py
 
-bank-embedded: build ## MINUTES=5: transfers in an embedded database whose processes are killed, paused and cut off (needs root)
+bank-embedded: build ## check bank transfers in an embedded database under kills, pauses and partitions (needs root); MINUTES=5
 	BANK_SECONDS=$$(($(or $(MINUTES),5) * 60)) $(PYTHON) -m pytest -q -s tests/robustness/test_embedded_bank.py
 
-self-care: build ## real clusters under load lose, gain and drain nodes, and have wrong clocks (needs faketime); TRANSPORT=grpcio: over grpcio
+self-care: build ## test self-healing under load with lost, added and drained nodes and clock skew (needs faketime); TRANSPORT=grpcio uses grpcio
 	FLOTTA_TEST_TRANSPORT=$(TRANSPORT) $(PYTHON) -m pytest -q -s tests/e2e/test_self_care.py tests/e2e/test_wrong_clocks.py
 
-kubernetes-test: build ## the Helm chart on a real kubelet, under a writer (needs root and micromamba); ARGS=--help: single steps
+kubernetes-test: build ## test the Helm chart on a real kubelet under write load (needs root and micromamba); ARGS=--help lists the steps
 	$(PYTHON) tests/kubernetes/run.py $(ARGS)
 
-alerts-test: build ## outages of a real cluster under a real Prometheus, and the alerts that fire; ARGS=--help: single outages
+alerts-test: build ## check which alerts Prometheus fires for real outages; ARGS=--help lists the outages
 	$(PYTHON) tests/alerts/run.py $(ARGS)
 
-overload: build-release ## attacks of every kind on a gateway, beside a quiet client: a table
+overload: build-release ## flood a local test gateway and report the effect on a well-behaved client
 	$(PYTHON) tests/robustness/overload.py
 
-fuzz: ## SECONDS=n: every decoder under a fuzzer for so long each; what it finds goes to native/fuzz/corpus
+fuzz: ## fuzz each decoder for SECONDS=n; new inputs go to native/fuzz/corpus
 	scripts/fuzz.sh $(or $(SECONDS),60)
 
 ##@ Benchmarks
 
-# Tools are looked for before minutes go into a build.
+# Check for the tools before starting a long build.
 bench-tools:
 	scripts/setup_bench.sh
 
 tool-%:
 	@scripts/go_tools.sh $*
 
-bench: bench-tools build-release ## Put/Get beside etcd and Redis in alternating rounds of one run, what real clients' requests cost, and an idle cluster; PARTS=a,b: others
-	scripts/setup_bench.sh  # PySyncObj, which goes into what was built
+bench: bench-tools build-release ## compare puts and gets with etcd and Redis, and measure request types and idle cost; PARTS=a,b selects parts
+	scripts/setup_bench.sh  # PySyncObj is installed into the built environment
 	$(PYTHON) -m bench run $(if $(PARTS),--parts $(PARTS))
 
-bench-full: bench-tools build-release ## all parts: also programs with the SDK, batches, shards, values, nodes, saturation, start-up, fail-over (more than an hour; PARTS=sdk,core: only these)
-	scripts/setup_bench.sh  # PySyncObj, which goes into what was built
+bench-full: bench-tools build-release ## run all benchmark parts (over an hour); PARTS=sdk,core selects parts
+	scripts/setup_bench.sh  # PySyncObj is installed into the built environment
 	$(PYTHON) -m bench run $(if $(PARTS),--parts $(PARTS),--full)
 
-soak: build-release ## MINUTES=10 TTL=0: a cluster used as applications do: speed, memory by the minute, and every write must be there
+soak: build-release ## run a mixed workload, track throughput and memory, and verify the writes; MINUTES=10 TTL=0
 	$(PYTHON) -m bench soak --minutes $(or $(MINUTES),10) --ttl $(or $(TTL),0)
 
-profile: bench-tools build-release ## where the CPU of gateway and node-1 goes under load; OPERATION=get CONC=200 for others
-	scripts/setup_bench.sh  # py-spy, which goes into what was built
+profile: bench-tools build-release ## profile the gateway and node-1 under load; OPERATION=get CONC=200 changes the workload
+	scripts/setup_bench.sh  # py-spy is installed into the built environment
 	$(PYTHON) -m bench profile --operation $(or $(OPERATION),put) --conc $(or $(CONC),50)
 
-k6-gateway-bench: tool-k6 build-release ## k6, KvDB's mix: up to 50 clients, 20 % writes, thresholds (50 s); GATEWAY=host:port: another cluster than its own
+k6-gateway-bench: tool-k6 build-release ## run KvDB's k6 mix: up to 50 clients, 20% writes (50 s); GATEWAY=host:port uses an existing cluster
 	@$(PYTHON) -m bench load-tools k6-gateway
 
-k6-admin-bench: tool-k6 build-release ## k6, KvDB's admin loop: up to 25 operators, all 2xx (40 s); ADMIN=http://host:port ADMIN_API_KEY=…: another cluster
+k6-admin-bench: tool-k6 build-release ## run KvDB's k6 admin loop: up to 25 users (40 s); ADMIN=http://host:port ADMIN_API_KEY=… uses an existing cluster
 	@$(PYTHON) -m bench load-tools k6-admin
 
-ghz-gateway-bench: tool-ghz build-release ## ghz, KvDB's shape: 20,000 puts, then gets, of one key, c=50; GATEWAY=host:port
+ghz-gateway-bench: tool-ghz build-release ## run KvDB's ghz test: 20,000 puts, then gets, of one key from 50 clients; GATEWAY=host:port
 	@$(PYTHON) -m bench load-tools ghz-gateway
 
-vegeta-admin-bench: tool-vegeta build-release ## vegeta, KvDB's rate: 300 reads a second for 30 s; ADMIN=http://host:port ADMIN_API_KEY=…
+vegeta-admin-bench: tool-vegeta build-release ## run KvDB's vegeta test: 300 reads per second for 30 s; ADMIN=http://host:port ADMIN_API_KEY=…
 	@$(PYTHON) -m bench load-tools vegeta-admin
 
 ##@ Documentation and releases
 
-docs: build ## generate the pages of settings, commands, metrics and the Python API, the schema of the chart, and the list of public interfaces
+docs: build ## generate the reference pages, the Helm values schema and the list of public interfaces
 	$(PYTHON) scripts/gen_config_docs.py
 	$(PYTHON) scripts/gen_command_docs.py
 	$(PYTHON) scripts/gen_api_docs.py
@@ -259,14 +259,14 @@ docs: build ## generate the pages of settings, commands, metrics and the Python 
 	cp deploy/prometheus/flotta.yml deploy/helm/flotta/alerts.yml
 	$(PYTHON) scripts/gen_public_surface.py
 
-site: ## the manual as a site, with a search that needs no server, into build/site
+site: ## build the manual as a static site with search in build/site
 	@python3 scripts/build_site.py
 
-console-pictures: build ## the pictures of docs/console.md, from a cluster that is started, filled and troubled for them (four minutes)
+console-pictures: build ## retake the screenshots in docs/console.md on a temporary cluster (four minutes)
 	$(PYTHON) scripts/console_pictures.py
 
-release: ## VERSION=1.2.3: give the next release its number and its place in the changelog; docs/releasing.md has the rest
-	@python3 -B scripts/release.py "$(VERSION)"  # it changes what it imports, so no bytecode may stay
+release: ## set VERSION=1.2.3 and date its changelog entry; see docs/releasing.md
+	@python3 -B scripts/release.py "$(VERSION)"  # it edits a module that it imports, so write no bytecode
 	@python3 scripts/build.py --versions
 
 help: ## list the targets
