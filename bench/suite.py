@@ -1,4 +1,4 @@
-"""Flotta beside etcd and Redis: same machine, same run. Each part can run alone.
+"""Flotta versus etcd and Redis: same machine, same run. Each part can run alone.
 
     python -m bench run                                     what `make bench` runs: core, requests and idle
     python -m bench run --full                              what `make bench-full` runs: all parts

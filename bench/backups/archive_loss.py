@@ -2,7 +2,7 @@
 
 Programs put numbered values for some time, at a fixed rate, a hundred in a request. Then all processes are killed, and
 their directories are deleted. A new cluster restores the archive. The first acknowledged put that is missing there
-tells how many seconds are lost.
+shows how many seconds are lost.
 
     python -m bench archive-loss [--minutes 60] [--rate 5000]
 """
@@ -39,7 +39,7 @@ OPEN_MAX = 40  # requests without an answer, of each program
 
 
 async def put_all(address: str, program: int, rate: int) -> tuple[float, array[float]]:
-    """Put the values 0, 1, 2, … until a put fails for good. Returns when each was acknowledged; 0: never."""
+    """Put the values 0, 1, 2, … until a put fails permanently. Returns when each was acknowledged; 0: never."""
     acknowledged_s = array("d")
     ended = asyncio.Event()
     slots = asyncio.Semaphore(OPEN_MAX)

@@ -198,7 +198,7 @@ class OfFlotta(Client):
                 locks_pb2.ForceReleaseLockRequest(namespace=NAMESPACE, key=name)
             )
             if not released.released:
-                raise RuntimeError(f"nobody held the lock {name}")
+                raise RuntimeError(f"no client held the lock {name}")
             client, woken_s = await self._waiting[name].get()
             self._waiting[name].put_nowait((client, woken_s))
             times_ms.append((woken_s - before_s) * 1e3)

@@ -1,4 +1,4 @@
-"""Namespaces beside etcd and Redis: keys, keys with a TTL, compare-and-swap, and a lock that changes hands. Then the
+"""Namespaces versus etcd and Redis: keys, keys with a TTL, compare-and-swap, and a lock that changes hands. Then the
 cost of ten thousand clients that wait for locks.
 
 The client of each service is a Python program with the service's own messages, or with redis-py. Redis is one server

@@ -1,4 +1,4 @@
-"""The SDK in a Python program, beside grpcio for etcd and redis-py; the cost of request ids, tenants and principals;
+"""The SDK in a Python program, versus grpcio for etcd and redis-py; the cost of request ids, tenants and principals;
 and the rate of a program while one of its shards has no leader.
 
 Each store has one program as its client. Redis is one server that syncs each write; the others have three copies.
@@ -39,7 +39,7 @@ KEPT = [replace(cell, shape="SDK") for cell in IGNORED]
 
 
 @dataclass(frozen=True)
-class Beside:
+class Comparison:
     """A goal for a ratio: the rate of one workload and system, divided by another's in the same round."""
 
     what: str
@@ -57,8 +57,8 @@ class Beside:
         return ratios(ours, theirs, figure)
 
 
-def _pair(what: str, cell: Cell, ours: str, theirs: str, least: float, aim: float) -> Beside:
-    return Beside(what, (ours, cell), (theirs, cell), least, aim)
+def _pair(what: str, cell: Cell, ours: str, theirs: str, least: float, aim: float) -> Comparison:
+    return Comparison(what, (ours, cell), (theirs, cell), least, aim)
 
 
 OF_PROGRAMS = [
@@ -73,7 +73,7 @@ OF_PROGRAMS = [
 ]
 GENERATED = [
     *(
-        Beside(
+        Comparison(
             f"{operation}s with tenant_id, principal and request id ÷ with a request id alone, ghz, c=50",
             ("flotta", OF_KVDB[operation]),
             ("flotta", WITH_ID[operation]),
@@ -83,7 +83,7 @@ GENERATED = [
         for operation in WITH_ID
     ),
     *(
-        Beside(
+        Comparison(
             f"puts with request ids that the cluster remembers ÷ with ignored ids, ghz, c={plain.concurrency}",
             ("flotta", kept),
             ("flotta", plain),
@@ -142,7 +142,7 @@ def _threads(
     return running(WithClient(folder, cluster, PROGRAMS, "flotta-threads", variables))
 
 
-def facts_of(pairs: Sequence[Beside], measures: Sequence[Measure]) -> dict[str, Spread]:
+def facts_of(pairs: Sequence[Comparison], measures: Sequence[Measure]) -> dict[str, Spread]:
     """The ratio of each pair, by the name of its goal."""
     cells = by_cell(measures)
     found = {each.what: each.ratio(cells) for each in pairs}
@@ -156,7 +156,7 @@ def _beside_others(measures: Sequence[Measure]) -> Table:
         _pair("", cell, "flotta", name, 0, 0) for cell in (*PUTS.values(), *GETS.values()) for name in ("etcd", "redis")
     ]
     others += [_pair("", cell, THREADS, SINGLE_CALLS, 0, 0) for cell in (PUTS[50], GETS[50])]
-    others.append(Beside("", ("flotta", AMONG_OTHERS), ("flotta", PUTS[50]), 0, 0))
+    others.append(Comparison("", ("flotta", AMONG_OTHERS), ("flotta", PUTS[50]), 0, 0))
     rows = []
     for each in others:
         found = [each.ratio(cells, figure) for figure in ("rate", "program_cpu_us")]

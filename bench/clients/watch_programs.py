@@ -58,13 +58,13 @@ class Watcher(Program, ABC):
         return await put_all(self.put_one, keys_of(load, calls), bytes.fromhex(value), in_flight)
 
     async def lone(self, load: int, calls: int, in_flight: int, value: str) -> Load:
-        """The time from the acknowledgement of a put until its watcher is told; 0 if it is told before."""
-        data, told_s = bytes.fromhex(value), dict[bytes, float]()
+        """The time from the acknowledgement of a put until its delivery to the watcher; 0 if that comes first."""
+        data, delivered_s = bytes.fromhex(value), dict[bytes, float]()
         news, begun = asyncio.Event(), asyncio.Event()
 
         async def follow() -> None:
             async for keys in self.watch():
-                told_s.update(dict.fromkeys(keys, time.perf_counter()))
+                delivered_s.update(dict.fromkeys(keys, time.perf_counter()))
                 begun.set()
                 news.set()
 
@@ -74,21 +74,21 @@ class Watcher(Program, ABC):
         for key in keys_of(load, calls):
             await self.put_one(key, data)
             acknowledged_s = time.perf_counter()
-            while key not in told_s:
+            while key not in delivered_s:
                 news.clear()
                 await asyncio.wait_for(news.wait(), WAIT_S)
-            times_ms.append(max(0.0, told_s[key] - acknowledged_s) * 1e3)
+            times_ms.append(max(0.0, delivered_s[key] - acknowledged_s) * 1e3)
         task.cancel()
         return load_from(times_ms, calls, time.perf_counter() - began_s)
 
     async def replay(self, load: int, calls: int, in_flight: int, value: str) -> Load:
-        """The rate at which a new watcher is told of changes that were made before."""
+        """The rate at which a new watcher receives past changes."""
         position, data, keys = await self.position(), bytes.fromhex(value), keys_of(load, calls)
         await put_all(self.put_one, keys, data, in_flight)
         missing, began_s = set(keys), time.perf_counter()
         async with asyncio.timeout(10 * WAIT_S):
-            async for told in self.watch(position):
-                missing.difference_update(told)
+            async for delivered in self.watch(position):
+                missing.difference_update(delivered)
                 if not missing:
                     break
         return load_from([0.0] * calls, calls, time.perf_counter() - began_s)
@@ -146,7 +146,7 @@ class OfFlotta(Watcher):
             yield answer
 
     async def crowd(self, watchers: int, puts: int) -> list[float]:
-        """For each put, the time in ms from its acknowledgement until the last of many watchers is told."""
+        """For each put, the time in ms from its acknowledgement until it reaches the last of many watchers."""
         host, _, port = self._address.rpartition(":")
         connections = watchers // STREAMS_MAX + 1
         sizes = [len(range(first, watchers, connections)) for first in range(connections)]
@@ -154,7 +154,7 @@ class OfFlotta(Watcher):
         found = []
         try:
             for number in range(puts):
-                wanted = [line.told + line.streams for line in lines]
+                wanted = [line.delivered + line.streams for line in lines]
                 await self.put_one(CROWD_KEY, b"%d" % number)
                 acknowledged_s = time.perf_counter()
                 ends_s = [await asyncio.to_thread(line.wait, count) for line, count in zip(lines, wanted, strict=True)]
@@ -170,7 +170,7 @@ class Line:
     in Python would take longer to read ten thousand of them than the gateway to send them."""
 
     def __init__(self, address: tuple[str, int], streams: int) -> None:
-        self.streams, self.told, self._begun = streams, 0, 0
+        self.streams, self.delivered, self._begun = streams, 0, 0
         self._last_s = 0.0
         self._news = threading.Condition()
         self._socket = socket.create_connection(address, timeout=WAIT_S)
@@ -188,11 +188,11 @@ class Line:
             if not self._news.wait_for(lambda: self._begun >= streams, WAIT_S):
                 raise RuntimeError(f"{self._begun} of {streams} watches began")
 
-    def wait(self, told: int) -> float:
+    def wait(self, delivered: int) -> float:
         """When this many messages had come."""
         with self._news:
-            if not self._news.wait_for(lambda: self.told >= told, WAIT_S):
-                raise RuntimeError(f"{self.told} of {told} watchers were told")
+            if not self._news.wait_for(lambda: self.delivered >= delivered, WAIT_S):
+                raise RuntimeError(f"{self.delivered} of {delivered} watchers were notified")
             return self._last_s
 
     def close(self) -> None:
@@ -202,14 +202,14 @@ class Line:
         inbox = bytearray()
         while chunk := self._receive():
             inbox += chunk
-            at = begun = told = 0
+            at = begun = delivered = 0
             while len(inbox) - at >= 9:
                 end = at + 9 + int.from_bytes(inbox[at : at + 3])
                 if end > len(inbox):
                     break
                 kind, flags = inbox[at + 3], inbox[at + 4]
                 if kind == 0 and inbox.find(CROWD_KEY, at, end) >= 0:
-                    told += 1
+                    delivered += 1
                 elif kind == 0:
                     begun += 1
                 elif kind in (4, 6) and not flags & 1:
@@ -218,8 +218,8 @@ class Line:
             del inbox[:at]
             with self._news:
                 self._begun += begun
-                self.told += told
-                if told:
+                self.delivered += delivered
+                if delivered:
                     self._last_s = time.perf_counter()
                 self._news.notify_all()
 

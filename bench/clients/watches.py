@@ -1,5 +1,5 @@
-"""Watches of Flotta and etcd: how soon a watcher is told of a put, how fast it reads changes that were made before,
-what a watcher costs those who put, and how soon ten thousand watchers are told.
+"""Watches of Flotta and etcd: delivery latency, history replay rate, the cost of a watcher to writers, and fan-out
+to ten thousand watchers.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ class Watched(WithClient):
 
     def __init__(self, folder: Path, service: Target) -> None:
         super().__init__(folder, service, PROGRAMS)
-        self.changes = 0  # that the program was told
+        self.changes = 0  # that the program received
 
     @property
     def speaks(self) -> str:
@@ -72,7 +72,7 @@ def run(given: Namespace, folder: Path) -> Result:
         loaded = Bench(folder, Plan(rounds, given.seconds, given.calls))
         loaded.run({"flotta": (cluster, [PUT]), WATCHED: (watched, [PUT])})
         if not watched.changes:
-            raise SystemExit("error: the watcher was told of no change")
+            raise SystemExit("error: the watcher received no change")
         ours = programs["flotta"]
         ours.resume()
         size, puts = (200, 2) if given.smoke else (CROWD, CROWD_PUTS)
@@ -82,10 +82,10 @@ def run(given: Namespace, folder: Path) -> Result:
     crowd_row = [str(size), f"{median(times_ms):.0f}", f"{times_ms[-1]:.0f}"]
     tables = [
         program_table(
-            "From a put's answer until its watcher is told (lone); changes read from the past (replay)", by_clients
+            "Watch delivery latency (lone) and history replay rate (replay)", by_clients
         ),
         rate_table("Puts while a program reads every change", loaded.measures, quietness(loaded.measures)),
-        Table("A put that many watchers are told of", ["watchers", "median ms to the last", "longest ms"], [crowd_row]),
+        Table("Delivery of a put to many watchers", ["watchers", "median ms to the last", "longest ms"], [crowd_row]),
     ]
     facts = {
         "watch: p50 ms after the put": spread([one.p50_ms for one in lone]),

@@ -167,7 +167,7 @@ def process(module: str, *arguments: str, **environ: str) -> Iterator[int]:
 
 
 class Viewer:
-    """Somebody who has signed in, and the admin service's process."""
+    """A signed-in user, and the admin service's process."""
 
     def __init__(self, address: str, pid: int) -> None:
         self.web = httpx.Client(base_url=address, timeout=60, trust_env=False)
@@ -207,7 +207,7 @@ def weight(viewer: Viewer, page: httpx.Response) -> int:
 def measure(viewer: Viewer, pid: int) -> None:
     before = cpu_s(pid)
     time.sleep(IDLE_S)
-    print(f"nobody looks: {(cpu_s(pid) - before) / IDLE_S * 100:.2f} % of a core")
+    print(f"no page open: {(cpu_s(pid) - before) / IDLE_S * 100:.2f} % of a core")
     viewer.sign_in()
     page, ms, cpu_ms = viewer.look()
     total_ms, total_cpu_ms, tries = ms, cpu_ms, 1

@@ -1,5 +1,5 @@
 """A cluster that mirrors another one on the same machine: how far it is behind under load, how long its first copy
-takes beside a backup and its restoration, and how long a write takes that goes through the mirror.
+takes compared with a backup and restore, and the latency of a write through the mirror.
 
 Each cluster has one storage node, one coordinator and one gateway, since two cores are too few for three of each.
 """
@@ -47,7 +47,7 @@ def two_clusters(folder: Path, transport: str) -> Iterator[tuple[Flotta, Flotta]
 
 
 def follow(mirror: Flotta, source: Flotta, *tables: str) -> None:
-    """Start the mirror's gateway anew, with these tables to mirror."""
+    """Restart the mirror's gateway, with these tables to mirror."""
     mirror.script("stop", "gateway")
     settings = {"FLOTTA_GATEWAY_MIRROR_SOURCE": source.address, "FLOTTA_GATEWAY_MIRROR_TABLES": ",".join(tables)}
     mirror.environment.update(settings)
@@ -88,15 +88,15 @@ async def rows_of(target: Flotta) -> int:
 
 
 async def listen(address: str, count: int) -> None:
-    """Print a line once the watch has begun, and then when each of `count` keys was told, by the machine's clock."""
-    told_s = dict[bytes, float]()
+    """Print a line once the watch has begun, and then when each of `count` keys arrived, by the machine's clock."""
+    delivered_s = dict[bytes, float]()
     async with asyncio.timeout(PATIENCE_S), AsyncClient(address) as client, client.table(LAG).watch() as changes:
         print(flush=True)
         async for change in changes:
-            told_s.update(dict.fromkeys(dict(change.rows), time.monotonic()))
-            if len(told_s) == count:
+            delivered_s.update(dict.fromkeys(dict(change.rows), time.monotonic()))
+            if len(delivered_s) == count:
                 break
-    print(json.dumps([told_s[key] for key in sorted(told_s)]))
+    print(json.dumps([delivered_s[key] for key in sorted(delivered_s)]))
 
 
 async def put_all(source: Flotta, count: int) -> list[float]:
@@ -120,7 +120,7 @@ async def put_all(source: Flotta, count: int) -> list[float]:
 
 
 def lags_ms(source: Flotta, mirror: Flotta, seconds: float) -> list[float]:
-    """For each put, the time from its answer at the source until a watcher of the mirror is told, sorted. The watcher
+    """For each put, the time from its answer at the source until the mirror's watcher gets it, sorted. The watcher
     is a process of its own, so that it does not wait for the program that puts."""
     count = int((seconds + WARM_S) * PUTS_PER_S)
     command = [sys.executable, "-m", __name__, mirror.address, str(count)]
@@ -129,10 +129,10 @@ def lags_ms(source: Flotta, mirror: Flotta, seconds: float) -> list[float]:
         try:
             listener.stdout.readline()
             answered_s = asyncio.run(put_all(source, count))
-            told_s = json.loads(listener.stdout.read())
+            delivered_s = json.loads(listener.stdout.read())
         finally:
             listener.kill()
-    lags = [max(0.0, told - answered) * 1e3 for told, answered in zip(told_s, answered_s, strict=True)]
+    lags = [max(0.0, delivered - answered) * 1e3 for delivered, answered in zip(delivered_s, answered_s, strict=True)]
     return sorted(lags[int(WARM_S * PUTS_PER_S) :])
 
 
@@ -192,7 +192,7 @@ def run(given: Namespace, folder: Path) -> Result:
         f"{PUTS_PER_S} puts/s: p50 ms behind": p50.text(1),
         f"{PUTS_PER_S} puts/s: p99 ms behind": p99.text(1),
         f"backup of {rows} rows, s": f"{backup_s:.1f}",
-        "its restoration, s": f"{restore_s:.1f}",
+        "restore, s": f"{restore_s:.1f}",
         "first copy of the same rows, s": f"{copy_s:.1f}",
         "first copy ÷ backup and restoration": f"{copying.middle:.2f}",
         "put at the source: p50 ms": at_source.text(),

@@ -1,4 +1,4 @@
-"""The embedded database beside what a Python program could use instead: PySyncObj, etcd with a client, SQLite.
+"""The embedded database compared with its alternatives: PySyncObj, etcd with a client, SQLite.
 
 Three programs share a database, and the one that leads calls a command of its own. At the end all three are killed
 under load and started again. Everything that was ever acknowledged must still be there.

@@ -96,7 +96,7 @@ class Embedded(Program):
         """Read keys of a load in random order from one snapshot, `batch` keys with each call."""
         names = keys_of(load, keys)
         random.Random(load).shuffle(names)
-        async with self._db.read() as now:  # in a thread, so that the node can go on meanwhile
+        async with self._db.read() as now:  # in a thread, so that the node keeps running
             return await asyncio.to_thread(get_all, now, names, calls, batch)
 
     async def found(self, value: str, load: int = 0, calls: int = 0, journal: str = "") -> list[int]:

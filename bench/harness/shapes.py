@@ -1,4 +1,4 @@
-"""The fields that real clients send beside a key and a value, so that a load generator can send the same requests.
+"""The fields that real clients send besides a key and a value, so that a load generator can send the same requests.
 
 A plain request has a key, a value and, for a read, STRONG. Each other shape is named after the client that sends it.
 
@@ -33,7 +33,7 @@ Fields = dict[str, Any]
 
 @dataclass(frozen=True)
 class Shape:
-    """`fields`: the fields beside key and value, given the key's present state. `needs`: the state of each key before
+    """`fields`: the fields besides key and value, given the key's present state. `needs`: the state of each key before
     the run."""
 
     fields: Callable[[pb.GetResponse], Fields]

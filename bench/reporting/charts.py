@@ -1,4 +1,4 @@
-"""The charts of the results: Flotta beside etcd, and latency over load."""
+"""The charts of the results: Flotta versus etcd, and latency over load."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def core_chart(result: Result) -> str:
     ]
     title = "Put and STRONG Get of 256-byte values, 10,000 random keys, ghz on the same machine"
     cores = result.machine["cores"]
-    return chart(title, f"median of the rounds, whiskers: least and most; {cores} cores; {result.when[:10]}", panels)
+    return chart(title, f"median of the rounds, whiskers: min and max; {cores} cores; {result.when[:10]}", panels)
 
 
 def _bars(title: str, measures: Sequence[Measure], figure: str) -> Bars:
@@ -50,13 +50,13 @@ def saturation_chart(result: Result) -> str:
     panels = []
     for operation, label in (("put", "Put"), ("get", "STRONG Get")):
         series = {}
-        for name, told in SYSTEMS.items():
+        for name, system in SYSTEMS.items():
             rows = [each for each in result.measures if each.system == name and each.cell.startswith(f"{operation} ")]
             opened = [each for each in rows if each.cell.endswith("/s") and each.p99_ms > 0]
-            series[told] = [(each.rate, max(each.p99_ms, LATENCY_FLOOR_MS)) for each in opened]
+            series[system] = [(each.rate, max(each.p99_ms, LATENCY_FLOOR_MS)) for each in opened]
         panels.append(Lines(f"{label}: p99 in ms over answered calls per second", "ops/s", series))
     note = f"calls begin at a fixed rate, 10 % to 125 % of the closed-loop rate with 200 clients; {result.when[:10]}"
-    return chart("Latency over load", note, panels)
+    return chart("Latency under load", note, panels)
 
 
 def _write(path: Path, text: str) -> Path:

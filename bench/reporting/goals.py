@@ -1,4 +1,4 @@
-"""The goals that Flotta sets itself, beside the measured figures.
+"""The goals that Flotta sets itself, with the measured results.
 
 A ratio is Flotta's figure divided by the other system's in the same round; the median of the rounds counts. Flotta's
 figures include the way through a gateway, while etcd's load goes straight to its leader. With 50 and 200 clients, both
@@ -42,11 +42,11 @@ LIMITS = (
 ONE_GROUP = "1 shard"
 
 
-def _pair(told: str, cell: str, ours: str, rate: tuple[float, float], cpu: tuple[float, float]) -> list[Goal]:
-    """The goals for the rate and for the CPU time of one workload, beside etcd."""
+def _pair(label: str, cell: str, ours: str, rate: tuple[float, float], cpu: tuple[float, float]) -> list[Goal]:
+    """The goals for the rate and for the CPU time of one workload, relative to etcd."""
     return [
-        Goal(f"{told}: rate ÷ etcd's", f"{cell}: rate {ours} ÷ etcd", *rate, True),
-        Goal(f"{told}: servers' CPU per request ÷ etcd's", f"{cell}: CPU {ours} ÷ etcd", *cpu, False),
+        Goal(f"{label}: rate ÷ etcd's", f"{cell}: rate {ours} ÷ etcd", *rate, True),
+        Goal(f"{label}: servers' CPU per request ÷ etcd's", f"{cell}: CPU {ours} ÷ etcd", *cpu, False),
     ]
 
 
@@ -97,9 +97,9 @@ GOALS = [
         8,
         True,
     ),
-    Goal("a watcher is told of a put, after the put's answer: p50", "watch: p50 ms after the put", 5, 2, False, "ms"),
-    Goal("a watcher is told of a put, after the put's answer: p99", "watch: p99 ms after the put", 20, 10, False, "ms"),
-    Goal("10,000 watchers are told of a put", "watch: ms until 10,000 are told", 1_000, 200, False, "ms"),
+    Goal("watch delivery latency after a put is acknowledged: p50", "watch: p50 ms after the put", 5, 2, False, "ms"),
+    Goal("watch delivery latency after a put is acknowledged: p99", "watch: p99 ms after the put", 20, 10, False, "ms"),
+    Goal("delivery of a put to 10,000 watchers", "watch: ms until 10,000 are told", 1_000, 200, False, "ms"),
     Goal("changes that a new watcher reads: rate ÷ etcd's", "replay c=50: rate flotta ÷ etcd", 1, 3, True),
     Goal(
         "Put, 50 clients, while a program reads every change: rate ÷ unwatched",
@@ -108,9 +108,9 @@ GOALS = [
         0.98,
         True,
     ),
-    Goal("a mirror shows 2,000 puts/s of its source: p99 behind", "mirror: p99 ms behind", 500, 100, False, "ms"),
+    Goal("mirror lag at 2,000 puts/s: p99", "mirror: p99 ms behind", 500, 100, False, "ms"),
     Goal(
-        "first copy of a million rows ÷ backup and restoration of the same",
+        "initial copy of a million rows ÷ backup plus restore",
         "first copy ÷ backup and restoration",
         1.5,
         1,

@@ -1,5 +1,5 @@
-"""Writes the newest results into bench/figures.md, between its two marks, and the charts beside it. From these tables
-it then writes those of docs/performance.md and the figures of the README (`summary.py`).
+"""Publishes the latest results to bench/figures.md and the charts, then updates docs/performance.md and the README
+from those tables (`summary.py`).
 
     python -m bench publish
 
@@ -12,12 +12,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
+from dataclasses import replace
 
 from bench import ROOT
 from bench.commands import command_parser
 from bench.reporting.charts import draw
 from bench.reporting.goals import NOT_MEASURED, goal_table
-from bench.reporting.records import Result, load_all, merged_facts
+from bench.reporting.records import Result, Table, load_all, merged_facts
 from bench.reporting.summary import Figures, filled
 from bench.reporting.summary_tables import BLOCKS
 
@@ -26,27 +27,27 @@ SUMMARIES = [ROOT / "docs" / "performance.md", ROOT / "README.md"]
 BEGIN, END = "<!-- measured: begin -->", "<!-- measured: end -->"
 TITLES = {
     "sdk": "SDK and request ids",
-    "requests": "Requests of real clients",
-    "core": "Beside etcd and Redis",
+    "requests": "Request types",
+    "core": "Comparison with etcd and Redis",
     "idle": "Idle",
     "transports": "Native and grpcio transport",
     "batches": "Batches",
     "failover": "Fail-over",
-    "saturation": "Latency over load",
+    "saturation": "Latency under load",
     "shards": "Shards",
     "values": "Value sizes",
     "nodes": "Storage nodes",
     "startup": "Start-up",
-    "links": "Links beside gRPC streams",
+    "links": "Links and gRPC streams",
     "embedded": "Embedded database",
     "locks": "Namespaces and locks",
     "watches": "Watches",
     "mirrors": "Mirrors",
     "transactions": "Transactions",
-    "regatta": "As Armada's clients ask",
+    "regatta": "Armada requests",
     "deletions": "Reads after many deletions",
     "soak": "Soak",
-    "soak-ttl": "Soak with keys that expire",
+    "soak-ttl": "Soak with expiring keys",
 }
 CHARTS = {"core": "performance.svg", "saturation": "saturation.svg"}
 
@@ -70,10 +71,21 @@ def section(results: dict[str, Result], published: str = "") -> str:
 
 def _of_part(part: str, result: Result) -> str:
     chart = [f"![{TITLES[part]}]({CHARTS[part]})"] if part in CHARTS else []
-    tables = [table.markdown() for table in result.tables]
+    tables = [text for table in result.tables if (text := abridged(table))]
     cores, model, kernel = (result.machine[fact] for fact in ("cores", "model", "kernel"))
     measured = f"Measured on {result.when[:10]}, on {cores} cores ({model}, kernel {kernel})."
     return "\n\n".join([f"### {TITLES[part]}", *chart, *tables, measured])
+
+
+def abridged(table: Table) -> str:
+    """The table's Markdown without diagnostic detail, which stays in the records. Empty if nothing is left."""
+    if "rate ratio" in table.header or "CPU µs/op of each process" in table.header:
+        return ""
+    if table.header[0] == "minute":
+        return f"**{table.title}**\n\n{table.note}"
+    if "growth per hour" in table.header:
+        return replace(table, rows=[row for row in table.rows if row[-1] == "GROWS"]).markdown()
+    return table.markdown()
 
 
 def _name(row: str) -> str:

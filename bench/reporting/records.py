@@ -36,11 +36,11 @@ class Table:
         """For the screen, with aligned columns."""
         lines = [self.header, *self.rows]
         columns = [[line[number] for line in lines] for number in range(len(self.header))]
-        told = zip(*[_aligned(column) for column in columns], strict=True)
+        aligned = zip(*[_aligned(column) for column in columns], strict=True)
         return "\n".join(
             [
                 self.title,
-                *(("  " + "  ".join(line)).rstrip() for line in told),
+                *(("  " + "  ".join(line)).rstrip() for line in aligned),
                 *([f"  {self.note}"] if self.note else []),
             ]
         )

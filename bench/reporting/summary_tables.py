@@ -9,23 +9,23 @@ from bench.reporting.summary import Grid, Look, Row, Sentence, Show
 from bench.throughput.request_costs import REQUESTS
 
 CORE, SDK, REQUEST_COSTS, BATCHES = (
-    "Beside etcd and Redis",
+    "Comparison with etcd and Redis",
     "SDK and request ids",
-    "Requests of real clients",
+    "Request types",
     "Batches",
 )
 SHARDS, VALUES, NODES = "Shards", "Value sizes", "Storage nodes"
 EMBEDDED, LOCKS, IDLE, FAILOVER, STARTUP = "Embedded database", "Namespaces and locks", "Idle", "Fail-over", "Start-up"
 WATCHES, MIRRORS = "Watches", "Mirrors"
 OVER_LOAD, SCANS, SOAK, SOAK_TTL = (
-    "Latency over load",
+    "Latency under load",
     "Reads after many deletions",
     "Soak",
-    "Soak with keys that expire",
+    "Soak with expiring keys",
 )
 
 
-# --- how figures are shown --------------------------------------------------------------------------------------------
+# --- formatting -------------------------------------------------------------------------------------------------------
 
 
 def rounded(value: float) -> str:
@@ -75,7 +75,7 @@ def nth_cell(place: int) -> Show:
 
 
 def span(column: str) -> Show:
-    """The least and the greatest value of all rows."""
+    """The min and max of all rows."""
 
     def show(rows: Sequence[Row]) -> str:
         found = sorted((row.figure(column) for row in rows), key=float)
@@ -95,21 +95,21 @@ def at(number: int, show: Show) -> Show:
 def matrix(
     section: str, show: Show, rows: Mapping[str, Sequence[tuple[str, ...] | None]]
 ) -> dict[str, list[Look | None]]:
-    """One figure from many rows."""
+    """One value from many rows."""
     return {name: [Look(section, key, show) if key else None for key in keys] for name, keys in rows.items()}
 
 
 def listing(section: str, shows: Sequence[Show], rows: Mapping[str, tuple[str, ...]]) -> dict[str, list[Look | None]]:
-    """Several figures from each row."""
+    """Several values from each row."""
     return {name: [Look(section, key, show) for show in shows] for name, key in rows.items()}
 
 
 def _program_rows() -> dict[str, list[tuple[str, ...] | None]]:
     rows: dict[str, list[tuple[str, ...] | None]] = {}
-    for told, cell in (("put", "put"), ("get", "read")):
+    for label, cell in (("put", "put"), ("get", "read")):
         for tasks in (1, 50, 200):
-            rows[f"{told}, {tasks}"] = [(f"{cell} c={tasks}", system) for system in ("flotta", "etcd", "redis")]
-        rows[f"{told}, 50 threads"] = [(f"{cell} c=50", "threads"), None, None]
+            rows[f"{label}, {tasks}"] = [(f"{cell} c={tasks}", system) for system in ("flotta", "etcd", "redis")]
+        rows[f"{label}, 50 threads"] = [(f"{cell} c=50", "threads"), None, None]
     return rows
 
 
@@ -120,8 +120,8 @@ def _core_rows() -> dict[str, list[tuple[str, ...] | None]]:
             cell = f"{operation} c={clients} conn={8 if clients > 1 else 1}"
             own = f"{operation} c={clients} conn={clients} redis-benchmark"
             tools = (cell, f"{cell} h2load")
-            beside = [(tool, system) for tool in tools for system in ("flotta", "etcd")]
-            rows[f"{operation}, {clients}"] = [*beside, (own, "redis")]
+            compared = [(tool, system) for tool in tools for system in ("flotta", "etcd")]
+            rows[f"{operation}, {clients}"] = [*compared, (own, "redis")]
     return rows
 
 
@@ -140,36 +140,36 @@ def _of(name: str, *systems: str) -> list[tuple[str, ...] | None]:
 
 PROGRAMS = ("Flotta", "etcd", "Redis")
 SERVICES = ("flotta", "etcd", "redis")
-OF_NAMESPACES = {"put": "put", "put with a life span": "put_expiring", "get": "read", "compare-and-swap": "swap"}
+OF_NAMESPACES = {"put": "put", "put with a TTL": "put_expiring", "get": "read", "compare-and-swap": "swap"}
 OF_SOAKS = {
     "keys/s at the end ÷ in minute 2": "keys/s, around",
-    "median latency of a get at the end ÷ in minute 2": "p50 of a get",
+    "median get latency at the end ÷ in minute 2": "p50 of a get",
     "keys/s with request ids ÷ without": "keys/s with request ids",
-    "time to find a queue empty, at the end ÷ after 1,000 jobs": "time to find the queue empty",
+    "time to poll an empty queue at the end ÷ after 1,000 jobs": "time to find the queue empty",
 }
 TOOLS = ("request, clients", "Flotta, ghz", "etcd, ghz", "Flotta, h2load", "etcd, h2load", "Redis")
 COMPARED = {
-    "50 threads that share a client: puts ÷ puts that are single gRPC calls": (
+    "50 threads: pipelined puts ÷ unary puts": (
         "puts, 50 threads of a Client ÷ with FLOTTA_PIPELINE=0",
     ),
-    "the same with gets": ("gets, 50 threads of a Client ÷ with FLOTTA_PIPELINE=0",),
-    "one of eight shards has no leader: puts to the other shards ÷ puts before": (
+    "50 threads: pipelined gets ÷ unary gets": ("gets, 50 threads of a Client ÷ with FLOTTA_PIPELINE=0",),
+    "puts to healthy shards while one of eight has no leader ÷ before": (
         "one of eight shards has no leader: rate of tasks that use the others ÷ before",
     ),
 }
 BLOCKS: dict[str, Sequence[Grid | Sentence]] = {
     "readme": [
         Sentence(
-            "A Python program with 50 requests at once puts {} values per second, and gets {}.",
+            "With 50 concurrent requests, one Python program writes {} values per second and reads {}.",
             [Look(SDK, (f"{cell} c=50", "flotta"), rate) for cell in ("put", "read")],
         )
     ],
     "programs": [
-        Grid(("request, at once", *PROGRAMS), matrix(SDK, rate, _program_rows()), "Requests per second:"),
+        Grid(("request, concurrency", *PROGRAMS), matrix(SDK, rate, _program_rows()), "Requests per second:"),
         Grid(
-            ("request, at once", *PROGRAMS),
+            ("request, concurrency", *PROGRAMS),
             matrix(SDK, program_cpu, _program_rows()),
-            "CPU time of the program, µs a request:",
+            "Client CPU time, µs per request:",
         ),
         Grid(("", "ratio"), listing(SDK, [text("measured")], COMPARED)),
     ],
@@ -179,18 +179,18 @@ BLOCKS: dict[str, Sequence[Grid | Sentence]] = {
             listing(
                 REQUEST_COSTS,
                 [text("rate ÷"), text("CPU ÷")],
-                {f"{client}: {told}": (client, told) for client, told, _, _, _ in REQUESTS},
+                {f"{client}: {label}": (client, label) for client, label, _, _, _ in REQUESTS},
             ),
         )
     ],
     "core": [
         Grid(TOOLS, matrix(CORE, rate, _core_rows()), "Requests per second:"),
         Grid(TOOLS, matrix(CORE, latency, _core_rows()), "Latency in ms:"),
-        Grid(TOOLS, matrix(CORE, cpu, _core_rows()), "CPU time of all server processes, µs a request:"),
+        Grid(TOOLS, matrix(CORE, cpu, _core_rows()), "CPU time of all server processes, µs per request:"),
     ],
     "batches": [
         Grid(
-            ("request, clients", "keys/s", "latency, ms", "CPU, µs a key"),
+            ("request, clients", "keys/s", "latency, ms", "CPU, µs per key"),
             listing(
                 BATCHES,
                 [rate, latency, cpu],
@@ -220,14 +220,14 @@ BLOCKS: dict[str, Sequence[Grid | Sentence]] = {
     ],
     "clusters": [
         Grid(
-            ("difference", "Flotta, puts", "Flotta, gets", "etcd, puts", "etcd, gets"),
+            ("variant", "Flotta, puts", "Flotta, gets", "etcd, puts", "etcd, gets"),
             {
-                told: [
+                label: [
                     Look(section, (f"{operation}{size} c=50 conn=8", system), rate) if system else None
                     for system in systems
                     for operation in ("put", "get")
                 ]
-                for told, section, size, systems in (
+                for label, section, size, systems in (
                     ("1 shard", SHARDS, "", ("1 shard", "")),
                     ("64 shards", SHARDS, "", ("64 shards", "")),
                     ("values of 16 bytes", VALUES, " 16 B", ("flotta", "etcd")),
@@ -239,18 +239,18 @@ BLOCKS: dict[str, Sequence[Grid | Sentence]] = {
         Grid(
             ("storage nodes", "Flotta, puts", "Flotta, gets", "etcd, puts", "etcd, gets"),
             {
-                told: [
+                label: [
                     Look(NODES, (f"{operation} c=50 conn=8", system), rate) if system else None
                     for system in systems
                     for operation in ("put", "get")
                 ]
-                for told, systems in (("1", ("1 nodes", "etcd x 1")), ("3", ("3 nodes", "")), ("5", ("5 nodes", "")))
+                for label, systems in (("1", ("1 nodes", "etcd x 1")), ("3", ("3 nodes", "")), ("5", ("5 nodes", "")))
             },
         ),
     ],
     "embedded": [
         Grid(
-            ("commands at once", "Flotta, 3 nodes", "etcd", "PySyncObj", "Flotta, 1 node", "SQLite"),
+            ("concurrent commands", "Flotta, 3 nodes", "etcd", "PySyncObj", "Flotta, 1 node", "SQLite"),
             matrix(
                 EMBEDDED,
                 rate,
@@ -267,16 +267,16 @@ BLOCKS: dict[str, Sequence[Grid | Sentence]] = {
     ],
     "locks": [
         Grid(
-            ("operation, at once", *PROGRAMS),
+            ("operation, concurrency", *PROGRAMS),
             matrix(
                 LOCKS,
                 rate,
                 {
-                    f"{told}, {tasks}": _of(f"{cell} c={tasks}", *SERVICES)
-                    for told, cell in OF_NAMESPACES.items()
+                    f"{label}, {tasks}": _of(f"{cell} c={tasks}", *SERVICES)
+                    for label, cell in OF_NAMESPACES.items()
                     for tasks in (1, 50)
                 }
-                | {"a lock that 16 clients need changes hands": _of("hand_over c=16", *SERVICES)},
+                | {"lock handoff, 16": _of("hand_over c=16", *SERVICES)},
             ),
         ),
         Grid(
@@ -286,7 +286,7 @@ BLOCKS: dict[str, Sequence[Grid | Sentence]] = {
             ),
         ),
         Sentence(
-            "From a release to the answer of the next client: {}, {}.",
+            "Lock handoff latency: {}, {}.",
             [Look(LOCKS, ("from a release to the next client's answer",), nth_cell(place)) for place in (1, 2)],
         ),
     ],
@@ -294,20 +294,20 @@ BLOCKS: dict[str, Sequence[Grid | Sentence]] = {
         Grid(
             ("", "Flotta", "etcd"),
             {
-                "from the answer to a put until its watcher is told, ms": [
+                "delivery latency after the put is acknowledged, ms": [
                     Look(WATCHES, ("lone c=1", system), latency) for system in ("flotta", "etcd")
                 ],
-                "changes per second that a new watcher reads from the past": [
+                "history replay, changes per second": [
                     Look(WATCHES, ("replay c=50", system), rate) for system in ("flotta", "etcd")
                 ],
             },
         ),
         Sentence(
-            "50 clients put {} values per second, and {} while a program reads every change.",
+            "50 clients write {} values per second unwatched, and {} while a program watches every change.",
             [Look(WATCHES, ("put c=50 conn=8", system), rate) for system in ("flotta", "watched")],
         ),
         Sentence(
-            "10,000 watchers of one key were all told of a put within {} ms (median).",
+            "A put reached all 10,000 watchers of its key within {} ms (median).",
             [Look(WATCHES, ("10000",), text("median ms"))],
         ),
     ],
@@ -318,12 +318,12 @@ BLOCKS: dict[str, Sequence[Grid | Sentence]] = {
                 MIRRORS,
                 [text("measured")],
                 {
-                    "from the answer to a put until the mirror shows it, at 2,000 puts per second: median, ms": (
+                    "replication lag at 2,000 puts per second: median, ms": (
                         "* puts/s: p50 ms behind",
                     ),
-                    "the same: 99th percentile, ms": ("* puts/s: p99 ms behind",),
-                    "time of a first copy ÷ of a backup and its restoration": ("first copy ÷ backup and restoration",),
-                    "time of a put through the mirror ÷ at the source": ("put through the mirror ÷ at the source",),
+                    "replication lag: p99, ms": ("* puts/s: p99 ms behind",),
+                    "initial copy time ÷ backup plus restore": ("first copy ÷ backup and restoration",),
+                    "put latency through the mirror ÷ at the source": ("put through the mirror ÷ at the source",),
                 },
             ),
         )
@@ -351,7 +351,7 @@ BLOCKS: dict[str, Sequence[Grid | Sentence]] = {
     ],
     "fail-over": [
         Grid(
-            ("`kill -9` of a storage node under load", "median, s", "longest, s"),
+            ("`kill -9` of a storage node under load", "median, s", "max, s"),
             listing(
                 FAILOVER,
                 [text("p50 s"), text("max s")],
@@ -359,12 +359,12 @@ BLOCKS: dict[str, Sequence[Grid | Sentence]] = {
             ),
         ),
         Grid(
-            ("start with a million keys", "s"),
+            ("startup with a million keys", "s"),
             listing(
                 STARTUP,
                 [nth_cell(1)],
                 {
-                    "after a stop": ("start after a stop, s",),
+                    "after a clean stop": ("start after a stop, s",),
                     "after `kill -9` of all processes": ("start after kill -9 of all processes, s",),
                 },
             ),
@@ -374,8 +374,8 @@ BLOCKS: dict[str, Sequence[Grid | Sentence]] = {
         Grid(
             ("", "without TTLs", "with a TTL of 20 s"),
             {
-                told: [Look(section, (f"{goal}*",), text("measured")) for section in (SOAK, SOAK_TTL)]
-                for told, goal in OF_SOAKS.items()
+                label: [Look(section, (f"{goal}*",), text("measured")) for section in (SOAK, SOAK_TTL)]
+                for label, goal in OF_SOAKS.items()
             },
         )
     ],

@@ -92,7 +92,7 @@ def quietness(measures: Sequence[Measure]) -> str:
     """Whether anything else used the machine."""
     foreign = spread([measure.foreign_cores for measure in measures])
     stolen = spread([measure.stolen_cores for measure in measures])
-    text = f"Meanwhile other processes used {foreign.text()} cores, and other virtual machines {stolen.text()}."
+    text = f"Other processes used {foreign.text()} cores, and other virtual machines {stolen.text()}."
     if foreign.middle > FOREIGN_CORES_MAX:
         text += " NOT A QUIET MACHINE: do not trust the rates. CPU per operation and ratios are more reliable."
     return text

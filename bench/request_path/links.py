@@ -1,4 +1,4 @@
-"""Round trips of frames between two processes: a native link beside a bidirectional stream of grpc.aio.
+"""Round trips of frames between two processes: a native link and a bidirectional stream of grpc.aio.
 
 Both ends are Python on uvloop, like a gateway and a storage node. A frame has a number of requests of 300 bytes, and
 the answer is as long. With one frame at a time the latency is measured, with 16 the cost under load. The choice in

@@ -56,7 +56,7 @@ class NoPeers:
     def detach(self) -> None: ...
 
     def send(self, node_num: int, frame: bytes) -> None:
-        raise RuntimeError("a group of one voter has nobody to send to")
+        raise RuntimeError("a group of one voter has no peers")
 
     async def send_snapshot(self, offer: SendSnapshot, path: Path, progress: object) -> bool:
         return False

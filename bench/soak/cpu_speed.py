@@ -1,6 +1,6 @@
 """Measures how fast the cores are now. On a machine that is shared with others, that can change by half within minutes.
 
-A thread does a fixed piece of work a few times a second, beside the measured load. Its CPU time counts, so waiting for
+A thread does a fixed piece of work a few times a second, during the measured load. Its CPU time counts, so waiting for
 a core does not.
 """
 

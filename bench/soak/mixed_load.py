@@ -1,4 +1,4 @@
-"""The load of a soak beside its batches: single gets, a queue, prefix scans and counts.
+"""The load of a soak besides its batches: single gets, a queue, prefix scans and counts.
 
 Gets, scans and counts begin at a fixed rate, so that they take the same CPU time in every minute. The queue has one
 consumer, which must get each job once and in order.

@@ -190,7 +190,7 @@ class Soak:
         )
 
     def _with_and_without_ids(self) -> dict[bool, float]:
-        """Keys/s with and without request ids, in turns, beside all other load."""
+        """Keys/s with and without request ids, alternating, under all other load."""
         rates: dict[bool, list[float]] = {True: [], False: []}
         self.others.begin("live", self.plan.turns * self.plan.turn_s)
         for turn in range(self.plan.turns):
@@ -257,7 +257,7 @@ def _result(run: Soak, queue_ms: tuple[float, float], answers: dict[str, int]) -
         growth_table(
             grown,
             "Growth of memory, files, threads and tasks",
-            "Files, threads and tasks are counted while the cluster has no load.",
+            "Files, threads and tasks are counted while the cluster is idle.",
         )
     )
     memory = [each.per_hour for each in grown if each.figure == MEMORY and not each.restarted]

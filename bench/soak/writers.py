@@ -1,4 +1,4 @@
-"""The writers of a soak: batches of puts, each sent after the last one's answer, and single deletes beside them.
+"""The writers of a soak: batches of puts, each sent after the last one's answer, and single deletes in between.
 
 A writer has its own keys in a queue. A key leaves the queue while it is written and returns to its end. So each key has
 a single last write, and all keys are written before one is written again.

@@ -1,4 +1,4 @@
-"""The time of a read after many deletions: a million deleted rows beside a thousand, for every read that passes through
+"""The time of a read after many deletions: a million deleted rows versus a thousand, for every read that passes through
 deleted rows in key order.
 
 It uses one replica in this process, on a real engine. RocksDB leaves a deletion mark for each deleted row until a
@@ -182,7 +182,7 @@ def run(given: Namespace, folder: Path) -> Result:
         f"µs after {FEW:,}",
         f"µs after {many:,}",
         "ratio",
-        "deletion marks passed",
+        "tombstones skipped",
         "first read after a restart, ms",
     ]
     few, after = found["the first job of an empty queue"]

@@ -1,6 +1,6 @@
 """Requests with many keys: keys per second, and the CPU time of each key.
 
-Flotta's batches have 100 keys over all shards, and a result for each key. Beside them are etcd's single puts of 200
+Flotta's batches have 100 keys over all shards, and a result for each key. The baselines are etcd's single puts of 200
 clients and its transactions of 100 puts, by the same tool in the same rounds. A transaction promises more, all puts or
 none. But etcd has a single Raft group, and allows 128 operations in a transaction.
 """

@@ -1,4 +1,4 @@
-"""The main part: puts and gets beside etcd's three members and Redis, in alternating rounds."""
+"""The main part: puts and gets versus etcd's three members and Redis, in alternating rounds."""
 
 from __future__ import annotations
 

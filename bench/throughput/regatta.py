@@ -1,4 +1,4 @@
-"""Puts, ranges of 100 keys and transactions as clients of Armada and Regatta send them. Beside them are etcd's, by the
+"""Puts, ranges of 100 keys and transactions as clients of Armada and Regatta send them. The baselines are etcd's, by the
 same tool in the same rounds. All keys are in one table with one shard, as in Armada."""
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ def run(given: Namespace, folder: Path) -> Result:
     both = {name: [ratios(*pair, figure) for figure in ("rate", "cpu_us_total")] for name, pair in pairs.items()}
     rows = [[name, *(ratio.text() if ratio is not None else "–" for ratio in each)] for name, each in both.items()]
     tables = [
-        rate_table("As Armada's clients ask", measures, quietness(measures)),
+        rate_table("Armada requests", measures, quietness(measures)),
         Table("Flotta ÷ etcd", ["workload", "rate ratio", "CPU ratio"], rows),
         process_table("CPU of each process", measures, ("regatta", "etcd")),
     ]

@@ -1,4 +1,4 @@
-"""The requests of real clients beside plain ones: the rate, and the CPU time of the gateway and the storage nodes.
+"""The requests of real clients versus plain ones: the rate, and the CPU time of the gateway and the storage nodes.
 
 All keys are in one shard, because a namespace of Primatomic's clients has one. A second cluster checks the token of
 each call. Both clusters run in the same rounds.
@@ -34,8 +34,8 @@ TIMEOUT_S = 30
 REQUESTS = [
     ("any client", "plain put", PLAIN, "put", ""),
     ("KvDB", "put with id, tenant and principal", PLAIN, "put", "KvDB"),
-    ("KvDB", "put with these and a trace context", PLAIN, "put", "KvDB traced"),
-    ("KvDB", "put as k6 sends it, with require_idempotency", PLAIN, "put", "KvDB k6"),
+    ("KvDB", "put with id, tenant, principal and trace", PLAIN, "put", "KvDB traced"),
+    ("KvDB", "k6 put with require_idempotency", PLAIN, "put", "KvDB k6"),
     ("SDK", "put", PLAIN, "put", "SDK"),
     ("SDK", "put with ttl_ms", PLAIN, "put", "SDK ttl"),
     ("SDK", "put with if_absent", PLAIN, "put", "SDK if_absent"),
@@ -45,8 +45,8 @@ REQUESTS = [
     ("Primatomic", "PutKey", "primatomic", "put", ""),
     ("any client", "plain get", PLAIN, "get", ""),
     ("KvDB", "get with id, tenant and principal", PLAIN, "get", "KvDB"),
-    ("KvDB", "get with these and a trace context", PLAIN, "get", "KvDB traced"),
-    ("KvDB", "get as k6 sends it, with READ_YOUR_WRITES", PLAIN, "get", "KvDB k6"),
+    ("KvDB", "get with id, tenant, principal and trace", PLAIN, "get", "KvDB traced"),
+    ("KvDB", "k6 get with READ_YOUR_WRITES", PLAIN, "get", "KvDB k6"),
     ("SDK", "get in a session", PLAIN, "get", "SDK session"),
     ("SDK", "get, EVENTUAL", PLAIN, "get", "SDK EVENTUAL"),
     ("SDK", "get with head_only", PLAIN, "get", "SDK head_only"),
@@ -116,14 +116,14 @@ def cell_of(operation: str, shape: str) -> Cell:
 def cost_table(measures: Sequence[Measure]) -> Table:
     """A row for each request, compared with the plain one of the same operation in the same round."""
     cells, rows = by_cell(measures), []
-    for client, told, system, operation, shape in REQUESTS:
+    for client, label, system, operation, shape in REQUESTS:
         plain = cells[cell_of(operation, "").name][PLAIN]
         found = cells[cell_of(operation, shape).name][system]
         rate, cpu = ratios(found, plain, "rate"), ratios(found, plain, "serving_cpu_us")
         rows.append(
             [
                 client,
-                told,
+                label,
                 f"{median(one.rate for one in found):.0f}",
                 _text(rate),
                 f"{median(one.serving_cpu_us for one in found):.0f}",
@@ -140,7 +140,7 @@ def cost_table(measures: Sequence[Measure]) -> Table:
         "CPU ÷ plain",
         f"CPU ÷ plain at most {CPU_MOST:g}",
     ]
-    title = f"Requests of real clients, {CLIENTS} at once by ghz; CPU of gateway and storage nodes"
+    title = f"Request types, {CLIENTS} at once by ghz; CPU of gateway and storage nodes"
     return Table(title, header, rows, quietness(measures))
 
 

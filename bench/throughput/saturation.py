@@ -1,4 +1,4 @@
-"""Latency over load: calls start at a fixed rate, from a tenth of the system's capacity to beyond it.
+"""Latency under load: calls start at a fixed rate, from a tenth of the system's capacity to beyond it.
 
 When clients wait for their answers, a slow server slows them down, which hides the effect of overload. Here the rate
 stays the same. The capacity is the rate that 200 waiting clients reach in the same run. Calls that fail beyond the

@@ -23,7 +23,7 @@ TRANSPORTS = ("native", "grpcio")
 
 
 def shards(given: Namespace, folder: Path) -> Result:
-    """1, 8 and 64 shards on three nodes. etcd is beside them, which has one Raft group, like a single shard."""
+    """1, 8 and 64 shards on three nodes. The baseline is etcd, which has one Raft group, like a single shard."""
     counts = {ONE_GROUP: 1, "8 shards": 8, "64 shards": 64}
     with contextlib.ExitStack() as stack:
         targets: dict[str, Target] = {
@@ -38,7 +38,7 @@ def shards(given: Namespace, folder: Path) -> Result:
 
 
 def nodes(given: Namespace, folder: Path) -> Result:
-    """1 node with one replica; 3 and 5 nodes with three replicas. etcd with one member is beside the single node."""
+    """1 node with one replica; 3 and 5 nodes with three replicas. etcd with one member is the single node's baseline."""
     with contextlib.ExitStack() as stack:
         targets: dict[str, Target] = {
             f"{count} nodes": stack.enter_context(
@@ -53,7 +53,7 @@ def nodes(given: Namespace, folder: Path) -> Result:
 
 
 def values(given: Namespace, folder: Path) -> Result:
-    """Values of 16 bytes, 4 KiB and 256 KiB, beside etcd."""
+    """Values of 16 bytes, 4 KiB and 256 KiB, versus etcd."""
     cells = [
         replace(cell, value_bytes=size, keys=min(10_000, BYTES_OF_ALL_KEYS_MAX // size))
         for size in (16, 4 << 10, 256 << 10)

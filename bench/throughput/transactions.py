@@ -1,4 +1,4 @@
-"""Transactions of two compares and two puts, and calls of a function that does the same, beside etcd's transactions by
+"""Transactions of two compares and two puts, and calls of a function that does the same, versus etcd's transactions by
 the same tool in the same rounds. Then the effect of deleting a million rows on other writes.
 
 All systems have one Raft group, since the keys of a transaction are in one shard.

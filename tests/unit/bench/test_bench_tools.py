@@ -164,3 +164,15 @@ def test_a_link_is_not_done_while_a_frame_is_under_way(monkeypatch: pytest.Monke
     assert not clock.sends() and not clock.done.is_set()
     clock.answered()
     assert clock.done.is_set() and len(clock.trips_us) == 2
+
+
+def test_published_results_omit_diagnostics_but_keep_failures_and_notes():
+    machine = {"cores": 2, "model": "m", "kernel": "k"}
+    tables = [
+        Table("Ratios", ["workload", "rate ratio"], [["put", "1.5"]]),
+        Table("Minutes", ["minute", "keys/s"], [["1", "6999"]], "3 failed"),
+        Table("Growth", ["process", "growth per hour", "result"], [["a", "0", "flat"], ["b", "9", "GROWS"]]),
+    ]
+    text = section({"soak": Result("soak", tables, {}, when="2026-11-21T00:00:00", machine=machine)})
+    assert "3 failed" in text and "| b | 9 | GROWS |" in text
+    assert "Ratios" not in text and "6999" not in text and "flat" not in text
