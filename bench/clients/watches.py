@@ -81,9 +81,7 @@ def run(given: Namespace, folder: Path) -> Result:
     lone = [one for one in told.measures if one.system == "flotta"]
     crowd_row = [str(size), f"{median(times_ms):.0f}", f"{times_ms[-1]:.0f}"]
     tables = [
-        program_table(
-            "Watch delivery latency (lone) and history replay rate (replay)", by_clients
-        ),
+        program_table("Watch delivery latency (lone) and history replay rate (replay)", by_clients),
         rate_table("Puts while a program reads every change", loaded.measures, quietness(loaded.measures)),
         Table("Delivery of a put to many watchers", ["watchers", "median ms to the last", "longest ms"], [crowd_row]),
     ]

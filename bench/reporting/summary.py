@@ -3,9 +3,9 @@ one source.
 
 Everything between two marks of a page is written here:
 
-    <!-- figures: core -->
+    <!-- results: core -->
     …
-    <!-- end of figures -->
+    <!-- end of results -->
 
 Figures that were never measured are left out. A test checks that both pages agree with the tables.
 """
@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from itertools import zip_longest
 
-MARKED = re.compile(r"(<!-- figures: ([\w-]+) -->\n).*?(<!-- end of figures -->)", re.DOTALL)
+MARKED = re.compile(r"(<!-- results: ([\w-]+) -->\n).*?(<!-- end of results -->)", re.DOTALL)
 MEASURED = re.compile(r"^Measured on (\S+), (.*)$", re.MULTILINE)
 NOTHING = "Not measured yet."
 EARLIER_TEXTS = {

@@ -149,9 +149,7 @@ OF_SOAKS = {
 }
 TOOLS = ("request, clients", "Flotta, ghz", "etcd, ghz", "Flotta, h2load", "etcd, h2load", "Redis")
 COMPARED = {
-    "50 threads: pipelined puts ÷ unary puts": (
-        "puts, 50 threads of a Client ÷ with FLOTTA_PIPELINE=0",
-    ),
+    "50 threads: pipelined puts ÷ unary puts": ("puts, 50 threads of a Client ÷ with FLOTTA_PIPELINE=0",),
     "50 threads: pipelined gets ÷ unary gets": ("gets, 50 threads of a Client ÷ with FLOTTA_PIPELINE=0",),
     "puts to healthy shards while one of eight has no leader ÷ before": (
         "one of eight shards has no leader: rate of tasks that use the others ÷ before",
@@ -318,9 +316,7 @@ BLOCKS: dict[str, Sequence[Grid | Sentence]] = {
                 MIRRORS,
                 [text("measured")],
                 {
-                    "replication lag at 2,000 puts per second: median, ms": (
-                        "* puts/s: p50 ms behind",
-                    ),
+                    "replication lag at 2,000 puts per second: median, ms": ("* puts/s: p50 ms behind",),
                     "replication lag: p99, ms": ("* puts/s: p99 ms behind",),
                     "initial copy time ÷ backup plus restore": ("first copy ÷ backup and restoration",),
                     "put latency through the mirror ÷ at the source": ("put through the mirror ÷ at the source",),

@@ -1,4 +1,4 @@
-"""Puts, ranges of 100 keys and transactions as clients of Armada and Regatta send them. The baselines are etcd's, by the
+"""Puts, ranges of 100 keys and transactions as clients of Armada and Regatta send them. The baseline is etcd, by the
 same tool in the same rounds. All keys are in one table with one shard, as in Armada."""
 
 from __future__ import annotations

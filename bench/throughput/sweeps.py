@@ -38,7 +38,7 @@ def shards(given: Namespace, folder: Path) -> Result:
 
 
 def nodes(given: Namespace, folder: Path) -> Result:
-    """1 node with one replica; 3 and 5 nodes with three replicas. etcd with one member is the single node's baseline."""
+    """1 node with one replica; 3 and 5 nodes with three replicas. One node is compared with one etcd member."""
     with contextlib.ExitStack() as stack:
         targets: dict[str, Target] = {
             f"{count} nodes": stack.enter_context(
