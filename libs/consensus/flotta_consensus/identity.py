@@ -173,7 +173,7 @@ class DataDirectory:
 @dataclass(frozen=True, slots=True)
 class PeerRecord:
     """`level` is None until the peer has connected to this node; a peer of an early release then has level 0. `start`
-    is None until the peer has told it, which early releases never do."""
+    is None until the peer has reported it, which early releases never do."""
 
     node_id: str
     store_id: str
@@ -273,7 +273,7 @@ def _take_lock(path: Path) -> int:
         holder = os.pread(lock, 32, 0).decode(errors="replace").strip()
         os.close(lock)
         if holder == str(os.getpid()):
-            raise IdentityError(f"data directory {path} is in use by this very process: close it there first")
+            raise IdentityError(f"data directory {path} is already in use by this process: close it there first")
         by = f" (process {holder})" if holder.isdigit() else ""
         raise IdentityError(f"data directory {path} is in use by another process{by}")
     content = os.pread(lock, 32, 0)

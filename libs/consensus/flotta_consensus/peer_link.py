@@ -3,7 +3,7 @@
 The peer sends its identity when it accepts the link. After that is checked the link is *bound*: the Raft host's frames
 go to it without Python. Earlier frames wait here in a bounded queue, which drops the oldest first. After a failed
 attempt to connect, and at the end of a link, all are dropped, since Raft repeats what still matters. Each time the host
-is told that the peer is unreachable.
+is notified that the peer is unreachable.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from flotta_consensus.peer_identity import PeerAnswer, PeerGuard, stream_metadat
 from flotta_consensus.transport import AddressBook
 
 PURPOSE = "raft"
-_ENDS = "this process ends the link"
+_ENDS = "this process is closing the link"
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,7 +108,7 @@ class PeerLink:
         self._wanted.set()
 
     def close(self, reason: str) -> None:
-        """End the present link. `run` goes on."""
+        """Close the current link. `run` continues."""
         link, self._link = self._link, None
         if link is not None:
             self._links.close(link, reason)
@@ -122,7 +122,7 @@ class PeerLink:
             self._bound = False
             problem = await self._serve_once()
             attempt = 0 if self._bound else attempt + 1
-            self._say(problem)
+            self._report_once(problem)
             self._queue.clear()
             if self._has_met:  # otherwise connect again: the peer does not know the level of this release yet
                 self._wanted.clear()
@@ -171,9 +171,9 @@ class PeerLink:
         except RuntimeError as gone:
             raise _HostGone(str(gone)) from gone
         self._bound = self._has_met = True
-        self._say("")
+        self._report_once("")
 
-    def _say(self, text: str) -> None:
+    def _report_once(self, text: str) -> None:
         """Report a problem, unless it is the last one that was reported and no link was bound since."""
         if text != self._last_report:
             self._last_report = text

@@ -78,7 +78,7 @@ class SnapshotFiles:
         return SnapshotManifest(group, source.index, size, digest.digest(), path.name)
 
     def delete_built(self, group: int, first_kept: int) -> None:
-        """Delete the files of states before `first_kept`; 0: all. Streams go on reading files that they have opened."""
+        """Delete the files of states before `first_kept`; 0: all. Streams keep reading files that they have opened."""
         for entry in self.built_dir.iterdir():
             if is_superseded(entry.name, group, first_kept):
                 entry.unlink(missing_ok=True)
@@ -100,7 +100,7 @@ class SnapshotFiles:
         if size != manifest.size_bytes or digest.digest() != manifest.sha256:
             sink.abort()
             raise SnapshotDamaged(
-                f"snapshot file {path} is damaged: it has {size} of {manifest.size_bytes} bytes, or another checksum; "
+                f"snapshot file {path} is corrupt: it has {size} of {manifest.size_bytes} bytes, or a wrong checksum; "
                 "replace this node's replica from another node"
             )
 

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from queue import SimpleQueue
 from typing import Any, Final, TypeVar
 
-THREADS: Final = 4  # a function that hangs in native code occupies one for good
+THREADS: Final = 4  # a function that hangs in native code occupies one permanently
 T = TypeVar("T")
 
 
@@ -69,8 +69,8 @@ class FunctionThreads:
         self._unfinished = 0
 
     def begin(self, work: Callable[[], T]) -> asyncio.Future[T]:
-        """Run a function as soon as a thread is free, and return a future of its result. Cancel the future if nobody
-        waits for it any more: the function still runs, and its result is dropped."""
+        """Run a function as soon as a thread is free, and return a future of its result. Cancel the future if it is no
+        longer needed: the function still runs, and its result is dropped."""
         self._unfinished += 1
         if len(self._threads) < min(self._unfinished, self._most):
             self._threads.append(
@@ -80,7 +80,7 @@ class FunctionThreads:
         given = _Job(work)
         self._work.put(given)
         if given.wait(self._moment_s):
-            self._tell(given)
+            self._deliver(given)
         return given.answer
 
     def close(self) -> None:
@@ -95,9 +95,9 @@ class FunctionThreads:
         while (given := work.get()) is not None:
             given.run()
             if not given.finish() and not given.loop.is_closed():
-                given.loop.call_soon_threadsafe(self._tell, given)
+                given.loop.call_soon_threadsafe(self._deliver, given)
 
-    def _tell(self, given: _Job) -> None:
+    def _deliver(self, given: _Job) -> None:
         self._unfinished -= 1
         if given.answer.done():  # cancelled
             return

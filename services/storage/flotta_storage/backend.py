@@ -3,7 +3,7 @@ tasks.
 
 `open_backend` opens the records of replicas, then their state machines, then the Raft log, and refuses what does not
 fit together. If there are replicas, `Backend.run` first waits for the coordinators to say what has become of their
-shards, and goes on without an answer after two seconds. It starts the Raft host, and finishes what a crash has
+shards, and continues without an answer after two seconds. It starts the Raft host, and finishes what a crash has
 interrupted. Invariant: requests are taken only while the host runs.
 """
 
@@ -40,10 +40,10 @@ from flotta_runtime.throttle import Throttle
 from flotta_storage.cluster.earlier_writes import EarlierWrites
 from flotta_storage.cluster.heartbeat import Heartbeats
 from flotta_storage.cluster.notices import Notices
-from flotta_storage.core.commands import new_registry
+from flotta_storage.command_registry import new_registry
 from flotta_storage.corruption.renewals import Renewals
 from flotta_storage.merge.source_pages import SourcePages
-from flotta_storage.metrics.engine_stats import EngineFigures
+from flotta_storage.metrics.engine_stats import EngineStats
 from flotta_storage.node_parts import NodeParts
 from flotta_storage.replicas.catching_up import CatchingUp, Coming, starved_notice
 from flotta_storage.replicas.compaction import Compactor
@@ -70,7 +70,7 @@ class Backend:
         registry: Registry,
         machines: Mapping[int, Machine],
         host: Groups,
-        figures: EngineFigures | None = None,
+        figures: EngineStats | None = None,
         disk: DiskWatch | None = None,
         upkeep: SharedFiles | None = None,
         meet: Callable[[Iterable[int]], None] = lambda node_nums: None,
@@ -148,7 +148,7 @@ class Backend:
         supervisor.spawn("heartbeats", self.heartbeats.run())
         supervisor.spawn("health", self.health.run())
         supervisor.spawn("compaction", self.compactor.run())
-        for name, part in (("engine figures", self.figures), ("renewals", self.renewals), ("upkeep", self._upkeep)):
+        for name, part in (("engine stats", self.figures), ("renewals", self.renewals), ("upkeep", self._upkeep)):
             if part is not None:
                 supervisor.spawn(name, part.run())
 
@@ -174,7 +174,7 @@ class Backend:
         self._connect_to_members()
 
     def _connect_to_members(self) -> None:
-        """Connect to all nodes that have replicas of the same shards. Nodes tell each other their release level when
+        """Connect to all nodes that have replicas of the same shards. Nodes exchange their release levels when
         they first connect, and a new leader has to know the level of every member at once, even if one is away by
         then."""
         view, mine = self._parts.model.view, self._parts.directory.identity.node_num
@@ -236,7 +236,7 @@ def open_backend(parts: NodeParts, transport: LinkTransport) -> Backend:
         raise StartupError(text + remedy(error, directory.path)) from error
     except ValueError as error:
         close_engine(engine)
-        raise StartupError(f"the Raft log and the rows in {directory.path} do not fit together: {error}") from error
+        raise StartupError(f"the Raft log and the rows in {directory.path} do not match: {error}") from error
     except BaseException:
         close_engine(engine)
         raise
@@ -247,7 +247,7 @@ def open_backend(parts: NodeParts, transport: LinkTransport) -> Backend:
         registry,
         machines,
         host,
-        EngineFigures(engine),
+        EngineStats(engine),
         disk,
         SharedFiles(engine),
         transport.meet,

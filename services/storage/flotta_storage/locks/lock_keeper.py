@@ -4,12 +4,12 @@ its memory, with the claims that wait for them. Any other lock is read from its 
 The changes of requests that arrive together become one `kv.txn`, or several if there are more than `ROWS_A_TXN` rows.
 So the first part of these changes can be committed without the rest. The requests are answered when all of them are
 committed. If nothing changes, they are answered after a read barrier. A `listen` may be answered at once, since it
-tells of earlier changes.
+reports earlier changes.
 
 Each entry names the one before it, so all entries after a failed one fail, too. Then this keeper ends. The next one
 logs a first entry, which comes after all that may still be in the log, and then reads the held locks from their rows.
 
-Invariants: nobody is told of a change that is not durable. After a failed entry or read barrier, the keeper refuses all
+Invariants: no change is reported before it is durable. After a failed entry or read barrier, the keeper refuses all
 later requests. Once the table has moved to another cluster, the keeper neither renews a lock nor logs a change. The
 rows of the holders stay, so the keeper of the other cluster waits until their leases have run out.
 """
@@ -46,7 +46,7 @@ LISTEN_MS: Final = 1_000
 LOOK_MS: Final = 1_000  # how often a keeper with claims checks that it still leads, and that its gateways are alive
 ROWS_A_TXN: Final = 2_000
 SHOWN_MAX: Final = 100  # holders that the description of a lock names
-_OVER: Final = "the locks have another keeper now"
+_OVER: Final = "another leader manages the locks now"
 
 
 @dataclass(slots=True, eq=False)
@@ -245,7 +245,9 @@ class LockKeeper:
         if listen.keeper == self._name:
             gateway.has_heard(listen.heard)
         elif not listen.all:
-            self._tell(caller, gateway)  # the gateway learns who the keeper is, and then names all of its claims
+            self._reply_with_grants(
+                caller, gateway
+            )  # the gateway learns who the keeper is, and then names all of its claims
             return
         if listen.all:
             named = {*listen.claims, *(one.claim for one in listen.waiting)}
@@ -259,17 +261,17 @@ class LockKeeper:
                 self._wait_again(one, gateway, turn, now_ms, time_ms)
         before = self._listening.pop(gateway, None)
         if before is not None:
-            self._tell(before[1], gateway)
+            self._reply_with_grants(before[1], gateway)
         if lost:  # answered once it is durable, like all else
             turn.answers.append((caller, LockAnswer(keeper=self._name, lost=lost)))
         elif gateway.grants:
-            self._tell(caller, gateway)
+            self._reply_with_grants(caller, gateway)
         else:
             # Well before the gateway asks again.
             self._listening[gateway] = (now_ms + min(LISTEN_MS, caller.request.deadline_ms // 2 or LISTEN_MS), caller)
 
     def _wait_again(self, request: LockRequest, gateway: LockGateway, turn: _Turn, now_ms: int, time_ms: int) -> None:
-        """Renew a claim that has waited at another leader, or that has its lock and was not told."""
+        """Renew a claim that has waited at another leader, or that has its lock and was not notified."""
         lock = self._lock_of(request)
         code = LockAnswer.NO_LOCK
         if lock is not None:
@@ -279,7 +281,7 @@ class LockKeeper:
         elif code != LockAnswer.WAITS:
             turn.refused.append((gateway, request.claim))
 
-    def _tell(self, caller: OpenLockRequest, gateway: LockGateway) -> None:
+    def _reply_with_grants(self, caller: OpenLockRequest, gateway: LockGateway) -> None:
         told = LockAnswer(keeper=self._name, grants=gateway.grants)
         caller.answer(replies.done(caller.request, told.SerializeToString()))
 
@@ -354,7 +356,7 @@ class LockKeeper:
             self._turns.popleft()
             for caller, answer in told.answers:
                 caller.answer(replies.done(caller.request, answer.SerializeToString()))
-            self._tell_outcomes(told)
+            self._deliver_outcomes(told)
 
     def _applied(self) -> int:
         """The number of this keeper's last entry in the rows, which has all earlier ones before it. 0: another keeper
@@ -370,19 +372,19 @@ class LockKeeper:
         self._turns.remove(turn)
         self._fail([caller for caller, _ in turn.answers], outcomes)
 
-    def _tell_outcomes(self, turn: _Turn) -> None:
+    def _deliver_outcomes(self, turn: _Turn) -> None:
         told: dict[LockGateway, None] = {}
         for claim in turn.granted:
             for gateway in self._gateways.of(claim.claim_id):
-                self._gateways.tell(gateway, claim.claim_id, claim.token, claim.ttl_ms)
+                self._gateways.queue_grant(gateway, claim.claim_id, claim.token, claim.ttl_ms)
                 told[gateway] = None
         for gateway, claim_id in turn.refused:
-            self._gateways.tell(gateway, claim_id, 0, 0)
+            self._gateways.queue_grant(gateway, claim_id, 0, 0)
             told[gateway] = None
         for gateway in told:
             listening = self._listening.pop(gateway, None)
             if listening is not None:
-                self._tell(listening[1], gateway)
+                self._reply_with_grants(listening[1], gateway)
 
     # --- time
 
@@ -418,7 +420,7 @@ class LockKeeper:
         for gateway, (until_ms, caller) in list(self._listening.items()):
             if now_ms >= until_ms:
                 del self._listening[gateway]
-                self._tell(caller, gateway)
+                self._reply_with_grants(caller, gateway)
         try:
             self._drop(self._gateways.silent(now_ms), now_ms, time_ms)
             self._table.expire(now_ms, time_ms)

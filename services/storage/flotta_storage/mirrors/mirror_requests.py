@@ -1,6 +1,6 @@
 """The steps of mirrors, from the request of a gateway to its reply.
 
-A request without a step asks how far the shard has come. Each reply that is OK tells that, also if the step was not
+A request without a step asks how far the shard has come. Each reply that is OK reports that, even if the step was not
 taken because the shard is elsewhere: the gateway compares. So a gateway may send a step again.
 
 Invariant: a shard takes steps only if no client ever wrote to it before the first one. A node refuses clients' writes
@@ -42,7 +42,7 @@ UNINFORMED_GAP: Final = 8 * PROMOTION_GAP
 """Revisions that the promotion of a shard skips if it knows no revision of its source. After a rejoin, the source is
 ahead by the gap of its own promotion, or by several if the last step of that was logged more than once."""
 WRITTEN: Final = "clients wrote to {} before it became a mirror, so nothing is copied into it"
-FOREIGN: Final = "rows: one of them belongs to another shard than {}: the source does not have as many shards"
+FOREIGN: Final = "rows: one of them does not belong to {}: the source has a different number of shards"
 
 
 class MirrorSteps:
@@ -57,7 +57,7 @@ class MirrorSteps:
                 continue
             replica, state, _ = found
             if not request.value:
-                self._tell(request, replica, answer)
+                self._reply_with_progress(request, replica, answer)
                 continue
             step = self._checked(request, replica, no_puts)
             size = OVERHEAD_BYTES + len(request.value)
@@ -73,7 +73,7 @@ class MirrorSteps:
         try:
             step = Step.FromString(request.value)
         except DecodeError:
-            return replies.refused(request, Refusal("value", "value is no flotta.mirror.v1.Step"))
+            return replies.refused(request, Refusal("value", "value is not a flotta.mirror.v1.Step"))
         refusal = check_step(step)
         if refusal is not None:
             return replies.refused(request, refusal)
@@ -90,7 +90,7 @@ class MirrorSteps:
             return replies.no_room(request, no_puts)
         return step
 
-    def _tell(self, request: Operation, replica: Replica, answer: Answer) -> None:
+    def _reply_with_progress(self, request: Operation, replica: Replica, answer: Answer) -> None:
         """Answer how far the shard has come, after a read barrier."""
 
         def done(state: ShardState | Reply) -> None:
@@ -104,17 +104,17 @@ class MirrorSteps:
         elif one.replica.mirror_progress() is None:
             self._propose(one, [begin_payload(one.epoch)], partial(self._begun, one))
         else:
-            self._go_on(one)
+            self._continue(one)
 
     def _begun(self, one: _Step, outcomes: list[Outcome]) -> None:
         outcome = outcomes[0]
         # ELSEWHERE: another request has made the shard a mirror's.
         if isinstance(outcome, Committed) and outcome.result.kind in (StepKind.DONE, StepKind.ELSEWHERE):
-            self._go_on(one)
+            self._continue(one)
         else:
             self._done(one, outcomes)
 
-    def _go_on(self, one: _Step) -> None:
+    def _continue(self, one: _Step) -> None:
         """Log the step, after an entry that raises the shard's revisions above those of the source if need be. The
         versions of its rows are not enough: deleted keys had versions too. A step that certainly cannot land any more
         is not logged."""

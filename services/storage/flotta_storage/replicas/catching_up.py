@@ -1,8 +1,8 @@
 """Which replicas of this node may still lack entries that their shards have committed.
 
-A leader tells a replica that was away only of commits that are in the replica's own log, so by itself the replica looks
-up to date at once. Only a read barrier tells what it lacks: the barrier names an index, and is done when the state has
-it.
+A leader sends a replica that was away only the commits that are in the replica's own log, so by itself the replica
+looks up to date at once. Only a read barrier reveals what it is missing: the barrier names an index, and is done when
+the state has it.
 
 Invariant: a replica counts as caught up only after a barrier, and until `look` finds it damaged or without a leader.
 """
@@ -73,10 +73,12 @@ class CatchingUp:
         if total:
             return f"{replica.shard_id} has received {here // MB:,} of {total // MB:,} MB"
         if self._host.is_damaged(replica.group):
-            return f"{replica.shard_id} is to be copied from another replica"
+            return f"{replica.shard_id} is waiting to be copied from another replica"
         lag = self.lag(replica)
         return (
-            f"{replica.shard_id} lacks {lag:,} entries" if lag else f"{replica.shard_id} asks its leader what it lacks"
+            f"{replica.shard_id} is {lag:,} entries behind"
+            if lag
+            else f"{replica.shard_id} is asking its leader how far behind it is"
         )
 
     async def confirm(self, replicas: Iterable[Replica]) -> dict[str, str]:
@@ -101,7 +103,7 @@ def starved_notice(starved: Mapping[int, Sequence[int]], replicas: ReplicaTable,
         return ""
     more = f" (and {len(names) - 1} more)" if len(names) > 1 else ""
     return (
-        f"the replica of {names[0]}{more} cannot catch up: the writes that it lacks do not fit on this node's disk. "
+        f"the replica of {names[0]}{more} cannot catch up: the missing writes do not fit on this node's disk. "
         "Add disk space here, check the disk and network of that node, or reduce writes until it has caught up"
     )
 
@@ -113,4 +115,4 @@ def summary(lacking: Mapping[int, str], lag_entries: int) -> str:
     first = next(iter(lacking.values()))
     if len(lacking) == 1:
         return f"catching up: {first}"
-    return f"catching up: {len(lacking)} replicas lack {lag_entries:,} entries in all; {first}"
+    return f"catching up: {len(lacking)} replicas are {lag_entries:,} entries behind in total; {first}"

@@ -18,7 +18,7 @@ from flotta_storage.replicas.catching_up import CatchingUp, summary
 from flotta_storage.replicas.replica_table import ReplicaTable
 
 CHECK_MS = 500
-PATIENCE_CHECKS = 6  # checks for which a leader may be silent before operators get a notice
+SILENT_CHECKS_MAX = 6  # checks for which a leader may be silent before operators get a notice
 LAG_ENTRIES_MAX = 1_000  # committed entries that a replica of a ready node may still have to apply
 SYNC_SECONDS_MAX = 10  # a longer sync of the Raft log means that its disk does not answer
 LEADERLESS_CHECKS = 20  # checks in a row that find replicas without a leader before operators get a notice
@@ -31,7 +31,7 @@ def lagging(
     found = []
     for status in statuses:
         if status.replica not in status.membership.voters:
-            continue  # still catching up as a learner: nobody depends on it yet
+            continue  # still catching up as a learner: nothing depends on it yet
         behind = status.committed - applied.get(status.group, 0)
         if not status.leader:
             found.append(f"group {status.group} has no known leader")
@@ -41,7 +41,7 @@ def lagging(
 
 
 class HealthMonitor:
-    """`run()` looks at all replicas now and then; `readiness` tells what it saw last."""
+    """`run()` looks at all replicas now and then; `readiness` returns what it saw last."""
 
     def __init__(
         self, host: Groups, replicas: ReplicaTable, stamps: Stamps, catching_up: CatchingUp | None = None
@@ -73,8 +73,8 @@ class HealthMonitor:
         lags = {replica.group: self.catching_up.lag(replica) for replica in self._replicas}
         self.behind = summary(lacking, sum(lags[group] for group in lacking))
         self._unanswered = self._unanswered + 1 if lacking else 0
-        is_news = self._unanswered > PATIENCE_CHECKS or any(map(self.catching_up.is_behind, lacking))
-        self.notice = f"{self.behind}; restart no other node before that is done" if is_news else ""
+        is_news = self._unanswered > SILENT_CHECKS_MAX or any(map(self.catching_up.is_behind, lacking))
+        self.notice = f"{self.behind}; do not restart another node until that is done" if is_news else ""
         self._problems = lagging(statuses, applied) + ([self.behind] if self.behind else [])
         self._leaderless = sum(one.replica in one.membership.voters and not one.leader for one in statuses)
         self._leaderless_checks = self._leaderless_checks + 1 if self._leaderless else 0
@@ -98,14 +98,14 @@ class HealthMonitor:
         if self._leaderless_checks < LEADERLESS_CHECKS:
             return ""
         replicas = "1 replica here knows" if self._leaderless == 1 else f"{self._leaderless} replicas here know"
-        return f"{replicas} no leader: see whether the other nodes run, and reach this one"
+        return f"{replicas} no leader: check that the other nodes are running and can reach this one"
 
     def readiness(self) -> tuple[bool, str]:
         _, _, under_way_ns = self._host.sync_times()
         if under_way_ns > SYNC_SECONDS_MAX * 1e9:
-            return False, f"the disk of the Raft log has not answered for {under_way_ns // 10**9} s"
+            return False, f"the disk of the Raft log has not responded for {under_way_ns // 10**9} s"
         if self._problems is None:
-            return False, "the replicas have not been looked at yet"
+            return False, "the replicas have not been checked yet"
         if self._problems:
             more = f" (and {len(self._problems) - 1} more)" if len(self._problems) > 1 else ""
             return False, self._problems[0] + more
