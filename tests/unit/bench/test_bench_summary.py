@@ -104,4 +104,4 @@ def test_a_column_that_is_missing_is_an_error_and_no_empty_cell() -> None:
     with pytest.raises(ValueError, match="no column 'CPU'"):
         FIGURES.shown(Look("Speed", ("put c=1", "flotta"), text("CPU")))
     with pytest.raises(KeyError):
-        filled("<!-- figures: unknown -->\n<!-- end of figures -->", FIGURES, {})
+        filled("<!-- results: unknown -->\n<!-- end of results -->", FIGURES, {})
