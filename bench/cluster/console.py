@@ -211,7 +211,7 @@ def measure(viewer: Viewer, pid: int) -> None:
     viewer.sign_in()
     page, ms, cpu_ms = viewer.look()
     total_ms, total_cpu_ms, tries = ms, cpu_ms, 1
-    while "Nothing is wrong" not in page.text:  # the map is still being read, or a busy coordinator has not answered
+    while "No problems" not in page.text:  # the map is still being read, or a busy coordinator has not answered
         if total_ms > FIRST_MS_MAX:
             raise RuntimeError(f"the first page is not about a healthy cluster: {page.text[:3000]}")
         page, more_ms, more_cpu_ms = viewer.look()

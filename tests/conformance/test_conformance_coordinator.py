@@ -247,12 +247,12 @@ def test_strangers_among_storage_nodes_are_not_taken(doors: Doors, door: Door) -
         store = node.detail.store_id
         where = {"node_id": "node-1", "address": node.address}
         for fields, words in (
-            ({**where, "store_id": "another"}, ("node-1", "another data directory", store)),
+            ({**where, "store_id": "another"}, ("node-1", "different data directory", store)),
             ({**where, "store_id": store, "cluster_id": "foreign"}, ("cluster foreign", state.cluster_id)),
             ({"node_id": "node-9", "address": "h:1", "store_id": store}, ("node-9", "belongs to node-1")),
             (
                 {"node_id": "node-9", "address": "h:1", "store_id": "new", "cluster_id": state.cluster_id},
-                ("never welcomed",),
+                ("never registered",),
             ),
         ):
             hello = door.ask(CLUSTER + "NodeHello", cluster.NodeHelloRequest(**fields), cluster.NodeHelloResponse)

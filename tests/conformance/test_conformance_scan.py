@@ -134,7 +134,7 @@ def test_bad_input_is_named_and_changes_nothing(rows: Doors) -> None:
             ({"limit": 0xFFFFFFFF}, ("limit", "4294967295")),
             ({"limit_bytes": 1 << 31}, ("limit_bytes", "2147483648", str(4 * MIB))),
             ({"prefix": b"k" * 1_025}, ("prefix", "1025", "1024")),
-            ({"prefix": PREFIX, "page_token": token[:-1]}, ("page_token", "damaged")),
+            ({"prefix": PREFIX, "page_token": token[:-1]}, ("page_token", "corrupt")),
             ({"prefix": b"other", "page_token": token}, ("page_token", "another scan")),
             ({"keys_only": True, "count_only": True}, ("count_only",)),
             ({"options": pb.ReadOptions(consistency=77)}, ("options.consistency", "77")),  # type: ignore[arg-type]

@@ -283,8 +283,8 @@ def test_a_storage_node_that_lost_its_directory_or_has_another(site: Site) -> No
 
     def all_of_them() -> None:
         empty, other = site.tmp_path / "empty", site.copy("node-1", store_id="another")
-        site.storage("node-1", empty, "refuses node node-1", "another data directory", "new node id")
-        site.storage("node-1", other, "refuses node node-1", "another data directory", "here another")
+        site.storage("node-1", empty, "refuses node node-1", "different data directory", "new node id")
+        site.storage("node-1", other, "refuses node node-1", "different data directory", "here another")
         shutil.rmtree(empty)
         shutil.rmtree(other)
 

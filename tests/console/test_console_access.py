@@ -88,9 +88,9 @@ def test_bad_input_is_named_and_changes_nothing(signed_in: httpx.Client) -> None
     try:
         before = signed_in.get("access-log").text
         for order, fields, message in (
-            ("create-credential", {"name": ""}, "name may hold up to 128 letters"),
+            ("create-credential", {"name": ""}, "name may contain up to 128 letters"),
             ("create-credential", {"name": "<b>"}, "not &#39;&lt;b&gt;&#39;"),
-            ("create-credential", {"name": "browser-bad"}, "there is a credential browser-bad already"),
+            ("create-credential", {"name": "browser-bad"}, "credential browser-bad already exists"),
             ("rotate-token", {"name": "nobody"}, "there is no credential"),
             (
                 "rotate-token",

@@ -118,7 +118,7 @@ def test_bad_input_of_a_restore_comes_back_with_its_form(web: httpx.Client, orde
         ({"as": orders}, "already exists"),
         ({"as": "a/b/c\n"}, "names: a name"),
         ({"until": "yesterday"}, "is not a time such as"),
-        ({"until": "2026-12-24"}, "is the backup of one moment, and no archive"),
+        ({"until": "2026-12-24"}, "is a single backup, not an archive"),
         ({"shards": "0"}, "num_shards: &#39;0&#39; is not a whole number from 1 to 9999"),
         ({"shards": "9" * 5000}, "is not a whole number from 1 to 9999"),
         ({"replicas": "²"}, "replication_factor: &#39;²&#39; is not a whole number from 1 to 9999"),

@@ -153,7 +153,7 @@ def test_wrong_input_is_named_and_kept(admin: Visitor, client: Client, table: st
     assert "hex digits" in admin.save(f"{new}&written=hex", 400, key="k", value="abc")
     assert "is not a hex digit" in admin.see(f"keys?table={table}&prefix=xy&written=hex", 400)
     assert "page link is invalid" in admin.see(f"keys?table={table}&page=%C3%A9", 400)
-    assert "page_token is damaged" in admin.see(f"keys?table={table}&page=AAAA", 400)
+    assert "page_token is corrupt" in admin.see(f"keys?table={table}&page=AAAA", 400)
     assert "There is no table" in admin.see("keys?table=nowhere", 404)
     assert "There is no table" in admin.see("key?table=nowhere&key=k", 404)
     assert client.table(table).get("k") is None

@@ -128,7 +128,7 @@ def test_the_documented_commands_install_what_they_say(tmp_path: Path) -> None:
     before = cloned.run("flotta", "--version")
     assert "+s" in before
     output = cloned.run("flotta-gateway", "--help", code=2)
-    assert "the server parts are not installed" in output
+    assert "the server packages are not installed" in output
     assert f'"flotta[server] @ git+file://{repository}@' in output
 
     if WHOLE:

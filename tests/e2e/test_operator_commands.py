@@ -1,5 +1,5 @@
 """An operator at the command line, on a real cluster under load: a move, a transfer, a drain that is waited for, a node
-taken off the map, and `watch-map` beside it that saw it all.
+removed from the map, and `watch-map` beside it that saw it all.
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ async def test_an_operators_day(tmp_path: Path) -> None:
             assert (await operator.told("rebalance", "--wait")).get("status", "DONE") == "DONE"
             await operator.run("move", shard["shard_id"], outsider, "node-9", code=1)
             async with asyncio.timeout(60):
-                while not any(change["text"] == "taken off the map" for change in lines[-1]["changes"]):
+                while not any(change["text"] == "removed from the map" for change in lines[-1]["changes"]):
                     lines.append(json.loads(await watch.stdout.readline()))
             watch.terminate()
             await watch.communicate()
@@ -74,7 +74,7 @@ async def test_an_operators_day(tmp_path: Path) -> None:
         versions = [line["map_version"] for line in lines]
         assert versions == sorted(set(versions))
         changes = {(change["subject"], change["text"]) for line in lines for change in line["changes"]}
-        assert ("node-2", "taken off the map") in changes
+        assert ("node-2", "removed from the map") in changes
         assert any(subject == shard["shard_id"] and "MOVING" in text for subject, text in changes)
         print(
             f"{load.total()} acknowledged writes; calls that were not: {len(load.failures)}; {len(lines)} map versions"

@@ -86,9 +86,9 @@ async def test_the_last_coordinator_goes_on_alone_and_others_join_it(tmp_path: P
             answer: dict[str, Any] = await until(plan, f"{survivor} knows that nobody leads")
             assert answer["node_id"] == survivor and answer["seen_map_version"] == version
             lacks = version - answer["map_version"]
-            assert lacks >= GHOSTS and f"it lacks up to {lacks} changes" in answer["message"], answer
-            assert "do not answer" in (await looked(cluster))["refused"]
-            assert "does not answer" in await operator.run("recover", "coordinators", *named[:2], code=3)
+            assert lacks >= GHOSTS and f"it lacks up to {lacks} map changes" in answer["message"], answer
+            assert "do not respond" in (await looked(cluster))["refused"]
+            assert "does not respond" in await operator.run("recover", "coordinators", *named[:2], code=3)
             assert "done: " in await operator.run("recover", "coordinators", *named, "--unsafe", "--yes")
             again = {"gone": lost, "confirm": survivor}
             status, refused = await cluster.admin("POST", "/admin/coordinators/recover", again)
@@ -107,7 +107,7 @@ async def test_the_last_coordinator_goes_on_alone_and_others_join_it(tmp_path: P
 
             await until(handed_over, f"{follower} leads {shard['shard_id']}")
             await acks_grow(load, load.keys)
-            assert "went on without the data directory" in await start_is_refused(cluster, lost[0])
+            assert "continued without the data directory" in await start_is_refused(cluster, lost[0])
             for name in lost:
                 shutil.rmtree(tmp_path / "data" / name)
             await cluster.command("start", *lost)

@@ -182,7 +182,7 @@ async def test_a_new_node_gets_its_share_and_a_drain_goes_on_when_its_coordinato
             assert all("node-1" not in shard["replicas"] for shard in (await cluster.shards()).values())
             await acks_grow(load, load.keys)
             status, twice = await cluster.admin("POST", f"/admin/ops/{over['id']}/cancel")
-            assert status == 412 and "has ended already" in twice["message"]
+            assert status == 412 and "has already finished" in twice["message"]
             _, body = await cluster.admin("DELETE", "/admin/nodes/node-1")
             assert body["message"] == "node-1 is removed"
             cluster.kill("node-1")

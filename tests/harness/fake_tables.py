@@ -32,7 +32,7 @@ class FakeTables(tables_pb2_grpc.TablesServicer):
     async def _create(self, request: pb.CreateTableRequest, context: Any, kind: str) -> pb.CreateTableResponse:
         name = request.name
         if name in self._records and self._tokens[name] != request.token:
-            await context.abort(grpc.StatusCode.ALREADY_EXISTS, f"name: there is a table {name!r} already")
+            await context.abort(grpc.StatusCode.ALREADY_EXISTS, f"name: table {name!r} already exists")
         if request.num_shards > 4096:
             await context.abort(grpc.StatusCode.INVALID_ARGUMENT, "num_shards: must be between 1 and 4096")
         if name not in self._records:

@@ -220,7 +220,7 @@ def test_a_gateway_that_is_cut_off_goes_on_for_an_hour_and_then_lets_nobody_in(u
     for coordinator in world.coordinators:
         world.world.network.part(world.gateways[0].number, coordinator.number)
     credentials._heard_ms -= TRUSTED_MS // 2
-    assert "knows no revocation since; in 29 min it lets nobody in any more" in credentials.remark()
+    assert "may have missed revocations; in 29 min it will reject all clients" in credentials.remark()
     assert users.put("billing", "orders") == "OK"
     credentials._heard_ms -= TRUSTED_MS
     users.cluster.wait(1_100)  # the native router remembers a right for a second

@@ -137,7 +137,7 @@ def test_changes_are_told_as_soon_as_there_are_any(cluster: CalmCluster, site: S
     (change,) = ShardChanges.FromString(waiting.result().reply.value).changes
     assert (change.revision, change.rows[0].key) == (written.revision, b"k")
     wanted.changes.after = 1 << 40
-    assert "never was" in ShardChanges.FromString(site.ask(table_id, wanted).value).compacted
+    assert "does not exist" in ShardChanges.FromString(site.ask(table_id, wanted).value).compacted
 
 
 def test_a_request_cannot_choose_another_table_than_it_names(cluster: CalmCluster, site: Site) -> None:
@@ -154,7 +154,7 @@ def test_other_kinds_of_requests_are_refused(site: Site, kind: OperationKind) ->
     reply = site.ask("default", Operation(kind=kind, key=b"k"))
     assert (reply.code, reply.message) == (
         Status.INVALID_ARGUMENT,
-        f"request.kind {kind} is none that other clusters may send",
+        f"request.kind {kind} is not allowed from other clusters",
     )
 
 

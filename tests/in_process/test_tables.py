@@ -162,7 +162,7 @@ def test_a_table_that_splits_is_dropped_once_that_is_done(calm):
     rows = {b"%d" % n: put(calm, "splits", b"%d" % n).version for n in range(20)}
     assert order(calm, "SetShardCount", SetShardCountRequest(table="splits", num_shards=3)).success
     code, text = refused(calm, "Drop", tables_pb2.DropTableRequest(name="splits"))
-    assert code == "FAILED_PRECONDITION" and "is under way; wait for it" in text
+    assert code == "FAILED_PRECONDITION" and "is in progress; wait for it" in text
     calm.wait(8_000)
     assert {key: get(calm, "splits", key).kv.version for key in rows} == rows
     drop(calm, "splits")
@@ -180,7 +180,7 @@ def test_a_table_without_a_quorum_is_not_dropped():
             node.pause()
         calm.wait(20_000)
         code, text = refused(calm, "Drop", tables_pb2.DropTableRequest(name="stuck"))
-        assert code == "FAILED_PRECONDITION" and "has lost its quorum" in text
+        assert code == "FAILED_PRECONDITION" and "has lost quorum" in text
         for node in lost:
             node.resume()
         calm.wait(20_000)

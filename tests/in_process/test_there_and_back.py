@@ -343,7 +343,7 @@ def test_a_mirror_takes_the_rows_of_a_restored_source_only_by_a_rejoin(rome: Pla
     rome.cluster.wait(6_000)  # until the coordinators have the report
     with pytest.raises(grpc.aio.AioRpcError, match="default cannot be copied: mirror_source is cluster"):
         paris.order(MirrorsStub, "Copy", mirror_pb2.CopyMirrorRequest(table_id=DEFAULT, by_operator=True))
-    with pytest.raises(grpc.aio.AioRpcError, match="is a mirror of cluster lost already"):
+    with pytest.raises(grpc.aio.AioRpcError, match="is already a mirror of cluster lost"):
         paris.order(MirrorsStub, "Rejoin", paris.status().rejoin)
     assert paris.get(b"first") is not None
     paris.confirm()

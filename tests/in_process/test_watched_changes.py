@@ -83,7 +83,7 @@ def order(cluster: CalmCluster, method: str, request: Any) -> None:
     for _ in range(100):
         stub = OperatorStub(cluster.channel(cluster.world.leader().address))
         answer = cluster.run(getattr(stub, method)(request, timeout=10, metadata=token_metadata(TOKEN)))
-        if "one at a time" not in answer.message:
+        if "only one can run at a time" not in answer.message:
             break
         cluster.wait(1_000)
     assert answer.success, answer

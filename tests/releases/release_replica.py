@@ -16,7 +16,7 @@ from flotta_consensus.api import EntryKind, LogEntry, Members
 from flotta_embedded.testing import SimEngine
 from flotta_replica.engine.rocks_engine import RocksEngine
 from flotta_replica.machine import Machine
-from flotta_storage.core.commands import new_registry
+from flotta_storage.command_registry import new_registry
 from machine_names import machines
 
 NAME = "shard"

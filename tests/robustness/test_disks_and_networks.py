@@ -62,7 +62,7 @@ async def test_a_node_whose_disk_is_full_ends_and_the_others_serve(tmp_path: Pat
                 fill(disk)
                 while cluster.alive(victim):  # its log has room that it allocated earlier
                     await acks_grow(load, load.keys)
-                last_words = [line for line in cluster.log(victim).splitlines() if "the process ends" in line]
+                last_words = [line for line in cluster.log(victim).splitlines() if "the process is exiting" in line]
                 assert len(last_words) == 1, last_words
                 sentence = json.loads(last_words[0])["event"]
                 assert "No space left on device" in sentence, sentence

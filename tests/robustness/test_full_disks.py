@@ -87,11 +87,11 @@ async def test_a_node_whose_disk_is_full_says_so_wherever_it_is_asked(tmp_path: 
             assert [answer.code for answer in await cluster.settle(put(b"k", b"v"))] == [Code.OK]
             filler = fill(disk)
             node = cluster.nodes["node-1"]
-            reason = "(0 of 64MiB free): deletes are taken, puts are refused until there is room"
+            reason = "(0 of 64MiB free): deletes are accepted, puts are refused until space is freed"
             await cluster.until(lambda: node._readiness()[0] and node._readiness()[1].endswith(reason))
             await cluster.stop("node-1")
             with pytest.raises(
-                StartupError, match=r"; the disk is full \(0 of 64MiB free\): grow it, or make room, and"
+                StartupError, match=r"; the disk is full \(0 of 64MiB free\): enlarge it or free some space, then"
             ):
                 await cluster.start("node-1")
             filler.unlink()

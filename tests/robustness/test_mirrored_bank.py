@@ -170,7 +170,7 @@ async def disturb(sites: tuple[Site, Site], book: Book) -> None:
 async def promoted(site: Site) -> bool:
     """Order the promotion, once more if it is under way. Returns whether the bank is an ordinary table here."""
     status, answer = await site.cluster.admin("POST", "/admin/ops/mirrors/promote", {"name": "bank"})
-    return status == 200 and "ordinary table already" in answer["message"]
+    return status == 200 and "ordinary table" in answer["message"] and "already" in answer["message"]
 
 
 async def dropped(site: Site) -> bool:

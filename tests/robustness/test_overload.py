@@ -18,8 +18,8 @@ GROWTH_MIB_MAX = 1_200  # in all: the bounds are 512 MiB of requests in work and
 LOG_LINES_MAX = 16
 MOST_S = 90  # each attack ends when the log tells of it; a busy machine needs longer for as much
 FLOODS = {
-    "flood": "calls wait: a client sends more than is served",
-    "pings": "a client floods its connection with frames that carry nothing",
+    "flood": "calls are queuing: a client is sending faster than it can be served",
+    "pings": "a client is flooding its connection with empty frames",
 }
 """What is cut or slowed down at once, and the line in the log."""
 GIVEN_UP = {"a client leaves its requests unfinished", "a client does not read its reply"}

@@ -186,7 +186,7 @@ async def strangers_are_refused(cluster: ProcessCluster, rotation: Rotation) -> 
     wrong = {
         None: "tls_ca_file is not set",
         nothing_to_show: "tls_cert_file is not set",
-        imposter: "trust the authority that signed our tls_cert_file",
+        imposter: "trust the CA that signed our tls_cert_file",
         stranger: "CERTIFICATE_VERIFY_FAILED",
     }
 

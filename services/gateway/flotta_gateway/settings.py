@@ -85,7 +85,7 @@ class GatewaySettings(TracedSettings, SignedTokenSettings, MirrorSettings):
         default=33 * 1024 * 1024 // 2,
         le=MESSAGE_BYTES_MAX,
         description="Bytes of one Kv/Batch or Functions/CallMany request; larger ones are refused with "
-        "PAYLOAD_TOO_LARGE.",
+        "INVALID_ARGUMENT (PayloadTooLargeError in the SDK).",
     )
     scan_rows_max: int = Field(
         default=10_000,

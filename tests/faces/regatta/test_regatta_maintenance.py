@@ -124,7 +124,7 @@ def test_what_their_servers_leave_behind_is_no_row(armada: Armada) -> None:
 
 GOOD = packed((b"%05d" % number, b"value") for number in range(5_000))
 CUT = "the backup cannot be restored: it is cut off after {} rows; nothing was changed"
-DAMAGED = "the backup cannot be restored: it is damaged after {}"
+DAMAGED = "the backup cannot be restored: it is corrupt after {}"
 
 
 @pytest.mark.parametrize(

@@ -42,7 +42,7 @@ async def test_credentials_are_created_granted_rotated_and_dropped(tmp_path: Pat
 
 async def check_bad_input(web: httpx.AsyncClient) -> None:
     for path, body, message in (
-        ("", {"name": "a b"}, "name may hold up to 128 letters"),
+        ("", {"name": "a b"}, "name may contain up to 128 letters"),
         ("", {}, "name"),
         ("/billing/grants", {"table": "default", "right": "all"}, "right"),
         ("/billing/grants", {"right": "read"}, "table: required if the scope"),

@@ -35,7 +35,7 @@ async def test_the_last_map_stays_while_nobody_leads(cluster: Cluster, service: 
     cluster.follow(-1)
     found = await until(keeper.look, lambda known: known.silence)
     assert (found.view, found.told_ms >= first.told_ms) == (first.view, True)
-    assert "no coordinator leads" in found.silence
+    assert "the coordinators have no leader" in found.silence
     cluster.follow(1)
     await until(keeper.look, lambda known: not known.silence)
 

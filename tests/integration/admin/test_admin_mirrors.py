@@ -205,7 +205,7 @@ async def test_the_console_promotes_a_mirror_and_asks_before(web: httpx.AsyncCli
     coordinator.mirrors.mirrors.add(name="orders", table_id="t2", source="rome:7000", whole=True, lag_changes=3)
     await sign_in(web)
     for page in ("table?name=orders", "promote-mirror?name=orders"):
-        assert "it lacks 3 changes of its source" in (await web.get(f"/console/{page}")).text
+        assert "it is 3 changes and" in (await web.get(f"/console/{page}")).text
     at = "/console/promote-mirror"
     for typed in ({}, {"typed": "order"}):
         answer = await web.post(at, data={"name": "orders", "unsafe": "1"} | typed)
@@ -232,9 +232,9 @@ async def test_an_unsafe_promotion_says_how_long_the_source_was_silent(
 ) -> None:
     coordinator.mirrors.mirrors.add(name="orders", table_id="t2", whole=True, silent_ms=25_000)
     done = (await web.post(PROMOTE, json={"name": "orders", "unsafe": True})).json()
-    assert done["silent_ms"] == 25_000 and "silent for at least 25 s" in done["message"]
+    assert done["silent_ms"] == 25_000 and "has not responded for at least 25 s" in done["message"]
     await sign_in(web)
-    assert "silent for at least 25 s" in (await web.get("/console/promote-mirror?name=orders&unsafe=1")).text
+    assert "has not responded for at least 25 s" in (await web.get("/console/promote-mirror?name=orders&unsafe=1")).text
 
 
 async def test_a_table_rejoins_only_the_cluster_that_the_caller_names(

@@ -271,11 +271,11 @@ async def give_one_up(cluster: Trio, web: httpx.AsyncClient) -> None:
         while status == 412 or survey.get("refused"):  # it was heard of a moment ago
             status, survey = await asked(lost, dry_run=dry_run)
         assert (status, survey["dry_run"], survey["refused"]) == (200, dry_run, ""), survey
-        assert f"{lost} is given up: " in survey["message"] and lost in survey["voters"]
+        assert f"{lost} is marked as lost: " in survey["message"] and lost in survey["voters"]
         assert {coordinator["node_id"]: coordinator["state"] for coordinator in survey["coordinators"]}[
             lost
         ] == "SILENT"
     reasons = {
         decision["kind"]: decision["reason"] for decision in (await web.get("/admin/decisions")).json()["decisions"]
     }
-    assert f"{lost} is lost for good" in reasons["coordinator-given-up"]
+    assert f"{lost} is permanently lost" in reasons["coordinator-given-up"]

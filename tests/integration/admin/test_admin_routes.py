@@ -133,7 +133,7 @@ async def test_a_lost_quorum_is_shown_in_every_answer_with_the_shard(web: httpx.
     lost = [name for name, shard in cluster.state.shards.items() if {"node-1", "node-2"} & {*shard.replicas}]
     summary = (await web.get("/admin/cluster/summary")).json()
     assert summary["stable_shards"] == summary["total_shards"] - len(lost) and "notes" not in summary
-    assert f"{len(lost)} shards of default" in summary["problems"][-1] and "lost the quorum" in summary["problems"][-1]
+    assert f"{len(lost)} shards of default" in summary["problems"][-1] and "lost quorum" in summary["problems"][-1]
     shard = (await web.get(f"/admin/shards/{lost[0]}")).json()
     assert (shard["leader"], shard["config_state"]) == ("", "CONFIG_STATE_UNSPECIFIED")
     findings = (await web.get("/admin/cluster/findings", params={"about": "node-1"})).json()["findings"]

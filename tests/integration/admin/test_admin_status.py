@@ -92,7 +92,10 @@ async def test_the_last_map_is_shown_while_no_coordinator_leads(cluster: Cluster
         cluster.follow(-1)
         found = await until(lambda: status(web), lambda told: told["problems"] and told["map_silence"])
         (problem,) = found["problems"]
-        assert "no coordinator leads, though 3 of 3 answer; data is served meanwhile" in problem
+        assert (
+            "the coordinators have no leader, although 3 of 3 respond; running storage nodes still serve data"
+            in problem
+        )
         assert (found["map_version"], found["map_told_ms"] > 0, len(found["nodes"])) == (5, True, 2)
         text = await page(web)
     assert "1 problem" in text
@@ -108,7 +111,7 @@ async def test_no_coordinator_runs(cluster: Cluster) -> None:
     async with admin(addresses, request_timeout_ms=200) as service, client(service) as api:
         found = await status(api)
     assert (found["healthy"], found["map_told_ms"], found["nodes"]) == (False, 0, [])
-    assert found["problems"][0].startswith("the coordinators lost their quorum: 0 of 3 answer")
+    assert found["problems"][0].startswith("the coordinators lost quorum: 0 of 3 respond")
 
 
 async def test_names_with_markup_stay_text(cluster: Cluster, web: httpx.AsyncClient) -> None:

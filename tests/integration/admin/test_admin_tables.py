@@ -100,8 +100,8 @@ async def orders(cluster: WholeCluster) -> None:
 async def refusals(web: httpx.AsyncClient) -> None:
     before = await names(web)
     for method, path, body, status, words in (
-        ("POST", "/admin/tables", {"name": ODD}, 409, "name: there is a table"),
-        ("POST", "/admin/tables", {"name": "default"}, 409, "name: there is a table 'default'"),
+        ("POST", "/admin/tables", {"name": ODD}, 409, "already exists"),
+        ("POST", "/admin/tables", {"name": "default"}, 409, "name: table 'default' already exists"),
         ("POST", "/admin/tables", {"name": "a/b"}, 400, "name must be printable text without '/'"),
         ("POST", "/admin/tables", {"name": ""}, 400, "name must not be empty"),
         ("POST", "/admin/tables", {}, 400, "name: the field is missing"),

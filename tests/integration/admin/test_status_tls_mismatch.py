@@ -102,7 +102,7 @@ async def test_dead_nodes_that_run_are_not_to_be_recovered(cluster, files, serve
         problems = "\n".join((await gather([], cluster.addresses, 10_000)).problems)
     assert f"node-2 is DEAD for the coordinators, but a process at {address} {how}:" in problems
     assert "node-2 is still running" in problems and "flotta recover" not in problems
-    assert "start it again" not in problems
+    assert "restart it" not in problems
     assert "flotta recover" in "\n".join((await gather([], cluster.addresses, 10_000)).problems)
 
 
@@ -166,7 +166,7 @@ async def test_a_live_node_that_does_not_fit_the_rollout_is_reported(files, othe
 def test_other_failures_are_no_lost_quorum_either(peer):
     answers = [CoordinatorAnswer(one) for one in (Peer("a:1", "follower"), peer, Peer("c:1", UNREACHABLE))]
     summary, reason = findings_of(told_by(answers), None, (), (), ADVICE, is_served=True)
-    assert "b:1 may be running" in summary.text and "start c:1 again" in summary.text and "recover" not in summary.text
+    assert "b:1 may be running" in summary.text and "restart c:1" in summary.text and "recover" not in summary.text
     assert reason.text.startswith(f"coordinator b:1: {peer.state}")
 
 

@@ -201,8 +201,8 @@ async def test_an_archive_that_cannot_be_written_is_named_and_goes_on_later(
         folder.unlink()
         folder.mkdir()
         foreign = MadeArchive(folder, [], cluster_id="another").end_round(1_000)
-        await until(told("it is of cluster another, and this is cluster "))
-        assert "does not work: it is of cluster" in (await flotta(cluster, "archive", code=1))["problem"]
+        await until(told("it belongs to cluster another, but this is cluster "))
+        assert "does not work: it belongs to cluster" in (await flotta(cluster, "archive", code=1))["problem"]
         foreign.unlink()
         found = await archived(cluster)
         assert found["problem"] is None
@@ -213,7 +213,7 @@ async def test_without_the_setting_there_is_no_archive(tmp_path: Path) -> None:
     async with running(tmp_path / "c", nodes=0, backup_dir=tmp_path / "b") as cluster:
         answer = await cluster.web.get("/admin/archive")
         assert (answer.status_code, "set its archive" in answer.text) == (412, True)
-        assert "set `archive` for the admin service" in await flotta(cluster, "archive", code=3)
+        assert "set `archive` on the admin service" in await flotta(cluster, "archive", code=3)
 
 
 async def test_a_full_backup_that_finds_no_room_or_is_lost_is_named_and_repeated(

@@ -174,7 +174,7 @@ async def test_a_range_deleted_by_mistake_comes_back_from_s3_also_in_a_new_clust
         assert await rows(new, "again") == before
         assert "there is no archive in s3://backups/none" in await flotta(new, "restore", "s3://backups/none", code=1)
         assert "must name a folder in the bucket" in await flotta(new, "restore", "s3://backups/../x", code=2)
-        assert "where only an archive can be" in await flotta(new, "backup", place, code=2)
+        assert "supported only for archives" in await flotta(new, "backup", place, code=2)
 
 
 def told(cluster: WholeCluster, words: str) -> Callable[[], Awaitable[bool]]:
@@ -224,7 +224,7 @@ async def test_a_cluster_goes_on_without_its_store_and_archives_the_changes_late
         order = ("restore", "s3://backups/lost", "--table", "orders", "--as", "copy", "--wait")
         with monkeypatch.context() as patched:
             patched.setattr(ShardClient, "load", broken)
-            assert "order the same restore again" in (await flotta(cluster, *order, code=6))["outcome"]
+            assert "run the same restore again" in (await flotta(cluster, *order, code=6))["outcome"]
         assert len(list(backups.glob("s3+*"))) == 1
         assert "200 keys" in (await flotta(cluster, *order))["outcome"]
         assert not list(backups.glob("s3+*"))
@@ -251,6 +251,6 @@ async def test_an_archive_in_s3_can_be_checked_with_the_usual_variables(
         monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", SECRET)
         found = await flotta(cluster, "check", place)
         assert found["problems"] == [] and len(found["files"]) > 1
-        assert "is for a directory of this machine" in await flotta(cluster, "check", place, "--restore", code=2)
+        assert "needs a local directory" in await flotta(cluster, "check", place, "--restore", code=2)
         monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "wrong")
         assert "refuses: The request signature" in await flotta(cluster, "check", place, code=4)

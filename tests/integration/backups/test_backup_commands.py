@@ -36,9 +36,9 @@ async def test_backups_are_made_checked_and_restored_from_the_command_line(tmp_p
         assert all(isinstance(result, int) for result in await old.client.batch([Put(key, key) for key in KEYS]))
         backup = await flotta(old, "backup", "first", "--wait")
         assert backup["status"] == "DONE" and "300 keys of 2 shards" in backup["outcome"]
-        assert "exists already" in await flotta(old, "backup", "first", code=3)
+        assert "already exists" in await flotta(old, "backup", "first", code=3)
         assert "must be inside" in await flotta(old, "backup", "../elsewhere", code=2)
-        assert "shards already" in await flotta(old, "restore", "first", code=3)
+        assert "already has shards" in await flotta(old, "restore", "first", code=3)
         assert "no complete backup" in await flotta(old, "restore", "second", code=1)
         sound = await flotta(old, "check", str(backups / "first"))
         assert (sound["problems"], sum(file["rows"] for file in sound["files"])) == ([], 300)
@@ -74,7 +74,7 @@ async def compacted(cluster: WholeCluster) -> None:
     """KvDB's order is an operation as well, its number in a header."""
     answer = await cluster.web.post("/admin/ops/compact", json={})
     over = await cluster.ended({"id": int(answer.headers["X-Operation-Id"])})
-    assert (over["operation"], over["status"], over["outcome"]) == ("compaction", "DONE", "4 replicas are compacted")
+    assert (over["operation"], over["status"], over["outcome"]) == ("compaction", "DONE", "4 replicas compacted")
     assert over["steps_done"] == over["steps_total"] == 4
 
 

@@ -83,7 +83,7 @@ async def test_a_restored_cluster_of_another_size_is_equal_key_for_key(tmp_path:
         assert await new.client.put(kept, "x", if_version=entry.version) > newest
         assert await new.client.put(GONE[0], "x", if_absent=True) > newest + (1 << 32)
         refused = await new.web.post("/admin/restores", json={"directory": "first"})
-        assert (refused.status_code, "has shards already" in refused.text) == (412, True)
+        assert (refused.status_code, "already has shards" in refused.text) == (412, True)
 
 
 async def test_a_backup_under_load_has_all_that_was_acknowledged_before_it(tmp_path: Path) -> None:
@@ -158,7 +158,7 @@ async def test_a_damaged_backup_changes_nothing_and_a_whole_one_can_still_be_res
                 else:
                     over = await new.ended(answer.json()["operation"])
                     assert over["status"] == "FAILED", over
-                    assert f"is damaged: {name}: " in over["outcome"], over
+                    assert f"is corrupt: {name}: " in over["outcome"], over
                     assert over["outcome"].endswith("; nothing was changed")
                 assert without_heartbeats(await new.map()) == before
         over = await new.ended(await new.order("/admin/restores", directory="good"))
@@ -175,7 +175,7 @@ async def test_orders_that_cannot_be_are_refused(tmp_path: Path) -> None:
         assert (empty.status_code, "nothing to back up" in empty.text) == (412, True)
         await cluster.create(1, 1)
         for path, body, status, words in (
-            ("backups", {"directory": "taken"}, 409, "exists already"),
+            ("backups", {"directory": "taken"}, 409, "already exists"),
             ("backups", {"directory": "../out"}, 400, "must be inside"),
             ("backups", {"directory": "/etc/x"}, 400, "must be inside"),
             ("backups", {"directory": "."}, 400, "must be inside"),
@@ -200,7 +200,7 @@ async def test_without_a_place_for_backups_there_are_none(tmp_path: Path) -> Non
     async with running(tmp_path / "c", nodes=0, backup_dir=None) as cluster:
         for path in ("backups", "restores"):
             answer = await cluster.web.post(f"/admin/{path}", json={"directory": "b"})
-            assert (answer.status_code, "set its backup_dir" in answer.text) == (412, True)
+            assert (answer.status_code, "set backup_dir" in answer.text) == (412, True)
 
 
 async def stuck_backup(cluster: WholeCluster) -> dict[str, Any]:
@@ -220,7 +220,7 @@ async def test_a_backup_that_is_cancelled_or_whose_service_stops_leaves_nothing_
         await cluster.nodes.pop("node-2").stop()  # without a quorum, no replica can do its read barrier
         begun = await stuck_backup(cluster)
         second = await cluster.web.post("/admin/backups", json={"directory": "other"})
-        assert (second.status_code, "one at a time" in second.text) == (412, True)
+        assert (second.status_code, "only one can run at a time" in second.text) == (412, True)
         cancel = f"/admin/ops/{begun['id']}/cancel"
         assert (await cluster.web.post(cancel)).status_code == 200
         assert (await cluster.web.post(cancel)).status_code == 412

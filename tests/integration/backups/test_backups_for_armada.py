@@ -139,5 +139,5 @@ async def test_what_is_damaged_is_refused_before_anything_changes(tmp_path: Path
                 "FAILED",
                 True,
             )
-            assert ("is damaged" in over["outcome"]) == (kept not in (unfit, empty))
+            assert ("is corrupt" in over["outcome"]) == (kept not in (unfit, empty))
             assert set(await sizes(cluster)) == {"default"}

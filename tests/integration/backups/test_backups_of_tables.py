@@ -102,7 +102,7 @@ async def test_all_tables_or_some_come_back_also_beside_what_there_is(tmp_path: 
         await flotta(old, "credential", "revoke", "anonymous", "--all-tables")
         await done(old, "/admin/backups", directory="closed")
         assert token not in (backups / "closed" / "manifest.json").read_text()
-        assert "is of this cluster" in await flotta(old, "restore", "closed", "--credentials-only", code=3)
+        assert "is from this cluster" in await flotta(old, "restore", "closed", "--credentials-only", code=3)
     newest = max(version for rows in before.values() for _, version in rows.values())
     async with running(tmp_path / "new", nodes=1, backup_dir=backups) as new:
         await until(new.takes_a_restore)
@@ -148,10 +148,10 @@ async def beside(cluster: WholeCluster, orders: Rows) -> None:
     """A table of the backup comes back under another name while the cluster is used; nothing else changes."""
     shard_counts = await sizes(cluster)
     whole = await cluster.web.post("/admin/restores", json={"directory": "all"})
-    assert (whole.status_code, "has shards already" in whole.text) == (412, True)
+    assert (whole.status_code, "already has shards" in whole.text) == (412, True)
     taken = await cluster.web.post("/admin/restores", json={"directory": "all", "tables": ["my orders"]})
     assert (taken.status_code, "'my orders' already" in taken.text) == (409, True)
-    assert "--as is for one table" in await flotta(cluster, "restore", "all", "--as", "x", code=2)
+    assert "--as needs exactly one table" in await flotta(cluster, "restore", "all", "--as", "x", code=2)
     assert await sizes(cluster) == shard_counts
     words = ("restore", "all", "--table", "my orders", "--as", "as it was", "--shards", "5", "--wait")
     assert (await flotta(cluster, *words))["status"] == "DONE"
@@ -183,7 +183,7 @@ async def test_tables_that_come_and_go_do_not_disturb_a_backup(tmp_path: Path, m
         over = await cluster.ended(order)
         assert (over["status"], over["steps_done"]) == ("DONE", 3), over
         assert over["outcome"].startswith("200 keys of 1 shards, ")
-        assert over["outcome"].endswith("; without goes, dropped meanwhile")
+        assert over["outcome"].endswith("; without goes, dropped during the backup")
         assert not (await flotta(cluster, "check", str(backups / "b")))["problems"]
 
 
@@ -205,7 +205,7 @@ async def test_while_coordinators_are_upgraded_default_alone_is_restored(
         beside = await new.web.post("/admin/restores", json={"directory": "all", "tables": ["orders"]})
         assert (beside.status_code, "start all of them, with a newer release" in beside.text) == (412, True)
         refused = await new.web.post("/admin/restores", json={"directory": "all", "credentials": True})
-        assert (refused.status_code, "credentials: some coordinators run an earlier" in refused.text) == (412, True)
+        assert (refused.status_code, "credentials: some coordinators run an older" in refused.text) == (412, True)
         assert await sizes(new) == {}
         link = channel(new.coordinator, "token")
         orders = OperatorStub(link.grpc)

@@ -97,7 +97,7 @@ async def test_a_restore_that_is_cancelled_in_the_middle_stops_until_it_is_order
 
         async def told() -> bool:
             problems = (await cluster.web.get("/admin/cluster/summary")).json().get("problems", [])
-            return any("default lacks rows, and nobody can write there" in problem for problem in problems)
+            return any("default lacks rows and cannot be written to" in problem for problem in problems)
 
         await until(told)
         wrong = await cluster.web.post("/admin/restores", json={"directory": "b", "num_shards": 4})

@@ -96,7 +96,7 @@ async def test_what_cannot_be_restored_is_told_and_changes_nothing(
         saved = next(backups.glob("archive/full-*/t*-00000.rows"))
         saved.write_bytes(b"x" * saved.stat().st_size)
         failed = await flotta(cluster, "restore", "archive", *beside, "--wait", code=6)
-        assert f"{saved.name} is damaged: " in failed["outcome"]
+        assert f"{saved.name} is corrupt: " in failed["outcome"]
         assert saved.name in (await archived(cluster))["problem"]
         assert "200 keys" in (await flotta(cluster, "restore", "archive", *beside, "--wait"))["outcome"]
 
@@ -118,7 +118,7 @@ async def test_an_interrupted_restore_goes_on_or_is_abandoned(tmp_path: Path, mo
                 patched.setattr(ShardClient, "load", broken)
                 order = ("restore", "archive", "--table", "orders", "--as", name, "--wait")
                 failed = await flotta(cluster, *order, code=6)
-            assert "order the same restore again to continue it" in failed["outcome"]
+            assert "run the same restore again to resume it" in failed["outcome"]
             assert len(list(backups.glob("archive-*"))) == 1
             if name == "first":
                 await fill(cluster, "orders", [b"later"])

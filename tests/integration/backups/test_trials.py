@@ -98,7 +98,7 @@ async def test_a_backup_is_restored_where_nobody_else_can_read_it_and_then_kept(
 def test_a_difference_is_told_and_remembered(tmp_path: Path, temporary: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The cluster is played by a copy of the sample in which a value is another one."""
 
-    def carry_out(self: ScratchCluster, order: str, directory: str) -> Any:
+    def run_operation(self: ScratchCluster, order: str, directory: str) -> Any:
         if order == "backups":
             table = MadeTable("orders", "t10009", 2)
             for n in range(20):
@@ -107,11 +107,11 @@ def test_a_difference_is_told_and_remembered(tmp_path: Path, temporary: Path, mo
         return {"status": "DONE"}
 
     monkeypatch.setattr(ScratchCluster, "start", lambda self: None)
-    monkeypatch.setattr(ScratchCluster, "carry_out", carry_out)
+    monkeypatch.setattr(ScratchCluster, "run_operation", run_operation)
     directory = made(tmp_path)
     ended = CliRunner(env={"COLUMNS": "300"}).invoke(command_line(), ["check", str(directory), "--restore"])
     assert ended.exit_code == 1, ended.output
-    assert "wrong: orders: 1 of 20 rows differ after the restore; the first, '7', has another value" in ended.stdout
+    assert "problem: orders: 1 of 20 rows differ after the restore; the first, '7', has a different value" in ended.stdout
     found = last_trial(directory)
     assert found is not None and found.problem.startswith("orders: 1 of 20 rows differ")
     assert os.listdir(temporary) == []
@@ -122,11 +122,11 @@ def test_each_kind_of_difference_has_its_words(tmp_path: Path) -> None:
     assert differences("orders", saved, dict(saved), 0) == []
     row = saved[b"5"]
     for changed, words in (
-        (row._replace(value=b""), "has another value"),
-        (row._replace(version=1), "has another version"),
-        (row._replace(create_ms=1), "has another time of creation"),
-        (row._replace(update_ms=1), "has another time of change"),
-        (row._replace(expire_ms=1), "has another time of expiry"),
+        (row._replace(value=b""), "has a different value"),
+        (row._replace(version=1), "has a different version"),
+        (row._replace(create_ms=1), "has a different creation time"),
+        (row._replace(update_ms=1), "has a different update time"),
+        (row._replace(expire_ms=1), "has a different expiry time"),
         (None, "is missing"),
     ):
         restored = {key: one for key, one in (saved | {b"5": changed}).items() if one is not None}
@@ -147,7 +147,7 @@ def _rows(directory: Path) -> list[Any]:
 @pytest.mark.parametrize(
     ("arguments", "code", "words"),
     [
-        (["--restore"], 2, "--restore is for a backup"),
+        (["--restore"], 2, "--restore needs a backup"),
         (["nothing", "--restore"], 1, "there is no complete backup"),
         (["monday", "--restore", "--timeout", "soon"], 2, "is not a duration"),
         (["monday", "--restore", "--timeout", "1ms"], 4, "did not start in time"),

@@ -271,11 +271,11 @@ async def test_a_node_that_lost_its_directory_is_refused_and_nothing_is_logged(o
     assert again == hello
     applied = one.apps["c1"].member.group.applied_index()
     amnesia = await client.hello("node-1", "store-2")
-    assert not amnesia.accepted and "is known with another data directory (store store-1" in amnesia.message
+    assert not amnesia.accepted and "is registered with a different data directory (store store-1" in amnesia.message
     foreign = await client.hello("node-2", "store-9", "another-cluster")
     assert not foreign.accepted and "belongs to cluster another-cluster" in foreign.message
     stranger = await client.heartbeat("node-1", "store-2")
-    assert not stranger.accepted and "is known with the data directory store-1" in stranger.message
+    assert not stranger.accepted and "is registered with data directory store-1" in stranger.message
     assert not (await client.heartbeat("node-7", "store-7")).accepted
     assert one.apps["c1"].member.group.applied_index() == applied
 
@@ -347,7 +347,7 @@ async def test_the_failure_detector_writes_its_verdicts_into_the_map(tmp_path: P
 
 
 async def test_a_taken_port_and_a_foreign_directory_stop_the_start_with_a_sentence(one: Coordinators) -> None:
-    with pytest.raises(StartupError, match="in use by this very process"):
+    with pytest.raises(StartupError, match="already in use by this process"):
         await launch(one.settings("c1"))
     with pytest.raises(StartupError, match="cannot listen on"):
         await launch(one.settings("c1", data_dir=one.root / "other"))

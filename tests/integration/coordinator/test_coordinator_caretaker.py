@@ -146,10 +146,10 @@ async def test_a_move_that_comes_no_closer_goes_elsewhere_and_is_told_of_on_the_
         (coming,) = {target.node_id for target in first} - {"node-1", "node-3"}
 
         async def told() -> list[str]:
-            return [line for line in (await nodes.explained()).now if "lacks 500 log entries" in line]
+            return [line for line in (await nodes.explained()).now if "is 500 log entries behind" in line]
 
         assert await eventually(told, "the new replica's lag is known") == [
-            f"the new replica on {coming} still lacks 500 log entries"
+            f"the new replica on {coming} is 500 log entries behind"
         ]
         assert (await nodes.explained()).health == "MOVING"
         nodes.stall_move()
@@ -193,14 +193,14 @@ async def test_a_node_that_comes_and_goes_is_given_nothing_new_for_a_while(tmp_p
             nodes.revive("node-4")
             await nodes.decided_times("node-4 was SUSPECT and sent a heartbeat", times)
         (reason,) = await eventually(lambda: nodes.decided("node-4 came back"), "the planner says so")
-        waits = "it gets no replicas and no leaderships before it has been ALIVE for 50 s"
-        assert reason == f"node-4 came back 2 times lately: {waits}"
+        waits = "it gets no replicas and leads no shards until it has been ALIVE for 50 s"
+        assert reason == f"node-4 came back 2 times recently: {waits}"
 
 
 async def test_a_shard_that_lost_its_quorum_is_only_reported(tmp_path: Path) -> None:
     async with living(tmp_path, 5) as nodes:
         nodes.silence("node-2", "node-3")
-        (sentence,) = await eventually(lambda: nodes.decided("lost the quorum"), "the loss is noted")
+        (sentence,) = await eventually(lambda: nodes.decided("lost quorum"), "the loss is noted")
         assert "node-2, node-3 are DEAD" in sentence
         assert (await nodes.explained()).health == "QUORUM_LOST"
         response = await nodes.client.cluster.ListNotes(
@@ -210,7 +210,7 @@ async def test_a_shard_that_lost_its_quorum_is_only_reported(tmp_path: Path) -> 
         assert (note.subject, note.text, note.since_ms > 0) == ("default", sentence, True)
         assert await nodes.targets() == []
         nodes.revive("node-3")
-        await eventually(lambda: nodes.decided("this is over: 1 shard of default"), "it has its quorum again")
+        await eventually(lambda: nodes.decided("resolved: 1 shard of default"), "it has its quorum again")
         assert await eventually(nodes.targets, "and is mended")
 
 
@@ -271,7 +271,7 @@ async def test_orders_are_answered_with_their_operation_and_what_is_wrong_with_t
         assert (twice.success, twice.rejection.code) == (False, "FAILED_PRECONDITION")
         listed = await orders.ListJobs(operator.ListJobsRequest(), metadata=client.metadata, timeout=CALL_S)
         assert [job.number for job in listed.jobs] == [begun.job.number]
-        await eventually(lambda: nodes.decided("the drain that it was for has ended"), "the move is given up")
+        await eventually(lambda: nodes.decided("the drain that required it has ended"), "the move is given up")
         with pytest.raises(grpc.aio.AioRpcError) as refused:
             bad = operator.DrainNodeRequest(node_id="a b")
             await orders.DrainNode(bad, metadata=client.metadata, timeout=CALL_S)

@@ -49,7 +49,7 @@ class RecoveryClient:
 
         async def done() -> str:
             objection = await self.replace(name)
-            return "" if "a moment ago" in objection or "are no quorum" in objection else objection
+            return "" if "a moment ago" in objection or "do not form a quorum" in objection else objection
 
         text: str = await eventually(done, f"{name} is still heard of, or others are not")
         return text
@@ -95,20 +95,20 @@ async def test_one_goes_on_alone_and_others_take_the_places_of_the_lost(tmp_path
         await report_leaders(client)
         before = await client.map()
         recovery = RecoveryClient(cluster.client("c1"))
-        assert "is in touch with" in await recovery.refused(await recovery.survey(), "c2", "c3")
+        assert "is in contact with" in await recovery.refused(await recovery.survey(), "c2", "c3")
         await cluster.stop("c1")
         unseen = await cluster.client(await cluster.leader()).hello("node-7", "store-7")  # by the one that goes on
         await cluster.stop("c2", "c3")
         await cluster.start("c1")
         survey = await leaderless(recovery)
         assert list(survey.voters) == ["c1", "c2", "c3"] and set(survey.nodes) == {"node-1", "node-2", "node-3"}
-        assert "c3 does not answer c1" in await recovery.refused(survey, "c2")
+        assert "c3 does not respond to c1" in await recovery.refused(survey, "c2")
         assert (await recovery.recover(survey, "c2", "c3", dry_run=True)).map_version == before.map_version
 
         done = await recovery.recover(survey, "c2", "c3", seen_map_version=before.map_version + 5)
         assert done.map_version >= before.map_version + 5 + VERSION_LEAP
-        assert "has changed: look again" in await recovery.refused(survey, "c2", "c3")
-        assert "is in touch with c1" in await recovery.refused(await recovery.survey(), "c2", "c3")
+        assert "has changed: check its state" in await recovery.refused(survey, "c2", "c3")
+        assert "is in contact with the leader, c1" in await recovery.refused(await recovery.survey(), "c2", "c3")
         client = cluster.client("c1")
         after = await client.map()
         assert after.shards == before.shards and after.cluster_id == before.cluster_id
@@ -119,7 +119,7 @@ async def test_one_goes_on_alone_and_others_take_the_places_of_the_lost(tmp_path
         again = await client.hello("node-7", "store-7", before.cluster_id, unseen.node_num)
         assert again.accepted and again.node_num == unseen.node_num
 
-        await refused_start(cluster, "c2", "went on without the data directory of c2")
+        await refused_start(cluster, "c2", "continued without the data directory of c2")
         for name in ("c2", "c3"):
             shutil.rmtree(tmp_path / name)
             await cluster.start(name)
@@ -133,7 +133,7 @@ async def test_one_goes_on_alone_and_others_take_the_places_of_the_lost(tmp_path
         await cluster.leader()
         await cluster.stop("c2")
         shutil.rmtree(tmp_path / "c2")
-        await refused_start(cluster, "c2", "is known with another data directory")
+        await refused_start(cluster, "c2", "is registered with a different data directory")
     finally:
         await cluster.close()
 
@@ -147,7 +147,7 @@ async def test_one_that_goes_on_alone_and_does_not_lead_in_time_says_so(tmp_path
         await cluster.leader()
         await cluster.stop("c2", "c3")
         recovery = RecoveryClient(cluster.client("c1"))
-        with pytest.raises(grpc.aio.AioRpcError, match="c1 goes on alone and will lead soon") as caught:
+        with pytest.raises(grpc.aio.AioRpcError, match="c1 continues alone and will be the leader soon") as caught:
             await recovery.recover(await leaderless(recovery), "c2", "c3")
         assert caught.value.code() is grpc.StatusCode.DEADLINE_EXCEEDED
     finally:
@@ -169,7 +169,7 @@ async def test_given_up_ones_that_lead_each_other_end_once_they_hear_of_it(tmp_p
             leading = lambda: next((name for name in ("c2", "c3") if cluster.apps[name].is_leader), "")  # noqa: E731
             leader = await eventually(leading, "they do not elect each other")
         async with asyncio.timeout(CALL_S):
-            with pytest.raises(StartupError, match=f"went on without the data directory of {leader}, as c1 reports"):
+            with pytest.raises(StartupError, match=f"continued without the data directory of {leader}, as c1 reports"):
                 await cluster.apps[leader].wait()
     finally:
         await cluster.close()

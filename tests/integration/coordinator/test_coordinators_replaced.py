@@ -35,10 +35,10 @@ async def test_two_of_three_are_replaced_one_after_the_other(tmp_path: Path) -> 
         # An empty directory alone is a forgotten vote.
         await refused_start(cluster, lost, f"recover coordinators --replace {lost}")
         looked = await eventually(lambda: silent(client, lost), f"{lost} is silent")
-        assert f"its data directory (number {lost[1:]}) is not used any more" in looked
+        assert f"its data directory (number {lost[1:]}) is no longer used" in looked
         assert not cluster.apps[leader].store.state().recoveries.replaced
-        assert f"{lost} is given up: start it" in await client.given_up(lost)
-        assert f"{lost} is given up already" in await client.replace(lost)
+        assert f"{lost} is marked as lost: start it" in await client.given_up(lost)
+        assert f"{lost} is already marked as lost" in await client.replace(lost)
         assert await cluster.client(leader).map() == before
         first, second, third = (int(name[1:]) for name in (leader, other, lost))
         await eventually(lambda: vote(cluster, first, second), f"{lost} votes no more")
@@ -47,7 +47,7 @@ async def test_two_of_three_are_replaced_one_after_the_other(tmp_path: Path) -> 
         await cluster.start(lost)
         await eventually(lambda: vote(cluster, first, second, third + PLACES), "all three vote again")
         assert number_of(cluster.apps[lost]) == third + PLACES
-        assert f"{lost} is not lost: it answers" in await client.replace(lost)
+        assert f"{lost} is not lost: it responds to" in await client.replace(lost)
         await cluster.stop(lost, leader)
         await cluster.start(lost)  # only `other` answers, which has met its predecessor
         await cluster.leader()
@@ -55,7 +55,7 @@ async def test_two_of_three_are_replaced_one_after_the_other(tmp_path: Path) -> 
         await cluster.stop(other)
         shutil.rmtree(tmp_path / other)
         client = RecoveryClient(cluster.client(lost))
-        assert f"{other} is given up: start it" in await client.given_up(other)
+        assert f"{other} is marked as lost: start it" in await client.given_up(other)
         await cluster.start(other)
         numbers = (first, second + 2 * PLACES, third + PLACES)
         await eventually(lambda: vote(cluster, *numbers), "all three vote again, and only they")
@@ -65,7 +65,7 @@ async def test_two_of_three_are_replaced_one_after_the_other(tmp_path: Path) -> 
         (tmp_path / lost).rename(tmp_path / "newer")
         (tmp_path / "away").rename(tmp_path / lost)
         # Who has met both says the second, and it depends on who leads when who has.
-        words = f"went on without the data directory of {lost}|knows {lost} with another data directory"
+        words = f"continued without the data directory of {lost}|knows {lost} with another data directory"
         await refused_start(cluster, lost, words)
         shutil.rmtree(tmp_path / lost)
         (tmp_path / "newer").rename(tmp_path / lost)
@@ -112,14 +112,14 @@ async def test_the_next_leader_goes_on_where_the_last_one_died(tmp_path: Path) -
             await eventually(lambda: vote(cluster, *rest), f"{lost} votes no more")
             await cluster.start(lost)
             await eventually(lambda: vote(cluster, *rest, place + PLACES), f"{lost} votes again")
-            assert "is not lost: it answers" in await RecoveryClient(cluster.client(second)).replace(lost)
+            assert "is not lost: it responds to" in await RecoveryClient(cluster.client(second)).replace(lost)
         finally:
             await cluster.close()
 
 
 async def ends(cluster: Coordinators, name: str) -> None:
     async with asyncio.timeout(CALL_S):
-        with pytest.raises(StartupError, match=f"went on without the data directory of {name}"):
+        with pytest.raises(StartupError, match=f"continued without the data directory of {name}"):
             await cluster.apps[name].wait()
 
 

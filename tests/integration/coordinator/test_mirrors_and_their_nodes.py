@@ -127,9 +127,12 @@ async def test_the_life_of_a_mirror(one: Coordinators) -> None:
         this = pb.MirrorRequest(table_id=made.table_id)
         await mirrors("Show", this)
         copied = await mirrors("Copy", pb.CopyMirrorRequest(table_id=made.table_id, copy=1))
-        assert copied.message == "all rows of orders are copied anew"
+        assert copied.message == "all rows of orders will be copied again"
         repeated = await mirrors("Copy", pb.CopyMirrorRequest(table_id=made.table_id, copy=1))
-        assert (repeated.map_version, repeated.message) == (copied.map_version, "copy 2 of orders is under way already")
+        assert (repeated.map_version, repeated.message) == (
+            copied.map_version,
+            "copy 2 of orders is already in progress",
+        )
         promoted = await mirrors("Promote", pb.PromoteMirrorRequest(name="orders", unsafe=True))
         assert promoted.message == "orders is promoted with the rows that it has"
         assert (await mirrors("Finish", this)).message == "orders is promoted"
@@ -217,7 +220,7 @@ async def test_default_is_promoted_once_somebody_knows_how_far_it_is(
         order = pb.PromoteMirrorRequest(name="default", unsafe=True)
         monkeypatch.setattr(mirrors_service, "REPORTED_MS", 0)
         code, text = await mirrors.refused("Promote", order)
-        words = "nobody knows whether default has all rows of its source: no gateway has reported about it lately"
+        words = "it is unknown whether default has all rows of its source: no gateway has reported on it recently"
         assert (code, text.partition(";")[0]) == ("UNAVAILABLE", words)
         monkeypatch.undo()
         promotion = asyncio.create_task(mirrors("Promote", order))
@@ -238,7 +241,7 @@ async def test_a_planned_promotion_without_its_source_is_refused(one: Coordinato
         assert await mirrors.refused("Promote", planned) == ("FAILED_PRECONDITION", text)
         assert (await whole_map(client)).tables[0].options.mirror.promotion == MirrorOf.NONE
         await mirrors("Promote", pb.PromoteMirrorRequest(name="orders", unsafe=True))
-        assert (await mirrors("Promote", planned)).message == "orders is being promoted already"
+        assert (await mirrors("Promote", planned)).message == "orders is already being promoted"
 
 
 async def announce(client: Client, *told: pb.MirrorStatus) -> list[Gateway]:

@@ -105,7 +105,7 @@ async def test_a_node_that_comes_back_elsewhere_is_found_there_whatever_was_regi
 async def test_an_address_belongs_to_the_node_that_answers_there(one: Coordinators, nodes: Nodes) -> None:
     client, port = one.client("c1"), free_port()
     first = await nodes.start("node-1", listen=f"127.0.0.1:{port}")
-    with pytest.raises(StartupError, match=f"{first.address} belongs to node-1, which answers there"):
+    with pytest.raises(StartupError, match=f"{first.address} belongs to node-1, which responds there"):
         await nodes.start("node-2", advertise=first.address)
     assert set(await listed(client)) == {"node-1"}
     await nodes.stop("node-1")
@@ -125,7 +125,7 @@ async def test_a_node_that_nobody_finds_gets_no_replicas_and_is_told_of(
     await nodes.start("node-2", listen=listen, advertise=wrong)
     await eventually(lambda: placeable(client, "node-1"), "it is found")
     text = await eventually(lambda: notice(client, "node-2"), "the coordinator tells of it")
-    assert text.startswith(f"node-2 says that others reach it at {wrong}, but ") and "--advertise" in text
+    assert text.startswith(f"node-2 advertises {wrong}, but ") and "--advertise" in text
     assert not await placeable(client, "node-2")
     assert (await client.init(2, 1)).success
     assert {name for shard in (await client.map()).shards.values() for name in shard.replicas} == {"node-1"}

@@ -46,7 +46,7 @@ async def test_a_node_whose_release_is_old_or_not_known_gets_no_table(one: Coord
     await one.stop()
     await one.start()
     code, text = await create(client)
-    assert code == "UNAVAILABLE" and "node-1 has not told" in text
+    assert code == "UNAVAILABLE" and "node-1 has not reported" in text
     assert await tables(client) == []
     await say(client, 1)
     await say(client, 2)

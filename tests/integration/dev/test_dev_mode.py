@@ -318,7 +318,7 @@ def test_an_archive_outside_of_the_backups_is_refused(tmp_path: Path) -> None:
         assert run.announced() == ""
         assert run.process.wait(timeout=90) != 0
         assert run.process.stderr is not None
-        assert b"it must be the name of a folder below backup_dir" in run.process.stderr.read()
+        assert b"must be the name of a folder below backup_dir" in run.process.stderr.read()
 
 
 async def test_the_coordinators_port_is_reserved_until_it_listens(

@@ -194,8 +194,8 @@ async def test_the_page_works_as_it_is_written(sites: dict[str, Site], tmp_path:
     async with rome.client() as client:
         await client.put("lease", "held", ttl_ms=3_600_000)
     tokens = [await lock_token(rome)]
-    first = ("Two sites", "What programs see", "When a mirror stands still", "A planned move")
-    assert reader.commands(*first, "A site is lost", "Coming back", "A drill") == commands_of(reader.page)
+    first = ("Two sites", "What programs see", "Stopped mirrors", "A planned move")
+    assert reader.commands(*first, "A site is lost", "Failing back", "A drill") == commands_of(reader.page)
 
     for command in reader.commands(*first):
         if command.text == "flotta mirror":
@@ -208,7 +208,7 @@ async def test_the_page_works_as_it_is_written(sites: dict[str, Site], tmp_path:
     assert "needs a token" in await paris.run("! flotta get order:7 --table orders 2>&1"), "the steps close Paris"
     paris.variables["FLOTTA_TOKEN"] = (tmp_path / "shop-token").read_text().strip()
 
-    for command in reader.commands("Coming back"):
+    for command in reader.commands("Failing back"):
         if "rejoin" in command.text:
             await reader.mirror("paris")
             await rome.follows("orders")

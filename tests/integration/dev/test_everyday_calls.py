@@ -21,7 +21,7 @@ from flotta import (
     Put,
     UnavailableError,
 )
-from flotta._sync import transactions, turns
+from flotta._sync import transact, transactions
 
 NAMES = (f"table-{number}" for number in itertools.count())
 
@@ -243,9 +243,9 @@ def test_a_caller_that_never_leaves_its_turn_loses_it(client, name, monkeypatch)
     def write(t):
         t.put("n", str(t.get("n")))
 
-    monkeypatch.setattr(turns, "WAIT_S_MAX", 0.01)
+    monkeypatch.setattr(transact, "TURN_S_MAX", 0.01)
     queues = client._calls.cluster.queues
-    at_once(1, lambda _: turns.Turn(queues, write).take((name, b"n"), math.inf, only_if_queued=False))
+    at_once(1, lambda _: transact.Turn(queues, write).take((name, b"n"), math.inf, only_if_queued=False))
     client.table(name).transact(write)
     assert not queues
 
@@ -276,7 +276,7 @@ def test_a_slow_answer_about_the_time_does_not_shorten_a_ttl(client, name, monke
         return until_known(*arguments, **options)
 
     monkeypatch.setattr(transactions, "until_known", slow)
-    monkeypatch.setattr("flotta._sync.updates.time", SimpleNamespace(monotonic=lambda: ahead_s[0]))
+    monkeypatch.setattr("flotta._sync.transact.time", SimpleNamespace(monotonic=lambda: ahead_s[0]))
     table.update("n", lambda old: old + 1)
     entry = table.get("n")
     assert entry.expire_time_ms - entry.update_time_ms > 3_000_000

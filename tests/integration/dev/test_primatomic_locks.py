@@ -358,12 +358,12 @@ def test_client_lock_says_what_is_wrong(sdk: flotta.Client, gateway: str, monkey
             sdk.lock(**{"name": "valid", **given})
     with (
         flotta.Client.smart(gateway, internal_token="unused") as smart,
-        pytest.raises(flotta.InvalidArgumentError, match="a smart client has only"),
+        pytest.raises(flotta.InvalidArgumentError, match="a smart client supports only"),
     ):
         smart.lock("smart").__enter__()
     known = client_locks._HOLDERS["AcquireTransientLock"]  # an older gateway does not know the path
     monkeypatch.setitem(client_locks._HOLDERS, "AcquireTransientLock", known._replace(path=f"{known.path}Unknown"))
-    with pytest.raises(flotta.InvalidArgumentError, match=r"knows no client\.lock; upgrade it"):
+    with pytest.raises(flotta.InvalidArgumentError, match=r"does not support client\.lock; upgrade it"):
         sdk.lock("older").__enter__()
 
 

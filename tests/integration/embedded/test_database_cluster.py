@@ -202,7 +202,7 @@ async def test_the_last_node_goes_on_alone_and_others_join_it(three: Nodes) -> N
         await three.stop(name)
     waiting = three.make(last, "abc")
     waiting._start_timeout_ms = 500
-    with pytest.raises(Unavailable, match="if most of the nodes are lost for good, see `unsafe_survivor`"):
+    with pytest.raises(Unavailable, match="if most of the nodes are permanently lost, see `unsafe_survivor`"):
         await waiting.start()
     three.options["unsafe_survivor"] = True
     await three.start(last, peers="abc")
@@ -230,7 +230,7 @@ async def test_a_node_whose_state_differs_from_most_takes_itself_out(three: Node
     for _ in range(130):
         await writer.put(b"row", b"next")
     await until(lambda: three.running[wrong]._node is None or three.running[wrong]._node.ended, "it has ended")
-    with pytest.raises(DatabaseClosed, match=f"{wrong} is the one that differs from most.*since a revision between"):
+    with pytest.raises(DatabaseClosed, match=f"{wrong} differs from the majority.*since a revision between"):
         await three.running[wrong].put(b"k", b"v")
     assert await writer.command("count", b"n") == 1
     await three.stop(wrong)

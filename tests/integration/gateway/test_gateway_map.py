@@ -45,7 +45,7 @@ async def test_requests_before_the_first_map_wait_for_it(cluster: FakeCluster, s
     gateway, stub = await start_gateway(cluster, deadline_default_ms=500)
     early = await stub.Put(gw.PutRequest(key=b"k", value=b"v"))
     assert early.status.code == Status.UNAVAILABLE
-    assert "no coordinator has given this gateway a shard map yet" in early.status.message
+    assert "this gateway has not received a shard map from a coordinator yet" in early.status.message
     writing = stub.Put(gw.PutRequest(key=b"k", value=b"v"), timeout=20)
     await wait_until(lambda: gateway.core.dispatcher.calls_open == 1)
     await cluster.coordinator.start(port)
@@ -203,7 +203,7 @@ async def test_a_coordinator_of_another_cluster_that_joins_late_is_passed_over(
         await asyncio.sleep(0.5)
         assert gateway.core.maps.current.version == 5
         assert await put_works(stub)
-        assert capsys.readouterr().err.count("a coordinator is passed over") == (0 if is_old else 1)
+        assert capsys.readouterr().err.count("a coordinator is ignored") == (0 if is_old else 1)
     finally:
         await cluster.stop()
 
@@ -235,7 +235,7 @@ async def test_readiness_follows_the_map_and_metrics_count(cluster: FakeCluster,
         assert (await http.get("/livez")).status_code == 200
         unready = await http.get("/readyz")
         assert unready.status_code == 503
-        assert "no coordinator" in json.loads(unready.text)["reason"]
+        assert "no shard map" in json.loads(unready.text)["reason"]
         await cluster.coordinator.start(port)
         assert await put_works(stub)
         assert (await http.get("/readyz")).status_code == 200

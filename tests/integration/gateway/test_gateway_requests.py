@@ -153,7 +153,11 @@ BAD = [
     (put(ctx=gw.RequestContext(principal="x" * 257)), Status.INVALID_ARGUMENT, "ctx.principal is 257 bytes"),
     (gw.GetRequest(key=b"k", options=gw.ReadOptions(session_revision=1)), Status.INVALID_ARGUMENT, "session_revision"),
     (put(options=gw.WriteOptions(ttl_ms=2**63)), Status.INVALID_ARGUMENT, "options.ttl_ms"),
-    (put(options=gw.WriteOptions(if_not_exists=True, if_version_equals=1)), Status.INVALID_ARGUMENT, "contradict"),
+    (
+        put(options=gw.WriteOptions(if_not_exists=True, if_version_equals=1)),
+        Status.INVALID_ARGUMENT,
+        "mutually exclusive",
+    ),
     (gw.DeleteRequest(key=b"k", options=gw.WriteOptions(if_not_exists=True)), Status.INVALID_ARGUMENT, "if_not_exists"),
     (gw.DeleteRequest(key=b"k", options=gw.WriteOptions(ttl_ms=1)), Status.INVALID_ARGUMENT, "options.ttl_ms"),
 ]

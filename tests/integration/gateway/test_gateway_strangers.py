@@ -23,7 +23,7 @@ async def test_an_open_gateway_says_so(cluster: FakeCluster, capsys: pytest.Capt
         overview = await gather([f"127.0.0.1:{gateway.port}"], [cluster.coordinator.address], 10_000)
     finally:
         await gateway.stop()
-    warning = f"whoever reaches 0.0.0.0:{gateway.port} can read and write all keys, unless credentials forbid it"
+    warning = f"anyone who reaches 0.0.0.0:{gateway.port} can read and write all keys, unless credentials forbid it"
     assert [warning in remark for remark in overview.remarks] == [True]
     log = capsys.readouterr().err
-    assert "open to strangers" in log and warning in log
+    assert "open to unauthenticated clients" in log and warning in log

@@ -177,10 +177,10 @@ async def test_bad_positions_have_a_clear_end(cluster, start_gateway):
     await refused("COMPACTED", "another table", table_id="t10001")
     await refused("COMPACTED", "split or merged", shards=halved)
     await refused("COMPACTED", "which has only reached", shards=future)
-    await refused("INVALID_ARGUMENT", "damaged", shards=shards[:3])
-    await refused("INVALID_ARGUMENT", "damaged", shards=(*shards, shards[0]))
-    await refused("INVALID_ARGUMENT", "damaged", shards=())
-    await refused("INVALID_ARGUMENT", "damaged", cluster_id="")
+    await refused("INVALID_ARGUMENT", "corrupt", shards=shards[:3])
+    await refused("INVALID_ARGUMENT", "corrupt", shards=(*shards, shards[0]))
+    await refused("INVALID_ARGUMENT", "corrupt", shards=())
+    await refused("INVALID_ARGUMENT", "corrupt", cluster_id="")
     for wanted, text in (
         ({"prefix": b"p" * 1025}, "prefix"),
         ({"present": True, "after": watch.position}, "present and after"),
@@ -384,7 +384,7 @@ async def test_a_damaged_answer_of_a_node_ends_watches_that_begin(cluster, start
         )
     watch = Watch(gateway)
     error = await watch.error()
-    assert (error.name, "its log says why" in error.message) == ("UNAVAILABLE", True)
+    assert (error.name, "see its log" in error.message) == ("UNAVAILABLE", True)
     await watch.close()
 
 

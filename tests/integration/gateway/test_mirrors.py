@@ -185,7 +185,7 @@ async def check_writes(rome: WholeCluster, paris: WholeCluster, mirrors: Mirrors
         index = shard_index(request.key, 2)
         assert await mirrors.reach("default", index, reply.revision, deadline_ms) > 0
         assert (await rows_of(rome, "default"))[index] == (await rows_of(paris, "default"))[index]
-    with pytest.raises(SourceLost, match="table t99 is no mirror any more"):
+    with pytest.raises(SourceLost, match="table t99 is no longer a mirror"):
         await mirrors.ask("t99", 0, requests[0][0], deadline_ms)
     with pytest.raises(NotReached, match="has not reached revision"):
         await mirrors.reach("default", 0, 1 << 40, SYSTEM_CLOCK.monotonic_ms() + 300)
@@ -411,7 +411,7 @@ async def test_a_source_that_has_just_split_is_copied_before_a_planned_move(
                     PromoteMirrorRequest(name="orders"), metadata=token_metadata("token")
                 )
             except grpc.aio.AioRpcError as refused:
-                assert "is under way; wait for it" in str(refused.details())
+                assert "is in progress; wait for it" in str(refused.details())
                 return False
             return True
 

@@ -249,7 +249,7 @@ async def test_a_mirror_on_a_full_disk_goes_on_once_there_is_room(
 
     async def is_told() -> bool:
         found = (await paris.web.get("/admin/cluster/findings")).json()["findings"]
-        return any("mirror orders stands still: the disk is nearly full" in one["text"] for one in found)
+        return any("mirror orders is stalled: the disk is nearly full" in one["text"] for one in found)
 
     await until(is_told)
     assert statuses(paris)["orders"].lag_changes > 0 and statuses(paris)["orders"].lag_ms > 0

@@ -74,7 +74,7 @@ async def test_tables_move_over(site: WholeCluster) -> None:
         orders.txn([there(b"0001")], [put(b"0001", b"by a transaction")])
         await until(same(leader, site, "orders"))
 
-        with pytest.raises(PreconditionFailedError, match="write to Armada until `flotta mirror promote` has ended"):
+        with pytest.raises(PreconditionFailedError, match="write to Armada until `flotta mirror promote` has finished"):
             await site.client.table("orders").put("mine", b"v")
         with pytest.raises(PreconditionFailedError, match="write to Armada"):
             await site.client.table("empty").put("mine", b"v")
@@ -92,7 +92,7 @@ async def test_tables_move_over(site: WholeCluster) -> None:
                 await asyncio.sleep(0.05)
 
         async def waits() -> bool:
-            return "programs still write to orders in Armada" in status(site, "orders").problem
+            return "clients are still writing to orders in Armada" in status(site, "orders").problem
 
         writer = asyncio.create_task(go_on_writing())
         assert status(site, "empty").cluster_id == CLUSTER

@@ -250,7 +250,7 @@ def test_a_snapshot_stays_as_it_was(client: Client, shards: int) -> None:
         assert [entry.key for entry in view.scan("k1", reverse=True, limit=2)] == [b"k199", b"k198"]
         entry = view.get("k000")
         assert entry is not None and entry.value == b"old" and view.get("k249") is None
-    with pytest.raises(flotta.PreconditionFailedError, match="snapshot does not exist any more"):
+    with pytest.raises(flotta.PreconditionFailedError, match="snapshot no longer exists"):
         view.count()
 
 
@@ -274,7 +274,7 @@ def test_a_transaction_from_a_file(cluster: WholeCluster, client: Client, tmp_pa
     assert (done.exit_code, done.stdout) == (0, f"paid\t1\nversion {paid.version}\n")
     again = shell.invoke(command_line(), words)
     assert (again.exit_code, again.stdout) == (3, "order:7\tpaid\n")
-    assert "a condition did not hold; the steps under else were done" in again.stderr
+    assert "a condition did not hold; the else steps were run" in again.stderr
     results = json.loads(shell.invoke(command_line(), [*words, "--json"]).stdout)
     assert (results["succeeded"], results["version"]) == (False, 0)
     assert [(row["key"], row["value"], row["version"]) for row in results["results"][0]["rows"]] == [

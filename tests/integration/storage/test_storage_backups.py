@@ -103,7 +103,7 @@ async def test_what_cannot_be_loaded_changes_nothing(single: Cluster) -> None:
     leader = single.leader("shard-0")
     before = (await dump(single, leader))[1]
     bad: list[tuple[list[SavedRow], int, str, type[ServiceError], str]] = [
-        ([SavedRow(b"taken", b"other", 1, 1, 1, 0)], 1, "shard-0", AlreadyExists, "b?'taken' has another row"),
+        ([SavedRow(b"taken", b"other", 1, 1, 1, 0)], 1, "shard-0", AlreadyExists, "b?'taken' already has"),
         ([SavedRow(b"new", b"v", 1 << 40, 1, 1, 0)], 1, "shard-0", PreconditionFailed, "above the revision"),
         ([], 1, "shard-0", InvalidArgument, "rows: at least one row is needed"),
         ([SavedRow(b"k", b"v", 1, 1, 9, 0)], 8, "shard-0", InvalidArgument, "group_time_ms: it is 8"),
@@ -170,7 +170,7 @@ async def test_a_restore_that_others_have_ended_brings_nothing_back(single: Clus
         request = pb.LoadRequest(shard_id="shard-0", rows=rows, group_time_ms=20)
         await stub.LoadUnfinished(request, metadata=METADATA, timeout=30)
     assert isinstance(from_rpc_error(refused.value), PreconditionFailed)
-    assert "takes writes again" in str(refused.value.details())
+    assert "accepts writes again" in str(refused.value.details())
 
 
 async def test_a_restore_loads_nothing_into_shards_that_were_made_for_another(single: Cluster) -> None:
@@ -181,7 +181,7 @@ async def test_a_restore_loads_nothing_into_shards_that_were_made_for_another(si
     await single.until(lambda: single.nodes[leader].model.rules)
     stub, rows = BackupsStub(single.channel(leader)), encode_row(SavedRow(b"a", b"1", 1, 10, 20, 0))
     request = pb.LoadRequest(shard_id="shard-0", rows=rows, group_time_ms=20, group_id=before + 1)
-    with pytest.raises(grpc.aio.AioRpcError, match="another shard by now"):
+    with pytest.raises(grpc.aio.AioRpcError, match="is now a different shard"):
         await stub.LoadUnfinished(request, metadata=METADATA, timeout=30)
     request.group_id = before
     assert (await stub.LoadUnfinished(request, metadata=METADATA, timeout=30)).rows == 1

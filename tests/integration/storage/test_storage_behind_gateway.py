@@ -175,7 +175,7 @@ async def test_strangers_are_refused_with_a_reason(cluster: Cluster) -> None:
     assert await told("requests", "") == BAD_TOKEN_TEXT
     assert await told("raft", "guess") == "missing or wrong internal token"
     assert "the message was meant for ''" in await told("raft", TOKEN)
-    assert await told("cats", TOKEN) == "this process takes no links for 'cats'"
+    assert await told("cats", TOKEN) == "this process accepts no links for 'cats'"
     assert await told("requests", TOKEN) == "let in"
     reading.cancel()
     await asyncio.gather(reading, return_exceptions=True)

@@ -188,4 +188,4 @@ async def test_a_node_says_what_it_waits_for_when_it_starts(cluster: Cluster, mo
     monkeypatch.setattr(StorageNode, "_join", joined)
     monkeypatch.setattr(app, "open_backend", opened)
     await cluster.open(1)
-    assert said == ["no coordinator has admitted this node yet", "the node opens its data"]
+    assert said == ["no coordinator has admitted this node yet", "the node is opening its data"]

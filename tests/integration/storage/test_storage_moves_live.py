@@ -249,7 +249,7 @@ async def test_a_removed_node_stays_for_as_long_as_a_shard_votes_with_it(cluster
 
 async def test_directories_are_not_shared_or_mixed_up(cluster: Cluster) -> None:
     await cluster.open(1)
-    with pytest.raises(StartupError, match="in use by this very process"):
+    with pytest.raises(StartupError, match="already in use by this process"):
         await cluster.start("node-1", listen="127.0.0.1:0")
     with pytest.raises(StartupError, match="belongs to node node-1, not to node node-2"):
         await cluster.stop("node-1")

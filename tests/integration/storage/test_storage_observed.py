@@ -161,7 +161,7 @@ async def test_a_node_says_when_deleted_rows_cost_too_much_and_a_compaction_ends
     with mock.patch.multiple(engine_stats, MARKS_MAX=len(keys), MARKS_PER_ROW_MAX=0):
         assert await passed() >= len(keys)
         await cluster.until(lambda: "marks-passed" in cluster.coordinator.notices["node-1"])
-    assert "node-1: reads of the last minute passed" in cluster.coordinator.notices["node-1"]["marks-passed"]
+    assert "node-1: reads in the last minute skipped" in cluster.coordinator.notices["node-1"]["marks-passed"]
     value_of = node.metrics.registry.get_sample_value
     assert value_of("flotta_storage_marks_passed_total") == figures.looks.passed
     assert value_of("flotta_storage_rows_returned_total") == figures.looks.returned > 0

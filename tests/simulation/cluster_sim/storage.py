@@ -38,7 +38,7 @@ from flotta_storage.calls.functions import Functions
 from flotta_storage.clocks.stamps import Stamps, SteadyClock
 from flotta_storage.cluster.hello import NodeRefused, ask_all, say_hello
 from flotta_storage.cluster.map_model import MapModel
-from flotta_storage.core.commands import new_registry
+from flotta_storage.command_registry import new_registry
 from flotta_storage.core.dedup import TIMED_PREFIX
 from flotta_storage.core.limits import Limits
 from flotta_storage.locks.lock_requests import Locks

@@ -91,7 +91,7 @@ def test_the_options_of_a_table_have_rights_but_no_tokens() -> None:
     + [{"a": one} for one in (1, [], "right", None)],
 )
 def test_inconsistent_rights_are_damage(wrong: dict[str, Any]) -> None:
-    with pytest.raises(PreconditionFailed, match="the backup is damaged: secrets"):
+    with pytest.raises(PreconditionFailed, match="the backup is corrupt: secrets"):
         targets(manifest(saved("secrets", "t1", rights=wrong)), RestoreOrder())
 
 

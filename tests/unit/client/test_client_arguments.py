@@ -369,7 +369,7 @@ def test_a_token_file_without_a_token_is_refused_with_its_name(monkeypatch, tmp_
     monkeypatch.delenv("FLOTTA_TOKEN", raising=False)
     path = tmp_path / "token"
     monkeypatch.setenv("FLOTTA_TOKEN_FILE", str(path))
-    for saved, message in [(None, "No such file"), (b"\n", "is empty"), (b"\xff\xfe\x00", "it is no text")]:
+    for saved, message in [(None, "No such file"), (b"\n", "is empty"), (b"\xff\xfe\x00", "it is not a text file")]:
         if saved is not None:
             path.write_bytes(saved)
         with pytest.raises(InvalidArgumentError, match=f"FLOTTA_TOKEN_FILE: {path}.*{message}"):

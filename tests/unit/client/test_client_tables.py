@@ -104,7 +104,7 @@ async def test_tables_are_made_listed_and_dropped(client: AsyncClient, gateway: 
     assert made == TableInfo("orders", "t10001", 4, 2, replicas_now=2)
     await client.create_table("events")
     assert await client.tables() == [TableInfo("events", "t10002", 1, 3, replicas_now=2), made]
-    with pytest.raises(flotta.AlreadyExistsError, match="there is a table 'orders' already"):
+    with pytest.raises(flotta.AlreadyExistsError, match="table 'orders' already exists"):
         await client.create_table("orders")
     await client.drop_table("orders")
     with pytest.raises(flotta.NoTableError, match="there is no table 'orders'"):

@@ -124,7 +124,7 @@ async def test_version_0_is_that_of_a_key_that_is_not_there(on_gateway: Run, gat
     assert (await on_gateway("put", "k", "1", "--if-version", "0")).exit_code == 0
     for words in (("put", "k", "2"), ("del", "k")):
         refused = await on_gateway(*words, "--if-version", "0")
-        assert (refused.exit_code, refused.stderr.startswith("flotta: if_version is 0, and ")) == (3, True)
+        assert (refused.exit_code, refused.stderr.startswith("flotta: if_version is 0, but ")) == (3, True)
     assert gateway.rows[b"k"].value == b"1"
 
 
@@ -240,7 +240,7 @@ async def shards_of_other_tables_count(cluster: FakeCluster, flotta_cli: Run, wh
     counted = "3 shards; table default has 2 of them, with replication factor 2"
     assert counted in " ".join(ended.stdout.split())
     cluster.state.shards["t10012-0"].replicas.pop()
-    assert "t10012-0 has fewer replicas than 2: 1" in (await flotta_cli("status", **where)).stdout
+    assert "t10012-0 has fewer than 2 replicas: 1" in (await flotta_cli("status", **where)).stdout
     table.replication_factor = 1
     assert (await flotta_cli("status", **where)).exit_code == 0
     cluster.state.shards["t10012-0"].leader = ""
@@ -259,7 +259,7 @@ async def test_status_tells_what_nodes_say_is_wrong_with_them_letter_by_letter(f
         cluster.state.partitioning.replication_factor += 1
         ended = await flotta_cli("status", **where)
         assert ended.exit_code == 1
-        thin = "! 2 shards have fewer replicas than 3; shard-0 has 2; `flotta why shard-0` says what they wait for"
+        thin = "! 2 shards have fewer than 3 replicas; shard-0 has 2; see `flotta why shard-0`"
         assert " ".join(ended.stdout.split()).endswith(thin)
         cluster.state.partitioning.replication_factor -= 1
         await shards_of_other_tables_count(cluster, flotta_cli, where)
@@ -297,9 +297,8 @@ async def test_status_is_one_screen_of_what_is_wrong_and_what_to_do(flotta_cli: 
         assert lines[-4:] == [
             "98 more shards: `flotta shards` lists them",
             "! coordinator-1: the disk fills up",
-            "! node node-2 is DEAD, which has replicas of 100 shards: look at its log, and start it again with its "
-            "data directory",
-            "! 2 shards have no leader, so nothing can be written there; `flotta why shard-7` says why",
+            "! node node-2 is DEAD and holds 100 replicas: check its log, then restart it with its data directory",
+            "! 2 shards have no leader, so writes are blocked; see `flotta why shard-7`",
         ]
     finally:
         await cluster.stop()
@@ -341,9 +340,9 @@ async def test_status_goes_by_readiness(flotta_cli: Run, ready_gateway: GrpcServ
     try:
         assert (await flotta_cli("status", **where)).exit_code == 0
         await ready_gateway.set_serving(GATEWAY_SERVICE, serving=False)
-        ready_gateway.not_ready("no coordinator has given a shard map yet")
+        ready_gateway.not_ready("no shard map received from a coordinator yet")
         ended = await flotta_cli("status", **where)
-        text = f"! gateway {address}: not ready: no coordinator has given a shard map yet"
+        text = f"! gateway {address}: not ready: no shard map received from a coordinator yet"
         assert (ended.exit_code, ended.stdout.splitlines()[-1]) == (1, text)
     finally:
         await cluster.stop()
@@ -359,7 +358,9 @@ async def test_coordinators_without_a_quorum_are_no_empty_cluster(flotta_cli: Ru
         ended = await flotta_cli("status", **where)
         (output,) = [line for line in ended.stdout.splitlines() if line.startswith("!")]
         assert ended.exit_code == 1 and "empty" not in ended.stdout and "map version" not in ended.stdout
-        assert output.startswith("! the coordinators lost their quorum: 1 of 3 answers; data is served meanwhile")
+        assert output.startswith(
+            "! the coordinators lost quorum: 1 of 3 responds; running storage nodes still serve data"
+        )
         here.leads = True
         cluster.state.Clear()
         ended = await flotta_cli("status", **where)
@@ -374,7 +375,7 @@ async def test_another_service_named_as_a_coordinator_is_no_lost_quorum(
     address = f"127.0.0.1:{ready_gateway.port}"
     ended = await flotta_cli("status", FLOTTA_GATEWAY=address, FLOTTA_COORDINATORS=address)
     (output,) = [line for line in ended.stdout.splitlines() if line.startswith("!")]
-    assert ended.exit_code == 1 and output.startswith(f"! what listens at {address} is not a coordinator: correct")
+    assert ended.exit_code == 1 and output.startswith(f"! the service at {address} is not a coordinator: correct")
 
 
 async def test_a_coordinator_that_the_others_do_not_reach_shows(flotta_cli: Run, ready_gateway: GrpcServer) -> None:
@@ -389,7 +390,7 @@ async def test_a_coordinator_that_the_others_do_not_reach_shows(flotta_cli: Run,
     where["FLOTTA_GATEWAY"] = f"127.0.0.1:{ready_gateway.port}"
     try:
         ended = await flotta_cli("status", **where)
-        text = f"! coordinator {address} takes no part: no leader is known; see whether the others reach it"
+        text = f"! coordinator {address} is not participating: no leader is known; check that the others can reach it"
         assert (ended.exit_code, ended.stdout.splitlines()[-1]) == (1, text)
     finally:
         await cluster.stop()

@@ -55,9 +55,8 @@ async def test_cluster_in_numbers(flotta_cli: Run, cluster: FakeCluster) -> None
         "shards_without_leader": 0,
         "coordinators": {cluster.coordinator.address: "leader"},
         "problems": [
-            "node node-2 is SUSPECT, which has replicas of 3 shards: look at its log, and start it again with its data "
-            "directory",
-            "shard-3 has fewer replicas than 3: 2; `flotta why shard-3` says what they wait for",
+            "node node-2 is SUSPECT and holds 3 replicas: check its log, then restart it with its data directory",
+            "shard-3 has fewer than 3 replicas: 2; see `flotta why shard-3`",
         ],
         "remarks": [],
     }

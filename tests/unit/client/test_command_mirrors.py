@@ -96,7 +96,7 @@ def test_without_a_command_the_mirrors_are_listed(flotta_mirror: Run, admin: Fak
         "words STARTING",
         "visits is being promoted: 1 of 2 shards",
         "note: own is not mirrored: there is a table",
-        "! mirror users stands still: the link is cut",
+        "! mirror users is stalled: the link is cut",
     ]
     for line in ("--json", "list --json"):
         assert json.loads(flotta_mirror(line).stdout) == found
@@ -131,7 +131,7 @@ def test_a_promotion_that_waits_for_its_source_says_so_once(flotta_mirror: Run, 
         "fix that; if the source is permanently lost, rerun the command with --unsafe; "
         "to leave the table where it is, rerun it with --cancel"
     )
-    assert told == f"mirror orders stands still: the link is cut; {what_to_do}\n"
+    assert told == f"mirror orders is stalled: the link is cut; {what_to_do}\n"
 
 
 def test_a_promoted_table_that_is_read_only_takes_no_writes(flotta_mirror: Run, admin: FakeAdmin) -> None:
@@ -159,12 +159,12 @@ def test_an_unsafe_promotion_tells_only_of_new_problems(flotta_mirror: Run, admi
     lost, other = [mirror(problem="the source is lost")], [mirror(problem="a shard has no leader")]
     admin.answers = {LIST: [lost, lost, other, other, []], PROMOTE: DONE}
     told = flotta_mirror("promote orders --unsafe --yes").stderr
-    assert told == "mirror orders stands still: a shard has no leader\n"
+    assert told == "mirror orders is stalled: a shard has no leader\n"
 
 
 def test_an_unsafe_promotion_asks_first_and_says_what_is_lost(flotta_mirror: Run, admin: FakeAdmin) -> None:
     late = mirror(lag_changes=12, lag_ms=61_000)
-    behind = "it lacks 12 changes of its source, the oldest for 61 s"
+    behind = "it is 12 changes and 61 s behind its source"
     admin.answers = {LIST: [[late]], PROMOTE: DONE}
     refused = flotta_mirror("promote orders --unsafe", code=3, stdin="yes\n")
     assert f"orders: {behind}\n" in refused.stderr and "nothing was done" in refused.stderr
@@ -183,9 +183,9 @@ def test_an_unsafe_promotion_asks_first_and_says_what_is_lost(flotta_mirror: Run
 @pytest.mark.parametrize(
     ("changes", "words"),
     [
-        ({}, "it had all changes when it last heard from its source"),
-        ({"lag_changes": None, "lag_ms": None}, "nobody knows how many changes it lacks"),
-        ({"lag_changes": 1, "lag_ms": 0}, "it lacks 1 change of its source, the oldest for 0.0 s"),
+        ({}, "it was up to date at its last contact with the source"),
+        ({"lag_changes": None, "lag_ms": None}, "its lag is unknown"),
+        ({"lag_changes": 1, "lag_ms": 0}, "it is 1 change and 0.0 s behind its source"),
     ],
 )
 def test_how_far_a_mirror_was_behind(flotta_mirror: Run, admin: FakeAdmin, changes: Any, words: str) -> None:
@@ -203,9 +203,9 @@ def test_all_mirrors_are_promoted_at_once(flotta_mirror: Run, admin: FakeAdmin) 
 
 
 def test_a_repeated_promotion_changes_nothing(flotta_mirror: Run, admin: FakeAdmin) -> None:
-    admin.answers = {LIST: [[]], PROMOTE: DONE | {"message": "orders is an ordinary table already"}}
+    admin.answers = {LIST: [[]], PROMOTE: DONE | {"message": "orders is already an ordinary table"}}
     for line in ("promote orders", "promote orders orders --unsafe"):
-        assert flotta_mirror(line).stdout == "orders is an ordinary table already\n"
+        assert flotta_mirror(line).stdout == "orders is already an ordinary table\n"
     assert len(orders_of(admin)) == 2
 
 
@@ -249,8 +249,8 @@ def test_an_interrupted_promotion_goes_on(
 
 
 def test_a_new_copy(flotta_mirror: Run, admin: FakeAdmin) -> None:
-    admin.answers = {LIST: [[mirror()]], COPY: DONE | {"message": "all rows of orders are copied anew"}}
-    told = "all rows of orders are copied anew; `flotta mirror` shows the progress\n"
+    admin.answers = {LIST: [[mirror()]], COPY: DONE | {"message": "all rows of orders will be copied again"}}
+    told = "all rows of orders will be copied again; `flotta mirror` shows the progress\n"
     assert flotta_mirror("copy orders").stdout == told
     assert json.loads(flotta_mirror("copy orders --json").stdout)["map_version"] == 9
     assert orders_of(admin) == [{"name": "orders"}] * 2
@@ -265,7 +265,7 @@ def test_a_copy_over_rows_that_the_source_may_have_lost_is_asked_about(
     assert "add --yes" in flotta_mirror("copy orders", code=2, stdin="y\n").stderr
     monkeypatch.setattr("flotta.command_line.commands.mirrors.is_terminal", lambda: True)
     told = flotta_mirror("copy orders", code=1, stdin="n\n").stderr
-    assert told.startswith("mirror orders stands still: the source has gone back\nRows that exist only in this cluster")
+    assert told.startswith("mirror orders is stalled: the source has gone back\nRows that exist only in this cluster")
     assert orders_of(admin) == []
     flotta_mirror("copy orders", stdin="y\n")
     flotta_mirror("copy orders --yes")
@@ -288,8 +288,8 @@ async def cluster(admin: FakeAdmin) -> AsyncIterator[FakeCluster]:
         ([mirror(lag_changes=3, lag_ms=400)], "1 mirror following, 0.4 s behind at most", ""),
         (
             [mirror(of_a_later_release=1, problem="the link is cut")],
-            "1 mirror standing still",
-            "mirror orders stands still: the link is",
+            "1 mirror stalled",
+            "mirror orders is stalled: the link is",
         ),
         ([mirror(table_id="t-other", problem="of another cluster")], "1 mirror", ""),
         ((503, {"message": "no leader"}), "1 mirror", ""),
@@ -312,7 +312,7 @@ async def test_status_says_whether_mirrors_are_fine(
     }
     ended = await asyncio.to_thread(CliRunner(env=environ).invoke, command_line(), ["status"])
     assert f"\n{line} (`flotta mirror` lists them)\n" in ended.stdout
-    assert ("stands still" in ended.stdout, problem in ended.stdout) == (bool(problem), True)
+    assert ("is stalled" in ended.stdout, problem in ended.stdout) == (bool(problem), True)
 
 
 def test_an_unsafe_promotion_says_how_long_the_source_was_silent(flotta_mirror: Run, admin: FakeAdmin) -> None:
@@ -320,9 +320,9 @@ def test_an_unsafe_promotion_says_how_long_the_source_was_silent(flotta_mirror: 
     first, later = (mirror(problem="cut", silent_ms=ms, newest_change_age_ms=86_400_000) for ms in (25_000, 40_000))
     admin.answers = {LIST: [[first]], PROMOTE: DONE}
     assert "unknown, silent for 25 s" in flotta_mirror().stdout
-    admin.answers[LIST] = [[first], [later], [mirror(promotion="the shards end their mirror")], []]
+    admin.answers[LIST] = [[first], [later], [mirror(promotion="stopping replication on the shards")], []]
     ended = flotta_mirror("promote orders --unsafe", stdin="orders\n")
-    assert "the source has been silent for at least 25 s" in ended.stderr
+    assert "the source has not responded for at least 25 s" in ended.stderr
     assert "at least 40 s, and any writes since then are missing (the newest change here is 24 h old)" in ended.stdout
 
 

@@ -50,7 +50,7 @@ def test_create_says_what_was_done(shell: Shell) -> None:
     assert told.pop("message").startswith("events is created")
     assert told == {"name": "events", "table_id": "t10002", "shards": 1, "replicas": 1, "replicas_now": 1, **PLAIN}
     taken = shell.run("table create orders", code=3)
-    assert "there is a table 'orders' already" in taken.stderr and "flotta table list" in taken.stderr
+    assert "table 'orders' already exists" in taken.stderr and "flotta table list" in taken.stderr
 
 
 def test_list_and_show(shell: Shell) -> None:

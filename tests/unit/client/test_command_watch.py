@@ -114,7 +114,7 @@ async def test_a_watch_that_ends_names_its_token(watch: Run, watches: FakeWatche
         (("--after", ""), "--after is empty"),
         (("--after", "aGVsbG8="), "after is not the token of a watch"),
         (("--count", "0"), "--count"),
-        (("--after", "CgJjMRIGdDEwMDAxGgQQARgD", "--present"), "present and after contradict each other"),
+        (("--after", "CgJjMRIGdDEwMDAxGgQQARgD", "--present"), "present and after are mutually exclusive"),
     ],
 )
 async def test_wrong_use_is_explained(watch: Run, watches: FakeWatches, arguments: tuple[str, ...], words: str) -> None:

@@ -67,7 +67,7 @@ def test_nothing_is_asked_that_nobody_named(environ: dict[str, str]) -> None:
         endpoints.find(Flags(), environ | {"FLOTTA_GATEWAY": "db:1"}, needs=("gateway",)),
     ):
         assert (found.gateway, found.coordinators, found.admin) == (("db:1",), (), "")
-    with pytest.raises(EndpointError, match="or say --coordinators or FLOTTA_COORDINATORS"):
+    with pytest.raises(EndpointError, match="or specify --coordinators or FLOTTA_COORDINATORS"):
         endpoints.find(Flags(gateway="db:1"), environ, needs=("gateway", "coordinators"))
 
 

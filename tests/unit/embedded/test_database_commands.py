@@ -251,7 +251,7 @@ def test_a_function_is_no_registry() -> None:
 async def test_state_and_outcomes_are_there_after_a_restart(tmp_path: Path) -> None:
     async with AsyncDatabase(tmp_path, registry=shop()) as first:
         assert await first.command("count", b"n", request_id="once") == 1
-        with pytest.raises(CannotStart, match="is in use by this very process"):
+        with pytest.raises(CannotStart, match="is already in use by this process"):
             await AsyncDatabase(tmp_path).start()
     with pytest.raises(DatabaseClosed, match=r"the database is closed: close\(\) was called"):
         await first.put(b"n", b"9")

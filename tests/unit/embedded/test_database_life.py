@@ -148,7 +148,7 @@ def test_an_interrupted_start_lets_go_of_the_directory(tmp_path: Path) -> None:
 
 
 def test_a_directory_that_this_process_has_open_is_said_to_be_that(tmp_path: Path) -> None:
-    with Database(tmp_path / "db"), pytest.raises(CannotStart, match="in use by this very process: close it there"):
+    with Database(tmp_path / "db"), pytest.raises(CannotStart, match="in use by this process: close it there"):
         Database(tmp_path / "db")
 
 

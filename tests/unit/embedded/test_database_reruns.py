@@ -112,8 +112,8 @@ def test_two_names_for_one_directory_are_a_mistake_anywhere_else(tmp_path: Path)
     names: dict[str, Any] = {"folder": str(tmp_path)}
     exec(OPEN, names)
     with names["db"] as db:
-        with pytest.raises(CannotStart, match="in use by this very process"):
+        with pytest.raises(CannotStart, match="already in use by this process"):
             exec(OPEN, dict(names))
-        with pytest.raises(CannotStart, match="in use by this very process"):
+        with pytest.raises(CannotStart, match="already in use by this process"):
             Database(tmp_path)
         db.put(b"k", b"v")

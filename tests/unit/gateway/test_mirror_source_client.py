@@ -197,7 +197,7 @@ def test_a_token_without_encryption_is_remarked(
     [
         (
             ("--mirror-source", "a:1", "--mirror-tables", ""),
-            "mirror_tables is empty: give at least 1 value, or leave it out (from flag --mirror-tables)",
+            "mirror_tables is empty: set at least 1 value, or omit it (from flag --mirror-tables)",
         ),
         (
             ("--mirror-source", "127.0.0.1:99999"),

@@ -47,43 +47,45 @@ LIMITS = {
     "value": size(request_limits.VALUE_BYTES_MAX),
     "TTL": f"{int(request_limits.TTL_MS_MAX / YEAR_MS)} years",
     "request id, tenant, principal": size(request_limits.REQUEST_ID_BYTES_MAX),
-    "life of a [request id](consistency.md#request-ids)": f"{dedup.WINDOW_MS // MINUTE_MS} minutes",
-    "time of a request": f"{default(GatewaySettings, 'deadline_max_ms') // 1_000} s",
+    "lifetime of a [request id](consistency.md#request-ids)": f"{dedup.WINDOW_MS // MINUTE_MS} minutes",
+    "request duration": f"{default(GatewaySettings, 'deadline_max_ms') // 1_000} s",
     "batch": of_gateway("batch_items_max", "batch_bytes_max", " items"),
     "scan page": of_gateway("scan_rows_max", "scan_page_bytes_max", " rows"),
     "open requests at a gateway": of_gateway("requests_max", "request_bytes_max"),
-    "requests of a gateway that wait for one node": of_gateway("node_operations_max", "node_bytes_max"),
+    "pending requests from a gateway to one node": of_gateway("node_operations_max", "node_bytes_max"),
     "open requests at a storage node": f"{default(StorageSettings, 'operations_max'):,}, "
     f"{size(default(StorageSettings, 'operation_bytes_max'))}",
-    "unread replies of a gateway's port": f"{size(reply_memory.LARGE_LIMIT_BYTES)} for messages over "
+    "unread replies per gateway port": f"{size(reply_memory.LARGE_LIMIT_BYTES)} for messages over "
     f"{size(reply_memory.SMALL_BYTES)}, {size(reply_memory.SMALL_LIMIT_BYTES)} for smaller ones",
-    "conditions and steps of a transaction": f"{txn_checks.STEPS_MAX:,}, of them {txn_checks.RANGES_MAX:,} ranges",
-    "what its ranges may look at": f"{txn_steps.ROWS_MAX:,} rows, {size(txn_steps.READ_BYTES_MAX)}",
-    "time of a function": f"{default(StorageSettings, 'function_ms') // 1_000} s",
-    "what a function may do": f"read and write {txn_checks.STEPS_MAX:,} keys, "
+    "conditions and steps per transaction": f"{txn_checks.STEPS_MAX:,}, "
+    f"including at most {txn_checks.RANGES_MAX:,} ranges",
+    "keys per `put_many`": f"{txn_checks.STEPS_MAX:,}, or {txn_checks.STEPS_MAX // 2:,} with `if_absent`",
+    "data read by its ranges": f"{txn_steps.ROWS_MAX:,} rows, {size(txn_steps.READ_BYTES_MAX)}",
+    "function run time": f"{default(StorageSettings, 'function_ms') // 1_000} s",
+    "data per function call": f"read and write {txn_checks.STEPS_MAX:,} keys, "
     f"write {size(request_limits.MESSAGE_BYTES_MAX)}, "
     f"return {size(functions.ANSWER_BYTES_MAX)}",
-    "life of a snapshot": f"{views.AGE_MS // HOUR_MS} hour, and {views.IDLE_MS // MINUTE_MS} minute without a read",
+    "snapshot lifetime": f"{views.AGE_MS // HOUR_MS} hour, or {views.IDLE_MS // MINUTE_MS} minute without a read",
     "storage nodes": f"{checks.NODES_MAX:,}",
-    "replicas of a shard": f"{checks.REPLICATION_FACTOR_MAX}",
-    "shards of a table": f"{checks.SHARDS_MAX:,}",
-    "shards of all tables": f"{checks.SHARDS_IN_ALL_MAX:,}",
+    "replicas per shard": f"{checks.REPLICATION_FACTOR_MAX}",
+    "shards per table": f"{checks.SHARDS_MAX:,}",
+    "shards in total": f"{checks.SHARDS_IN_ALL_MAX:,}",
     "tables": f"{checks.TABLES_MAX:,}",
-    "name of a table": f"{table_names.TABLE_NAME_CHARS_MAX} characters",
+    "table name": f"{table_names.TABLE_NAME_CHARS_MAX} characters",
     "node id, zone": f"{checks.NODE_ID_CHARS_MAX} characters",
     "credentials": f"{access_transitions.CREDENTIALS_MAX:,}",
-    "nodes": f"{built_in_commands.MEMBERS_MAX}, and each has all data",
-    "what a command may write": f"{size(command_txn.WRITTEN_BYTES_MAX)}, {command_txn.ROWS_MAX:,} rows",
-    "what a command may return": size(values.RESULT_BYTES_MAX),
-    "time of a command": f"{async_database.COMMAND_LIMIT_MS // 1_000} s; `command_limit_ms` changes it",
-    "commands of one `command_many`": f"{command_client.MANY_MAX:,}",
-    "history for watches": (
+    "nodes": f"{built_in_commands.MEMBERS_MAX}, each with a full copy",
+    "writes per command": f"{size(command_txn.WRITTEN_BYTES_MAX)}, {command_txn.ROWS_MAX:,} rows",
+    "command result": size(values.RESULT_BYTES_MAX),
+    "command run time": f"{async_database.COMMAND_LIMIT_MS // 1_000} s; set by `command_limit_ms`",
+    "commands per `command_many`": f"{command_client.MANY_MAX:,}",
+    "watch history": (
         f"{built_in_commands.HISTORY_MS_MAX // HOUR_MS} hour, {size(built_in_commands.HISTORY_BYTES_MAX)}"
     ),
     "[Armada and Regatta](armada.md) value": size(armada_checks.VALUE_BYTES_MAX),
-    "answer of a transaction": size(chunks.MESSAGE_BYTES_MAX),
+    "transaction response": size(chunks.MESSAGE_BYTES_MAX),
     "region": size(regions.REGION_BYTES_MAX),
-    "keys of one `list_keys`": f"{primatomic_keys.KEYS_MAX:,}",
+    "keys per `list_keys`": f"{primatomic_keys.KEYS_MAX:,}",
 }
 
 

@@ -202,5 +202,5 @@ def test_the_collector_is_a_url_or_nobody() -> None:
     assert endpoint("http://localhost:4318/v1/traces") == "http://localhost:4318/v1/traces"
     assert endpoint(" ") is None
     for wrong in ("localhost:4318", "ftp://x/", "http://", "file:///etc/passwd"):
-        with pytest.raises(SettingsError, match="is no valid URL"):
+        with pytest.raises(SettingsError, match="is not a valid URL"):
             endpoint(wrong)

@@ -38,7 +38,7 @@ def run(command: str, folder: Path) -> subprocess.CompletedProcess[str]:
 
 
 @pytest.mark.slow(2)
-def test_the_documented_commands_make_and_tag_a_release(clone: Path) -> None:
+def test_the_documented_commands_make_a_release(clone: Path) -> None:
     blocks = re.findall(r"^ *```sh\n(.*?)^ *```", PAGE, re.MULTILINE | re.DOTALL)
     commands = [line.strip() for block in blocks for line in block.splitlines()]
     mine = [command for command in commands if not command.startswith(ELSEWHERE)]
@@ -46,9 +46,7 @@ def test_the_documented_commands_make_and_tag_a_release(clone: Path) -> None:
     for command in mine[: mine.index("git add tests/releases/logs")]:
         done = run(command, clone)
         assert done.returncode == 0, f"{command}\n{done.stdout}{done.stderr}"
-    shown = run(
-        "git status --short; git show v0.3.0:version.py v0.3.0:README.md v0.3.0:docker-compose.yml", clone
-    ).stdout
+    shown = run("git status --short; git show HEAD:version.py HEAD:README.md HEAD:docker-compose.yml", clone).stdout
     assert 'RELEASE = "0.3.0"' in shown and "[release 0.3.0](CHANGELOG.md)" in shown and ":-flotta:0.3.0}" in shown
     changelog = (clone / "CHANGELOG.md").read_text()
     assert re.search(r"## Unreleased\n\n## 0\.3\.0 - \d{4}-\d\d-\d\d\n\n- News\.\n\n## 0\.2\.0", changelog), changelog

@@ -104,7 +104,7 @@ def test_the_operator_is_told_what_is_wrong_and_what_to_do(tmp_path: Path) -> No
 
     assert told(50 * GIB) == {}
     assert told(600 * MIB) == {
-        "disk-filling": "n: the disk fills up (600MiB of 100GiB free): enlarge it, or free space",
+        "disk-filling": "n: the disk is filling up (600MiB of 100GiB free): enlarge it, or free space",
     }
     assert told(100 * MIB) == {
         "disk-nearly-full": "n: the disk is nearly full (100MiB of 100GiB free): deletes are accepted, puts are "
@@ -112,11 +112,11 @@ def test_the_operator_is_told_what_is_wrong_and_what_to_do(tmp_path: Path) -> No
     }
     watch.look(lambda: ([0] * 12 + [3, 2, 1], 0, 0))
     assert told(50 * GIB) == {
-        "log-syncs-slow": "n: syncs of the Raft log take seconds (3 in the last minute took over 1 s): look at its "
+        "log-syncs-slow": "n: syncs of the Raft log take seconds (3 in the last minute took over 1 s): check its "
         "disk (iostat -x); no leaders are placed on it",
     }
     clock.advance(2 * WINDOW_MS)
     watch.look(lambda: ([0] * 12 + [3, 2, 1], 0, 0))
     watch.look(lambda: ([0] * 12 + [3, 2, 1], 0, 0))
     text = told(50 * GIB)["log-syncs-slow"]
-    assert text.startswith("n: syncs of the Raft log take seconds: look at its disk"), "nothing was written since"
+    assert text.startswith("n: syncs of the Raft log take seconds: check its disk"), "nothing was written since"

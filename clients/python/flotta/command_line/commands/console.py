@@ -20,7 +20,7 @@ def console(
 ) -> None:
     """Print a sign-in link for the web console.
 
-    The link works once and expires after a minute. The session has the permissions of the admin key, or of your token.
+    The link works once and expires after a minute. It needs the admin key, or `admin` on the cluster.
 
     Examples:
         flotta console --open
