@@ -19,7 +19,7 @@ from pathlib import Path
 from flotta_backup.format import files
 from flotta_backup.format.frames import FIRST_LINE, frame_of
 from flotta_backup.format.manifest import Manifest, SavedTable, ShardFile, encode, file_of
-from flotta_backup.format.names import ChangesName, FullName
+from flotta_backup.format.names import ChangesName, FullBackupName
 from flotta_backup.format.summary import Summarizer
 from flotta_native import key_hashes
 from flotta_proto.flotta.archive_pb2 import Block, Catalog, ShardBlock
@@ -47,7 +47,7 @@ def by_shard(keys: list[bytes]) -> list[list[bytes]]:
 
 def save(archive: Path, rows: int, now_ms: int) -> str:
     """Make the full backup; returns its name."""
-    name = str(FullName(now_ms - now_ms % 1000, "1a2b"))
+    name = str(FullBackupName(now_ms - now_ms % 1000, "1a2b"))
     growing = files.begin(archive / name)
     made = [files.RowFile(growing / file_of(f"t10009-{index}")) for index in range(SHARDS)]
     counts = [0] * SHARDS

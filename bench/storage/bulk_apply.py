@@ -20,8 +20,8 @@ from flotta_replica.machine import Machine
 from flotta_runtime.saved_rows import SavedRow
 from flotta_runtime.saved_rows import encode_row as encode_saved_row
 from flotta_storage.backups.restored_rows import load_payload
-from flotta_storage.core import keys
 from flotta_storage.command_registry import new_registry
+from flotta_storage.core import keys
 from flotta_storage.core.commands import new_shard_rows
 from flotta_storage.core.rows import encode_row
 from flotta_storage.merge.merge_source import CopyPhase, SourcePage

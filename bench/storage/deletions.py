@@ -19,8 +19,8 @@ from flotta_consensus.api import EntryKind, LogEntry, Members
 from flotta_proto.flotta.storage_pb2 import ScanRange
 from flotta_replica.engine.rocks_engine import RocksEngine
 from flotta_replica.machine import Machine
-from flotta_storage.core import dedup
 from flotta_storage.command_registry import new_registry
+from flotta_storage.core import dedup
 from flotta_storage.core.commands import new_shard_rows
 from flotta_storage.core.shard_state import read_state
 from flotta_storage.core.writes import write_payload

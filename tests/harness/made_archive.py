@@ -9,7 +9,7 @@ from pathlib import Path
 from flotta_backup.format import files
 from flotta_backup.format.frames import FIRST_LINE, frame_of
 from flotta_backup.format.manifest import Manifest, SavedTable, ShardFile, encode, file_of
-from flotta_backup.format.names import ChangesName, FullName, ShardKey
+from flotta_backup.format.names import ChangesName, FullBackupName, ShardKey
 from flotta_backup.format.summary import Summarizer
 from flotta_cluster.hashing import shard_index, shard_name
 from flotta_proto.flotta.archive_pb2 import Behind, Block, Catalog, Round, ShardBlock, Span, Summary
@@ -128,7 +128,7 @@ class MadeArchive:
 
     def save(self, begun_ms: int, ended_ms: int, tables: list[MadeTable] | None = None) -> Path:
         """A full backup of the tables as they are now."""
-        directory = self.folder / str(FullName(begun_ms - begun_ms % 1000, self.run))
+        directory = self.folder / str(FullBackupName(begun_ms - begun_ms % 1000, self.run))
         growing, made = files.begin(directory), []
         for table in self.tables if tables is None else tables:
             shards = [_save_shard(growing, table, index) for index in range(len(table.rows))]

@@ -61,7 +61,7 @@ def test_a_mirror_that_may_no_longer_read_its_source_is_closed(close):
         close(Users(rome))
         rome.wait(7_000)
         anonymous = paris.world.map_rules.newest.credentials["anonymous"]
-        assert anonymous.right_on(paris.world.map_rules.newest.table_named("orders").table_id) == access.NONE
+        assert anonymous.permission_on(paris.world.map_rules.newest.table_named("orders").table_id) == access.NONE
         assert not open_problems(paris)
 
 

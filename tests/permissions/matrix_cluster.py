@@ -272,7 +272,8 @@ class MatrixCluster:
         def knows(gateway: Gateway) -> bool:
             holders = gateway._credentials._holders
             known = all(
-                right in holders and holders[right].right_on(table_id) == RIGHTS.index(right) + 1 for right in rights
+                right in holders and holders[right].permission_on(table_id) == RIGHTS.index(right) + 1
+                for right in rights
             )
             return known and gateway.core.maps.current.table(table) is not None
 

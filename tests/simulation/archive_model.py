@@ -18,7 +18,7 @@ from flotta_backup.format.manifest import decode
 from flotta_backup.pitr.as_of import BackupAsOf
 from flotta_backup.pitr.plan import Wanted, newest_ms
 from flotta_backup.pitr.reading import ArchiveReader
-from flotta_backup.pitr.restore_points import Moment
+from flotta_backup.pitr.restore_points import RestorePoint
 from flotta_backup.stores.store import Store
 from flotta_cluster.permissions import ANONYMOUS, Right
 from flotta_consensus.api import LogEntry
@@ -55,7 +55,7 @@ class Restored(NamedTuple):
 def restore(store: Store, until_ms: int | None) -> Restored:
     """Of all tables. Raises what a restore raises."""
     reader = ArchiveReader(store)
-    named = Moment(until_ms or newest_ms(reader.survey()))
+    named = RestorePoint(until_ms or newest_ms(reader.survey()))
     with tempfile.TemporaryDirectory(dir=MEMORY) as folder:
         making = BackupAsOf(reader, Path(folder), Wanted(named if until_ms else None, named))
         for _ in making.steps():

@@ -48,7 +48,7 @@ from shard_sim.world import RunResult
 RUN_MS = 40_000
 RECOVERY_MS = 90_000
 FULL_EVERY_MS, KEEP_MS = 15_000, 20_000
-QUICK = ((archiver, "SURVEY_S", 4.0), (archiver, "TIDY_MS", 7_000), (retention, "SLACK_MS", 3_000))
+QUICK = ((archiver, "SURVEY_S", 4.0), (archiver, "MAINTENANCE_MS", 7_000), (retention, "SLACK_MS", 3_000))
 NAMES = ("orders", "users")
 FIRST_ARCHIVER = 4_001
 

@@ -18,7 +18,7 @@ OPTIONS: Final[Mapping[str, type]] = {"read_only": bool, "value_bytes_max": int,
 
 
 @dataclass(frozen=True, slots=True)
-class RestoreOrder:
+class RestoreSpec:
     """An operator's order. `tables` None: all tables of the backup; without `names`, only those that an interrupted
     restore has left unfinished, if there are any. A number 0: as in the backup, or as an unfinished
     table has it."""
@@ -47,7 +47,7 @@ class Target:
         return has_tags(self.saved.table_id)
 
 
-def targets(manifest: Manifest, ordered: RestoreOrder) -> list[Target]:
+def targets(manifest: Manifest, ordered: RestoreSpec) -> list[Target]:
     """The tables to create in an empty cluster. Raises ServiceError for a request that is impossible even there."""
     there = {table.name: table for table in manifest.tables}
     chosen = list(there) if ordered.tables is None else list(dict.fromkeys(ordered.tables))

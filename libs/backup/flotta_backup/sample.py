@@ -22,7 +22,7 @@ from flotta_backup.format import armada, armada_manifest, files
 from flotta_backup.format.manifest import MANIFEST_FILE, SavedTable, ShardFile, encode, file_of
 from flotta_backup.pitr.as_of import BackupAsOf
 from flotta_backup.pitr.choice import choose_backup
-from flotta_backup.restore_plan import RestoreOrder, targets
+from flotta_backup.restore_plan import RestoreSpec, targets
 
 ROWS_MAX: Final = 10_000  # of one table
 ROWS_OF_ALL: Final = 200_000  # about so many, if there are many tables
@@ -54,7 +54,7 @@ class Sample:
 def make_sample(directory: Path, into: Path, now_ms: int) -> Sample:
     """`into`: the small backup, which must not exist yet. NotFound if there is no large one, Unavailable if
     it cannot be read now, another ServiceError if it cannot be restored; an OSError if there is no room."""
-    chosen = choose_backup(directory, RestoreOrder(), None, ClusterState(), {}, now_ms)
+    chosen = choose_backup(directory, RestoreSpec(), None, ClusterState(), {}, now_ms)
     source, cut, lacking, damaged = chosen.path, set[str](), "", list[str]()
     if chosen.reader is not None and chosen.wanted is not None:
         source = into.with_name(f"{into.name}-newest")
@@ -65,7 +65,7 @@ def make_sample(directory: Path, into: Path, now_ms: int) -> Sample:
         cut, lacking = making.cut, making.lacking
         damaged = [f"{name}: {why}" for name, why in making.damaged.items()]
     manifest = files.read_manifest(source)
-    targets(manifest, RestoreOrder())  # it may have options that this release does not know
+    targets(manifest, RestoreSpec())  # it may have options that this release does not know
     rows_max = min(ROWS_MAX, max(1, ROWS_OF_ALL // len(manifest.tables)))
     growing, tables, sampled = files.begin(into), [], []
     of_armada = armada.files_of(source)

@@ -23,7 +23,7 @@ class FileFound:
 
 
 class StoredBackup:
-    """A backup with a manifest. NotFound if there is none, BackupDamaged if it cannot be read."""
+    """A backup with a manifest. NotFound if there is none, BackupCorrupt if it cannot be read."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -62,6 +62,6 @@ def _read(pieces: Iterator[Sequence[object]], name: str, rows_told: int | None, 
     try:
         for some in pieces:
             rows += len(some)
-    except files.BackupDamaged as damaged:
+    except files.BackupCorrupt as damaged:
         return FileFound(name, rows, rows_told, file_bytes, damaged.message.rpartition(f"{name}: ")[2])
     return FileFound(name, rows, rows_told, file_bytes)

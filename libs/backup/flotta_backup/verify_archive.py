@@ -24,8 +24,8 @@ from flotta_backup.pitr import reading
 from flotta_backup.pitr.choice import check_has_backups, is_archive
 from flotta_backup.pitr.coverage import MISSING
 from flotta_backup.pitr.plan import Wanted, make_plan, newest_ms
-from flotta_backup.pitr.reading import ArchiveReader, FileDamaged
-from flotta_backup.pitr.restore_points import Moment
+from flotta_backup.pitr.reading import ArchiveReader, FileCorrupt
+from flotta_backup.pitr.restore_points import RestorePoint
 from flotta_backup.pitr.timeline import NEVER
 from flotta_backup.stores.places import in_s3, parse_s3
 from flotta_backup.stores.s3 import open_s3
@@ -57,7 +57,7 @@ class StoredArchive:
                 try:
                     for keys, _ in reading.full_rows(self._store, folder, shard):
                         rows += len(keys)
-                except FileDamaged as damaged:
+                except FileCorrupt as damaged:
                     self._reader.distrust(damaged.file, wrong := damaged.why)
                     if folder not in self._reader.survey().fulls:
                         break  # the backup was too old
@@ -89,13 +89,13 @@ class StoredArchive:
         `look_through`. Gaps that never were archived, as after a split, are no fault of the files."""
         coverage = self._coverage
         faults = [
-            f"{coverage.timeline.lives[gap.table_id].table.name} lacks changes from {Moment(gap.from_ms)} "
-            f"{'on' if gap.until_ms == NEVER else f'to {Moment(gap.until_ms)}'}: {gap.why}"
+            f"{coverage.timeline.lives[gap.table_id].table.name} lacks changes from {RestorePoint(gap.from_ms)} "
+            f"{'on' if gap.until_ms == NEVER else f'to {RestorePoint(gap.until_ms)}'}: {gap.why}"
             for gap in coverage.gaps
             if gap.why == MISSING
         ]
         try:
-            make_plan(coverage, Wanted(None, Moment(newest_ms(coverage))))
+            make_plan(coverage, Wanted(None, RestorePoint(newest_ms(coverage))))
         except PreconditionFailed as error:
             faults.append(error.message)
         return faults
@@ -104,15 +104,15 @@ class StoredArchive:
     def what(self) -> str:
         coverage = self._coverage
         gaps = f", with {count(len(coverage.gaps), 'gap')}" if coverage.gaps else ""
-        return f"an archive from {Moment(coverage.from_ms)} to {Moment(coverage.until_ms)}{gaps}"
+        return f"an archive from {RestorePoint(coverage.from_ms)} to {RestorePoint(coverage.until_ms)}{gaps}"
 
     def _check_changes(self, name: ChangesName, wrong: str) -> FileFound:
         changes = 0
         try:
             for block in reading.blocks(self._store, name):
                 changes += len(ShardChanges.FromString(block.shard.changes).changes)
-        except (FileDamaged, DecodeError) as error:
-            wrong = error.why if isinstance(error, FileDamaged) else "its changes cannot be read"
+        except (FileCorrupt, DecodeError) as error:
+            wrong = error.why if isinstance(error, FileCorrupt) else "its changes cannot be read"
             self._reader.distrust(str(name), wrong)
         return FileFound(str(name), changes, None, self._coverage.sizes[str(name)], wrong)
 

@@ -229,7 +229,7 @@ class GroupHost(Groups):
     def _carry_out(self, effects: Effects) -> None:
         for work in self._slow_work.start(effects):
             self._spawn(work)
-        self._tell(effects)
+        self._notify(effects)
 
     def _spawn(self, work: Work) -> None:
         task = None if self._tasks is None else start_in(self._tasks, self._supervised(work))

@@ -224,7 +224,7 @@ class Groups(ABC):
 
     # -- inside -------------------------------------------------------------------------------------------------
 
-    def _tell(self, effects: Effects) -> None:
+    def _notify(self, effects: Effects) -> None:
         for event in effects.events:
             self._report(event)
         for change in effects.roles:

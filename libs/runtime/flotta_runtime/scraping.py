@@ -15,7 +15,7 @@ from prometheus_client.core import Metric
 from prometheus_client.registry import Collector
 
 STEP_S: Final = 0.001
-PIECE_SAMPLES: Final = 100
+CHUNK_SAMPLES: Final = 100
 _HEAD_LINES: Final = 2  # HELP and TYPE, which only the first piece has
 
 
@@ -54,10 +54,10 @@ async def rendered(registry: MetricRegistry) -> bytes:
 
 
 def _pieces(metric: Metric) -> Iterator[bytes]:
-    """The metric's lines, at most `PIECE_SAMPLES` samples at a time."""
+    """The metric's lines, at most `CHUNK_SAMPLES` samples at a time."""
     samples = metric.samples
-    for start in range(0, max(1, len(samples)), PIECE_SAMPLES):
+    for start in range(0, max(1, len(samples)), CHUNK_SAMPLES):
         part = Metric(metric.name, metric.documentation, metric.type, metric.unit)
-        part.samples = samples[start : start + PIECE_SAMPLES]
+        part.samples = samples[start : start + CHUNK_SAMPLES]
         text = generate_latest(_Collected(part))
         yield text.split(b"\n", _HEAD_LINES)[_HEAD_LINES] if start else text

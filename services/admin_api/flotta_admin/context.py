@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from flotta_runtime.clock import Clock
 from flotta_runtime.metrics import Metrics
-from flotta_runtime.stats.recorder import FigureRecorder
+from flotta_runtime.stats.recorder import StatsRecorder
 
 from flotta_admin.backups.archiver.archiver import Archiver
 from flotta_admin.backups.backup_folder import BackupFolder
@@ -15,21 +15,21 @@ from flotta_admin.backups.copier import Copier
 from flotta_admin.cluster.coordinator import CoordinatorClient
 from flotta_admin.cluster.key_client import KeyClient
 from flotta_admin.cluster.known_map import MapKeeper
-from flotta_admin.cluster.probe import NodeOrders, NodeProbe
+from flotta_admin.cluster.probe import NodeCommands, NodeProbe
 from flotta_admin.cluster.status import StatusReader
 from flotta_admin.operations.compactions import Compactions
-from flotta_admin.operations.coordinator_recovery import CoordinatorOrders
+from flotta_admin.operations.coordinator_recovery import RecoveryCommands
 
 
 @dataclass(frozen=True, slots=True)
 class Context:
     coordinators: CoordinatorClient
     probe: NodeProbe
-    orders: NodeOrders
+    orders: NodeCommands
     copier: Copier
     keys: KeyClient
     compactions: Compactions
-    coordinator_orders: CoordinatorOrders
+    recovery_commands: RecoveryCommands
     metrics: Metrics
     clock: Clock
     readiness: Callable[[], tuple[bool, str]]
@@ -37,7 +37,7 @@ class Context:
     status: StatusReader
     archiver: Archiver | None = None  # None: this service archives nothing
     backups: BackupFolder | None = None  # None: this service has no `backup_dir`
-    figures: FigureRecorder | None = None  # of this service
+    figures: StatsRecorder | None = None  # of this service
 
 
 async def check_disk(context: Context) -> None:

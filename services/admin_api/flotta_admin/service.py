@@ -24,7 +24,7 @@ from flotta_runtime.security.credential_watch import follow_credentials
 from flotta_runtime.security.credentials import Credentials
 from flotta_runtime.security.signed_tokens import SignedTokens
 from flotta_runtime.stats.growth import Rate
-from flotta_runtime.stats.recorder import FigureRecorder
+from flotta_runtime.stats.recorder import StatsRecorder
 from flotta_runtime.tls.certificate_times import CertificateTimes
 from flotta_runtime.tls.tls_watch import follow_files
 from flotta_runtime.web.server import HttpServer
@@ -41,12 +41,12 @@ from flotta_admin.cluster.coordinator import CoordinatorClient
 from flotta_admin.cluster.key_client import KeyClient
 from flotta_admin.cluster.known_map import MapKeeper
 from flotta_admin.cluster.presence import AdminPresence
-from flotta_admin.cluster.probe import NodeOrders, NodeProbe
+from flotta_admin.cluster.probe import NodeCommands, NodeProbe
 from flotta_admin.cluster.status import StatusReader
 from flotta_admin.console.on_demand import ConsoleOnDemand
 from flotta_admin.context import Context
 from flotta_admin.operations.compactions import Compactions
-from flotta_admin.operations.coordinator_recovery import CoordinatorOrders
+from flotta_admin.operations.coordinator_recovery import RecoveryCommands
 from flotta_admin.operations.key_files import AdminKeys
 from flotta_admin.operations.seals import Seals
 from flotta_admin.operations.sign_in_codes import SignInCodes
@@ -77,7 +77,7 @@ class AdminService:
         )
         self._probe = NodeProbe(dialer(None, self._tls, own), settings.ping_timeout_ms)
         self._keys = KeyClient(self._coordinators, dialer(None, self._tls, own))
-        self._orders = NodeOrders(dial, settings.call_timeout_ms, self._tls)
+        self._orders = NodeCommands(dial, settings.call_timeout_ms, self._tls)
         self._copier = Copier(self._coordinators, dial, SYSTEM_CLOCK, settings.backup_dir, settings)
         self._keep_warning = settings.archive_keep_warning()
         self._archiver: Archiver | None = None
@@ -103,7 +103,7 @@ class AdminService:
             self._known_map,
             SYSTEM_CLOCK,
         )
-        self._figures = FigureRecorder()
+        self._figures = StatsRecorder()
         self.context = context = Context(
             self._coordinators,
             self._probe,
@@ -111,7 +111,7 @@ class AdminService:
             self._copier,
             self._keys,
             self._compactions,
-            CoordinatorOrders(settings.coordinators, dial, self._orders, self._tls),
+            RecoveryCommands(settings.coordinators, dial, self._orders, self._tls),
             self.metrics,
             SYSTEM_CLOCK,
             lambda: self._readiness,

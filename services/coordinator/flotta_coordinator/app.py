@@ -22,8 +22,8 @@ from flotta_runtime.readiness import follow_readiness
 from flotta_runtime.release_levels import ReleaseLevels
 from flotta_runtime.rpc.server import GrpcService, service_of
 from flotta_runtime.security import exposure
-from flotta_runtime.stats.log_disk import LogDiskFigures
-from flotta_runtime.stats.recorder import FigureRecorder
+from flotta_runtime.stats.log_disk import LogDiskStats
+from flotta_runtime.stats.recorder import StatsRecorder
 from flotta_runtime.tls.certificate_times import CertificateTimes
 from flotta_runtime.web.server import HttpServer, status_server
 
@@ -51,14 +51,14 @@ from flotta_coordinator.core.recovery.coordinator_transitions import is_founder
 from flotta_coordinator.findings_metrics import Facts, FindingsMetrics
 from flotta_coordinator.group import GROUP
 from flotta_coordinator.leadership import Leadership
-from flotta_coordinator.member import CoordinatorMember, Patience
+from flotta_coordinator.member import CoordinatorMember, WaitLimits
 from flotta_coordinator.node_starts import NodeStarts
 from flotta_coordinator.pipeline import Pipeline
 from flotta_coordinator.recovery.coordinator_recovery import QuorumRecovery
 from flotta_coordinator.recovery.founding import COORDINATOR, check_members
 from flotta_coordinator.recovery.member_changes import wanted
 from flotta_coordinator.settings import CoordinatorSettings
-from flotta_coordinator.stats import CoordinatorFigures
+from flotta_coordinator.stats import CoordinatorStats
 from flotta_coordinator.store import MetadataStore
 
 SPACE = "coordinator"
@@ -68,7 +68,7 @@ class CoordinatorApp:
     """Create it, then `await launch()` and `await formed()`. `process.run.main` calls `wait()` and `stop()`."""
 
     def __init__(
-        self, settings: CoordinatorSettings, *, clock: Clock = SYSTEM_CLOCK, patience: Patience | None = None
+        self, settings: CoordinatorSettings, *, clock: Clock = SYSTEM_CLOCK, patience: WaitLimits | None = None
     ) -> None:
         self.settings = settings
         self.metrics = Metrics(settings.service, settings.node_id)
@@ -136,10 +136,10 @@ class CoordinatorApp:
             self._forwarder,
             messages,
             clock,
-            patience or Patience(),
+            patience or WaitLimits(),
             self.node.level,
         )
-        self._figures = FigureRecorder(clock)
+        self._figures = StatsRecorder(clock)
         self._recovery = QuorumRecovery(self.member, self.node.dial, lambda: self.node.directory.identity)
 
     # --- life -------------------------------------------------------------------------------------------------------
@@ -259,9 +259,9 @@ class CoordinatorApp:
         disk.add_to(self.metrics, free="flotta_coordinator_disk_free_bytes", total="flotta_coordinator_disk_bytes")
         self.member.notices = lambda: self._own_notices(disk)
         tasks.spawn("disk", disk.run(host.sync_times))
-        figures = CoordinatorFigures(lambda: self.is_leader, self.node.group)
+        figures = CoordinatorStats(lambda: self.is_leader, self.node.group)
         self._figures.watch(figures.measure)
-        self._figures.watch(LogDiskFigures(host.sync_times, disk, lambda: figures.log_bytes).measure)
+        self._figures.watch(LogDiskStats(host.sync_times, disk, lambda: figures.log_bytes).measure)
         self._recovery.attach(host)
         host.on_role(self._leadership.on_role)
         await self.node.run(host)
@@ -342,7 +342,7 @@ class CoordinatorApp:
         )
 
 
-async def launch(settings: CoordinatorSettings, *, patience: Patience | None = None) -> CoordinatorApp:
+async def launch(settings: CoordinatorSettings, *, patience: WaitLimits | None = None) -> CoordinatorApp:
     """Begin without waiting for the other coordinators, so that one process can start several."""
     app = CoordinatorApp(settings, patience=patience)
     await app.launch()

@@ -99,7 +99,7 @@ class Caretaker:
 
     def _view(self, session: LeaderSession, state: ClusterState) -> ClusterView:
         now_ms = self._clock.monotonic_ms()
-        ready = session.failure_detector.has_heard_everybody(state.nodes.values(), now_ms)
+        ready = session.failure_detector.has_heard_all_nodes(state.nodes.values(), now_ms)
         return session.memory.view(
             state,
             self._policy,

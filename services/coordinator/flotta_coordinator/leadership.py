@@ -33,7 +33,7 @@ from flotta_coordinator.pipeline import Pipeline, expect_applied
 from flotta_coordinator.store import MetadataStore, is_set_within
 
 RETRY_MS = 100
-COPY_TOLD_MS = 600_000  # how long at most operators see that a copied data directory was refused
+COPY_NOTICE_MS = 600_000  # how long at most operators see that a copied data directory was refused
 COPY_REFUSED = "copy-refused"  # the kind of the notice
 
 
@@ -70,7 +70,7 @@ class LeaderSession:
         """Problems of a node: those that it reports, and those that the leader sees."""
         doubt = self.addresses.doubt(node.node_id, now_ms)
         copy, refused_ms = self.copies.get(node.node_id, ("", 0))
-        is_recent = copy and now_ms - refused_ms < COPY_TOLD_MS
+        is_recent = copy and now_ms - refused_ms < COPY_NOTICE_MS
         return (
             *self.failure_detector.notices(node),
             *([ReportedNotice(NOT_FOUND, doubt)] if doubt else []),

@@ -29,7 +29,7 @@ from flotta_replica.node.forwarding import Forwarder, Message, is_forwarded
 from flotta_replica.node.group import ReplicatedGroup, Role
 from flotta_runtime.clock import Clock
 from flotta_runtime.rpc.server import described
-from flotta_runtime.security.requested_by import ORDERED_BY, author_of
+from flotta_runtime.security.requested_by import REQUESTED_BY, author_of
 from google.protobuf.message_factory import GetMessageClass
 
 from flotta_coordinator.api import wire
@@ -63,7 +63,7 @@ def at_leader(*, reads: bool = False, check: Callable[[Any], None] | None = None
         async def call(self: Any, request: Message, context: Context) -> R:
             if check is not None:
                 check(request)
-            ORDERED_BY.set(author_of(context.invocation_metadata()))
+            REQUESTED_BY.set(author_of(context.invocation_metadata()))
             member: CoordinatorMember = self._member
             _, service = described(self)
             reply: type[Any] = GetMessageClass(service.methods_by_name[method.__name__].output_type)
@@ -76,7 +76,7 @@ def at_leader(*, reads: bool = False, check: Callable[[Any], None] | None = None
 
 
 @dataclass(frozen=True, slots=True)
-class Patience:
+class WaitLimits:
     """How long a call waits for something that is about to happen."""
 
     election_ms: int = 3_000  # for a leader
@@ -97,7 +97,7 @@ class CoordinatorMember:
     forwarder: Forwarder
     messages: wire.StateMessages
     clock: Clock
-    patience: Patience
+    patience: WaitLimits
     level: Callable[[], int]  # the release level that all coordinators know
     notices: Callable[[], Iterable[ReportedNotice]] = tuple  # problems of this process
 

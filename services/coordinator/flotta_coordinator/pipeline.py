@@ -23,7 +23,7 @@ from flotta_replica.group_time import GroupTime
 from flotta_replica.node.group import ReplicatedGroup, Role
 from flotta_runtime.clock import Clock
 from flotta_runtime.errors import InvariantError
-from flotta_runtime.security.requested_by import ORDERED_BY
+from flotta_runtime.security.requested_by import REQUESTED_BY
 
 from flotta_coordinator.core.commands import ClusterCommand
 from flotta_coordinator.core.results import Applied, CommandRejection, Result
@@ -72,14 +72,14 @@ class Pipeline:
     async def submit(self, command: ClusterCommand) -> Result:
         """The result, also of a refused command. ServiceError if no result is known. A caller that is cancelled
         withdraws its command, unless `run` has taken it out of the queue already. The command is logged with the author
-        in `ORDERED_BY`."""
+        in `REQUESTED_BY`."""
         if len(self._calls) >= COMMANDS_WAITING_MAX:
             raise RateLimited(
                 f"{COMMANDS_WAITING_MAX} commands are already waiting; try again", retry_after_ms=RETRY_AFTER_MS
             )
         if not self._role.is_leader:
             raise NotLeader(self._role.leader_address)
-        if by := ORDERED_BY.get():
+        if by := REQUESTED_BY.get():
             command = replace(command, author=by)
         call = _Call(command, asyncio.get_running_loop().create_future())
         self._calls.append(call)

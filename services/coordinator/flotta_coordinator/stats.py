@@ -14,7 +14,7 @@ from flotta_runtime.stats.history import PERIOD_MS
 from flotta_coordinator.group import GROUP
 
 
-class CoordinatorFigures:
+class CoordinatorStats:
     def __init__(self, is_leader: Callable[[], bool], group: HostGroup) -> None:
         self._is_leader = is_leader
         self._group = group

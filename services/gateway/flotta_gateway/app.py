@@ -39,7 +39,7 @@ from flotta_runtime.security import exposure
 from flotta_runtime.security.credentials import Credentials
 from flotta_runtime.security.method_access import CHECKS_CREDENTIALS, Access, token_metadata
 from flotta_runtime.security.signed_tokens import SignedTokens
-from flotta_runtime.stats.recorder import FigureRecorder
+from flotta_runtime.stats.recorder import StatsRecorder
 from flotta_runtime.tls.certificate_times import CertificateTimes
 from flotta_runtime.tls.native_tls import client_tls
 from flotta_runtime.tls.tls_watch import follow_files
@@ -52,7 +52,7 @@ from flotta_gateway.faces.regatta.tokens import holders
 from flotta_gateway.gateway_core import GatewayCore
 from flotta_gateway.mirrors.mirror_metrics import MirrorMetrics
 from flotta_gateway.settings import GatewaySettings
-from flotta_gateway.stats import GatewayFigures
+from flotta_gateway.stats import GatewayStats
 from flotta_gateway.telemetry import Telemetry
 from flotta_gateway.tenant_rates import TenantRates
 from flotta_gateway.tracing import CallTracer
@@ -110,7 +110,7 @@ class Gateway:
             dialer(None, self._source_tls),  # the internal token is for this cluster alone
         )
         core.plain.router.send_by(self._native.hub)
-        self._figures = FigureRecorder()
+        self._figures = StatsRecorder()
         self._server = self._server_of(
             core.faces,
             settings.listen,
@@ -123,7 +123,7 @@ class Gateway:
         core.watches.memory.port_bytes = self._server.unread_bytes
         telemetry.watch(core, self._server.calls, tenant_rates)
         if self._server.calls is not None:
-            self._figures.watch(GatewayFigures(telemetry, self._server.calls).measure)
+            self._figures.watch(GatewayStats(telemetry, self._server.calls).measure)
         self.metrics.registry.register(MirrorMetrics(core.mirrors))
         # The second port of a face is native whatever `transport` is: Armada's clients pack messages with snappy, which
         # grpcio cannot unpack.
@@ -233,10 +233,10 @@ class Gateway:
         """Keep up to date what health checks say about this gateway. `flotta status` reads them."""
         while True:
             problems = (notice.text for notice in self._notices() if notice.kind == CERTIFICATE_ENDS)
-            self._server.tell_problem("; ".join(problems))
+            self._server.report_problem("; ".join(problems))
             await asyncio.sleep(REMARK_S)
             are_missing = self._credentials.are_known and not self._credentials.is_enforced
-            self._server.tell_credentials(are_missing=are_missing)
+            self._server.report_credentials(are_missing=are_missing)
             exposed = exposure.exposure_of(listen, self._tls, writes=self._credentials.anonymous.writes())
             self._server.remark("; ".join(filter(None, (self._credentials.remark(), exposed))))
 

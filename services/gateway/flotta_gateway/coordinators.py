@@ -12,7 +12,7 @@ from flotta_cluster.errors import ConnectionLost, NotLeader, Unavailable, Unfini
 from flotta_runtime.clock import Clock
 from flotta_runtime.rpc.coordinator_link import CoordinatorLink, NotServed
 from flotta_runtime.rpc.server import Channel, Dial
-from flotta_runtime.security.requested_by import ORDERED_BY
+from flotta_runtime.security.requested_by import REQUESTED_BY
 
 
 class CoordinatorChannels:
@@ -36,7 +36,7 @@ class CoordinatorChannels:
 
         If no coordinator serves the call, this raises a Timeout, such as ConnectionLost, if it may have been carried
         out, or else the last refusal of a coordinator, or else an Unavailable that says why none was reached."""
-        ORDERED_BY.set(self._client())
+        REQUESTED_BY.set(self._client())
 
         async def send(channel: Channel, timeout_s: float) -> Any:
             return await getattr(stub(channel.grpc), method)(request, timeout=timeout_s, metadata=channel.metadata)

@@ -79,7 +79,7 @@ class GatewayCore:
         )
         permissions = Permissions(self.credentials)
         self.plain = PlainRequests(router or open_router(settings), permissions)
-        self.credentials.on_change = self.plain.rights_changed
+        self.credentials.on_change = self.plain.permissions_changed
         self.links = LinkPool(supervisor, options, links, hello, jitter, self.plain.router)
         self.dispatcher = Dispatcher(
             self.maps,

@@ -61,7 +61,7 @@ class Permissions:
         self._holder(call.presented).require(KINDS[call.kind].right, table_id, call.table)
 
     def may_write(self, call: GatewayCall, table_id: str) -> bool:
-        return self._holder(call.presented).right_on(table_id) >= Right.WRITE
+        return self._holder(call.presented).permission_on(table_id) >= Right.WRITE
 
     def check_reader(self, presented: Presented, table_id: str, table: str) -> None:
         """Raise PermissionDenied or Unauthenticated if a client may not read this table."""
@@ -83,7 +83,7 @@ class Permissions:
         credentials = self.credentials
         if credentials is None or call.presented is not None:
             return False
-        return credentials.anonymous.right_on(table_id) >= Right.WRITE
+        return credentials.anonymous.permission_on(table_id) >= Right.WRITE
 
     def missing_table(self, presented: Presented, table: str) -> ServiceError:
         """The error for a table that does not exist. Clients who may not read all tables get the error for a missing
@@ -152,9 +152,9 @@ class Permissions:
     # For requests that are not about keys. The handler of such a request checks its client.
 
     def may(self, right: Right, table_id: str) -> bool:
-        return self.caller().right_on(table_id) >= right
+        return self.caller().permission_on(table_id) >= right
 
-    def shows_own_token(self) -> bool:
+    def sends_gateway_token(self) -> bool:
         """Whether the client sends a token from this gateway's settings, which is good for some services only."""
         return self.are_enforced and self.caller().services is not None
 

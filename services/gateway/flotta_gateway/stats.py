@@ -29,7 +29,7 @@ PUTS: Final = frozenset(("Put", "PutKey"))
 """Names of the methods of all faces."""
 
 
-class GatewayFigures:
+class GatewayStats:
     def __init__(self, telemetry: Telemetry, calls: CallMetrics) -> None:
         self._telemetry = telemetry
         self._calls = calls

@@ -37,8 +37,8 @@ from flotta_runtime.rpc.server import CALLS_MAX, REQUEST_BYTES_MAX, build_server
 from flotta_runtime.rpc.turns import Turns
 from flotta_runtime.security import exposure
 from flotta_runtime.security.method_access import Access
-from flotta_runtime.stats.log_disk import LogDiskFigures
-from flotta_runtime.stats.recorder import FigureRecorder
+from flotta_runtime.stats.log_disk import LogDiskStats
+from flotta_runtime.stats.recorder import StatsRecorder
 from flotta_runtime.throttle import Throttle
 from flotta_runtime.tls.certificate_times import CertificateTimes
 from flotta_runtime.tls.native_tls import linked_tls
@@ -127,7 +127,7 @@ class StorageNode:
             *(self.metrics, self._tracer, self._turns, self._links, access, self._link_trouble),
         )
         self.handler = self._requests.handler
-        self._figures = FigureRecorder()
+        self._figures = StatsRecorder()
         self._figures.watch(NodeStats(self._requests.telemetry, self.replicas, self._stamps).measure)
         self._server = build_server(
             [
@@ -250,7 +250,7 @@ class StorageNode:
         if (disk := backend.disk) is not None:
             disk.add_to(self.metrics, free="flotta_storage_disk_free_bytes", total="flotta_storage_disk_bytes")
             self._figures.watch(lambda _: {"led": backend.health.led})
-            self._figures.watch(LogDiskFigures(backend.host.sync_times, disk, lambda: backend.health.log_bytes).measure)
+            self._figures.watch(LogDiskStats(backend.host.sync_times, disk, lambda: backend.health.log_bytes).measure)
             check = partial(self._requests.check_disk, disk)
             self._supervisor.spawn("disk", disk.run(backend.host.sync_times, check))
         self._requests.open(backend, self._supervisor)

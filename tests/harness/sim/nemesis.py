@@ -96,7 +96,7 @@ class Nemesis:
 
     @staticmethod
     def _mend(node: SimNode) -> None:
-        node.mend_disk()
+        node.repair_disk()
         node.failpoints.disarm()
         node.turn_delay_us = 0
         node.resume()
@@ -117,7 +117,7 @@ class Nemesis:
         if self._stopped:
             down_ms = 100
         if self._stopped or node.rng.random() < 0.6:
-            node.mend_disk()
+            node.repair_disk()
         self._world.scheduler.after(int(down_ms * US_PER_MS) + 1, node.start)
 
     def _crash_one(self) -> None:

@@ -11,7 +11,7 @@ from admin_support import TOKEN, FakeShards, admin, client
 from certificates import Authority
 from flotta.command_line.overview import ADVICE, gather
 from flotta_cluster.errors import Unavailable
-from flotta_cluster.health.process_findings import findings_of, told_by
+from flotta_cluster.health.process_findings import collect_answers, findings_of
 from flotta_cluster.health.processes import UNREACHABLE, UNRESOLVED, CoordinatorAnswer, Peer
 from flotta_proto.flotta.storage_pb2_grpc import add_ShardsServicer_to_server
 from flotta_proto.kvdb import coordinator_pb2 as pb
@@ -165,7 +165,7 @@ async def test_a_live_node_that_does_not_fit_the_rollout_is_reported(files, othe
 )
 def test_other_failures_are_no_lost_quorum_either(peer):
     answers = [CoordinatorAnswer(one) for one in (Peer("a:1", "follower"), peer, Peer("c:1", UNREACHABLE))]
-    summary, reason = findings_of(told_by(answers), None, (), (), ADVICE, is_served=True)
+    summary, reason = findings_of(collect_answers(answers), None, (), (), ADVICE, is_served=True)
     assert "b:1 may be running" in summary.text and "restart c:1" in summary.text and "recover" not in summary.text
     assert reason.text.startswith(f"coordinator b:1: {peer.state}")
 

@@ -20,7 +20,7 @@ from flotta_backup.format import files
 from flotta_backup.trials import last_trial
 from flotta_runtime.clock import SYSTEM_CLOCK
 from flotta_runtime.process import disk_watch
-from flotta_runtime.process.disk_space import DiskRoom
+from flotta_runtime.process.disk_space import DiskSpace
 from flotta_storage.settings import StorageSettings
 from made_archive import MadeArchive, MadeTable
 from test_backup_commands import flotta
@@ -111,7 +111,9 @@ def test_a_difference_is_told_and_remembered(tmp_path: Path, temporary: Path, mo
     directory = made(tmp_path)
     ended = CliRunner(env={"COLUMNS": "300"}).invoke(command_line(), ["check", str(directory), "--restore"])
     assert ended.exit_code == 1, ended.output
-    assert "problem: orders: 1 of 20 rows differ after the restore; the first, '7', has a different value" in ended.stdout
+    assert (
+        "problem: orders: 1 of 20 rows differ after the restore; the first, '7', has a different value" in ended.stdout
+    )
     found = last_trial(directory)
     assert found is not None and found.problem.startswith("orders: 1 of 20 rows differ")
     assert os.listdir(temporary) == []
@@ -174,7 +176,7 @@ def test_a_full_disk_of_the_trial_says_nothing_about_the_backup(
             return {"operation": {"id": 1, "status": "FAILED", "outcome": "puts are refused"}}
 
     monkeypatch.setattr(ScratchCluster, "start", lambda self: setattr(self, "_api", Refusing()))
-    monkeypatch.setattr(disk_watch, "disk_room_of", lambda _, reserve: DiskRoom(free_bytes, 100 << 30, reserve))
+    monkeypatch.setattr(disk_watch, "disk_space_of", lambda _, reserve: DiskSpace(free_bytes, 100 << 30, reserve))
     directory = made(tmp_path)
     ended = CliRunner(env={"COLUMNS": "300"}).invoke(command_line(), ["check", str(directory), "--restore"])
     assert ended.exit_code == code, ended.output

@@ -11,7 +11,7 @@ from unittest import mock
 
 from flotta_coordinator.app import CoordinatorApp, launch
 from flotta_coordinator.group import GROUP
-from flotta_coordinator.member import Patience
+from flotta_coordinator.member import WaitLimits
 from flotta_coordinator.settings import CoordinatorSettings
 from flotta_proto.flotta import cluster_pb2, cluster_pb2_grpc
 from flotta_proto.kvdb import coordinator_pb2 as pb
@@ -123,7 +123,7 @@ class Coordinators:
 
     def __init__(self, root: Path, count: int, **overrides: Any) -> None:
         self.root = root
-        self.patience = Patience(election_ms=10_000, nodes_ms=200)
+        self.patience = WaitLimits(election_ms=10_000, nodes_ms=200)
         self.peers = tuple((f"c{number}", free_address()) for number in range(1, count + 1))
         self.apps: dict[str, CoordinatorApp] = {}
         self._clients: dict[str, Client] = {}

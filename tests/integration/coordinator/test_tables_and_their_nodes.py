@@ -11,7 +11,7 @@ import pytest
 from coordinator_harness import Client, Coordinators, eventually, join_nodes
 from flotta_consensus.levels import NOT_HEARD
 from flotta_coordinator.api.tables_service import TAGS_LEVEL
-from flotta_coordinator.member import Patience
+from flotta_coordinator.member import WaitLimits
 from flotta_proto.flotta import cluster_pb2
 from flotta_proto.flotta.operator_pb2 import BeginCompactionRequest, RebalanceRequest
 from flotta_proto.flotta.operator_pb2_grpc import OperatorStub
@@ -118,7 +118,7 @@ async def test_a_repeated_order_for_a_table_is_answered_before_all_releases_are_
 
 async def test_a_table_waits_for_the_end_of_the_one_that_had_its_name(one: Coordinators) -> None:
     client = one.client("c1")
-    one.apps["c1"].member.patience = Patience()
+    one.apps["c1"].member.patience = WaitLimits()
     await join_nodes(client, 1)
     await say(client, 1)
     await create(client)

@@ -19,14 +19,14 @@ from flotta_cluster.shard_map import ShardMap
 from flotta_gateway.app import Gateway
 from flotta_gateway.app import start as start_gateway
 from flotta_gateway.mirrors import mirror_commands
-from flotta_gateway.mirrors.mirror_commands import MirrorOrders
+from flotta_gateway.mirrors.mirror_commands import MirrorCommands
 from flotta_gateway.mirrors.replication import idle_waits, shard_copier
 from flotta_gateway.settings import GatewaySettings
 from flotta_proto.flotta import access_pb2
 from flotta_proto.flotta.access_pb2_grpc import AccessStub
 from flotta_proto.flotta.mirror_pb2 import SourceTable
 from flotta_runtime.process import disk_watch
-from flotta_runtime.process.disk_space import DiskRoom
+from flotta_runtime.process.disk_space import DiskSpace
 from flotta_runtime.security.credentials import digest_of
 from flotta_runtime.security.method_access import token_metadata
 from test_mirrors import Sites, address_of, begin, mirrors_of, put_in_namespace, rows_of, same, statuses
@@ -116,15 +116,15 @@ async def test_two_clusters_that_mirror_each_other_do_not_both_give_default_away
 ) -> None:
     """Nobody has written there yet, so each could make it a mirror of the other's. Both look at the same time."""
     rome, paris = sites
-    both, check_unused = asyncio.Barrier(2), MirrorOrders._check_unused
+    both, check_unused = asyncio.Barrier(2), MirrorCommands._check_unused
 
-    async def check_together(orders: MirrorOrders, source: SourceTable, current: ShardMap) -> None:
+    async def check_together(orders: MirrorCommands, source: SourceTable, current: ShardMap) -> None:
         with suppress(TimeoutError):  # perhaps only one of them wants a mirror
             async with asyncio.timeout(3):
                 await both.wait()
         await check_unused(orders, source, current)
 
-    monkeypatch.setattr(MirrorOrders, "_check_unused", check_together)
+    monkeypatch.setattr(MirrorCommands, "_check_unused", check_together)
     async with mirroring(rome, paris) as in_rome, mirroring(paris, rome) as in_paris:
 
         async def have_looked() -> bool:
@@ -173,7 +173,7 @@ async def test_a_token_that_is_taken_away_takes_no_rows_along(
 ) -> None:
     """The source hides a table that a credential may not read, as if it did not exist."""
     rome, paris = sites
-    monkeypatch.setattr(shard_copier, "TELL_AFTER_MS", 0)
+    monkeypatch.setattr(shard_copier, "REPORT_AFTER_MS", 0)
     monkeypatch.setattr(mirror_commands, "DROP_AFTER_MS", 0)
     monkeypatch.setattr(idle_waits, "WAIT_MS", 700)  # a request that waits for changes is answered until then
     await rome.client.create_table("orders", replicas=1)
@@ -226,15 +226,15 @@ async def test_a_mirror_on_a_full_disk_goes_on_once_there_is_room(
     sites: Sites, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     rome, paris = sites
-    free, room_of = [50 * GIB], disk_watch.disk_room_of
+    free, room_of = [50 * GIB], disk_watch.disk_space_of
 
-    def room(folder: Path, reserve: int) -> DiskRoom:
+    def room(folder: Path, reserve: int) -> DiskSpace:
         is_in_paris = folder.is_relative_to(paris.folder)
-        return DiskRoom(free[0], 100 * GIB, reserve) if is_in_paris else room_of(folder, reserve)
+        return DiskSpace(free[0], 100 * GIB, reserve) if is_in_paris else room_of(folder, reserve)
 
     monkeypatch.setattr(disk_watch, "LOOK_MS", 250)
-    monkeypatch.setattr(shard_copier, "TELL_AFTER_MS", 0)
-    monkeypatch.setattr(disk_watch, "disk_room_of", room)
+    monkeypatch.setattr(shard_copier, "REPORT_AFTER_MS", 0)
+    monkeypatch.setattr(disk_watch, "disk_space_of", room)
     await rome.client.create_table("orders", replicas=1)
     await rome.client.table("orders").put("k", b"v")
     await begin(rome, paris)

@@ -8,7 +8,7 @@ from typing import Any
 import flotta
 import pytest
 from flotta_runtime.process import disk_watch
-from flotta_runtime.process.disk_space import DiskRoom
+from flotta_runtime.process.disk_space import DiskSpace
 from whole_cluster import WholeCluster, running, until
 
 GIB = 1 << 30
@@ -22,7 +22,7 @@ async def restored(cluster: WholeCluster) -> dict[str, Any]:
 async def test_tables_come_and_go_while_disks_are_nearly_full(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     free = [50 * GIB]
     monkeypatch.setattr(disk_watch, "LOOK_MS", 100)
-    monkeypatch.setattr(disk_watch, "disk_room_of", lambda folder, reserve: DiskRoom(free[0], 100 * GIB, reserve))
+    monkeypatch.setattr(disk_watch, "disk_space_of", lambda folder, reserve: DiskSpace(free[0], 100 * GIB, reserve))
     async with running(tmp_path, nodes=1, backup_dir=tmp_path / "backups") as cluster:
         await cluster.create(1, 1)
         client = cluster.client

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 from flotta_runtime.process import disk_watch
-from flotta_runtime.process.disk_space import DiskRoom
+from flotta_runtime.process.disk_space import DiskSpace
 from storage_cluster import Cluster, Code, delete, get, put
 
 GIB = 1 << 30
@@ -17,7 +17,7 @@ async def test_puts_are_refused_while_only_the_reserve_is_left(
 ) -> None:
     free = [50 * GIB]
     monkeypatch.setattr(disk_watch, "LOOK_MS", 100)
-    monkeypatch.setattr(disk_watch, "disk_room_of", lambda folder, reserve: DiskRoom(free[0], 100 * GIB, reserve))
+    monkeypatch.setattr(disk_watch, "disk_space_of", lambda folder, reserve: DiskSpace(free[0], 100 * GIB, reserve))
     await cluster.open(1)
     await cluster.create_shards(1, ["node-1"])
     handler, notices = cluster.nodes["node-1"].handler, cluster.coordinator.notices
@@ -38,5 +38,5 @@ async def test_puts_are_refused_while_only_the_reserve_is_left(
 
 
 def test_the_room_is_that_of_the_file_system(tmp_path: Path) -> None:
-    room = disk_watch.disk_room_of(tmp_path, 1)
+    room = disk_watch.disk_space_of(tmp_path, 1)
     assert 0 < room.free_bytes < room.total_bytes

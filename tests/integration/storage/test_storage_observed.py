@@ -158,7 +158,7 @@ async def test_a_node_says_when_deleted_rows_cost_too_much_and_a_compaction_ends
         figures.read()
         return figures.looks.passed - before
 
-    with mock.patch.multiple(engine_stats, MARKS_MAX=len(keys), MARKS_PER_ROW_MAX=0):
+    with mock.patch.multiple(engine_stats, TOMBSTONES_MAX=len(keys), TOMBSTONES_PER_ROW_MAX=0):
         assert await passed() >= len(keys)
         await cluster.until(lambda: "marks-passed" in cluster.coordinator.notices["node-1"])
     assert "node-1: reads in the last minute skipped" in cluster.coordinator.notices["node-1"]["marks-passed"]

@@ -31,7 +31,7 @@ from flotta_coordinator.caretaker import Caretaker
 from flotta_coordinator.core.state import ClusterState
 from flotta_coordinator.group import GROUP, Coordinators
 from flotta_coordinator.leadership import Leadership
-from flotta_coordinator.member import CoordinatorMember, Patience
+from flotta_coordinator.member import CoordinatorMember, WaitLimits
 from flotta_coordinator.node_starts import NodeStarts
 from flotta_coordinator.pipeline import Pipeline
 from flotta_coordinator.settings import CoordinatorSettings
@@ -143,7 +143,7 @@ class CoordinatorNode(ClusterNode):
         caretaker = Caretaker(store, pipeline, leadership, clock, settings.policy(), period_ms=settings.plan_every_ms)
         member = CoordinatorMember(
             self.members, role, group, store, pipeline, leadership, caretaker, watchers,
-            Forwarder(self.dial(), "coordinator"), messages, clock, Patience(), lambda: LEVEL,
+            Forwarder(self.dial(), "coordinator"), messages, clock, WaitLimits(), lambda: LEVEL,
         )  # fmt: skip
         add = coordinator_pb2_grpc.add_CoordinatorServicer_to_server
         add(service.CoordinatorService(member), self.server)

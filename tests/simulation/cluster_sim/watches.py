@@ -37,8 +37,8 @@ from flotta_proto.flotta.watch_pb2_grpc import WatchesStub
 from flotta_replica.machine import Machine
 from flotta_runtime.rpc.coordinator_link import CoordinatorLink
 from flotta_runtime.security.credentials import digest_of
-from flotta_storage.core import keys
 from flotta_storage.command_registry import new_registry
+from flotta_storage.core import keys
 from flotta_storage.core.commands import new_shard_rows
 from flotta_storage.core.rows import header_of, value_of
 from flotta_storage.replicas.replica_table import Replica

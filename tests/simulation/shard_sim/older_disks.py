@@ -99,7 +99,7 @@ class OlderDisks:
                 raise SafetyViolation(f"{process.name} goes on without entries that it had acknowledged")
             newest.put_on(process, self._engine(process))
             process.observer, process.on_crash = observer, mending
-            process.mend_disk()
+            process.repair_disk()
             process.start()
             end()
 

@@ -23,8 +23,8 @@ from flotta_proto.flotta.watch_pb2 import Change
 from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_replica.machine import Machine
 from flotta_storage.cluster.map_model import MapModel
-from flotta_storage.core import keys
 from flotta_storage.command_registry import new_registry
+from flotta_storage.core import keys
 from flotta_storage.core.commands import new_shard_rows
 from flotta_storage.core.rows import encode_row
 from flotta_storage.core.shard_state import ShardState, Stage

@@ -46,7 +46,7 @@ class Planning:
         self.memory = PlanMemory()
 
     def view(self, script: Any) -> ClusterView:
-        ready = script.failure_detector.has_heard_everybody(script.state.nodes.values(), script.now_ms)
+        ready = script.failure_detector.has_heard_all_nodes(script.state.nodes.values(), script.now_ms)
         return self.memory.view(script.state, self.policy, now_ms=script.now_ms, wall_ms=script.now_ms, ready=ready)
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from flotta_admin.backups.archiver.retention import Full, too_old
-from flotta_backup.format.names import ChangesName, FullName, StateName
+from flotta_backup.format.names import ChangesName, FullBackupName, StateName
 
 HOUR = 3_600_000
 DAY = 24 * HOUR
@@ -12,7 +12,7 @@ NOW = 100 * DAY
 
 def full(days_ago: float, *tables: str, run: str = "1a2b") -> Full:
     begun_ms = NOW - int(days_ago * DAY)
-    return Full(FullName(begun_ms, run), begun_ms, begun_ms + HOUR, tables)
+    return Full(FullBackupName(begun_ms, run), begun_ms, begun_ms + HOUR, tables)
 
 
 def files(fulls: list[Full]) -> list[str]:

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 from flotta_admin.backups import backup_folder
 from flotta_admin.backups.backup_folder import BackupFolder
-from flotta_admin.backups.restorable import ArchiveReach, judge
-from flotta_admin.backups.saved_backups import LastTrial, SavedBackup, page_of
+from flotta_admin.backups.restorable import ArchiveWindow, judge
+from flotta_admin.backups.saved_backups import LastRestoreTest, SavedBackup, page_of
 from flotta_backup import trials
 from flotta_backup.format import files
 from flotta_backup.format.manifest import MANIFEST_FILE
@@ -47,7 +47,7 @@ def test_backups_are_found_in_folders_of_folders(tmp_path: Path) -> None:
     for _ in range(2):  # the second look knows the manifests
         found = {one.directory: one for one in folder.look().backups}
         assert found.keys() == {"daily/monday", "a/b/c/deep", "damaged", "daily/tuesday"}
-        assert found["daily/monday"].trial == LastTrial(NOW_MS, 5_000, "")
+        assert found["daily/monday"].trial == LastRestoreTest(NOW_MS, 5_000, "")
         assert (found["daily/monday"].tables, found["daily/monday"].is_good) == (("orders",), True)
         assert "its format is 99" in found["damaged"].damage
         assert found["damaged"].trial is None
@@ -107,14 +107,16 @@ async def test_a_disk_that_does_not_answer_is_named_and_waited_for_only_once(
         os.close(writer)
 
 
-def backup(name: str, ended_ms: int, *tables: str, trial: LastTrial | None = None, damage: str = "") -> SavedBackup:
+def backup(
+    name: str, ended_ms: int, *tables: str, trial: LastRestoreTest | None = None, damage: str = ""
+) -> SavedBackup:
     found = SavedBackup(name, 1, ended_ms, tables, cluster_id="c", full_ms=ended_ms, damage=damage, trial=trial)
     assert found.is_good == (not damage and (trial is None or not trial.problem))
     return found
 
 
-TRIED = LastTrial(NOW_MS - HOUR_MS, 1, "")
-FAILED = LastTrial(NOW_MS - HOUR_MS, 1, "orders: 1 of 20 rows differ")
+TRIED = LastRestoreTest(NOW_MS - HOUR_MS, 1, "")
+FAILED = LastRestoreTest(NOW_MS - HOUR_MS, 1, "orders: 1 of 20 rows differ")
 BOTH = ("orders", "users")
 
 
@@ -133,19 +135,19 @@ BOTH = ("orders", "users")
         ),
         (
             [backup("b", NOW_MS - 5 * HOUR_MS, "users", trial=TRIED)],
-            ArchiveReach("/b/archive", NOW_MS - 3_000, frozenset({"orders"})),
+            ArchiveWindow("/b/archive", NOW_MS - 3_000, frozenset({"orders"})),
             *("good", "as of 5 h ago", ""),
         ),
         (
             [backup("b", NOW_MS - 5 * HOUR_MS, "users", trial=TRIED)],
-            ArchiveReach("/b/archive", NOW_MS, frozenset(), frozenset({"orders"})),
+            ArchiveWindow("/b/archive", NOW_MS, frozenset(), frozenset({"orders"})),
             *("warn", "All tables except orders can be restored as of 5 h ago", "is in progress"),
         ),
-        ([], ArchiveReach("a", 0, frozenset(), frozenset(BOTH)), "warn", "Nothing can be restored yet", "in progress"),
-        ([], ArchiveReach("s3://b/a", NOW_MS - 3_000, frozenset(BOTH)), "warn", "3 s ago", "flotta check s3://b/a"),
+        ([], ArchiveWindow("a", 0, frozenset(), frozenset(BOTH)), "warn", "Nothing can be restored yet", "in progress"),
+        ([], ArchiveWindow("s3://b/a", NOW_MS - 3_000, frozenset(BOTH)), "warn", "3 s ago", "flotta check s3://b/a"),
         (
             [],
-            ArchiveReach("a", NOW_MS - 3_000, frozenset(BOTH), problem="the archive in a is full"),
+            ArchiveWindow("a", NOW_MS - 3_000, frozenset(BOTH), problem="the archive in a is full"),
             "bad",
             "Changes from the last 3 s could be lost",
             "The archive in a is full. Back up now.",
@@ -153,7 +155,7 @@ BOTH = ("orders", "users")
     ],
 )
 def test_what_could_be_restored_today(
-    backups: list[SavedBackup], archive: ArchiveReach | None, state: str, message: str, advice: str
+    backups: list[SavedBackup], archive: ArchiveWindow | None, state: str, message: str, advice: str
 ) -> None:
     found = judge(NOW_MS, "c", BOTH, backups, archive, "/b")
     assert (found.state, message in found.message) == (state, True), found

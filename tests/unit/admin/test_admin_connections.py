@@ -10,7 +10,7 @@ from typing import Any
 import grpc
 import grpc.aio
 from flotta_admin.cluster.connections import ChannelPool
-from flotta_admin.cluster.probe import CHANNELS_MAX, NodeOrders
+from flotta_admin.cluster.probe import CHANNELS_MAX, NodeCommands
 from flotta_proto.flotta import storage_pb2
 
 SILENT = "node-0:1"
@@ -49,7 +49,7 @@ class Nodes:
 
 async def test_a_silent_node_does_not_delay_the_answers_of_others() -> None:
     nodes = Nodes(CHANNELS_MAX + 6)
-    orders = NodeOrders(nodes.dial, 1_000)
+    orders = NodeCommands(nodes.dial, 1_000)
     requests = [orders.survey(f"node-{number}:1", "shard-0") for number in range(CHANNELS_MAX + 6)]
     answers = await asyncio.gather(*requests)
     assert [number for number, answer in enumerate(answers) if answer is None] == [0]

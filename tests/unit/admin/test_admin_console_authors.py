@@ -16,7 +16,7 @@ from flotta_admin.context import Context
 from flotta_admin.operations.seals import Seals
 from flotta_admin.operations.sign_in_codes import SignInCodes
 from flotta_runtime.clock import SYSTEM_CLOCK
-from flotta_runtime.security.requested_by import ORDERED_BY
+from flotta_runtime.security.requested_by import REQUESTED_BY
 from starlette.responses import Response
 
 
@@ -32,7 +32,7 @@ async def test_an_action_of_the_console_has_the_name_of_the_viewer() -> None:
 
     @console.post("/do")
     async def do(viewer: Acts) -> dict[str, Any]:
-        return {"viewer": viewer.name, "by": ORDERED_BY.get()}
+        return {"viewer": viewer.name, "by": REQUESTED_BY.get()}
 
     async with httpx.AsyncClient(transport=httpx.ASGITransport(console), base_url="http://console") as browser:
         assert (await browser.post("/do")).status_code == 401, "nobody has signed in"

@@ -9,7 +9,7 @@ from unittest import mock
 import httpx
 import pytest
 from flotta_admin.backups.backup_folder import BackupList
-from flotta_admin.backups.overview import look_at_backups
+from flotta_admin.backups.overview import backup_overview
 from flotta_admin.callers import NOT_KNOWN_YET, Caller, Callers, RefusedCaller
 from flotta_admin.cluster.counted_map import CountedMap
 from flotta_admin.cluster.known_map import KnownMap
@@ -138,7 +138,7 @@ async def test_backups_are_judged_by_the_last_known_map(context: mock.MagicMock)
     context.archiver = None
     context.backups.found = mock.AsyncMock(return_value=BackupList([], 0))
     context.known_map.look = mock.AsyncMock(return_value=KnownMap(CountedMap(MAP), 1, "nobody leads"))
-    found = await look_at_backups(context.backups, context.archiver, context.known_map, context.clock.wall_ms())
+    found = await backup_overview(context.backups, context.archiver, context.known_map, context.clock.wall_ms())
     assert found.judged.state == "bad"
     assert found.problem == "Cannot check for new tables without a backup: nobody leads"
     context.coordinators.state.assert_not_called()

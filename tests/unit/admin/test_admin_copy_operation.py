@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 from flotta_admin.operations import operation as operation_module
-from flotta_admin.operations.operation import OperationEnded, RunningOperation, to_its_end
+from flotta_admin.operations.operation import OperationEnded, RunningOperation, run_to_completion
 from flotta_cluster.errors import Timeout, Unavailable
 from flotta_proto.flotta import operator_pb2 as pb
 
@@ -130,7 +130,7 @@ async def test_a_cancel_waits_for_work_in_a_thread() -> None:
         go_on.wait(60)
         ended.set()
 
-    task = asyncio.create_task(to_its_end(asyncio.to_thread(work)))
+    task = asyncio.create_task(run_to_completion(asyncio.to_thread(work)))
     await begun.wait()
     task.cancel()
     loop.call_later(0.05, go_on.set)

@@ -7,22 +7,22 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any
 
 import pytest
-from flotta_admin.cluster.probe import NodeOrders
+from flotta_admin.cluster.probe import NodeCommands
 from flotta_admin.console import stats
 from flotta_admin.console.plots import OF_CLUSTER, OF_COORDINATOR, OF_GATEWAY, OF_NODE
-from flotta_admin.console.stats import CLUSTER, FigureReader
+from flotta_admin.console.stats import CLUSTER, MetricsReader
 from flotta_cluster.errors import NotFound, Unavailable
 from flotta_proto.flotta.figures_pb2 import ReadFiguresRequest, ReadFiguresResponse
 from flotta_proto.flotta.gateways_pb2 import Gateway, GatewayList
 from flotta_proto.kvdb.coordinator_pb2 import NodeRecord
 from flotta_runtime.rpc.server import GrpcServer, build_server, dialer, service_of
-from flotta_runtime.stats.recorder import FigureRecorder
+from flotta_runtime.stats.recorder import StatsRecorder
 from manual_clock import ManualClock
 
 Serve = Callable[..., Awaitable[str]]
 
 
-class Hanging(FigureRecorder):
+class Hanging(StatsRecorder):
     async def Read(self, request: ReadFiguresRequest, context: Any) -> ReadFiguresResponse:
         await asyncio.Event().wait()
         raise AssertionError("the event is never set")
@@ -49,16 +49,16 @@ class Coordinators:
         return self.records
 
 
-def reader(coordinators: Coordinators) -> FigureReader:
+def reader(coordinators: Coordinators) -> MetricsReader:
     given: Any = coordinators
-    return FigureReader(given, NodeOrders(dialer("t", None), 1_000))
+    return MetricsReader(given, NodeCommands(dialer("t", None), 1_000))
 
 
 @pytest.fixture
 async def serve() -> AsyncIterator[Serve]:
     running: list[GrpcServer] = []
 
-    async def start(*services: FigureRecorder) -> str:
+    async def start(*services: StatsRecorder) -> str:
         server = build_server([service_of(one) for one in services], listen="127.0.0.1:0", token="t")
         running.append(server)
         return f"127.0.0.1:{await server.start()}"
@@ -68,8 +68,8 @@ async def serve() -> AsyncIterator[Serve]:
         await server.stop(0)
 
 
-def recorder(requests: int) -> FigureRecorder:
-    made = FigureRecorder(ManualClock())
+def recorder(requests: int) -> StatsRecorder:
+    made = StatsRecorder(ManualClock())
     made.watch(lambda _: {"gets": requests})
     made.record()
     return made

@@ -6,14 +6,14 @@ import json
 from typing import Any
 
 import pytest
-from flotta_admin.backups.restored_permissions import who_may
+from flotta_admin.backups.restored_permissions import describe_access
 from flotta_admin.backups.restored_versions import revision_base
 from flotta_admin.backups.unfinished import check_names, wanted_tables
 from flotta_backup.format import armada_manifest
 from flotta_backup.format.armada_manifest import SavedFile
 from flotta_backup.format.manifest import Manifest, SavedTable, ShardFile, decode, encode
-from flotta_backup.format.saved_permissions import rights_of, saved_grants
-from flotta_backup.restore_plan import RestoreOrder, Target, targets
+from flotta_backup.format.saved_permissions import permissions_of, saved_grants
+from flotta_backup.restore_plan import RestoreSpec, Target, targets
 from flotta_cluster.errors import AlreadyExists, InvalidArgument, PreconditionFailed, ServiceError
 from flotta_cluster.hashing import shard_name
 from flotta_proto.flotta import access_pb2 as access
@@ -66,14 +66,14 @@ def credentials(*grants: tuple[str, str, int]) -> access.AccessState:
 
 def test_the_options_of_a_table_have_rights_but_no_tokens() -> None:
     state = credentials(("anonymous", "", 3), ("anonymous", "t1", 0), ("app", "t1", 2), ("search", "t1", 1))
-    rights = rights_of(state, "t1")
+    rights = permissions_of(state, "t1")
     assert rights == {
         "anonymous": {"right": "none"},
         "app": {"right": "write"},
         "search": {"right": "read", "rate": 7},
     }
-    assert rights_of(state, "t2") == rights_of(access.AccessState(), "t1") == {}
-    assert rights_of(credentials(("anonymous", "", 0)), "t1") == {"anonymous": {"right": "none"}}
+    assert permissions_of(state, "t2") == permissions_of(access.AccessState(), "t1") == {}
+    assert permissions_of(credentials(("anonymous", "", 0)), "t1") == {"anonymous": {"right": "none"}}
     assert [(grant.credential, grant.right, grant.rate) for grant in saved_grants(rights)] == [
         ("anonymous", 0, 0),
         ("app", 2, 0),
@@ -92,7 +92,7 @@ def test_the_options_of_a_table_have_rights_but_no_tokens() -> None:
 )
 def test_inconsistent_rights_are_damage(wrong: dict[str, Any]) -> None:
     with pytest.raises(PreconditionFailed, match="the backup is corrupt: secrets"):
-        targets(manifest(saved("secrets", "t1", rights=wrong)), RestoreOrder())
+        targets(manifest(saved("secrets", "t1", rights=wrong)), RestoreSpec())
 
 
 def test_a_backup_of_an_open_default_keeps_the_first_format() -> None:
@@ -136,35 +136,35 @@ def test_an_order_continues_an_interrupted_restore() -> None:
     both, state = manifest(saved("a", "t1"), saved("b", "t2")), state_of("a", "copy", "used")
     unfinished = [left("a", "a"), left("copy", "b")]
 
-    def made(ordered: RestoreOrder, backup: str = "b") -> list[tuple[str, str, int, bool]]:
+    def made(ordered: RestoreSpec, backup: str = "b") -> list[tuple[str, str, int, bool]]:
         planned = wanted_tables(both, ordered, backup, unfinished, state)
         return [(shard.saved.name, shard.name, shard.num_shards, shard.goes_on) for shard in planned]
 
-    assert made(RestoreOrder()) == [("a", "a", 4, True), ("b", "copy", 4, True)]
-    assert made(RestoreOrder(["b"], {"b": "copy"}, num_shards=4)) == [("b", "copy", 4, True)]
-    assert made(RestoreOrder(["b"])) == [("b", "b", 1, False)], "a table of its own"
-    refusals: list[tuple[RestoreOrder, str, type[ServiceError], str]] = [
-        (RestoreOrder(["b"], {"b": "copy"}, num_shards=5), "b", InvalidArgument, "num_shards: .* has 4"),
-        (RestoreOrder(["a"], replication_factor=1), "b", InvalidArgument, "replication_factor: .* has 3"),
-        (RestoreOrder(["a"], {"a": "copy"}), "b", PreconditionFailed, "copy is only partly restored from monday"),
-        (RestoreOrder(), "another", PreconditionFailed, "a is only partly restored from monday"),
+    assert made(RestoreSpec()) == [("a", "a", 4, True), ("b", "copy", 4, True)]
+    assert made(RestoreSpec(["b"], {"b": "copy"}, num_shards=4)) == [("b", "copy", 4, True)]
+    assert made(RestoreSpec(["b"])) == [("b", "b", 1, False)], "a table of its own"
+    refusals: list[tuple[RestoreSpec, str, type[ServiceError], str]] = [
+        (RestoreSpec(["b"], {"b": "copy"}, num_shards=5), "b", InvalidArgument, "num_shards: .* has 4"),
+        (RestoreSpec(["a"], replication_factor=1), "b", InvalidArgument, "replication_factor: .* has 3"),
+        (RestoreSpec(["a"], {"a": "copy"}), "b", PreconditionFailed, "copy is only partly restored from monday"),
+        (RestoreSpec(), "another", PreconditionFailed, "a is only partly restored from monday"),
     ]
     for ordered, backup, kind, words in refusals:
         with pytest.raises(kind, match=words):
             made(ordered, backup)
     with pytest.raises(AlreadyExists, match="'used' already"):
-        check_names(wanted_tables(both, RestoreOrder(["a"], {"a": "used"}), "b", [], state), state)
+        check_names(wanted_tables(both, RestoreSpec(["a"], {"a": "used"}), "b", [], state), state)
 
 
 def test_a_lock_that_was_taken_on_the_new_cluster_does_not_block_a_restore() -> None:
     backup, locks = manifest(saved("a", "t1"), saved("ns/flotta-locks", "t2")), "ns/flotta-locks"
 
-    def names(ordered: RestoreOrder, state: kvdb.ClusterState) -> list[str]:
+    def names(ordered: RestoreSpec, state: kvdb.ClusterState) -> list[str]:
         return [one.name for one in wanted_tables(backup, ordered, "b", [], state)]
 
-    assert names(RestoreOrder(), state_of()) == ["a", locks]
-    assert names(RestoreOrder(), state_of(locks)) == ["a"]
-    assert names(RestoreOrder([locks]), state_of(locks)) == [locks], "asked for by name, it is refused later"
+    assert names(RestoreSpec(), state_of()) == ["a", locks]
+    assert names(RestoreSpec(), state_of(locks)) == ["a"]
+    assert names(RestoreSpec([locks]), state_of(locks)) == [locks], "asked for by name, it is refused later"
 
 
 def test_the_outcome_names_closed_tables_and_unknown_rights() -> None:
@@ -175,7 +175,7 @@ def test_the_outcome_names_closed_tables_and_unknown_rights() -> None:
         Target(saved("o", "t2"), "my orders", 1, 1),
     ]
     known = credentials(("anonymous", "", 3), ("anonymous", "t10001", 0))
-    note = who_may(manifest(*(one.saved for one in planned_tables)), planned_tables, state, known)
+    note = describe_access(manifest(*(one.saved for one in planned_tables)), planned_tables, state, known)
     assert note == (
         "; clients without a token may not use secrets, and `flotta credential grant anonymous write --table secrets` "
         "lets them write to secrets; app could use secrets, but there is no such credential here: create it, and grant "
@@ -183,9 +183,9 @@ def test_the_outcome_names_closed_tables_and_unknown_rights() -> None:
         "again"
     )
     old = manifest(planned_tables[1].saved, has_rights=False)
-    assert who_may(old, planned_tables[1:], state, known) == (
+    assert describe_access(old, planned_tables[1:], state, known) == (
         "; all clients can use my orders, because the backup does not record permissions: `flotta credential "
         "revoke anonymous "
         "--table 'my orders'` closes my orders"
     )
-    assert who_may(manifest(planned_tables[1].saved), planned_tables[1:], state, known) == ""
+    assert describe_access(manifest(planned_tables[1].saved), planned_tables[1:], state, known) == ""

@@ -97,7 +97,7 @@ class Cluster:
 
     def right(self, name: str, table: str) -> int:
         credential = self.state.credentials.get(name, OPEN if name == ANONYMOUS else None)
-        return credential.right_on(self.scope(table)) if credential is not None else Right.NONE
+        return credential.permission_on(self.scope(table)) if credential is not None else Right.NONE
 
 
 @pytest.fixture(scope="module")

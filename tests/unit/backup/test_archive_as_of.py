@@ -16,7 +16,7 @@ from flotta_backup.pitr import as_of, newest_rows
 from flotta_backup.pitr.as_of import BackupAsOf
 from flotta_backup.pitr.plan import Wanted, make_plan, newest_ms
 from flotta_backup.pitr.reading import ArchiveReader, ForeignArchive
-from flotta_backup.pitr.restore_points import Moment
+from flotta_backup.pitr.restore_points import RestorePoint
 from flotta_backup.stores.store import FolderStore
 from flotta_cluster.errors import PreconditionFailed
 from made_archive import MadeArchive, MadeTable, Rows
@@ -29,7 +29,7 @@ def restored(
 ) -> tuple[dict[str, Rows], str]:
     """The rows of each table in the backup that is made, and what it says of missing changes."""
     path, reader = archive.folder.with_name("made"), ArchiveReader(FolderStore(archive.folder))
-    named = Moment(until_ms or newest_ms(reader.survey()))
+    named = RestorePoint(until_ms or newest_ms(reader.survey()))
     wanted = Wanted(named if until_ms else None, named, [table.name for table in tables] or None, **options)
     making = BackupAsOf(reader, files.begin(path), wanted)
     try:
@@ -273,7 +273,7 @@ def test_permissions_are_those_of_that_time_or_the_table_is_closed(tmp_path: Pat
     archive.access_version, archive.access_changed_ms = changes, T0 + 21_000
     table.options = {"rights": {"anonymous": {"right": "read"}}}
     archive.end_round(T0 + 30_000)
-    moment = Moment(T0 + until_ms)
+    moment = RestorePoint(T0 + until_ms)
     plan = make_plan(ArchiveReader(FolderStore(archive.folder)).survey(), Wanted(moment, moment))
     assert plan.tables[0].listed.options == ({"rights": {"anonymous": {"right": right}}} if right else {})
     assert any("cannot prove the permissions of orders" in remark for remark in plan.remarks) == (right == "none")
@@ -286,7 +286,7 @@ def test_unknown_permissions_revoke_every_credential(tmp_path: Path) -> None:
     archive.credentials = {"everywhere": {"tokens": {}, "grants": {}}}
     table.options = {"rights": {"app": {"right": "read"}}}
     archive.end_round(T0 + 30_000)
-    moment = Moment(T0 + 20_000)
+    moment = RestorePoint(T0 + 20_000)
     (planned,) = make_plan(ArchiveReader(FolderStore(archive.folder)).survey(), Wanted(moment, moment)).tables
     assert planned.listed.options["rights"] == {name: {"right": "none"} for name in ("anonymous", "app", "everywhere")}
 
@@ -295,7 +295,7 @@ def test_a_full_backup_after_the_last_catalog_brings_its_own_permissions(tmp_pat
     archive, table, _ = archived_minute(tmp_path / "archive")
     table.options = {"rights": {"anonymous": {"right": "none"}}}
     archive.save(T0 + 20_000, T0 + 20_010)
-    (planned,) = make_plan(ArchiveReader(FolderStore(archive.folder)).survey(), Wanted(None, Moment(T0))).tables
+    (planned,) = make_plan(ArchiveReader(FolderStore(archive.folder)).survey(), Wanted(None, RestorePoint(T0))).tables
     assert planned.listed.options == table.options
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from flotta_backup.format.names import ChangesName, FullName, StateName, parse
+from flotta_backup.format.names import ChangesName, FullBackupName, StateName, parse
 
 MS = 1_798_104_600_123  # 2026-12-24 09:30:00.123
 
@@ -12,11 +12,11 @@ MS = 1_798_104_600_123  # 2026-12-24 09:30:00.123
     ("name", "text"),
     [
         (ChangesName(MS, MS + 2_007, "1a2b"), "changes-20261224T093000123Z-20261224T093002130Z-1a2b.log"),
-        (FullName(MS - 123, "1a2b"), "full-20261224T093000Z-1a2b"),
+        (FullBackupName(MS - 123, "1a2b"), "full-20261224T093000Z-1a2b"),
         (StateName(MS, "00ff"), "state-20261224T093000123Z-00ff.json"),
     ],
 )
-def test_names_say_when_and_come_back(name: ChangesName | FullName | StateName, text: str) -> None:
+def test_names_say_when_and_come_back(name: ChangesName | FullBackupName | StateName, text: str) -> None:
     assert (str(name), parse(text)) == (text, name)
 
 

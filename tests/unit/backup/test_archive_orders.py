@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 from flotta_backup.format import files
 from flotta_backup.pitr.choice import ChosenBackup, choose_backup, made_backups
-from flotta_backup.pitr.restore_points import Moment, parse_moment
-from flotta_backup.restore_plan import RestoreOrder
+from flotta_backup.pitr.restore_points import RestorePoint, parse_restore_point
+from flotta_backup.restore_plan import RestoreSpec
 from flotta_cluster.errors import AlreadyExists, InvalidArgument, NotFound, PreconditionFailed, ServiceError
 from flotta_proto.kvdb.coordinator_pb2 import ClusterState, TableRecord
 from made_archive import MadeArchive, MadeTable
@@ -53,8 +53,8 @@ def chosen(
     names: dict[str, str] | None = None,
     unfinished: dict[str, list[str]] | None = None,
 ) -> ChosenBackup:
-    ordered = RestoreOrder(tables or None, names or {})
-    until = None if until_ms is None else Moment(until_ms)
+    ordered = RestoreSpec(tables or None, names or {})
+    until = None if until_ms is None else RestorePoint(until_ms)
     return choose_backup(archive.folder, ordered, until, HERE, unfinished or {}, NOW)
 
 
@@ -94,12 +94,12 @@ def test_an_impossible_order_is_refused_in_a_sentence(
 
 def test_an_ordinary_backup_has_no_other_moment(archive: MadeArchive) -> None:
     full = min(archive.folder.glob("full-*"))
-    order = RestoreOrder()
+    order = RestoreSpec()
     assert choose_backup(full, order, None, HERE, {}, NOW).wanted is None
     with pytest.raises(InvalidArgument, match="is a single backup, not an archive; omit this option"):
-        choose_backup(full, order, Moment(T0), HERE, {}, NOW)
+        choose_backup(full, order, RestorePoint(T0), HERE, {}, NOW)
     with pytest.raises(NotFound, match="there is no complete backup in"):
-        choose_backup(archive.folder.with_name("none"), order, Moment(T0), HERE, {}, NOW)
+        choose_backup(archive.folder.with_name("none"), order, RestorePoint(T0), HERE, {}, NOW)
 
 
 def test_an_interrupted_restore_goes_on_with_its_backup(archive: MadeArchive) -> None:
@@ -113,7 +113,7 @@ def test_an_interrupted_restore_goes_on_with_its_backup(archive: MadeArchive) ->
         chosen(archive, T0 + 5_000),
         chosen(archive, None, unfinished=unfinished),
         chosen(archive, None, "sales", names={"sales": "orders-before"}, unfinished=unfinished),
-        choose_backup(made, RestoreOrder(), None, HERE, {}, NOW),
+        choose_backup(made, RestoreSpec(), None, HERE, {}, NOW),
     ):
         assert (begun.path, begun.wanted, begun.is_made) == (made, None, True)
         assert begun.manifest == files.read_manifest(made)
@@ -129,7 +129,7 @@ def test_a_backup_of_an_operator_is_never_taken_for_one_that_a_restore_has_made(
     named = archive.folder.with_name("archive-20261224T093005Z")
     full.rename(named)
     MadeArchive(archive.folder, archive.tables).save(T0, T0 + 100)
-    assert not choose_backup(named, RestoreOrder(), None, HERE, {}, NOW).is_made
+    assert not choose_backup(named, RestoreSpec(), None, HERE, {}, NOW).is_made
     assert made_backups(named, [named]) == made_backups(archive.folder, [named]) == []
     with pytest.raises(AlreadyExists, match="is in the way: the restore makes a backup of that name; rename it"):
         chosen(archive, T0 + 5_000)
@@ -146,11 +146,11 @@ def test_a_backup_of_an_operator_is_never_taken_for_one_that_a_restore_has_made(
     ],
 )
 def test_a_moment_is_shown_in_the_zone_in_which_it_was_given(text: str, shown: str) -> None:
-    moment = parse_moment(text)
+    moment = parse_restore_point(text)
     assert (str(moment), moment.ms - moment.ms % 1000) == (shown, T0)
-    assert parse_moment(shown) == moment
-    assert parse_moment(moment.stamp).ms == parse_moment(str(moment.ms)).ms == moment.ms
-    assert parse_moment(moment.beside(T0 + 5_001, up=True)) == Moment(T0 + 6_000, moment.zone)
+    assert parse_restore_point(shown) == moment
+    assert parse_restore_point(moment.stamp).ms == parse_restore_point(str(moment.ms)).ms == moment.ms
+    assert parse_restore_point(moment.beside(T0 + 5_001, up=True)) == RestorePoint(T0 + 6_000, moment.zone)
 
 
 @pytest.mark.parametrize(
@@ -168,4 +168,4 @@ def test_a_moment_is_shown_in_the_zone_in_which_it_was_given(text: str, shown: s
 )
 def test_an_unreadable_moment_is_refused(text: str, words: str, archive: MadeArchive) -> None:
     with pytest.raises(InvalidArgument, match=words):
-        choose_backup(archive.folder, RestoreOrder(), parse_moment(text), HERE, {}, NOW)
+        choose_backup(archive.folder, RestoreSpec(), parse_restore_point(text), HERE, {}, NOW)

@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 from flotta_admin.backups.restore import outcome
 from flotta_backup.format import files
-from flotta_backup.format.files import BackupDamaged
+from flotta_backup.format.files import BackupCorrupt
 from flotta_backup.format.manifest import MANIFEST_FILE, Manifest, SavedTable, ShardFile, decode, document, encode
-from flotta_backup.restore_plan import RestoreOrder, targets
+from flotta_backup.restore_plan import RestoreSpec, targets
 from flotta_cluster.errors import InvalidArgument, NotFound, PreconditionFailed
 from flotta_cluster.hashing import shard_index
 from flotta_runtime.saved_rows import SavedRow, encode_row
@@ -114,7 +114,7 @@ def test_a_flipped_bit_in_any_file_is_found(backup: Path) -> None:
         whole = path.read_bytes()
         for at in (*range(80), len(whole) // 2, len(whole) - 2):
             flip(path, at)
-            with pytest.raises(BackupDamaged):
+            with pytest.raises(BackupCorrupt):
                 read(backup)
             path.write_bytes(whole)
     assert len(read(backup)) == len(ROWS)
@@ -131,7 +131,7 @@ def grow(path: Path) -> None:
 @pytest.mark.parametrize("harm", [cut, grow, Path.unlink, lambda path: path.write_bytes(b"")])
 def test_a_file_of_another_length_or_a_missing_one_is_damage(backup: Path, harm: Callable[[Path], object]) -> None:
     harm(backup / "shard-00001.rows")
-    with pytest.raises(BackupDamaged, match=r"shard-00001\.rows"):
+    with pytest.raises(BackupCorrupt, match=r"shard-00001\.rows"):
         read(backup)
 
 
@@ -140,7 +140,7 @@ def test_swapped_files_are_damage(backup: Path) -> None:
     content = first.read_bytes()
     first.write_bytes(second.read_bytes())
     second.write_bytes(content)
-    with pytest.raises(BackupDamaged):
+    with pytest.raises(BackupCorrupt):
         read(backup)
 
 
@@ -158,7 +158,7 @@ def test_an_inconsistent_manifest_is_refused(backup: Path, change: dict[str, obj
     """Even with a correct checksum."""
     content = json.loads((backup / MANIFEST_FILE).read_bytes())["content"]
     (backup / MANIFEST_FILE).write_bytes(document({**content, **change}))
-    with pytest.raises(BackupDamaged, match=complaint):
+    with pytest.raises(BackupCorrupt, match=complaint):
         files.read_manifest(backup)
 
 
@@ -177,7 +177,7 @@ def test_later_formats_and_other_documents_have_errors_of_their_own(backup: Path
 
 def test_the_outcome_names_times_ahead_of_this_clock(tmp_path: Path) -> None:
     manifest = write(tmp_path / "b")
-    planned_tables, newest_ms = targets(manifest, RestoreOrder()), 1_000
+    planned_tables, newest_ms = targets(manifest, RestoreSpec()), 1_000
     assert "ahead" not in outcome(manifest, planned_tables, newest_ms - 60_000)
     assert outcome(manifest, planned_tables, newest_ms - 7_200_000).endswith(
         "; its times are 7200 s ahead of this machine's clock"
@@ -282,14 +282,14 @@ def test_an_inconsistent_table_is_refused(change: dict[str, object], complaint: 
 def test_an_order_chooses_names_and_sizes_of_restored_tables() -> None:
     both = of(saved("default", "default", 4), saved("orders", "t10002", 2))
 
-    def made(ordered: RestoreOrder) -> list[tuple[str, int, int]]:
+    def made(ordered: RestoreSpec) -> list[tuple[str, int, int]]:
         return [(target.name, target.num_shards, target.replication_factor) for target in targets(both, ordered)]
 
-    assert made(RestoreOrder()) == [("default", 4, 3), ("orders", 2, 3)]
-    assert made(RestoreOrder(num_shards=16, replication_factor=1)) == [("default", 16, 1), ("orders", 2, 1)]
-    assert made(RestoreOrder(["orders"], {"orders": "old"}, num_shards=5)) == [("old", 5, 3)]
-    assert made(RestoreOrder(["default"], {"default": "old"})) == [("old", 4, 3)]
-    assert made(RestoreOrder(names={"default": "orders", "orders": "default"}, num_shards=7)) == [
+    assert made(RestoreSpec()) == [("default", 4, 3), ("orders", 2, 3)]
+    assert made(RestoreSpec(num_shards=16, replication_factor=1)) == [("default", 16, 1), ("orders", 2, 1)]
+    assert made(RestoreSpec(["orders"], {"orders": "old"}, num_shards=5)) == [("old", 5, 3)]
+    assert made(RestoreSpec(["default"], {"default": "old"})) == [("old", 4, 3)]
+    assert made(RestoreSpec(names={"default": "orders", "orders": "default"}, num_shards=7)) == [
         ("orders", 4, 3),
         ("default", 7, 3),
     ]
@@ -298,13 +298,13 @@ def test_an_order_chooses_names_and_sizes_of_restored_tables() -> None:
 def test_an_impossible_restore_is_refused() -> None:
     odd = of(saved("a", "t10001"), saved("b", "t10002"), saved("c", "t10003", options={"ttl_ms": 5}))
     for ordered, kind, words in (
-        (RestoreOrder(["x"]), NotFound, "tables: the backup has no table 'x'; it has a, b, c"),
-        (RestoreOrder(), PreconditionFailed, "tables: c has the option ttl_ms, which this release does not know"),
-        (RestoreOrder(["a"], {"b": "x"}), InvalidArgument, "names: 'b' is not among the tables"),
-        (RestoreOrder(["a", "b"], {"b": "a"}), InvalidArgument, "names: two tables would get the same name"),
-        (RestoreOrder(["a"], {"a": "x/y"}), InvalidArgument, "names: a name must be printable text without '/'"),
+        (RestoreSpec(["x"]), NotFound, "tables: the backup has no table 'x'; it has a, b, c"),
+        (RestoreSpec(), PreconditionFailed, "tables: c has the option ttl_ms, which this release does not know"),
+        (RestoreSpec(["a"], {"b": "x"}), InvalidArgument, "names: 'b' is not among the tables"),
+        (RestoreSpec(["a", "b"], {"b": "a"}), InvalidArgument, "names: two tables would get the same name"),
+        (RestoreSpec(["a"], {"a": "x/y"}), InvalidArgument, "names: a name must be printable text without '/'"),
         (
-            RestoreOrder(["a", "b"], num_shards=3),
+            RestoreSpec(["a", "b"], num_shards=3),
             InvalidArgument,
             "num_shards: it applies to default or to a single table",
         ),

@@ -10,7 +10,7 @@ from flotta_admin.backups.metrics import BackupTimes
 from flotta_backup import sample
 from flotta_backup.format import armada, files
 from flotta_backup.format.manifest import encode
-from flotta_backup.format.names import FullName
+from flotta_backup.format.names import FullBackupName
 from flotta_backup.sample import SampledTable, make_sample
 from flotta_backup.trials import Trial, identity, remember
 from flotta_cluster.errors import NotFound, PreconditionFailed
@@ -113,7 +113,7 @@ def test_what_cannot_be_restored_is_named(tmp_path: Path) -> None:
     directory = backup(tmp_path, tables())
     file = directory / "t10009-00001.rows"
     file.write_bytes(file.read_bytes()[:-1] + b"x")
-    with pytest.raises(files.BackupDamaged, match=r"t10009-00001\.rows"):
+    with pytest.raises(files.BackupCorrupt, match=r"t10009-00001\.rows"):
         make_sample(directory, tmp_path / "small", NOW_MS)
     manifest = files.read_manifest(directory)
     later = manifest.tables[0].model_copy(update={"options": {"of_a_later_release": 1}})
@@ -133,7 +133,7 @@ def test_the_newest_backup_that_could_be_restored_is_told(tmp_path: Path) -> Non
     directory = backup(tmp_path, tables())
     remember(directory, Trial(identity(directory), 5, NOW_MS))
     assert newest_tried_ms(tmp_path) == 5
-    (tmp_path / "made" / str(FullName(NOW_MS, "1a2b"))).mkdir()  # an archive
+    (tmp_path / "made" / str(FullBackupName(NOW_MS, "1a2b"))).mkdir()  # an archive
     remember(tmp_path / "made", Trial("", 9, NOW_MS))
     assert newest_tried_ms(tmp_path) == 9
     remember(tmp_path / "made", Trial("", 10, NOW_MS, "it is damaged"))

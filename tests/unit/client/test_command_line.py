@@ -455,10 +455,10 @@ async def test_status_tells_that_a_token_was_not_checked(flotta_cli: Run) -> Non
     where = {"FLOTTA_COORDINATORS": cluster.coordinator.address, "FLOTTA_GATEWAY": address}
     note = "note: no credential exists yet, so your token has not been verified"
     try:
-        gateway.tell_credentials(are_missing=True)
+        gateway.report_credentials(are_missing=True)
         assert (await flotta_cli("status", FLOTTA_TOKEN="wrong", **where)).stdout.splitlines()[-1] == note
         assert note not in (await flotta_cli("status", FLOTTA_TOKEN="", **where)).stdout
-        gateway.tell_credentials(are_missing=False)
+        gateway.report_credentials(are_missing=False)
         assert note not in (await flotta_cli("status", FLOTTA_TOKEN="wrong", **where)).stdout
     finally:
         await cluster.stop()

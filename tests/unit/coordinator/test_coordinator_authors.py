@@ -13,7 +13,7 @@ from flotta_coordinator.core.commands.node_commands import DrainNode, RegisterNo
 from flotta_coordinator.core.commands.table_commands import CreateTable
 from flotta_coordinator.core.state import Decision
 from flotta_coordinator.core.transitions import decode_commands, encode_commands
-from flotta_runtime.security.requested_by import CHARS_MAX, HEADER, ORDERED_BY, author_metadata, author_of
+from flotta_runtime.security.requested_by import CHARS_MAX, HEADER, REQUESTED_BY, author_metadata, author_of
 from planner_world import World
 from test_coordinator_pipeline import register, running
 from test_coordinator_splits import world_of
@@ -70,9 +70,9 @@ def test_a_row_without_an_author_is_that_of_earlier_releases() -> None:
 
 async def test_a_command_is_logged_with_the_author_of_its_task() -> None:
     async with running() as bench:
-        ORDERED_BY.set(ANN)
+        REQUESTED_BY.set(ANN)
         await bench.pipeline.submit(register(1))
-        ORDERED_BY.set("")
+        REQUESTED_BY.set("")
         await bench.pipeline.submit(register(2))
         assert bench.group.logged() == [[replace(register(1), author=ANN)], [register(2)]]
 
@@ -95,7 +95,7 @@ def test_the_name_in_a_request_is_short_and_printable(sent: str | bytes, by: str
 
 def test_a_request_names_whom_its_task_serves() -> None:
     assert author_of(None) == author_of(()) == ""
-    before = ORDERED_BY.set(ANN)
+    before = REQUESTED_BY.set(ANN)
     assert author_metadata() == ((HEADER, ANN),)
-    ORDERED_BY.reset(before)
+    REQUESTED_BY.reset(before)
     assert author_metadata() == ()

@@ -45,12 +45,20 @@ def grant(world: World, name: str, scope: str, right: int, **limits: int) -> App
 def test_a_credential_may_do_what_it_was_granted_and_its_own_grant_on_a_table_counts(world: World) -> None:
     orders, lines = make(world, "orders"), make(world, "lines")
     create(world, "billing")
-    assert [world.state.credentials["billing"].right_on(credential) for credential in ("default", CLUSTER)] == [0, 0]
+    assert [world.state.credentials["billing"].permission_on(credential) for credential in ("default", CLUSTER)] == [
+        0,
+        0,
+    ]
     grant(world, "billing", ALL_TABLES, Right.WRITE)
     done = grant(world, "billing", orders.table_id, Right.READ, rate=50, keys=9)
     assert done.reply.message == "billing may read table orders, up to 50 requests/s, up to 9 keys/s"
     found = world.state.credentials["billing"]
-    assert [found.right_on(scope) for scope in ("default", lines.table_id, orders.table_id, CLUSTER)] == [2, 2, 1, 0]
+    assert [found.permission_on(scope) for scope in ("default", lines.table_id, orders.table_id, CLUSTER)] == [
+        2,
+        2,
+        1,
+        0,
+    ]
     logged = world.state.access_log
     assert [entry.number for entry in logged] == [1, 2, 3]
     assert (logged[-1].kind, logged[-1].subject) == ("credential-granted", "billing")
@@ -84,18 +92,24 @@ def test_a_table_that_is_made_anew_stays_closed_without_grants_and_a_restored_on
     grant(world, "billing", orders.table_id, Right.ADMIN)
     grant(world, ANONYMOUS, orders.table_id, Right.NONE)
     restored = stage(world, "orders")
-    assert restored.options.closed and world.state.credentials["billing"].right_on(restored.table_id) == Right.ADMIN
+    assert (
+        restored.options.closed and world.state.credentials["billing"].permission_on(restored.table_id) == Right.ADMIN
+    )
     grant(world, "billing", orders.table_id, Right.WRITE)
     world.do(ReplaceTable(restored.table_id))
     seal(world, orders, 0)
     table = world.state.table_named("orders")
     assert table is not None and (table.table_id, table.options.closed) == (restored.table_id, True)
-    assert world.state.credentials["billing"].right_on(restored.table_id) == Right.WRITE, "as it was when it took over"
-    assert world.state.credentials["billing"].right_on(orders.table_id) == Right.WRITE, "gateways may still go by that"
+    assert world.state.credentials["billing"].permission_on(restored.table_id) == Right.WRITE, (
+        "as it was when it took over"
+    )
+    assert world.state.credentials["billing"].permission_on(orders.table_id) == Right.WRITE, (
+        "gateways may still go by that"
+    )
     world.do(DropTable(restored.table_id))
     seal(world, restored, 0)
     anew = make(world, "orders", 1)
-    assert world.state.credentials["billing"].right_on(anew.table_id) == Right.NONE
+    assert world.state.credentials["billing"].permission_on(anew.table_id) == Right.NONE
     assert anew.options.closed and not make(world, "lines").options.closed
     assert world.state.credentials[ANONYMOUS].former == ()
     grant(world, "billing", CLUSTER, Right.READ)
@@ -113,7 +127,7 @@ def test_what_a_credential_may_not_do_with_a_table_it_may_not_do_with_the_next_o
     seal(world, orders, 0)
     anew, other = make(world, "orders", 1), make(world, "lines", 1)
     search = world.state.credentials["search"]
-    assert (search.right_on(anew.table_id), search.right_on(other.table_id)) == (Right.NONE, Right.READ)
+    assert (search.permission_on(anew.table_id), search.permission_on(other.table_id)) == (Right.NONE, Right.READ)
 
 
 def test_tokens_of_before_count_for_as_long_as_was_said(world: World) -> None:
@@ -188,7 +202,9 @@ def test_a_table_that_was_closed_twice_stays_closed_when_the_others_are_opened(w
     world.do(DropTable(orders.table_id))
     seal(world, orders, 0)
     anew = make(world, "orders", 1)
-    assert world.state.credentials[ANONYMOUS].right_on(anew.table_id) == Right.NONE, "no more than with any new one"
+    assert world.state.credentials[ANONYMOUS].permission_on(anew.table_id) == Right.NONE, (
+        "no more than with any new one"
+    )
     grant(world, ANONYMOUS, ALL_TABLES, Right.WRITE)
     assert world.state.tables[anew.table_id].options.closed and not world.state.tables["default"].options.closed
 

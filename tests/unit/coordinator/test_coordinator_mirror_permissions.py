@@ -16,7 +16,7 @@ from test_coordinator_splits import refused, world_of
 
 
 def permission(world, order=ORDERS):
-    return world.state.credentials.get(ANONYMOUS, OPEN).right_on(now(world, order).table_id)
+    return world.state.credentials.get(ANONYMOUS, OPEN).permission_on(now(world, order).table_id)
 
 
 @pytest.mark.parametrize("order", [ORDERS, DEFAULT, APP], ids=["new", "default", "namespace"])
@@ -80,7 +80,7 @@ def test_a_promoted_mirror_stays_closed():
     world.do(PromoteMirror("orders", False, True))
     world.do(CommitMirror(table_id, now(world).mirror.began))
     world.do(FinishMirror(table_id))
-    assert world.state.credentials[ANONYMOUS].right_on(table_id) == Right.NONE
+    assert world.state.credentials[ANONYMOUS].permission_on(table_id) == Right.NONE
     assert world.state.tables[table_id].options.closed
 
 

@@ -320,9 +320,9 @@ def test_a_mirrored_namespace_is_closed_to_clients_without_a_token(world: World,
     if exists:
         world.do(CreateNamespace("app", ""))
     table = shown(world, APP)
-    rights = [world.state.credentials[name].right_on(table.table_id) for name in (ANONYMOUS, "billing")]
+    rights = [world.state.credentials[name].permission_on(table.table_id) for name in (ANONYMOUS, "billing")]
     assert rights == [Right.NONE, Right.WRITE] and table.options.closed
-    assert world.state.credentials[ANONYMOUS].right_on("default") == Right.ADMIN, "all else stays open"
+    assert world.state.credentials[ANONYMOUS].permission_on("default") == Right.ADMIN, "all else stays open"
 
 
 def test_a_grant_of_its_own_for_a_namespace_stays(world: World) -> None:
@@ -332,7 +332,7 @@ def test_a_grant_of_its_own_for_a_namespace_stays(world: World) -> None:
     assert table is not None
     grant(world, ANONYMOUS, table.table_id, Right.READ)
     world.do(APP)
-    assert world.state.credentials[ANONYMOUS].right_on(table.table_id) == Right.READ
+    assert world.state.credentials[ANONYMOUS].permission_on(table.table_id) == Right.READ
 
 
 def test_without_credentials_a_mirrored_namespace_is_everybodys(world: World) -> None:
@@ -348,9 +348,9 @@ def test_limits_of_a_name_hold_for_its_mirror(world: World) -> None:
     world.do(DropTable(old.table_id))
     seal(world, old, 0)
     table = shown(world)
-    rights = [world.state.credentials[name].right_on(table.table_id) for name in (ANONYMOUS, "billing")]
+    rights = [world.state.credentials[name].permission_on(table.table_id) for name in (ANONYMOUS, "billing")]
     assert rights == [Right.NONE, Right.READ] and table.options.closed
-    assert world.state.credentials["billing"].right_on(CLUSTER) == Right.NONE
+    assert world.state.credentials["billing"].permission_on(CLUSTER) == Right.NONE
 
 
 # --- beside other tables ----------------------------------------------------------------------------------------------

@@ -38,7 +38,7 @@ def test_a_namespace_belongs_to_the_credential_that_made_it(world: World) -> Non
     ]
     table = world.state.table_named("ns/app")
     assert table is not None and (table.num_shards, table.options.closed) == (1, True)
-    rights = [world.state.credentials[name].right_on(table.table_id) for name in ("billing", "search", ANONYMOUS)]
+    rights = [world.state.credentials[name].permission_on(table.table_id) for name in ("billing", "search", ANONYMOUS)]
     assert rights == [Right.ADMIN, Right.NONE, Right.NONE]
     rejection = refused(world, CreateNamespace("app", "search"))
     assert rejection.code is RejectCode.ALREADY_EXISTS and "belongs to another credential" in rejection.message

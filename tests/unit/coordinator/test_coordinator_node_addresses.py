@@ -17,9 +17,9 @@ from flotta_coordinator.core.commands.table_commands import CreateNamespace, Cre
 from flotta_coordinator.core.leader_checks import prepare_for_log, with_own_address
 from flotta_coordinator.core.node_addresses import (
     BUSY_MS,
+    GRACE_MS,
     LOOK_AGAIN_MS,
-    NOBODY_ANSWERS,
-    PATIENCE_MS,
+    NO_RESPONSE,
     RETRY_MS,
     SILENT_MS,
     ClaimedAddress,
@@ -58,13 +58,13 @@ def test_a_node_that_is_not_found_is_doubted_after_a_while() -> None:
     known = NodeAddresses()
     known.heard("n", HOME, 0)
     known.probed("n", HOME, "nothing responds there", 0)
-    assert not known.doubt("n", PATIENCE_MS - 1) and not known.found("n")
-    assert "advertises h:1, but nothing responds there" in known.doubt("n", PATIENCE_MS)
-    known.heard("n", AWAY, PATIENCE_MS)
-    known.probed("n", HOME, "", PATIENCE_MS)
+    assert not known.doubt("n", GRACE_MS - 1) and not known.found("n")
+    assert "advertises h:1, but nothing responds there" in known.doubt("n", GRACE_MS)
+    known.heard("n", AWAY, GRACE_MS)
+    known.probed("n", HOME, "", GRACE_MS)
     assert not known.found("n"), "the answer came from where it was before"
-    known.probed("n", AWAY, "", PATIENCE_MS)
-    assert known.found("n") and not known.doubt("n", 2 * PATIENCE_MS)
+    known.probed("n", AWAY, "", GRACE_MS)
+    assert known.found("n") and not known.doubt("n", 2 * GRACE_MS)
 
 
 def test_nothing_is_doubted_of_a_node_that_does_not_say_where_it_is() -> None:
@@ -116,11 +116,11 @@ def test_a_node_that_was_found_is_not_in_doubt_while_it_is_too_busy_to_answer() 
     known = NodeAddresses()
     known.heard("n", HOME, 0)
     known.probed("n", HOME, "", 0)
-    known.probed("n", HOME, NOBODY_ANSWERS, 0)
+    known.probed("n", HOME, NO_RESPONSE, 0)
     assert not known.doubt("n", BUSY_MS - 1)
     assert "nothing responds there" in known.doubt("n", BUSY_MS) and "check its load" in known.doubt("n", BUSY_MS)
     known.probed("n", HOME, "m responds there", 0)
-    assert "--advertise" in known.doubt("n", PATIENCE_MS)
+    assert "--advertise" in known.doubt("n", GRACE_MS)
 
 
 def in_doubt(name: str) -> Callable[[str], str]:

@@ -206,7 +206,7 @@ def may(world: World, name: str) -> Mapping[str, int]:
     """What each credential may do with a table."""
     known = {ANONYMOUS: 3} if ANONYMOUS not in world.state.credentials else {}
     return known | {
-        credential.name: credential.right_on(found(world, name).table_id)
+        credential.name: credential.permission_on(found(world, name).table_id)
         for credential in world.state.credentials.values()
     }
 

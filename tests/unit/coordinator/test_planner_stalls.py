@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from flotta_coordinator.api import wire
 from flotta_coordinator.core.commands.shard_commands import MoveReplica
-from flotta_coordinator.core.planner.abandoned_moves import COPYING_PATIENCE
+from flotta_coordinator.core.planner.abandoned_moves import SNAPSHOT_STALL_FACTOR
 from flotta_proto.flotta import cluster_pb2 as pb
 from planner_world import POLICY, World
 
@@ -37,10 +37,10 @@ def moving() -> tuple[World, int]:
 
 def test_a_large_snapshot_has_the_time_it_takes_as_long_as_it_comes_on() -> None:
     world, replica = moving()
-    for steps in range(1, 4 * COPYING_PATIENCE):
+    for steps in range(1, 4 * SNAPSHOT_STALL_FACTOR):
         look(world, replica, steps)
         assert world.state.shards["shard-0"].targets
-    for steps in range(COPYING_PATIENCE):  # others, none of which comes as far
+    for steps in range(SNAPSHOT_STALL_FACTOR):  # others, none of which comes as far
         assert world.state.shards["shard-0"].targets
         look(world, replica, steps)
     assert not world.state.shards["shard-0"].targets
@@ -48,7 +48,7 @@ def test_a_large_snapshot_has_the_time_it_takes_as_long_as_it_comes_on() -> None
 
 def test_the_lag_may_grow_during_an_install_and_must_shrink_after_it() -> None:
     world, replica = moving()
-    for number in range(1, 2 * COPYING_PATIENCE):
+    for number in range(1, 2 * SNAPSHOT_STALL_FACTOR):
         look(world, replica, 0, entries=number * 1_000, installing=True)
     for entries in (20_000, 15_000, 10_000, 5_000):
         look(world, replica, 0, entries=entries, copying=False)
@@ -63,6 +63,6 @@ def test_the_snapshot_of_a_new_leader_counts_from_its_own_start() -> None:
     shard = world.state.shards["shard-0"]
     other = next(member.node_id for member in shard.members if member.node_id != shard.leader)
     world.state = replace(world.state, shards={**world.state.shards, "shard-0": replace(shard, leader=other)})
-    for steps in range(1, 2 * COPYING_PATIENCE):
+    for steps in range(1, 2 * SNAPSHOT_STALL_FACTOR):
         look(world, replica, steps)
         assert world.state.shards["shard-0"].targets

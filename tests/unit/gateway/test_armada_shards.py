@@ -18,7 +18,7 @@ from flotta_gateway.mirrors.armada import client, shard, snapshot
 from flotta_gateway.mirrors.armada import log as armada_log
 from flotta_gateway.mirrors.armada.client import ArmadaClient
 from flotta_gateway.mirrors.armada.shard import ArmadaShard
-from flotta_gateway.mirrors.failures import SourceDoubtful, SourceForgot
+from flotta_gateway.mirrors.failures import SourceDoubtful, SourceHistoryGone
 from flotta_gateway.mirrors.replication import shard_copier
 from flotta_gateway.mirrors.replication.idle_waits import IdleWaits
 from flotta_gateway.mirrors.replication.reached import ReachedRevisions
@@ -295,7 +295,7 @@ async def test_a_copy_that_cannot_go_on_asks_for_no_rows(large: Move, monkeypatc
     mirror = large.follow()
     async with asyncio.timeout(20):
         await large.running[-1]
-    assert isinstance(mirror.stopped, SourceForgot)
+    assert isinstance(mirror.stopped, SourceHistoryGone)
     assert large.leader.copies == 1
 
 
@@ -323,7 +323,7 @@ async def test_a_forgotten_log_needs_a_new_copy(move: Move) -> None:
     move.leader.answers_log = True
     async with asyncio.timeout(20):
         await move.running[0]
-    assert isinstance(mirror.stopped, SourceForgot)
+    assert isinstance(mirror.stopped, SourceHistoryGone)
     assert mirror.problem == f"Armada's log of table orders does not have entry {move.local.at.revision + 1} any more"
     move.source.rest()
     move.follow(copy=2)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from bisect import bisect_left
 
 import pytest
-from flotta_gateway.stats import GatewayFigures
+from flotta_gateway.stats import GatewayStats
 from flotta_gateway.telemetry import Telemetry
 from flotta_proto.flotta.storage_pb2 import DELETE, GET, PUT
 from flotta_proto.kvdb.gateway_pb2 import Status
@@ -17,7 +17,7 @@ def test_figures_are_right_after_a_known_load() -> None:
     metrics = Metrics("unit")
     telemetry, calls = Telemetry(metrics), CallMetrics(metrics)
     telemetry.answered(GET, Status.OK, 1_000)  # before the figures begin
-    figures = GatewayFigures(telemetry, calls)
+    figures = GatewayStats(telemetry, calls)
     figures.measure(0)
     for kind, code, count in (
         *((GET, Status.OK, 500), (GET, Status.NOT_FOUND, 100), (PUT, Status.OK, 200), (DELETE, Status.OK, 10)),

@@ -11,7 +11,7 @@ from fake_cluster import wait_until
 from flotta_cluster.retry import Failure
 from flotta_gateway.dispatch.kv_call import KvCall
 from flotta_gateway.dispatch.node_call import NodeCall, whole_reply
-from flotta_gateway.mirrors.failures import NotReached, SourceLost, StandsStill
+from flotta_gateway.mirrors.failures import MirrorStalled, NotReached, SourceLost
 from flotta_gateway.mirrors.forwarding import ANY_REVISION, SAYS, SourceLink
 from flotta_gateway.scanner import ShardCall
 from flotta_proto.flotta.storage_pb2 import CALL, CALL_MANY, CLEAR, GET, PUT, READ_TXN, SCAN, TXN, Operation, Reply
@@ -354,7 +354,7 @@ async def test_a_copy_that_takes_too_long_leaves_no_doubt(says_why: bool) -> Non
 async def test_a_mirror_that_waits_for_an_operator_refuses_writes() -> None:
     site = Site()
     site.mirrors.copying = Asked()
-    site.mirrors.copying.answer.set_exception(StandsStill("the source has gone back"))
+    site.mirrors.copying.answer.set_exception(MirrorStalled("the source has gone back"))
     site.asked_ms = site.clock.monotonic_ms() + 1
     site.put()
     status = (await site.answered()).status

@@ -7,8 +7,8 @@ from typing import Any, cast
 
 from flotta_cluster.change_rate import ChangeRate
 from flotta_cluster.shard_map import ShardMap
-from flotta_gateway.mirrors.failures import SourceDoubtful, SourceForgot
-from flotta_gateway.mirrors.mirror_commands import MirrorOrders
+from flotta_gateway.mirrors.failures import SourceDoubtful, SourceHistoryGone
+from flotta_gateway.mirrors.mirror_commands import MirrorCommands
 from flotta_gateway.mirrors.replication.shard_supervisor import MirrorParts
 from flotta_gateway.mirrors.replication.source_turns import SourceTurns
 from flotta_gateway.mirrors.replication.table_mirror import TableMirror
@@ -38,7 +38,7 @@ class Site:
             SourceTurns(self.clock),
         )
         maps = SimpleNamespace(current=SimpleNamespace(version=1))
-        self.orders = MirrorOrders(parts, cast("Any", maps), cast("Any", self), bool)
+        self.orders = MirrorCommands(parts, cast("Any", maps), cast("Any", self), bool)
         of = MirrorOf(cluster_id="rome", table_id="t7", copy=1)
         self.table = TableMirror(parts, LocalMirror(WatchedTable("orders", "t10001"), "orders", 1, False, of))
 
@@ -92,14 +92,14 @@ async def test_the_time_begins_anew_if_the_source_had_its_table_again() -> None:
 def test_a_source_with_older_disks_leaves_only_an_unsafe_promotion() -> None:
     """One that has forgotten changes is copied anew."""
     table = Site().table
-    for stopped, only_unsafe in ((SourceDoubtful("older"), True), (SourceForgot("late"), False), (None, False)):
+    for stopped, only_unsafe in ((SourceDoubtful("older"), True), (SourceHistoryGone("late"), False), (None, False)):
         table.shards[0].following = cast("Any", SimpleNamespace(stopped=stopped))
         assert table.only_unsafe is only_unsafe
 
 
 async def test_one_shard_orders_no_copy_while_another_doubts_the_source() -> None:
     site = Site()
-    failures = SourceForgot("late"), SourceDoubtful("older")
+    failures = SourceHistoryGone("late"), SourceDoubtful("older")
     shards = [SimpleNamespace(following=SimpleNamespace(stopped=one, is_whole=True)) for one in failures]
     site.table.shards = cast("Any", shards)
     await site.look(THERE)

@@ -11,13 +11,13 @@ from typing import Any, cast
 import pytest
 from fake_cluster import wait_until
 from flotta_cluster.change_rate import ChangeRate
-from flotta_gateway.mirrors.failures import NotReached, SourceDoubtful, SourceForgot, SourceLost, StandsStill
+from flotta_gateway.mirrors.failures import MirrorStalled, NotReached, SourceDoubtful, SourceHistoryGone, SourceLost
 from flotta_gateway.mirrors.forwarding import ANY_REVISION
 from flotta_gateway.mirrors.replication import shard_copier, shard_supervisor, source_shard
 from flotta_gateway.mirrors.replication.idle_waits import SHORT_MS, WAIT_MS, WAIT_MS_MAX, IdleWaits
 from flotta_gateway.mirrors.replication.local_shard import Landed
 from flotta_gateway.mirrors.replication.reached import ReachedRevisions
-from flotta_gateway.mirrors.replication.shard_copier import CHECK_AFTER_MS, TELL_AFTER_MS, ShardMirror
+from flotta_gateway.mirrors.replication.shard_copier import CHECK_AFTER_MS, REPORT_AFTER_MS, ShardMirror
 from flotta_gateway.mirrors.replication.shard_supervisor import STANDS_MS, MirrorParts, MirrorShard
 from flotta_gateway.mirrors.replication.source_checks import UNPROVEN, Lineage, Witness, lineage_of
 from flotta_gateway.mirrors.replication.source_shard import SourceShard
@@ -261,7 +261,7 @@ async def test_forgotten_changes_need_a_new_copy(site: Site) -> None:
     site.source.since = 31
     mirror = site.follow()
     assert "revision 30 is not known" in await site.stopped(mirror)
-    assert isinstance(mirror.stopped, SourceForgot)
+    assert isinstance(mirror.stopped, SourceHistoryGone)
 
 
 async def next_wait(site: Site) -> float:
@@ -365,7 +365,7 @@ async def leave_until_all_is_overwritten(site: Site) -> dict[bytes, Row]:
     return dict(site.local.rows)
 
 
-@pytest.mark.parametrize(("terms", "failure"), [(None, SourceDoubtful), ([term(1, 1)], SourceForgot)])
+@pytest.mark.parametrize(("terms", "failure"), [(None, SourceDoubtful), ([term(1, 1)], SourceHistoryGone)])
 async def test_overwritten_rows_are_replaced_only_with_proof(site: Site, terms: Any, failure: type[Exception]) -> None:
     site.source.terms = terms
     await leave_until_all_is_overwritten(site)
@@ -439,7 +439,7 @@ async def test_a_source_that_tells_no_changes_is_a_problem_after_a_while(
         site.clock.advance(source_shard.ANSWER_MS)
         while not mirror._problem:
             await site.source.next_request()
-    site.clock.advance(TELL_AFTER_MS)
+    site.clock.advance(REPORT_AFTER_MS)
     assert mirror.problem == "the source has rows that are newer than the changes it returned"
 
 
@@ -451,9 +451,9 @@ async def test_a_revoked_token_is_a_problem_after_a_while(site: Site) -> None:
         await site.source.next_request()
         await site.source.next_request()  # the first one was refused by then
     assert mirror.problem == ""
-    site.clock.advance(TELL_AFTER_MS)
+    site.clock.advance(REPORT_AFTER_MS)
     assert mirror.problem == f"the source refuses: {refusal.message}"
-    assert mirror.lag_ms == TELL_AFTER_MS
+    assert mirror.lag_ms == REPORT_AFTER_MS
     site.source.failures.clear()
     await site.same()
 
@@ -464,7 +464,7 @@ async def test_shards_that_split_at_the_source_are_waited_for(site: Site) -> Non
     async with asyncio.timeout(20):
         await site.source.next_request()
         await site.source.next_request()  # the first one was refused by then
-    site.clock.advance(TELL_AFTER_MS)
+    site.clock.advance(REPORT_AFTER_MS)
     assert mirror.problem == "the source's shards are being split or merged"
     site.source.residue = (0, 1)
     await site.same()
@@ -499,11 +499,11 @@ async def test_a_shard_that_stands_still_takes_no_writes(site: Site) -> None:
     with pytest.raises(NotReached, match="has gone back from revision 30 to 20"):
         await waiting
     for _ in range(2):
-        with pytest.raises(StandsStill, match="has gone back from revision 30 to 20"):
+        with pytest.raises(MirrorStalled, match="has gone back from revision 30 to 20"):
             await shard.reach(1, b"000", 20_000)
         shard.leave()  # another gateway follows it from now on
     site.source.revision = 30
-    with pytest.raises(StandsStill):
+    with pytest.raises(MirrorStalled):
         shard._looked_ms = site.clock.monotonic_ms()
         await shard.reach(1, b"000", 20_000)
     site.clock.advance(STANDS_MS)
@@ -548,9 +548,9 @@ async def test_a_source_with_older_disks_is_noticed_although_its_revisions_are_k
     site.clock.advance(CHECK_AFTER_MS)
     site.source.revision = 20
     await shard.reach(ANY_REVISION, b"000", 20_000)  # nobody knows yet, so the write is sent
-    with pytest.raises(StandsStill, match="has gone back from revision 30 to 20"):
+    with pytest.raises(MirrorStalled, match="has gone back from revision 30 to 20"):
         await shard.reach(21, b"000", 20_000)
-    with pytest.raises(StandsStill):
+    with pytest.raises(MirrorStalled):
         await shard.reach(ANY_REVISION, b"000", 20_000)
 
 
@@ -571,7 +571,7 @@ async def test_a_new_copy_takes_writes_again(site: Site) -> None:
     shard.follow()
     async with asyncio.timeout(20):
         await site.running[-1]
-    with pytest.raises(StandsStill):
+    with pytest.raises(MirrorStalled):
         await shard.reach(1, None, 20_000)
     site.source.revision = 30
     shard.begin_copy(2)

@@ -18,7 +18,7 @@ from flotta_runtime.rpc.server import build_server, client_options
 from flotta_runtime.tls.certificate_dates import certificates_in, date_text, with_readable_date
 from flotta_runtime.tls.certificate_problems import certificate_problem
 from flotta_runtime.tls.certificate_times import CertificateTimes
-from flotta_runtime.tls.certificate_warnings import AUTHORITIES_MAX, WARN_S
+from flotta_runtime.tls.certificate_warnings import CA_CERTIFICATES_MAX, WARN_S
 from flotta_runtime.tls.process_tls import Tls, TlsFiles
 
 DAY_S = 86_400
@@ -89,7 +89,7 @@ def test_an_authority_ends_too_unless_it_was_renewed(authority: Authority, tmp_p
 
 def test_of_a_systems_list_only_the_authority_that_signed_ours_counts(authority: Authority, tmp_path: Path) -> None:
     bundle = tmp_path / "bundle.pem"
-    others = [Authority(tmp_path / str(number), f"other {number}", days=1) for number in range(AUTHORITIES_MAX)]
+    others = [Authority(tmp_path / str(number), f"other {number}", days=1) for number in range(CA_CERTIFICATES_MAX)]
     bundle.write_bytes(b"".join(one.cert.read_bytes() for one in (*others, authority)))
     pair = authority.sign("listed", ends=100)
     assert times(Tls(TlsFiles(pair.cert, pair.key, ca_file=bundle))).warnings() == ("", "")

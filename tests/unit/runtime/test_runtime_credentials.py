@@ -55,12 +55,12 @@ def refusal(credentials: Credentials, presented: str | None) -> str:
 def test_a_token_lets_in_whom_it_is_of() -> None:
     clock = ManualClock()
     credentials = Credentials(clock, own={"local": KnownCredential("regatta", {ALL_TABLES: Right.ADMIN})})
-    assert credentials.holder("whatever").right_on("t1") == Right.ADMIN, "there are no credentials yet"
+    assert credentials.holder("whatever").permission_on("t1") == Right.ADMIN, "there are no credentials yet"
     credentials.take(state())
     found = credentials.holder("Bearer new")
-    assert (found.name, found.right_on("t1"), found.right_on("t2"), found.cluster) == ("billing", 2, 1, 0)
+    assert (found.name, found.permission_on("t1"), found.permission_on("t2"), found.cluster) == ("billing", 2, 1, 0)
     assert credentials.holder("bearer  old ") is found
-    assert credentials.holder("Bearer local").right_on("t9") == Right.ADMIN
+    assert credentials.holder("Bearer local").permission_on("t9") == Right.ADMIN
     with pytest.raises(PermissionDenied, match="credential billing lacks write on table lines"):
         found.require(Right.WRITE, "t2", "lines")
     clock.advance(5_000)

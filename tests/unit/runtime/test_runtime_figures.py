@@ -12,13 +12,13 @@ from flotta_proto.flotta.figures_pb2_grpc import FiguresStub
 from flotta_runtime.config.setting_types import Transport
 from flotta_runtime.rpc.server import build_server, channel, service_of
 from flotta_runtime.stats.growth import Durations, Rate, quantile
-from flotta_runtime.stats.history import HOUR_MS, PERIOD_MS, SLOTS, FigureHistory
-from flotta_runtime.stats.recorder import FigureRecorder
+from flotta_runtime.stats.history import HOUR_MS, PERIOD_MS, SLOTS, StatsHistory
+from flotta_runtime.stats.recorder import StatsRecorder
 from manual_clock import ManualClock
 
 
 def test_an_hour_that_is_over_is_forgotten() -> None:
-    history = FigureHistory()
+    history = StatsHistory()
     for number in range(SLOTS + 5):
         history.record(number * PERIOD_MS, {"done": number})
     now_ms = (SLOTS + 4) * PERIOD_MS
@@ -31,7 +31,7 @@ def test_an_hour_that_is_over_is_forgotten() -> None:
 
 
 def test_a_figure_that_comes_later_or_stays_away_is_unknown_then() -> None:
-    history = FigureHistory()
+    history = StatsHistory()
     for now_ms, values in enumerate(({"a": 1.0}, {"a": 2.0, "b": 3.0}, {"b": 4.0})):
         history.record(now_ms, values)
     _, figures = history.last_hour(2)
@@ -64,7 +64,7 @@ def test_the_quantile_of_nothing_is_unknown() -> None:
 
 def test_a_recorder_measures_what_it_watches_and_its_process() -> None:
     clock, total, rate = ManualClock(), 40, Rate()
-    recorder = FigureRecorder(clock)
+    recorder = StatsRecorder(clock)
     recorder.watch(lambda now_ms: {"requests": rate.at(now_ms, total)})
     clock.advance(PERIOD_MS)
     total += 30
@@ -81,7 +81,7 @@ def test_a_recorder_measures_what_it_watches_and_its_process() -> None:
 
 @pytest.mark.parametrize("transport", ["native", "grpcio"])
 async def test_only_processes_of_the_cluster_read_figures(transport: Transport) -> None:
-    recorder = FigureRecorder(ManualClock())
+    recorder = StatsRecorder(ManualClock())
     recorder.watch(lambda _: {"unknown": nan, "known": 7})
     recorder.record()
     server = build_server([service_of(recorder)], listen="127.0.0.1:0", token="t", transport=transport)

@@ -47,4 +47,4 @@ async def test_others_have_their_turn_meanwhile(monkeypatch) -> None:
     serving = asyncio.create_task(serve())
     await metrics.scraped()
     serving.cancel()
-    assert turns > 300 * 17 / scraping.PIECE_SAMPLES
+    assert turns > 300 * 17 / scraping.CHUNK_SAMPLES

@@ -8,7 +8,7 @@ import pytest
 from flotta_runtime.process.disk_space import (
     SEGMENT_BYTES_MAX,
     SEGMENT_BYTES_MIN,
-    DiskRoom,
+    DiskSpace,
     free_space_text,
     segment_bytes,
 )
@@ -37,18 +37,18 @@ MIB, GIB = 1 << 20, 1 << 30
 def test_a_disk_is_told_of_before_its_reserve_is_all_that_is_left(
     free: int, total: int, reserve: bool, low: bool
 ) -> None:
-    room = DiskRoom(free, total, 512 * MIB)
+    room = DiskSpace(free, total, 512 * MIB)
     assert (room.is_reserve, room.is_low) == (reserve, low)
 
 
 def test_puts_do_not_come_and_go_with_the_room_that_a_compaction_takes() -> None:
-    assert not DiskRoom(600 * MIB, 100 * GIB, 512 * MIB).is_reserve
-    assert DiskRoom(600 * MIB, 100 * GIB, 512 * MIB, was_reserve=True).is_reserve
-    assert not DiskRoom(640 * MIB, 100 * GIB, 512 * MIB, was_reserve=True).is_reserve
+    assert not DiskSpace(600 * MIB, 100 * GIB, 512 * MIB).is_reserve
+    assert DiskSpace(600 * MIB, 100 * GIB, 512 * MIB, was_reserve=True).is_reserve
+    assert not DiskSpace(640 * MIB, 100 * GIB, 512 * MIB, was_reserve=True).is_reserve
 
 
 def test_room_is_described_in_round_numbers() -> None:
-    assert free_space_text(DiskRoom(300 * MIB + 5, 100 * GIB + 7 * MIB, 1)) == "300MiB of 100GiB free"
+    assert free_space_text(DiskSpace(300 * MIB + 5, 100 * GIB + 7 * MIB, 1)) == "300MiB of 100GiB free"
 
 
 def test_files_of_the_log_fit_the_disk() -> None:
@@ -99,7 +99,7 @@ def test_the_operator_is_told_what_is_wrong_and_what_to_do(tmp_path: Path) -> No
     add_notices(notices, watch)
 
     def told(free: int) -> dict[str, str]:
-        watch.room = DiskRoom(free, 100 * GIB, 512 * MIB)
+        watch.room = DiskSpace(free, 100 * GIB, 512 * MIB)
         return {notice.kind: notice.text for notice in notices.now()}
 
     assert told(50 * GIB) == {}

@@ -16,7 +16,7 @@ from flotta_replica.engine.rocks_engine import ScanCounts
 from flotta_storage.cluster.heartbeat import Heartbeats
 from flotta_storage.cluster.map_model import MapModel
 from flotta_storage.cluster.notices import Notices
-from flotta_storage.metrics.engine_stats import MARKS_MAX, READ_S, WINDOW_S, EngineStats, tombstone_notice
+from flotta_storage.metrics.engine_stats import READ_S, TOMBSTONES_MAX, WINDOW_S, EngineStats, tombstone_notice
 from flotta_storage.replicas.replica_table import ReplicaTable
 from manual_clock import ManualClock
 
@@ -25,10 +25,10 @@ from manual_clock import ManualClock
     ("returned", "passed", "told"),
     [
         (0, 0, False),
-        (0, MARKS_MAX, False),
-        (0, MARKS_MAX + 1, True),
-        (MARKS_MAX // 1_000, MARKS_MAX + 1, True),
-        (MARKS_MAX // 1_000 + 1, MARKS_MAX + 1, False),
+        (0, TOMBSTONES_MAX, False),
+        (0, TOMBSTONES_MAX + 1, True),
+        (TOMBSTONES_MAX // 1_000, TOMBSTONES_MAX + 1, True),
+        (TOMBSTONES_MAX // 1_000 + 1, TOMBSTONES_MAX + 1, False),
         (1_000_000, 900_000_000, False),
         (12, 25_000_000, True),
     ],

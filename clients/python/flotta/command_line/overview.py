@@ -14,7 +14,13 @@ from flotta_cluster.health.findings import ClusterFinding
 from flotta_cluster.health.map_survey import in_order, quorum_of, survey
 from flotta_cluster.health.mirror_reports import mirrors_on_map, report_of_json, with_mirrors
 from flotta_cluster.health.overview import Overview, node_rows, shard_row
-from flotta_cluster.health.process_findings import AddressAdvice, findings_of, gateway_peers, newest_map, told_by
+from flotta_cluster.health.process_findings import (
+    AddressAdvice,
+    collect_answers,
+    findings_of,
+    gateway_peers,
+    newest_map,
+)
 from flotta_cluster.health.processes import Peer
 from flotta_runtime.security.loopback import is_loopback
 from flotta_runtime.security.silent_processes import of_silent_processes
@@ -53,7 +59,7 @@ async def gather(
     asked_gateways = asyncio.gather(*(ask_gateway(address, timeout_s, loaded) for address in gateways))
     asked_coordinators = asyncio.gather(*(ask_coordinator(address, timeout_s, loaded) for address in coordinators))
     named, all_answers = await asked_gateways, await asked_coordinators
-    told = told_by(all_answers)
+    told = collect_answers(all_answers)
     others = sorted(address for address in told.gateways if not _among(address, gateways))
     asked = others[:OTHERS_MAX] if gateways else []
     found = await asyncio.gather(*(ask_gateway(address, timeout_s, loaded) for address in asked))

@@ -93,9 +93,9 @@ class ScratchCluster:
 
     def _check_room(self) -> None:
         from flotta_runtime.process.disk_space import free_space_text
-        from flotta_runtime.process.disk_watch import disk_room_of
+        from flotta_runtime.process.disk_watch import disk_space_of
 
-        room = disk_room_of(self._data, RESERVE_BYTES)
+        room = disk_space_of(self._data, RESERVE_BYTES)
         if replace(room, was_reserve=True).is_reserve:  # some of it may be free again
             text = f"the disk of {tempfile.gettempdir()} is nearly full ({free_space_text(room)})"
             raise ScratchError(f"{text}; free some space, or point TMPDIR at another directory")

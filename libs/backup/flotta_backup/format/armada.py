@@ -88,7 +88,7 @@ def files_of(directory: Path) -> list[SavedFile] | None:
 
 
 def read_rows(directory: Path, saved: SavedFile) -> Iterator[list[tuple[bytes, bytes]]]:
-    """The rows of a table, some at a time. Trust them only after the end: BackupDamaged if the file is damaged or has
+    """The rows of a table, some at a time. Trust them only after the end: BackupCorrupt if the file is damaged or has
     rows that Flotta cannot store."""
     hashed, unpacker, last = hashlib.md5(usedforsecurity=False), Unpacker(), b""
     try:
@@ -107,7 +107,7 @@ def read_rows(directory: Path, saved: SavedFile) -> Iterator[list[tuple[bytes, b
     except (ValueError, OSError) as error:
         reason = error.strerror if isinstance(error, OSError) else error
         fault = "cannot be restored" if isinstance(error, UnfitKey) else "is corrupt"
-        raise files.BackupDamaged(f"the backup in {directory} {fault}: {saved.file_name}: {reason}") from error
+        raise files.BackupCorrupt(f"the backup in {directory} {fault}: {saved.file_name}: {reason}") from error
 
 
 def saved_rows(directory: Path, saved: SavedFile, saved_ms: int) -> Iterator[list[SavedRow]]:

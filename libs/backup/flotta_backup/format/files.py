@@ -39,7 +39,7 @@ MADE_FILE: Final = "made-for-a-restore"
 """Marks a backup as made by a restore rather than by an operator, and records what it lacks."""
 
 
-class BackupDamaged(PreconditionFailed):
+class BackupCorrupt(PreconditionFailed):
     """The files of the backup are not as they were written, or have rows that Flotta cannot store."""
 
 
@@ -120,7 +120,7 @@ def remove_rows(growing: Path, shard_ids: Iterable[str]) -> None:
 
 
 def read_manifest(directory: Path) -> Manifest:
-    """The manifest of a backup in this format or Armada's. NotFound if there is no complete backup, BackupDamaged if
+    """The manifest of a backup in this format or Armada's. NotFound if there is no complete backup, BackupCorrupt if
     its manifest cannot be read."""
     try:
         document = read_document(directory)
@@ -130,7 +130,7 @@ def read_manifest(directory: Path) -> Manifest:
     try:
         return understand(document)
     except ValueError as error:
-        raise BackupDamaged(f"directory: the backup in {directory} is corrupt: {error}") from error
+        raise BackupCorrupt(f"directory: the backup in {directory} is corrupt: {error}") from error
 
 
 def read_document(directory: Path) -> bytes:
@@ -153,7 +153,7 @@ def fingerprint(directory: Path) -> str:
 
 
 def read_rows(directory: Path, shard: ShardFile, piece_bytes: int = READ_BYTES) -> Iterator[list[SavedRow]]:
-    """The rows of a shard, some at a time. Trust them only after the end, since BackupDamaged may come as late as
+    """The rows of a shard, some at a time. Trust them only after the end, since BackupCorrupt may come as late as
     that."""
     path = directory / shard.file
     try:
@@ -178,7 +178,7 @@ def read_rows(directory: Path, shard: ShardFile, piece_bytes: int = READ_BYTES) 
                 raise ValueError(f"it has {count} rows, not {shard.rows}")
     except (ValueError, OSError) as error:
         reason = error.strerror if isinstance(error, OSError) else error
-        raise BackupDamaged(f"the backup in {directory} is corrupt: {shard.file}: {reason}") from error
+        raise BackupCorrupt(f"the backup in {directory} is corrupt: {shard.file}: {reason}") from error
 
 
 def _check(shard: ShardFile, rows: list[SavedRow]) -> None:

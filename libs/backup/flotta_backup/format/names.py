@@ -36,7 +36,7 @@ class ChangesName:
 
 
 @dataclass(frozen=True, slots=True)
-class FullName:
+class FullBackupName:
     """The folder of a full backup."""
 
     begun_ms: int  # whole seconds
@@ -59,13 +59,13 @@ class StateName:
         return f"state-{_text(self.time_ms)}-{self.run}.json"
 
 
-def parse(name: str) -> ChangesName | FullName | StateName | None:
+def parse(name: str) -> ChangesName | FullBackupName | StateName | None:
     """What the name of a file or folder says; None for any other name."""
     try:
         if found := _CHANGES.fullmatch(name):
             return ChangesName(_ms(found[1]), _ms(found[2]), found[3])
         if found := _FULL.fullmatch(name):
-            return FullName(_ms(found[1]), found[2])
+            return FullBackupName(_ms(found[1]), found[2])
         if found := _STATE.fullmatch(name):
             return StateName(_ms(found[1]), found[2])
     except ValueError:

@@ -26,7 +26,7 @@ LIMIT_MAX: Final = 1 << 50
 Rights = Mapping[str, Mapping[str, Any]]
 
 
-def rights_of(state: access.AccessState, table_id: str) -> dict[str, dict[str, Any]]:
+def permissions_of(state: access.AccessState, table_id: str) -> dict[str, dict[str, Any]]:
     """The rights for a table; empty if everybody may do everything, without limits."""
     anonymous = grant_of_anonymous(state, table_id)
     if anonymous.right == access.ADMIN and not _limits(anonymous):
@@ -91,5 +91,5 @@ def options_of(table: TableRecord, state: access.AccessState) -> dict[str, Any]:
     ruled = {field.name: value for field, value in table.options.ListFields() if field.name in RULED}
     if not is_read_only(table.options):
         ruled.pop("read_only", None)
-    rights = rights_of(state, table.table_id)
+    rights = permissions_of(state, table.table_id)
     return {**ruled, **({"rights": rights} if rights else {})}

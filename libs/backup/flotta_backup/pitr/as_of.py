@@ -30,7 +30,7 @@ from flotta_backup.pitr import reading
 from flotta_backup.pitr.coverage import ChainStart
 from flotta_backup.pitr.newest_rows import Chunk, NewestRows
 from flotta_backup.pitr.plan import Plan, PlannedTable, Wanted, make_plan
-from flotta_backup.pitr.reading import ArchiveReader, FileDamaged
+from flotta_backup.pitr.reading import ArchiveReader, FileCorrupt
 from flotta_backup.stores.store import Store
 
 STEP_BYTES: Final = 4 << 20
@@ -64,7 +64,7 @@ class BackupAsOf:
             yield
             try:
                 yield from self._write(plan)
-            except FileDamaged as error:
+            except FileCorrupt as error:
                 self._reader.distrust(error.file, error.why)
                 for path in self._growing.glob("*.rows*"):
                     path.unlink()
@@ -97,7 +97,7 @@ class BackupAsOf:
             try:
                 for _ in reading.full_rows(self._store, start.folder, start.shard):
                     yield
-            except FileDamaged as error:
+            except FileCorrupt as error:
                 self._reader.distrust(error.file, error.why)
 
     def _last_key(self, table: PlannedTable, start: ChainStart) -> bytes | None:
@@ -135,7 +135,7 @@ class BackupAsOf:
                             yield
                 except FileNotFoundError:
                     goes_on = True  # the next survey has the joined file
-                except FileDamaged:
+                except FileCorrupt:
                     if not file.damage:  # otherwise the plan uses only the part before the damage
                         raise
             if not goes_on and all(shards[key].lacks_changes for key in lacking):

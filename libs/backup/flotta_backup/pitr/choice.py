@@ -24,9 +24,9 @@ from flotta_backup.pitr.as_of import manifest_of
 from flotta_backup.pitr.coverage import LATE_MS, Coverage
 from flotta_backup.pitr.plan import NotYet, Plan, Wanted, catalog_fault, make_plan, newest_ms, tables_at
 from flotta_backup.pitr.reading import ArchiveReader, OnDamage
-from flotta_backup.pitr.restore_points import Moment
+from flotta_backup.pitr.restore_points import RestorePoint
 from flotta_backup.pitr.timeline import NEVER
-from flotta_backup.restore_plan import RestoreOrder
+from flotta_backup.restore_plan import RestoreSpec
 from flotta_backup.stores.places import is_stand_in
 from flotta_backup.stores.store import FolderStore, Store
 
@@ -50,8 +50,8 @@ class ChosenBackup:
 
 def choose_backup(
     path: Path,
-    ordered: RestoreOrder,
-    until: Moment | None,
+    ordered: RestoreSpec,
+    until: RestorePoint | None,
     state: ClusterState,
     unfinished: Mapping[str, Collection[str]],
     now_ms: int,
@@ -102,7 +102,7 @@ def made_backups(path: Path, directories: Collection[Path]) -> list[Path]:
     return [one for one in directories if (archive := archive_of(one)) is not None and path in (one, archive)]
 
 
-def _begun(path: Path, ordered: RestoreOrder, unfinished: Mapping[str, Collection[str]]) -> Path | None:
+def _begun(path: Path, ordered: RestoreSpec, unfinished: Mapping[str, Collection[str]]) -> Path | None:
     """The backup of an interrupted restore that this request resumes."""
     wanted = {ordered.names.get(name, name) for name in ordered.tables or ()}
     for folder, names in unfinished.items():
@@ -114,7 +114,12 @@ def _begun(path: Path, ordered: RestoreOrder, unfinished: Mapping[str, Collectio
 
 
 def _from_archive(
-    path: Path, reader: ArchiveReader, ordered: RestoreOrder, until: Moment | None, state: ClusterState, waits: bool
+    path: Path,
+    reader: ArchiveReader,
+    ordered: RestoreSpec,
+    until: RestorePoint | None,
+    state: ClusterState,
+    waits: bool,
 ) -> ChosenBackup:
     coverage, wanted = survey_for(reader, until, waits=waits)
     wanted = replace(wanted, tables=ordered.tables, partial=ordered.partial)
@@ -143,7 +148,7 @@ def _from_archive(
     return ChosenBackup(made, outline, is_made=True, reader=reader, wanted=wanted, full_rows=rows)
 
 
-def survey_for(reader: ArchiveReader, until: Moment | None, *, waits: bool = False) -> tuple[Coverage, Wanted]:
+def survey_for(reader: ArchiveReader, until: RestorePoint | None, *, waits: bool = False) -> tuple[Coverage, Wanted]:
     """For all tables at a time; None: the newest state. NotYet if it `waits`, and their list is about to be stored."""
     coverage = reader.survey(near_ms=NEVER if until is None else until.ms)
     check_has_backups(reader.store.place, coverage)
@@ -152,7 +157,7 @@ def survey_for(reader: ArchiveReader, until: Moment | None, *, waits: bool = Fal
         first = until.beside(coverage.from_ms or max(full.ended_ms for full in coverage.fulls.values()), up=True)
         raise PreconditionFailed(f"until: the archive has nothing from before {first}; choose that time or a later one")
     end_ms = max(newest_ms(coverage), coverage.timeline.last_ms - LATE_MS if reader.has_skipped else 0)
-    wanted = Wanted(until, until or Moment(end_ms), waits=waits)
+    wanted = Wanted(until, until or RestorePoint(end_ms), waits=waits)
     if isinstance(fault := catalog_fault(coverage, wanted), NotYet):
         raise fault
     return coverage, wanted
@@ -172,7 +177,7 @@ def _unread_shards(table: ListedTable) -> list[ShardFile]:
     ]
 
 
-def folder_name(archive: str, moment: Moment, chosen: Collection[str] | None) -> str:
+def folder_name(archive: str, moment: RestorePoint, chosen: Collection[str] | None) -> str:
     """Such as `archive-20261224T093000Z`. `chosen`: the ids of the tables that are wanted; None: all."""
     if chosen is None:
         return f"{archive}-{moment.stamp}"
@@ -213,6 +218,6 @@ def check_tables(
             for low, high in coverage.periods(table_id)
         ]
         if periods := [(first, last) for first, last in periods if first <= last]:
-            first, last = (Moment(time_ms, wanted.named.zone) for time_ms in max(periods))
+            first, last = (RestorePoint(time_ms, wanted.named.zone) for time_ms in max(periods))
             raise NotFound(f"{text}; it can be restored with --until from {first} to {last}")
         raise NotFound(f"{text}; there were {name_some(list(there))}" if there else text)

@@ -12,7 +12,7 @@ from flotta_cluster.wording import duration, name_some
 
 from flotta_backup.format.catalog import ListedTable
 from flotta_backup.pitr.coverage import LATE_MS, ChainStart, Coverage
-from flotta_backup.pitr.restore_points import Moment
+from flotta_backup.pitr.restore_points import RestorePoint
 from flotta_backup.pitr.timeline import NEVER, TablesAt
 
 PARTIAL_HINT: Final = "--partial restores what is there"
@@ -31,8 +31,8 @@ class Wanted:
     that time; None: all. `partial`: restore what is there, also if something is missing. `waits`: raise NotYet for
     what a running archiver is about to store."""
 
-    moment: Moment | None
-    named: Moment
+    moment: RestorePoint | None
+    named: RestorePoint
     tables: Collection[str] | None = None
     partial: bool = False
     waits: bool = False
@@ -132,8 +132,10 @@ def starts_of(
     text = f"{table.name} cannot be restored to {'its newest state' if wanted.moment is None else named}"
     is_last = table_id in coverage.tables and next_ms == NEVER and not coverage.has_lost(table_id)
     if wanted.waits and is_last and from_ms > until_ms - WAIT_MS_MAX:
-        return starts, NotYet(f"{text}: the archive has its changes only up to {Moment(from_ms, named.zone)} so far")
-    nearest = [str(Moment(time_ms, named.zone)) for time_ms in (from_ms, next_ms) if 0 < time_ms < NEVER]
+        return starts, NotYet(
+            f"{text}: the archive has its changes only up to {RestorePoint(from_ms, named.zone)} so far"
+        )
+    nearest = [str(RestorePoint(time_ms, named.zone)) for time_ms in (from_ms, next_ms) if 0 < time_ms < NEVER]
     why = coverage.why(table_id, from_ms, min(next_ms, coverage.timeline.lives[table_id].gone_ms))
     why = "the archive has no later changes of it" if is_last and from_ms else why
     works = ("", "; the nearest time that works is ", "; the nearest times that work are ")[len(nearest)]
@@ -142,10 +144,10 @@ def starts_of(
 
 def catalog_fault(coverage: Coverage, wanted: Wanted) -> PreconditionFailed | None:
     last_ms = coverage.timeline.last_ms
-    last = f"after {Moment(last_ms, wanted.named.zone)}" if last_ms else "at all"
+    last = f"after {RestorePoint(last_ms, wanted.named.zone)}" if last_ms else "at all"
     text = f"the archive has no list of tables and permissions {last}"
     if wanted.tables is None and last_ms and wanted.until_ms < coverage.timeline.first_ms - LATE_MS:
-        first = Moment(coverage.timeline.first_ms, wanted.named.zone)
+        first = RestorePoint(coverage.timeline.first_ms, wanted.named.zone)
         return PreconditionFailed(f"the archive has no list of tables before {first}")
     if wanted.moment is not None:
         kind = NotYet if wanted.waits and last_ms > wanted.until_ms - WAIT_MS_MAX else PreconditionFailed
@@ -182,7 +184,9 @@ def _remarks(coverage: Coverage, wanted: Wanted, plan: Plan, state: TablesAt) ->
         table_id = table.listed.table_id
         complete_ms = coverage.complete_ms(table_id, table.starts)
         if wanted.moment is None and complete_ms < wanted.named.ms:
-            remarks.append(f"{names[table_id]} has only the changes before {Moment(complete_ms, wanted.named.zone)}")
+            remarks.append(
+                f"{names[table_id]} has only the changes before {RestorePoint(complete_ms, wanted.named.zone)}"
+            )
         if (
             wanted.moment
             and coverage.round_ms

@@ -22,9 +22,9 @@ from flotta_runtime.saved_rows import split_rows
 
 from flotta_backup.format import frames
 from flotta_backup.format.catalog import tables_in
-from flotta_backup.format.files import FIRST_LINE, BackupDamaged
+from flotta_backup.format.files import FIRST_LINE, BackupCorrupt
 from flotta_backup.format.manifest import MANIFEST_BYTES_MAX, Manifest, ShardFile, decode, file_of
-from flotta_backup.format.names import ChangesName, FullName, parse
+from flotta_backup.format.names import ChangesName, FullBackupName, parse
 from flotta_backup.format.summary import BlockScanner, Summarizer
 from flotta_backup.pitr.coverage import ChangesFile, Coverage
 from flotta_backup.pitr.timeline import Listing
@@ -40,7 +40,7 @@ OnDamage = Callable[[str, str, str], None]
 """(the store's place, the name of a file, what is wrong with it); called in any thread."""
 
 
-class FileDamaged(BackupDamaged):
+class FileCorrupt(BackupCorrupt):
     def __init__(self, place: str, name: str, why: str) -> None:
         super().__init__(f"the archive in {place} is corrupt: {name}: {why}")
         self.file, self.why = name, why
@@ -138,7 +138,7 @@ class ArchiveReader:
         name = parse(folder)
         if isinstance(name, ChangesName) and not inside:
             is_far = near_ms is not None and not name.from_ms - NEAR_MS < near_ms < name.upto_ms + NEAR_MS
-            with suppress(FileDamaged):
+            with suppress(FileCorrupt):
                 if is_far and not next(blocks(self.store, name), Block()).HasField("summary"):
                     return None
             summary, damage = summary_of(self.store, name, None if file.name in self._damaged else file.size)
@@ -153,7 +153,7 @@ class ArchiveReader:
             summary.ClearField("catalogs")
             damage = damage or self._damaged.get(file.name, "")
             return ChangesFile(name, summary.cluster_id, summary.SerializeToString(), listings, damage)
-        if not isinstance(name, FullName) or file.name != name.manifest:
+        if not isinstance(name, FullBackupName) or file.name != name.manifest:
             return None
         if file.size > MANIFEST_BYTES_MAX:
             return f"it has more than {MANIFEST_BYTES_MAX} bytes"
@@ -204,18 +204,18 @@ def is_archive(store: Store) -> bool:
 
 
 def blocks(store: Store, name: ChangesName) -> Iterator[Block]:
-    """FileDamaged may come after some blocks."""
+    """FileCorrupt may come after some blocks."""
     try:
         yield from map(frames.block_of, frames.frames_in(store.read(str(name))))
     except (FileNotFoundError, StoreFailed):
         raise
     except (ValueError, OSError) as error:
-        raise FileDamaged(store.place, str(name), _why(error)) from error
+        raise FileCorrupt(store.place, str(name), _why(error)) from error
 
 
 def full_rows(store: Store, folder: str, shard: ShardFile) -> Iterator[tuple[list[bytes], list[bytes]]]:
     """Keys and encoded rows of a shard in a full backup, some at a time. Trust them only after the end, since
-    FileDamaged may come as late as that."""
+    FileCorrupt may come as late as that."""
     name = f"{folder}/{file_of(shard.shard_id)}"
     hashed, rest, count, begun, last = hashlib.sha256(), b"", 0, False, b""
     try:
@@ -240,7 +240,7 @@ def full_rows(store: Store, folder: str, shard: ShardFile) -> Iterator[tuple[lis
     except StoreFailed:
         raise
     except (ValueError, OSError) as error:
-        raise FileDamaged(store.place, name, _why(error)) from error
+        raise FileCorrupt(store.place, name, _why(error)) from error
 
 
 def _why(error: ValueError | OSError) -> str:

@@ -12,7 +12,7 @@ _END_MS = (datetime(9000, 1, 1, tzinfo=UTC) - EPOCH) // timedelta(milliseconds=1
 
 
 @dataclass(frozen=True, slots=True)
-class Moment:
+class RestorePoint:
     """A point in time, with the time zone in which it was given."""
 
     ms: int
@@ -32,7 +32,7 @@ class Moment:
         return "".join(character for character in text.replace(" ", "T") if character not in "-:.") + "Z"
 
 
-def parse_moment(text: str) -> Moment:
+def parse_restore_point(text: str) -> RestorePoint:
     """InvalidArgument for a text that is not a time with its zone."""
     try:
         found = parse_time(text)
@@ -43,4 +43,4 @@ def parse_moment(text: str) -> Moment:
         raise InvalidArgument(f"until: {text!r:.100} is not a time such as 2026-12-24T09:30:00Z") from error
     if not 0 <= ms < _END_MS:
         raise InvalidArgument(f"until: {text!r:.100} is not between the years 1970 and 9000")
-    return Moment(ms, timezone(found.utcoffset() or timedelta()))
+    return RestorePoint(ms, timezone(found.utcoffset() or timedelta()))

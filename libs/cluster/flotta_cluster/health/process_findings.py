@@ -18,7 +18,7 @@ from flotta_cluster.health.map_survey import MapSurvey
 from flotta_cluster.health.processes import (
     OTHER_SERVICE,
     OTHER_TLS,
-    SAID,
+    REPORTING,
     UNKNOWN,
     UNRESOLVED,
     CoordinatorAnswer,
@@ -57,7 +57,7 @@ class CoordinatorAnswers:
         return tuple(answer.peer for answer in self.every)
 
 
-def told_by(every: Sequence[CoordinatorAnswer], own_cluster: str = "") -> CoordinatorAnswers:
+def collect_answers(every: Sequence[CoordinatorAnswer], own_cluster: str = "") -> CoordinatorAnswers:
     ids = {answer.peer.address: answer.cluster_id for answer in every}
     answers = [answer for answer in every if answer.cluster_id in ("", intended_cluster(ids, own_cluster))]
     lists = [answer.gateways for answer in answers if answer.gateways is not None]
@@ -109,7 +109,7 @@ def findings_of(
 
 
 def _reported(address: str, releases: Mapping[str, str], why: str = "") -> Peer:
-    return Peer(address, SAID, release=releases.get(address, UNKNOWN), why=why)
+    return Peer(address, REPORTING, release=releases.get(address, UNKNOWN), why=why)
 
 
 def newest_map(answers: Sequence[CoordinatorAnswer]) -> pb.ClusterState | None:

@@ -23,7 +23,7 @@ UNRESOLVED = "name not resolved"
 """The host name has no address here, so nothing is known about the process."""
 UNREADY = "not ready"
 """The process answers, but cannot do its work."""
-SAID = "heard of"
+REPORTING = "heard of"
 """The process reports to the coordinators. Whether it can be reached from here is unknown."""
 OTHER_SERVICE = "not a coordinator"
 """Another service listens at the address."""
@@ -45,12 +45,12 @@ class Peer:
     @property
     def up(self) -> bool:
         """Whether the process does its work, as far as is known."""
-        return self.state in ("serving", "leader", "follower", SAID)
+        return self.state in ("serving", "leader", "follower", REPORTING)
 
     @property
     def answers(self) -> bool:
         """Whether the process itself answered, whatever it said."""
-        return self.state not in (UNREACHABLE, NO_ANSWER, OTHER_TLS, UNRESOLVED, SAID)
+        return self.state not in (UNREACHABLE, NO_ANSWER, OTHER_TLS, UNRESOLVED, REPORTING)
 
     @property
     def seems_down(self) -> bool:

@@ -17,7 +17,7 @@ from flotta_cluster.wire import field_head
 
 SMALL_BYTES: Final = 1024  # reserved for each call: enough for a small result or a usual error, and its field head
 _CUT: Final = "…".encode()  # ends a text that was cut
-_NO_ROOM: Final = CallResponse(
+_RESPONSE_FULL: Final = CallResponse(
     status=Status(
         code=Status.PAYLOAD_TOO_LARGE,
         message="the call completed, but the results of this batch exceed the size limit of one response: to get this "
@@ -57,7 +57,7 @@ def _short(response: bytes, more: int) -> bytes:
     """What takes the place of a response that has so many bytes more than are reserved."""
     answer = CallResponse.FromString(response)
     if answer.status.code == Status.OK:
-        return _NO_ROOM
+        return _RESPONSE_FULL
     kept = answer.status.message.encode()[: -more - len(_CUT)]
     answer.status.message = (kept + _CUT).decode(errors="ignore")  # the cut may leave a part of a character
     return answer.SerializeToString()

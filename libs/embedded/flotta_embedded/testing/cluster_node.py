@@ -182,8 +182,8 @@ class ClusterNode(SimNode):
         super().fill_disk(log_bytes, state_bytes)
         self.small_files.full = self.files.full
 
-    def mend_disk(self) -> None:
-        super().mend_disk()
+    def repair_disk(self) -> None:
+        super().repair_disk()
         self.small_files.full = False
 
     def doom(self, error: BaseException) -> None:

@@ -22,7 +22,7 @@ class SimGroups(Groups):
         self._node = node
         self._observe = observe
         self._closing = asyncio.Event()
-        node.on_effects = self._tell
+        node.on_effects = self._notify
 
     def now_ms(self) -> int:
         return self._node.now_ms

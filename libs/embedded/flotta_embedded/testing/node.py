@@ -259,18 +259,18 @@ class SimNode(ABC):
         self._run_ticks(ticks)
 
     def fill_disk(self, log_bytes: int, state_bytes: int) -> None:
-        """The disk takes this many more bytes of the Raft log and of the state, and then fails until `mend_disk`."""
+        """The disk takes this many more bytes of the Raft log and of the state, and then fails until `repair_disk`."""
         self.disk_faulty = True
         self.files.full = self.rng.random() < 0.5
         self.disk.fill_up_after(log_bytes)
         self.store.fill_up_after(state_bytes)
 
     def fail_sync(self, after: int) -> None:
-        """After this number of syncs of the Raft log, all fail until `mend_disk` or a power cut."""
+        """After this number of syncs of the Raft log, all fail until `repair_disk` or a power cut."""
         self.disk_faulty = True
         self.disk.fail_sync_after(after)
 
-    def mend_disk(self) -> None:
+    def repair_disk(self) -> None:
         self.disk_faulty = False
         self.files.full = False
         self.disk.reset_faults()

@@ -20,7 +20,7 @@ WARN_BYTES_MAX: Final = 10 << 30
 
 
 @dataclass(frozen=True, slots=True)
-class DiskRoom:
+class DiskSpace:
     free_bytes: int
     total_bytes: int
     reserve_max_bytes: int
@@ -45,7 +45,7 @@ class DiskRoom:
         return self.free_bytes < max(soon_bytes, min(self.total_bytes // WARN_SHARE, WARN_BYTES_MAX))
 
 
-def free_space_text(room: DiskRoom) -> str:
+def free_space_text(room: DiskSpace) -> str:
     return f"{_rounded(room.free_bytes)} of {_rounded(room.total_bytes)} free"
 
 

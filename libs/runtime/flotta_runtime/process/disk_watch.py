@@ -17,7 +17,7 @@ import flotta_native
 
 from flotta_runtime.clock import Clock
 from flotta_runtime.metrics import Metrics
-from flotta_runtime.process.disk_space import DiskRoom, free_space_text
+from flotta_runtime.process.disk_space import DiskSpace, free_space_text
 from flotta_runtime.process.log_sync_metrics import SyncTimes
 from flotta_runtime.process.slow_syncs import SLOW_MS, SlowSyncs
 from flotta_runtime.threads import to_thread
@@ -26,10 +26,10 @@ LOOK_MS: Final = 500
 _QUICK_SLOTS: Final = sum(bound_us <= SLOW_MS * 1_000 for bound_us in flotta_native.TIME_BOUNDS_US)
 
 
-def disk_room_of(folder: Path, reserve_max_bytes: int) -> DiskRoom:
+def disk_space_of(folder: Path, reserve_max_bytes: int) -> DiskSpace:
     """The current free space; blocking."""
     found = os.statvfs(folder)
-    return DiskRoom(found.f_bavail * found.f_frsize, found.f_blocks * found.f_frsize, reserve_max_bytes)
+    return DiskSpace(found.f_bavail * found.f_frsize, found.f_blocks * found.f_frsize, reserve_max_bytes)
 
 
 class DiskWatch:
@@ -40,7 +40,7 @@ class DiskWatch:
         self._reserve_max_bytes = reserve_max_bytes
         self._clock = clock
         self._syncs = SlowSyncs()
-        self.room = disk_room_of(folder, reserve_max_bytes)
+        self.room = disk_space_of(folder, reserve_max_bytes)
 
     def add_to(self, metrics: Metrics, *, free: str, total: str) -> None:
         """`free` and `total` are names of metrics."""
@@ -54,7 +54,7 @@ class DiskWatch:
     async def run(self, sync_times: SyncTimes, on_look: Callable[[], object] = lambda: None) -> None:
         while True:
             self.look(sync_times)
-            found = await to_thread(disk_room_of, self._folder, self._reserve_max_bytes)
+            found = await to_thread(disk_space_of, self._folder, self._reserve_max_bytes)
             self.room = replace(found, was_reserve=self.room.is_reserve)
             on_look()
             await asyncio.sleep(LOOK_MS / 1000)

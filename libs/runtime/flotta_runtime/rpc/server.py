@@ -316,11 +316,11 @@ class GrpcServer:
         """Report `text` in health checks; `flotta status` shows it. An empty text is also sent: see `_Health`."""
         self._health.said[REMARK] = _header(text)
 
-    def tell_problem(self, text: str) -> None:
+    def report_problem(self, text: str) -> None:
         """Report a problem of the process in health checks; empty: there is none."""
         self._health.tell(PROBLEM, text)
 
-    def tell_credentials(self, *, are_missing: bool) -> None:
+    def report_credentials(self, *, are_missing: bool) -> None:
         """Report in health checks whether tokens are not checked, because no credential exists yet."""
         self._health.tell(CREDENTIALS, "none" if are_missing else "")
 

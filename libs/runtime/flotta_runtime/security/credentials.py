@@ -71,10 +71,10 @@ class KnownCredential:
         self._rights = rights
         self._anonymous = anonymous
 
-    def right_on(self, table_id: str) -> int:
+    def permission_on(self, table_id: str) -> int:
         """The right on a table; on `ALL_TABLES`, the right to create tables."""
         own = self._rights.get(table_id, self._all)
-        return own if self._anonymous is None else max(own, self._anonymous.right_on(table_id))
+        return own if self._anonymous is None else max(own, self._anonymous.permission_on(table_id))
 
     def writes(self) -> str:
         """Which keys the credential's own rights let it write, in words; empty for none."""
@@ -85,7 +85,7 @@ class KnownCredential:
     def require(self, right: Right, table_id: str, table: str) -> None:
         """Raises PermissionDenied, or Unauthenticated if the caller sent no token. `table` is the table's name, for the
         message."""
-        if self.right_on(table_id) < right:
+        if self.permission_on(table_id) < right:
             on = "all tables" if table_id == ALL_TABLES else f"table {table}"
             self._refuse(f"{right.name.lower()} on {on}")
 

@@ -13,14 +13,14 @@ from typing import Final
 HEADER: Final = "x-flotta-by"
 CHARS_MAX: Final = 160  # fits "credential " and the longest name
 
-ORDERED_BY: Final[ContextVar[str]] = ContextVar("ordered_by", default="")
+REQUESTED_BY: Final[ContextVar[str]] = ContextVar("ordered_by", default="")
 """The caller whose order the current task carries out, as in "credential ann"; empty: none, or an unknown one. Tasks
 that it starts inherit it."""
 
 
 def author_metadata() -> tuple[tuple[str, str], ...]:
     """The metadata that names the caller; empty if there is none."""
-    by = ORDERED_BY.get()
+    by = REQUESTED_BY.get()
     return ((HEADER, by),) if by else ()
 
 

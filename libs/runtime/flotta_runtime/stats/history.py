@@ -15,7 +15,7 @@ HOUR_MS: Final = 3_600_000
 SLOTS: Final = HOUR_MS // PERIOD_MS
 
 
-class FigureHistory:
+class StatsHistory:
     """A ring: the values of one time take the place of the oldest ones."""
 
     def __init__(self) -> None:

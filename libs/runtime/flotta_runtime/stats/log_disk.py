@@ -10,7 +10,7 @@ from flotta_runtime.rpc.native_stats import TIME_BOUNDS_S
 from flotta_runtime.stats.growth import Durations
 
 
-class LogDiskFigures:
+class LogDiskStats:
     """`log_bytes`: the present size of the log."""
 
     def __init__(self, sync_times: SyncTimes, disk: DiskWatch, log_bytes: Callable[[], int]) -> None:

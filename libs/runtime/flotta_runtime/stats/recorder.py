@@ -15,7 +15,7 @@ from flotta_proto.flotta.figures_pb2_grpc import FiguresServicer
 
 from flotta_runtime.clock import SYSTEM_CLOCK, Clock
 from flotta_runtime.stats.growth import Rate
-from flotta_runtime.stats.history import PERIOD_MS, FigureHistory
+from flotta_runtime.stats.history import PERIOD_MS, StatsHistory
 
 LOOK_S: Final = 2.5
 """How often the delay of the event loop is measured. Each time wakes the process, which takes 0.1 ms."""
@@ -25,14 +25,14 @@ Measure = Callable[[int], Mapping[str, float]]
 """Returns statistics by name. It receives the current time, for `Rate.at`."""
 
 
-class FigureRecorder(FiguresServicer):
+class StatsRecorder(FiguresServicer):
     """`run()` is its one task. It also records the process itself: `cpu` (of one core, in percent), `memory_bytes`, and
     `loop_delay_ms`, the longest delay of a timer. The longer a pause of the event loop, the more likely it is there."""
 
     def __init__(self, clock: Clock = SYSTEM_CLOCK) -> None:
         self._clock = clock
         self._process_id = uuid4().hex
-        self._history = FigureHistory()
+        self._history = StatsHistory()
         self._measures: list[Measure] = []
         self._cpu = Rate()
         self._delay_ms = 0.0

@@ -15,7 +15,7 @@ WARN_S: Final = 28 * 86_400
 """Time to replace a certificate. Automatic renewal happens a month before the end, and in the last third of the
 lifetime of certificates made for days or weeks."""
 LAST_PART: Final = 1 / 3
-AUTHORITIES_MAX: Final = 20
+CA_CERTIFICATES_MAX: Final = 20
 """A file with more authorities is the system's list of all public ones. Of these, only those that signed our
 certificate are in use."""
 
@@ -37,7 +37,7 @@ def used_certificates(content: TlsContent, prefix: str = "") -> list[UsedCertifi
     authorities: dict[bytes, UsedCertificate] = {}
     for setting, pem in ((f"{prefix}tls_client_ca_file", content.client_ca), (f"{prefix}tls_ca_file", content.ca)):
         there = certificates_in(pem)
-        if len(there) > AUTHORITIES_MAX:
+        if len(there) > CA_CERTIFICATES_MAX:
             there = [one for one in there if one.subject in issuers]
         for one in there:
             known = authorities.get(one.subject)

@@ -26,7 +26,7 @@ from flotta_runtime.clock import Clock
 from flotta_runtime.logging import get_logger
 from flotta_runtime.metrics import Metrics
 from flotta_runtime.rates import RequestRates
-from flotta_runtime.security.requested_by import ORDERED_BY
+from flotta_runtime.security.requested_by import REQUESTED_BY
 from flotta_runtime.web.server import AsgiApp, Receive, Scope, Send
 from starlette.exceptions import HTTPException
 from starlette.responses import PlainTextResponse, Response
@@ -183,7 +183,7 @@ def _refusal_of(caller: Caller, scope: Scope) -> RefusedCaller | None:
     if caller.cluster < needed:
         return RefusedCaller(403, f"credential_lacks_{needed.name.lower()}_on_the_cluster")
     scope[CALLER] = caller.name
-    ORDERED_BY.set(caller.name)
+    REQUESTED_BY.set(caller.name)
     return None
 
 

@@ -18,13 +18,13 @@ from flotta_backup.format.manifest import PARTIAL
 from flotta_backup.pitr.as_of import BackupAsOf
 from flotta_backup.pitr.choice import ChosenBackup, archive_name, archive_of
 from flotta_backup.pitr.plan import NotYet
-from flotta_backup.pitr.restore_points import Moment
+from flotta_backup.pitr.restore_points import RestorePoint
 from flotta_backup.stores.store import StoreFailed
 from flotta_cluster.errors import PreconditionFailed
 
 from flotta_admin.backups.restore import Restore, reason
 from flotta_admin.backups.shard_client import ShardClient
-from flotta_admin.operations.operation import RunningOperation, in_steps, to_its_end
+from flotta_admin.operations.operation import RunningOperation, in_steps, run_to_completion
 
 TRIES: Final = 30
 PAUSE_S: Final = 1.0  # until the next round of the archiver
@@ -46,7 +46,7 @@ class RestoreAsOf:
     async def run(self, client: ShardClient, operation: RunningOperation) -> str:
         is_fresh = self._chosen.wanted is not None
         lacking = await self._make_backup(operation)
-        named = self._chosen.wanted.named if self._chosen.wanted else Moment(self._chosen.manifest.ended_ms)
+        named = self._chosen.wanted.named if self._chosen.wanted else RestorePoint(self._chosen.manifest.ended_ms)
         about = f", {'as of' if 'PARTIAL' in lacking else 'with all changes before'} {named}{lacking}"
         self._restore = await asyncio.to_thread(self._make_restore, about, is_fresh)
         return await self._restore.run(client, operation)
@@ -65,8 +65,8 @@ class RestoreAsOf:
         if reader is None or wanted is None:
             return await asyncio.to_thread((path / files.MADE_FILE).read_text, "utf-8") if self._chosen.is_made else ""
         try:
-            await to_its_end(asyncio.to_thread(self._remove_remains))
-            growing = await to_its_end(asyncio.to_thread(files.begin, path, made=True))
+            await run_to_completion(asyncio.to_thread(self._remove_remains))
+            growing = await run_to_completion(asyncio.to_thread(files.begin, path, made=True))
             for left in reversed(range(TRIES)):
                 making = BackupAsOf(reader, growing, replace(wanted, waits=left > 0))
                 try:
@@ -74,8 +74,8 @@ class RestoreAsOf:
                     break
                 except NotYet:
                     await asyncio.sleep(PAUSE_S)
-            await to_its_end(asyncio.to_thread((growing / files.MADE_FILE).write_text, making.lacking, "utf-8"))
-            await to_its_end(asyncio.to_thread(files.complete, path, making.document))
+            await run_to_completion(asyncio.to_thread((growing / files.MADE_FILE).write_text, making.lacking, "utf-8"))
+            await run_to_completion(asyncio.to_thread(files.complete, path, making.document))
         except PreconditionFailed as error:
             raise PreconditionFailed(f"{error.message}; nothing was changed") from error
         except OSError as error:

@@ -29,7 +29,7 @@ from flotta_admin.backups.restore import reason
 from flotta_admin.backups.retention import OldBackup, outdated
 from flotta_admin.backups.shard_client import ShardClient, ShardGone
 from flotta_admin.cluster.coordinator import CoordinatorClient
-from flotta_admin.operations.operation import RunningOperation, in_steps, to_its_end
+from flotta_admin.operations.operation import RunningOperation, in_steps, run_to_completion
 from flotta_admin.settings import SHORT_KEEP_MS
 
 SHARDS_AT_ONCE: Final = 4
@@ -98,7 +98,7 @@ class Backup:
             )
         wanted = {table.table_id: shards_of(state, table.table_id) for table in tables}
         operation.steps = sum(map(len, wanted.values()))
-        growing = await to_its_end(asyncio.to_thread(files.begin, self._directory))
+        growing = await run_to_completion(asyncio.to_thread(files.begin, self._directory))
         slots = asyncio.Semaphore(SHARDS_AT_ONCE)
         async with asyncio.TaskGroup() as tasks:
             saving = {
@@ -119,7 +119,7 @@ class Backup:
             if table_id not in there:
                 dropped.append(table.name)
                 gone = [shard.shard_id for shard in wanted[table_id]]
-                await to_its_end(asyncio.to_thread(files.remove_rows, growing, gone))
+                await run_to_completion(asyncio.to_thread(files.remove_rows, growing, gone))
                 continue
             if len(saved) != len(wanted[table_id]) or owners_of(now, table_id) != owners_of(state, table_id):
                 raise Unavailable("shards split or merged during the backup; start it again")
@@ -184,7 +184,7 @@ class Backup:
             )
             for one in old:
                 self._has_replaced = True
-                await to_its_end(asyncio.to_thread(old_backups.remove, self._directory.with_name(one.name)))
+                await run_to_completion(asyncio.to_thread(old_backups.remove, self._directory.with_name(one.name)))
                 removed.append(one.name)
         except (ServiceError, OSError) as error:
             wrong = f"; old backups could not be removed: {reason(error)}"

@@ -18,12 +18,12 @@ from typing import Final, NamedTuple
 from flotta_backup import trials
 from flotta_backup.format import armada_manifest, files
 from flotta_backup.format.manifest import MANIFEST_FILE, PARTIAL
-from flotta_backup.format.names import ChangesName, FullName, StateName, parse
+from flotta_backup.format.names import ChangesName, FullBackupName, StateName, parse
 from flotta_cluster.errors import Unavailable
 from flotta_cluster.wording import duration
 from flotta_runtime.clock import Clock
 
-from flotta_admin.backups.saved_backups import LastTrial, SavedBackup, newest_first
+from flotta_admin.backups.saved_backups import LastRestoreTest, SavedBackup, newest_first
 
 WAIT_S: Final = 3.0
 FRESH_MS: Final = 1_500
@@ -41,7 +41,7 @@ class BackupList:
     problem: str = ""
 
 
-ArchiveFile = ChangesName | FullName | StateName
+ArchiveFile = ChangesName | FullBackupName | StateName
 
 
 class _ReadManifest(NamedTuple):
@@ -125,7 +125,7 @@ class BackupFolder:
         with os.scandir(folder) as entries:
             names = {entry.name: entry.is_dir(follow_symlinks=False) for entry in entries}
         told = {name: parse(name) for name in names}
-        if folder != self.root and any(isinstance(one, FullName) for one in told.values()):
+        if folder != self.root and any(isinstance(one, FullBackupName) for one in told.values()):
             yield self._archive(folder, [one for one in told.values() if one is not None])
         for name in (name for name, is_folder in names.items() if is_folder and told[name] is None):
             path = folder / name
@@ -168,7 +168,7 @@ class BackupFolder:
         return read
 
     def _archive(self, folder: Path, names: Sequence[ArchiveFile]) -> SavedBackup:
-        read = [self._read(folder / str(name)) for name in names if isinstance(name, FullName)]
+        read = [self._read(folder / str(name)) for name in names if isinstance(name, FullBackupName)]
         fulls = [found.facts for found in read if found is not None]
         good = [one for one in fulls if not one.damage]
         ends = [name.upto_ms for name in names if isinstance(name, ChangesName)]
@@ -219,9 +219,9 @@ def _facts(document: bytes, now_ms: int) -> SavedBackup:
     )
 
 
-def _trial(directory: Path, fingerprint: str) -> LastTrial | None:
+def _trial(directory: Path, fingerprint: str) -> LastRestoreTest | None:
     """A trial of another backup of this name does not count."""
     found = trials.read(directory)
     if found is None or found.backup != fingerprint:
         return None
-    return LastTrial(found.tried_ms, found.ended_ms, found.problem)
+    return LastRestoreTest(found.tried_ms, found.ended_ms, found.problem)

@@ -8,7 +8,7 @@ from flotta_backup.pitr.choice import survey_for
 from flotta_backup.pitr.coverage import Coverage
 from flotta_backup.pitr.plan import NotYet, catalog_fault, starts_of, tables_at
 from flotta_backup.pitr.reading import ArchiveReader
-from flotta_backup.pitr.restore_points import Moment
+from flotta_backup.pitr.restore_points import RestorePoint
 from flotta_backup.pitr.timeline import NEVER
 
 from flotta_admin.backups.archiver.report import ArchiveReport
@@ -49,7 +49,7 @@ def archive(report: ArchiveReport, coverage: Coverage, tables: Mapping[str, str]
     )
 
 
-def archived_tables(reader: ArchiveReader, at: Moment | None, *, waits: bool) -> ArchivedTables:
+def archived_tables(reader: ArchiveReader, at: RestorePoint | None, *, waits: bool) -> ArchivedTables:
     """Blocks."""
     _, wanted = survey_for(reader, at, waits=waits)
     coverage = reader.survey()

@@ -22,8 +22,8 @@ from flotta_backup.format.manifest import PARTIAL
 from flotta_backup.pitr.choice import ChosenBackup, choose_backup, made_backups
 from flotta_backup.pitr.plan import NotYet
 from flotta_backup.pitr.reading import ArchiveReader, OnDamage
-from flotta_backup.pitr.restore_points import Moment
-from flotta_backup.restore_plan import RestoreOrder, Target, targets
+from flotta_backup.pitr.restore_points import RestorePoint
+from flotta_backup.restore_plan import RestoreSpec, Target, targets
 from flotta_backup.stores.places import in_s3, parse_s3
 from flotta_backup.stores.s3 import open_s3
 from flotta_backup.stores.s3_settings import S3Settings
@@ -54,7 +54,7 @@ from flotta_admin.backups.shard_client import ShardClient
 from flotta_admin.backups.unfinished import check_names, wanted_tables
 from flotta_admin.cluster.coordinator import CoordinatorClient
 from flotta_admin.models.archive import ArchivedTables
-from flotta_admin.operations.operation import OperationEnded, RunningOperation, cancel, to_its_end
+from flotta_admin.operations.operation import OperationEnded, RunningOperation, cancel, run_to_completion
 
 STOPPED: Final = "the admin service that copied was stopped"
 T = TypeVar("T")
@@ -166,14 +166,16 @@ class Copier:
         return path
 
     async def begin_restore(
-        self, directory: str, ordered: RestoreOrder, until: Moment | None = None
+        self, directory: str, ordered: RestoreSpec, until: RestorePoint | None = None
     ) -> pb.OrderResponse:
         """The operation that has begun. It may continue an interrupted restore (`unfinished.py`). `until`: the moment
         to which an archive is restored; None: its newest state."""
         planned = await self.plan_restore(directory, ordered, until)
         return await self._begin(planned.request, planned.copy)
 
-    async def plan_restore(self, directory: str, ordered: RestoreOrder, until: Moment | None = None) -> PlannedRestore:
+    async def plan_restore(
+        self, directory: str, ordered: RestoreSpec, until: RestorePoint | None = None
+    ) -> PlannedRestore:
         """What `begin_restore` would do now. Raises the errors that it would raise. Changes nothing."""
         path = self.path(directory)
         store = open_s3(parse_s3(directory), self._s3) if in_s3(directory) else None
@@ -208,7 +210,7 @@ class Copier:
         copy = self._restore(chosen, wanted, remembered=True, is_shared=is_shared, credentials=ordered.credentials)
         return PlannedRestore(chosen, wanted, request, copy)
 
-    async def archived_tables(self, directory: str, at: Moment | None) -> ArchivedTables:
+    async def archived_tables(self, directory: str, at: RestorePoint | None) -> ArchivedTables:
         """The tables in an archive at a time, and whether each can be restored; None: in its newest state."""
         path = self.path(directory)
         store = open_s3(parse_s3(directory), self._s3) if in_s3(directory) else FolderStore(path)
@@ -315,11 +317,11 @@ class Copier:
 
         try:
             outcome = await operation.while_wanted(run())
-            await to_its_end(asyncio.to_thread(copy.commit))
+            await run_to_completion(asyncio.to_thread(copy.commit))
             if isinstance(copy, Backup) and copy.keep_ms is not None:
                 outcome += await operation.while_wanted(copy.remove_outdated(operation))
             whole = True
-            await to_its_end(operation.end(outcome, failed=False))
+            await run_to_completion(operation.end(outcome, failed=False))
         except OperationEnded as ended:
             self._log.info("a copy was cancelled", operation=number, reason=str(ended))
             await asyncio.to_thread(copy.undo)

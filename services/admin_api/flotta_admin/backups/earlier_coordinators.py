@@ -15,7 +15,7 @@ from flotta_proto.flotta import operator_pb2 as pb
 from flotta_proto.flotta import tables_pb2
 from flotta_proto.kvdb.coordinator_pb2 import ClusterState
 
-from flotta_admin.backups.restored_tables import insist
+from flotta_admin.backups.restored_tables import send_with_retries
 from flotta_admin.cluster.coordinator import CoordinatorClient
 
 
@@ -39,7 +39,7 @@ async def make_tables(
     coordinators: CoordinatorClient, number: int, wanted: Sequence[Target], revision_base: int
 ) -> None:
     """Create the tables. A repetition changes nothing."""
-    await insist(coordinators.order, *_creation(number, revision_base, wanted))
+    await send_with_retries(coordinators.order, *_creation(number, revision_base, wanted))
 
 
 async def finish(coordinators: CoordinatorClient, wanted: Sequence[Target]) -> None:

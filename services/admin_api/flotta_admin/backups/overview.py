@@ -14,7 +14,7 @@ from flotta_cluster.table_records import chosen_tables
 from flotta_admin.backups import backup_json
 from flotta_admin.backups.archiver.archiver import Archiver
 from flotta_admin.backups.backup_folder import BackupFolder, BackupList
-from flotta_admin.backups.restorable import NO_PLACE, ArchiveReach, Restorable, judge
+from flotta_admin.backups.restorable import NO_PLACE, ArchiveWindow, Restorable, judge
 from flotta_admin.backups.saved_backups import SavedBackup
 from flotta_admin.cluster.known_map import MapKeeper
 from flotta_admin.models.archive import Archive
@@ -32,7 +32,7 @@ class BackupOverview:
     archive: Archive | None = None  # None: there is none, or its store does not answer
 
 
-async def look_at_backups(
+async def backup_overview(
     folder: BackupFolder | None, archiver: Archiver | None, known_map: MapKeeper, now_ms: int
 ) -> BackupOverview:
     """Unavailable if the disk with the backups does not answer, and never did."""
@@ -64,13 +64,13 @@ async def look_at_archive(archiver: Archiver, now_ms: int, *, may_be_old: bool =
     return await asyncio.to_thread(backup_json.archive, report, coverage, archiver.chains.names, now_ms)
 
 
-async def _reach(archiver: Archiver, now_ms: int) -> tuple[Archive | None, ArchiveReach]:
+async def _reach(archiver: Archiver, now_ms: int) -> tuple[Archive | None, ArchiveWindow]:
     place, names = archiver.report.place, frozenset(archiver.chains.names.values())
     try:
         archive = await look_at_archive(archiver, now_ms, may_be_old=True)
     except Unavailable as error:
-        return None, ArchiveReach(place, 0, frozenset(), problem=error.message)
+        return None, ArchiveWindow(place, 0, frozenset(), problem=error.message)
     waiting = frozenset(archive.waiting)
     failure = archiver.report.failure(now_ms) or ("" if archive.until_ms else archive.problem or "")
     coming = frozenset() if failure else waiting
-    return archive, ArchiveReach(place, archive.until_ms or 0, names - waiting, coming, failure, archive.problem or "")
+    return archive, ArchiveWindow(place, archive.until_ms or 0, names - waiting, coming, failure, archive.problem or "")

@@ -18,7 +18,7 @@ TRIED_MS: Final = 7 * 86_400_000
 
 
 @dataclass(frozen=True, slots=True)
-class ArchiveReach:
+class ArchiveWindow:
     """The archive that this service writes: up to when it has which tables. `coming`: those whose full backup is under
     way. `problem`: why it does not work, and `warning`: what else is wrong with it, as sentences."""
 
@@ -55,7 +55,7 @@ def judge(
     cluster_id: str,
     tables: Collection[str] | None,
     backups: Sequence[SavedBackup],
-    archive: ArchiveReach | None,
+    archive: ArchiveWindow | None,
     root: str,
 ) -> Restorable:
     """`tables`: the names of existing tables, or None if unknown. `backups`: the newest first. `root`: the folder with
@@ -125,7 +125,7 @@ def _failed(backups: Sequence[SavedBackup], cluster_id: str) -> str:
     return f"{newest.directory} failed its restore test: {newest.trial.problem}. Back up again."
 
 
-def _untried(now_ms: int, tried_ms: int, good: Sequence[SavedBackup], archive: ArchiveReach | None, root: str) -> str:
+def _untried(now_ms: int, tried_ms: int, good: Sequence[SavedBackup], archive: ArchiveWindow | None, root: str) -> str:
     """The command that tries a restore, unless one was tried lately."""
     if now_ms - tried_ms <= TRIED_MS:
         return ""

@@ -33,12 +33,12 @@ from flotta_runtime.notice_kinds import DISK_NEARLY_FULL
 from flotta_runtime.saved_rows import SavedRow, encode_row
 
 from flotta_admin.backups import earlier_coordinators, restored_credentials, restored_tables
-from flotta_admin.backups.restored_permissions import missing_credentials, who_may
+from flotta_admin.backups.restored_permissions import describe_access, missing_credentials
 from flotta_admin.backups.restored_tables import RestoreSource
 from flotta_admin.backups.restored_versions import revision_base
 from flotta_admin.backups.shard_client import ShardClient
 from flotta_admin.cluster.coordinator import CoordinatorClient
-from flotta_admin.operations.operation import RunningOperation, in_steps, to_its_end
+from flotta_admin.operations.operation import RunningOperation, in_steps, run_to_completion
 
 FILES_AT_ONCE: Final = 2
 BATCH_BYTES: Final = 512 << 10
@@ -117,16 +117,16 @@ class Restore:
     async def run(self, client: ShardClient, operation: RunningOperation) -> str:
         if await asyncio.to_thread(armada.files_of, self._directory) is None:
             return await self._restore(client, operation, self._directory)
-        growing = await to_its_end(asyncio.to_thread(files.begin, self._directory))
+        growing = await run_to_completion(asyncio.to_thread(files.begin, self._directory))
         try:
             names = {one.saved.name for one in self._wanted}
             try:
                 await in_steps(armada.unpack(self._directory, growing, names, self._clock.wall_ms()))
-            except files.BackupDamaged as error:
-                raise files.BackupDamaged(f"{error.message}; nothing was changed") from error
+            except files.BackupCorrupt as error:
+                raise files.BackupCorrupt(f"{error.message}; nothing was changed") from error
             return await self._restore(client, operation, growing)
         finally:
-            await to_its_end(asyncio.to_thread(files.remove, self._directory, completed=False))
+            await run_to_completion(asyncio.to_thread(files.remove, self._directory, completed=False))
 
     async def _restore(self, client: ShardClient, operation: RunningOperation, directory: Path) -> str:
         manifest = await asyncio.to_thread(files.read_manifest, directory)
@@ -164,7 +164,7 @@ class Restore:
             else:
                 state, access = await self._coordinators.state(all_tables=True), await self._coordinators.credentials()
                 said += "" if self._credentials else missing_credentials(manifest, state, access)
-                said += who_may(manifest, wanted, state, access)
+                said += describe_access(manifest, wanted, state, access)
                 await restored_tables.finish(self._coordinators, operation.number, said[:OUTCOME_CHARS_MAX])
         except (ServiceError, OSError, ExceptionGroup) as error:
             raise RestoreBroken(f"{reason(error)}; {_remains(self._source, wanted)}") from error
@@ -228,7 +228,7 @@ class CredentialsRestore:
         )
         for method, request in changes:
             request.by = f"the restore in operation {operation.number}"
-            await restored_tables.insist(self.coordinators.change_credential, method, request)
+            await restored_tables.send_with_retries(self.coordinators.change_credential, method, request)
         return outcome
 
     def commit(self) -> None:
@@ -282,8 +282,8 @@ async def _verify(directory: Path, wanted: Sequence[Target], operation: RunningO
         try:
             async for _ in _rows(directory, shard):
                 pass
-        except files.BackupDamaged as error:
-            raise files.BackupDamaged(f"{error.message}; nothing was changed") from error
+        except files.BackupCorrupt as error:
+            raise files.BackupCorrupt(f"{error.message}; nothing was changed") from error
         operation.done += 1
 
 

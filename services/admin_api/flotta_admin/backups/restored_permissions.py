@@ -15,7 +15,7 @@ from flotta_proto.flotta.access_pb2 import AccessState
 from flotta_proto.kvdb.coordinator_pb2 import ClusterState
 
 
-def who_may(manifest: Manifest, wanted: Sequence[Target], state: ClusterState, access: AccessState) -> str:
+def describe_access(manifest: Manifest, wanted: Sequence[Target], state: ClusterState, access: AccessState) -> str:
     """The end of the outcome's sentence, with a remedy for each kind of finding; empty if there is none. A finding is a
     table that clients without a token may not write, a table that they may write though the backup of another cluster
     does not say who might use it, or a credential with saved rights that this cluster lacks."""

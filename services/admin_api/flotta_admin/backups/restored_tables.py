@@ -67,19 +67,21 @@ async def make_tables(
 ) -> None:
     state = await coordinators.state(all_tables=True)
     if state.partitioning.num_shards and any(one.name == DEFAULT_TABLE and not one.goes_on for one in wanted):
-        await insist(coordinators.order, "HoldDefault", pb.HoldDefaultRequest(number=number))
+        await send_with_retries(coordinators.order, "HoldDefault", pb.HoldDefaultRequest(number=number))
         await check_unwritten(client, await coordinators.state(all_tables=True), to_the_end=True)
     here = manifest.cluster_id if manifest.cluster_id == state.cluster_id else ""
     tables = [_table(one, manifest, one.saved.table_id if here else "") for one in wanted]
     request = pb.RestoreTablesRequest(
         number=number, backup=source.backup, directory=source.directory, tables=tables, revision_base=revision_base
     )
-    await insist(coordinators.order, "RestoreTables", request)
+    await send_with_retries(coordinators.order, "RestoreTables", request)
 
 
 async def finish(coordinators: CoordinatorClient, number: int, outcome: str) -> None:
     """Let the tables accept writes, unless they are read-only."""
-    await insist(coordinators.order, "FinishRestore", pb.FinishRestoreRequest(number=number, outcome=outcome))
+    await send_with_retries(
+        coordinators.order, "FinishRestore", pb.FinishRestoreRequest(number=number, outcome=outcome)
+    )
 
 
 def _table(one: Target, manifest: Manifest, source_id: str) -> pb.RestoreTablesRequest.Table:
@@ -98,7 +100,7 @@ def _table(one: Target, manifest: Manifest, source_id: str) -> pb.RestoreTablesR
     )
 
 
-async def insist(send: Callable[[str, Any], Awaitable[object]], method: str, request: Any) -> None:
+async def send_with_retries(send: Callable[[str, Any], Awaitable[object]], method: str, request: Any) -> None:
     """Retry the request until it gets a response. After `TRIES` attempts, raises the last Timeout or Unavailable."""
     for left in reversed(range(TRIES)):
         try:

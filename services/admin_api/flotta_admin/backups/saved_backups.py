@@ -9,7 +9,7 @@ from flotta_cluster.errors import InvalidArgument
 
 
 @dataclass(frozen=True, slots=True)
-class LastTrial:
+class LastRestoreTest:
     """The last restore test of a backup. `ended_ms`: the moment whose rows were tried. `problem` is empty after a
     success."""
 
@@ -36,7 +36,7 @@ class SavedBackup:
     is_made: bool = False  # a restore has made it from an archive, for itself
     damage: str = ""
     full_ms: int = 0  # when it ended; of an archive: its newest full backup
-    trial: LastTrial | None = None
+    trial: LastRestoreTest | None = None
 
     @property
     def is_good(self) -> bool:

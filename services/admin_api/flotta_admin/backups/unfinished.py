@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from flotta_backup.format.manifest import Manifest
-from flotta_backup.restore_plan import RestoreOrder, Target, targets
+from flotta_backup.restore_plan import RestoreSpec, Target, targets
 from flotta_cluster.errors import AlreadyExists, InvalidArgument, PreconditionFailed
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.namespaces import LOCK_NAMESPACE, table_of_namespace
@@ -25,7 +25,7 @@ _LOCK_TABLE = table_of_namespace(LOCK_NAMESPACE)
 
 
 def wanted_tables(
-    manifest: Manifest, ordered: RestoreOrder, backup: str, unfinished: Unfinished, state: ClusterState
+    manifest: Manifest, ordered: RestoreSpec, backup: str, unfinished: Unfinished, state: ClusterState
 ) -> list[Target]:
     """The tables to make or to continue. A ServiceError for a request that cannot be carried out."""
     there = {table.name: table for table in tables_of(state)}
@@ -60,7 +60,7 @@ def check_names(wanted: Sequence[Target], state: ClusterState) -> None:
             raise AlreadyExists(f"tables: table {one.name!r:.100} already exists; restore it under another name")
 
 
-def _resumed_target(one: Target, ordered: RestoreOrder, record: TableRecord, *, alone: bool) -> Target:
+def _resumed_target(one: Target, ordered: RestoreSpec, record: TableRecord, *, alone: bool) -> Target:
     """The target with the numbers that the unfinished table already has."""
     asked = ordered.num_shards if alone or one.name == DEFAULT_TABLE else 0
     for field, number, has in (

@@ -20,7 +20,7 @@ from flotta_proto.kvdb import coordinator_pb2
 from flotta_admin.cluster import map_checks
 from flotta_admin.cluster.convert import natural_key
 from flotta_admin.cluster.coordinator import CoordinatorClient
-from flotta_admin.cluster.probe import NodeOrders
+from flotta_admin.cluster.probe import NodeCommands
 from flotta_admin.models.checks import Check, CheckedReplica, CheckedShard
 
 TRIES: Final = 12
@@ -28,7 +28,7 @@ PAUSE_S: Final = 0.25
 SHARDS_AT_ONCE: Final = 2
 
 
-async def check(coordinators: CoordinatorClient, orders: NodeOrders) -> Check:
+async def check(coordinators: CoordinatorClient, orders: NodeCommands) -> Check:
     state = await coordinators.state(all_tables=True)
     if not state.shards:
         raise PreconditionFailed("the cluster has no shards yet: create them first with POST /admin/config/shard-init")
@@ -55,7 +55,7 @@ async def check(coordinators: CoordinatorClient, orders: NodeOrders) -> Check:
 
 
 async def _check_shard(
-    coordinators: CoordinatorClient, orders: NodeOrders, shard_id: str, table: str
+    coordinators: CoordinatorClient, orders: NodeCommands, shard_id: str, table: str
 ) -> CheckedShard | None:
     """None if the shard's table was dropped meanwhile."""
     text = "this shard is no longer in the map"
@@ -75,7 +75,7 @@ async def _check_shard(
 
 
 async def _digests(
-    state: coordinator_pb2.ClusterState, orders: NodeOrders, shard_id: str
+    state: coordinator_pb2.ClusterState, orders: NodeCommands, shard_id: str
 ) -> dict[str, storage_pb2.ReplicaDigest | str]:
     """The digest of each replica, or why there is none, by node."""
     placed = [replica.node_id for replica in state.shards[shard_id].detail.members if replica.node_id in state.nodes]

@@ -45,7 +45,7 @@ from flotta_proto.flotta import (
 from flotta_proto.kvdb import coordinator_pb2, coordinator_pb2_grpc
 from flotta_runtime.rpc.coordinator_link import CoordinatorLink, NotServed
 from flotta_runtime.rpc.server import Channel, Dial
-from flotta_runtime.security.requested_by import ORDERED_BY
+from flotta_runtime.security.requested_by import REQUESTED_BY
 
 R = TypeVar("R")
 S = TypeVar("S")
@@ -328,11 +328,11 @@ class CoordinatorClient:
     async def report(self, method: str, request: Any) -> Any:
         """Send a report about an operation to the service `Operator`. The reply says whether the operation still
         runs. A report has no author, though an operator started the operation."""
-        ordered_by = ORDERED_BY.set("")
+        ordered_by = REQUESTED_BY.set("")
         try:
             return await self._write(operator_pb2_grpc.OperatorStub, method, request)
         finally:
-            ORDERED_BY.reset(ordered_by)
+            REQUESTED_BY.reset(ordered_by)
 
     async def write(self, method: str, request: Any) -> Any:
         """Change the cluster. `method` is the name of a method of the service `Coordinator`. A refusal raises its

@@ -62,7 +62,7 @@ class NodeProbe(NodeCalls):
             return True, answer.message
 
 
-class NodeOrders(NodeCalls):
+class NodeCommands(NodeCalls):
     """Sends storage nodes the requests that only their cluster may send. `tls`: the one of `dial`."""
 
     def __init__(self, dial: Dial, timeout_ms: int, tls: Tls | None = None) -> None:

@@ -14,7 +14,7 @@ from flotta_proto.kvdb import coordinator_pb2 as pb
 from flotta_proto.kvdb.gateway_pb2 import EVENTUAL, Status
 from flotta_runtime.security.method_access import CHECKS_CREDENTIALS
 
-from flotta_admin.cluster.probe import NodeOrders, joined
+from flotta_admin.cluster.probe import NodeCommands, joined
 
 COUNT_S: Final = 1.0
 SHARDS_MAX: Final = 64  # a table with more is not counted
@@ -27,7 +27,9 @@ class _Counter:
         self.unfinished: set[str] = set()
 
 
-async def count_rows(orders: NodeOrders, state: pb.ClusterState, shards: Sequence[pb.ShardRecord]) -> tuple[int, bool]:
+async def count_rows(
+    orders: NodeCommands, state: pb.ClusterState, shards: Sequence[pb.ShardRecord]
+) -> tuple[int, bool]:
     """How many rows were counted in time, and whether these are all."""
     if len(shards) > SHARDS_MAX:
         return 0, False
@@ -47,7 +49,7 @@ async def count_rows(orders: NodeOrders, state: pb.ClusterState, shards: Sequenc
     return counter.rows, not counter.unfinished
 
 
-async def _count(orders: NodeOrders, address: str, shard_ids: Sequence[str], counter: _Counter) -> None:
+async def _count(orders: NodeCommands, address: str, shard_ids: Sequence[str], counter: _Counter) -> None:
     """Count the rows of shards that one node leads. Shards with an error stay unfinished."""
     async with orders.connection(address) as channel:
         call = ShardsStub(channel.grpc).Execute(metadata=(*channel.metadata, CHECKS_CREDENTIALS), timeout=COUNT_S)

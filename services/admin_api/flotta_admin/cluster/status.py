@@ -17,7 +17,7 @@ import grpc.aio
 from flotta_cluster.errors import ServiceError
 from flotta_cluster.health import process_queries as questions
 from flotta_cluster.health.overview import Overview
-from flotta_cluster.health.process_findings import told_by
+from flotta_cluster.health.process_findings import collect_answers
 from flotta_cluster.health.processes import CoordinatorAnswer, Diagnosis, GatewayAnswer
 from flotta_proto.flotta.cluster_pb2 import Decision, ListDecisionsRequest
 from flotta_proto.flotta.mirror_pb2 import ListMirrorsResponse
@@ -137,7 +137,7 @@ class StatusReader:
         await self._channels.close()
 
     async def _ask(self) -> ProcessAnswers:
-        told = told_by(await asyncio.gather(*map(self._coordinator, self._addresses)), self._own.cluster_id)
+        told = collect_answers(await asyncio.gather(*map(self._coordinator, self._addresses)), self._own.cluster_id)
         has_leader = any(answer.map is not None for answer in told.answers)
         if has_leader:
             self._gateways = tuple(sorted(told.gateways))

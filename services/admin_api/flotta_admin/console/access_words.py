@@ -26,7 +26,7 @@ ON_CLUSTER: Final = {
     "admin": "view and manage the cluster",
 }
 LIMITS: Final = (("rate", "requests"), ("bytes", "bytes written"), ("keys", "keys"))
-AT_FIRST: Final = [
+DEFAULT_GRANTS: Final = [
     Grant(scope="cluster", table="", right="read", rate=0, bytes=0, keys=0),
     Grant(scope="tables", table="", right="admin", rate=0, bytes=0, keys=0),
 ]
@@ -56,10 +56,10 @@ def limits(grant: Grant | GrantRequest) -> str:
 
 
 def grants_of_anonymous(credentials: Sequence[Credential]) -> list[Grant]:
-    return next((one.grants for one in credentials if one.name == ANONYMOUS), AT_FIRST)
+    return next((one.grants for one in credentials if one.name == ANONYMOUS), DEFAULT_GRANTS)
 
 
-def right_on(grants: Sequence[Grant], table: str) -> str:
+def permission_on(grants: Sequence[Grant], table: str) -> str:
     """The right on a table. Its own grant counts alone, if there is one."""
     own = next((one.right for one in grants if one.scope == "table" and one.table == table), None)
     return own or next((one.right for one in grants if one.scope == "tables"), "none")
@@ -68,7 +68,7 @@ def right_on(grants: Sequence[Grant], table: str) -> str:
 def openness(anonymous: Credential | None, *, is_enforced: bool) -> Openness:
     """`anonymous`: None if it has the default permissions. `is_enforced`: there is a credential, so tokens are
     checked."""
-    grants = AT_FIRST if anonymous is None else anonymous.grants
+    grants = DEFAULT_GRANTS if anonymous is None else anonymous.grants
     everywhere = next((one.right for one in grants if one.scope == "tables"), "none")
     by_right: dict[str, list[str]] = {}
     for one in sorted(grants, key=lambda grant: (RIGHTS.index(grant.right), grant.table)):
@@ -109,13 +109,13 @@ def title_of(name: str, order: GrantRequest) -> str:
 
 def of_grant(name: str, order: GrantRequest, credentials: Sequence[Credential]) -> list[str]:
     """What a change of a right does."""
-    known = next((one.grants for one in credentials if one.name == name), AT_FIRST if name == ANONYMOUS else [])
+    known = next((one.grants for one in credentials if one.name == name), DEFAULT_GRANTS if name == ANONYMOUS else [])
     same = next((one for one in known if (one.scope, one.table) == (order.scope, order.table)), None)
     if same is not None and same.model_dump() == order.model_dump():
         return ["This permission is already set. Nothing will change."]
     before: str = "none" if same is None else same.right
     if same is None and order.scope == "table":
-        before = right_on(known, order.table)
+        before = permission_on(known, order.table)
     found = [
         f"The permission stays {before}."
         if before == order.right
@@ -125,7 +125,7 @@ def of_grant(name: str, order: GrantRequest, credentials: Sequence[Credential]) 
         found.append(f"Rate limit: {limits(order)}." if limits(order) else "There is no rate limit.")
     if name != ANONYMOUS and order.scope != "cluster":
         theirs = grants_of_anonymous(credentials)
-        given = right_on(theirs, order.table)
+        given = permission_on(theirs, order.table)
         if RIGHTS.index(given) > RIGHTS.index(order.right):
             found.append(
                 f"However, anonymous clients can {ON_TABLES[given]} {_what(order)}, so {name} can too. To prevent "
@@ -158,7 +158,7 @@ def _still(table: str, right: str, credentials: Sequence[Credential]) -> str:
     able = [
         one.name
         for one in credentials
-        if one.name != ANONYMOUS and RIGHTS.index(right_on(one.grants, table)) > RIGHTS.index(right)
+        if one.name != ANONYMOUS and RIGHTS.index(permission_on(one.grants, table)) > RIGHTS.index(right)
     ]
     if not able:
         return f"Anonymous clients will lose this permission, and no credential has a higher one on {table}."

@@ -34,7 +34,7 @@ class Figure(NamedTuple):
     parts: Sequence[Part]
 
 
-def figures_of(overview: Overview, view: CountedMap) -> list[Figure]:
+def summary_tiles(overview: Overview, view: CountedMap) -> list[Figure]:
     shards = view.survey
     nodes: dict[str, int] = {}
     replicas: dict[str, int] = {}

@@ -70,7 +70,7 @@ class Pages:
             set_cookie(request, answer, self._notice_cookie, "", 0)
         return answer
 
-    def turn_to(self, request: Request, page: str, told: str = "") -> Response:
+    def redirect(self, request: Request, page: str, told: str = "") -> Response:
         """Send the browser to another page, which first says what was done."""
         answer = RedirectResponse(page, 303)
         if told:

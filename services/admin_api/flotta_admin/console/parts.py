@@ -7,7 +7,7 @@ from typing import Annotated
 
 from fastapi import Depends
 from flotta_cluster.errors import PermissionDenied
-from flotta_runtime.security.requested_by import ORDERED_BY
+from flotta_runtime.security.requested_by import REQUESTED_BY
 from starlette.requests import Request
 
 from flotta_admin.callers import RefusedCaller
@@ -51,7 +51,7 @@ class Parts:
         if isinstance(found, RefusedCaller):
             raise SignInNeeded(reason_of(found), found.status)
         request.scope["flotta.by"] = found.name
-        ORDERED_BY.set(found.name)
+        REQUESTED_BY.set(found.name)
         return found
 
     async def sees(self, request: Request) -> Viewer:

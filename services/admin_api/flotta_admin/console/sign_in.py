@@ -39,7 +39,7 @@ def router(parts: Parts, codes: SignInCodes) -> APIRouter:
         if token is None:
             # The address may have been opened twice.
             if isinstance(await parts.sessions.find(request), Viewer):
-                return parts.pages.turn_to(request, _own_page(to))
+                return parts.pages.redirect(request, _own_page(to))
             return form(request, to, CODE_EXPIRED, 401)
         if not token:
             return begin(request, Viewer(THE_ADMIN_KEY.name, THE_ADMIN_KEY.cluster), to)
@@ -56,7 +56,7 @@ def router(parts: Parts, codes: SignInCodes) -> APIRouter:
 
     @routes.post("/sign-out")
     async def sign_out(request: Request) -> Response:
-        answer = parts.pages.turn_to(request, "sign-in")
+        answer = parts.pages.redirect(request, "sign-in")
         parts.sessions.end(request, answer)
         return answer
 
@@ -67,7 +67,7 @@ def router(parts: Parts, codes: SignInCodes) -> APIRouter:
             return form(request, page, reason_of(RefusedCaller(400, "token_too_long")), 400)
         page = _own_page(page)
         is_open = viewer.cluster >= Right.READ or page.startswith(("key?", "keys?"))
-        answer = parts.pages.turn_to(request, page if is_open else "keys")
+        answer = parts.pages.redirect(request, page if is_open else "keys")
         parts.sessions.start(request, answer, viewer)
         return answer
 

@@ -14,10 +14,10 @@ import grpc.aio
 from flotta_cluster.errors import NotFound, ServiceError, Unavailable
 from flotta_proto.flotta.figures_pb2 import ReadFiguresRequest, ReadFiguresResponse
 from flotta_proto.flotta.figures_pb2_grpc import FiguresStub
-from flotta_runtime.stats.recorder import FigureRecorder
+from flotta_runtime.stats.recorder import StatsRecorder
 
 from flotta_admin.cluster.coordinator import CoordinatorClient
-from flotta_admin.cluster.probe import NodeOrders
+from flotta_admin.cluster.probe import NodeCommands
 from flotta_admin.console.plots import OF_ADMIN, OF_CLUSTER, OF_COORDINATOR, OF_GATEWAY, OF_NODE, Measured, PlotKind
 
 CLUSTER: Final = "cluster"
@@ -35,10 +35,10 @@ class FoundMetrics:
     missing: Sequence[str]
 
 
-class FigureReader:
+class MetricsReader:
     """`own`: the metrics of this admin service."""
 
-    def __init__(self, coordinators: CoordinatorClient, calls: NodeOrders, own: FigureRecorder | None = None) -> None:
+    def __init__(self, coordinators: CoordinatorClient, calls: NodeCommands, own: StatsRecorder | None = None) -> None:
         self._own = own
         self._coordinators = coordinators
         self._calls = calls

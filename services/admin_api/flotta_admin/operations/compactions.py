@@ -20,7 +20,7 @@ from flotta_proto.kvdb.coordinator_pb2 import DEAD, ClusterState
 from flotta_runtime.logging import get_logger
 
 from flotta_admin.cluster.coordinator import CoordinatorClient
-from flotta_admin.cluster.probe import NodeOrders, joined
+from flotta_admin.cluster.probe import NodeCommands, joined
 from flotta_admin.operations.operation import OperationEnded, RunningOperation, cancel
 
 LOOK_EVERY_S: Final = 1.0
@@ -57,7 +57,7 @@ class _Followed:
 class Compactions:
     """Orders compactions. Call `close()` at the end."""
 
-    def __init__(self, coordinators: CoordinatorClient, orders: NodeOrders) -> None:
+    def __init__(self, coordinators: CoordinatorClient, orders: NodeCommands) -> None:
         self._coordinators = coordinators
         self._orders = orders
         self._followed: dict[int, _Followed] = {}  # by operation

@@ -24,7 +24,7 @@ from flotta_runtime.rpc.server import Channel, Dial
 from flotta_runtime.security.port_probe import probe_port
 from flotta_runtime.tls.process_tls import Tls
 
-from flotta_admin.cluster.probe import NodeOrders
+from flotta_admin.cluster.probe import NodeCommands
 from flotta_admin.models.coordinators import CoordinatorHolding, CoordinatorRecovery, CoordinatorReplacement
 from flotta_admin.operations.surviving_coordinator import (
     READABLE,
@@ -44,10 +44,10 @@ NO_LEADER = (
 UNREACHABLE_CODES = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED)
 
 
-class CoordinatorOrders:
+class RecoveryCommands:
     """Sends recovery commands to coordinators. Each call has a connection of its own, since such calls are rare."""
 
-    def __init__(self, addresses: tuple[str, ...], dial: Dial, orders: NodeOrders, tls: Tls | None = None) -> None:
+    def __init__(self, addresses: tuple[str, ...], dial: Dial, orders: NodeCommands, tls: Tls | None = None) -> None:
         self._tls = tls
         self._addresses = addresses
         self._dial = dial

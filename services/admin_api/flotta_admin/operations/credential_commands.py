@@ -38,12 +38,12 @@ class KnownCredentials:
         following = wanted[limit - 1].name if len(wanted) > limit else ""
         return [_shown(one, self.tables) for one in wanted[:limit]], following
 
-    def token_ends(self, name: str) -> list[int]:
+    def token_lifetimes(self, name: str) -> list[int]:
         """The remaining validity of each of a credential's tokens, in ms; 0 means no expiry."""
         return [token.left_ms for one in self.state.credentials if one.name == name for token in one.tokens]
 
 
-class CredentialOrders:
+class CredentialCommands:
     """`by`: who asks for a change, for the log of changes."""
 
     def __init__(self, coordinators: CoordinatorClient) -> None:

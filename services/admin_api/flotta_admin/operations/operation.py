@@ -105,12 +105,12 @@ async def cancel(tasks: Collection[asyncio.Task[None]]) -> None:
 
 async def in_steps(work: Iterator[None]) -> None:
     """Do blocking work step by step in a thread. It can be cancelled between two steps. A second cancellation does not
-    wait for the end of a step (`to_its_end`)."""
-    while not await to_its_end(asyncio.to_thread(next, work, True)):
+    wait for the end of a step (`run_to_completion`)."""
+    while not await run_to_completion(asyncio.to_thread(next, work, True)):
         pass
 
 
-async def to_its_end(work: Awaitable[T]) -> T:
+async def run_to_completion(work: Awaitable[T]) -> T:
     """Wait for work to finish even if this task is cancelled, because what follows depends on its result. A second
     cancellation ends the wait and cancels the work, but work in a thread runs on."""
     working = asyncio.ensure_future(work)

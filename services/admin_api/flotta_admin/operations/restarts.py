@@ -15,16 +15,16 @@ from flotta_proto.flotta import operator_pb2
 from flotta_proto.kvdb import coordinator_pb2
 
 from flotta_admin.cluster.coordinator import CoordinatorClient
-from flotta_admin.cluster.probe import NodeOrders
+from flotta_admin.cluster.probe import NodeCommands
 from flotta_admin.models.checks import MayRestart
 from flotta_admin.operations import restart_rules as rules
-from flotta_admin.operations.coordinator_recovery import CoordinatorOrders
+from flotta_admin.operations.coordinator_recovery import RecoveryCommands
 
 LAG_MAX: Final = 1_000  # entries that a replica of an earlier release may lack
 
 
 async def may_restart(
-    coordinators: CoordinatorClient, orders: NodeOrders, coordinator_orders: CoordinatorOrders, name: str
+    coordinators: CoordinatorClient, orders: NodeCommands, recovery_commands: RecoveryCommands, name: str
 ) -> MayRestart:
     """`name`: id of a storage node or a coordinator, or address of a gateway. What every restart of the process
     interrupts is only a remark: the only gateway may be restarted, and so may a node of a table that is to have fewer
@@ -36,7 +36,7 @@ async def may_restart(
         behind = dict(zip(neighbours, answers, strict=True))
         running = await coordinators.operations(operator_pb2.ListJobsRequest())
         return _answer(name, "storage node", rules.of_node(state, name, behind, running.jobs))
-    surveys = await coordinator_orders.surveys()
+    surveys = await recovery_commands.surveys()
     if name in {*surveys, *(voter for survey in surveys.values() for voter in survey.voters)}:
         return _answer(name, "coordinator", rules.of_coordinator(surveys, name))
     gateways = [one.address for one in (await coordinators.gateways()).gateways]
@@ -47,7 +47,7 @@ async def may_restart(
 
 
 async def _behind(
-    orders: NodeOrders, state: coordinator_pb2.ClusterState, node_id: str, shard_ids: list[str]
+    orders: NodeCommands, state: coordinator_pb2.ClusterState, node_id: str, shard_ids: list[str]
 ) -> rules.Behind:
     """What the replicas of these shards on a node lack."""
     node = state.nodes.get(node_id)
@@ -64,7 +64,7 @@ async def _behind(
     return {shard_id: why for shard_id, why in zip(shard_ids, found, strict=True) if why}
 
 
-async def _lags(orders: NodeOrders, state: coordinator_pb2.ClusterState, node_id: str, shard_id: str) -> str:
+async def _lags(orders: NodeCommands, state: coordinator_pb2.ClusterState, node_id: str, shard_id: str) -> str:
     """What a replica of an earlier release lacks. Such a node cannot say it, so its index is compared with the
     leader's."""
     leader = state.nodes.get(state.shards[shard_id].leader)

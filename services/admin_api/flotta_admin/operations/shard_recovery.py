@@ -14,14 +14,14 @@ from flotta_proto.kvdb import coordinator_pb2
 
 from flotta_admin.cluster import convert, map_checks
 from flotta_admin.cluster.coordinator import CoordinatorClient
-from flotta_admin.cluster.probe import NodeOrders, joined
+from flotta_admin.cluster.probe import NodeCommands, joined
 from flotta_admin.models.recovery import Recovery, Survivor
 from flotta_admin.operations.surviving_replica import SurvivingReplica, choose_replica
 
 _SEQUENCE_MASK = (1 << 32) - 1  # the part of a replica id that grows
 
 
-async def recover(coordinators: CoordinatorClient, orders: NodeOrders, shard_id: str, *, dry_run: bool) -> Recovery:
+async def recover(coordinators: CoordinatorClient, orders: NodeCommands, shard_id: str, *, dry_run: bool) -> Recovery:
     """Order the recovery, or only say what would happen. PreconditionFailed, in a dry run too, while a quorum is ALIVE,
     SUSPECT, or DEAD for less than `recover_after_ms`, or if the answers of the nodes speak against it
     (`choose_replica`)."""

@@ -11,7 +11,7 @@ from flotta_cluster.errors import PreconditionFailed, Unavailable
 from flotta_consensus.api import node_of
 from flotta_proto.flotta import roster_pb2 as pb
 from flotta_proto.flotta import roster_pb2_grpc
-from flotta_runtime.security.requested_by import ORDERED_BY, author_of
+from flotta_runtime.security.requested_by import REQUESTED_BY, author_of
 
 from flotta_coordinator.core.commands.coordinator_commands import AdmitCoordinator, ReplaceCoordinator
 from flotta_coordinator.core.recovery.coordinator_transitions import holder_of
@@ -29,7 +29,7 @@ class RecoveryService(roster_pb2_grpc.RosterServicer):
         return await self._recovery.survey(getattr(request, "from"))
 
     async def Seize(self, request: pb.SeizeRosterRequest, context: Context) -> pb.SeizeRosterResponse:
-        ORDERED_BY.set(author_of(context.invocation_metadata()))
+        REQUESTED_BY.set(author_of(context.invocation_metadata()))
         return await self._recovery.recover(request)
 
     @at_leader()

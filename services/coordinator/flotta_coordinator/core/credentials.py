@@ -41,7 +41,7 @@ class Credential:
     grants: tuple[Grant, ...] = ()  # in the order of their scopes
     former: tuple[Grant, ...] = ()  # by names of the newest dropped tables on which it had fewer rights than on others
 
-    def right_on(self, scope: str) -> int:
+    def permission_on(self, scope: str) -> int:
         """The credential's own right on a table, on `ALL_TABLES` or on `CLUSTER`."""
         found = {grant.scope: grant.right for grant in self.grants}
         return found.get(scope, 0 if scope == CLUSTER else found.get(ALL_TABLES, 0))
@@ -53,4 +53,4 @@ OPEN: Final = Credential(ANONYMOUS, grants=(Grant(ALL_TABLES, Right.ADMIN), Gran
 
 def is_closed(anonymous: Credential, table_id: str) -> bool:
     """Must storage nodes refuse requests for this table that no process has checked for credentials?"""
-    return anonymous.right_on(table_id) < Right.WRITE
+    return anonymous.permission_on(table_id) < Right.WRITE

@@ -60,7 +60,7 @@ class FailureDetector:
         """Give a node the full timeout from now, because an operator says that it is there."""
         self._heard_ms[node_id] = now_ms
 
-    def has_heard_everybody(self, nodes: Iterable[Node], now_ms: int) -> bool:
+    def has_heard_all_nodes(self, nodes: Iterable[Node], now_ms: int) -> bool:
         """Have all ALIVE nodes sent a heartbeat, and had the others time to? Registered nodes that never sent one count
         as others. Starts over after a pause."""
         if now_ms - self._began_ms < self._timeouts.suspect_after_ms:

@@ -36,7 +36,13 @@ from flotta_coordinator.core.results import Applied
 from flotta_coordinator.core.state import ClusterState, MirrorRecord, OperationKind, Promotion, Table
 from flotta_coordinator.core.tables.staged_tables import WRITES_MEANWHILE, staged
 from flotta_coordinator.core.tables.table_grants import apply_limits_of_name, close, give, lower
-from flotta_coordinator.core.tables.table_transitions import begin_drop, check_free, check_room, check_stays, create
+from flotta_coordinator.core.tables.table_transitions import (
+    begin_drop,
+    check_free,
+    check_stays,
+    check_table_limit,
+    create,
+)
 from flotta_coordinator.core.wording import count
 
 LEVEL: Final = 11
@@ -79,7 +85,7 @@ def create_mirror(draft: Draft, command: CreateMirror) -> Applied:
         return draft.finish(f"{name} is a mirror now")
     if staged(state, name) is not None:
         raise checks.already_exists("name", f"another table is being filled for the name {checks.shown(name)}")
-    check_room(draft)
+    check_table_limit(draft)
     number = 0 if name == DEFAULT_TABLE else draft.new_table_number()
     table = Table(
         name=restore_table_name(name, number) if number else name,
@@ -92,7 +98,7 @@ def create_mirror(draft: Draft, command: CreateMirror) -> Applied:
     )
     newest = state.former.version_of(name)
     remark = create(draft, table, newest + WRITES_MEANWHILE if number else newest, avoid=command.avoid)
-    _tell_source(draft, table, mirror)
+    _record_source(draft, table, mirror)
     limit_new(draft, table, mirror)
     return draft.finish(f"{table.name} is created{remark}")
 
@@ -226,7 +232,7 @@ def _mark(draft: Draft, table: Table, mirror: MirrorRecord, num_shards: int) -> 
             "num_shards", f"{name} has {here} here and {num_shards} at the source, so it cannot be a mirror"
         )
     draft.put_table(replace(table, mirror=mirror))
-    _tell_source(draft, table, mirror)
+    _record_source(draft, table, mirror)
     limit_new(draft, table, mirror)
 
 
@@ -269,7 +275,7 @@ def _limit_namespace(draft: Draft, table: Table) -> None:
     close(draft, [table.table_id])
 
 
-def _tell_source(draft: Draft, table: Table, mirror: MirrorRecord) -> None:
+def _record_source(draft: Draft, table: Table, mirror: MirrorRecord) -> None:
     draft.decide("mirror-created", table.table_id, f"{table.name} is a mirror of {_source(mirror)}")
 
 

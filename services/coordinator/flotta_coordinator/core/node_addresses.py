@@ -14,11 +14,11 @@ from flotta_coordinator.core.state import Node
 
 LOOK_AGAIN_MS: Final = 15_000  # pause between two probes of a node that answers
 RETRY_MS: Final = 1_000  # the same if it does not answer, or if its recorded address is another
-PATIENCE_MS: Final = 3_000  # an address that fails for longer is in doubt; the node may be about to open its port
+GRACE_MS: Final = 3_000  # an address that fails for longer is in doubt; the node may be about to open its port
 BUSY_MS: Final = 30_000  # the same if the node answered there before, and nothing does now: it may be overloaded
 SILENT_MS: Final = 10_000  # an address that was reported longer ago is forgotten
 NOT_FOUND: Final = "not-reached"  # the kind of the notice
-NOBODY_ANSWERS: Final = "nothing responds there"
+NO_RESPONSE: Final = "nothing responds there"
 _WILDCARDS: Final = ("0.0.0.0", "[::]")
 
 
@@ -52,7 +52,7 @@ class _Report:
     @property
     def is_busy(self) -> bool:
         """Did the node answer there before, and is silent now? Then it is overloaded, or cut off for a while."""
-        return self.found and self.problem == NOBODY_ANSWERS
+        return self.found and self.problem == NO_RESPONSE
 
 
 class NodeAddresses:
@@ -106,7 +106,7 @@ class NodeAddresses:
         seen = self._reports.get(node_id)
         if seen is None or seen.place is None or not seen.problem:
             return ""
-        if now_ms - seen.failing_ms < (BUSY_MS if seen.is_busy else PATIENCE_MS):
+        if now_ms - seen.failing_ms < (BUSY_MS if seen.is_busy else GRACE_MS):
             return ""
         advice = "start it with an address that other processes can reach (--advertise HOST:PORT)"
         if seen.is_busy:
@@ -126,7 +126,7 @@ def unusable(address: str) -> str:
 def problem_of(node_id: str, store_id: str, who: PingAnswer | None) -> str:
     """Why the answer does not come from the expected node; empty if it does."""
     if who is None:
-        return NOBODY_ANSWERS
+        return NO_RESPONSE
     if who == (node_id, store_id):
         return ""
     return f"{who.node_id or 'something else'} responds there"

@@ -25,7 +25,7 @@ def register_node(draft: Draft, command: RegisterNode) -> Applied:
     _check_not_removed(draft, command.node_id)
     known = draft.base.nodes.get(command.node_id)
     if known is None:
-        _check_room(draft)
+        _check_node_limit(draft)
         draft.put_node(Node(command.node_id, command.address, command.zone, NodeStatus.ALIVE))
         draft.decide("node-registered", command.node_id, f"{command.node_id} was registered at {command.address}")
         return draft.finish("Node registered successfully")
@@ -44,7 +44,7 @@ def hello_node(draft: Draft, command: HelloNode) -> Applied:
     _check_membership(draft, command)
     known = draft.base.nodes.get(command.node_id)
     if known is None:
-        _check_room(draft)
+        _check_node_limit(draft)
         node = Node(command.node_id, command.address, command.zone, NodeStatus.ALIVE)
     else:
         node = _moved(draft, known, command.address, command.zone)
@@ -166,7 +166,7 @@ def _check_not_removed(draft: Draft, node_id: str) -> None:
         )
 
 
-def _check_room(draft: Draft) -> None:
+def _check_node_limit(draft: Draft) -> None:
     if len(draft.base.nodes) >= checks.NODES_MAX:
         raise checks.unmet("node_id", f"the cluster already has {checks.NODES_MAX} nodes, the limit")
 

@@ -168,7 +168,7 @@ def report_shards(draft: Draft, command: ReportShards) -> Applied:
         _recall_needed(draft, after)
         draft.put_shard(_with_fresh_targets(draft, before, after))
         _record_changes(draft, before, after)
-        split_transitions.tell_split(draft, before, after)
+        split_transitions.record_split(draft, before, after)
     split_transitions.settle(draft)
     merge_transitions.settle(draft)
     table_transitions.settle(draft)

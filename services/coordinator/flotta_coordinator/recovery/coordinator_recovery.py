@@ -24,7 +24,7 @@ from flotta_proto.flotta import roster_pb2_grpc
 from flotta_runtime.errors import StartupError
 from flotta_runtime.logging import get_logger
 from flotta_runtime.rpc.server import Channel, Channels, Dial
-from flotta_runtime.security.requested_by import ORDERED_BY
+from flotta_runtime.security.requested_by import REQUESTED_BY
 
 from flotta_coordinator.core.commands import with_known_author
 from flotta_coordinator.core.commands.coordinator_commands import RecoverCoordinators
@@ -128,10 +128,10 @@ class QuorumRecovery:
             message = f"{identity.node_id} continues alone, from index {mine.last_index} of its log"
             if request.dry_run:
                 return pb.SeizeRosterResponse(message=message, map_version=mine.map_version)
-            await self._go_on_alone(host, identity, mine, request)
+            await self._continue_alone(host, identity, mine, request)
             return pb.SeizeRosterResponse(message=message, map_version=self._member.store.state().map_version)
 
-    async def _go_on_alone(
+    async def _continue_alone(
         self, host: Groups, identity: Identity, mine: pb.RosterSurvey, request: pb.SeizeRosterRequest
     ) -> None:
         command = RecoverCoordinators(
@@ -142,7 +142,7 @@ class QuorumRecovery:
             tuple(sorted(request.gone)),
             tuple(sorted(request.given_up)),
             request.seen_map_version,
-            author=ORDERED_BY.get(),
+            author=REQUESTED_BY.get(),
         )
         entry = payload([with_known_author(command, self._member.level())], self._member.pipeline.now_ms())
         fresh = replica_id(identity.node_num, sequence_of(mine.replica) + 1)

@@ -182,7 +182,7 @@ class Dispatcher:
                 route, to = call.route_in(self._maps.current), decision.to
             if route is not None and self.permissions.are_enforced:
                 try:
-                    failure = self._check_rights(call, node_request, route.shard_id)
+                    failure = self._check_permissions(call, node_request, route.shard_id)
                 except ServiceError as error:
                     self._refuse_for(call, error)
                     return
@@ -239,7 +239,7 @@ class Dispatcher:
         self._open.deadlines.set(call, expires_ms)
         outgoing.setdefault(link, []).append(attempt)
 
-    def _check_rights(self, call: GatewayCall, node_request: Operation, shard_id: str) -> Failure | None:
+    def _check_permissions(self, call: GatewayCall, node_request: Operation, shard_id: str) -> Failure | None:
         """Raise if the caller may not do this now. Returns a Failure while that is not certain yet."""
         table_id = table_of(shard_id)
         self.permissions.check(call, table_id)

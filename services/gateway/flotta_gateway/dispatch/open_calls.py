@@ -57,15 +57,15 @@ class OpenCalls:
         call.resend = resend
         self._waiting[call] = None
         self.deadlines.set(call, call.deadline_ms)
-        call.timer = asyncio.get_running_loop().call_later(resend.delay_ms / 1000, self._go_on, call)
+        call.timer = asyncio.get_running_loop().call_later(resend.delay_ms / 1000, self._continue, call)
 
     def map_changed(self, current: ShardMap) -> None:
         """End the wait of the calls whose route has changed."""
         for call in list(self._waiting):
             if call.route_in(current) is not call.route:
-                self._go_on(call)
+                self._continue(call)
 
-    def _go_on(self, call: GatewayCall) -> None:
+    def _continue(self, call: GatewayCall) -> None:
         self.stop_waiting(call)
         if not self._resumed:
             asyncio.get_running_loop().call_soon(self._resume_all)

@@ -62,10 +62,10 @@ class PlainRequests:
             known = self._routes.get(name)
             if known is not table.routes and known != table.routes:
                 self._routes[name] = table.routes
-                self._tell(name, table)
-        self.rights_changed()  # the map says, too, whether anonymous clients may write a table
+                self._set_routes(name, table)
+        self.permissions_changed()  # the map says, too, whether anonymous clients may write a table
 
-    def rights_changed(self) -> None:
+    def permissions_changed(self) -> None:
         """Clear the router's cached permissions, and set whether access is unrestricted."""
         self.router.allow_everybody(self._permissions.is_open)
 
@@ -74,7 +74,7 @@ class PlainRequests:
         if call.presented is None or isinstance(call.presented, str):
             self.router.allow(call.presented, call.table, writes=call.kind != GET, now_us=self.now_us())
 
-    def _tell(self, name: str, table: TableRoutes) -> None:
+    def _set_routes(self, name: str, table: TableRoutes) -> None:
         places: dict[str, int] = {}
         routes: list[tuple[bytes, str, tuple[str, ...], int]] = []
         for route in table.routes:

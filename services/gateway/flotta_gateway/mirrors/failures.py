@@ -23,7 +23,7 @@ class NotReached(MirrorFailure):
     """The mirror did not come to a revision of its source in time."""
 
 
-class StandsStill(NotReached):
+class MirrorStalled(NotReached):
     """The mirror will not reach the revision before an operator has decided about `SourceDoubtful`."""
 
 
@@ -39,7 +39,7 @@ class SourceChanging(MirrorFailure):
     """The source's shard does not have the same keys as the mirror's, because shards were split or merged."""
 
 
-class SourceForgot(MirrorFailure):
+class SourceHistoryGone(MirrorFailure):
     """The source cannot return the requested changes. A mirror that needs them must be copied from scratch."""
 
 

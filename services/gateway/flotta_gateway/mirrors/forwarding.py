@@ -44,7 +44,7 @@ from flotta_runtime.clock import Clock
 from flotta_gateway.core.deadlines import early_ms
 from flotta_gateway.dispatch.attempt_failures import SOURCE
 from flotta_gateway.dispatch.call import GatewayCall, Maps
-from flotta_gateway.mirrors.failures import NotReached, SourceLost, StandsStill
+from flotta_gateway.mirrors.failures import MirrorStalled, NotReached, SourceLost
 from flotta_gateway.storage_link import Attempt, LinkEvents, Reason, Unanswered
 
 ANY_REVISION: Final = 1  # each shard of a mirror has reached this one as soon as it has any rows
@@ -138,7 +138,7 @@ class SourceLink:
             if is_write:
                 self._undone.discard(attempt.number)
             reply = await self._source.ask(mirror_id, index, request, until_ms)
-        except StandsStill as error:
+        except MirrorStalled as error:
             self._end(attempt)
             refusal = Reply(code=Status.PRECONDITION_FAILED, message=error.message, shard_id=route.shard_id)
             self._events.replied(SOURCE, ((attempt, refusal),))

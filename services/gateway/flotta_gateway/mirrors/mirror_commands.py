@@ -47,12 +47,12 @@ from flotta_gateway.mirrors.replication.table_plan import (
 )
 from flotta_gateway.watches.shard_requests import WatchedTable
 
-ORDER_MS: Final = 30_000
+COMMAND_TIMEOUT_MS: Final = 30_000
 MAP_LOOK_MS: Final = 50
 CREATED_AT_ONCE: Final = 16
 
 
-class MirrorOrders:
+class MirrorCommands:
     """`is_wanted` returns whether a table of the source is to be mirrored."""
 
     def __init__(
@@ -109,7 +109,7 @@ class MirrorOrders:
             table = current.table(source.name)
             if table is None or not table.initialised or not self._is_wanted(source.name):
                 continue
-            anonymous = self._parts.dispatcher.permissions.anonymous().right_on(table.table_id)
+            anonymous = self._parts.dispatcher.permissions.anonymous().permission_on(table.table_id)
             if obstacle := rejoins.obstacle(source, table.table_id, anonymous):
                 obstacles[source.name] = obstacle
             else:
@@ -123,12 +123,12 @@ class MirrorOrders:
         """Returns why the mirror could not be created; empty if it was. `rejoin`: one that is proven safe."""
         try:
             if rejoin is not None:
-                await self._order(MirrorsStub, "Rejoin", rejoin)
+                await self._run_command(MirrorsStub, "Rejoin", rejoin)
                 return ""
             await self._check_unused(source, current)
             is_limited = source.HasField("anonymous") and source.anonymous < Right.ADMIN
             method = "CreateLimited" if is_limited else "Create"
-            await self._order(MirrorsStub, method, CreateMirrorRequest(cluster_id=cluster_id, source=source))
+            await self._run_command(MirrorsStub, method, CreateMirrorRequest(cluster_id=cluster_id, source=source))
         except (MirrorFailure, RequestFailed, ServiceError) as failure:
             return str(failure)
         return ""
@@ -136,7 +136,7 @@ class MirrorOrders:
     async def limit(self, table: TableMirror, permission: Right) -> bool:
         """Record what clients without a token may do at the source. Returns and raises the same as `give`."""
         request = LimitMirrorRequest(table_id=table.mirror.table.table_id, anonymous=permission)
-        return await self._order(MirrorsStub, "Limit", request)
+        return await self._run_command(MirrorsStub, "Limit", request)
 
     async def give(self, table: TableMirror, there: SourceTables | None) -> bool:
         """Submit the command that a mirror needs now. Returns whether there was one. Raises a MirrorFailure,
@@ -151,7 +151,7 @@ class MirrorOrders:
         if await self.renew(table, there):
             return True
         if mirror.is_hidden and table.is_whole:
-            return await self._order(MirrorsStub, "Show", MirrorRequest(table_id=mirror.table.table_id))
+            return await self._run_command(MirrorsStub, "Show", MirrorRequest(table_id=mirror.table.table_id))
         return False
 
     async def _end_loop(self, table: TableMirror, there: SourceTables) -> bool:
@@ -165,7 +165,7 @@ class MirrorOrders:
         if self._maps.current.cluster_id > there.cluster_id:
             return False
         self._log.info("abandoning a mirror because its source mirrors this table", table=mirror.name)
-        return await self._order(MirrorsStub, "Promote", PromoteMirrorRequest(name=mirror.name, unsafe=True))
+        return await self._run_command(MirrorsStub, "Promote", PromoteMirrorRequest(name=mirror.name, unsafe=True))
 
     async def renew(self, table: TableMirror, there: SourceTables | None) -> bool:
         """Request a new copy if the mirror cannot continue without one. Returns and raises the same as `give`."""
@@ -207,7 +207,7 @@ class MirrorOrders:
         self._log.info("dropping a mirror because its source was dropped", table=mirror.name)
         cluster_id, source_id = _source_of(mirror)
         request = DropMirrorRequest(table_id=mirror.table.table_id, cluster_id=cluster_id, source_id=source_id)
-        return await self._order(MirrorsStub, "Drop", request)
+        return await self._run_command(MirrorsStub, "Drop", request)
 
     async def _renew(self, table: TableMirror, renewal: Renewal, *, by_operator: bool = False) -> bool:
         mirror = table.mirror
@@ -218,7 +218,7 @@ class MirrorOrders:
         mirror = table.mirror
         request = CopyMirrorRequest(table_id=mirror.table.table_id, copy=mirror.of.copy, **renewal._asdict())
         request.whole, request.by_operator = table.is_whole, by_operator
-        return await self._order(MirrorsStub, "Copy", request)
+        return await self._run_command(MirrorsStub, "Copy", request)
 
     async def _check_unused(self, source: SourceTable, current: ShardMap) -> None:
         """Raise if clients may have written to the table that is to become a mirror."""
@@ -247,9 +247,9 @@ class MirrorOrders:
                 if has_branched(at, logs[other]):
                     raise SourceDoubtful(UNPROVEN)
 
-    async def _order(self, stub: Callable[[Any], Any], method: str, request: Any) -> bool:
+    async def _run_command(self, stub: Callable[[Any], Any], method: str, request: Any) -> bool:
         """Returns once the command is carried out, and this gateway's map shows that or the deadline has passed."""
-        deadline_ms = self._parts.clock.monotonic_ms() + ORDER_MS
+        deadline_ms = self._parts.clock.monotonic_ms() + COMMAND_TIMEOUT_MS
         answer = await self._coordinators.call(stub, method, request, deadline_ms)
         while self._maps.current.version < answer.map_version and self._parts.clock.monotonic_ms() < deadline_ms:
             self._maps.refresh_soon()

@@ -30,7 +30,7 @@ from flotta_gateway.dispatch.dispatcher import Dispatcher
 from flotta_gateway.dispatch.node_call import RequestFailed
 from flotta_gateway.mirrors.armada.source import CLUSTER as ARMADA
 from flotta_gateway.mirrors.failures import MirrorFailure, NotReached, SourceLost
-from flotta_gateway.mirrors.mirror_commands import MirrorOrders
+from flotta_gateway.mirrors.mirror_commands import MirrorCommands
 from flotta_gateway.mirrors.mirror_settings import MirrorSettings
 from flotta_gateway.mirrors.open_mirrors import (
     closed_unless_known,
@@ -61,7 +61,7 @@ LOOK_MS: Final = 250  # how often a round may begin early, because something has
 NEWS_MS: Final = 500  # shortest time between rounds that begin because of the source
 DESCRIBE_MS: Final = 4_000
 TENDED_AT_ONCE: Final = 100  # in one step of the event loop
-ORDERS_MAX: Final = 16  # that are given at a time
+COMMANDS_MAX: Final = 16  # that are given at a time
 
 Order = Callable[[TableMirror, SourceTables | None], Awaitable[bool]]
 Failures: Final = (MirrorFailure, RequestFailed, ServiceError)
@@ -94,8 +94,8 @@ class Mirrors:
         self._coordinators = coordinators
         shared = ChangeRate(clock.monotonic_ms()), SourceTurns(clock)
         self._parts = MirrorParts(source, dispatcher, clock, jitter, spawn, *shared)
-        self._orders = MirrorOrders(self._parts, maps, coordinators, settings.mirrors_table)
-        self._ordering = asyncio.Semaphore(ORDERS_MAX)
+        self._orders = MirrorCommands(self._parts, maps, coordinators, settings.mirrors_table)
+        self._ordering = asyncio.Semaphore(COMMANDS_MAX)
         self._tables: dict[str, TableMirror] = {}  # by the mirror's id
         self._promotions: dict[str, tuple[int, asyncio.Task[None]]] = {}  # by the mirror's id, with their kind
         self._creating: asyncio.Task[None] | None = None
@@ -163,7 +163,7 @@ class Mirrors:
     def open_problem(self) -> str:
         """The problem of the mirrors that this gateway copies and that are more open than their sources, if any."""
         mirrors = (table.mirror for table in self._tables.values() if table.is_followed)
-        local = self._parts.dispatcher.permissions.anonymous().right_on
+        local = self._parts.dispatcher.permissions.anonymous().permission_on
         return open_mirrors_problem(mirrors, lambda mirror: self._source_permission(mirror, self._described), local)
 
     def _source_permission(self, mirror: LocalMirror, there: SourceTables | None) -> Right | None:
@@ -259,8 +259,8 @@ class Mirrors:
         if not mirror.is_changing:
             table.follow()
         if (limit := new_limit(mirror, self._source_permission(mirror, there))) is not None:
-            return await self._order(lambda table, _: self._orders.limit(table, limit), table, there)
-        return await self._order(self._orders.give, table, there)
+            return await self._run_command(lambda table, _: self._orders.limit(table, limit), table, there)
+        return await self._run_command(self._orders.give, table, there)
 
     def _note_other_cluster(self, table: TableMirror, there: SourceTables) -> None:
         """The source was restored into a new cluster, for example. An operator decides whose rows count."""
@@ -277,7 +277,7 @@ class Mirrors:
             f"{mirror.of.cluster_id}: correct the setting, promote the mirror with --unsafe, or {last}"
         )
 
-    async def _order(self, give: Order, table: TableMirror, there: SourceTables | None) -> bool:
+    async def _run_command(self, give: Order, table: TableMirror, there: SourceTables | None) -> bool:
         async with self._ordering:
             try:
                 return await give(table, there)
@@ -301,7 +301,7 @@ class Mirrors:
             table.problem, table.is_source_gone = "", False
         if mirror.is_changing or (running is not None and not running.done()):
             return False
-        if mirror.of.promotion == MirrorOf.PLANNED and await self._order(self._orders.renew, table, there):
+        if mirror.of.promotion == MirrorOf.PLANNED and await self._run_command(self._orders.renew, table, there):
             return True
         self._look_at_map()
         if self._mirrors.get(table_id) != mirror:

@@ -29,7 +29,7 @@ from flotta_gateway.mirrors.replication.table_plan import SourceTables
 T = TypeVar("T")
 
 REACH_MS: Final = 60_000
-ORDER_MS: Final = 30_000
+COMMAND_TIMEOUT_MS: Final = 30_000
 NO_REQUEST_IDS: Final = (
     "the source runs a release that cannot hand over request ids, so a retried write could be applied twice: "
     "upgrade it to let the promotion continue, or cancel the promotion"
@@ -68,7 +68,7 @@ class MirrorPromotion:
         await asyncio.gather(*(self._end(shard, is_loop=is_loop) for shard in table.shards))
         table.promotion = "enabling writes on the nodes"
         request = MirrorRequest(table_id=table.mirror.table.table_id, first_copy=of.first_copy)
-        await self._coordinators.call(MirrorsStub, "Finish", request, self._in(ORDER_MS))
+        await self._coordinators.call(MirrorsStub, "Finish", request, self._in(COMMAND_TIMEOUT_MS))
 
     async def _has_ended(self) -> bool:
         """Whether a shard has ended its mirror, so that there is no way back."""
@@ -87,9 +87,9 @@ class MirrorPromotion:
         table.promotion = "copying the source's request ids"
         cursors = await _all(self._import_ids(shard, b"", until_end=False) for shard in table.shards)
         table.promotion = "making the source read-only"
-        deadline_ms = self._in(ORDER_MS)
+        deadline_ms = self._in(COMMAND_TIMEOUT_MS)
         self._moved_at = await self._parts.source.forbid_writes(of.cluster_id, source.name, self._own_id, deadline_ms)
-        self._tell_reached()
+        self._report_reached()
         await _all(self._reach_end(shard, cursor) for shard, cursor in zip(table.shards, cursors, strict=True))
 
     async def _commit(self, of: MirrorOf) -> None:
@@ -98,7 +98,7 @@ class MirrorPromotion:
         request.moved_at = self._moved_at
         table.is_committed = True  # the map may show it before the answer comes
         try:
-            await self._coordinators.call(MirrorsStub, "Commit", request, self._in(ORDER_MS))
+            await self._coordinators.call(MirrorsStub, "Commit", request, self._in(COMMAND_TIMEOUT_MS))
         except ServiceError:
             table.is_committed = False
             raise
@@ -108,7 +108,7 @@ class MirrorPromotion:
         await shard.reach(revision, None, self._in(REACH_MS))
         await self._import_ids(shard, cursor, until_end=True)
         self._reached += 1
-        self._tell_reached()
+        self._report_reached()
 
     async def _import_ids(self, shard: MirrorShard, cursor: bytes, *, until_end: bool) -> bytes:
         """Copy the source's request ids from a cursor on, and return where to continue. Without `until_end`, those
@@ -135,7 +135,7 @@ class MirrorPromotion:
             raise
         return page
 
-    def _tell_reached(self) -> None:
+    def _report_reached(self) -> None:
         count = len(self._table.shards)
         self._table.promotion = f"{self._reached} of {count} shards have all changes of the source"
 

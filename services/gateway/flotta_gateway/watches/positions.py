@@ -12,7 +12,7 @@ from flotta_gateway.core.scans import Residue, missing_residues
 from flotta_gateway.watches.shard_requests import WatchedTable
 
 SHARDS_MAX: Final = 4096
-_READ_ANEW: Final = "read the rows again, and watch from there"
+_READ_AGAIN: Final = "read the rows again, and watch from there"
 
 
 def revisions_of(position: Position) -> dict[Residue, int]:
@@ -32,9 +32,9 @@ def revisions_of(position: Position) -> dict[Residue, int]:
 def check_origin(position: Position, cluster_id: str, table: WatchedTable) -> None:
     """Raise HistoryCompacted for a position of another cluster, or of an earlier table with this name."""
     if position.cluster_id != cluster_id:
-        raise HistoryCompacted(f"after belongs to another cluster, {position.cluster_id[:64]!r}: {_READ_ANEW}")
+        raise HistoryCompacted(f"after belongs to another cluster, {position.cluster_id[:64]!r}: {_READ_AGAIN}")
     if position.table_id != table.table_id:
-        raise HistoryCompacted(f"after belongs to another table, not the current {table.name!r}: {_READ_ANEW}")
+        raise HistoryCompacted(f"after belongs to another table, not the current {table.name!r}: {_READ_AGAIN}")
 
 
 def check_reached(revisions: Mapping[Residue, int], newest: Mapping[Residue, int]) -> None:
@@ -46,13 +46,13 @@ def check_reached(revisions: Mapping[Residue, int], newest: Mapping[Residue, int
         if revision > newest[residue]:
             raise HistoryCompacted(
                 f"after names revision {revision} of shard {residue[0]}, which has only reached {newest[residue]}: "
-                f"it may have lost changes since, so {_READ_ANEW}"
+                f"it may have lost changes since, so {_READ_AGAIN}"
             )
 
 
 def changed_shards() -> HistoryCompacted:
-    return HistoryCompacted(f"the shards of this table have split or merged: {_READ_ANEW}")
+    return HistoryCompacted(f"the shards of this table have split or merged: {_READ_AGAIN}")
 
 
 def too_old(reason: str) -> HistoryCompacted:
-    return HistoryCompacted(f"{reason}: {_READ_ANEW}")
+    return HistoryCompacted(f"{reason}: {_READ_AGAIN}")

@@ -131,7 +131,7 @@ class ShardFeed(Generic[W]):
         if changes:
             reading.changed = changes[-1].revision
         updates = [Update(group, part, changes[part.first_change].revision - 1, upto) for part, group in groups.items()]
-        return updates, reading if reading is self._front else self._go_on(reading)
+        return updates, reading if reading is self._front else self._continue(reading)
 
     def compacted(self, reading: Reading[W]) -> tuple[list[W], Reading[W] | None]:
         """No replica can return the changes after `reading.after`. Returns the watchers that this ends, and the reading
@@ -146,7 +146,7 @@ class ShardFeed(Generic[W]):
         for watcher, position in reading.ahead.items():
             following.add(watcher, position)
             self._readings[watcher] = following
-        return ended, self._go_on(following)
+        return ended, self._continue(following)
 
     def _drop(self, reading: Reading[W]) -> None:
         if reading is self._front:
@@ -154,7 +154,7 @@ class ShardFeed(Generic[W]):
         else:
             del self._behind[reading.after]
 
-    def _go_on(self, reading: Reading[W]) -> Reading[W] | None:
+    def _continue(self, reading: Reading[W]) -> Reading[W] | None:
         """Give a reading its place. Its watchers join another one if nothing lies between the two."""
         front = self._front
         if front is None:

@@ -86,7 +86,7 @@ class MapView:
     numbers: Mapping[int, str] = field(default_factory=dict)
     dropped: tuple[tuple[int, int], ...] = ()  # groups of dropped tables, first and last of each range
 
-    def gone_for_good(self, groups: Iterable[int]) -> frozenset[int]:
+    def permanently_gone(self, groups: Iterable[int]) -> frozenset[int]:
         """The groups that are permanently gone: a merge's target has their keys, or their table was dropped."""
         lacking = frozenset(groups) - self.shards.keys()
         if not lacking:
@@ -209,10 +209,10 @@ def decide(
         if not shard.awaited and (group in local.replicas or group not in expected):
             actions += _for_shard(shard, local)
     unplaced = local.replicas.keys() - view.shards.keys()
-    gone_for_good = view.gone_for_good(unplaced)
+    permanently_gone = view.permanently_gone(unplaced)
     for group in sorted(unplaced):
         kept = local.replicas[group]
-        if group in gone_for_good:
+        if group in permanently_gone:
             actions.append(Drop(group))
             continue
         actions.append(AskMembership(group, kept.replica, kept.shard_id, tuple(sorted(view.nodes))))

@@ -17,8 +17,8 @@ from flotta_replica.engine.rocks_engine import RocksEngine, ScanCounts
 
 READ_S: Final = 5
 WINDOW_S: Final = 60
-MARKS_PER_ROW_MAX: Final = 1_000
-MARKS_MAX: Final = 20_000_000
+TOMBSTONES_PER_ROW_MAX: Final = 1_000
+TOMBSTONES_MAX: Final = 20_000_000
 """In one window. A tombstone takes about 0.15 µs, so these take 3 s, or 5 % of a core. Less is not worth an operator's
 time, however few rows were returned."""
 
@@ -26,7 +26,7 @@ time, however few rows were returned."""
 def tombstone_notice(returned: int, passed: int) -> str:
     """The notice about tombstones; empty if all is well. `returned` and `passed`: rows and tombstones of all reads in a
     window."""
-    if passed <= MARKS_MAX or passed <= MARKS_PER_ROW_MAX * returned:
+    if passed <= TOMBSTONES_MAX or passed <= TOMBSTONES_PER_ROW_MAX * returned:
         return ""
     return f"reads in the last minute skipped {passed:,} tombstones to return {returned:,} rows"
 

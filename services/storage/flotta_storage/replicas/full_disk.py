@@ -14,7 +14,7 @@ from flotta_replica.api import Engine
 from flotta_runtime.logging import get_logger
 from flotta_runtime.notice_kinds import DISK_NEARLY_FULL, LOG_SYNCS_SLOW
 from flotta_runtime.process.disk_space import free_space_text
-from flotta_runtime.process.disk_watch import DiskWatch, disk_room_of
+from flotta_runtime.process.disk_watch import DiskWatch, disk_space_of
 
 from flotta_storage.cluster.notices import Notices
 
@@ -45,7 +45,7 @@ def remedy(error: OSError, folder: Path) -> str:
     """The remedy for a start that failed because the disk is full; empty if it failed for another reason."""
     if error.errno != errno.ENOSPC and os.strerror(errno.ENOSPC) not in str(error):  # the native half gives no number
         return ""
-    room = free_space_text(disk_room_of(folder, 0))
+    room = free_space_text(disk_space_of(folder, 0))
     return f"; the disk is full ({room}): enlarge it or free some space, then restart the node"
 
 

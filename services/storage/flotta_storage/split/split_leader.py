@@ -161,7 +161,7 @@ class Splitting:
         view = self._model.view
         found = {child.group: view.shards.get(child.group) for child in open_split.children}
         missing = {group for group, shard in found.items() if shard is None}
-        if missing and not missing <= view.gone_for_good(missing):
+        if missing and not missing <= view.permanently_gone(missing):
             return False
         return all(shard is None or not (shard.awaited or shard.parent) for shard in found.values())
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Annotated
 
 from fastapi import APIRouter, Query
-from flotta_backup.pitr.restore_points import parse_moment
+from flotta_backup.pitr.restore_points import parse_restore_point
 from flotta_cluster.errors import PreconditionFailed
 
 from flotta_admin.api.routes import BAD_REQUEST, CONFLICT, COORDINATOR
@@ -52,7 +52,7 @@ def router(context: Context) -> APIRouter:
         ] = "",
     ) -> ArchivedTables:
         """List the tables in an archive at a point in time, and whether each can be restored."""
-        time = parse_moment(at) if at else None
+        time = parse_restore_point(at) if at else None
         await check_disk(context)
         return await context.copier.archived_tables(directory or archiver().report.place, time)
 

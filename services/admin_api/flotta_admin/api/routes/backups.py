@@ -6,13 +6,13 @@ from __future__ import annotations
 from typing import Annotated, Final
 
 from fastapi import APIRouter, Query
-from flotta_backup.pitr.restore_points import parse_moment
-from flotta_backup.restore_plan import RestoreOrder
+from flotta_backup.pitr.restore_points import parse_restore_point
+from flotta_backup.restore_plan import RestoreSpec
 from flotta_cluster.errors import InvalidArgument
 
 from flotta_admin.api.routes import BAD_REQUEST, CONFLICT, COORDINATOR, UNKNOWN
 from flotta_admin.backups import backup_json
-from flotta_admin.backups.overview import look_at_backups
+from flotta_admin.backups.overview import backup_overview
 from flotta_admin.backups.saved_backups import page_of
 from flotta_admin.cluster import convert
 from flotta_admin.context import Context
@@ -38,7 +38,7 @@ def router(context: Context) -> APIRouter:
     async def list_backups(q: Search = "", after: After = "", limit: Limit = LIMIT_MAX) -> FoundBackups:
         """List the backups in `backup_dir` and its subdirectories, and report what can be restored now. Only manifests
         are read."""
-        found = await look_at_backups(context.backups, context.archiver, context.known_map, context.clock.wall_ms())
+        found = await backup_overview(context.backups, context.archiver, context.known_map, context.clock.wall_ms())
         shown, following = page_of(found.backups, q, after, limit)
         return FoundBackups(
             directory=None if found.root is None else str(found.root),
@@ -76,13 +76,13 @@ def router(context: Context) -> APIRouter:
             return convert.order(await context.copier.abandon(body.directory))
         if body.credentials_only and (body.tables or body.names or body.num_shards or body.replication_factor):
             raise InvalidArgument("credentials_only: restores no tables; send only directory and until with it")
-        ordered = RestoreOrder(
+        ordered = RestoreSpec(
             *(body.tables, body.names or {}, body.num_shards or 0, body.replication_factor or 0),
             credentials=body.credentials,
             credentials_only=body.credentials_only,
             partial=body.partial,
         )
-        until = None if body.until is None else parse_moment(body.until)
+        until = None if body.until is None else parse_restore_point(body.until)
         return convert.order(await context.copier.begin_restore(body.directory, ordered, until))
 
     return routes

@@ -74,7 +74,7 @@ def router(context: Context) -> APIRouter:
     ) -> MayRestart:
         """Check whether a process is safe to restart now. Interruptions that any restart would cause are only remarks,
         so the only gateway may be restarted. The remaining storage nodes or coordinators are queried."""
-        return await restarts.may_restart(context.coordinators, context.orders, context.coordinator_orders, name)
+        return await restarts.may_restart(context.coordinators, context.orders, context.recovery_commands, name)
 
     @routes.get("/config", tags=["config"])
     async def read_config() -> models.ClusterConfig:

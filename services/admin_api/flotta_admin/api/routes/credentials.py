@@ -11,7 +11,7 @@ from flotta_admin.api.routes import BAD_REQUEST, CONFLICT, COORDINATOR, UNKNOWN,
 from flotta_admin.context import Context
 from flotta_admin.models import credentials as models
 from flotta_admin.models.cluster import Decisions
-from flotta_admin.operations.credential_commands import CredentialOrders
+from flotta_admin.operations.credential_commands import CredentialCommands
 
 CHANGES: Responses = {**BAD_REQUEST, **UNKNOWN, **CONFLICT}
 NamePath = Annotated[
@@ -21,7 +21,7 @@ NamePath = Annotated[
 
 def router(context: Context) -> APIRouter:
     routes = APIRouter(prefix="/admin/credentials", tags=["credentials"], responses=COORDINATOR)
-    orders = CredentialOrders(context.coordinators)
+    orders = CredentialCommands(context.coordinators)
 
     @routes.get("")
     async def list_credentials() -> list[models.Credential]:

@@ -184,13 +184,13 @@ def router(context: Context) -> APIRouter:
         quorum, or the quorum has only an outdated log. Rejected if a quorum with a current log responds, or if an
         unreachable coordinator is not listed in `gone`. Changes that only the others had are lost. The recovery cannot
         be cancelled, and after a 504 it may already have happened."""
-        return await context.coordinator_orders.recover(frozenset(body.gone), body.confirm, dry_run=body.dry_run)
+        return await context.recovery_commands.recover(frozenset(body.gone), body.confirm, dry_run=body.dry_run)
 
     @routes.post("/coordinators/replace", responses={**BAD_REQUEST, 412: CONFLICT[412]})
     async def replace_coordinator(body: ReplaceCoordinatorRequest) -> CoordinatorReplacement:
         """Remove a coordinator whose data directory is permanently lost, so that an empty one can replace it. Rejected
         unless the others have a quorum. No data is lost."""
-        return await context.coordinator_orders.replace(body.node_id, dry_run=body.dry_run)
+        return await context.recovery_commands.replace(body.node_id, dry_run=body.dry_run)
 
     @routes.post("/shards/{shard_id}/cancel", responses=refusals)
     async def cancel_move(shard_id: ShardIdPath) -> Order:

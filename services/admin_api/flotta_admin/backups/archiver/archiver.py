@@ -41,7 +41,7 @@ AGAIN_S: Final = 5.0
 NO_ID_S: Final = 0.5
 ANSWER_S: Final = 5.0
 SURVEY_S: Final = 30.0
-TIDY_MS: Final = 600_000
+MAINTENANCE_MS: Final = 600_000
 REMAINS_MS: Final = 3_600_000  # unfinished files that are older are deleted
 RESTS: Final = 10  # a slow survey counts for so many times as long as it has taken
 QUICK_MS: Final = 100
@@ -175,13 +175,13 @@ class Archiver:
                 coverage = await self._survey()
                 pause_s = max(SURVEY_S, RESTS * (self._clock.monotonic_ms() - began_ms) / 1000)
                 if began_ms >= due_ms:
-                    due_ms = began_ms + TIDY_MS
+                    due_ms = began_ms + MAINTENANCE_MS
                     await self._apply_retention(coverage, changes, fulls)
             except (OSError, ValueError, Unavailable) as error:
                 pause_s = SURVEY_S
                 self._log.warning("archive maintenance failed", reason=reason(error))
             with suppress(TimeoutError):
-                async with asyncio.timeout(min(pause_s, TIDY_MS / 1000)):
+                async with asyncio.timeout(min(pause_s, MAINTENANCE_MS / 1000)):
                     await self._alarmed.wait()
             self._alarmed.clear()
 

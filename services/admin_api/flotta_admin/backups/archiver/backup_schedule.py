@@ -7,7 +7,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from flotta_backup.format.manifest import Manifest
-from flotta_backup.format.names import FullName, ShardKey
+from flotta_backup.format.names import FullBackupName, ShardKey
 from flotta_backup.pitr.timeline import CLOCKS_DIFFER_MS
 from flotta_backup.stores.store import Store, reason
 from flotta_cluster.errors import ServiceError
@@ -21,7 +21,7 @@ from flotta_admin.backups.archiver.full_backup import FullBackup
 from flotta_admin.backups.archiver.report import ArchiveReport
 from flotta_admin.backups.shard_client import ShardClient
 from flotta_admin.cluster.coordinator import CoordinatorClient
-from flotta_admin.operations.operation import to_its_end
+from flotta_admin.operations.operation import run_to_completion
 
 AT_ONCE: Final = 2  # so that a new table does not wait for the daily backup of all
 LOOK_S: Final = 1.0
@@ -56,7 +56,7 @@ class FullBackups:
         self._run = run
         self._every_ms = every_ms
         self._report = report
-        self._running: dict[str, FullName] = {}  # by table id
+        self._running: dict[str, FullBackupName] = {}  # by table id
         self._failures: dict[str, _Failure] = {}  # by table id
         self._log = get_logger("admin.archive")
         self.given_up: set[str] = set()  # folders of failed backups that could not be deleted
@@ -67,7 +67,7 @@ class FullBackups:
             while True:
                 if len(set(self._running.values())) < AT_ONCE and (due := self._due()):
                     named_ms = max(named_ms + 1000, self._clock.wall_ms() // 1000 * 1000)  # the clock may go back
-                    name = FullName(named_ms, self._run)
+                    name = FullBackupName(named_ms, self._run)
                     self._running.update(dict.fromkeys(sorted(due), name))
                     tasks.create_task(self._save(name, due), name=str(name))
                 await asyncio.sleep(LOOK_S)
@@ -77,7 +77,7 @@ class FullBackups:
         due = self._chains.due(self._clock.wall_ms(), self._every_ms, self._running)
         return {one for one in due if one not in self._failures or self._failures[one].next_ms <= now_ms}
 
-    async def _save(self, name: FullName, table_ids: set[str]) -> None:
+    async def _save(self, name: FullBackupName, table_ids: set[str]) -> None:
         client = ShardClient(self._coordinators, self._dial)
         begin_chain = partial(self._begin_chain, self._clock.wall_ms() - CLOCKS_DIFFER_MS)
         backup = FullBackup(self._coordinators, client, self._store, self._clock, begin_chain)
@@ -92,7 +92,7 @@ class FullBackups:
                 del self._running[table_id]
             await client.close()
             if manifest is None:
-                await to_its_end(asyncio.to_thread(self._remove, name))
+                await run_to_completion(asyncio.to_thread(self._remove, name))
         rooted = self._take(name, manifest) if manifest is not None else set()
         for table_id in sorted(table_ids):
             if table_id in rooted or table_id not in self._chains.wanted:
@@ -106,7 +106,7 @@ class FullBackups:
     def _begin_chain(self, begun_ms: int, head: DumpHead) -> None:
         self._chains.begin(ShardKey(head.table, head.shard_index, head.shard_count), head.revision, begun_ms)
 
-    def _take(self, name: FullName, manifest: Manifest) -> set[str]:
+    def _take(self, name: FullBackupName, manifest: Manifest) -> set[str]:
         """Returns the tables whose changes since this backup are complete."""
         rooted = set()
         for table in manifest.tables:
@@ -125,7 +125,7 @@ class FullBackups:
         self._failures[table_id] = _Failure(times, next_ms, why)
         self._log.info("a table has no full backup", table=table_id, reason=why)
 
-    def _remove(self, name: FullName) -> None:
+    def _remove(self, name: FullBackupName) -> None:
         """Delete what a failed backup has left."""
         try:
             self._store.remove([file.name for file in self._store.files() if file.name.startswith(f"{name}/")])

@@ -13,7 +13,7 @@ from typing import Final
 
 from flotta_backup.format.files import FIRST_LINE
 from flotta_backup.format.manifest import Manifest, SavedTable, ShardFile, encode, file_of
-from flotta_backup.format.names import FullName
+from flotta_backup.format.names import FullBackupName
 from flotta_backup.format.saved_permissions import credentials_of, options_of
 from flotta_backup.stores.store import NewFile, Store, reason
 from flotta_cluster.errors import ServiceError, Unavailable
@@ -25,7 +25,7 @@ from flotta_runtime.clock import Clock
 from flotta_admin.backups.backup import owners_of, saved_shard
 from flotta_admin.backups.shard_client import ShardClient
 from flotta_admin.cluster.coordinator import CoordinatorClient
-from flotta_admin.operations.operation import to_its_end
+from flotta_admin.operations.operation import run_to_completion
 
 SHARDS_AT_ONCE: Final = 2
 
@@ -47,7 +47,7 @@ class FullBackup:
         self._slots = asyncio.Semaphore(SHARDS_AT_ONCE)
         self.left_out: dict[str, str] = {}
 
-    async def save(self, name: FullName, table_ids: Collection[str]) -> Manifest | None:
+    async def save(self, name: FullBackupName, table_ids: Collection[str]) -> Manifest | None:
         """Save these tables. Returns the manifest of the complete backup; None if no table could be saved. After an
         error there may be files without a manifest."""
         begun_ms = self._clock.wall_ms()
@@ -94,15 +94,15 @@ class FullBackup:
             has_rights=True,
             credentials=credentials_of(access, self._clock.wall_ms()),
         )
-        await to_its_end(asyncio.to_thread(self._complete, name, manifest))
+        await run_to_completion(asyncio.to_thread(self._complete, name, manifest))
         return manifest
 
-    async def _save_table(self, name: FullName, shards: Collection[ShardRecord]) -> list[ShardFile]:
+    async def _save_table(self, name: FullBackupName, shards: Collection[ShardRecord]) -> list[ShardFile]:
         async with asyncio.TaskGroup() as tasks:
             saving = [tasks.create_task(self._save(name, shard)) for shard in shards]
         return [task.result() for task in saving]
 
-    async def _save(self, name: FullName, shard: ShardRecord) -> ShardFile:
+    async def _save(self, name: FullBackupName, shard: ShardRecord) -> ShardFile:
         async with self._slots:
             file = _RowFile(self._store, f"{name}/{file_of(shard.shard_id)}")
             try:
@@ -112,12 +112,12 @@ class FullBackup:
                     lambda piece: asyncio.to_thread(file.write, piece),
                     self._on_head,
                 )
-                sha256 = await to_its_end(asyncio.to_thread(file.finish))
+                sha256 = await run_to_completion(asyncio.to_thread(file.finish))
             finally:
                 file.close()
         return saved_shard(shard, head, end, file.file_bytes, sha256)
 
-    def _complete(self, name: FullName, manifest: Manifest) -> None:
+    def _complete(self, name: FullBackupName, manifest: Manifest) -> None:
         with self._store.new(name.manifest) as file:
             file.write(encode(manifest))
             file.finish()

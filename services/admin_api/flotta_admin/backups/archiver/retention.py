@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from flotta_backup.format.names import ChangesName, FullName, StateName, parse
+from flotta_backup.format.names import ChangesName, FullBackupName, StateName, parse
 from flotta_backup.pitr.coverage import Coverage
 
 SLACK_MS: Final = 600_000
@@ -24,7 +24,7 @@ ABANDONED_MS: Final = 86_400_000
 class Full:
     """A complete full backup."""
 
-    name: FullName
+    name: FullBackupName
     begun_ms: int
     ended_ms: int
     tables: Collection[str]  # ids
@@ -46,7 +46,7 @@ def outdated_files(
             ],
         )
         for folder, full in coverage.fulls.items()
-        if isinstance(name := parse(folder), FullName)
+        if isinstance(name := parse(folder), FullBackupName)
     ]
     dropped = {table_id: life.gone_ms for table_id, life in coverage.timeline.lives.items() if table_id not in tables}
     return too_old(coverage.sizes.keys(), fulls, dropped, now_ms, keep_ms, given_up)
@@ -74,7 +74,7 @@ def too_old(
         folder, _, inside = file.partition("/")
         name = parse(folder)
         match name:
-            case FullName() if inside and folder not in growing:
+            case FullBackupName() if inside and folder not in growing:
                 is_whole = name.manifest in there
                 unread_ms = horizon_ms if is_whole else now_ms - ABANDONED_MS  # its manifest may be damaged
                 if folder not in kept if folder in complete else name.begun_ms < unread_ms:
@@ -86,19 +86,21 @@ def too_old(
     return manifests + found  # without its manifest, a backup is no longer complete
 
 
-def _growing(files: Collection[str], now_ms: int) -> list[FullName]:
+def _growing(files: Collection[str], now_ms: int) -> list[FullBackupName]:
     """Full backups without a manifest whose archivers may still run."""
     names = {name for file in files if (name := parse(file.partition("/")[0])) is not None}
     runs = {name.run for name in names if _stored_ms(name) >= now_ms - ABANDONED_MS}
-    return [name for name in names if isinstance(name, FullName) and name.run in runs and name.manifest not in files]
+    return [
+        name for name in names if isinstance(name, FullBackupName) and name.run in runs and name.manifest not in files
+    ]
 
 
-def _stored_ms(name: ChangesName | FullName | StateName) -> int:
+def _stored_ms(name: ChangesName | FullBackupName | StateName) -> int:
     """When the archiver was there that has stored this."""
     match name:
         case ChangesName():
             return name.upto_ms
-        case FullName():
+        case FullBackupName():
             return name.begun_ms
         case StateName():
             return name.time_ms

@@ -13,7 +13,7 @@ from starlette.responses import Response
 from flotta_admin.console import access_words
 from flotta_admin.console.parts import Parts, Sees
 from flotta_admin.models.credentials import Credential
-from flotta_admin.operations.credential_commands import CredentialOrders, KnownCredentials
+from flotta_admin.operations.credential_commands import CredentialCommands, KnownCredentials
 
 SHOWN_MAX: Final = 100
 NEWEST_CHANGES: Final = 10
@@ -23,7 +23,7 @@ KEEP_TIMES: Final = {"0": "none", "3600000": "1 hour", "86400000": "1 day", "604
 
 def router(parts: Parts) -> APIRouter:
     routes = APIRouter()
-    orders = CredentialOrders(parts.context.coordinators)
+    orders = CredentialCommands(parts.context.coordinators)
     show = parts.pages.show
 
     @routes.get("/access")
@@ -59,7 +59,7 @@ def router(parts: Parts) -> APIRouter:
             found=found,
             grants=grants[:SHOWN_MAX],
             following=grants[SHOWN_MAX - 1].table if len(grants) > SHOWN_MAX else "",
-            tokens=known.token_ends(name),
+            tokens=known.token_lifetimes(name),
             is_anonymous=name == ANONYMOUS,
             open=_openness(known),
             changes=[one for one in log if one.subject == name][: -NEWEST_CHANGES - 1 : -1],
@@ -78,7 +78,7 @@ def find(known: KnownCredentials, name: str) -> Credential:
     """`anonymous` is always there, with its first rights until they are changed."""
     found = known.find(name)
     if found is None and name == ANONYMOUS:
-        return Credential(name=ANONYMOUS, tokens=0, created_ms=0, grants=access_words.AT_FIRST)
+        return Credential(name=ANONYMOUS, tokens=0, created_ms=0, grants=access_words.DEFAULT_GRANTS)
     if found is None:
         raise NotFound(f"Credential {name!r:.150} not found. It may have been dropped.")
     return found

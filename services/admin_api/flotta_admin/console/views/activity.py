@@ -123,7 +123,7 @@ def router(parts: Parts) -> APIRouter:
         if not number:
             raise NotFound("Operation not found.")
         reply = await coordinators.order("CancelJob", pb.CancelJobRequest(number=number))
-        return parts.pages.turn_to(request, f"operation?number={number}", sentence(reply.message))
+        return parts.pages.redirect(request, f"operation?number={number}", sentence(reply.message))
 
     return routes
 

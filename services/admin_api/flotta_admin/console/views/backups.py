@@ -15,7 +15,7 @@ from flotta_proto.flotta import operator_pb2 as pb
 from starlette.requests import Request
 from starlette.responses import Response
 
-from flotta_admin.backups.overview import look_at_backups
+from flotta_admin.backups.overview import backup_overview
 from flotta_admin.backups.saved_backups import page_of
 from flotta_admin.cluster import convert
 from flotta_admin.console.parts import Acts, Parts, Sees, form_of
@@ -39,7 +39,7 @@ def router(parts: Parts) -> APIRouter:
     @routes.get("/backups")
     async def backups(request: Request, viewer: Sees, q: str = "", after: str = "") -> Response:
         found, copies, unfinished = await asyncio.gather(
-            look_at_backups(context.backups, context.archiver, context.known_map, context.clock.wall_ms()),
+            backup_overview(context.backups, context.archiver, context.known_map, context.clock.wall_ms()),
             context.coordinators.operations(pb.ListJobsRequest()),
             context.coordinators.unfinished(),
             return_exceptions=True,
@@ -99,7 +99,7 @@ def router(parts: Parts) -> APIRouter:
             done = await context.copier.begin_backup(name, tables, keep_ms=keep_ms)
         except ServiceError as error:
             return _form(request, viewer, given, error.message)
-        return pages.turn_to(request, "backups", f"Backup {name} started as operation {done.job.number}.")
+        return pages.redirect(request, "backups", f"Backup {name} started as operation {done.job.number}.")
 
     async def _confirmed(request: Request, viewer: Viewer, given: dict[str, str], problem: str = "") -> Response:
         name, tables, keep_ms = _parse_form(given)

@@ -115,7 +115,7 @@ def _add_number(routes: APIRouter, parts: Parts, what: _Number) -> None:
             done = await what.order(coordinators, name, wanted)
         except ServiceError as error:
             return form(request, viewer, table, typed, field_and_reason(error.message)[1])
-        return parts.pages.turn_to(request, link_to(name), f"{name}: {done.message}.")
+        return parts.pages.redirect(request, link_to(name), f"{name}: {done.message}.")
 
 
 def _add_options(routes: APIRouter, parts: Parts) -> None:
@@ -166,12 +166,12 @@ def _add_options(routes: APIRouter, parts: Parts) -> None:
                 problem="The name does not match. Nothing was changed." if "typed" in given else "",
             )
         if wanted == TableOptionsRequest():
-            return parts.pages.turn_to(request, link_to(name), "No options were changed.")
+            return parts.pages.redirect(request, link_to(name), "No options were changed.")
         try:
             done = await table_commands.set_table_options(coordinators, name, wanted)
         except ServiceError as error:
             return form(request, viewer, table, given, field_and_reason(error.message)[1])
-        return parts.pages.turn_to(request, link_to(name), f"{done.message}.")
+        return parts.pages.redirect(request, link_to(name), f"{done.message}.")
 
 
 def _options_of(table: pb.TableRecord) -> dict[str, str]:
@@ -217,7 +217,7 @@ def _add_drop(routes: APIRouter, parts: Parts) -> None:
             await table_commands.drop_table(coordinators, name, table_id)
         except ServiceError as error:
             return await confirm(request, viewer, name, table_id, field_and_reason(error.message)[1])
-        return parts.pages.turn_to(request, "tables", f"{name} was dropped.")
+        return parts.pages.redirect(request, "tables", f"{name} was dropped.")
 
 
 def same_text(typed: str, wanted: str) -> bool:

@@ -13,7 +13,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from flotta_admin.cluster.counted_map import CountedMap
-from flotta_admin.console.first_page import figures_of, still_works
+from flotta_admin.console.first_page import still_works, summary_tiles
 from flotta_admin.console.parts import Parts, Sees
 from flotta_admin.console.subjects import Place, place_of
 
@@ -59,7 +59,7 @@ def router(parts: Parts) -> APIRouter:
             remarks=_shown_findings(view, (one for one in overview.findings if not one.is_problem)),
             told_ms=known.told_ms,
             goes_on="" if found.answers.has_leader else still_works(found.answers),
-            figures=figures_of(overview, view) if known.told_ms else (),
+            figures=summary_tiles(overview, view) if known.told_ms else (),
             running=None if running is None else running[:ROWS_MAX],
             more_running=max(0, len(running or ()) - ROWS_MAX),
             decisions=None

@@ -51,13 +51,13 @@ def router(parts: Parts) -> APIRouter:
         try:
             made = await table_commands.create_table(parts.context.coordinators, wanted)
         except Unfinished as error:
-            return parts.pages.turn_to(request, link_to(name), f"{error.message}.")
+            return parts.pages.redirect(request, link_to(name), f"{error.message}.")
         except Timeout as error:
             text = f"{name} may or may not have been created: {error.message}. Check the Tables page."
             return form(request, viewer, given, {"": text})
         except ServiceError as error:
             field, reason = field_and_reason(error.message)
             return form(request, viewer, given, {FIELDS.get(field, ""): reason})
-        return parts.pages.turn_to(request, link_to(name), f"{made.message or f'{name} was created'}.")
+        return parts.pages.redirect(request, link_to(name), f"{made.message or f'{name} was created'}.")
 
     return routes

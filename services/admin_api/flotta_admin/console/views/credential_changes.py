@@ -17,14 +17,14 @@ from flotta_admin.console.parts import Acts, Parts, form_of
 from flotta_admin.console.sessions import Viewer
 from flotta_admin.console.views.access import find
 from flotta_admin.models import credentials as models
-from flotta_admin.operations.credential_commands import CredentialOrders
+from flotta_admin.operations.credential_commands import CredentialCommands
 
 M = TypeVar("M", bound=BaseModel)
 
 
 def router(parts: Parts) -> APIRouter:
     routes = APIRouter()
-    orders = CredentialOrders(parts.context.coordinators)
+    orders = CredentialCommands(parts.context.coordinators)
     pages = parts.pages
 
     @routes.get("/create-credential")
@@ -100,7 +100,7 @@ def router(parts: Parts) -> APIRouter:
     async def grant(request: Request, viewer: Acts) -> Response:
         given = await form_of(request)
         done = await orders.grant(given.get("name", ""), _grant(given), viewer.name)
-        return pages.turn_to(request, _page(done.name), f"{done.message}.")
+        return pages.redirect(request, _page(done.name), f"{done.message}.")
 
     @routes.get("/drop-credential")
     async def ask_drop(request: Request, viewer: Acts, name: str = "") -> Response:
@@ -113,7 +113,7 @@ def router(parts: Parts) -> APIRouter:
         if given.get("typed", "").strip() != name:
             return await _dropping(request, viewer, name, f"Type {name} to confirm. Nothing was changed.")
         done = await orders.drop(name, viewer.name)
-        return pages.turn_to(request, "access", f"{done.message}.")
+        return pages.redirect(request, "access", f"{done.message}.")
 
     async def _dropping(request: Request, viewer: Viewer, name: str, problem: str) -> Response:
         return pages.confirm(

@@ -118,7 +118,7 @@ def router(parts: Parts) -> APIRouter:
             try:
                 row = await client.get(viewer.token, table, key)
             except ServiceError:
-                return parts.pages.turn_to(request, link("key", table=table, key=key))  # which says why
+                return parts.pages.redirect(request, link("key", table=table, key=key))  # which says why
         if row is None:
             return form(request, viewer, table, key, Typed(written=written if written in (HEX, FILE) else TEXT))
         typed, notes = _form_of(row, written)
@@ -162,7 +162,7 @@ def router(parts: Parts) -> APIRouter:
                 text += " Enter a token on the Keys page in another tab, then save again here."
             return form(request, viewer, table, key, typed, problem=text, status=error.http_status)
         told = f"{key_bytes.name_of(wanted)} was saved."
-        return parts.pages.turn_to(request, link("key", table=table, key=wanted), told)
+        return parts.pages.redirect(request, link("key", table=table, key=wanted), told)
 
     async def conflict(
         request: Request, viewer: Viewer, table: str, key: bytes, typed: Typed, value: bytes | None
@@ -177,7 +177,7 @@ def router(parts: Parts) -> APIRouter:
             )
             return form(request, viewer, table, key, typed, problem=text, status=error.http_status)
         if row is not None and row.value == value and typed.life == (forms.KEEP if row.expire_time_ms else forms.NEVER):
-            return parts.pages.turn_to(request, link("key", table=table, key=key), "This value is already stored.")
+            return parts.pages.redirect(request, link("key", table=table, key=key), "This value is already stored.")
         if row is None:
             text = "This key was deleted or expired after you opened it. Saving will create it again."
             typed = replace(typed, version="0", expires="0")
@@ -206,13 +206,13 @@ def router(parts: Parts) -> APIRouter:
         except VersionMismatch:
             text = "This key was changed after you opened this page. Nothing was deleted. Review the key first."
             return await confirm(request, viewer, table, key, text)
-        return parts.pages.turn_to(request, link("keys", table=table), f"{key_bytes.name_of(key)} was deleted.")
+        return parts.pages.redirect(request, link("keys", table=table), f"{key_bytes.name_of(key)} was deleted.")
 
     async def confirm(request: Request, viewer: Viewer, table: str, key: bytes, problem: str = "") -> Response:
         name, back = key_bytes.name_of(key), link("key", table=table, key=key)
         row = await client.get(viewer.token, table, key)
         if row is None:
-            return parts.pages.turn_to(request, link("keys", table=table), f"{name} no longer exists.")
+            return parts.pages.redirect(request, link("keys", table=table), f"{name} no longer exists.")
         return parts.pages.confirm(
             request,
             viewer,

@@ -87,7 +87,7 @@ def router(parts: Parts) -> APIRouter:
         wanted = bytes_in(request, "key")
         row = await client.get(viewer.token, table, wanted)
         if row is None:
-            return parts.pages.turn_to(request, link("key", table=table, key=wanted))
+            return parts.pages.redirect(request, link("key", table=table, key=wanted))
         name = "".join(letter if letter.isalnum() or letter in "-_." else "_" for letter in key_bytes.name_of(wanted))
         name = name.encode("ascii", "replace").decode().replace("?", "_").strip(".") or "value"
         headers = {
@@ -107,7 +107,7 @@ def router(parts: Parts) -> APIRouter:
         if isinstance(found, RefusedCaller):
             content = {"problem": reason_of(found), "to": page}
             return parts.pages.show(request, viewer, "key_token.html", found.status, **content)
-        answer = parts.pages.turn_to(request, page if page.partition("?")[0] in ("keys", "key") else "keys")
+        answer = parts.pages.redirect(request, page if page.partition("?")[0] in ("keys", "key") else "keys")
         parts.sessions.start(request, answer, found)
         return answer
 

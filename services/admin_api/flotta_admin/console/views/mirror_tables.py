@@ -74,7 +74,7 @@ def router(parts: Parts) -> APIRouter:
             done = await mirror_commands.promote(coordinators, report.name, unsafe=unsafe)
         except ServiceError as error:
             return await confirm(request, viewer, name, unsafe=unsafe, problem=field_and_reason(error.message)[1])
-        return parts.pages.turn_to(request, link_to(name), f"{done.message}.")
+        return parts.pages.redirect(request, link_to(name), f"{done.message}.")
 
     @routes.get("/cancel-promotion")
     async def ask_cancel(request: Request, viewer: Acts, name: str = "") -> Response:
@@ -97,6 +97,6 @@ def router(parts: Parts) -> APIRouter:
     async def cancel(request: Request, viewer: Acts) -> Response:
         name = (await form_of(request)).get("name", "")
         done = await mirror_commands.cancel(coordinators, (await find(name)).name)
-        return parts.pages.turn_to(request, link_to(name), f"{done.message}.")
+        return parts.pages.redirect(request, link_to(name), f"{done.message}.")
 
     return routes

@@ -26,7 +26,7 @@ def router(parts: Parts) -> APIRouter:
 
     async def order(request: Request, node_id: str, method: str, message: Any) -> Response:
         reply = await context.coordinators.order(method, message)
-        return parts.pages.turn_to(request, page_of(node_id), sentence(reply.message))
+        return parts.pages.redirect(request, page_of(node_id), sentence(reply.message))
 
     @routes.get("/drain")
     async def ask_drain(request: Request, viewer: Acts, id: str) -> Response:
@@ -110,7 +110,7 @@ def router(parts: Parts) -> APIRouter:
             message = pb.DrainNodeRequest(node_id=node_id, remove=True)
             return await order(request, node_id, "DrainNode", message)
         reply = await context.coordinators.order("RemoveNode", pb.RemoveNodeRequest(node_id=node_id))
-        return parts.pages.turn_to(request, "nodes", sentence(reply.message))
+        return parts.pages.redirect(request, "nodes", sentence(reply.message))
 
     async def status_form(request: Request, viewer: Viewer, node_id: str, problem: str = "") -> Response:
         seen = await look(context)
@@ -140,7 +140,7 @@ def router(parts: Parts) -> APIRouter:
             await set_node_status(context.coordinators, node_id, word)
         except InvalidArgument:
             return await status_form(request, viewer, node_id, "Choose a status.")
-        return parts.pages.turn_to(request, page_of(node_id), f"{node_id} was set to {word}.")
+        return parts.pages.redirect(request, page_of(node_id), f"{node_id} was set to {word}.")
 
     return routes
 

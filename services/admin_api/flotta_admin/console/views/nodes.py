@@ -180,7 +180,7 @@ def _matches(node: NodeSummary, words: str) -> bool:
 
 
 async def _may_restart(context: Context, node_id: str) -> Any:
-    return await restarts.may_restart(context.coordinators, context.orders, context.coordinator_orders, node_id)
+    return await restarts.may_restart(context.coordinators, context.orders, context.recovery_commands, node_id)
 
 
 async def _why(context: Context, answers: AnswerCache, shard: HeldShard) -> ExplainShardResponse | str:

@@ -9,8 +9,8 @@ from urllib.parse import quote
 
 from fastapi import APIRouter
 from flotta_backup.format.files import read_manifest
-from flotta_backup.pitr.restore_points import Moment, parse_moment
-from flotta_backup.restore_plan import RestoreOrder
+from flotta_backup.pitr.restore_points import RestorePoint, parse_restore_point
+from flotta_backup.restore_plan import RestoreSpec
 from flotta_backup.stores.places import in_s3
 from flotta_cluster.errors import InvalidArgument, NotFound, PreconditionFailed, ServiceError
 from flotta_cluster.wording import count, name_some
@@ -89,14 +89,14 @@ def router(parts: Parts) -> APIRouter:
         except ServiceError as error:
             return await _form(request, viewer, given, error.message)
         text = f"{given['table']} is being restored as {ordered.names[given['table']]} (operation {done.job.number})."
-        return pages.turn_to(request, "backups", text)
+        return pages.redirect(request, "backups", text)
 
     @routes.get("/continue-restore")
     async def ask_to_continue(request: Request, viewer: Acts) -> Response:
         directory = request.query_params.get("from", "")
         await _unfinished(directory)
         await check_disk(context)
-        planned = await context.copier.plan_restore(directory, RestoreOrder())
+        planned = await context.copier.plan_restore(directory, RestoreSpec())
         names = name_some([one.name for one in planned.wanted])
         return pages.confirm(
             *(request, viewer),
@@ -113,8 +113,8 @@ def router(parts: Parts) -> APIRouter:
         directory = (await form_of(request)).get("from", "")
         await _unfinished(directory)
         await check_disk(context)
-        done = await context.copier.begin_restore(directory, RestoreOrder())
-        return pages.turn_to(request, "backups", f"Restore resumed as operation {done.job.number}.")
+        done = await context.copier.begin_restore(directory, RestoreSpec())
+        return pages.redirect(request, "backups", f"Restore resumed as operation {done.job.number}.")
 
     @routes.get("/abandon-restore")
     async def ask_to_abandon(request: Request, viewer: Acts) -> Response:
@@ -128,7 +128,7 @@ def router(parts: Parts) -> APIRouter:
             return await _abandoning(request, viewer, directory, f"Type {directory} to confirm. Nothing was changed.")
         await check_disk(context)
         done = await context.copier.abandon(directory)
-        return pages.turn_to(request, "backups", f"{done.message[:1].upper()}{done.message[1:]}.")
+        return pages.redirect(request, "backups", f"{done.message[:1].upper()}{done.message[1:]}.")
 
     async def _abandoning(request: Request, viewer: Viewer, directory: str, problem: str = "") -> Response:
         names = await _unfinished(directory)
@@ -162,7 +162,7 @@ def router(parts: Parts) -> APIRouter:
         filled, status = {field: given.get(field, "") for field in FIELDS}, 400 if problem else 200
         return pages.show(request, viewer, "restore.html", status, found=found, problem=problem, given=filled)
 
-    async def _plan(given: dict[str, str]) -> tuple[PlannedRestore, Moment | None]:
+    async def _plan(given: dict[str, str]) -> tuple[PlannedRestore, RestorePoint | None]:
         directory, ordered, until = _parse_form(given)
         await check_disk(context)
         return await context.copier.plan_restore(directory, ordered, until), until
@@ -173,7 +173,7 @@ def router(parts: Parts) -> APIRouter:
 AFTERWARDS: Final = "Clients cannot write to it until the restore finishes. An interrupted restore can be resumed."
 
 
-def effects_of(planned: PlannedRestore, given: dict[str, str], until: Moment | None, nodes: int) -> list[str]:
+def effects_of(planned: PlannedRestore, given: dict[str, str], until: RestorePoint | None, nodes: int) -> list[str]:
     """What the restore of one table does."""
     (one,) = planned.wanted
     source = f"{one.saved.name} in {given['from']}"
@@ -213,7 +213,7 @@ async def _find(parts: Parts, name: str) -> tuple[SavedBackup, str]:
     return found, str(backups.root)
 
 
-def _parse_form(given: dict[str, str]) -> tuple[str, RestoreOrder, Moment | None]:
+def _parse_form(given: dict[str, str]) -> tuple[str, RestoreSpec, RestorePoint | None]:
     table, name, until = (given.get(field, "").strip() for field in ("table", "as", "until"))
     if not table:
         raise InvalidArgument("Enter the name of the table to restore.")
@@ -222,17 +222,17 @@ def _parse_form(given: dict[str, str]) -> tuple[str, RestoreOrder, Moment | None
         if text.strip() and not (text.strip().isdecimal() and len(text.strip()) < 5 and int(text)):
             raise InvalidArgument(f"{field}: {text!r:.50} is not a whole number from 1 to 9999")
         numbers[field] = int(text) if text.strip() else 0
-    return given.get("from", ""), RestoreOrder([table], {table: name or table}, **numbers), _parse_time(until)
+    return given.get("from", ""), RestoreSpec([table], {table: name or table}, **numbers), _parse_time(until)
 
 
-def _parse_time(text: str) -> Moment | None:
+def _parse_time(text: str) -> RestorePoint | None:
     """A time without a zone is in UTC."""
     if not text:
         return None
     with_zone = f"{text}Z" if ":" in text else f"{text} 00:00Z"
     try:
-        return parse_moment(text)
+        return parse_restore_point(text)
     except InvalidArgument as error:
         if "lacks its time zone" in error.message:
-            return parse_moment(with_zone)
+            return parse_restore_point(with_zone)
         raise

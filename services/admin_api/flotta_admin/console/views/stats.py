@@ -11,12 +11,12 @@ from starlette.responses import JSONResponse, Response
 
 from flotta_admin.console.parts import Parts, Sees
 from flotta_admin.console.plots import Merged, PlotKind
-from flotta_admin.console.stats import CLUSTER, FigureReader
+from flotta_admin.console.stats import CLUSTER, MetricsReader
 
 
 def router(parts: Parts) -> APIRouter:
     routes = APIRouter()
-    reader = FigureReader(parts.context.coordinators, parts.context.orders, parts.context.figures)
+    reader = MetricsReader(parts.context.coordinators, parts.context.orders, parts.context.figures)
 
     @routes.get("/figures")
     async def figures(viewer: Sees, of: str = CLUSTER) -> Response:

@@ -81,7 +81,7 @@ def restore_tables(draft: Draft, command: RestoreTables) -> Applied:
     operation = running_restore(draft, command.number)
     _check(command)
     known = {one.name: draft.base.table_named(one.name) for one in command.tables}
-    fresh = [one for one in command.tables if not _goes_on(known[one.name], one, command.backup)]
+    fresh = [one for one in command.tables if not _is_resumed(known[one.name], one, command.backup)]
     held = next((table for one in fresh if (table := known[one.name]) is not None), None)
     for one in fresh:
         table = known[one.name]
@@ -152,7 +152,7 @@ def _check(command: RestoreTables) -> None:
             check_grant(grant)
 
 
-def _goes_on(known: Table | None, one: RestoredTable, backup: str) -> bool:
+def _is_resumed(known: Table | None, one: RestoredTable, backup: str) -> bool:
     restoring = known.restoring if known is not None else None
     return restoring is not None and (restoring.backup, restoring.saved_name) == (backup, one.saved_name)
 

@@ -116,14 +116,14 @@ def _way(table: Table, num_shards: int, multiple: int) -> str:
 def reported(state: ClusterState, before: Shard, after: Shard, report: ShardReport) -> Shard:
     """The shard with what a valid report says about a split. `before`: as it was recorded. `after`: with the leader and
     the members in the report."""
-    if report.shard_count > after.shard_count and _is_ordered(state, after, report.shard_count):
+    if report.shard_count > after.shard_count and _is_requested(state, after, report.shard_count):
         after = replace(after, shard_count=report.shard_count)
     if report.whole and before.phase is ShardPhase.ACTIVE and before.parent:
         after = replace(after, parent="")
     return after
 
 
-def tell_split(draft: Draft, before: Shard, after: Shard) -> None:
+def record_split(draft: Draft, before: Shard, after: Shard) -> None:
     """Record the decision once a shard has split."""
     if after.shard_count <= before.shard_count:
         return
@@ -164,7 +164,7 @@ def check_not_splitting(state: ClusterState, shard: Shard) -> None:
         )
 
 
-def _is_ordered(state: ClusterState, shard: Shard, shard_count: int) -> bool:
+def _is_requested(state: ClusterState, shard: Shard, shard_count: int) -> bool:
     """Does the map have all children that a split into `shard_count` makes?"""
     names = (
         shard_name(shard.table, index)

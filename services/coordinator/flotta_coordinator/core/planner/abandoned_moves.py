@@ -13,7 +13,9 @@ from flotta_coordinator.core.planner.plan_view import ShardView
 from flotta_coordinator.core.state import Purpose
 from flotta_coordinator.core.wording import seconds
 
-COPYING_PATIENCE = 10  # times `stall_ms` for a snapshot: it may restart, and older nodes do not report its progress
+SNAPSHOT_STALL_FACTOR = (
+    10  # times `stall_ms` for a snapshot: it may restart, and older nodes do not report its progress
+)
 
 
 def give_up(draft: PlanDraft, shard: ShardView) -> GiveUp | None:
@@ -42,7 +44,7 @@ def _why_not_move(draft: PlanDraft, shard: ShardView) -> str:
             return f"{node_id} {node.doubts.takes_nothing}"
     if gone := _purpose_gone(draft, shard):
         return gone
-    patience_ms = draft.policy.stall_ms * (COPYING_PATIENCE if shard.copying else 1)
+    patience_ms = draft.policy.stall_ms * (SNAPSHOT_STALL_FACTOR if shard.copying else 1)
     return f"it has made no progress for {seconds(shard.idle_ms)}" if shard.idle_ms >= patience_ms else ""
 
 

@@ -31,7 +31,7 @@ DEAD_KEPT = "dead-not-replaced"
 DRAIN_STUCK = "drain-stuck"
 
 
-def standing_problems(draft: PlanDraft, without_node: Mapping[Purpose, list[ShardView]]) -> list[Standing]:
+def unresolved_problems(draft: PlanDraft, without_node: Mapping[Purpose, list[ShardView]]) -> list[Standing]:
     """`without_node`: shards that need a replica which no node can take, by the purpose of the replica."""
     return [
         *_quorum_lost(draft),

@@ -15,7 +15,7 @@ from flotta_coordinator.core.commands import ClusterCommand
 from flotta_coordinator.core.commands.planner_commands import SetNotes
 from flotta_coordinator.core.planner.abandoned_moves import give_up
 from flotta_coordinator.core.planner.balance import is_calm, level_leaderships, level_replicas, spread_over_zones
-from flotta_coordinator.core.planner.open_problems import standing_problems
+from flotta_coordinator.core.planner.open_problems import unresolved_problems
 from flotta_coordinator.core.planner.plan_draft import PlanDraft
 from flotta_coordinator.core.planner.plan_view import ClusterView, Policy, ShardView
 from flotta_coordinator.core.planner.repairs import URGENCY, need_of, next_leader, place_replicas, remove_surplus
@@ -64,7 +64,7 @@ def plan(view: ClusterView, policy: Policy) -> tuple[ClusterCommand, ...]:
         level_leaderships(draft)
 
     # 5. Problems that no command can solve are written down for operators, once, until they are over.
-    found = {f"{one.kind}/{one.subject}": one for one in standing_problems(draft, without_node)}
+    found = {f"{one.kind}/{one.subject}": one for one in unresolved_problems(draft, without_node)}
     fresh = tuple(one for key, one in sorted(found.items()) if view.notes.get(key) != one.text)
     over = tuple(sorted(view.notes.keys() - found.keys()))
     if fresh or over:

@@ -17,7 +17,7 @@ from flotta_coordinator.core.draft import Draft
 from flotta_coordinator.core.results import Applied, CommandRefused, RejectCode
 from flotta_coordinator.core.state import Table
 from flotta_coordinator.core.tables.table_grants import give
-from flotta_coordinator.core.tables.table_transitions import check_free, check_not_mirrored, check_room, create
+from flotta_coordinator.core.tables.table_transitions import check_free, check_not_mirrored, check_table_limit, create
 
 SHARED_LEVEL: Final = 15
 """The first release level that knows `CreateNamespace.shared`, and transient locks."""
@@ -34,13 +34,13 @@ def create_namespace(draft: Draft, command: CreateNamespace) -> Applied:
         raise checks.not_found("owner", f"there is no credential {checks.shown(command.owner)}")
     known, anonymous = draft.base.table_named(name), draft.anonymous()
 
-    def right_on(scope: str) -> int:
-        return max(owner.right_on(scope), anonymous.right_on(scope))
+    def permission_on(scope: str) -> int:
+        return max(owner.permission_on(scope), anonymous.permission_on(scope))
 
-    right = right_on(known.table_id) if known is not None else Right.NONE
+    right = permission_on(known.table_id) if known is not None else Right.NONE
     if right >= Right.WRITE or (command.shared and known is not None):
         return draft.finish(f"namespace {command.name} already exists")
-    may_create = command.shared or right_on(CLUSTER) >= Right.WRITE or right_on(ALL_TABLES) >= Right.ADMIN
+    may_create = command.shared or permission_on(CLUSTER) >= Right.WRITE or permission_on(ALL_TABLES) >= Right.ADMIN
     if right < Right.READ and not may_create:
         text = f"namespace: {owner.name} needs write permission on the cluster, or admin on all tables, to create one"
         raise CommandRefused(RejectCode.PERMISSION_DENIED, "namespace", text)
@@ -48,7 +48,7 @@ def create_namespace(draft: Draft, command: CreateNamespace) -> Applied:
         raise checks.already_exists("namespace", f"{checks.shown(command.name)} belongs to another credential")
     check_free(draft.base, [name])
     check_not_mirrored(draft.base, name)
-    check_room(draft)
+    check_table_limit(draft)
     table = Table(name, 1, command.replication_factor, number=draft.new_table_number())
     if command.owner:
         give(draft, owner, table.table_id, Right.ADMIN)

@@ -26,8 +26,8 @@ from flotta_coordinator.core.tables.table_transitions import (
     begin_drop,
     check_can_seal,
     check_free,
-    check_room,
     check_stays,
+    check_table_limit,
     create,
     remove_sealed,
     seal,
@@ -59,7 +59,7 @@ def stage_table(draft: Draft, command: StageTable) -> Applied:
         check_stays(draft.base, known)
         begin_drop(draft, known, f"another table is to take the place of {name}")
     check_free(draft.base, [name])
-    check_room(draft)
+    check_table_limit(draft)
     number, old = draft.new_table_number(), draft.base.table_named(name)
     if old is not None:
         check_can_seal(draft.base, old)

@@ -39,7 +39,7 @@ def give(draft: Draft, known: Credential, table_id: str, right: Right) -> None:
 
 def lower(draft: Draft, known: Credential, table_id: str, most: Right) -> bool:
     """Reduce the credential's right on a table to `most`, keeping its rate limits. Returns whether it had more."""
-    if known.right_on(table_id) <= most:
+    if known.permission_on(table_id) <= most:
         return False
     living = {ALL_TABLES, CLUSTER, *draft.base.tables, *draft.tables}
     grants = {grant.scope: grant for grant in known.grants if grant.scope in living}
@@ -69,7 +69,9 @@ def keep_limits_of_name(draft: Draft, table: Table) -> None:
     for known in _all(draft):
         left = [grant for grant in known.former if grant.scope != name]
         own = next((grant for grant in known.grants if grant.scope == table.table_id), None)
-        if own is not None and own.right < (Right.ADMIN if known.name == ANONYMOUS else known.right_on(ALL_TABLES)):
+        if own is not None and own.right < (
+            Right.ADMIN if known.name == ANONYMOUS else known.permission_on(ALL_TABLES)
+        ):
             left.append(replace(own, scope=name))
         _keep_former(draft, known, left)
 
@@ -83,7 +85,7 @@ def apply_limits_of_name(draft: Draft, table: Table) -> Table:
     for known in _all(draft):
         found = next((grant for grant in known.former if grant.scope == name), None)
         if found is not None:
-            right = min(found.right, known.right_on(ALL_TABLES))  # no more than on any new table
+            right = min(found.right, known.permission_on(ALL_TABLES))  # no more than on any new table
             there = {table.table_id: replace(found, scope=table.table_id, right=right)}
             there |= {one.scope: one for one in known.grants if one.scope in living}
             # Another table with this name may still be created before a staged table gets it.
@@ -104,7 +106,7 @@ def limit_restored_table(draft: Draft, table_id: str, copied: RestoredTable) -> 
     saved = {one.credential: one for one in copied.grants or ()}
     living = {ALL_TABLES, CLUSTER, *draft.base.tables, *draft.tables}
     for known in _all(draft):
-        now = known.right_on(table_id)
+        now = known.permission_on(table_id)
         found = [grant for grant in known.grants if grant.scope == table_id]
         if known.name in saved:
             one = saved[known.name]
@@ -134,7 +136,7 @@ def _of_source(draft: Draft, known: Credential, copied: RestoredTable) -> list[G
     """Grants on the saved table now. If it was dropped: the limits that were kept for its name."""
     if copied.source_id in draft.base.tables:
         own = [grant for grant in known.grants if grant.scope == copied.source_id]
-        return own or [Grant(copied.source_id, known.right_on(ALL_TABLES))]
+        return own or [Grant(copied.source_id, known.permission_on(ALL_TABLES))]
     return [grant for grant in known.former if grant.scope == copied.saved_name]
 
 

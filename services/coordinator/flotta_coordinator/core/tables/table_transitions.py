@@ -66,7 +66,7 @@ def create_table(draft: Draft, command: CreateTable) -> Applied:
     if named:
         check_free(draft.base, [command.name])
     check_not_mirrored(draft.base, command.name)
-    check_room(draft)
+    check_table_limit(draft)
     table = Table(
         *(command.name, command.num_shards, command.replication_factor),
         number=draft.new_table_number(),
@@ -310,7 +310,7 @@ def _create(draft: Draft, table: Table, node_ids: list[str], revision_base: int,
     return f" with {count(copies, 'replica')}, because there {only}" if capped else ""
 
 
-def check_room(draft: Draft) -> None:
+def check_table_limit(draft: Draft) -> None:
     """Refuse another table if there are too many."""
     if len(draft.base.tables) >= checks.TABLES_MAX:
         raise checks.unmet("name", f"there are {checks.TABLES_MAX} tables, the limit; drop one first")

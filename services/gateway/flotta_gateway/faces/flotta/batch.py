@@ -102,11 +102,11 @@ class Batch:
         if position in self._next:
             answer = RESPONSE_CLASS[kind].FromString(response)
             untimely = isinstance(answer, PutResponse | DeleteResponse) and answer.untimely
-            self._go_on(position, answer.status, again=untimely or answer.status.code not in _FINAL)
+            self._continue(position, answer.status, again=untimely or answer.status.code not in _FINAL)
         more = len(response) - _RESULT_BYTES
         if more > 0:
             if kind == GET and more > self._room:
-                response = _NO_ROOM
+                response = _RESPONSE_FULL
             else:
                 self._room -= more
         self._parts[2 * position] = nested_head(1, kind, len(response))
@@ -115,7 +115,7 @@ class Batch:
         if not self._left:
             self._done(b"".join(self._parts))
 
-    def _go_on(self, position: int, status: Status, *, again: bool) -> None:
+    def _continue(self, position: int, status: Status, *, again: bool) -> None:
         """The item at `position` has its answer. Begin the item that waits for it, or refuse that one if the client
         should send the first `again`."""
         call = self.calls[self._next.pop(position)]
@@ -147,7 +147,7 @@ def _not_begun(position: int, status: Status) -> Failure:
     return retry.failure_of_error(Unavailable(message, shard_id=status.shard_id))
 
 
-_NO_ROOM: Final = failure_response(
+_RESPONSE_FULL: Final = failure_response(
     GET,
     retry.failure_of_error(
         PayloadTooLarge("the values of this batch do not fit into one response; read this key in another batch")

@@ -35,7 +35,7 @@ from flotta_gateway.dispatch.node_call import NodeCall, RequestFailed, reply_to
 from flotta_gateway.faces.primatomic.lock_clients import ClientPresence, LockClient
 
 LISTEN_MS: Final = 5_000  # time limit of the gateway's own requests; the keeper answers after a second or two
-TELL_ALL_MS: Final = 10_000
+SEND_ALL_MS: Final = 10_000
 RIGHTS_LAST_MS: Final = 1_000
 PAUSE_S: Final = 0.1
 MOVED_PAUSE_S: Final = 1.0
@@ -241,7 +241,7 @@ class LockBroker:
             return
         self._is_listening = True
         listen = LockRequest.Listen(keeper=self._keeper, heard=self._newest_grant)
-        tells_all = self._must_tell_waiting or now_ms - self._told_all_ms >= TELL_ALL_MS
+        tells_all = self._must_tell_waiting or now_ms - self._told_all_ms >= SEND_ALL_MS
         settled: set[str] = set()
         if tells_all:
             # The keeper may not know the other claims yet: their requests may arrive after this one.

@@ -54,14 +54,14 @@ class TableRestore:
         name = table.decode("utf-8", "replace")
         if fault := "must be UTF-8" if name.encode() != table else table_name_fault(name):
             raise InvalidArgument(f"table {fault}")
-        table_id = await self._check_right(name)
+        table_id = await self._check_permission(name)
         revision = await self._access.while_busy(partial(self._revision, name), STEP_MS)
         request = flotta.StageTableRequest(name=name, revision=revision, token=uuid4().hex)
         staged: flotta.CreateTableResponse = await self._ask_coordinators("Stage", request)
         order = flotta.StagedTableRequest(table_id=staged.table.table_id)
         try:
             await self._load(staged.table.name, self._while_permitted(pieces, table_id, name))
-            await self._check_right(name)  # another table may have taken the name meanwhile
+            await self._check_permission(name)  # another table may have taken the name meanwhile
             await self._ask_coordinators("Replace", order)
         except BaseException:
             await self._drop_new_table(order)
@@ -111,7 +111,7 @@ class TableRestore:
                 await asyncio.sleep(pause_ms(pauses, 0.5) / 1000)
                 pauses += 1
 
-    async def _check_right(self, name: str) -> str:
+    async def _check_permission(self, name: str) -> str:
         """The id of the table with this name, or `ALL_TABLES` if there is none. Raises if the client may not replace
         it. The coordinators are asked, because the map may be late."""
         with armada_errors():

@@ -72,7 +72,7 @@ class TableWriter:
             is_too_large = failed.failure.code in (KvCode.PRECONDITION_FAILED, KvCode.INVALID_ARGUMENT)
             if not request.range_end or not is_too_large:
                 raise from_failure(failed.failure) from failed
-            revision, results = await self._delete_in_pieces(table, delete, deadline_ms)
+            revision, results = await self._delete_in_chunks(table, delete, deadline_ms)
         response.header.CopyFrom(self._access.header(table, revision))
         if counts:
             response.deleted = sum(result.count for result in results)
@@ -123,7 +123,7 @@ class TableWriter:
             cleared = await clear(self._gateway, table, template, deadline_ms)
         return 0 if cleared.changing else cleared.revision
 
-    async def _delete_in_pieces(
+    async def _delete_in_chunks(
         self, table: str, delete: flotta.DeleteStep, deadline_ms: float
     ) -> tuple[int, list[flotta.StepResult]]:
         """Delete a range in pieces, for as long as the client waits. Each piece is a transaction of one shard. Other

@@ -42,7 +42,9 @@ def holders(settings: GatewaySettings) -> dict[str, KnownCredential]:
 def check_token(context: Any, setting: SecretStr | None, permissions: Permissions) -> None:
     """Raise Unauthenticated for a wrong token. Call this before looking at the request."""
     expected = setting.get_secret_value() if setting is not None else ""
-    if not expected or (permissions.are_enforced and PRESENTED.get() is not None and not permissions.shows_own_token()):
+    if not expected or (
+        permissions.are_enforced and PRESENTED.get() is not None and not permissions.sends_gateway_token()
+    ):
         return  # the rights of a credential are checked later
     text = authorization_of(context.invocation_metadata()) or ""
     scheme, space, token = text.partition(" ")

@@ -16,7 +16,7 @@ from flotta_proto.flotta.watch_pb2 import Change, Range, Row
 from flotta_proto.regatta.mvcc_pb2 import Command, KeyValue, RequestOp
 from flotta_proto.regatta.replication_pb2 import ReplicateCommand
 
-from flotta_gateway.mirrors.failures import SourceForgot
+from flotta_gateway.mirrors.failures import SourceHistoryGone
 
 NO_END: Final = b"\0"  # as the end of a range
 _CHANGES_NOTHING: Final = frozenset((Command.DUMMY, Command.GC))
@@ -38,7 +38,7 @@ class Doubtful(NamedTuple):
 
 
 class ArmadaChange:
-    """What one entry has written. Raises SourceForgot for an entry that cannot be followed: then all rows are copied,
+    """What one entry has written. Raises SourceHistoryGone for an entry that cannot be followed: then all rows are copied,
     and the copy shows whether something is wrong with them."""
 
     def __init__(self, entry: ReplicateCommand, now_ms: int) -> None:
@@ -89,7 +89,7 @@ class ArmadaChange:
             for one in command.sequence:
                 self._add(one)
         elif kind not in _CHANGES_NOTHING:
-            raise SourceForgot(f"entry {self.revision} of Armada's log is of the unknown kind {kind}")
+            raise SourceHistoryGone(f"entry {self.revision} of Armada's log is of the unknown kind {kind}")
 
     def _transact(self, command: Command) -> None:
         if command.txn.compare:
@@ -120,7 +120,7 @@ class ArmadaChange:
         if not key and not value:
             return  # restores of Armada leave such a record
         if not 0 < len(key) <= KEY_BYTES_MAX:
-            raise SourceForgot(f"entry {self.revision} of Armada's log writes a key of {len(key)} bytes")
+            raise SourceHistoryGone(f"entry {self.revision} of Armada's log writes a key of {len(key)} bytes")
         self._rows[key] = armada_row(key, value, self.revision, self._now_ms)
 
     def _remove(self, key: bytes, end: bytes | None) -> None:

@@ -29,7 +29,7 @@ from flotta_proto.regatta.replication_pb2_grpc import LogStub, MetadataStub, Sna
 from flotta_runtime.rpc.server import Channel, Channels, Dial
 
 from flotta_gateway.mirrors.armada.changes import NO_END, Bounds
-from flotta_gateway.mirrors.failures import MirrorFailure, SourceForgot, SourceLost, SourceRefused
+from flotta_gateway.mirrors.failures import MirrorFailure, SourceHistoryGone, SourceLost, SourceRefused
 
 T = TypeVar("T")
 ArmadaRow = tuple[bytes, bytes]
@@ -78,7 +78,7 @@ class ArmadaClient:
         return await self._first_answer(ask)
 
     async def log(self, table: str, first: int, bytes_max: int) -> LogPart:
-        """Entries from an index on. The part ends once it has `bytes_max` bytes, or earlier. Raises SourceForgot or
+        """Entries from an index on. The part ends once it has `bytes_max` bytes, or earlier. Raises SourceHistoryGone or
         LeaderBehind if the table's log does not have the index."""
 
         async def ask(channel: Channel) -> LogPart:
@@ -105,7 +105,7 @@ class ArmadaClient:
         while low < high:
             try:
                 return (await self.log(table, probe, 1)).newest
-            except SourceForgot:
+            except SourceHistoryGone:
                 low = probe + 1
             except LeaderBehind:
                 high = probe
@@ -172,7 +172,7 @@ class ArmadaClient:
         return found
 
     async def range(self, table: str, bounds: Bounds) -> list[ArmadaRow]:
-        """The rows in a range, page by page: later pages may be newer. Raises SourceForgot if they cannot be read like
+        """The rows in a range, page by page: later pages may be newer. Raises SourceHistoryGone if they cannot be read like
         this, for example because they are too many."""
         (start, end), found = bounds, list[ArmadaRow]()
         size, is_all = 0, False
@@ -183,9 +183,11 @@ class ArmadaClient:
             found += page[1:] if found and page and page[0][0] == found[-1][0] else page
             size += sum(len(key) + len(value) for key, value in page)
             if size > RANGE_BYTES_MAX:
-                raise SourceForgot(f"a transaction may have deleted more than can be read of Armada's table {table}")
+                raise SourceHistoryGone(
+                    f"a transaction may have deleted more than can be read of Armada's table {table}"
+                )
         if any(one >= other for (one, _), (other, _) in pairwise(found)):
-            raise SourceForgot(
+            raise SourceHistoryGone(
                 f"Armada's table {table} has changed too fast to read what a transaction may have deleted"
             )
         return found
@@ -210,7 +212,7 @@ class ArmadaClient:
         try:
             return await self._first_answer(ask)
         except SourceRefused as refusal:  # such as a first key that only earlier releases take
-            raise SourceForgot(refusal.message) from refusal
+            raise SourceHistoryGone(refusal.message) from refusal
 
     async def _first_answer(self, ask: Callable[[Channel], Awaitable[T]]) -> T:
         """The answer of the first leader that gives one."""
@@ -222,7 +224,7 @@ class ArmadaClient:
                 answer = await ask(channel)
             except Unavailable as error:
                 refusals.append(SourceLost(False, f"Armada cannot be reached: {error.message}"))
-            except (SourceLost, SourceForgot) as failure:
+            except (SourceLost, SourceHistoryGone) as failure:
                 refusals.append(failure)
             except grpc.aio.AioRpcError as error:
                 refusals.append(_failure(channel.address, error))
@@ -234,7 +236,7 @@ class ArmadaClient:
 
 def _rank(failure: MirrorFailure) -> int:
     """What a leader has answered says more than that another one is out of reach."""
-    return [SourceForgot, SourceRefused, SourceLost].index(type(failure))
+    return [SourceHistoryGone, SourceRefused, SourceLost].index(type(failure))
 
 
 def _failure(address: str, error: grpc.aio.AioRpcError) -> MirrorFailure:
@@ -258,7 +260,7 @@ async def _answers(channel: Channel, table: str, first: int) -> AsyncGenerator[R
                 if not is_first:
                     return
                 if answer.error_response.error == USE_SNAPSHOT:
-                    raise SourceForgot(f"Armada's log of table {table} does not have entry {first} any more")
+                    raise SourceHistoryGone(f"Armada's log of table {table} does not have entry {first} any more")
                 raise LeaderBehind(f"Armada's log of table {table} ends before entry {first}")
             is_first = False
             yield answer

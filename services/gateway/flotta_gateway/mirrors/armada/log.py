@@ -16,7 +16,7 @@ from weakref import WeakKeyDictionary
 from flotta_proto.regatta.replication_pb2 import ReplicateCommand, ReplicateCommandsResponse
 
 from flotta_gateway.mirrors.armada.client import ArmadaClient
-from flotta_gateway.mirrors.failures import SourceForgot
+from flotta_gateway.mirrors.failures import SourceHistoryGone
 
 FETCH_BYTES: Final = 4 << 20  # the leader sends as much at a time
 PART_BYTES: Final = 1 << 20
@@ -112,10 +112,10 @@ class ArmadaLog:
     async def _fetch(self, index: int, bytes_max: int) -> Sequence[ReplicateCommand]:
         try:
             found = await self._client.log(self._table, index + 1, bytes_max)
-        except SourceForgot as failure:
+        except SourceHistoryGone as failure:
             if not self._overflowed:
                 raise
-            raise SourceForgot(
+            raise SourceHistoryGone(
                 f"{failure.message}, and this gateway could not keep it: "
                 f"raise mirror_spool_bytes_max ({self._spool.bytes_max} bytes) before the next copy"
             ) from failure

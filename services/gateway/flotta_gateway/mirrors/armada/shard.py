@@ -16,7 +16,7 @@ from flotta_gateway.mirrors.armada.changes import ArmadaChange
 from flotta_gateway.mirrors.armada.client import ArmadaClient, LeaderBehind
 from flotta_gateway.mirrors.armada.log import ArmadaLog, Spool
 from flotta_gateway.mirrors.armada.snapshot import snapshot_pages
-from flotta_gateway.mirrors.failures import MirrorFailure, SourceDoubtful, SourceForgot, SourceLost
+from flotta_gateway.mirrors.failures import MirrorFailure, SourceDoubtful, SourceHistoryGone, SourceLost
 from flotta_gateway.mirrors.replication.source_shard import CHANGES_BYTES, TRANSFER_MS
 from flotta_gateway.mirrors.replication.steps import CopiedPage
 
@@ -51,7 +51,7 @@ class ArmadaShard:
         self._keeper: asyncio.Task[None] | None = None
         self._unasked = asyncio.Event()  # no caller waits for the next entries
         self._unasked.set()
-        self._lost: SourceForgot | OSError | None = None  # why the log has a gap
+        self._lost: SourceHistoryGone | OSError | None = None  # why the log has a gap
         self._pages: AsyncGenerator[CopiedPage, None] | None = None
         self._coming: tuple[bytes, asyncio.Task[CopiedPage]] | None = None  # the next page, and its start
         self._recent: list[tuple[bytes, CopiedPage]] = []  # two pages, as the last one may not have landed
@@ -72,7 +72,7 @@ class ArmadaShard:
             entries = [entry for entry in entries if entry.leader_index <= end]  # a page never has older rows
         elif at_once:
             self._turn(after)  # all rows are here, as in `_next`
-        changes, upto = await self._told(entries) if entries else ([], after)
+        changes, upto = await self._changes_of(entries) if entries else ([], after)
         await self._check_group()
         return ShardChanges(shard_count=1, changes=changes, upto=upto)
 
@@ -123,7 +123,7 @@ class ArmadaShard:
 
     async def _next_page(self, start: bytes, after: int) -> asyncio.Task[CopiedPage]:
         """Continue the snapshot, or ask for another one. Armada sends all rows then, and those before `start` are
-        skipped. Raises SourceForgot if Armada cannot report what has changed in these after a revision."""
+        skipped. Raises SourceHistoryGone if Armada cannot report what has changed in these after a revision."""
         if start and self._pages is not None and self._recent and self._recent[-1][1].end == start:
             self._turn(after)
         else:
@@ -162,7 +162,7 @@ class ArmadaShard:
                 try:
                     await self._log.catch_up()
                     self._lost = None
-                except (SourceForgot, OSError) as failure:
+                except (SourceHistoryGone, OSError) as failure:
                     self._lost = failure
                 except MirrorFailure:
                     pass  # Armada may have the entries once it answers again
@@ -197,7 +197,7 @@ class ArmadaShard:
                 f"{_ADVICE}"
             ) from behind
 
-    async def _told(self, entries: Sequence[ReplicateCommand]) -> tuple[list[Change], int]:
+    async def _changes_of(self, entries: Sequence[ReplicateCommand]) -> tuple[list[Change], int]:
         """What the first entries have written, and the index of the last of these."""
         now_ms, size, upto = self._clock.wall_ms(), 0, 0
         told: list[Change] = []

@@ -17,7 +17,7 @@ from flotta_runtime.armada_rows import UnfitKey, Unpacker
 
 from flotta_gateway.mirrors.armada.changes import armada_row
 from flotta_gateway.mirrors.armada.client import ArmadaClient
-from flotta_gateway.mirrors.failures import MirrorFailure, SourceForgot, SourceLost
+from flotta_gateway.mirrors.failures import MirrorFailure, SourceHistoryGone, SourceLost
 from flotta_gateway.mirrors.replication.source_shard import PAGE_BYTES, PAGE_ROWS
 from flotta_gateway.mirrors.replication.steps import CopiedPage
 
@@ -55,5 +55,5 @@ async def snapshot_pages(
     if unpacker.leader_index is None:
         raise SourceLost(True, CUT_OFF.format(table))
     if unpacker.leader_index < index:
-        raise SourceForgot(f"Armada's copy of its table {table} is older than its log")
+        raise SourceHistoryGone(f"Armada's copy of its table {table} is older than its log")
     yield CopiedPage(page, b"", unpacker.leader_index)

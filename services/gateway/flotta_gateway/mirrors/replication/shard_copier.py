@@ -26,7 +26,7 @@ from flotta_gateway.mirrors.failures import (
     MirrorFailure,
     MovedOn,
     SourceDoubtful,
-    SourceForgot,
+    SourceHistoryGone,
     SourceLost,
     SourceRefused,
 )
@@ -53,7 +53,7 @@ FAST_EVERY_MS: Final = 40
 """Limits how often the source is polled while mirrors change fast and no caller waits for a revision: each answer is a
 log entry."""
 TERMS_EVERY_MS: Final = 60_000  # how often a source without a term log is asked to start one, as after its upgrade
-TELL_AFTER_MS: Final = 5_000  # shorter problems end by themselves
+REPORT_AFTER_MS: Final = 5_000  # shorter problems end by themselves
 
 
 class _MirrorTurn(NamedTuple):
@@ -105,7 +105,9 @@ class ShardMirror:
         self._newest = 0  # the newest revision of the source that is known here
         self.at = Progress()
         self.rows = 0  # that this copy has, as far as this gateway knows
-        self.stopped: SourceDoubtful | SourceForgot | None = None  # why it is stalled until a new copy is requested
+        self.stopped: SourceDoubtful | SourceHistoryGone | None = (
+            None  # why it is stalled until a new copy is requested
+        )
 
     @property
     def is_whole(self) -> bool:
@@ -113,10 +115,10 @@ class ShardMirror:
 
     @property
     def problem(self) -> str:
-        """Why the shard is stalled, or empty. A problem that may be transient is reported after `TELL_AFTER_MS`."""
+        """Why the shard is stalled, or empty. A problem that may be transient is reported after `REPORT_AFTER_MS`."""
         if self.stopped is not None:
             return self.stopped.message
-        is_old = self._clock.monotonic_ms() - self._problem_ms >= TELL_AFTER_MS
+        is_old = self._clock.monotonic_ms() - self._problem_ms >= REPORT_AFTER_MS
         return self._problem if is_old else ""
 
     @property
@@ -140,11 +142,11 @@ class ShardMirror:
         while True:
             before = self.at
             try:
-                await self._go_on()
+                await self._continue()
                 return
             except MovedOn:
                 pass  # after a short pause, so that one of the two gateways gets ahead
-            except (SourceDoubtful, SourceForgot) as failure:
+            except (SourceDoubtful, SourceHistoryGone) as failure:
                 get_logger("gateway.mirrors").warning("a mirror is stalled", reason=failure.message)
                 self.stopped = failure
                 if isinstance(failure, SourceDoubtful):
@@ -169,7 +171,7 @@ class ShardMirror:
         self._problem = problem
         self._behind_ms = self._behind_ms or max(self._heard_ms, now_ms - WAIT_MS)  # it was there for most of the wait
 
-    async def _go_on(self) -> None:
+    async def _continue(self) -> None:
         async with self._turns.here:
             landed = await self._local.progress()
         self._reached.land(landed)
@@ -202,7 +204,7 @@ class ShardMirror:
                         await prove_rows(self._source, self._local, landed.progress)
                     at = await self._work(at, is_copying=True)
             await self._work(at, is_copying=False)
-        except SourceForgot:
+        except SourceHistoryGone:
             await check_source(self._source, self.at)  # older disks have forgotten, too
             await self._prove(self.at)
             raise
@@ -320,7 +322,7 @@ class ShardMirror:
         """The source's last change up to a revision; none if it is forgotten. A copy begins with it, because a source
         with other disks is recognised by it."""
         back = 1
-        with suppress(SourceForgot):
+        with suppress(SourceHistoryGone):
             while back < 2 * revision:
                 found = await self._source.changes(max(0, revision - back), at_once=True)
                 if known := [change for change in found.changes if change.revision <= revision]:

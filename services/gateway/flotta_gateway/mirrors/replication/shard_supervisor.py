@@ -17,13 +17,13 @@ from flotta_gateway.dispatch.dispatcher import Dispatcher
 from flotta_gateway.dispatch.node_call import RequestFailed
 from flotta_gateway.mirrors.failures import (
     MirrorFailure,
+    MirrorStalled,
     NotReached,
     SourceChanging,
     SourceDoubtful,
-    SourceForgot,
+    SourceHistoryGone,
     SourceLost,
     SourceRefused,
-    StandsStill,
 )
 from flotta_gateway.mirrors.forwarding import ANY_REVISION
 from flotta_gateway.mirrors.replication.idle_waits import IdleWaits
@@ -141,7 +141,7 @@ class MirrorShard:
     def _raise_if_stopped(self) -> None:
         stopped = (self.following.stopped if self.following is not None else None) or self._stopped
         if stopped is not None:
-            raise (StandsStill if isinstance(stopped, SourceDoubtful) else NotReached)(stopped.message)
+            raise (MirrorStalled if isinstance(stopped, SourceDoubtful) else NotReached)(stopped.message)
 
     def _look_soon(self) -> None:
         """Look at the source after a silence, while it does the first write, and now and then while the shard stands
@@ -167,7 +167,7 @@ class MirrorShard:
                     if at.whole and self._stopped is not None:
                         await self.source.changes(at.revision, at_once=True, bytes_max=1)
                 self._stopped = None
-            except (SourceDoubtful, SourceForgot) as failure:
+            except (SourceDoubtful, SourceHistoryGone) as failure:
                 self._stopped = failure
                 if isinstance(failure, SourceDoubtful):
                     self.reached.give_up(failure.message)

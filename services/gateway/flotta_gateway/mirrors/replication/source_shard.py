@@ -25,7 +25,7 @@ from flotta_proto.kvdb.gateway_pb2 import STRONG, KeyValue, Status
 from flotta_runtime.clock import Clock
 
 from flotta_gateway.core.scans import Residue
-from flotta_gateway.mirrors.failures import SourceChanging, SourceDoubtful, SourceForgot, SourceRefused
+from flotta_gateway.mirrors.failures import SourceChanging, SourceDoubtful, SourceHistoryGone, SourceRefused
 from flotta_gateway.mirrors.replication.source_checks import newest_change, why_doubtful, why_other_history
 from flotta_gateway.mirrors.replication.steps import CopiedPage
 
@@ -91,12 +91,12 @@ class SourceShard:
         self, after: int, *, wait_ms: int = TRANSFER_MS, at_once: bool = False, bytes_max: int = CHANGES_BYTES
     ) -> ShardChanges:
         """The next changes after a revision, once there are any. After nearly `wait_ms`, or with `at_once`, the answer
-        may be that nothing has changed. Raises SourceForgot if the source cannot return them any more."""
+        may be that nothing has changed. Raises SourceHistoryGone if the source cannot return them any more."""
         index, count = self._residue
         wanted = ChangesWanted(after=after, shard_index=index, shard_count=count, bytes_max=bytes_max, at_once=at_once)
         found = await self._changes(wanted, wait_ms)
         if found.compacted:
-            raise SourceForgot(found.compacted)
+            raise SourceHistoryGone(found.compacted)
         return found
 
     async def page(self, start: bytes, after: int) -> CopiedPage:
@@ -193,7 +193,7 @@ async def check_history(source: FollowedShard, at: Progress) -> bool:
         return False
     try:
         found = await source.changes(revision - 1, at_once=True, bytes_max=1)
-    except SourceForgot:
+    except SourceHistoryGone:
         return False
     if doubt := why_other_history(at, found.changes):
         raise SourceDoubtful(doubt)

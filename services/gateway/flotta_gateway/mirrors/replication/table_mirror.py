@@ -9,7 +9,7 @@ from flotta_cluster.wording import name_some
 from flotta_proto.flotta.mirror_pb2 import MirrorStatus, RejoinMirrorRequest
 
 from flotta_gateway.mirrors.armada.source import CLUSTER as ARMADA
-from flotta_gateway.mirrors.failures import SourceDoubtful, SourceForgot
+from flotta_gateway.mirrors.failures import SourceDoubtful, SourceHistoryGone
 from flotta_gateway.mirrors.replication.shard_copier import ShardMirror
 from flotta_gateway.mirrors.replication.shard_supervisor import MirrorParts, MirrorShard
 from flotta_gateway.mirrors.replication.source_checks import newest_change
@@ -75,7 +75,7 @@ class TableMirror:
     def forgotten(self) -> str:
         """Why the source cannot return the next changes of a shard that is followed here; empty if it can."""
         stopped = (one.stopped for one in self._following())
-        return next((failure.message for failure in stopped if isinstance(failure, SourceForgot)), "")
+        return next((failure.message for failure in stopped if isinstance(failure, SourceHistoryGone)), "")
 
     @property
     def only_unsafe(self) -> bool:

@@ -63,7 +63,7 @@ class SourcesService(SourcesServicer):
         permissions = self._gateway.permissions
         shown = [one for one in source_tables(current, request.cluster_id) if permissions.may(Right.READ, one.table_id)]
         for table in shown:
-            table.anonymous = permissions.anonymous().right_on(table.table_id)
+            table.anonymous = permissions.anonymous().permission_on(table.table_id)
         dropped = dropped_tables(current, request.table_ids)
         mirrored = mirrored_tables(current, request.cluster_id)
         answer = pb.DescribeResponse(cluster_id=current.cluster_id, tables=shown, dropped=dropped, mirrored=mirrored)

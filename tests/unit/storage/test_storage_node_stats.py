@@ -7,9 +7,9 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 from flotta_runtime.metrics import Metrics
-from flotta_runtime.process.disk_space import DiskRoom
+from flotta_runtime.process.disk_space import DiskSpace
 from flotta_runtime.rpc.native_stats import TIME_BOUNDS_S
-from flotta_runtime.stats.log_disk import LogDiskFigures
+from flotta_runtime.stats.log_disk import LogDiskStats
 from flotta_storage.clocks.stamps import Stamps, SteadyClock
 from flotta_storage.metrics.node_metrics import NodeMetrics
 from flotta_storage.metrics.node_stats import NodeStats
@@ -43,8 +43,8 @@ def test_a_node_tells_what_it_did_though_replicas_come_and_go() -> None:
 
 def test_a_sync_that_hangs_shows_before_it_ends() -> None:
     counts, under_way_ns = [0] * (len(TIME_BOUNDS_S) + 1), 0
-    disk: Any = SimpleNamespace(room=DiskRoom(free_bytes=30, total_bytes=100, reserve_max_bytes=0))
-    figures = LogDiskFigures(lambda: (list(counts), 0, under_way_ns), disk, lambda: 7)
+    disk: Any = SimpleNamespace(room=DiskSpace(free_bytes=30, total_bytes=100, reserve_max_bytes=0))
+    figures = LogDiskStats(lambda: (list(counts), 0, under_way_ns), disk, lambda: 7)
     figures.measure(0)
     quiet = figures.measure(10_000)
     assert isnan(quiet["sync_p99_ms"])
