@@ -14,6 +14,7 @@ from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from flotta_cluster.backoff import backoff
 from flotta_runtime.links import Links, hello_of
 
 from flotta_consensus.identity import DataDirectory, IdentityError
@@ -127,7 +128,7 @@ class PeerLink:
             if self._has_met:  # otherwise connect again: the peer does not know the level of this release yet
                 self._wanted.clear()
             self._unreachable(self.node_num)
-            longest_ms = min(options.backoff_first_ms << min(attempt, 10), options.backoff_longest_ms)
+            longest_ms = backoff(attempt, options.backoff_first_ms, options.backoff_longest_ms)
             await asyncio.sleep((1 + self._options.draw()) / 2 * longest_ms / 1000)
 
     async def _serve_once(self) -> str:

@@ -23,6 +23,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Generic, Protocol, TypeVar
 
+from flotta_cluster.backoff import backoff
 from flotta_cluster.wire import varint
 from flotta_native import PlainRouter
 from flotta_proto.flotta.storage_pb2 import Reply, ReplyFrame
@@ -185,7 +186,7 @@ class StorageLink(Generic[OwnerT]):
     async def run(self) -> None:
         """Connect again whenever the connection has ended, until cancelled."""
         options = self._options
-        pause_ms = options.reconnect_ms
+        retries = 0
         try:
             while True:
                 self._got_reply = False
@@ -195,9 +196,10 @@ class StorageLink(Generic[OwnerT]):
                 )
                 self._lost(await self._ended)
                 if self._got_reply:
-                    pause_ms = options.reconnect_ms
-                await asyncio.sleep(pause_ms * (1 + 0.25 * self._jitter()) / 1000)
-                pause_ms = min(pause_ms * 2, options.reconnect_ms_max)
+                    retries = 0
+                pause_ms = backoff(retries, options.reconnect_ms, options.reconnect_ms_max, self._jitter())
+                await asyncio.sleep(pause_ms / 1000)
+                retries += 1
         finally:
             self._close("the gateway closes this connection")
             self._end_routed()

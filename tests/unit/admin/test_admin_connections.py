@@ -9,9 +9,9 @@ from typing import Any
 
 import grpc
 import grpc.aio
-from flotta_admin.cluster.connections import ChannelPool
 from flotta_admin.cluster.probe import CHANNELS_MAX, NodeCommands
 from flotta_proto.flotta import storage_pb2
+from flotta_runtime.rpc.server import Channels
 
 SILENT = "node-0:1"
 
@@ -60,7 +60,7 @@ async def test_a_silent_node_does_not_delay_the_answers_of_others() -> None:
 
 async def test_only_unused_connections_are_closed_to_make_room() -> None:
     nodes = Nodes(0)
-    connections = ChannelPool(nodes.dial, 2)
+    connections = Channels(nodes.dial, 2)
     async with connections.to("a"), connections.to("b"), connections.to("c"):
         assert nodes.open == {"a", "b", "c"}
     async with connections.to("d"):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from random import SystemRandom
 
+from flotta_cluster.backoff import backoff
 from flotta_runtime.clock import SYSTEM_CLOCK, Clock
 
 PAUSE_MS = 25
@@ -65,5 +66,5 @@ class Attempts:
         """The length of the pause that begins now."""
         least_s, self._least_ms = self._least_ms / 1000, 0
         pause_s = max(self._pause_ms / 1000, least_s) * _JITTER.uniform(0.75, 1.25)
-        self._pause_ms = min(max(self._pause_ms, least_s * 1000) * 2, PAUSE_MS_MAX)
+        self._pause_ms = backoff(1, max(self._pause_ms, least_s * 1000), PAUSE_MS_MAX)
         return max(least_s, min(pause_s, self.deadline_s - time.monotonic() - self._last_attempt_s()))

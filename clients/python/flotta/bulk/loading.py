@@ -18,6 +18,7 @@ from dataclasses import replace
 from itertools import islice
 from typing import TypeVar
 
+from flotta_cluster.backoff import backoff
 from flotta_cluster.hashing import table_of
 from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
 
@@ -72,7 +73,7 @@ class Loading:
         self._on_progress = on_progress
         self._now_ms = now_ms
         self._stuck_since_s: float | None = None
-        self._pause_s = PAUSE_S
+        self._retries = 0
 
     def run(self, rows: Iterable[Row]) -> None:
         """Return when no row is left to write.
@@ -213,19 +214,20 @@ class Loading:
                 return answer
 
     def _progressed(self) -> None:
-        self._stuck_since_s, self._pause_s, self.waits_for = None, PAUSE_S, ""
+        self._stuck_since_s, self._retries, self.waits_for = None, 0, ""
 
     def _rest(self, why: errors.FlottaError) -> None:
         """Pause before another attempt. Raises `why` if there has been no progress for too long."""
         now_s = time.monotonic()
         if self._stuck_since_s is None:
             self._stuck_since_s = now_s
-        if now_s - self._stuck_since_s + self._pause_s >= self._timeout_s:
+        pause_s = backoff(self._retries, PAUSE_S, PAUSE_S_MAX)
+        if now_s - self._stuck_since_s + pause_s >= self._timeout_s:
             raise why
         self.waits_for = str(why)
         self._on_progress()
-        time.sleep(self._pause_s)
-        self._pause_s = min(2 * self._pause_s, PAUSE_S_MAX)
+        time.sleep(pause_s)
+        self._retries += 1
 
 
 def _comparable(reached: Reached, now: Mapping[str, int]) -> Reached:

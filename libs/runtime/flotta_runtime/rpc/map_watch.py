@@ -16,6 +16,7 @@ from collections.abc import Callable
 from typing import Final
 
 import grpc.aio
+from flotta_cluster.backoff import backoff
 from flotta_cluster.errors import NotLeader, ServiceError
 from flotta_cluster.grpc_errors import from_rpc_error
 from flotta_cluster.shard_map import RECORDS_METADATA, OtherClusterMapError, ShardMap
@@ -100,7 +101,7 @@ class MapWatch:
     async def watch(self) -> None:
         """Keep a watch open at a coordinator, and poll while there is none."""
         address = self._link.preferred
-        pause_ms = RETRY_MS
+        retries = 0
         redirected = False
         while True:
             await self.fetch()
@@ -108,13 +109,13 @@ class MapWatch:
             hint = await self._watch(address) if self.answered else ""
             self.watching = ""
             if self.current.version > version:
-                pause_ms = RETRY_MS
+                retries = 0
             if hint and not redirected:
                 address, redirected = hint, True
                 continue
             address, redirected = hint or self._link.after(address), False
-            await asyncio.sleep(pause_ms * (1 + 0.25 * self._jitter()) / 1000)
-            pause_ms = min(pause_ms * 2, self._poll_ms)
+            await asyncio.sleep(backoff(retries, RETRY_MS, self._poll_ms, self._jitter()) / 1000)
+            retries += 1
 
     async def fetch(self, avoid: str = "") -> None:
         """Get the map from the coordinator that answers first. `avoid` is asked last. Errors are only logged."""

@@ -9,8 +9,10 @@ from __future__ import annotations
 
 import asyncio
 import re
+import sys
 import time
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
+from contextlib import asynccontextmanager
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
@@ -204,11 +206,26 @@ Dial = Callable[[str], Channel]
 
 
 class Channels(dict[str, Channel]):
-    """Connections by address. Each is made when it is first looked up."""
+    """Connections by address. Each is made when it is first looked up.
 
-    def __init__(self, dial: Dial) -> None:
+    Where addresses come and go, pass `kept_max` and use only `to`, which closes the least recently used idle ones."""
+
+    def __init__(self, dial: Dial, kept_max: int = sys.maxsize) -> None:
         super().__init__()
         self._dial = dial
+        self._kept_max = kept_max
+        self._used: list[str] = []  # the address of each open call
+
+    @asynccontextmanager
+    async def to(self, address: str) -> AsyncIterator[Channel]:
+        connection = self[address] = self.pop(address, None) or self._dial(address)
+        self._used.append(address)
+        try:
+            while len(self) > self._kept_max and (idle := [one for one in self if one not in self._used]):
+                await self.pop(idle[0]).close()
+            yield connection
+        finally:
+            self._used.remove(address)
 
     def __missing__(self, address: str) -> Channel:
         made = self[address] = self._dial(address)

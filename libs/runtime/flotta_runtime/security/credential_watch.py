@@ -10,6 +10,7 @@ from typing import Final
 
 import grpc
 import grpc.aio
+from flotta_cluster.backoff import backoff
 from flotta_cluster.errors import NotLeader, Unavailable
 from flotta_cluster.grpc_errors import from_rpc_error
 from flotta_proto.flotta import access_pb2 as pb
@@ -28,7 +29,7 @@ OLD_RELEASE_S: Final = 5.0  # pause after a coordinator whose release has no cre
 
 async def follow_credentials(credentials: Credentials, coordinators: Sequence[str], dial: Dial) -> None:
     channels = Channels(dial)
-    log, told, turn, pause_s, address = get_logger("credentials"), "", 0, RETRY_S, coordinators[0]
+    log, told, turn, retries, address = get_logger("credentials"), "", 0, 0, coordinators[0]
     try:
         while True:
             hint, heard, is_old = "", False, False
@@ -55,9 +56,9 @@ async def follow_credentials(credentials: Credentials, coordinators: Sequence[st
                 log.info("the credential stream ended; reopening it", at=address, reason=reason)
                 told = reason
             turn += 1
-            pause_s = OLD_RELEASE_S if is_old else RETRY_S if heard or hint else min(2 * pause_s, RETRY_S_MAX)
+            retries = 0 if heard or hint else retries + 1
             address = hint or coordinators[turn % len(coordinators)]
-            await asyncio.sleep(pause_s)
+            await asyncio.sleep(OLD_RELEASE_S if is_old else backoff(retries, RETRY_S, RETRY_S_MAX))
     finally:
         await channels.close()
 

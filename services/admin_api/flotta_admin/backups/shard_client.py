@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any, Final, TypeVar
 
 import grpc.aio
+from flotta_cluster.backoff import backoff
 from flotta_cluster.errors import (
     NotFound,
     NotLeader,
@@ -146,7 +147,7 @@ class ShardClient:
                     raise Unavailable(text, shard_id=shard_id) from error
                 hint = (error.leader_hint or "") if isinstance(error, NotLeader) else ""
                 self._map = None
-                await asyncio.sleep(min(PAUSE_S_MAX, PAUSE_S * 2 ** min(attempts, 10)))
+                await asyncio.sleep(backoff(attempts, PAUSE_S, PAUSE_S_MAX))
                 attempts += 1
 
     async def _address(self, shard_id: str, attempt: int) -> str:

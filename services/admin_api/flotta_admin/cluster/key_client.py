@@ -25,10 +25,9 @@ from flotta_proto.flotta.kv_tables_pb2_grpc import KvStub
 from flotta_proto.flotta.tables_pb2_grpc import TablesStub
 from flotta_proto.flotta.txn_pb2_grpc import TransactionsStub
 from flotta_proto.kvdb import gateway_pb2 as pb
-from flotta_runtime.rpc.server import Dial
+from flotta_runtime.rpc.server import Channels, Dial
 from flotta_runtime.security.credentials import HEADER
 
-from flotta_admin.cluster.connections import ChannelPool
 from flotta_admin.cluster.coordinator import CoordinatorClient
 
 CHANNELS_MAX: Final = 16
@@ -59,7 +58,7 @@ class KeyClient:
 
     def __init__(self, coordinators: CoordinatorClient, dial: Dial) -> None:
         self._coordinators = coordinators
-        self._channels = ChannelPool(dial, CHANNELS_MAX)
+        self._channels = Channels(dial, CHANNELS_MAX)
         self._values = asyncio.Semaphore(VALUES_MAX)
         self._known: list[tuple[str, bool]] = []  # addresses of gateways, and whether each passes on writes to mirrors
         self._known_until_s = 0.0

@@ -16,11 +16,9 @@ import grpc.aio
 from flotta_proto.flotta import storage_pb2, storage_pb2_grpc
 from flotta_proto.kvdb import kvstore_pb2, kvstore_pb2_grpc
 from flotta_proto.kvdb.coordinator_pb2 import ClusterState
-from flotta_runtime.rpc.server import Channel, Dial
+from flotta_runtime.rpc.server import Channel, Channels, Dial
 from flotta_runtime.security.port_probe import probe_port
 from flotta_runtime.tls.process_tls import Tls
-
-from flotta_admin.cluster.connections import ChannelPool
 
 CHANNELS_MAX = 64  # connections of one `NodeCalls`
 PROBES_MAX = 32  # open calls of one `NodeCalls`
@@ -32,7 +30,7 @@ class NodeCalls:
     """Connections to storage nodes by address. Call `close()` at the end."""
 
     def __init__(self, dial: Dial, timeout_ms: int) -> None:
-        self._connections = ChannelPool(dial, CHANNELS_MAX)
+        self._connections = Channels(dial, CHANNELS_MAX)
         self._slots = asyncio.Semaphore(PROBES_MAX)
         self.timeout_s = timeout_ms / 1000
 

@@ -25,13 +25,12 @@ from flotta_proto.flotta.operator_pb2 import Job, ListJobsRequest
 from flotta_proto.kvdb import coordinator_pb2 as pb
 from flotta_runtime.clock import Clock
 from flotta_runtime.own_cluster import OwnCluster
-from flotta_runtime.rpc.server import Dial
+from flotta_runtime.rpc.server import Channels, Dial
 from flotta_runtime.security.port_probe import diagnose
 from flotta_runtime.security.silent_processes import of_silent_processes
 from flotta_runtime.tls.process_tls import Tls
 
 from flotta_admin.cluster.cluster_status import ProcessAnswers, overview_of
-from flotta_admin.cluster.connections import ChannelPool
 from flotta_admin.cluster.coordinator import CoordinatorClient
 from flotta_admin.cluster.known_map import KnownMap, MapKeeper
 from flotta_admin.cluster.probe import NodeProbe
@@ -104,7 +103,7 @@ class StatusReader:
     ) -> None:
         """`dial`: without the internal token, since anybody may have reported a gateway."""
         self._addresses = tuple(dict.fromkeys(addresses))
-        self._channels = ChannelPool(dial, CHANNELS_MAX)
+        self._channels = Channels(dial, CHANNELS_MAX)
         self._own = own
         self._tls = tls
         self._coordinators = coordinators

@@ -10,6 +10,7 @@ from flotta_backup.format.manifest import Manifest
 from flotta_backup.format.names import FullBackupName, ShardKey
 from flotta_backup.pitr.timeline import CLOCKS_DIFFER_MS
 from flotta_backup.stores.store import Store, reason
+from flotta_cluster.backoff import backoff
 from flotta_cluster.errors import ServiceError
 from flotta_proto.flotta.storage_pb2 import DumpHead
 from flotta_runtime.clock import Clock
@@ -121,7 +122,7 @@ class FullBackups:
 
     def _failed(self, table_id: str, why: str) -> None:
         times = self._failures[table_id].times + 1 if table_id in self._failures else 1
-        next_ms = self._clock.monotonic_ms() + min(PAUSE_MS_MAX, PAUSE_MS * 2 ** min(times, 10))
+        next_ms = self._clock.monotonic_ms() + int(backoff(times, PAUSE_MS, PAUSE_MS_MAX))
         self._failures[table_id] = _Failure(times, next_ms, why)
         self._log.info("a table has no full backup", table=table_id, reason=why)
 

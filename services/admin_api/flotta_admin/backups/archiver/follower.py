@@ -17,6 +17,7 @@ from typing import Final
 from flotta_backup.format.names import ShardKey
 from flotta_backup.pitr.coverage import SPLIT
 from flotta_backup.pitr.timeline import CLOCKS_DIFFER_MS
+from flotta_cluster.backoff import backoff
 from flotta_proto.flotta.archive_pb2 import Behind, ShardBlock
 from flotta_proto.flotta.storage_pb2 import CHANGES, ChangesWanted, Operation, Reply, ShardChanges
 from flotta_proto.kvdb.gateway_pb2 import Status
@@ -253,7 +254,7 @@ class Follower:
 
     def _failed(self, shard: _Shard, why: str, now_ms: int, hint: str) -> None:
         shard.why, shard.hint = why, hint if hint != shard.address else ""
-        self._rest(shard, now_ms + min(PAUSE_MS_MAX, PAUSE_MS * 2 ** min(shard.failures, 10)))
+        self._rest(shard, now_ms + int(backoff(shard.failures, PAUSE_MS, PAUSE_MS_MAX)))
         shard.failures += 1
 
     def _rest(self, shard: _Shard, due_ms: int) -> None:

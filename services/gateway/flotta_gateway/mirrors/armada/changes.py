@@ -38,8 +38,8 @@ class Doubtful(NamedTuple):
 
 
 class ArmadaChange:
-    """What one entry has written. Raises SourceHistoryGone for an entry that cannot be followed: then all rows are copied,
-    and the copy shows whether something is wrong with them."""
+    """What one entry has written. Raises SourceHistoryGone for an entry that cannot be followed: then all rows are
+    copied, and the copy shows whether something is wrong with them."""
 
     def __init__(self, entry: ReplicateCommand, now_ms: int) -> None:
         self.revision = entry.leader_index

@@ -78,8 +78,8 @@ class ArmadaClient:
         return await self._first_answer(ask)
 
     async def log(self, table: str, first: int, bytes_max: int) -> LogPart:
-        """Entries from an index on. The part ends once it has `bytes_max` bytes, or earlier. Raises SourceHistoryGone or
-        LeaderBehind if the table's log does not have the index."""
+        """Entries from an index on. The part ends once it has `bytes_max` bytes, or earlier. Raises SourceHistoryGone
+        or LeaderBehind if the table's log does not have the index."""
 
         async def ask(channel: Channel) -> LogPart:
             entries: list[ReplicateCommand] = []
@@ -172,8 +172,8 @@ class ArmadaClient:
         return found
 
     async def range(self, table: str, bounds: Bounds) -> list[ArmadaRow]:
-        """The rows in a range, page by page: later pages may be newer. Raises SourceHistoryGone if they cannot be read like
-        this, for example because they are too many."""
+        """The rows in a range, page by page: later pages may be newer. Raises SourceHistoryGone if they cannot be read
+        like this, for example because they are too many."""
         (start, end), found = bounds, list[ArmadaRow]()
         size, is_all = 0, False
         while not is_all:

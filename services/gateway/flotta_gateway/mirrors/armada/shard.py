@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import AsyncGenerator, Sequence
 from typing import Final
 
+from flotta_cluster.backoff import backoff
 from flotta_proto.flotta.mirror_pb2 import RequestIds, TermLog
 from flotta_proto.flotta.storage_pb2 import ShardChanges
 from flotta_proto.flotta.watch_pb2 import Change, Row
@@ -172,15 +173,15 @@ class ArmadaShard:
         self._end_copy()
         self._turn(after)
         self._keep()
-        until_ms, pause_ms = self._clock.monotonic_ms() + wait_ms, POLL_MS
+        until_ms, polls = self._clock.monotonic_ms() + wait_ms, 0
         self._unasked.clear()
         try:
             while not (entries := await self._after(after, few=False)):
                 left_ms = until_ms - self._clock.monotonic_ms()
                 if left_ms <= 0:
                     break
-                await asyncio.sleep(min(pause_ms, left_ms) / 1000)
-                pause_ms = min(2 * pause_ms, POLL_MS_MAX)
+                await asyncio.sleep(min(backoff(polls, POLL_MS, POLL_MS_MAX), left_ms) / 1000)
+                polls += 1
             return entries
         finally:
             self._unasked.set()

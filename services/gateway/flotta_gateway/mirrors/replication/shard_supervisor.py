@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final
 
+from flotta_cluster.backoff import backoff
 from flotta_cluster.change_rate import ChangeRate
 from flotta_cluster.errors import ServiceError
 from flotta_runtime.clock import Clock
@@ -177,7 +178,7 @@ class MirrorShard:
         pause_ms, idle_ms = HELP_AFTER_MS, 0
         while self.reached.lowest_wanted or (self._only_helps and idle_ms < LINGER_MS):
             await asyncio.sleep(pause_ms / 1000)
-            pause_ms = min(2 * pause_ms, HELP_EVERY_MS_MAX)
+            pause_ms = int(backoff(1, pause_ms, HELP_EVERY_MS_MAX))
             if not self.reached.lowest_wanted:
                 idle_ms += pause_ms
                 continue
