@@ -92,7 +92,7 @@ async def test_the_last_coordinator_goes_on_alone_and_others_join_it(tmp_path: P
             assert "done: " in await operator.run("recover", "coordinators", *named, "--unsafe", "--yes")
             again = {"gone": lost, "confirm": survivor}
             status, refused = await cluster.admin("POST", "/admin/coordinators/recover", again)
-            assert status == 412 and f"in touch with {survivor}" in refused["message"], refused
+            assert status == 412 and f"in contact with the leader, {survivor}" in refused["message"], refused
 
             await register(cluster, "ghost-9")
             now = await cluster.map_version()

@@ -146,7 +146,7 @@ async def test_a_promotion_begins(web: httpx.AsyncClient, coordinator: Coordinat
 
 async def test_a_repeated_promotion_is_a_success(web: httpx.AsyncClient, coordinator: Coordinator) -> None:
     answer = await web.post(PROMOTE, json={"name": "own"})
-    message = "own is already a regular table"
+    message = "own is already an ordinary table"
     assert answer.json() == {"name": "own", "message": message, "map_version": 7, "read_only": False, "silent_ms": None}
     assert coordinator.asked == []
 
@@ -176,10 +176,10 @@ async def test_a_copy_names_the_one_before_it(web: httpx.AsyncClient, coordinato
         (PROMOTE, {"name": ""}, 404, "name: there is no table ''"),
         (PROMOTE, {"name": "nothing"}, 404, "name: there is no table 'nothing'"),
         (CANCEL, {}, 400, "name: the field is missing"),
-        (CANCEL, {"name": "own"}, 412, "name: own is a regular table, so there is no promotion to cancel"),
+        (CANCEL, {"name": "own"}, 412, "name: own is an ordinary table, so there is no promotion to cancel"),
         (COPY, {}, 400, "name: the field is missing"),
         (COPY, {"name": "nothing"}, 404, "name: there is no table 'nothing'"),
-        (COPY, {"name": "own"}, 412, "name: own is a regular table, not a mirror"),
+        (COPY, {"name": "own"}, 412, "name: own is an ordinary table, not a mirror"),
     ],
 )
 async def test_wrong_orders_change_nothing(
@@ -224,7 +224,7 @@ async def test_the_console_cancels_a_promotion(web: httpx.AsyncClient, coordinat
     answer = await web.post("/console/cancel-promotion", data={"name": "users/restore-3"})
     assert (answer.status_code, coordinator.asked) == (303, [mirror_pb2.MirrorRequest(table_id="t3")])
     answer = await web.get("/console/promote-mirror?name=own")
-    assert (answer.status_code, "own is a regular table, not a mirror" in answer.text) == (412, True)
+    assert (answer.status_code, "own is an ordinary table, not a mirror" in answer.text) == (412, True)
 
 
 async def test_an_unsafe_promotion_says_how_long_the_source_was_silent(

@@ -26,7 +26,7 @@ async def test_puts_are_refused_while_only_the_reserve_is_left(
     await cluster.until(lambda: handler.no_puts)
     refused, read, deleted = await cluster.settle(put(b"new", b"v"), get(b"k"), delete(b"old"))
     assert (refused.code, read.code, deleted.code) == (Code.RATE_LIMITED, Code.OK, Code.OK)
-    assert refused.message.startswith("the disk is nearly full (256MiB of 100GiB free): deletes are taken")
+    assert refused.message.startswith("the disk is nearly full (256MiB of 100GiB free): deletes are accepted")
     await cluster.until(lambda: "disk-nearly-full" in notices["node-1"])
     free[0] = 50 * GIB
     await cluster.until(lambda: not handler.no_puts)

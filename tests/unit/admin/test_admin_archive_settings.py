@@ -45,9 +45,9 @@ def test_a_retention_that_may_have_the_wrong_unit_keeps_everything_until_it_is_c
         ({"archive": "s3://bucket"}, "must name a folder in the bucket"),
         ({"archive": "s3://bucket/a"}, "s3_region is missing; set AWS_REGION, or AWS_ENDPOINT_URL"),
         ({"archive_full_every": "1s"}, "archive_full_every"),
-        ({"archive_full_every": "daily"}, "is no duration"),
+        ({"archive_full_every": "daily"}, "is not a duration"),
         ({"archive_keep": "0d"}, "archive_keep"),
-        ({"archive_keep": "1 week"}, "is no duration"),
+        ({"archive_keep": "1 week"}, "is not a duration"),
         ({"archive_keep": -1}, "archive_keep"),
     ],
 )

@@ -14,7 +14,7 @@ from flotta_runtime.tls.tls_files import TlsFiles
 from typer import Option
 
 from flotta.command_line.endpoints import Flags
-from flotta.command_line.help_pages import Command, Group, page
+from flotta.command_line.help_pages import CommandWithHelp, GroupWithHelp, page
 from flotta.command_line.support import ROOT_FLAGS, Exit, fail
 
 if TYPE_CHECKING:
@@ -162,7 +162,9 @@ def build(only: str = "") -> typer.Typer:
             command, parsing = entry.load(), None
         except ImportError as error:
             command, parsing = _unusable(entry, error), {"ignore_unknown_options": True, "allow_extra_args": True}
-        app.command(entry.name, cls=Command, context_settings=parsing, rich_help_panel=ENTRY_POINT_SECTION)(command)
+        app.command(entry.name, cls=CommandWithHelp, context_settings=parsing, rich_help_panel=ENTRY_POINT_SECTION)(
+            command
+        )
     return app
 
 
@@ -171,13 +173,13 @@ def _add(app: typer.Typer, verb: str, place: str, section: str) -> None:
     command = getattr(import_module(f"flotta.command_line.commands.{module}"), name)
     if isinstance(command, typer.Typer):
         for subcommand in command.registered_commands:
-            subcommand.cls = Command
+            subcommand.cls = CommandWithHelp
         app.add_typer(command, name=verb, rich_help_panel=section)
     else:
-        app.command(verb, cls=Command, rich_help_panel=section)(command)
+        app.command(verb, cls=CommandWithHelp, rich_help_panel=section)(command)
 
 
-class _Root(Group):
+class _Root(GroupWithHelp):
     """Keeps the commands in the order of `SECTIONS`. Typer puts groups of subcommands last."""
 
     def __init__(self, **given: Any) -> None:

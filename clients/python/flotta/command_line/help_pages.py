@@ -124,12 +124,12 @@ def _heading(title: str) -> str:
     return typer.style(f"{title}:", bold=True)  # `echo` strips the style unless it writes to a terminal
 
 
-class Command(TyperCommand):
+class CommandWithHelp(TyperCommand):
     def format_help(self, ctx: Any, formatter: Any) -> None:
         formatter.write(page(ctx))
 
 
-class Group(TyperGroup):
+class GroupWithHelp(TyperGroup):
     def format_help(self, ctx: Any, formatter: Any) -> None:
         formatter.write(page(ctx, brief=ctx.parent is None))
 

@@ -34,7 +34,7 @@ class Mirror(Answer):
 
 
 class PromoteRequest(Request):
-    """Promotes a mirror to a regular table."""
+    """Promotes a mirror to an ordinary table."""
 
     name: StrictStr = Field(description="The mirror's name.")
     unsafe: StrictBool = Field(

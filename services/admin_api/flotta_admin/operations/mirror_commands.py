@@ -20,7 +20,7 @@ async def promote(coordinators: CoordinatorClient, name: str, *, unsafe: bool) -
     state = await coordinators.state(all_tables=True)
     table = table_or_mirror(state, name)
     if not table.options.HasField("mirror"):
-        message, read_only = f"{name} is already a regular table", is_read_only(table.options)
+        message, read_only = f"{name} is already an ordinary table", is_read_only(table.options)
         return MirrorChanged(name=name, message=message, map_version=state.map_version, read_only=read_only)
     reports = reports_of_list(await coordinators.mirrors(), state) if unsafe else []
     done = await _change(coordinators, name, table, "Promote", pb.PromoteMirrorRequest(name=name, unsafe=unsafe))
@@ -55,7 +55,7 @@ async def cancel(coordinators: CoordinatorClient, name: str) -> MirrorChanged:
     """End a planned promotion."""
     table = table_or_mirror(await coordinators.state(all_tables=True), name)
     if not table.options.HasField("mirror"):
-        raise PreconditionFailed(f"name: {name} is a regular table, so there is no promotion to cancel")
+        raise PreconditionFailed(f"name: {name} is an ordinary table, so there is no promotion to cancel")
     return await _change(coordinators, name, table, "Cancel", pb.MirrorRequest(table_id=table.table_id))
 
 
@@ -63,7 +63,7 @@ async def copy(coordinators: CoordinatorClient, name: str) -> MirrorChanged:
     """Recopy all rows of a mirror."""
     table = table_or_mirror(await coordinators.state(all_tables=True), name)
     if not table.options.HasField("mirror"):
-        raise PreconditionFailed(f"name: {name} is a regular table, not a mirror")
+        raise PreconditionFailed(f"name: {name} is an ordinary table, not a mirror")
     request = pb.CopyMirrorRequest(table_id=table.table_id, copy=table.options.mirror.copy, by_operator=True)
     return await _change(coordinators, name, table, "Copy", request)
 

@@ -10,7 +10,7 @@ from typer import Argument, Option
 
 from flotta._core.plain_text import printable
 from flotta.command_line.commands.operations import Service, admin_command
-from flotta.command_line.help_pages import Group
+from flotta.command_line.help_pages import GroupWithHelp
 from flotta.command_line.support import Exit, duration_ms, fail
 from flotta.command_line.tables import console, table
 from flotta.command_line.times import local_time
@@ -21,7 +21,7 @@ ANONYMOUS_DEFAULT = "admin all tables, read the cluster"
 PERMISSIONS = ("none", "read", "write", "admin")
 
 group = typer.Typer(
-    cls=Group,
+    cls=GroupWithHelp,
     help="""Manage credentials and their permissions.
 
     By default, clients without a token have full access to all tables. To change that, revoke the permissions of

@@ -23,7 +23,7 @@ from typer import Argument, Option
 from flotta._core.plain_text import printable
 from flotta.command_line.commands.operations import Service, admin_command, answers
 from flotta.command_line.commands.tables import is_terminal
-from flotta.command_line.help_pages import Group
+from flotta.command_line.help_pages import GroupWithHelp
 from flotta.command_line.support import Exit, confirm_by_typing, explained, fail
 from flotta.command_line.tables import PlainConsole, coloured, console, table
 from flotta.errors import FlottaError, NotFoundError, PreconditionFailedError
@@ -43,7 +43,7 @@ Mirror = dict[str, Any]
 """A mirror as the admin service describes it."""
 
 
-class _ListsByDefault(Group):
+class _ListsByDefault(GroupWithHelp):
     """`flotta mirror` and `flotta mirror --json` stand for `flotta mirror list`."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:

@@ -19,14 +19,14 @@ from flotta._sync import table_admin
 from flotta._sync.calls import Calls
 from flotta.command_line.commands.keys import Gateway, Json, Timeout
 from flotta.command_line.gateway_calls import gateway_calls
-from flotta.command_line.help_pages import Group
+from flotta.command_line.help_pages import GroupWithHelp
 from flotta.command_line.support import Exit, fail
 from flotta.command_line.tables import console, shard_table, table
 
 LIST_HINT = "`flotta table list` lists the existing tables"
 
 group = typer.Typer(
-    cls=Group,
+    cls=GroupWithHelp,
     help="""Create, inspect, change and drop tables.
 
     A table is a keyspace with its own shards, replication factor and options.

@@ -25,7 +25,7 @@ def router(context: Context) -> APIRouter:
 
     @routes.post("/ops/mirrors/promote", responses=refusals)
     async def promote(body: models.PromoteRequest) -> models.MirrorChanged:
-        """Start promoting a mirror to a regular table. The source first stops accepting writes, and its remaining
+        """Start promoting a mirror to an ordinary table. The source first stops accepting writes, and its remaining
         changes are copied. With `unsafe`, the source is not contacted and unreplicated changes are lost. Repeating the
         request changes nothing, except that `unsafe` stops an earlier promotion from waiting for the source."""
         return await mirror_commands.promote(coordinators, body.name, unsafe=body.unsafe)

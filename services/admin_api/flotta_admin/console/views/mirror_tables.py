@@ -39,7 +39,7 @@ def router(parts: Parts) -> APIRouter:
         reports = reports_of_list(await coordinators.mirrors(), known.state)
         found = next((one for one in reports if one.table_id == table.table_id), None)
         if found is None:
-            raise PreconditionFailed(f"{name} is a regular table, not a mirror.")
+            raise PreconditionFailed(f"{name} is an ordinary table, not a mirror.")
         return found
 
     async def confirm(request: Request, viewer: Viewer, name: str, *, unsafe: bool, problem: str = "") -> Response:
