@@ -218,7 +218,7 @@ class Channels(dict[str, Channel]):
 
     @asynccontextmanager
     async def to(self, address: str) -> AsyncIterator[Channel]:
-        connection = self[address] = self.pop(address, None) or self._dial(address)
+        connection = self[address] = self.pop(address) if address in self else self._dial(address)
         self._used.append(address)
         try:
             while len(self) > self._kept_max and (idle := [one for one in self if one not in self._used]):
