@@ -28,6 +28,7 @@ COMMANDS = {
     "typed-values": Command("bench.clients.typed_values", "CPU time of a typed get, compared with a plain one"),
     "many-tables": Command("bench.cluster.many_tables", "the time to create a table, and the cost of idle tables"),
     "table-lifecycle": Command("bench.cluster.table_lifecycle", "create, back up, drop and restore many tables"),
+    "growth": Command("bench.cluster.growth", "the pause of a split, the cost of history files, the time of a move"),
     "console": Command("bench.cluster.console", "load time and size of the console's first page for a large cluster"),
     "archive-loss": Command("bench.backups.archive_loss", "the writes that an archive lacks after all disks are lost"),
     "archive-restore": Command("bench.backups.archive_restore", "restore times of a full backup and of an archive"),

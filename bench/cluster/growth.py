@@ -1,0 +1,197 @@
+"""Measures what a growing table costs its clients, on three storage nodes.
+
+split    Fills one shard, and splits it into four while 32 tasks put and get with the SDK's defaults. Reports the
+         longest wait of a request, and the put rate while the split is prepared, compared with the rate before.
+history  The put rate with history files, compared with a cluster without, in alternating rounds.
+move     The time to move a shard to a fourth node beside 10 MB/s of writes, compared with an idle move.
+
+    python -m bench growth split [--rows 2000000]
+    python -m bench growth history
+    python -m bench growth move [--mib 2048]
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import random
+import statistics
+import tempfile
+import time
+from collections.abc import AsyncIterator, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+from flotta import AsyncClient, AsyncTable, FlottaError, Put
+
+from bench.commands import command_parser
+from bench.harness.systems import Flotta, flotta, operation
+
+TABLE = "orders"
+VALUE_BYTES = 256
+LARGE_VALUE_BYTES = 16 << 10
+TASKS = 32
+BATCH_BYTES = 128 << 10
+STEADY_S = 10
+ROUNDS, ROUND_S = 9, 3
+MOVE_WRITE_BYTES_S = 10_000_000
+
+
+def key_of(number: int) -> bytes:
+    return b"order:%d" % number
+
+
+async def put_rows(table: AsyncTable, numbers: range, value_bytes: int) -> None:
+    for answer in await table.batch([Put(key_of(n), os.urandom(value_bytes)) for n in numbers], timeout_ms=120_000):
+        if isinstance(answer, FlottaError):
+            raise answer
+
+
+async def fill(table: AsyncTable, rows: int, value_bytes: int) -> None:
+    step = BATCH_BYTES // value_bytes
+    starts = iter(range(0, rows, step))
+
+    async def work() -> None:
+        for start in starts:
+            await put_rows(table, range(start, min(rows, start + step)), value_bytes)
+
+    await asyncio.gather(*(work() for _ in range(8)))
+
+
+@dataclass
+class Load:
+    puts: int = 0
+    longest_s: float = 0.0
+    errors: list[str] = field(default_factory=list)
+
+    async def put_rate(self, seconds: float) -> float:
+        puts, began_s = self.puts, time.monotonic()
+        await asyncio.sleep(seconds)
+        return (self.puts - puts) / (time.monotonic() - began_s)
+
+
+@contextlib.asynccontextmanager
+async def loaded(table: AsyncTable, rows: int, readers: int) -> AsyncIterator[Load]:
+    """Each task sends one request at a time, for a random key. Requests that are open at the end are completed."""
+    load, value, stop = Load(), os.urandom(VALUE_BYTES), asyncio.Event()
+
+    async def work(reads: bool) -> None:
+        while not stop.is_set():
+            key, began_s = key_of(random.randrange(rows)), time.monotonic()
+            try:
+                if not reads:
+                    await table.put(key, value)
+                    load.puts += 1
+                elif await table.get(key) is None:
+                    load.errors.append(f"{key!r} is missing")
+            except FlottaError as error:
+                load.errors.append(str(error))
+            load.longest_s = max(load.longest_s, time.monotonic() - began_s)
+
+    async with asyncio.TaskGroup() as tasks:
+        for number in range(TASKS):
+            tasks.create_task(work(number < readers))
+        yield load
+        stop.set()
+
+
+async def split(target: Flotta, rows: int) -> int:
+    async with AsyncClient(target.address) as client:
+        await client.create_table(TABLE)
+        table = client.table(TABLE)
+        await fill(table, rows, VALUE_BYTES)
+        async with loaded(table, rows, readers=TASKS // 4) as load:
+            await asyncio.sleep(STEADY_S)
+            rate = await load.put_rate(STEADY_S)
+            print(f"{rows:,} rows; before: {rate:,.0f} puts/s, longest wait {load.longest_s:.2f} s", flush=True)
+            load.longest_s, puts, began_s = 0.0, load.puts, time.monotonic()
+            splitting = asyncio.create_task(
+                asyncio.to_thread(operation, target, f"/admin/tables/{TABLE}/shards", num_shards=4)
+            )
+            while not splitting.done() and len((await asyncio.to_thread(shards_of, target))) == 1:
+                await asyncio.sleep(0.5)
+            prepared_s = time.monotonic() - began_s
+            print(f"prepared in {prepared_s:.1f} s, at {(load.puts - puts) / prepared_s / rate:.2f} of that rate")
+            await splitting
+            print(f"done after {time.monotonic() - began_s:.1f} s", flush=True)
+            print(f"while pruning: {await load.put_rate(STEADY_S) / rate:.2f} of that rate")
+    print(f"longest wait {load.longest_s:.2f} s; {len(load.errors)} failed requests", *load.errors[:3], sep="\n")
+    return int(bool(load.errors))
+
+
+def shards_of(target: Flotta) -> list[dict[str, Any]]:
+    return list(target.admin(f"/admin/tables/{TABLE}")["shards"])
+
+
+async def history(plain: Flotta, with_files: Flotta) -> None:
+    async def rate(target: Flotta) -> float:
+        await asyncio.to_thread(target.resume)
+        async with AsyncClient(target.address) as client, loaded(client.table("default"), 100_000, readers=0) as load:
+            await asyncio.sleep(1)
+            measured = await load.put_rate(ROUND_S)
+        target.pause()
+        if load.errors:
+            raise SystemExit(f"error: {load.errors[0]}")
+        return measured
+
+    plain.pause()
+    with_files.pause()
+    ratios = []
+    for number in range(ROUNDS):
+        rates = {target: await rate(target) for target in (plain, with_files)[:: 1 if number % 2 else -1]}
+        ratios.append(rates[with_files] / rates[plain])
+    print(f"puts with history files ÷ without: {statistics.median(ratios):.2f} ({min(ratios):.2f}–{max(ratios):.2f})")
+
+
+def move_once(target: Flotta) -> float:
+    (shard,) = shards_of(target)
+    source = next(node for node in shard["replicas"] if node != shard["leader"])
+    (free,) = {f"node-{number}" for number in range(1, 5)} - set(shard["replicas"])
+    began_s = time.monotonic()
+    operation(target, f"/admin/shards/{shard['id']}/move", from_node_id=source, to_node_id=free)
+    return time.monotonic() - began_s
+
+
+async def move(target: Flotta, mib: int) -> None:
+    rows, step = (mib << 20) // LARGE_VALUE_BYTES, BATCH_BYTES // LARGE_VALUE_BYTES
+    async with AsyncClient(target.address) as client:
+        await client.create_table(TABLE)
+        table = client.table(TABLE)
+        await fill(table, rows, LARGE_VALUE_BYTES)
+        await asyncio.sleep(STEADY_S)
+        idle_s = await asyncio.to_thread(move_once, target)
+        moving, began_s, written = asyncio.create_task(asyncio.to_thread(move_once, target)), time.monotonic(), 0
+
+        async def write() -> None:
+            nonlocal written
+            while not moving.done():
+                written += BATCH_BYTES
+                await asyncio.sleep(began_s + written / MOVE_WRITE_BYTES_S - time.monotonic())
+                start = random.randrange(rows - step)
+                await put_rows(table, range(start, start + step), LARGE_VALUE_BYTES)
+
+        await asyncio.gather(*(write() for _ in range(8)))
+        busy_s, rate = await moving, written / (time.monotonic() - began_s) / 1e6
+    print(f"{mib} MiB: idle {idle_s:.1f} s, beside {rate:.1f} MB/s {busy_s:.1f} s, ratio {busy_s / idle_s:.2f}")
+
+
+def main(words: Sequence[str]) -> int:
+    parser = command_parser(__name__, __doc__)
+    parser.add_argument("what", choices=("split", "history", "move"))
+    parser.add_argument("--rows", type=int, default=2_000_000)
+    parser.add_argument("--mib", type=int, default=2048)
+    given = parser.parse_args(words)
+    with tempfile.TemporaryDirectory(prefix="flotta-growth-") as name:
+        nodes = 4 if given.what == "move" else 3
+        with flotta(Path(name) / "plain", nodes=nodes, coordinators=1, shards=1) as target:
+            if given.what == "split":
+                return asyncio.run(split(target, given.rows))
+            if given.what == "move":
+                asyncio.run(move(target, given.mib))
+                return 0
+            files = {"FLOTTA_STORAGE_HISTORY_DISK_BYTES": "4GiB"}
+            with flotta(Path(name) / "files", coordinators=1, shards=1, variables=files) as with_files:
+                asyncio.run(history(target, with_files))
+    return 0
