@@ -16,7 +16,7 @@ from typing import Final
 
 from flotta_consensus.identity import DataDirectory
 
-LEVEL: Final = 16
+LEVEL: Final = 17
 """The level of this release. Each level added these commands:
 
 | level | coordinators | storage nodes |
@@ -36,6 +36,7 @@ LEVEL: Final = 16
 | 14 | `limit_mirror`, fields of `create_mirror` and `copy_mirror` | `kv.term`, `kv.import_ids` |
 | 15 | the field `shared` of `create_namespace` | no command; leaders delete the rows of transient locks |
 | 16 | `rejoin_mirror`, fields of `commit_mirror`, `set_table_options`, `init_shards`, `abandon_restore` | `kv.reopen` |
+| 17 | `grow_table`, the field `grow` of `create_table`, `set_table_options` and `restore_tables` | |
 """
 
 NOT_HEARD: Final = -1

@@ -18,6 +18,7 @@ from flotta_coordinator.api import wire
 from flotta_coordinator.api.tables_service import (
     TAGS_LEVEL,
     check_coordinators,
+    check_grow,
     check_nodes,
     check_receivers,
     nodes_of_table,
@@ -195,7 +196,7 @@ class OperatorService(operator_pb2_grpc.OperatorServicer):
     async def ListUnfinished(self, request: pb.ListUnfinishedRequest, context: Context) -> pb.ListUnfinishedResponse:
         await self._member.ready_session()
         state, available = await self._member.fresh(context), self._member.level() >= RESTORES_LEVEL
-        return pb.ListUnfinishedResponse(tables=wire.unfinished(state), available=available)
+        return pb.ListUnfinishedResponse(tables=wire.unfinished(state), available=available, keeps_grow=True)
 
     @at_leader()
     async def HoldDefault(self, request: pb.HoldDefaultRequest, context: Context) -> pb.OrderResponse:
@@ -209,6 +210,8 @@ class OperatorService(operator_pb2_grpc.OperatorServicer):
     @at_leader()
     async def RestoreTables(self, request: pb.RestoreTablesRequest, context: Context) -> pb.OrderResponse:
         check_coordinators(self._member, RESTORES_LEVEL, RESTORES)
+        if any(table.grow for table in request.tables):
+            check_grow(self._member)
         receivers = filter(may_take_replicas, self._member.store.state().nodes.values())
         check_nodes(self._member, receivers, credentials.LEVEL, "credentials")  # some tables may be closed
         return await self._submit_with_nodes(wire.restore_tables(request), context)

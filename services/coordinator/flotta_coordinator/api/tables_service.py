@@ -24,6 +24,7 @@ from flotta_coordinator.core.mirror_rejoins import LEVEL as REJOINS_LEVEL
 from flotta_coordinator.core.planner.placement import may_take_replicas
 from flotta_coordinator.core.results import Applied, Reply
 from flotta_coordinator.core.state import ClusterState, Node, NodeStatus, Shard, ShardPhase, Table
+from flotta_coordinator.core.tables.growing_tables import LEVEL as GROW_LEVEL
 from flotta_coordinator.core.tables.table_transitions import drop_progress
 from flotta_coordinator.core.transitions import apply
 from flotta_coordinator.core.wording import name_some
@@ -177,6 +178,12 @@ def check_coordinators(member: CoordinatorMember, least: int, what: str = "table
         raise PreconditionFailed(
             f"some coordinators are stopped, or run a release without {what}: start all of them, with a newer release"
         )
+
+
+def check_grow(member: CoordinatorMember) -> None:
+    """Refuse the option `grow` until all coordinators know it, and all nodes report the sizes that it needs."""
+    check_coordinators(member, GROW_LEVEL, "the option grow")
+    check_nodes(member, living_nodes(member.store.state()), GROW_LEVEL, "the option grow")
 
 
 def check_receivers(member: CoordinatorMember, *, tags: bool) -> None:

@@ -156,6 +156,7 @@ class TableOptions:
     moved_to: str = later("")  # id of the cluster that has taken the table over, while this one is read-only
     moved_at: int = later(0)  # version of the map since which it has had this `moved_to`; 0: unknown
     was_read_only: bool = later(False)  # before `moved_at`
+    grow: bool = later(False)  # the planner may split the table
 
 
 NO_OPTIONS = TableOptions()

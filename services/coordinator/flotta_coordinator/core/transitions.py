@@ -47,7 +47,7 @@ from flotta_coordinator.core.planner import planner_transitions
 from flotta_coordinator.core.recovery import coordinator_transitions, recovery_transitions
 from flotta_coordinator.core.results import Applied, CommandRefused, Result
 from flotta_coordinator.core.state import ClusterState
-from flotta_coordinator.core.tables import namespaces, staged_tables, table_options, table_transitions
+from flotta_coordinator.core.tables import growing_tables, namespaces, staged_tables, table_options, table_transitions
 
 
 def apply(state: ClusterState, command: ClusterCommand, now_ms: int) -> Result:
@@ -124,6 +124,7 @@ COMMANDS: Final[dict[str, tuple[type[ClusterCommand], Callable[[Draft, Any], App
     "move_shard.1": (planner_commands.MoveShard, planner_transitions.move_shard),
     "hand_over.1": (planner_commands.HandOver, planner_transitions.hand_over),
     "give_up.1": (planner_commands.GiveUp, planner_transitions.give_up),
+    "grow_table.1": (planner_commands.GrowTable, growing_tables.grow_table),
     "set_notes.1": (planner_commands.SetNotes, planner_transitions.set_notes),
     "recover_coordinators.1": (coordinator_commands.RecoverCoordinators, coordinator_transitions.recover_coordinators),
     "replace_coordinator.1": (coordinator_commands.ReplaceCoordinator, coordinator_transitions.replace_coordinator),

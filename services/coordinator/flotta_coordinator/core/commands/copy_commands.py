@@ -103,6 +103,7 @@ class RestoredTable:
     tags: bool = False
     read_only: bool = False
     value_bytes_max: int = 0  # 0: the limit of the storage nodes
+    grow: bool = codec.later(False)
 
 
 @dataclass(frozen=True, slots=True)

@@ -40,6 +40,16 @@ class GiveUp(ClusterCommand):
 
 
 @dataclass(frozen=True, slots=True)
+class GrowTable(ClusterCommand):
+    """Split each shard of a table with the option `grow` into `factor`, if it still has `from_shards` shards."""
+
+    table_id: str
+    from_shards: int
+    factor: int
+    reason: str
+
+
+@dataclass(frozen=True, slots=True)
 class Standing:
     """A problem that no command of the planner can solve. It stands until its cause is gone."""
 

@@ -29,6 +29,7 @@ class CreateTable(ClusterCommand):
     token: str  # the caller's idempotency token: a table that has it was created by an earlier try
     tags: bool = codec.later(False)  # only a part of each key is hashed (`flotta_cluster.hashing`)
     avoid: tuple[str, ...] = codec.later(())  # nodes that get no replicas at first, unless there are no others
+    grow: bool = codec.later(False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,6 +80,7 @@ class SetTableOptions(ClusterCommand):
     value_bytes_max: int | None
     moved_to: str = codec.later("")  # with `read_only`: id of the cluster that takes the table over
     dated: bool = codec.later(False)  # with `moved_to`: record `TableOptions.moved_at`
+    grow: bool | None = codec.later(None)
 
 
 @dataclass(frozen=True, slots=True)

@@ -169,7 +169,7 @@ def _make(draft: Draft, one: RestoredTable, told: Restoring, command: RestoreTab
     table = Table(
         *(one.name, one.num_shards, one.replication_factor),
         number=0 if one.name == DEFAULT_TABLE else draft.new_table_number(),
-        options=TableOptions(one.read_only, one.value_bytes_max),
+        options=TableOptions(one.read_only, one.value_bytes_max, grow=one.grow),
         tags=one.tags,
         restoring=told,
     )

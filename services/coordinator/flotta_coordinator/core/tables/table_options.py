@@ -1,4 +1,4 @@
-"""Options of tables that operators set: read-only, and the maximum size of values."""
+"""Options of tables that operators set: read-only, the maximum size of values, and automatic growth."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from flotta_coordinator.core.commands.table_commands import SetTableOptions
 from flotta_coordinator.core.draft import Draft
 from flotta_coordinator.core.results import Applied
 from flotta_coordinator.core.state import Table
+from flotta_coordinator.core.tables.growing_tables import why_never_grows
 
 
 def set_table_options(draft: Draft, command: SetTableOptions) -> Applied:
@@ -22,6 +23,8 @@ def set_table_options(draft: Draft, command: SetTableOptions) -> Applied:
         checks.check_id("moved_to", command.moved_to)
     if command.dated and table.mirror is not None:  # a late request of the promotion before its rejoin
         raise checks.unmet("moved_to", f"{table.name} is a mirror, so no cluster can take it over")
+    if command.grow and (obstacle := why_never_grows(table)):
+        raise checks.unmet("grow", obstacle)
     before = table.options
     read_only = before.read_only if command.read_only is None else command.read_only
     options = replace(
@@ -29,6 +32,7 @@ def set_table_options(draft: Draft, command: SetTableOptions) -> Applied:
         read_only=read_only,
         moved_to=(command.moved_to or before.moved_to) if read_only else "",
         value_bytes_max=before.value_bytes_max if command.value_bytes_max is None else command.value_bytes_max,
+        grow=before.grow if command.grow is None else command.grow,
     )
     if options.moved_to != before.moved_to:
         options = replace(options, moved_at=0, was_read_only=options.was_read_only and read_only)
@@ -36,13 +40,25 @@ def set_table_options(draft: Draft, command: SetTableOptions) -> Applied:
         was_read_only = before.was_read_only if before.moved_to else before.read_only
         options = replace(options, moved_at=draft.base.map_version + 1, was_read_only=was_read_only)
     changed = replace(table, options=options)
+    text = described(changed) + ("" if command.grow is None else _growth(changed))
     if options != before:
         draft.put_table(changed)
         who = (
             f"cluster {command.moved_to} takes {table.name} over, so" if command.moved_to else "an operator rules that"
         )
-        draft.decide("table-options", table.table_id, f"{who} {described(changed)}")
-    return draft.finish(described(changed))
+        draft.decide("table-options", table.table_id, f"{who} {text}")
+    return draft.finish(text)
+
+
+def _growth(table: Table) -> str:
+    if not table.options.grow:
+        return ", and does not split by itself"
+    if table.num_shards > 1:
+        return ", and splits by itself as it grows"
+    return (
+        ", and splits by itself as it grows. After its first split it cannot run functions, put_many and delete_range "
+        "are not atomic, and watches and snapshots are consistent only within each shard"
+    )
 
 
 def described(table: Table) -> str:

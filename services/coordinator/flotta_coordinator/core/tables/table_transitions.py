@@ -34,6 +34,7 @@ from flotta_coordinator.core.state import (
     Shard,
     ShardPhase,
     Table,
+    TableOptions,
 )
 from flotta_coordinator.core.tables.table_grants import apply_limits_of_name, keep_limits_of_name
 from flotta_coordinator.core.wording import count, name_some
@@ -71,6 +72,7 @@ def create_table(draft: Draft, command: CreateTable) -> Applied:
         *(command.name, command.num_shards, command.replication_factor),
         number=draft.new_table_number(),
         token=command.token,
+        options=TableOptions(grow=command.grow),
         tags=command.tags,
     )
     remark = create(draft, table, draft.base.former.version_of(command.name), avoid=command.avoid)

@@ -1,0 +1,49 @@
+"""Tables with the option `grow`, which the planner may split (`planner/growth.py`).
+
+What must hold: only a table with that option splits without an operator, and only from the number of shards that the
+planner saw. So a command that was decided before another split changes nothing.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from flotta_cluster.namespaces import is_of_namespace
+
+from flotta_coordinator.core import checks
+from flotta_coordinator.core.commands.planner_commands import GrowTable
+from flotta_coordinator.core.draft import Draft
+from flotta_coordinator.core.operations.split_transitions import change_shard_count
+from flotta_coordinator.core.results import Applied
+from flotta_coordinator.core.state import Table
+from flotta_coordinator.core.tables.table_transitions import check_stays
+
+LEVEL: Final = 17
+"""The first release level that knows the option `grow`, and `GrowTable`."""
+
+
+def why_never_grows(table: Table) -> str:
+    """Why the table cannot split by itself, whatever its options are; empty if it can."""
+    if is_of_namespace(table.name):
+        return f"{table.name} is a namespace, which needs to stay in one shard"
+    if table.mirror is not None:
+        return f"{table.name} is a mirror, which always has as many shards as its source"
+    if table.restoring is not None or table.stands_for:
+        return f"{table.name} is being restored"
+    return ""
+
+
+def grow_table(draft: Draft, command: GrowTable) -> Applied:
+    table = draft.base.tables.get(command.table_id)
+    if table is None or table.dropping:
+        raise checks.not_found("table_id", f"there is no table {checks.shown(command.table_id)}")
+    if obstacle := why_never_grows(table):
+        raise checks.unmet("table_id", obstacle)
+    if not table.options.grow:
+        raise checks.unmet("table_id", f"{table.name} does not have the option grow")
+    if table.num_shards != command.from_shards:
+        raise checks.unmet("from_shards", f"{table.name} has {table.num_shards} shards, not {command.from_shards}")
+    checks.check_range("factor", command.factor, 2, checks.SHARDS_MAX // table.num_shards)
+    check_stays(draft.base, table)
+    message, number = change_shard_count(draft, table, table.num_shards * command.factor, command.reason)
+    return draft.finish(message, operation=number)
