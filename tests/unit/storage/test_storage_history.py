@@ -197,17 +197,14 @@ def test_rows_of_other_shards_are_no_changes_when_they_come_and_when_they_expire
     assert sorted(row.key for row in change.rows) == sorted(owned[:2]) and all(row.deleted for row in change.rows)
 
 
-def test_a_history_begins_anew_where_the_keys_change() -> None:
-    def split(shard: Shard) -> list[bytes]:
-        return [split_payload(NOW_MS, Split(2, 1, (1,), (Child("t1-1", 9, 1, 1),)))]
-
+def test_a_history_begins_again_at_a_merge_and_a_seal() -> None:
     def merge(shard: Shard) -> list[bytes]:
         return [copied(shard, []), merge_payload(NOW_MS, 1)]
 
     def seal(shard: Shard) -> list[bytes]:
         return [merge_source.start_history_payload(NOW_MS), merge_source.seal_payload(NOW_MS)]
 
-    for shard_count, entries in ((1, split), (2, merge), (1, seal)):
+    for shard_count, entries in ((2, merge), (1, seal)):
         shard = Shard(shard_count=shard_count)
         owned = next(name for name in NAMES if shard.state().owns(name))
         shard.apply(shard.write(owned))
@@ -223,7 +220,7 @@ def test_what_a_split_leaves_behind_is_pruned_in_silence() -> None:
     begin = shard.revision()
     shard.apply(prune_payload(NOW_MS))
     assert len(list(shard.machine.view().scan(keys.DATA_PREFIX, keys.DATA_END))) < len(NAMES)
-    assert shard.told(begin) == [] and shard.history.since == begin
+    assert shard.told(begin) == [] and shard.history.since < begin
 
 
 def test_a_history_begins_anew_after_an_unsafe_recovery() -> None:

@@ -14,7 +14,7 @@ from flotta_storage.core.writes import Write
 from flotta_storage.merge import merge_source
 from flotta_storage.requests.connection import Connection
 from flotta_storage.split.open_splits import Child
-from flotta_storage.split.split_commands import Split, split_payload
+from flotta_storage.split.split_commands import Split, prune_payload, split_payload
 from flotta_storage.watches import watch_requests
 from handler_setup import Setup, Silent, put
 from kv_writes import encode_payload, encode_write
@@ -44,10 +44,19 @@ class Node(Setup):
         self.apply(encode_payload(0, encode_write(Write(key, value, **more))))
 
     def ask(
-        self, after: int | None = None, *, at_once: bool = False, strong: bool = False, **more: Any
+        self,
+        after: int | None = None,
+        *,
+        at_once: bool = False,
+        strong: bool = False,
+        follows_splits: bool = False,
+        shard_count: int = 1,
+        **more: Any,
     ) -> list[pb.Reply]:
         """Where the reply will be."""
-        changes = pb.ChangesWanted(shard_index=0, shard_count=1, bytes_max=1_000, at_once=at_once, strong=strong)
+        changes = pb.ChangesWanted(
+            shard_count=shard_count, bytes_max=1_000, at_once=at_once, strong=strong, follows_splits=follows_splits
+        )
         if after is not None:
             changes.after = after
         more.setdefault("deadline_ms", 10_000)
@@ -209,6 +218,66 @@ def test_who_waits_is_sent_elsewhere_when_the_shard_or_its_leader_changes() -> N
     node.replicas.remove(GROUP)
     node.end_turn()
     assert waits[0].code == node.ask(1)[0].code == Status.SHARD_MOVED
+
+
+def split(node: Node, former_count: int, count: int) -> int:
+    """Split the shard, and prune it. Returns the revision of the split."""
+    children = tuple(Child(f"shard-{index}", 9 + index, index, 1) for index in range(former_count, count, former_count))
+    node.apply(split_payload(5_000, Split(count, 1, (1 << 32 | 1,), children)), prune_payload(0))
+    return node.revision - 1
+
+
+def write_own(node: Node) -> bytes:
+    state = node.replicas.of_group(GROUP).state()
+    key = next(key for number in range(99) if state.owns(key := b"%d-%d" % (node.revision, number)))
+    node.write(key, epoch=state.epoch)
+    return key
+
+
+def test_a_reader_that_follows_splits_gets_the_changes_between_them_with_the_keys_of_that_time() -> None:
+    node, written, revisions = Node(), [], []
+    for former_count, count in ((1, 2), (2, 8)):
+        written.append(write_own(node))
+        revisions.append(split(node, former_count, count))
+    written.append(write_own(node))
+    after, count = 1, 1
+    for key, revision, next_count in zip(written, revisions, (2, 8), strict=False):
+        replies = node.ask(after, follows_splits=True, shard_count=count, epoch=1, strong=True)
+        answer = told(replies)
+        assert keys_of(replies) == [key] and answer.shard_count == answer.changes[0].shard_count == count
+        assert (answer.upto, answer.newest) == (revision - 1, node.revision)
+        assert answer.split == pb.ShardSplit(
+            revision=revision, shard_count=next_count, child_revision=revision + 1, time_ms=5_000
+        )
+        assert told(node.ask(answer.upto, follows_splits=True, shard_count=count)).split == answer.split
+        after, count = revision, next_count
+    replies = node.ask(after, follows_splits=True, shard_count=8)
+    assert keys_of(replies) == written[2:] and not told(replies).HasField("split")
+
+
+def test_a_split_wakes_its_readers_and_comes_only_with_the_last_change_before_it() -> None:
+    node = Node()
+    for key in (b"a", b"b"):
+        node.write(key, b"x" * 600)
+    waits = node.ask(3, follows_splits=True, epoch=1)
+    assert split(node, 1, 2) == told(waits).split.revision == 4
+    first, second = (told(node.ask(after, follows_splits=True)) for after in (1, 2))
+    assert (first.upto, first.HasField("split"), second.upto, second.HasField("split")) == (2, False, 3, True)
+
+
+def test_a_split_is_not_passed_with_the_wrong_keys_or_without_the_history() -> None:
+    node = Node()
+    node.write(b"a")
+    revision = split(node, 1, 2)
+    for follows_splits in (False, True):
+        assert told(node.ask(1, follows_splits=follows_splits, shard_count=2)).compacted
+        assert told(node.ask(revision, follows_splits=follows_splits, shard_count=1)).compacted
+    history = node.replicas.histories.of(GROUP)
+    history.let_go(1)
+    assert told(node.ask(1, follows_splits=True)).compacted
+    assert told(node.ask(2, follows_splits=True)).split.revision == revision
+    history.replaced()
+    assert told(node.ask(2, follows_splits=True)).compacted
 
 
 def test_a_node_that_stops_answers_all_and_takes_no_more() -> None:

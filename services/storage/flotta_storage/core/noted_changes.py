@@ -27,6 +27,15 @@ class HistoryBegins(NamedTuple):
     revision: int
 
 
+class HistorySplits(NamedTuple):
+    """The shard has given keys to its children. Earlier changes are of the keys that it had with `former_count`."""
+
+    revision: int
+    time_ms: int  # group time
+    former_count: int
+    shard_count: int
+
+
 class HistoryEnds(NamedTuple):
     """The shard is sealed: no change follows."""
 

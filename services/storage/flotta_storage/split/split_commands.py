@@ -20,7 +20,7 @@ from flotta_replica.api import Command, Overlay
 from flotta_replica.codec import command_encoder, decode_value, encode_value
 
 from flotta_storage.core import keys
-from flotta_storage.core.noted_changes import HistoryBegins
+from flotta_storage.core.noted_changes import HistorySplits
 from flotta_storage.core.shard_state import ShardState, Stage, decode_state, encode_state, read_state
 from flotta_storage.split.open_splits import (
     Child,
@@ -98,7 +98,7 @@ def split_shard(overlay: Overlay, command: Command) -> SplitKind:
     open_split = OpenSplit(split.shard_count, command.revision, command.now_ms, split.voters, split.children)
     overlay.put(keys.SPLIT_KEY, encode_open_split(open_split))
     overlay.put(keys.SHARD_KEY, encode_state(replace(state, epoch=state.epoch + 1, shard_count=split.shard_count)))
-    overlay.note(HistoryBegins(command.revision))
+    overlay.note(HistorySplits(command.revision, command.now_ms, state.shard_count, split.shard_count))
     return SplitKind.SPLIT
 
 

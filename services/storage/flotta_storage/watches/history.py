@@ -3,6 +3,7 @@
 Invariants:
 - A reader of a history after a revision that is at least `since` finds every later change, each once and whole. The
   histories of two replicas may begin at different revisions, but have the same changes.
+- A history continues across a split of its shard, and has every split after `since`. No record spans a split.
 - A change is here only once it is stored.
 - All histories of a node together have at most `bytes_max`, give or take a 64th. The longest one lets go first, so a
   busy table does not cost quiet ones their histories.
@@ -23,7 +24,7 @@ from typing import Any, Final, NamedTuple, Protocol
 
 from flotta_replica.recorder import Recorder
 
-from flotta_storage.core.noted_changes import HistoryBegins, HistoryEnds, NotedChange
+from flotta_storage.core.noted_changes import HistoryBegins, HistoryEnds, HistorySplits, NotedChange
 from flotta_storage.core.write_runs import WriteResults
 
 HISTORY_BYTES: Final = 64 << 20
@@ -66,13 +67,14 @@ class Recorded(Protocol):
 class History:
     """The history of one replica: the `Recorder` of its machine. `since`: the revision after which it is complete."""
 
-    __slots__ = ("_group", "_machine", "_records", "_share", "since", "size")
+    __slots__ = ("_group", "_machine", "_records", "_share", "_splits", "since", "size")
 
     def __init__(self, group: int, machine: Recorded, share: Histories) -> None:
         self._group = group
         self._machine = machine
         self._share = share
         self._records: list[Record] = []
+        self._splits: tuple[HistorySplits, ...] = ()  # few, because each at least doubles the shard count
         self.size = 0
         self.since = self.revision()
 
@@ -81,13 +83,21 @@ class History:
         return self._machine.revision(self._machine.applied_index())
 
     def after(self, revision: int) -> list[Record]:
-        """The records with changes after a revision. The first one may begin earlier."""
-        return self._records[bisect_right(self._records, revision, key=_LAST) :]
+        """The records with changes after a revision, up to the next split. The first one may begin earlier."""
+        split = self.split_after(revision)
+        end = None if split is None else bisect_right(self._records, split.revision, key=_LAST)
+        return self._records[bisect_right(self._records, revision, key=_LAST) : end]
+
+    def split_after(self, revision: int) -> HistorySplits | None:
+        """The first split after a revision that is at least `since`."""
+        return next((split for split in self._splits if split.revision > revision), None)
 
     def applied(self, notes: Sequence[Any]) -> None:
         for note in notes:
             if isinstance(note, HistoryBegins):
                 self._begin(note.revision)
+            elif isinstance(note, HistorySplits):
+                self._splits += (note,)
             elif isinstance(note, HistoryEnds):
                 final = copy(self)
                 self._records, self.size, self.since = [], 0, note.revision
@@ -134,6 +144,7 @@ class History:
 
     def _begin(self, revision: int) -> None:
         self._records.clear()
+        self._splits = ()
         self._grow(-self.size)
         self.since = revision
 

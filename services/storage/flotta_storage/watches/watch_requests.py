@@ -7,6 +7,8 @@ back so far.
 Invariants:
 - An answer has all changes after the revision that the request names, up to the revision that the answer names. If
   that is impossible, the answer has no changes, and says why in `compacted`.
+- An answer never passes a split. A request with `follows_splits` gets the changes before it, labelled with the keys
+  that the shard had then, and with the last of them the split. For other requests a split ends the history.
 - A request that waits is answered shortly before its deadline at the latest, and at once when the roles of replicas
   change and this one does not lead.
 - A replica that knows no leader never answers that nothing has changed: it may be cut off from a majority that writes.
@@ -23,15 +25,18 @@ Invariants:
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from dataclasses import replace
 from functools import partial
 from typing import Final, NamedTuple
 
 from flotta_cluster.change_rate import ChangeRate
 from flotta_cluster.requests.request_limits import MESSAGE_BYTES_MAX
 from flotta_consensus.api import ReadOutcome, ReadReady, RoleChange
-from flotta_proto.flotta.storage_pb2 import Operation, Reply, ShardChanges
+from flotta_proto.flotta.storage_pb2 import Operation, Reply, ShardChanges, ShardSplit
 from flotta_proto.kvdb.gateway_pb2 import Status
+from flotta_replica.new_machine import FIRST_INDEX
 
+from flotta_storage.core.noted_changes import HistorySplits
 from flotta_storage.core.shard_state import ShardState
 from flotta_storage.reads.turn_reads import Later
 from flotta_storage.replicas.replica_table import Replica
@@ -216,6 +221,9 @@ class ShardWatches:
     def _changes(self, request: Operation, seen: int, history: History, state: ShardState, upto: int) -> Reply | None:
         """The changes after the revision `seen`, or why they are not available; None: there are none."""
         wanted, after = request.changes, request.changes.after
+        split = history.split_after(seen)
+        if split is not None and wanted.follows_splits and seen >= history.since:
+            state = replace(state, shard_count=split.former_count)
         compacted = ""
         if (wanted.shard_index, wanted.shard_count) != (state.shard_index, state.shard_count):
             if request.epoch not in (0, state.epoch):  # the gateway needs a new map first
@@ -225,6 +233,8 @@ class ShardWatches:
             compacted = f"revision {after} does not exist: {request.shard_id} is at {upto}"
         elif seen < history.since:
             compacted = f"the history of {request.shard_id} begins after revision {history.since}, not after {after}"
+        elif split is not None and not wanted.follows_splits:
+            compacted = f"{request.shard_id} has split since revision {after}"
         if compacted:
             return _done(request, state, upto, compacted=compacted)
         if upto > seen and (self._step_bytes >= STEP_BYTES_MAX or self._shards.budget.full):
@@ -234,6 +244,8 @@ class ShardWatches:
         if wanted.strong and len(changes) > CHANGE_BYTES_MAX:
             text = f"a change of {request.shard_id} has {len(changes)} bytes; the limit is {CHANGE_BYTES_MAX}"
             return _done(request, state, upto, compacted=text)
+        if split is not None and not last:
+            return _done(request, state, split.revision - 1, changes=changes + _split_message(split), newest=upto)
         return _done(request, state, last or upto, changes=changes, newest=upto) if changes else None
 
     # --- what happens meanwhile
@@ -333,6 +345,13 @@ class ShardWatches:
 
 def _deadlines(waiting: Iterable[Sequence[_Waiting]]) -> Iterable[int]:
     return (one.until_ms for some in waiting for one in some)
+
+
+def _split_message(split: HistorySplits) -> bytes:
+    """A serialised `ShardChanges`. A child's revisions count from the split, and its log begins at `FIRST_INDEX`."""
+    revision, time_ms, _, count = split
+    message = ShardSplit(revision=revision, shard_count=count, child_revision=revision + FIRST_INDEX, time_ms=time_ms)
+    return ShardChanges(split=message).SerializeToString()
 
 
 def _done(
