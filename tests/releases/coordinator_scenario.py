@@ -441,7 +441,12 @@ def set_replication_factor(cluster: Cluster) -> Fields:
 
 
 def set_shard_count(cluster: Cluster) -> Fields:
-    return {"table": "default", "num_shards": cluster.random.choice((2, 3, 4, 6))}
+    prepare = {"prepare": True} if cluster.random.random() < 0.7 else {}
+    return {"table": "default", "num_shards": cluster.random.choice((2, 3, 4, 6)), **prepare}
+
+
+def switch_split(cluster: Cluster) -> Fields:
+    return {"number": cluster.job("shard-count")["number"]}
 
 
 def rebalance(cluster: Cluster) -> Fields:
@@ -650,15 +655,15 @@ def admit_coordinator(cluster: Cluster) -> Fields:
 
 OFTEN = {
     report_shards: 60, observe_nodes: 14, hello_node: 6, end_job: 5, end_copy: 5, create_tables_for_restore: 20,
-    remove_node: 4, hold_default: 6, restore_tables: 16, finish_restore: 8, abandon_restore: 8, begin_copy: 4,
+    switch_split: 6, remove_node: 4, hold_default: 6, restore_tables: 16, finish_restore: 8, abandon_restore: 8, begin_copy: 4,
     recover_shard: 2, create_mirror: 12, show_mirror: 8, copy_mirror: 4, promote_mirror: 10, commit_mirror: 12,
     cancel_mirror: 14, drop_mirror: 3, finish_mirror: 10, limit_mirror: 6, create_table: 16, rejoin_mirror: 3,
 }  # fmt: skip
-SELDOM = {recover_coordinators: 0.4, set_shard_count: 0.7, drain_node: 0.7}
+SELDOM = {recover_coordinators: 0.4, drain_node: 0.7}
 ASKED: list[Callable[[Cluster], Fields]] = [
     found_cluster, register_node, hello_node, observe_nodes, init_shards, set_node_status, set_shard_replicas,
     set_shard_leader, report_shards, report_shard_leader, drain_node, remove_node, set_replication_factor,
-    set_shard_count, rebalance, move_replica, recover_shard, cancel_move, cancel_job, end_job, begin_copy,
+    set_shard_count, switch_split, rebalance, move_replica, recover_shard, cancel_move, cancel_job, end_job, begin_copy,
     begin_compaction, report_copy, create_for_restore, end_copy, move_shard, hand_over, give_up, set_notes,
     recover_coordinators, replace_coordinator, admit_coordinator, create_table, drop_table, create_tables_for_restore,
     set_table_options, stage_table, replace_table, unstage_table, create_credential, drop_credential,

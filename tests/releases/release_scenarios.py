@@ -161,16 +161,17 @@ def one_split(random: Random, folder: Path) -> Recorded:
     again = wire.split(shard.stamp(), 6, shard.record.conf_index, shard.members[0], [wire.Child("shard-3", 23, 3, 9)])
     shard.do(again)
     busy(shard, clients, 60, 300)
-    _prune(shard, clients, (20,))  # among them rows that came where the first time rows had gone
+    _prune(shard, clients, (20,), version=2)  # among them rows that came where the first time rows had gone
     yield "parent", shard.finish()
     yield "child", child.finish()
 
 
-def _prune(shard: Shard, clients: Clients, rows_max: Sequence[int]) -> None:
+def _prune(shard: Shard, clients: Clients, rows_max: Sequence[int], version: int = 1) -> None:
     """Until nothing is left of what the shard does not own."""
     done = False
     while not done:
-        (_, done), *_ = shard.do(wire.prune(shard.stamp(), shard.random.choice(rows_max)), clients.write(shard))
+        prune = wire.prune(shard.stamp(), shard.random.choice(rows_max), version)
+        (_, done), *_ = shard.do(prune, clients.write(shard))
         busy(shard, clients, 5, 200)
 
 

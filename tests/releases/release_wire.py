@@ -104,8 +104,8 @@ def reopen(epoch: int, copy: int) -> bytes:
     return command("kv.reopen", 0, _U64.pack(epoch) + _U32.pack(copy))
 
 
-def prune(stamp_ms: int, rows_max: int) -> bytes:
-    return command("kv.prune", stamp_ms, _U32.pack(rows_max))
+def prune(stamp_ms: int, rows_max: int, version: int = 1) -> bytes:
+    return command("kv.prune", stamp_ms, _U32.pack(rows_max), version)
 
 
 class Saved(NamedTuple):

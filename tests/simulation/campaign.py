@@ -23,6 +23,7 @@ from sdk_sim.world import run_sdk
 from shard_sim.catch_up import CatchUpWorld, is_catch_up
 from shard_sim.world import RunResult, run_seed, run_world
 from sim.profile import draw_profile
+from split_world import run_split
 
 HERE = Path(__file__).parent
 
@@ -101,6 +102,7 @@ CLUSTER = Simulator(
         "nodes_destroyed": "machines destroyed",
         "connections_cut": "connections cut",
         "children_checked": "shards made by splits",
+        "children_compared": "early copies compared",
         "shards_merged": "shards merged into others",
         "event_removed": "replicas removed",
         "scan_pages": "pages of scans",
@@ -121,6 +123,21 @@ CLUSTER = Simulator(
         "sources_restored", "sources_restored_and_written", "sources_restored_without_history", "moved_ids_retried",
     ),
 )  # fmt: skip
+SPLIT = Simulator(
+    "sim-split",
+    HERE / "split_corpus.txt",
+    run_split,
+    {
+        "children_checked": "children compared",
+        "children_empty": "children too late",
+        "batches_followed": "batches followed",
+        "ready_reports": "ready replicas",
+        "power_cuts": "power cuts",
+        "snapshots_installed": "snapshots installed",
+        "full_disks": "full disks",
+    },
+    (),
+)
 LOCKS = Simulator(
     "sim-locks",
     HERE / "lock_corpus.txt",

@@ -40,7 +40,7 @@ from flotta_replica.errors import MachineError
 from flotta_replica.generations import check_name, current, drop, generations, space_of, sweep
 from flotta_replica.machine_header import Header, encode_members, encode_state, read_header
 from flotta_replica.new_machine import FIRST_INDEX, FIRST_TERM, begin, finish
-from flotta_replica.recorder import Recorder
+from flotta_replica.recorder import Recorder, WriteFollower
 from flotta_replica.registry import Registry
 from flotta_replica.snapshot import FrozenSnapshot, MachineSink
 
@@ -86,6 +86,9 @@ class Machine:
         self._recorder: Recorder | None = None
         self.term_starts: deque[int] = deque(maxlen=TERM_STARTS_MAX)
         """The first revisions of the latest Raft terms whose beginning was applied here. In memory only."""
+        self.follower: WriteFollower | None = None
+        """Gets every write. The machine resets it when its writes no longer describe how its rows change: at a restore,
+        at its removal, and when it applies entries without rows that are corrupt."""
 
     @classmethod
     def create(
@@ -289,6 +292,8 @@ class Machine:
         self._failpoints.reach("machine.apply_written")
         if self._recorder is not None:
             self._recorder.applied_in_bulk(header.revision_base + first, header.group_time_ms, payloads, made.results)
+        if self.follower is not None:
+            self.follower.wrote(made.puts, made.deletes, ())
         return made.results
 
     def _apply_commands(self, entries: Sequence[LogEntry]) -> list[Any]:
@@ -306,6 +311,7 @@ class Machine:
         except StateDamaged:
             if not self._spares_lost_rows():
                 raise
+            self.follower = None
             return self._executor.execute(DamagedView(self._view), self._kept, self._header, entries)
 
     def _spares_lost_rows(self) -> bool:
@@ -343,6 +349,8 @@ class Machine:
         self._failpoints.reach("machine.apply_written")
         if self._recorder is not None:
             self._recorder.applied(overlay.notes)
+        if self.follower is not None:
+            self.follower.wrote(prepared.puts, prepared.deletes, overlay.cleared)
         if prepared.kept and self._on_kept is not None:
             self._on_kept()
         return execution.results
@@ -400,6 +408,7 @@ class Machine:
 
     def _switch(self, generation: int, header: Header) -> None:
         old = [number for number in generations(self._engine, self.name) if number < generation]
+        self.follower = None
         self._sink = None
         self._prepared = None
         if self._is_damaged:
@@ -423,6 +432,7 @@ class Machine:
     def destroy(self) -> None:
         """Drop all rows. May be repeated, also after a crash in the middle: `open` what is left, and destroy that."""
         self._dead, self._is_damaged = "it was destroyed", False
+        self.follower = None
         self._prepared = None
         if self._sink is not None:
             self._sink.abort()

@@ -1,4 +1,5 @@
-"""The recorder of a machine, which is notified of everything that its entries change.
+"""The recorder of a machine, which is notified of everything that its entries change, and its follower, which gets the
+rows that it writes.
 
 The recorder is notified in the same step, right after the engine's write. So a change that it knows can be read, and no
 change is missing that can be read. Invariant: the machine works the same with and without a recorder.
@@ -8,6 +9,13 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from typing import Any, Protocol
+
+from flotta_replica.view import Row
+
+
+class WriteFollower(Protocol):
+    def wrote(self, puts: Sequence[Row], deletes: Sequence[bytes], cleared: Sequence[tuple[bytes, bytes]]) -> None:
+        """The engine has taken this write (`Engine.write`)."""
 
 
 class Recorder(Protocol):

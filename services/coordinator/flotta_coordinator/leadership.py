@@ -26,6 +26,7 @@ from flotta_coordinator.core.known_gateways import KnownGateways
 from flotta_coordinator.core.leader_checks import prepare_for_log, with_own_address
 from flotta_coordinator.core.node_addresses import NOT_FOUND, ClaimedAddress, NodeAddresses
 from flotta_coordinator.core.planner.node_doubts import NodeDoubts, doubts_about
+from flotta_coordinator.core.operations.split_readiness import NodeReadiness
 from flotta_coordinator.core.planner.plan_memory import PlanMemory
 from flotta_coordinator.core.results import CommandRejection
 from flotta_coordinator.core.state import ClusterState, Node, NodeStart, NodeStatus
@@ -51,6 +52,7 @@ class LeaderSession:
         self.levels: dict[str, int] = {}  # release levels of storage nodes, from their heartbeats
         self.releases: dict[str, str] = {}  # the release of each storage node, for people
         self.map_versions: dict[str, int] = {}  # the map version of each storage node, from its heartbeats
+        self.splits: dict[str, NodeReadiness] = {}  # by node: its replicas that prepare a split, from its heartbeats
         self.starts: dict[str, NodeStart] = {}  # the newest starts that storage nodes have shown to this leader
         self.copies: dict[str, tuple[str, int]] = {}  # by node: why a copy of its directory was refused, and when
         self.gateways = KnownGateways[Gateway]()

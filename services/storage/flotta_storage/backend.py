@@ -54,6 +54,7 @@ from flotta_storage.replicas.leader_duties import LeaderDuties
 from flotta_storage.replicas.records import NodeRecords, RecordsError
 from flotta_storage.replicas.replica_manager import ReplicaManager, open_machines
 from flotta_storage.replicas.shared_files import SharedFiles
+from flotta_storage.split.child_copies import ChildCopies
 
 ENGINE_DIR = "rocks"
 FIRST_MAP_MS = 2_000
@@ -114,11 +115,14 @@ class Backend:
         self.heartbeats = Heartbeats(
             *(parts, host, self.duties, self.notices.now, self.watch.expect),
             map_version=lambda: self._earlier_writes.confirmed,
+            splits=lambda: self.copies.reports(),
         )
         self.first_leaders = FirstLeaders(host, parts.replicas)
-        self.manager = ReplicaManager(parts, engine, registry, records, host, self.first_leaders)
+        catching_up = CatchingUp(host, parts.replicas, coming or {})
+        self.copies = ChildCopies(parts, engine, registry, disk, catching_up.confirm, self.heartbeats.news)
+        self.manager = ReplicaManager(parts, engine, registry, records, host, self.first_leaders, self.copies)
         self.compactor = Compactor(parts.replicas)
-        self.health = HealthMonitor(host, parts.replicas, parts.stamps, CatchingUp(host, parts.replicas, coming or {}))
+        self.health = HealthMonitor(host, parts.replicas, parts.stamps, catching_up)
         self.notices.add("replicas-without-leader", self.health.without_leader)
         self.notices.add(CATCHING_UP, lambda: self.health.notice)
         self.notices.add(
@@ -143,6 +147,7 @@ class Backend:
         await self.manager.recover(self._machines)
         self._machines = {}
         supervisor.spawn("replicas", self.manager.run())
+        supervisor.spawn("early copies", self.copies.run())
         supervisor.spawn("first leaders", self.first_leaders.run())
         supervisor.spawn("leader duties", self.duties.run())
         supervisor.spawn("heartbeats", self.heartbeats.run())

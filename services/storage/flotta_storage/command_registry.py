@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 from flotta_replica.api import Command, Overlay, VectorHandler
@@ -21,7 +22,15 @@ from flotta_storage.merge import merge_source, merge_target
 from flotta_storage.mirrors.mirror_command import MIRROR, MIRROR_VERSION, REOPEN, REOPEN_VERSION, apply_steps, reopen
 from flotta_storage.mirrors.request_ids import IMPORT, IMPORT_VERSION, import_ids
 from flotta_storage.mirrors.term_log import TERM, TERM_VERSION, record_term
-from flotta_storage.split.split_commands import PRUNE, PRUNE_VERSION, SPLIT, SPLIT_VERSION, prune_rows, split_shard
+from flotta_storage.split.split_commands import (
+    PRUNE,
+    PRUNE_RELEASING_VERSION,
+    PRUNE_VERSION,
+    SPLIT,
+    SPLIT_VERSION,
+    prune_rows,
+    split_shard,
+)
 from flotta_storage.txns.txn_command import TXN, TXN_VERSION, apply_txns
 
 
@@ -40,6 +49,7 @@ def new_registry() -> Registry:
     registry.vector(LOAD, version=LOAD_VERSION)(one_by_one(load_rows))
     registry.vector(SPLIT, version=SPLIT_VERSION)(one_by_one(split_shard))
     registry.vector(PRUNE, version=PRUNE_VERSION)(one_by_one(prune_rows))
+    registry.vector(PRUNE, version=PRUNE_RELEASING_VERSION)(one_by_one(partial(prune_rows, release=True)))
     registry.vector(RECOVERY, version=RECOVERY_VERSION)(apply_recoveries)
     registry.vector(merge_source.START_HISTORY, version=merge_source.VERSION)(one_by_one(merge_source.start_history))
     registry.vector(merge_source.SEAL, version=merge_source.VERSION)(one_by_one(merge_source.seal))

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from flotta_coordinator.core.planner.placement import may_take_replicas
 from flotta_coordinator.core.state import ClusterState, NodeStatus, Shard, ShardPhase
+from flotta_storage.replicas.replica_spaces import group_of_space
 
 if TYPE_CHECKING:
     from cluster_sim.site import MirrorSite
@@ -88,7 +89,7 @@ def _shard(cluster: Cluster | MirrorSite, state: ClusterState, shard: Shard, idl
         replica = node.table.of_group(shard.group_id)
         if replica is None or replica.replica != member.replica_id:
             return f"{shard.shard_id}: {node.name} does not hold {member.replica_id:#x}"
-        if shard.parent or shard.order or replica.has_foreign_keys() or replica.has_history():
+        if shard.parent or shard.order or shard.splits_to or replica.has_foreign_keys() or replica.has_history():
             return f"{shard.shard_id}: its split or its merge is still open on {node.name}"
         members = replica.machine.members()
         if set(members.voters) != {voter.replica_id for voter in shard.members} or members.learners or members.outgoing:
@@ -110,6 +111,9 @@ def _strays(cluster: Cluster | MirrorSite, state: ClusterState) -> str:
                 shard = next((shard for shard in state.shards.values() if shard.group_id == group), None)
                 if shard is None or all(member.replica_id != kept.replica for member in shard.members):
                     return f"{node.name} still has {kept.replica:#x} of {kept.shard_id}"
+            groups = {group_of_space(space) for space in node.durable.engine.spaces()}
+            if copies := groups - {None, *node.backend.manager.state.replicas}:
+                return f"{node.name} still has early copies of the groups {copies}"
     return ""
 
 

@@ -64,6 +64,7 @@ from flotta_storage.views.view_requests import Views
 from flotta_storage.watches.watch_requests import ShardWatches
 from shard_sim.store import digest_of
 
+from cluster_sim import splits
 from cluster_sim.functions import FUNCTIONS, at_once
 from cluster_sim.links import GatewayLink
 
@@ -215,6 +216,7 @@ class StorageProcess(ClusterNode):
     def _observed(self, group: int, machine: StateMachine) -> StateMachine:
         if not isinstance(machine, Machine):
             raise TypeError("a replica is a Machine")
+        splits.check_new_replica(self, group, machine)
         return ObservedMachine(self.number, group, machine, self.observer, lambda: digest_of(machine))
 
     async def main(self, loop: SimLoop) -> None:
@@ -256,6 +258,7 @@ class StorageProcess(ClusterNode):
             handler.close_lanes,
         )
         self.backend = backend = self._open_backend(parts)
+        splits.pace(self, backend.copies)
         if known:
             await self._unless_copy(directory, ask_all(link, directory, settings.zone, transport.starts))
         await transport.starts.announce(directory.peers.numbers())

@@ -53,6 +53,7 @@ from cluster_sim.rest import unsettled
 from cluster_sim.scans import ScanClient
 from cluster_sim.settings import coordinator_settings, gateway_settings, peers_named, storage_settings
 from cluster_sim.site import MirrorSite, site_numbers
+from cluster_sim.splits import check_indexes, slow_pruning
 from cluster_sim.storage import StorageProcess
 from cluster_sim.tables import TableClient
 from cluster_sim.watches import WatchClients, slow_readers, stored_rows
@@ -238,6 +239,9 @@ class Cluster:
         """Histories against logs and registers, states against the model."""
         self.history.close()
         self.copies.check()
+        for node in self.storages:
+            for replica in node.table:
+                check_indexes(node, replica)
         transcript, state = self.world.transcript, self.map_rules.newest
         timed = frozenset(self.keys.timed)
         if self.profile.any_count:
@@ -336,7 +340,7 @@ class Cluster:
 
 def run_cluster(profile: ClusterProfile, echo: Callable[[str], None] | None = None) -> RunResult:
     """Run one seed to its end, or to the step that broke something."""
-    with muted_logs(), few_rows_are_many(), slow_readers(), quick_mirrors(profile.seed):
+    with muted_logs(), few_rows_are_many(), slow_readers(), slow_pruning(), quick_mirrors(profile.seed):
         cluster = Cluster(profile, echo)
         return run_to_result(cluster, cluster.run, echo)
 

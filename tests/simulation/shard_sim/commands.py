@@ -15,7 +15,7 @@ from flotta_storage.command_registry import new_registry
 from flotta_storage.core.writes import WRITE, WRITE_VERSION, Write, decode_write
 from flotta_storage.expiry.expire_command import EXPIRE
 from flotta_storage.mirrors.term_log import TERM, TERM_VERSION
-from flotta_storage.split.split_commands import PRUNE, PRUNE_VERSION, SPLIT, SPLIT_VERSION
+from flotta_storage.split.split_commands import PRUNE, SPLIT, SPLIT_VERSION
 from kv_writes import encode_payload, encode_write, fingerprint
 from log_commands import decode_command
 from replicated_commands import Txn, transactional
@@ -26,7 +26,7 @@ WRITE_WIRE: Final = f"{WRITE}@{WRITE_VERSION}".encode()
 EXPIRE_WIRES: Final = (f"{EXPIRE}@1".encode(), f"{EXPIRE}@2".encode())
 APPEND_WIRE: Final = f"{APPEND}@1".encode()
 SPLIT_WIRE: Final = f"{SPLIT}@{SPLIT_VERSION}".encode()
-PRUNE_WIRE: Final = f"{PRUNE}@{PRUNE_VERSION}".encode()
+PRUNE_WIRES: Final = (f"{PRUNE}@1".encode(), f"{PRUNE}@2".encode())
 TERM_WIRE: Final = f"{TERM}@{TERM_VERSION}".encode()
 
 Chain = tuple[int, bytes]

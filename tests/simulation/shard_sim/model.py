@@ -23,7 +23,7 @@ from shard_sim.commands import (
     APPEND_WIRE,
     EMPTY_CHAIN,
     EXPIRE_WIRES,
-    PRUNE_WIRE,
+    PRUNE_WIRES,
     SPLIT_WIRE,
     TERM_WIRE,
     WRITE_WIRE,
@@ -97,7 +97,7 @@ class ShardModel:
         if command.wire == SPLIT_WIRE:
             self._split(*decode_value(command.args))
             return None
-        if command.wire in (PRUNE_WIRE, TERM_WIRE):
+        if command.wire in (*PRUNE_WIRES, TERM_WIRE):
             return None
         if command.wire not in EXPIRE_WIRES:
             raise ValueError(f"the model does not know {command.wire!r}")

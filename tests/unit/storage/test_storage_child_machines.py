@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
-import threading
 from collections.abc import Sequence
 from typing import Any
 
@@ -17,12 +15,14 @@ from flotta_storage.command_registry import new_registry
 from flotta_storage.core import keys
 from flotta_storage.core.commands import new_shard_rows
 from flotta_storage.core.replica_decisions import LocalReplica, Origin
-from flotta_storage.core.shard_state import decode_state
 from flotta_storage.core.writes import write_payload
 from flotta_storage.mirrors.mirror_progress import MirrorProgress, decode_progress, encode_progress
-from flotta_storage.split.child_machines import Abandoned, FrozenParent, make_children, make_children_in_thread
-from flotta_storage.split.open_splits import Child, decode_open_split
+from flotta_storage.split.child_machines import begin_children, complete_children
+from flotta_storage.split.early_copy import ChildPlan, EarlyCopy, Ranges
+from flotta_storage.split.open_splits import Child, OpenSplit, decode_open_split
 from flotta_storage.split.split_commands import Split, SplitKind, prune_payload, split_payload
+from hypothesis import given
+from hypothesis import strategies as st
 from machine_names import machines
 
 T0 = 1_700_000_000_000
@@ -66,14 +66,12 @@ def parent(engine: SimEngine, also: Sequence[tuple[bytes, bytes]] = ()) -> Machi
     return machine
 
 
-def frozen_of(machine: Machine) -> FrozenParent:
-    state, open_split = machine.kept_row(keys.SHARD_KEY), machine.kept_row(keys.SPLIT_KEY)
-    assert state is not None and open_split is not None
-    return FrozenParent(machine.freeze(), decode_state(state), decode_open_split(open_split))
+def open_split_of(machine: Machine) -> OpenSplit:
+    return decode_open_split(machine.kept_row(keys.SPLIT_KEY) or b"")
 
 
 def records(machine: Machine) -> list[LocalReplica]:
-    base = frozen_of(machine).open_split.revision
+    base = open_split_of(machine).revision
     return [
         LocalReplica(
             child.group,
@@ -90,9 +88,21 @@ def records(machine: Machine) -> list[LocalReplica]:
     ]
 
 
-def make(engine: SimEngine, machine: Machine, failpoints: Any = None) -> list[Machine]:
-    points = failpoints or NoFailpoints()
-    return make_children(engine, frozen_of(machine), records(machine), REGISTRY, points, threading.Event())
+def copied(engine: SimEngine, machine: Machine, wanted: list[LocalReplica], failpoints: Any = None) -> EarlyCopy:
+    plan = ChildPlan("default", 3, {record.shard_index: record.group for record in wanted})
+    copy = EarlyCopy(machine, plan, begin_children(engine, plan, failpoints or NoFailpoints(), large=False))
+    while copy.pending:
+        copy.step(7)
+    return copy
+
+
+def make(
+    engine: SimEngine, machine: Machine, failpoints: Any = None, wanted: list[LocalReplica] | None = None
+) -> list[Machine]:
+    wanted = records(machine) if wanted is None else wanted
+    open_children = complete_children(copied(engine, machine, wanted, failpoints), wanted, REGISTRY)
+    assert open_children is not None
+    return open_children()
 
 
 def content(machine: Machine) -> list[tuple[bytes, bytes]]:
@@ -102,7 +112,7 @@ def content(machine: Machine) -> list[tuple[bytes, bytes]]:
 def test_children_begin_where_the_split_was() -> None:
     engine = SimEngine(1)
     machine = parent(engine)
-    open_split = frozen_of(machine).open_split
+    open_split = open_split_of(machine)
     machine.apply_many([entry(63, write_payload(T0 + 500, b"k0", b"later", False, 0, 0, 0, False, ""))])
     for child, made in zip(CHILDREN, make(engine, machine), strict=True):
         assert (made.applied_index(), made.durable_index(), made.applied_term()) == (1, 1, 1)
@@ -142,52 +152,30 @@ def test_after_a_power_cut_anywhere_the_rest_is_made_and_is_the_same(point: str,
     there = set(machines(engine))
     left = [record for record in records(machine) if f"group-{record.group}" not in there]
     assert bool(left) is not (point == "machine.create_flushed" and passes == 2)
-    make_children(engine, frozen_of(machine), left, REGISTRY, NoFailpoints(), threading.Event())
+    make(engine, machine, wanted=left)
     other = SimEngine(8)
     assert [content(one) for one in make_again(engine)] == [content(one) for one in make(other, parent(other))]
     assert all(len(generations(engine, f"group-{child.group}")) == 1 for child in CHILDREN)
 
 
-def test_what_nobody_waits_for_is_left_off_and_can_be_made_later() -> None:
+def test_a_copy_that_has_followed_a_prune_makes_no_children() -> None:
     engine = SimEngine(1)
     machine = parent(engine)
-    abandoned = threading.Event()
-    abandoned.set()
-    with pytest.raises(Abandoned):
-        make_children(engine, frozen_of(machine), records(machine), REGISTRY, NoFailpoints(), abandoned)
-    assert machines(engine) == ["group-10"]
-    assert len(make(engine, machine)) == 2
+    wanted = records(machine)
+    copy = copied(engine, machine, wanted)
+    machine.apply_many([entry(63, prune_payload(0, 5))])
+    assert complete_children(copy, wanted, REGISTRY) is None
+    assert machines(engine) == ["group-10"] and machine.follower is None
 
 
-async def test_the_view_is_closed_once_the_thread_is_done_with_it_cancelled_or_not() -> None:
-    engine = SimEngine(1)
-    machine = parent(engine)
-    begun, may_end = threading.Event(), threading.Event()
-
-    class Waits:
-        def reach(self, name: str) -> None:
-            begun.set()
-            may_end.wait(60)
-
-    frozen = frozen_of(machine)
-    task = asyncio.create_task(make_children_in_thread(engine, frozen, records(machine), REGISTRY, Waits()))
-    await asyncio.to_thread(begun.wait, 60)
-    for _ in range(3):
-        task.cancel()
-        await asyncio.sleep(0)
-    assert not task.done() and frozen.view.get(keys.SHARD_KEY)
-    may_end.set()
-    with pytest.raises(asyncio.CancelledError):
-        await task
-    with pytest.raises(ValueError):
-        frozen.view.get(keys.SHARD_KEY)
-
-
-def test_a_view_of_a_pruned_parent_still_has_it_all() -> None:
-    engine = SimEngine(1)
-    machine = parent(engine)
-    frozen, wanted = frozen_of(machine), records(machine)
-    machine.apply_many([entry(63, prune_payload(0))])
-    assert machine.kept_row(keys.SPLIT_KEY) is None
-    made = make_children(engine, frozen, wanted, REGISTRY, NoFailpoints(), threading.Event())
-    assert sum(len(list(item.view().scan(keys.DATA_PREFIX, keys.DATA_END))) for item in made) > 20
+@given(st.lists(st.tuples(st.integers(0, 9), st.integers(0, 9)), max_size=6))
+def test_pending_ranges_are_the_union_of_those_added(added: list[tuple[int, int]]) -> None:
+    ranges = Ranges()
+    for low, high in added:
+        ranges.add(bytes([low]), bytes([high]))
+    expected = sorted({key for low, high in added for key in range(low, high)})
+    assert [key for key in range(10) if bytes([key]) in ranges] == expected
+    for key in expected:
+        assert ranges.first()[0] == bytes([key])
+        ranges.remove_below(bytes([key + 1]))
+    assert not ranges

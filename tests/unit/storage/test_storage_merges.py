@@ -119,10 +119,10 @@ class Merge:
                 if shard is not self.target or shard_index(_user_key(key), len(self.shards)) == 0:
                     if key.startswith(keys.DATA_PREFIX) and not header_of(row).expired(now_ms):
                         living[key] = row
-                    if key.startswith(open_splits.DEDUP_ROWS) and not _out_of_window(row, now_ms):
+                    if key.startswith(open_splits.DEDUP.low) and not _out_of_window(row, now_ms):
                         known[key] = row
         assert {k: v for k, v in rows.items() if k[:1] == b"d" and not header_of(v).expired(now_ms)} == living
-        dedup = {k: v for k, v in rows.items() if k.startswith(open_splits.DEDUP_ROWS)}
+        dedup = {k: v for k, v in rows.items() if k.startswith(open_splits.DEDUP.low)}
         assert {k: v for k, v in dedup.items() if not _out_of_window(v, now_ms)} == known
         expiring = {
             keys.expiry_key(header_of(v).expire_ms, k[1:])
@@ -130,14 +130,14 @@ class Merge:
             if k[:1] == b"d" and header_of(v).expire_ms
         }
         assert {k for k in rows if k.startswith(keys.EXPIRY_PREFIX)} == expiring
-        indexed = {k for k in rows if k.startswith(b"q") and not k.startswith(open_splits.DEDUP_ROWS)}
+        indexed = {k for k in rows if k.startswith(b"q") and not k.startswith(open_splits.DEDUP.low)}
         assert indexed == {open_splits.DEDUP.beside(k, v) for k, v in dedup.items()}
 
 
 def _user_key(key: bytes) -> bytes:
     if key.startswith(keys.DATA_PREFIX):
         return open_splits.DATA.key_of(key)
-    return open_splits.DEDUP.key_of(key) if key.startswith(open_splits.DEDUP_ROWS) else b""
+    return open_splits.DEDUP.key_of(key) if key.startswith(open_splits.DEDUP.low) else b""
 
 
 def _out_of_window(row: bytes, now_ms: int) -> bool:

@@ -55,7 +55,7 @@ class Cluster:
         self.terms: dict[int, int] = {}
         self.members: dict[int, Members] = {}
         self.matched: dict[int, int] = {}
-        self.news = 0
+        self.news, self.level = 0, 16
         self.state = pb.ClusterState(map_version=0, cluster_id="c")
         self.state.partitioning.num_shards = COUNT
         for index in range(COUNT):
@@ -65,6 +65,8 @@ class Cluster:
         parts: Any = SimpleNamespace(
             replicas=self.replicas, model=self.model, clock=self.clock, stamps=SimpleNamespace(of=lambda replica: 5)
         )
+        parts.levels = lambda nodes: self.level
+        self.model.connected_until_ms = 1 << 40
         self.splitting = Splitting(parts, cast(Any, self.host), self.leader_view, self.told)
 
     def told(self) -> None:
@@ -94,6 +96,7 @@ class Cluster:
         self.terms[group], self.members[group] = 3, Members(VOTERS)
         machine = SimpleNamespace(
             kept_row=shard.rows.get,
+            follower=None,
             members=lambda: self.members[group],
             applied_term=lambda: self.terms[group],
             group_time_ms=lambda: shard.group_time_ms,

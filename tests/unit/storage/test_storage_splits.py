@@ -19,12 +19,13 @@ from flotta_storage.core.shard_state import read_state
 from flotta_storage.core.writes import Write, WriteKind
 from flotta_storage.reads.row_reads import Miss, next_expiry_ms, read_many
 from flotta_storage.split import open_splits
-from flotta_storage.split.open_splits import Child, OpenSplit, child_rows, decode_open_split
+from flotta_storage.split.open_splits import Child, OpenSplit, decode_open_split
 from flotta_storage.split.split_commands import Split, SplitKind
 from hypothesis import given
 from hypothesis import strategies as st
 from kv_writes import fingerprint
 from property_examples import examples
+from split_oracle import child_rows
 from storage_support import ShardModel
 
 T0 = 1_700_000_000_000
@@ -59,7 +60,7 @@ def child_model(shard: ShardModel, index: int) -> ShardModel:
     assert open_split is not None and state is not None
     child = next(one for one in open_split.children if one.shard_index == index)
     made = ShardModel(revision_base=open_split.revision)
-    made.rows = dict(row for rows in child_rows(shard.view, state.table, open_split) for row in rows.get(index, ()))
+    made.rows = child_rows(shard.view, state.table, open_split)[index]
     made.rows.update(new_shard_rows(child.shard_id, state.table, index, open_split.shard_count))
     made.group_time_ms = open_split.group_time_ms
     return made

@@ -365,6 +365,10 @@ class RocksEngine:
         """The bytes written since the last explicit flush. A crash loses no more than that."""
         return self._space(space).bytes_unflushed()
 
+    def flushed_files(self, space: str) -> int:
+        """The number of files in level 0 of the space's column family, which wait for a compaction."""
+        return int(self._space(space).family.live().property_value("rocksdb.num-files-at-level0") or 0)
+
     def writes(self, space: str) -> Space:
         """Tracks which writes to the space are on disk."""
         return self._space(space)

@@ -1,5 +1,5 @@
-"""Checks that the replicas of each shard hold the same rows, by comparing digests. Shards that wait for their parent's
-split, and those of tables that are being dropped, are left out.
+"""Checks that the replicas of each shard hold the same rows, request ids and indexes, by comparing digests. Shards that
+wait for their parent's split, and those of tables that are being dropped, are left out.
 
 A digest describes a replica at one index of the log, and only digests at the same index can be compared. So replicas at
 different indexes are asked again after a pause. A shard whose replicas all answer, but do not meet within `TRIES`
@@ -102,11 +102,17 @@ def _judged(shard_id: str, table: str, found: dict[str, storage_pb2.ReplicaDiges
     by_index: dict[int, set[tuple[bytes, int, int]]] = {}
     for one in digests:
         by_index.setdefault(one.applied_index, set()).add((one.sha256, one.keys, one.epoch))
+    compared = {(one.applied_index, one.indexes_sha256) for one in digests if one.indexes_sha256}
+    wrong = [(node, one.wrong_index) for node, one in found.items() if not isinstance(one, str) and one.wrong_index]
     silent = [one for one in replicas if one.wrong]
     state, text = "AGREE", "all replicas hold the same rows"
     if any(len(contents) > 1 for contents in by_index.values()):
         index = next(index for index, contents in by_index.items() if len(contents) > 1)
         state, text = "DIFFER", f"replicas that have applied the log up to {index} hold different rows"
+    elif wrong:
+        state, text = "DIFFER", f"the {wrong[0][1]} of the replica on {wrong[0][0]} does not match its rows"
+    elif len(compared) > len(dict(compared)):
+        state, text = "DIFFER", "replicas at the same log position hold different request ids or index entries"
     elif silent or not digests:
         told = ", ".join(f"{one.node_id}: {one.wrong}" for one in silent) or "it has no replica"
         state, text = "SILENT", f"not every replica responded ({told})"

@@ -12,7 +12,7 @@ from flotta_proto.flotta import cluster_pb2 as pb
 from flotta_proto.flotta import cluster_pb2_grpc
 
 from flotta_coordinator.address_probe import AddressProbe
-from flotta_coordinator.api import wire
+from flotta_coordinator.api import split_switch, wire
 from flotta_coordinator.core import checks, credentials, mirrors
 from flotta_coordinator.core.commands import node_commands, shard_commands
 from flotta_coordinator.core.operations.waiting import standing
@@ -104,6 +104,7 @@ class ClusterService(cluster_pb2_grpc.ClusterServicer):
         if await self._member.leadership.heard(node.node_id, wire.notices(request.notices), wire.place(request)):
             self._address_probe.new_address()
         await self._take_reports(node, request.reports)
+        await split_switch.take_readiness(self._member, node.node_id, request.splits)
         return pb.NodeHeartbeatResponse(accepted=True, map_version=self._member.store.state().map_version)
 
     async def ListDecisions(self, request: pb.ListDecisionsRequest, context: Context) -> pb.ListDecisionsResponse:
@@ -123,12 +124,15 @@ class ClusterService(cluster_pb2_grpc.ClusterServicer):
         state = await self._member.fresh(context)
         if request.shard_id not in state.shards:
             raise NotFound(f"Shard not found: {request.shard_id[:ID_CHARS_SHOWN]}")
-        return wire.message_of(pb.ExplainShardResponse, self._member.caretaker.explain(state, request.shard_id))
+        explanation = self._member.caretaker.explain(state, request.shard_id)
+        explanation = split_switch.with_preparation(self._member, state, explanation)
+        return wire.message_of(pb.ExplainShardResponse, explanation)
 
     @at_leader(reads=True)
     async def ListNotes(self, request: pb.ListNotesRequest, context: Context) -> pb.ListNotesResponse:
         state = await self._member.fresh(context)
-        waits_for = self._member.caretaker.waits_for(state)
+        splits = split_switch.preparations(self._member, state)
+        waits_for = split_switch.waits_for(splits) | self._member.caretaker.waits_for(state)
         notes = [wire.message_of(pb.Note, note) for note in standing(state, waits_for)]
         told = self._member.leadership.require().notices_of_others(self._member.clock.monotonic_ms())
         notes += [pb.Note(kind=notice.kind, subject=address, text=notice.text) for address, notice in told]

@@ -14,7 +14,7 @@ from flotta_proto.flotta import operator_pb2 as pb
 from flotta_proto.flotta import operator_pb2_grpc
 from google.protobuf.message import Message
 
-from flotta_coordinator.api import wire
+from flotta_coordinator.api import split_switch, wire
 from flotta_coordinator.api.tables_service import (
     TAGS_LEVEL,
     check_coordinators,
@@ -38,6 +38,7 @@ from flotta_coordinator.core.commands import (
 from flotta_coordinator.core.operations.operation_ends import end_of_silent
 from flotta_coordinator.core.operations.operations import running_copy
 from flotta_coordinator.core.operations.restore_transitions import LEVEL as RESTORES_LEVEL
+from flotta_coordinator.core.operations.split_transitions import PREPARE_LEVEL
 from flotta_coordinator.core.planner.placement import may_take_replicas
 from flotta_coordinator.core.results import Applied, CommandRejection, Result
 from flotta_coordinator.core.state import NodeStatus
@@ -77,12 +78,16 @@ class OperatorService(operator_pb2_grpc.OperatorServicer):
 
     RemoveNode = _submits("RemoveNode", node_commands.RemoveNode)
     SetReplicationFactor = _submits("SetReplicationFactor", table_commands.SetReplicationFactor)
-    SetShardCount = _submits("SetShardCount", table_commands.SetShardCount)
     MoveReplica = _submits("MoveReplica", shard_commands.MoveReplica)
     CancelMove = _submits("CancelMove", shard_commands.CancelMove)
     CancelJob = _submits("CancelJob", operation_commands.CancelOperation)
     ReportCopy = _submits("ReportCopy", copy_commands.ReportCopy)
     EndCopy = _submits("EndCopy", copy_commands.EndCopy)
+
+    @at_leader()
+    async def SetShardCount(self, request: pb.SetShardCountRequest, context: Context) -> pb.OrderResponse:
+        prepare = self._member.level() >= PREPARE_LEVEL
+        return await self._submit(table_commands.SetShardCount(request.table, request.num_shards, prepare))
 
     @at_leader()
     async def Rebalance(self, request: pb.RebalanceRequest, context: Context) -> pb.OrderResponse:
@@ -129,10 +134,13 @@ class OperatorService(operator_pb2_grpc.OperatorServicer):
     @at_leader(reads=True)
     async def ListJobs(self, request: pb.ListJobsRequest, context: Context) -> pb.ListJobsResponse:
         state = await self._member.fresh(context)
-        waits_for = self._member.caretaker.waits_for(state)
+        splits = split_switch.preparations(self._member, state)
+        waits_for = split_switch.waits_for(splits) | self._member.caretaker.waits_for(state)
         newest_first = sorted(state.operations.values(), key=lambda operation: -operation.number)
         chosen = (one for one in newest_first if request.number in (0, one.number))
-        return pb.ListJobsResponse(jobs=[wire.operation(state, one, waits_for.get(one.number, "")) for one in chosen])
+        progress = {number: found.progress for number, found in splits.items()}
+        jobs = [wire.operation(state, op, waits_for.get(op.number, ""), progress.get(op.number, "")) for op in chosen]
+        return pb.ListJobsResponse(jobs=jobs)
 
     # --- backups, restores and compactions ----------------------------------------------------------------------------
 

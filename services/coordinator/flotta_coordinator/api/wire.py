@@ -263,7 +263,7 @@ def notices(found: Iterable[pb.NodeNotice]) -> tuple[ReportedNotice, ...]:
     return tuple(ReportedNotice(notice.kind, notice.text) for notice in found)
 
 
-def operation(state: ClusterState, found: Operation, waits_for: str = "") -> operator_pb2.Job:
+def operation(state: ClusterState, found: Operation, waits_for: str = "", progress: str = "") -> operator_pb2.Job:
     return message_of(
         operator_pb2.Job,
         found,
@@ -273,6 +273,7 @@ def operation(state: ClusterState, found: Operation, waits_for: str = "") -> ope
         left=left(state, found),
         outcome="" if found.status is OperationStatus.RUNNING else in_plain_words(found.outcome),
         waits_for=waits_for,
+        progress=progress,
     )
 
 

@@ -139,6 +139,8 @@ class Shard:
     sealing: bool = False  # it must refuse all keys: it merges, or its table is dropped or replaced
     absorbed: tuple[int, ...] = ()  # groups of the sources that it has taken over
     sealed_at: int = later(0)  # for a sealed shard of a dropped or replaced table: its greatest version
+    splits_to: int = later(0)  # while a split is prepared: `shard_count` after it
+    first_child_group: int = later(0)  # with `splits_to`: the first of the groups that are reserved for its children
 
     @property
     def moving(self) -> bool:
@@ -283,6 +285,14 @@ OUTSIDE = (*COPIES, OperationKind.COMPACTION)
 """Work of other processes, which report their progress."""
 
 
+class Prepare(enum.IntEnum):
+    """Whether replicas copy the rows of their children before they split. Without that, keys wait for the copy."""
+
+    NO = 0
+    IF_POSSIBLE = 1  # replicas without the disk space for it do not hold up the split
+    ALWAYS = 2
+
+
 class OperationStatus(enum.Enum):
     RUNNING = "RUNNING"
     DONE = "DONE"
@@ -308,6 +318,11 @@ class Operation:
     target: str = ""  # SHARD_COUNT: the new number; MOVE, RECOVER, LEADERSHIP: the node; PLACEMENT: nodes, with commas
     reported_ms: int = 0  # OUTSIDE: group time of the last report; 0: none yet
     by: str = later("")  # who requested it; "": unknown
+    preparing: Prepare = later(Prepare.NO)  # noqa: RUF009 - it is a field. SHARD_COUNT: until the shards switch
+
+    @property
+    def is_preparing(self) -> bool:
+        return self.status is OperationStatus.RUNNING and self.preparing is not Prepare.NO
 
 
 @dataclass(frozen=True, slots=True)

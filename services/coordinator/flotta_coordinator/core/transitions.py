@@ -95,6 +95,7 @@ COMMANDS: Final[dict[str, tuple[type[ClusterCommand], Callable[[Draft, Any], App
     "remove_node.1": (node_commands.RemoveNode, operator_transitions.remove_node),
     "set_replication_factor.1": (table_commands.SetReplicationFactor, operator_transitions.set_replication_factor),
     "set_shard_count.1": (table_commands.SetShardCount, split_transitions.set_shard_count),
+    "switch_split.1": (operation_commands.SwitchSplit, split_transitions.switch_split),
     "rebalance.1": (shard_commands.Rebalance, operator_transitions.rebalance),
     "move_replica.1": (shard_commands.MoveReplica, operator_transitions.move_replica),
     "recover_shard.1": (shard_commands.RecoverShard, recovery_transitions.recover_shard),

@@ -4,8 +4,8 @@ A small range is deleted row by row. A large one is deleted in one step of the e
 their entries in the expiry index stay behind. The row `CLEARED_KEY` records that, and only `kv.expire@2` sweeps such a
 shard. Small ranges are not deleted in this way, because each deleted range slows later reads down.
 
-Invariant: a shard that splits or merges is not cleared. Its space has rows that it does not own, or the target of the
-merge needs a note of each deleted row.
+Invariant: a shard is not cleared while its children may need its rows (`open_splits.py`), nor while it merges: the
+target of the merge needs a note of each deleted row.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ from flotta_storage.core import keys
 from flotta_storage.core.noted_changes import NotedChange
 from flotta_storage.core.rows import header_of
 from flotta_storage.core.shard_state import Stage, read_state
+from flotta_storage.split.open_splits import holds_shard
 
 CLEAR: Final = "kv.clear"
 CLEAR_VERSION: Final = 1
@@ -58,7 +59,7 @@ def _clear(overlay: Overlay, command: Command) -> ClearKind:
     state = read_state(overlay)
     if state is None or state.sealed or state.epoch != epoch:
         return ClearKind.SHARD_MOVED
-    if state.stage is not Stage.SERVES or overlay.get(keys.SPLIT_KEY) is not None:
+    if state.stage is not Stage.SERVES or holds_shard(overlay.get(keys.SPLIT_KEY)):
         return ClearKind.CHANGING
     low, high = keys.data_bounds(start, end)
     few = few_rows(overlay, low, high, FEW_ROWS, FEW_BYTES)

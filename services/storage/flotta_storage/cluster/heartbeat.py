@@ -124,6 +124,7 @@ class Heartbeats:
         notices: Callable[[], Sequence[NodeNotice]],
         on_version: Callable[[int], None],
         map_version: Callable[[], int],
+        splits: Callable[[], Sequence[pb.SplitReadiness]] = tuple,
     ) -> None:
         self._parts = parts
         self._replicas, self._model, self._clock = parts.replicas, parts.model, parts.clock
@@ -132,6 +133,7 @@ class Heartbeats:
         self._notices = notices
         self._on_version = on_version
         self._map_version = map_version
+        self._splits = splits
         self._heartbeat_ms = parts.settings.heartbeat_ms
         self._book = ReportBook(parts.settings.report_ms)
         self._seen: dict[int, tuple[_Sight, Facts]] = {}  # by group, as it was at the last beat
@@ -200,12 +202,14 @@ class Heartbeats:
             start_number=start.number,
             start_id=start.start_id,
             release=release(),
+            splits=self._splits(),
         )
         try:
             answer = await self._parts.link.call(ClusterStub, lambda stub: stub.NodeHeartbeat, request)
         except ServiceError as error:
             self._log_failure(error.message)
             return
+        self._model.connected_until_ms = self._clock.monotonic_ms() + 2 * self._heartbeat_ms
         if answer.superseded:
             self._parts.directory.start.withdraw()
             raise refused_by(answer, identity.node_id)

@@ -27,6 +27,8 @@ class MapModel:
         self._shards: dict[str, MappedShard] = {}
         self._children: Mapping[str, list[MappedShard]] = {}
         self._sources: Mapping[str, list[MappedShard]] = {}
+        self.preparing: Mapping[int, MappedShard] = {}  # shards that are to copy the rows of their children, by group
+        self.connected_until_ms = 0  # until this monotonic time, the last heartbeat shows that coordinators respond
         self.view = EMPTY_MAP
         self._known = asyncio.Event()
         self.rules: Mapping[str, TableRule] = {}  # by table id; most tables have none
@@ -115,7 +117,7 @@ class MapModel:
             shards[shard.shard_id] = shard
         by_group.update((shard.group, shard) for shard in told if shard.group)
         self._shards = shards
-        if self.is_reshaping or any(shard.parent or shard.into for shard in told):
+        if self.is_reshaping or self.preparing or any(one.parent or one.into or one.splits_to for one in told):
             self._find_reshaped()
         touched = {DEFAULT_TABLE, *delta.removed_tables, *(table.table_id for table in delta.tables)}
         if self.map.version < self.rules_version:  # the rules are from before a restart
@@ -134,6 +136,7 @@ class MapModel:
             if shard.into:
                 sources.setdefault(shard.into, []).append(shard)
         self._children, self._sources = children, sources
+        self.preparing = {shard.group: shard for shard in self._shards.values() if shard.splits_to}
 
     def _take_rules(self, following: ShardMap, rules: dict[str, TableRule]) -> None:
         if rules != self.rules and following.version >= self.rules_version:  # those from before a restart may be newer
@@ -205,4 +208,6 @@ def shard_view(record: pb.ShardRecord) -> MappedShard:
         order=detail.order,
         sealing=detail.sealing,
         merged=frozenset(detail.absorbed),
+        splits_to=detail.splits_to,
+        first_child_group=detail.first_child_group,
     )

@@ -66,6 +66,8 @@ class MappedShard:
     order: int = 0  # number of the merge that this shard takes part in, as source or target
     sealing: bool = False  # to be sealed, as a merge's source or, if `into` is empty, because its table is dropped
     merged: frozenset[int] = frozenset()  # a target's former sources, by group
+    splits_to: int = 0  # it is to prepare a split to this `shard_count`; 0: it is not
+    first_child_group: int = 0  # with `splits_to`: its children get consecutive groups, in the order of their indexes
 
     def given_up(self, replica: int) -> bool:
         """Whether the unsafe recovery of the shard has left this replica behind."""

@@ -1,7 +1,7 @@
 """The command `kv.expire`: it moves group time on, and deletes expired rows. Pure.
 
-While a split is open, the command only moves group time, because the children are made from the rows as they were at
-the split (`open_splits.py`).
+From a split until the shard is released, the command only moves group time, because the children are made from the rows
+as they were at the split (`open_splits.py`).
 
 Version 1 trusts the expiry index, and deletes each row that an index row names. But a `kv.clear` leaves index rows
 behind, and their keys may have new rows by now. So in a shard that was cleared, version 2 reads each row first. Leaders
@@ -22,6 +22,7 @@ from flotta_storage.core import dedup, keys
 from flotta_storage.core.noted_changes import NotedChange
 from flotta_storage.core.rows import headers_of
 from flotta_storage.core.shard_state import read_state
+from flotta_storage.split.open_splits import holds_shard
 
 EXPIRE: Final = "kv.expire"
 EXPIRE_ROWS_MAX: Final = 4096
@@ -71,7 +72,7 @@ def _sweep(overlay: Overlay, command: Command, *, is_cleared: bool = False) -> E
     """Delete due rows, and then outdated request ids, up to the same limit. `is_cleared`: a clear may have left index
     rows behind."""
     (rows_max,) = _ARGS.unpack(command.args)
-    if overlay.get(keys.SPLIT_KEY) is not None:
+    if holds_shard(overlay.get(keys.SPLIT_KEY)):
         return ExpireResult(0, False, command.now_ms)
     low, high = keys.expiry_bounds(command.now_ms)
     due = [index_row for index_row, _ in overlay.scan(low, high, limit=rows_max + 1)]  # one more shows if some are left

@@ -1,7 +1,8 @@
 """The digest of a replica: replicas with the same contents at the same log position have the same digest.
 
-The rows are read from one frozen view in slices, so that writes and the event loop are not blocked. Expired rows, swept
-or not, are left out, and so are foreign keys.
+The rows are read from one frozen view in slices, so that writes and the event loop are not blocked. The digest of the
+data leaves out expired rows, swept or not, and foreign keys. A second one covers all request ids and index rows. Each
+index is also compared with the rows that it belongs to, which finds faults that all replicas share.
 """
 
 from __future__ import annotations
@@ -9,14 +10,17 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import struct
+from collections.abc import AsyncIterator
 from typing import Final
 
 from flotta_proto.flotta.storage_pb2 import ReplicaDigest
+from flotta_replica.api import View
+from flotta_replica.keys import prefix_end
 
 from flotta_storage.core import keys
 from flotta_storage.core.rows import header_of
 from flotta_storage.replicas.replica_table import Replica
-from flotta_storage.split.open_splits import some_rows
+from flotta_storage.split.open_splits import DATA, DEDUP, Row, some_rows
 
 SLICE_ROWS: Final = 256
 
@@ -28,25 +32,29 @@ async def digest(replica: Replica) -> ReplicaDigest:
     applied, now_ms, state = machine.applied_index(), machine.group_time_ms(), replica.state()
     mixed = replica.has_foreign_keys()
     view = machine.freeze()
-    hashed = hashlib.sha256()
-    count = 0
+    hashed, indexes = hashlib.sha256(), hashlib.sha256()
+    count, wrong_index = 0, ""
     try:
-        low = keys.DATA_PREFIX
-        while True:
-            rows, ended = some_rows(view, low, keys.DATA_END, SLICE_ROWS)
-            owned = [True] * len(rows)
-            if state is not None and mixed:
-                owned = state.own([key[len(keys.DATA_PREFIX) :] for key, _ in rows])
-            for (key, row), ours in zip(rows, owned, strict=True):
-                if ours and not header_of(row).expired(now_ms):
-                    hashed.update(_LENGTHS.pack(len(key), len(row)))
-                    hashed.update(key)
-                    hashed.update(row)
-                    count += 1
-            if ended:
-                break
-            low = rows[-1][0] + b"\x00"
-            await asyncio.sleep(0)
+        for kind, name in ((DATA, "TTL index"), (DEDUP, "index of request ids")):
+            expected = _KeySet()
+            async for rows in _slices(view, kind.low, kind.high):
+                expected.add([beside for row in rows if (beside := kind.beside(*row)) is not None])
+                if kind is DEDUP:
+                    indexes.update(_encoded(rows))
+                    continue
+                live = [row for row in rows if not header_of(row[1]).expired(now_ms)]
+                if state is not None and mixed:
+                    owned = state.own([kind.key_of(key) for key, _ in live])
+                    live = [row for row, ours in zip(live, owned, strict=True) if ours]
+                hashed.update(_encoded(live))
+                count += len(live)
+            found = _KeySet()
+            async for rows in _slices(view, kind.index_prefix, prefix_end(kind.index_prefix) or b""):
+                found.add([key for key, _ in rows])
+                indexes.update(_encoded(rows))
+            may_have_more = kind is DATA and view.get(keys.CLEARED_KEY) is not None
+            if found.checksum != expected.checksum and not (may_have_more and found.size > expected.size):
+                wrong_index = name
     finally:
         view.close()
     return ReplicaDigest(
@@ -57,4 +65,31 @@ async def digest(replica: Replica) -> ReplicaDigest:
         keys=count,
         sha256=hashed.digest(),
         epoch=state.epoch if state is not None else 0,
+        indexes_sha256=indexes.digest(),
+        wrong_index=wrong_index,
     )
+
+
+class _KeySet:
+    """A summary of keys that does not depend on their order."""
+
+    def __init__(self) -> None:
+        self.size = self.checksum = 0
+
+    def add(self, row_keys: list[bytes]) -> None:
+        self.size += len(row_keys)
+        self.checksum += sum(map(hash, row_keys))
+
+
+def _encoded(rows: list[Row]) -> bytes:
+    return b"".join(_LENGTHS.pack(len(key), len(row)) + key + row for key, row in rows)
+
+
+async def _slices(view: View, low: bytes, high: bytes) -> AsyncIterator[list[Row]]:
+    while True:
+        rows, ended = some_rows(view, low, high, SLICE_ROWS)
+        yield rows
+        if ended:
+            return
+        low = rows[-1][0] + b"\x00"
+        await asyncio.sleep(0)

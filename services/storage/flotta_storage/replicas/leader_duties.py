@@ -75,8 +75,8 @@ class SweepTimes:
 
     def is_due(self, replica: Replica, stamp_ms: int, now_ms: int) -> bool:
         """Whether to sweep the shard now: something has expired, and the last sweep is long enough ago. Never while a
-        split is open: a sweep only frees space, and can wait. `now_ms` is monotonic."""
-        if replica.open_split() is not None or now_ms < self._rests.get(replica.group, now_ms):
+        split holds it: a sweep only frees space, and can wait. `now_ms` is monotonic."""
+        if replica.is_held_by_split() or now_ms < self._rests.get(replica.group, now_ms):
             return False
         index = replica.machine.applied_index()
         known = self._known.get(replica.group)

@@ -48,7 +48,8 @@ from flotta_storage.replicas.records import NodeRecords
 from flotta_storage.replicas.replica_spaces import make_machines, space_name, spaces_of
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.split import child_replicas
-from flotta_storage.split.child_machines import FrozenParent, make_children_in_thread
+from flotta_storage.split.child_copies import ChildCopies
+from flotta_storage.split.child_machines import drop_unfinished
 
 REVIEW_MS = 2_000  # how often the map is looked at again although it did not change: questions need repeating
 
@@ -82,6 +83,7 @@ class ReplicaManager:
         records: NodeRecords,
         host: Groups,
         first_leaders: FirstLeaders,
+        copies: ChildCopies,
     ) -> None:
         self._directory, self._model, self._replicas = parts.directory, parts.model, parts.replicas
         self._failpoints = parts.failpoints
@@ -91,6 +93,7 @@ class ReplicaManager:
         self._records = records
         self._host = host
         self._first_leaders = first_leaders
+        self._copies = copies
         self._wake = asyncio.Event()
         self._complaints: set[str] = set()
         self._unsettled = set(parts.model.view.shards)  # groups, for `decide`
@@ -109,6 +112,7 @@ class ReplicaManager:
 
     async def recover(self, machines: Mapping[int, Machine]) -> None:
         """Bring records, machines and log into line after a start."""
+        drop_unfinished(self._engine, self._records.state.replicas)
         known = set(self._host.groups())
         tombstones = self._host.tombstones()
         for group, record in sorted(self._records.state.replicas.items()):
@@ -144,6 +148,7 @@ class ReplicaManager:
 
     async def review(self) -> None:
         await self._make_children()
+        await self._copies.review(self._records.state.replicas)
         view = self._model.view
         local = self._records.state
         expected: frozenset[int] = frozenset()
@@ -202,21 +207,18 @@ class ReplicaManager:
         found = child_replicas.due(parents, self._records.state)
         for group, records in found.made_of.items():
             parent = self._replicas.of_group(group)
-            state, open_split = (parent.state(), parent.open_split()) if parent is not None else (None, None)
-            if parent is None or state is None or open_split is None:
+            if parent is None:
                 continue
             self._records.record_creation(records, 0)
-            frozen = FrozenParent(parent.machine.freeze(), state, open_split)
             try:
-                machines = await make_children_in_thread(
-                    self._engine, frozen, records, self._registry, self._failpoints
-                )
+                machines = await self._copies.finish(parent, records)
             except StateDamaged as damage:  # a later review makes them of the rows of the repaired parent
                 self._complain(
                     Complain(group, f"the children of {parent.shard_id} wait for its rows: {damage.strerror}")
                 )
                 continue
-            await self._make(records, machines)
+            if machines is not None:
+                await self._make(records, machines)
         self._records.record_creation(found.empty, 0)
         await self._make(found.empty, await self._new_machines(found.empty))
 
@@ -256,12 +258,14 @@ class ReplicaManager:
         """Make replicas together, so that they share the syncs of the log and of the records."""
         if not records:
             return
-        made = zip(records, machines, strict=True)
+        made = list(zip(records, machines, strict=True))
+        for record, machine in made:  # before the group can apply an entry, so that watches of a parent can continue
+            self._replicas.histories.begin(record.group, machine)
         await asyncio.gather(*(self._host.create_group(one.group, one.replica, one.voters, its) for one, its in made))
         self._directory.mark_formed()
         self._records.mark_made([record.group for record in records])
-        for record, machine in zip(records, machines, strict=True):
-            self._serve(record, machine)
+        for record, machine in made:
+            self._serve(record, machine, has_history=True)
             if self._should_lead(record):
                 self._first_leaders.stand(record.group)
             self._log.info("replica created", shard=record.shard_id, replica=record.replica, origin=record.origin.value)
@@ -277,17 +281,19 @@ class ReplicaManager:
     async def _new_machines(self, records: Sequence[LocalReplica]) -> list[Machine]:
         if not records:
             return []
+        await self._copies.discard({record.group for record in records})
         return await asyncio.to_thread(make_machines, self._engine, records, self._registry, self._failpoints)
 
     async def _remove(self, group: int, map_version: int) -> None:
         record = self._records.state.replicas[group]
         self._unsettled.add(group)
         self._replicas.remove(group)
+        await self._copies.discard([group])
         await self._host.remove_group(group)
         self._records.mark_removed(group, map_version)
         self._log.info("replica removed", shard=record.shard_id, replica=record.replica)
 
-    def _serve(self, record: LocalReplica, machine: Machine) -> None:
+    def _serve(self, record: LocalReplica, machine: Machine, *, has_history: bool = False) -> None:
         """Take requests for a replica, unless the newest map says that its shard was recovered without it."""
         self._rewritten.append(record.group)
         machine.watch_kept(partial(self._kept_changed, record.group))
@@ -297,7 +303,8 @@ class ReplicaManager:
             self._replicas.retire(replica)
         else:
             self._replicas.add(replica)
-            self._replicas.histories.begin(record.group, machine)
+            if not has_history:
+                self._replicas.histories.begin(record.group, machine)
 
     def _kept_changed(self, group: int) -> None:
         """Review at once, because the shard may have split."""

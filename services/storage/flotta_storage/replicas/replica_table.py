@@ -16,7 +16,7 @@ from flotta_storage.core.keys import HISTORY_KEY, MERGE_KEY, MIRROR_KEY, SHARD_K
 from flotta_storage.core.shard_state import ShardState, Stage, decode_state
 from flotta_storage.merge.merge_target import OpenMerge, decode_open_merge
 from flotta_storage.mirrors.mirror_progress import MirrorProgress, decode_progress
-from flotta_storage.split.open_splits import OpenSplit, decode_open_split
+from flotta_storage.split.open_splits import OpenSplit, decode_open_split, holds_shard
 from flotta_storage.watches.history import HISTORY_BYTES, Histories
 
 Levels = Callable[[Iterable[int]], int]
@@ -41,6 +41,10 @@ class Replica:
         """The rest of the work after a split or a cancelled merge, as applied here; None most of the time."""
         raw = self.machine.kept_row(SPLIT_KEY)
         return None if raw is None else decode_open_split(raw)
+
+    def is_held_by_split(self) -> bool:
+        """Whether an open split keeps the shard from being swept, and from changing its voters."""
+        return holds_shard(self.machine.kept_row(SPLIT_KEY))
 
     def open_merge(self) -> OpenMerge | None:
         """The progress of a merge whose target the shard is, as applied here; None most of the time."""

@@ -8,29 +8,29 @@ rows stay where they are until every child is complete or permanently gone, and 
 Invariants: from the split until the pruning begins (`cursor` is empty), the rows that the shard does not own stay
 exactly as they were at the entry, and nothing is swept. So a child follows from the open split and these rows, and is
 the same on every node, whenever it is made. A row and its index row go to the same shard.
+
+`kv.prune@2` *releases* the shard: it is cleared and swept again while it is pruned. Such a row has format 2, so that a
+node of an earlier release stops instead of applying these entries differently.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import Final, NamedTuple
 
-from flotta_cluster.hashing import hashed_parts
 from flotta_consensus.api import node_of, replica_id
-from flotta_native import key_hashes
+from flotta_replica import dedup
 from flotta_replica.api import View
 from flotta_replica.codec import decode_value, encode_value
-from flotta_replica.dedup import ROWS as DEDUP_ROWS
-from flotta_replica.dedup import index_of as index_of_dedup_row
-from flotta_replica.dedup import split_row_key as split_dedup_key
 from flotta_replica.keys import prefix_end
 
 from flotta_storage.core import keys
 from flotta_storage.core.rows import header_of
 
 FORMAT: Final = 1
+RELEASED_FORMAT: Final = 2
 SLICE_ROWS: Final = 512
 SLICE_BYTES: Final = 1 << 20
 
@@ -61,6 +61,7 @@ class OpenSplit:
     voters: tuple[int, ...]  # the shard's voters at that entry
     children: tuple[Child, ...]
     cursor: bytes = b""  # no row below it is left to prune; empty: pruning has not begun
+    released: bool = False
 
     def child_of(self, group: int) -> Child | None:
         return next((child for child in self.children if child.group == group), None)
@@ -69,7 +70,7 @@ class OpenSplit:
 def encode_open_split(open_split: OpenSplit) -> bytes:
     children = [[child.shard_id, child.group, child.shard_index, child.sequence] for child in open_split.children]
     fields = [
-        FORMAT,
+        RELEASED_FORMAT if open_split.released else FORMAT,
         open_split.shard_count,
         open_split.revision,
         open_split.group_time_ms,
@@ -82,11 +83,15 @@ def encode_open_split(open_split: OpenSplit) -> bytes:
 @lru_cache(maxsize=1024)
 def decode_open_split(row: bytes) -> OpenSplit:
     found, shard_count, revision, group_time_ms, voters, children, cursor = decode_value(row)
-    if found != FORMAT:
-        raise ValueError(f"an open split has format {found}, this build reads {FORMAT}")
-    return OpenSplit(
-        shard_count, revision, group_time_ms, tuple(voters), tuple(Child(*child) for child in children), cursor
-    )
+    if found not in (FORMAT, RELEASED_FORMAT):
+        raise ValueError(f"an open split has format {found}, this build reads {FORMAT} and {RELEASED_FORMAT}")
+    children = tuple(Child(*child) for child in children)
+    return OpenSplit(shard_count, revision, group_time_ms, tuple(voters), children, cursor, found == RELEASED_FORMAT)
+
+
+def holds_shard(row: bytes | None) -> bool:
+    """Whether the shard must keep its voters, and must not be cleared or swept. `row`: its open split, if any."""
+    return row is not None and not decode_open_split(row).released
 
 
 class RowKind(NamedTuple):
@@ -96,6 +101,8 @@ class RowKind(NamedTuple):
     high: bytes
     key_of: Callable[[bytes], bytes]
     beside: Callable[[bytes, bytes], bytes | None]  # (key, row) -> key of its index row
+    index_prefix: bytes
+    row_of_index: Callable[[bytes], bytes]  # key of an index row -> key of its row
 
 
 def _key_of_data(row_key: bytes) -> bytes:
@@ -103,7 +110,7 @@ def _key_of_data(row_key: bytes) -> bytes:
 
 
 def _key_of_dedup(row_key: bytes) -> bytes:
-    return split_dedup_key(row_key)[1]
+    return dedup.split_row_key(row_key)[1]
 
 
 def _expiry_of(row_key: bytes, row: bytes) -> bytes | None:
@@ -111,31 +118,19 @@ def _expiry_of(row_key: bytes, row: bytes) -> bytes | None:
     return keys.expiry_key(expire_ms, _key_of_data(row_key)) if expire_ms else None
 
 
-DATA: Final = RowKind(keys.DATA_PREFIX, prefix_end(keys.DATA_PREFIX) or b"", _key_of_data, _expiry_of)
-DEDUP: Final = RowKind(DEDUP_ROWS, prefix_end(DEDUP_ROWS) or b"", _key_of_dedup, index_of_dedup_row)
+def _row_of_expiry(index_key: bytes) -> bytes:
+    return keys.data_key(keys.split_expiry_key(index_key)[1])
+
+
+DATA: Final = RowKind(keys.DATA_PREFIX, keys.DATA_END, _key_of_data, _expiry_of, keys.EXPIRY_PREFIX, _row_of_expiry)
+DEDUP: Final = RowKind(
+    dedup.ROWS, prefix_end(dedup.ROWS) or b"", _key_of_dedup, dedup.index_of, dedup.EXPIRY, dedup.row_of_expiry_key
+)
 
 
 def row_kinds() -> tuple[RowKind, ...]:
     """The kinds of rows that a child gets of its keys, in the order of the rows."""
     return DATA, DEDUP
-
-
-def child_rows(view: View, table: str, open_split: OpenSplit) -> Iterator[dict[int, list[Row]]]:
-    """All rows of the children, in slices, by `shard_index`. Valid until the pruning begins. `table`: the id."""
-    wanted = {child.shard_index for child in open_split.children}
-    for kind in row_kinds():
-        for rows in _slices(view, kind.low, kind.high):
-            found: dict[int, list[Row]] = {}
-            hashes = key_hashes(hashed_parts(table, [kind.key_of(row_key) for row_key, _ in rows]))
-            for (row_key, row), hashed in zip(rows, hashes, strict=True):
-                index = hashed % open_split.shard_count
-                if index in wanted:
-                    theirs = found.setdefault(index, [])
-                    theirs.append((row_key, row))
-                    beside = kind.beside(row_key, row)
-                    if beside is not None:
-                        theirs.append((beside, b""))
-            yield found
 
 
 def some_rows(view: View, low: bytes, high: bytes, rows_max: int) -> tuple[list[Row], bool]:
@@ -148,12 +143,3 @@ def some_rows(view: View, low: bytes, high: bytes, rows_max: int) -> tuple[list[
         if size >= SLICE_BYTES:
             return rows, False
     return rows, len(rows) < rows_max
-
-
-def _slices(view: View, low: bytes, high: bytes) -> Iterator[list[Row]]:
-    ended = False
-    while not ended:
-        rows, ended = some_rows(view, low, high, SLICE_ROWS)
-        if rows:
-            yield rows
-            low = rows[-1][0] + b"\x00"

@@ -1,9 +1,10 @@
-"""The commands `kv.split@1`, which splits a shard, and `kv.prune@1`, which deletes the rows that went to its children,
+"""The commands `kv.split@1`, which splits a shard, and `kv.prune`, which deletes the rows that went to its children,
 or that a cancelled merge has left. Pure.
 
 One `kv.split` entry decides the whole split, in constant time. From its revision on, the shard owns fewer keys, under
 the next epoch, and an open split (`open_splits.py`) says who gets the others. A `kv.prune` entry does bounded work. Its
-proposer has waited until every voter of every child has its rows, or the child is permanently gone.
+proposer has waited until every voter of every child has its rows, or the child is permanently gone. Version 2 also
+releases the shard, so that clears and sweeps need not wait for the last row.
 
 Invariants: a split takes effect once, and only in the configuration that its proposer saw; a repeat changes nothing. A
 prune deletes no row that the shard owns.
@@ -35,11 +36,14 @@ SPLIT: Final = "kv.split"
 SPLIT_VERSION: Final = 1
 PRUNE: Final = "kv.prune"
 PRUNE_VERSION: Final = 1
+PRUNE_RELEASING_VERSION: Final = 2
+PRUNE_RELEASING_LEVEL: Final = 17
 PRUNE_ROWS_MAX: Final = 1024
 
 _PRUNE_ARGS = struct.Struct(">I")
 _encode_split = command_encoder(SPLIT, SPLIT_VERSION)
 _encode_prune = command_encoder(PRUNE, PRUNE_VERSION)
+_encode_releasing_prune = command_encoder(PRUNE, PRUNE_RELEASING_VERSION)
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,11 +77,11 @@ def split_payload(stamp_ms: int, split: Split) -> bytes:
     return _encode_split(stamp_ms, encode_value([split.shard_count, split.conf_index, split.voters, children]))
 
 
-def prune_payload(stamp_ms: int, rows_max: int = PRUNE_ROWS_MAX) -> bytes:
+def prune_payload(stamp_ms: int, rows_max: int = PRUNE_ROWS_MAX, *, release: bool = False) -> bytes:
     """A log entry that reads at most `rows_max` rows, and about a mebibyte of each kind."""
     if not 0 < rows_max <= PRUNE_ROWS_MAX:
         raise ValueError(f"rows_max {rows_max} must be between 1 and {PRUNE_ROWS_MAX}")
-    return _encode_prune(stamp_ms, _PRUNE_ARGS.pack(rows_max))
+    return (_encode_releasing_prune if release else _encode_prune)(stamp_ms, _PRUNE_ARGS.pack(rows_max))
 
 
 def split_shard(overlay: Overlay, command: Command) -> SplitKind:
@@ -110,13 +114,15 @@ def _fits(state: ShardState, split: Split) -> bool:
     return sorted(child.shard_index for child in split.children) == list(classes)
 
 
-def prune_rows(overlay: Overlay, command: Command) -> PruneResult:
-    """`kv.prune@1`."""
+def prune_rows(overlay: Overlay, command: Command, *, release: bool = False) -> PruneResult:
+    """`kv.prune@1`; with `release`, `kv.prune@2`."""
     (rows_max,) = _PRUNE_ARGS.unpack(command.args)
     raw_open_split, raw_state = overlay.multi_get([keys.SPLIT_KEY, keys.SHARD_KEY])
     if raw_open_split is None or raw_state is None:
         return PruneResult(0, True)
     open_split, state = decode_open_split(raw_open_split), decode_state(raw_state)
+    if release:
+        open_split = replace(open_split, released=True)
     left, deleted = rows_max, 0
     for kind in row_kinds():
         low = max(open_split.cursor, kind.low)

@@ -2,11 +2,12 @@
 prunes their rows when every child is whole.
 
 A node splits the shards that it leads one after the other. The next one splits when all children of the last one have
-leaders, or after `TURN_MS`. So keys that move to a child hardly wait for the rows of other shards.
+leaders, or after `TURN_MS`. So keys that move to a child hardly wait for the rows of other shards. For the same reason
+a shard splits only while the coordinators respond, and waits up to `TURN_MS` if its early copy has pending rows again.
 
-Invariants: while a split may be in the log, or is open, the shard keeps its voters (`holds_members`). So the nodes that
-make the children are those that have the rows. Pruning begins only when the map says that every voter of every child
-has reported, or that the child is permanently gone.
+Invariants: from when a split may be in the log until the shard is released, it keeps its voters (`holds_members`). So
+the nodes that make the children are those that have the rows. Pruning begins only when the map says that every voter of
+every child has reported, or that the child is permanently gone.
 """
 
 from __future__ import annotations
@@ -23,12 +24,21 @@ from flotta_storage.clocks.stamps import NO_STAMP, upkeep_stamp_ms
 from flotta_storage.core.moves import LeaderView
 from flotta_storage.node_parts import NodeParts
 from flotta_storage.replicas.replica_table import Replica
+from flotta_storage.split.early_copy import is_copying
 from flotta_storage.split.open_splits import Child, OpenSplit
-from flotta_storage.split.split_commands import Split, SplitKind, prune_payload, split_payload
+from flotta_storage.split.split_commands import (
+    PRUNE_RELEASING_LEVEL,
+    PRUNE_ROWS_MAX,
+    Split,
+    SplitKind,
+    prune_payload,
+    split_payload,
+)
 
 SPLIT_TIMEOUT_MS: Final = 10_000
 PRUNE_TIMEOUT_MS: Final = 10_000
 PRUNE_PAUSE_MS: Final = 5
+PRUNE_ENTRIES_MAX: Final = 100  # in one round; sweeps and moves of the shard take their steps between rounds
 CAMPAIGN_PAUSE_MS: Final = 300
 TURN_MS: Final = 10_000  # how long the next shard waits for the children of the last one
 
@@ -46,12 +56,13 @@ class Splitting:
     ) -> None:
         self._groups = groups
         self._replicas, self._model, self._clock = parts.replicas, parts.model, parts.clock
-        self._stamp_ms = parts.stamps.of
+        self._stamp_ms, self._levels = parts.stamps.of, parts.levels
         self._leader_view = leader_view
         self._on_change = on_change
         self._turn = 0  # the group whose turn it is to split
         self._turn_since_ms = 0
         self._campaigned_ms: dict[int, int] = {}
+        self._copying_since_ms: dict[int, int] = {}
         self._whole: set[int] = set()
         self._misfits: set[int] = set()  # groups whose misfit was logged
         self._log = get_logger("storage.splits")
@@ -70,13 +81,13 @@ class Splitting:
         role = self._groups.role(replica.group)
         if role is None or replica.machine.applied_term() != role.term:
             return True  # an entry of an earlier term may still split the shard
-        return replica.open_split() is not None or self._wanted_count(replica) > 0
+        return replica.is_held_by_split() or self._wanted_count(replica) > 0
 
     async def work(self, replica: Replica) -> None:
         open_split = replica.open_split()
         if open_split is not None:
             await self._finish_split(replica, open_split)
-        elif self._wanted_count(replica) and self._takes_turn(replica):
+        elif self._wanted_count(replica) and self._is_ready(replica) and self._takes_turn(replica):
             await self._split(replica)
         shard = self._model.shard(replica.shard_id)
         if shard is not None and shard.parent:
@@ -93,6 +104,14 @@ class Splitting:
         return max(
             (one.shard_count for one in children if one.awaited and one.shard_count > state.shard_count), default=0
         )
+
+    def _is_ready(self, replica: Replica) -> bool:
+        """Whether the children would serve at once. They need their rows, and the coordinators to publish their
+        leaders."""
+        now_ms = self._clock.monotonic_ms()
+        if is_copying(replica.machine) and now_ms - self._copying_since_ms.setdefault(replica.group, now_ms) < TURN_MS:
+            return False
+        return now_ms <= self._model.connected_until_ms
 
     def _takes_turn(self, replica: Replica) -> bool:
         """Whether the shard may split now: shards that are led here do so one after the other."""
@@ -139,11 +158,12 @@ class Splitting:
                 text = "the children on the map do not fit the shard"
                 self._log.error(text, shard=replica.shard_id, shard_count=count)
         elif outcome.result is SplitKind.SPLIT:
+            self._copying_since_ms.pop(replica.group, None)
             self._log.info("shard split", shard=replica.shard_id, shard_count=count, index=outcome.index)
             self._on_change()
 
     async def _finish_split(self, replica: Replica, open_split: OpenSplit) -> None:
-        if self._all_whole(open_split):
+        if open_split.cursor or self._all_whole(open_split):
             await self._prune(replica)
             return
         now_ms = self._clock.monotonic_ms()
@@ -166,14 +186,15 @@ class Splitting:
         return all(shard is None or not (shard.awaited or shard.parent) for shard in found.values())
 
     async def _prune(self, replica: Replica) -> None:
-        deleted = 0
-        while replica.open_split() is not None:
-            outcome = await self._groups.propose(replica.group, prune_payload(NO_STAMP), PRUNE_TIMEOUT_MS)
+        payload = prune_payload(NO_STAMP, PRUNE_ROWS_MAX, release=replica.level(self._levels) >= PRUNE_RELEASING_LEVEL)
+        for _ in range(PRUNE_ENTRIES_MAX):
+            outcome = await self._groups.propose(replica.group, payload, PRUNE_TIMEOUT_MS)
             if not isinstance(outcome, Committed):
                 return  # the next round continues, here or at another leader
-            deleted += outcome.result.rows
+            if outcome.result.done:
+                self._log.info("rows of children pruned", shard=replica.shard_id)
+                return
             await asyncio.sleep(PRUNE_PAUSE_MS / 1000)
-        self._log.info("rows of children pruned", shard=replica.shard_id, rows=deleted)
 
     async def _check_whole(self, replica: Replica) -> None:
         view = await self._leader_view(replica)

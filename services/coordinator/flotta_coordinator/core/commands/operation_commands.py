@@ -1,4 +1,4 @@
-"""Commands that end operations."""
+"""Commands that advance and end operations."""
 
 from __future__ import annotations
 
@@ -11,6 +11,13 @@ from flotta_coordinator.core.state import OperationStatus
 @dataclass(frozen=True, slots=True)
 class CancelOperation(ClusterCommand):
     """An operator cancels an operation."""
+
+    number: int
+
+
+@dataclass(frozen=True, slots=True)
+class SwitchSplit(ClusterCommand):
+    """The replicas of a table have prepared their split: all its shards are to split now."""
 
     number: int
 

@@ -93,3 +93,4 @@ class SetReplicationFactor(ClusterCommand):
 class SetShardCount(ClusterCommand):
     table: str
     num_shards: int
+    prepare: bool = codec.later(False)  # a split waits for `SwitchSplit`

@@ -112,8 +112,8 @@ def cancel(draft: Draft, operation: Operation) -> None:
     if any(shard.sealing for shard in shards) or not any(shard.into for shard in shards):
         raise checks.unmet(
             "number",
-            f"operation {operation.number} can no longer be cancelled: a split always runs to completion, and so "
-            "does a merge once its first source is sealed",
+            f"operation {operation.number} can no longer be cancelled: a split runs to completion once its rows are "
+            "copied, and so does a merge once its first source is sealed",
         )
     had = max(shard.shard_count for shard in shards)
     if any(shard.shard_count != had for shard in shards):

@@ -9,7 +9,7 @@ from flotta_coordinator.core.commands.node_commands import DrainNode, RemoveNode
 from flotta_coordinator.core.commands.operation_commands import CancelOperation, EndOperation
 from flotta_coordinator.core.commands.shard_commands import CancelMove
 from flotta_coordinator.core.draft import Draft
-from flotta_coordinator.core.operations import merge_transitions, operator_transitions
+from flotta_coordinator.core.operations import merge_transitions, operator_transitions, split_transitions
 from flotta_coordinator.core.operations.operations import left
 from flotta_coordinator.core.results import Applied
 from flotta_coordinator.core.shard_transitions import without_move
@@ -31,6 +31,8 @@ def end_operation(draft: Draft, command: EndOperation) -> Applied:
     ):
         raise checks.unmet("number", f"operation {operation.number} has not finished yet")
     draft.end_operation(operation, command.status, command.outcome)
+    if operation.is_preparing:
+        split_transitions.end_preparation(draft, operation)
     if (
         operation.kind is OperationKind.DECOMMISSION
         and command.status is OperationStatus.DONE
@@ -42,9 +44,9 @@ def end_operation(draft: Draft, command: EndOperation) -> Applied:
 
 def cancel_operation(draft: Draft, command: CancelOperation) -> Applied:
     """Withdraw the request behind an operation. The planner may then reverse steps that are done. Refused if it is too
-    late, as for a recovery or a split."""
+    late, as for a recovery, or a split after its switch."""
     operation = running_operation(draft, command.number)
-    if operation.kind is OperationKind.SHARD_COUNT:
+    if operation.kind is OperationKind.SHARD_COUNT and not operation.is_preparing:
         merge_transitions.cancel(draft, operation)
         return draft.finish(f"operation {operation.number} is cancelled", operation=operation.number)
     if operation.kind is OperationKind.RECOVER:
@@ -68,6 +70,8 @@ def cancel_operation(draft: Draft, command: CancelOperation) -> Applied:
     elif operation.kind in (OperationKind.MOVE, OperationKind.PLACEMENT):
         if draft.base.shards[operation.subject].moving:
             return operator_transitions.cancel_move(draft, CancelMove(operation.subject))
+    elif operation.is_preparing:
+        split_transitions.end_preparation(draft, operation)
     elif operation.kind in OUTSIDE:
         pass  # the process that copies learns of it with its next report, and stops
     elif operation.kind is OperationKind.REPLICATION_FACTOR:

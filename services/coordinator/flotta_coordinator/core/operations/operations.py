@@ -59,6 +59,8 @@ def left(state: ClusterState, operation: Operation) -> int:
 
 def _shards_to_change(state: ClusterState, operation: Operation) -> int:
     """Shards that will split or be created, and sources that will merge."""
+    if operation.is_preparing:
+        return operation.steps
     shards = [shard for shard in state.shards.values() if shard.table == operation.subject]
     merging = sum(bool(shard.into) for shard in shards)
     if merging:

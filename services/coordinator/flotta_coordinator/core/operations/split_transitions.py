@@ -2,24 +2,30 @@
 residue of the key hash. Merges go from n to a divisor of n, without a split (`merge_transitions.py`). Any other number
 is reached by a split to the least common multiple of both, then a merge.
 
-The command creates the children in the map as AWAITED, with their ids, groups and residues. Each shard splits by one
-entry of its own log, and no node creates children before that entry. Once a shard reports that it has split, routers
-find its children by its own `shard_count`. The table's `num_shards` rises when every shard has split and every child
-has a leader.
+A split is first *prepared*: the command only reserves the children's groups, and the replicas copy their rows. Moves,
+backups and recoveries continue meanwhile. Once the replicas are ready (`split_readiness.py`), the *switch* creates the
+children of all shards in the map as AWAITED. Mirrors, and coordinators of earlier releases, begin with that step.
 
-What must hold: a request is accepted only while every shard of the table is at rest and has a quorum; each table has
-one order at a time; a split cannot be cancelled; only a shard's own reports change its `shard_count`.
+Each shard splits by one entry of its own log, and no node creates children before that entry. Once a shard reports that
+it has split, routers find its children by its own `shard_count`. The table's `num_shards` rises when every shard has
+split and every child has a leader.
+
+What must hold: a request and a switch are accepted only while every shard of the table is at rest and has a quorum;
+each table has one operation at a time; a split cannot be cancelled after the switch; only a shard's own reports change
+its `shard_count`.
 """
 
 from __future__ import annotations
 
 import math
 from dataclasses import replace
+from typing import Final
 
 from flotta_cluster.hashing import shard_name
 from flotta_cluster.shard_counts import way_between
 
 from flotta_coordinator.core import checks
+from flotta_coordinator.core.commands.operation_commands import SwitchSplit
 from flotta_coordinator.core.commands.shard_commands import ShardReport
 from flotta_coordinator.core.commands.table_commands import SetShardCount
 from flotta_coordinator.core.draft import REPLICA_SEQUENCE_BITS, Draft
@@ -28,8 +34,10 @@ from flotta_coordinator.core.operations.operations import running, running_copy
 from flotta_coordinator.core.results import Applied
 from flotta_coordinator.core.state import (
     ClusterState,
+    Operation,
     OperationKind,
     PlacedReplica,
+    Prepare,
     Shard,
     ShardPhase,
     Table,
@@ -38,6 +46,8 @@ from flotta_coordinator.core.tables.table_transitions import check_stays
 from flotta_coordinator.core.wording import count, name_some
 
 NUMBERS_SHOWN = 4
+PREPARE_LEVEL: Final = 17
+"""The first release level whose coordinators and storage nodes prepare splits."""
 
 
 def set_shard_count(draft: Draft, command: SetShardCount) -> Applied:
@@ -54,11 +64,14 @@ def set_shard_count(draft: Draft, command: SetShardCount) -> Applied:
         text = f"{table.name} is a mirror, which always has as many shards as its source: change their number there"
         raise checks.unmet("table", text)
     reason = f"an operator wants {command.num_shards} shards of {table.name} instead of {table.num_shards}"
-    message, number = change_shard_count(draft, table, command.num_shards, reason)
+    prepare = Prepare.IF_POSSIBLE if command.prepare else Prepare.NO
+    message, number = change_shard_count(draft, table, command.num_shards, reason, prepare)
     return draft.finish(message, operation=number)
 
 
-def change_shard_count(draft: Draft, table: Table, num_shards: int, reason: str) -> tuple[str, int]:
+def change_shard_count(
+    draft: Draft, table: Table, num_shards: int, reason: str, prepare: Prepare = Prepare.NO
+) -> tuple[str, int]:
     """Begin the operation that changes the number of the table's shards. Returns what happens, as a sentence, and the
     number of the operation; 0 if there is nothing to change. `reason`: the beginning of the decision."""
     operation = running(draft.base, (OperationKind.SHARD_COUNT,), table.table_id)
@@ -87,19 +100,48 @@ def change_shard_count(draft: Draft, table: Table, num_shards: int, reason: str)
         before=table.num_shards,
         target=str(num_shards),
     )
-    if splits_to:
-        _split(draft, table, shards, multiple)
-        if not only_splits:
-            draft.put_table(replace(table, merges_to=num_shards))
+    if splits_to and prepare:
+        draft.put_operation(replace(operation, preparing=prepare))
+        for shard in shards:
+            groups = [draft.new_group_id() for _ in range(multiple // table.num_shards - 1)]
+            draft.put_shard(replace(shard, splits_to=multiple, first_child_group=groups[0]))
+    elif splits_to:
+        _split(draft, table, shards, multiple, num_shards)
     else:
         merge_transitions.begin(draft, table, num_shards, operation.number)
     return way_between(table.num_shards, num_shards), operation.number
 
 
-def _split(draft: Draft, table: Table, parents: list[Shard], shard_count: int) -> None:
+def switch_split(draft: Draft, command: SwitchSplit) -> Applied:
+    """Put the children of a prepared split on the map."""
+    operation = draft.base.operations.get(command.number)
+    if operation is None or not operation.is_preparing:
+        raise checks.unmet("number", f"operation {command.number} is not preparing a split")
+    table = draft.base.tables[operation.subject]
+    parents = merge_transitions.shards_of(draft, table.table_id)
+    _check_at_rest(draft, parents)
+    checks.check_shards_in_all(len(draft.base.shards) - len(parents), parents[0].splits_to)
+    _split(draft, table, parents, parents[0].splits_to, int(operation.target))
+    end_preparation(draft, operation)
+    draft.put_operation(replace(operation, preparing=Prepare.NO))
+    draft.decide("shards-switch", table.table_id, f"the replicas of {table.name} are ready, so its shards split now")
+    return draft.finish("switched", operation=operation.number)
+
+
+def end_preparation(draft: Draft, operation: Operation) -> None:
+    """Unless the children are on the map by now, nodes delete their copies, and the reserved groups are never used."""
+    for shard in merge_transitions.shards_of(draft, operation.subject):
+        draft.put_shard(replace(shard, splits_to=0, first_child_group=0))
+
+
+def _split(draft: Draft, table: Table, parents: list[Shard], shard_count: int, num_shards: int) -> None:
+    """`num_shards`: what the operation ends with. A merge follows if that is less than `shard_count`."""
     for parent in parents:
-        for index in range(parent.shard_index + table.num_shards, shard_count, table.num_shards):
-            draft.put_shard(_awaited(draft, parent, index, shard_count))
+        for offset, index in enumerate(range(parent.shard_index + table.num_shards, shard_count, table.num_shards)):
+            group = parent.first_child_group + offset if parent.splits_to else draft.new_group_id()
+            draft.put_shard(_awaited(draft, parent, index, shard_count, group))
+    if num_shards != shard_count:
+        draft.put_table(replace(table, merges_to=num_shards))
 
 
 def _way(table: Table, num_shards: int, multiple: int) -> str:
@@ -182,7 +224,7 @@ def _by_index(shard: Shard) -> int:
     return shard.shard_index
 
 
-def _awaited(draft: Draft, parent: Shard, index: int, shard_count: int) -> Shard:
+def _awaited(draft: Draft, parent: Shard, index: int, shard_count: int, group: int) -> Shard:
     """A child in the map before its parent has split. Its replicas will be on the nodes of the voters that the
     parent has when it splits. Until then, `members` is made from its present voters."""
     sequence = draft.new_sequence()
@@ -193,7 +235,7 @@ def _awaited(draft: Draft, parent: Shard, index: int, shard_count: int) -> Shard
     return Shard(
         shard_id=shard_name(parent.table, index),
         table=parent.table,
-        group_id=draft.new_group_id(),
+        group_id=group,
         shard_index=index,
         shard_count=shard_count,
         epoch=1,

@@ -15,7 +15,7 @@ from flotta_coordinator.core.commands.planner_commands import GrowTable
 from flotta_coordinator.core.draft import Draft
 from flotta_coordinator.core.operations.split_transitions import change_shard_count
 from flotta_coordinator.core.results import Applied
-from flotta_coordinator.core.state import Table
+from flotta_coordinator.core.state import Prepare, Table
 from flotta_coordinator.core.tables.table_transitions import check_stays
 
 LEVEL: Final = 17
@@ -45,5 +45,6 @@ def grow_table(draft: Draft, command: GrowTable) -> Applied:
         raise checks.unmet("from_shards", f"{table.name} has {table.num_shards} shards, not {command.from_shards}")
     checks.check_range("factor", command.factor, 2, checks.SHARDS_MAX // table.num_shards)
     check_stays(draft.base, table)
-    message, number = change_shard_count(draft, table, table.num_shards * command.factor, command.reason)
+    num_shards = table.num_shards * command.factor
+    message, number = change_shard_count(draft, table, num_shards, command.reason, Prepare.ALWAYS)
     return draft.finish(message, operation=number)

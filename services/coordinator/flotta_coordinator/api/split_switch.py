@@ -1,0 +1,69 @@
+"""The leader's part in a prepared split: it keeps what heartbeats say about the replicas' copies, switches the table
+once they are ready, and explains why it waits. `core/operations/split_readiness.py` decides.
+
+The reports are kept only in memory, so a new leader waits for the next heartbeat of each node.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import replace
+
+from flotta_proto.flotta.cluster_pb2 import SplitReadiness
+
+from flotta_coordinator.core.commands.operation_commands import SwitchSplit
+from flotta_coordinator.core.decision_wording import in_plain_words
+from flotta_coordinator.core.operations import split_readiness
+from flotta_coordinator.core.operations.split_readiness import CopyState, NodeReadiness, Preparation, ReplicaCopy
+from flotta_coordinator.core.planner.explain import ShardExplanation
+from flotta_coordinator.core.results import CommandRejection
+from flotta_coordinator.core.state import ClusterState
+from flotta_coordinator.core.transitions import apply
+from flotta_coordinator.member import CoordinatorMember
+
+
+async def take_readiness(member: CoordinatorMember, node_id: str, reports: Iterable[SplitReadiness]) -> None:
+    """Take the reports of a heartbeat, and switch the tables that are ready."""
+    session = member.leadership.require()
+    # A state of a later release counts as not ready.
+    known = (one for one in reports if one.state in SplitReadiness.State.values())
+    copies = {one.first_child_group: ReplicaCopy(CopyState(one.state), one.rows) for one in known}
+    session.splits[node_id] = NodeReadiness(session.levels.get(node_id, 0), copies)
+    for number, found in preparations(member, member.store.state()).items():
+        if found.is_ready:
+            await member.pipeline.submit(SwitchSplit(number))  # refused if another heartbeat came first
+
+
+def preparations(member: CoordinatorMember, state: ClusterState) -> dict[int, Preparation]:
+    """The splits that are being prepared, by the numbers of their operations. Only the leader knows."""
+    session, found = member.leadership.session, {}
+    for operation in state.operations.values():
+        if session is None or not operation.is_preparing:
+            continue
+        preparation = split_readiness.preparation(state, operation, session.splits)
+        result = apply(state, SwitchSplit(operation.number), 0) if preparation.is_ready else None
+        if isinstance(result, CommandRejection):
+            obstacle = in_plain_words(result.message.removeprefix("num_shards: "))
+            preparation = replace(preparation, is_ready=False, obstacle=f"the replicas are ready, but {obstacle}")
+        found[operation.number] = preparation
+    return found
+
+
+def waits_for(splits: Mapping[int, Preparation]) -> dict[int, str]:
+    """Why operations are blocked, by their numbers."""
+    return {number: found.obstacle for number, found in splits.items() if found.obstacle}
+
+
+def with_preparation(member: CoordinatorMember, state: ClusterState, explanation: ShardExplanation) -> ShardExplanation:
+    """The explanation, with the split that its shard is preparing."""
+    shard = state.shards[explanation.shard_id]
+    for number, found in preparations(member, state).items():
+        if state.operations[number].subject == shard.table:
+            now = (
+                f"it is preparing to split into {shard.splits_to // shard.shard_count} (operation {number})",
+                *split_readiness.describe(state, shard, member.leadership.require().splits),
+            )
+            split = f"the split waits: {found.obstacle}" if found.obstacle else "it splits once its table is ready"
+            others = (one for one in explanation.next if not one.startswith("nothing: "))
+            return replace(explanation, now=(*explanation.now, *now), next=(*others, split))
+    return explanation

@@ -1,0 +1,103 @@
+"""When a prepared split may switch, and why it waits. Pure.
+
+Each replica reports its early copy in its node's heartbeats. The table switches when every voter on an ALIVE node is
+ready, and these voters are a quorum of each shard. A node of an earlier release makes no copy and counts as ready, so
+the keys of its children wait for their rows, as they do in that release.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+from flotta_coordinator.core.operations.split_transitions import PREPARE_LEVEL
+from flotta_coordinator.core.planner.quorum import has_quorum
+from flotta_coordinator.core.state import ClusterState, NodeStatus, Operation, Prepare, Shard
+
+
+class CopyState(enum.IntEnum):
+    """Numbers as in flotta.cluster.v1.SplitReadiness.State. The negative ones are not reported."""
+
+    AWAY = -2
+    OLD_RELEASE = -1
+    COPYING = 0
+    READY = 1
+    BEHIND = 2
+    NO_ROOM = 3
+    DAMAGED = 4
+    PRUNING = 5
+
+
+_WORDS: Final = {
+    CopyState.AWAY: "does not respond, so the split does not wait for it",
+    CopyState.OLD_RELEASE: "runs an earlier release, which copies the rows after the split",
+    CopyState.COPYING: "is copying the rows of the new shards",
+    CopyState.READY: "is ready",
+    CopyState.BEHIND: "has copied the rows, and is catching up with its leader",
+    CopyState.NO_ROOM: "has no disk space for the rows of the new shards",
+    CopyState.DAMAGED: "has corrupt rows, and must be repaired first",
+    CopyState.PRUNING: "is still deleting the rows that it gave away in the previous split",
+}
+
+
+class ReplicaCopy(NamedTuple):
+    state: CopyState
+    rows: int = 0  # read so far
+
+
+@dataclass(frozen=True, slots=True)
+class NodeReadiness:
+    """What a node's last heartbeat said."""
+
+    level: int
+    copies: Mapping[int, ReplicaCopy]  # by `Shard.first_child_group`
+
+
+@dataclass(frozen=True, slots=True)
+class Preparation:
+    is_ready: bool
+    progress: str  # a sentence
+    obstacle: str  # a sentence about what an operator may have to fix; empty while the copy just takes its time
+
+
+def preparation(state: ClusterState, operation: Operation, nodes: Mapping[str, NodeReadiness]) -> Preparation:
+    """The state of an operation that is preparing."""
+    passing = {CopyState.READY, CopyState.OLD_RELEASE}
+    if operation.preparing is Prepare.IF_POSSIBLE:
+        passing.add(CopyState.NO_ROOM)
+    ready = total = rows = 0
+    obstacles = []
+    for shard in (shard for shard in state.shards.values() if shard.table == operation.subject):
+        copies = {node: copy for node, copy in _copies(state, shard, nodes).items() if copy.state is not CopyState.AWAY}
+        if not has_quorum(len(copies), len(shard.members)):
+            obstacles.append(f"most replicas of {shard.shard_id} do not respond")
+        for node_id, copy in copies.items():
+            ready, total, rows = ready + (copy.state in passing), total + 1, rows + copy.rows
+            if copy.state in (CopyState.NO_ROOM, CopyState.DAMAGED) and copy.state not in passing:
+                obstacles.append(f"the replica of {shard.shard_id} on {node_id} {_WORDS[copy.state]}")
+    progress = f"preparing the split: {ready} of {total} replicas are ready, {rows:,} rows read"
+    return Preparation(ready == total and not obstacles, progress, min(obstacles, default=""))
+
+
+def describe(state: ClusterState, shard: Shard, nodes: Mapping[str, NodeReadiness]) -> list[str]:
+    """A sentence about each voter of a shard that is preparing."""
+    return [
+        f"the replica on {node_id} {_WORDS[copy.state]}" + (f" ({copy.rows:,} rows read)" if copy.rows else "")
+        for node_id, copy in _copies(state, shard, nodes).items()
+    ]
+
+
+def _copies(state: ClusterState, shard: Shard, nodes: Mapping[str, NodeReadiness]) -> dict[str, ReplicaCopy]:
+    found = {}
+    for member in shard.members:
+        node, said = state.nodes.get(member.node_id), nodes.get(member.node_id)
+        if node is None or node.status is not NodeStatus.ALIVE:
+            found[member.node_id] = ReplicaCopy(CopyState.AWAY)
+        elif said is not None and said.level < PREPARE_LEVEL:
+            found[member.node_id] = ReplicaCopy(CopyState.OLD_RELEASE)
+        else:
+            copy = None if said is None else said.copies.get(shard.first_child_group)
+            found[member.node_id] = copy or ReplicaCopy(CopyState.COPYING)
+    return found

@@ -1,0 +1,254 @@
+"""This node's early copies (`early_copy.py`): begins and drops them as the map asks, paces them, reports whether they
+are ready, and turns them into children.
+
+A replica without a copy at the split entry makes the whole copy then, at full speed, while the children's keys wait.
+
+Invariants: only the task of the `ReplicaManager` creates and drops spaces, so no copy shares its spaces with a replica.
+A child that has a record here is never prepared again, even if its parent replays its log from before the split.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Awaitable, Callable, Collection, Container, Iterable, Mapping, Sequence
+from typing import Final
+
+from flotta_consensus.api import StateDamaged
+from flotta_proto.flotta.cluster_pb2 import SplitReadiness
+from flotta_replica.api import Engine
+from flotta_replica.engine.rocks_engine import RocksEngine
+from flotta_replica.machine import Machine
+from flotta_replica.registry import Registry
+from flotta_runtime.logging import get_logger
+from flotta_runtime.process.disk_watch import DiskWatch
+
+from flotta_storage.core.replica_decisions import LocalReplica
+from flotta_storage.node_parts import NodeParts
+from flotta_storage.replicas.replica_spaces import group_of_space
+from flotta_storage.replicas.replica_table import Replica
+from flotta_storage.split.child_machines import begin_children, complete_children
+from flotta_storage.split.early_copy import ChildPlan, EarlyCopy
+
+STEP_ROWS: Final = 256
+URGENT_STEPS: Final = 8  # for each turn of the event loop, while keys wait for the copy
+BUSY_TURN_S: Final = 0.0002  # a longer turn of the event loop has served requests
+REST_FACTOR: Final = 3  # so a copy takes a quarter of a busy event loop
+FLUSH_BYTES: Final = 4 << 20
+FLUSHED_FILES_MAX: Final = 20  # well below the number at which RocksDB delays writes, which would hold the GIL
+LARGE_CHILD_BYTES: Final = 32 << 20
+CHECK_S: Final = 0.5
+
+Confirm = Callable[[Iterable[Replica]], Awaitable[Mapping[str, str]]]
+"""Asks the leaders what these replicas lack. The result is by shard id, without those that lack nothing."""
+
+
+class ChildCopies:
+    """`run()` is its one task. `on_change` is called when a copy has become ready."""
+
+    def __init__(
+        self,
+        parts: NodeParts,
+        engine: Engine,
+        registry: Registry,
+        disk: DiskWatch | None,
+        confirm: Confirm,
+        on_change: Callable[[], None],
+    ) -> None:
+        self._model, self._replicas, self._failpoints = parts.model, parts.replicas, parts.failpoints
+        self._engine, self._registry, self._disk = engine, registry, disk
+        self._confirm, self._on_change = confirm, on_change
+        self._copies: dict[int, EarlyCopy] = {}  # by the parent's group, like the next three
+        self._ready: set[int] = set()
+        self._no_room: set[int] = set()
+        self._damaged: set[int] = set()
+        self._has_work, self._has_finished = asyncio.Event(), asyncio.Event()
+        self._log = get_logger("storage.splits")
+        self.step_rows, self.step_pause_s = STEP_ROWS, 0.0
+
+    def reports(self) -> list[SplitReadiness]:
+        """For the heartbeat: the state of each replica that the map asks to prepare."""
+        found = []
+        for group, shard in self._model.preparing.items():
+            copy, replica = self._copies.get(group), self._replicas.of_group(group)
+            if replica is None:
+                continue
+            if copy is not None and copy.is_valid and not copy.pending:
+                state = SplitReadiness.READY if group in self._ready else SplitReadiness.BEHIND
+            elif group in self._damaged:
+                state = SplitReadiness.DAMAGED
+            else:
+                state = SplitReadiness.NO_ROOM if group in self._no_room else SplitReadiness.COPYING
+            if copy is not None and copy.plan != self._plan(replica):  # of an operation that was cancelled
+                state = SplitReadiness.COPYING
+            if replica.open_split() is not None:
+                state = SplitReadiness.PRUNING
+            rows = 0 if copy is None else copy.rows_read
+            found.append(SplitReadiness(first_child_group=shard.first_child_group, state=state, rows=rows))
+        return found
+
+    async def review(self, recorded: Container[int]) -> None:
+        """Drop the copies that are invalid or no longer wanted, and begin new ones. `recorded`: the groups that have a
+        replica here."""
+        is_full = self.spare_bytes() < 0
+        await self.discard([group for group in self._copies if is_full or not self._is_wanted(group)])
+        self._no_room &= self._model.preparing.keys()
+        self._damaged &= self._model.preparing.keys()
+        replicas = (self._replicas.of_group(group) for group in self._model.preparing if group not in self._copies)
+        due = [(one, plan) for one in replicas if one is not None and (plan := self._plan(one)) is not None]
+        due = [(one, plan) for one, plan in due if not any(group in recorded for group in plan.groups.values())]
+        sizes = await self._sizes() if due else {}
+        for replica, plan in due:
+            promised = sum(_bytes_left(group, copy.plan, sizes) for group, copy in self._copies.items())
+            if promised + _bytes_left(replica.group, plan, sizes) > self.spare_bytes():
+                self._no_room.add(replica.group)
+            else:
+                self._no_room.discard(replica.group)
+                await self._begin(replica, plan, sizes)
+
+    async def discard(self, groups: Collection[int]) -> None:
+        """Drop the copies that have one of these groups as their parent or as a child."""
+        for parent, copy in list(self._copies.items()):
+            if parent in groups or any(group in groups for group in copy.plan.groups.values()):
+                copy.stop()
+                del self._copies[parent]
+                self._ready.discard(parent)
+                for child in copy.children.values():
+                    await asyncio.to_thread(self._engine.drop, child.space)
+
+    async def finish(self, parent: Replica, records: Sequence[LocalReplica]) -> list[Machine] | None:
+        """The machines of the children of a shard that has split. None if a snapshot or a prune has come in between.
+        Raises StateDamaged if rows cannot be read."""
+        plan = ChildPlan(records[0].table, records[0].shard_count, {one.shard_index: one.group for one in records})
+        copy = self._copies.get(parent.group)
+        if copy is None or copy.plan != plan or not copy.is_valid:
+            await self.discard([parent.group])
+            copy = await self._begin(parent, plan, await self._sizes())
+        prepared_rows = copy.rows_read
+        while copy.is_valid and copy.pending:
+            for _ in range(URGENT_STEPS):
+                if copy.pending:
+                    copy.step(self.step_rows)
+            await asyncio.sleep(0)
+        open_children = complete_children(copy, records, self._registry) if copy.is_valid else None
+        if open_children is None:
+            await self.discard([parent.group])
+            return None
+        del self._copies[parent.group]
+        self._ready.discard(parent.group)
+        late_rows = copy.rows_read - prepared_rows
+        self._log.info("children copied", shard=parent.shard_id, rows_before=prepared_rows, rows_after=late_rows)
+        return await asyncio.to_thread(open_children)
+
+    def spare_bytes(self) -> float:
+        """The free space that copies may take. They give way before the node has to refuse puts."""
+        return float("inf") if self._disk is None else self._disk.room.free_bytes - self._disk.room.reserve_bytes * 1.25
+
+    async def run(self) -> None:
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._copy_rows())
+            tasks.create_task(self._check_readiness())
+
+    def _plan(self, replica: Replica) -> ChildPlan | None:
+        """The children that the map asks the replica to prepare; None while it has not applied an earlier split or
+        merge."""
+        shard, state = self._model.preparing.get(replica.group), replica.state()
+        if shard is None or state is None or state.shard_count != shard.shard_count:
+            return None
+        indexes = range(shard.shard_index + shard.shard_count, shard.splits_to, shard.shard_count)
+        groups = {index: group for group, index in enumerate(indexes, shard.first_child_group)}
+        return ChildPlan(state.table, shard.splits_to, groups)
+
+    def _is_wanted(self, group: int) -> bool:
+        copy, replica = self._copies[group], self._replicas.of_group(group)
+        if replica is None or not copy.is_valid:
+            return False
+        # The log may be ahead of this node's map, or behind it. The children stay on the map from the switch on.
+        first, open_split = min(copy.plan.groups.values()), replica.open_split()
+        if first in self._model.view.shards or (open_split is not None and open_split.child_of(first) is not None):
+            state = replica.state()
+            has_split = state is not None and state.shard_count >= copy.plan.shard_count
+            return not has_split or (open_split is not None and not open_split.cursor)
+        return copy.plan == self._plan(replica)
+
+    async def _sizes(self) -> Mapping[int, int]:
+        """Bytes on disk, by group."""
+        if not isinstance(self._engine, RocksEngine):
+            return {}
+        sizes = await asyncio.to_thread(self._engine.bytes_of_spaces)
+        return {group: size for space, size in sizes.items() if (group := group_of_space(space)) is not None}
+
+    async def _begin(self, parent: Replica, plan: ChildPlan, sizes: Mapping[int, int]) -> EarlyCopy:
+        large = sizes.get(parent.group, 0) >= LARGE_CHILD_BYTES * (len(plan.groups) + 1)
+        children = await asyncio.to_thread(begin_children, self._engine, plan, self._failpoints, large=large)
+        copy = self._copies[parent.group] = EarlyCopy(parent.machine, plan, children)
+        self._has_work.set()
+        self._log.info("copying the rows of children", shard=parent.shard_id, shard_count=plan.shard_count)
+        return copy
+
+    async def _copy_rows(self) -> None:
+        while True:
+            self._has_work.clear()
+            for group, copy in list(self._copies.items()):
+                await self._flush(copy)
+                while copy.is_valid and copy.pending:
+                    await self._paced_step(group, copy)
+                    await self._flush(copy)
+            await _wait(self._has_work, CHECK_S if self._copies else None)
+
+    async def _paced_step(self, group: int, copy: EarlyCopy) -> None:
+        now = asyncio.get_running_loop().time
+        began = now()
+        try:
+            copy.step(self.step_rows)
+        except StateDamaged:  # the next review begins again, by then perhaps from a repaired replica
+            copy.stop()
+            self._damaged.add(group)
+        if not copy.pending:
+            self._damaged.discard(group)
+            self._has_finished.set()
+        stepped = now()
+        await asyncio.sleep(self.step_pause_s)
+        replica = self._replicas.of_group(group)
+        is_mirror = replica is not None and replica.mirror_progress() is not None and not replica.promoted_ms()
+        if (others_s := now() - stepped) > BUSY_TURN_S and not is_mirror:  # a mirror stalls until it has split
+            await asyncio.sleep(REST_FACTOR * (stepped - began) - others_s)
+
+    async def _flush(self, copy: EarlyCopy) -> None:
+        """Keep the last flush short, and wait while RocksDB's compactions are behind."""
+        engine = self._engine
+        for child in copy.children.values():
+            if copy.is_valid and engine.bytes_unflushed(child.space) >= FLUSH_BYTES:
+                with contextlib.suppress(KeyError):  # the copy was dropped meanwhile
+                    await asyncio.to_thread(engine.flush, child.space)
+                while copy.is_valid and _is_congested(engine, child.space):  # noqa: ASYNC110 - RocksDB has no event
+                    await asyncio.sleep(CHECK_S)
+
+    async def _check_readiness(self) -> None:
+        """A replica that is behind its log would make its children late, however complete its copy is."""
+        while True:
+            await _wait(self._has_finished, CHECK_S if self._copies else None)
+            self._has_finished.clear()
+            done = {group: copy for group, copy in self._copies.items() if copy.is_valid and not copy.pending}
+            replicas = [one for group in done if (one := self._replicas.of_group(group)) is not None]
+            lacking = await self._confirm(replicas)
+            current = (one.group for one in replicas if one.shard_id not in lacking)
+            before, self._ready = self._ready, {group for group in current if self._copies.get(group) is done[group]}
+            if self._ready - before:
+                self._on_change()
+
+
+def _bytes_left(parent: int, plan: ChildPlan, sizes: Mapping[int, int]) -> int:
+    """The disk space that a copy will still take."""
+    total = sizes.get(parent, 0) * len(plan.groups) // (len(plan.groups) + 1)
+    return max(0, total - sum(sizes.get(group, 0) for group in plan.groups.values()))
+
+
+def _is_congested(engine: Engine, space: str) -> bool:
+    return isinstance(engine, RocksEngine) and engine.flushed_files(space) >= FLUSHED_FILES_MAX
+
+
+async def _wait(event: asyncio.Event, timeout_s: float | None) -> None:
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(timeout_s):
+            await event.wait()
