@@ -228,7 +228,10 @@ class SplitWorld:
             if faults and dice < (0.2 if self.live else 0.04):
                 faults -= 1
                 rng.choice((self._crash, self._crash, self._fill_disk, lambda: self._snapshot(parent, upto)))()
-            elif dice > (0.97 if self.model.preparing or self.model.is_reshaping else 0.8) and self.map_at < len(self.maps) - 1:
+            elif (
+                dice > (0.97 if self.model.preparing or self.model.is_reshaping else 0.8)
+                and self.map_at < len(self.maps) - 1
+            ):
                 self.map_at += 1
                 self._take_map()
             elif upto > at:
