@@ -163,7 +163,7 @@ def create_table(cluster: Cluster) -> Fields:
         raise ValueError("there are enough")
     name = cluster.random.choice(("orders", "lines", "default"))
     fields = {"name": name, "num_shards": 2, "replication_factor": 3, "token": cluster.random.choice(("", "once"))}
-    return fields | ({"tags": True} if name == "lines" else {})
+    return fields | ({"tags": True} if name == "lines" else {"grow": True})
 
 
 def drop_table(cluster: Cluster) -> Fields:
@@ -445,6 +445,12 @@ def set_shard_count(cluster: Cluster) -> Fields:
     return {"table": "default", "num_shards": cluster.random.choice((2, 3, 4, 6)), **prepare}
 
 
+def grow_table(cluster: Cluster) -> Fields:
+    growing = [table for table in cluster.records("table/") if table.get("options", {}).get("grow")]
+    table = cluster.random.choice([table for table in growing if table["num_shards"] < 4])
+    return {"table_id": id_of(table), "from_shards": table["num_shards"], "factor": 2, "reason": "a shard is large"}
+
+
 def switch_split(cluster: Cluster) -> Fields:
     return {"number": cluster.job("shard-count")["number"]}
 
@@ -655,7 +661,8 @@ def admit_coordinator(cluster: Cluster) -> Fields:
 
 OFTEN = {
     report_shards: 60, observe_nodes: 14, hello_node: 6, end_job: 5, end_copy: 5, create_tables_for_restore: 20,
-    switch_split: 6, remove_node: 4, hold_default: 6, restore_tables: 16, finish_restore: 8, abandon_restore: 8, begin_copy: 4,
+    switch_split: 6, grow_table: 8,
+    remove_node: 4, hold_default: 6, restore_tables: 16, finish_restore: 8, abandon_restore: 8, begin_copy: 4,
     recover_shard: 2, create_mirror: 12, show_mirror: 8, copy_mirror: 4, promote_mirror: 10, commit_mirror: 12,
     cancel_mirror: 14, drop_mirror: 3, finish_mirror: 10, limit_mirror: 6, create_table: 16, rejoin_mirror: 3,
 }  # fmt: skip
@@ -669,7 +676,7 @@ ASKED: list[Callable[[Cluster], Fields]] = [
     set_table_options, stage_table, replace_table, unstage_table, create_credential, drop_credential,
     rotate_credential, set_grant, create_namespace, hold_default, restore_tables, finish_restore, abandon_restore,
     note_starts, create_mirror, show_mirror, copy_mirror, promote_mirror, commit_mirror, cancel_mirror, drop_mirror,
-    finish_mirror, limit_mirror, rejoin_mirror,
+    finish_mirror, limit_mirror, rejoin_mirror, grow_table,
 ]  # fmt: skip
 WEIGHTS = [{**OFTEN, **SELDOM}.get(request, 1.0) for request in ASKED]
 

@@ -11,6 +11,7 @@ A seed takes milliseconds, so this simulator finds what the simulator of whole c
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 from random import Random
 from types import SimpleNamespace
 from typing import Any
@@ -65,7 +66,7 @@ class SplitWorld:
         self.rng = rng = stream(seed, "split")
         self.scheduler = Scheduler()
         self.transcript = Transcript(self.scheduler, echo=echo)
-        self.table, self.count = rng.choice(("t10001", "g10001")), rng.choice((2, 3))
+        self.table, self.count = rng.choice(("default", "t10001", "g10001")), rng.choice((2, 3))
         self.children = [Child(f"{self.table}-{n}", FIRST_GROUP + n - 1, n, 1 + n) for n in range(1, self.count)]
         self.split_index = rng.randrange(40, 140)
         self.prune_index = self.split_index + rng.randrange(1, 20)
@@ -112,7 +113,6 @@ class SplitWorld:
 
     def _map(self, version: int, phase: str) -> pb.ClusterState:
         state = pb.ClusterState(map_version=version, cluster_id="c")
-        state.tables.add(table_id=self.table, name="things", num_shards=1)
 
         def add(name: str, group: int, replica: int, **fields: Any) -> pb.ShardDetail:
             members = [pb.ReplicaRef(node_id="node", replica_id=replica)]
@@ -225,11 +225,12 @@ class SplitWorld:
                 break
             may_prune = self.is_late or all(child.group in self.known_groups for child in self.children)
             upto = min(last if may_prune else self.prune_index - 1, at + rng.choice((1, 2, 8)))
-            if faults and dice < (0.2 if self.live else 0.04):
+            if faults and dice < (0.2 if self.live else 0.08 if parent.machine.follower else 0.01):
                 faults -= 1
-                rng.choice((self._crash, self._crash, self._fill_disk, lambda: self._snapshot(parent, upto)))()
+                snapshot = partial(self._snapshot, parent, upto)
+                rng.choice((self._crash, self._crash, snapshot, snapshot, self._fill_disk))()
             elif (
-                dice > (0.97 if self.model.preparing or self.model.is_reshaping else 0.8)
+                dice > (0.95 if self.model.preparing or self.model.is_reshaping else 0.6)
                 and self.map_at < len(self.maps) - 1
             ):
                 self.map_at += 1

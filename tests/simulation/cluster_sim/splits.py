@@ -31,6 +31,8 @@ def slow_pruning() -> Iterator[None]:
 
 def pace(node: StorageProcess, copies: ChildCopies) -> None:
     """Some nodes have no disk space for early copies, so they copy at the split entry. Tables that grow would wait."""
+    if not node.cluster.profile.events:  # a calm cluster, whose tests set the pace themselves
+        return
     rng = stream(node.world.seed, f"cluster/early copies/{node.number}")
     copies.step_rows, copies.step_pause_s = rng.choice((2, 8, 256)), rng.choice((0.0, 0.002, 0.01))
     if rng.random() < 0.2:

@@ -38,3 +38,27 @@ async def test_the_digest_of_another_node_at_the_address_does_not_count(monkeypa
         ["", "node-1 answers at h:1, not node-2"],
     )
     assert report.problems == ["shard-0: not every replica responded (node-2: node-1 answers at h:1, not node-2)"]
+
+
+@pytest.mark.parametrize(
+    ("second", "state", "text"),
+    [
+        ({"indexes_sha256": b"ids"}, "AGREE", "the same rows"),
+        ({}, "AGREE", "the same rows"),  # of an earlier release
+        ({"indexes_sha256": b"others"}, "DIFFER", "different request ids or index entries"),
+        ({"indexes_sha256": b"ids", "wrong_index": "TTL index"}, "DIFFER", "the TTL index of the replica on node-2"),
+    ],
+)
+async def test_indexes_and_request_ids_are_compared(second: dict[str, Any], state: str, text: str) -> None:
+    same: dict[str, Any] = {"shard_id": "shard-0", "applied_index": 7, "sha256": b"rows"}
+    digests = [
+        ReplicaDigest(replica_id=1 << 32 | 1, indexes_sha256=b"ids", **same),
+        ReplicaDigest(replica_id=2 << 32 | 2, **second, **same),
+    ]
+
+    class InTurn:
+        async def digest(self, address: str, shard_id: str) -> ReplicaDigest:
+            return digests.pop(0)
+
+    (shard,) = (await check(cast(Any, Coordinators()), cast(Any, InTurn()))).shards
+    assert shard.state == state and text in shard.text

@@ -28,7 +28,7 @@ from flotta_coordinator.core.commands.node_commands import (
     RemoveNode,
     SetNodeStatus,
 )
-from flotta_coordinator.core.commands.operation_commands import CancelOperation, EndOperation
+from flotta_coordinator.core.commands.operation_commands import CancelOperation, EndOperation, SwitchSplit
 from flotta_coordinator.core.commands.planner_commands import GiveUp, HandOver, MoveShard, SetNotes, Standing
 from flotta_coordinator.core.commands.shard_commands import (
     CancelMove,
@@ -97,6 +97,8 @@ any_command = st.one_of(
     st.builds(RemoveNode, node_ids),
     st.builds(SetReplicationFactor, numbers),
     st.builds(SetShardCount, st.sampled_from(["default", "other", ""]), st.sampled_from([-1, 3, 6, 7, 9])),
+    st.builds(SetShardCount, st.just("default"), st.sampled_from([6, 7]), st.just(True)),
+    st.builds(SwitchSplit, st.integers(1, 3)),
     st.builds(Rebalance),
     st.builds(MoveReplica, shard_ids, node_ids, node_ids),
     st.builds(CancelMove, shard_ids),

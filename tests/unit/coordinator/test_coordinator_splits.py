@@ -125,7 +125,10 @@ def test_one_at_a_time_and_not_beside_what_else_moves_or_copies(world: World) ->
     assert isinstance(again, Applied) and not again.changed and again.reply.operation == operation.number
     assert f"operation {operation.number}" in refused(world, SetShardCount("default", 8)).message
     assert "the number of shards is being changed" in refused(world, BeginCopy(False, "b")).message
-    assert "a split always runs to completion" in refused(world, CancelOperation(operation.number)).message
+    assert (
+        "a split runs to completion once its rows are copied"
+        in refused(world, CancelOperation(operation.number)).message
+    )
 
 
 def split_until_children_lead(world: World) -> int:

@@ -3,19 +3,23 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
+from types import SimpleNamespace
+from typing import Any, cast
 
 import pytest
 from flotta_cluster.hashing import key_hash
 from flotta_consensus.api import EntryKind, LogEntry, Members, NoFailpoints, replica_id
 from flotta_embedded.testing import SimEngine
+from flotta_replica.codec import decode_value
 from flotta_replica.generations import generations
 from flotta_replica.machine import Machine
+from flotta_storage.clears.clear_command import ClearKind, clear_payload
 from flotta_storage.command_registry import new_registry
 from flotta_storage.core import keys
 from flotta_storage.core.commands import new_shard_rows
 from flotta_storage.core.replica_decisions import LocalReplica, Origin
 from flotta_storage.core.writes import write_payload
+from flotta_storage.expiry.expire_command import expire_payload
 from flotta_storage.mirrors.mirror_progress import MirrorProgress, decode_progress, encode_progress
 from flotta_storage.split.child_machines import begin_children, complete_children
 from flotta_storage.split.early_copy import ChildPlan, EarlyCopy, Ranges
@@ -166,6 +170,23 @@ def test_a_copy_that_has_followed_a_prune_makes_no_children() -> None:
     machine.apply_many([entry(63, prune_payload(0, 5))])
     assert complete_children(copy, wanted, REGISTRY) is None
     assert machines(engine) == ["group-10"] and machine.follower is None
+
+
+@pytest.mark.parametrize("release", [False, True])
+def test_a_released_shard_is_swept_and_cleared_and_reports_only_its_own_keys(release: bool) -> None:
+    machine, notes = parent(SimEngine(1)), []
+    machine.record(cast(Any, SimpleNamespace(applied=notes.extend)))
+    payloads = [
+        prune_payload(0, 1, release=release),
+        prune_payload(0, 1),  # of a leader that has not heard of all levels
+        expire_payload(T0 + 10_000, careful=True),
+        clear_payload(0, 2, b"k1", b"k2"),
+    ]
+    *_, swept, cleared = machine.apply_many([entry(63 + at, payload) for at, payload in enumerate(payloads)])
+    assert (swept.swept > 0, cleared.kind) == ((True, ClearKind.DONE) if release else (False, ClearKind.CHANGING))
+    assert decode_value(machine.kept_row(keys.SPLIT_KEY) or b"")[0] == 1 + release
+    expired = {b"k%d" % one for one in range(0, 60, 2) if release and key_hash(b"k%d" % one) % 3 == 0}
+    assert {key[1:] for note in notes for key, _ in note.rows} == expired
 
 
 @given(st.lists(st.tuples(st.integers(0, 9), st.integers(0, 9)), max_size=6))

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 import pytest
 from flotta_consensus.api import Members
 from flotta_embedded.testing import SimEngine, SimFrozenView
+from flotta_replica import dedup
 from flotta_replica.machine import Machine
 from flotta_storage.command_registry import new_registry
 from flotta_storage.core import keys
@@ -41,3 +42,34 @@ async def test_long_rows_are_read_a_few_at_a_time(monkeypatch: pytest.MonkeyPatc
     assert (found.keys, found.sha256) == (len(rows), expected.digest())
     assert sum(slices) == len(rows) * ROW_BYTES
     assert max(slices) < SLICE_BYTES + ROW_BYTES
+
+
+ID_KEY, ID_ROW = dedup.row_key(b"default", b"k", b"id"), dedup.encode_record(5, bytes(16), b"")
+ROWS = {
+    keys.data_key(b"k"): encode_row(1, 1, 1, 900, b"v"),
+    keys.expiry_key(900, b"k"): b"",
+    ID_KEY: ID_ROW,
+    dedup.index_of(ID_KEY, ID_ROW): b"",
+}
+
+
+@pytest.mark.parametrize(
+    ("changes", "wrong_index"),
+    [
+        ({keys.expiry_key(900, b"k"): None}, "TTL index"),
+        ({keys.expiry_key(900, b"k"): None, keys.CLEARED_KEY: b""}, "TTL index"),
+        ({keys.expiry_key(7, b"k"): b""}, "TTL index"),
+        ({keys.expiry_key(7, b"k"): b"", keys.CLEARED_KEY: b""}, ""),
+        ({ID_KEY: None}, "index of request ids"),
+        ({ID_KEY: ID_ROW + b"another outcome"}, ""),
+    ],
+)
+async def test_indexes_and_request_ids_have_their_own_digest(changes, wrong_index):
+    async def digest_of(rows):
+        first = [*new_shard_rows("shard-0", "default", 0, 1), *(row for row in rows.items() if row[1] is not None)]
+        machine = Machine.create(SimEngine(), "m", new_registry(), members=Members((1,)), rows=first)
+        return await digest(Replica("shard-0", 100, 1, machine))
+
+    right, changed = await digest_of(ROWS), await digest_of(ROWS | changes)
+    assert (right.wrong_index, changed.wrong_index) == ("", wrong_index)
+    assert right.sha256 == changed.sha256 and right.indexes_sha256 != changed.indexes_sha256

@@ -5,12 +5,16 @@ from __future__ import annotations
 from types import SimpleNamespace
 from typing import Any, cast
 
+import pytest
 from flotta_consensus.api import Committed, Members, Outcome, Rejected, RejectReason, RoleChange, replica_id
 from flotta_proto.kvdb import coordinator_pb2 as pb
 from flotta_storage.cluster.map_model import MapModel
 from flotta_storage.core import keys
 from flotta_storage.core.moves import LeaderView
+from flotta_storage.core.writes import Write
 from flotta_storage.replicas.replica_table import Replica, ReplicaTable
+from flotta_storage.split import split_leader
+from flotta_storage.split.early_copy import ChildPlan, EarlyCopy
 from flotta_storage.split.split_leader import CAMPAIGN_PAUSE_MS, TURN_MS, Splitting
 from log_commands import decode_command
 from manual_clock import ManualClock
@@ -195,6 +199,46 @@ async def test_voters_are_held_from_the_order_to_the_end_and_in_a_term_without_a
     assert replica.open_split() is None
     assert cluster.host.proposed.count("kv.prune@1 10") == 1
     assert not cluster.splitting.holds_members(replica)
+
+
+async def test_a_shard_splits_only_while_the_coordinators_respond() -> None:
+    cluster = Cluster()
+    cluster.order(4)
+    cluster.model.connected_until_ms = cluster.clock.monotonic_ms() - 1
+    await cluster.round()
+    assert cluster.host.proposed == []
+    cluster.model.connected_until_ms += 1_000
+    await cluster.round()
+    assert cluster.host.proposed == ["kv.split@1 10"]
+
+
+async def test_a_shard_waits_a_while_for_an_early_copy_with_pending_rows() -> None:
+    cluster = Cluster()
+    cluster.order(4)
+    for index in range(COUNT):
+        EarlyCopy(cluster.replica(index).machine, ChildPlan("default", 4, {}), {})
+    await cluster.round()
+    cluster.clock.advance(TURN_MS - 1)
+    await cluster.round()
+    assert cluster.host.proposed == []
+    cluster.clock.advance(1)
+    await cluster.round()
+    assert cluster.host.proposed == ["kv.split@1 10"]
+
+
+@pytest.mark.parametrize(("level", "version"), [(-1, 1), (16, 1), (17, 2)])
+async def test_pruning_releases_the_voters_once_all_know_how(level: int, version: int, monkeypatch: Any) -> None:
+    monkeypatch.setattr(split_leader, "PRUNE_ROWS_MAX", 1)
+    monkeypatch.setattr(split_leader, "PRUNE_ENTRIES_MAX", 1)
+    cluster = Cluster()
+    cluster.level = level
+    cluster.host.shards[10].write(*(Write(b"%d" % number, b"v", epoch=1) for number in range(4)))
+    cluster.order(4)
+    await cluster.round()
+    cluster.order(4, pb.ShardDetail.ACTIVE, parent=False)
+    await cluster.round()
+    assert cluster.host.proposed[-1] == f"kv.prune@{version} 10" and cluster.replica(0).open_split() is not None
+    assert cluster.splitting.holds_members(cluster.replica(0)) is (version == 1)
 
 
 async def test_a_child_that_the_map_does_not_show_is_not_whole() -> None:

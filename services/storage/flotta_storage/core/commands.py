@@ -4,8 +4,8 @@ Most runs of writes take the short cut of `write_runs.py`, with the same result.
 multi-get. Each write sees those before it through the overlay, and all land in one batch.
 
 Conditions, epoch and ownership are checked when an entry is applied, by the replicated state alone. Time is group time:
-an expired row counts as absent for every condition, whether or not it has been swept. Writes sweep nothing while a split
-is open.
+an expired row counts as absent for every condition, whether or not it has been swept. Writes sweep nothing while a
+split is open.
 """
 
 from __future__ import annotations

@@ -1,0 +1,92 @@
+"""A split as its operator sees it: it is prepared while the table serves, says how far it is, and can be cancelled."""
+
+import pytest
+from calm_cluster import small_cluster
+from flotta_embedded.testing.rpc import TOKEN
+from flotta_proto.flotta import cluster_pb2, operator_pb2
+from flotta_proto.flotta.cluster_pb2_grpc import ClusterStub
+from flotta_proto.flotta.operator_pb2_grpc import OperatorStub
+from flotta_proto.kvdb import gateway_pb2 as kv
+from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
+from flotta_storage.split.early_copy import EarlyCopy
+
+KEYS = [b"%d" % number for number in range(30)]
+
+
+@pytest.fixture
+def calm():
+    """Copies take 15 s."""
+    with small_cluster(nodes=3) as cluster:
+        for key in KEYS:
+            put(cluster, key, b"first")
+        for node in cluster.world.storages:
+            node.backend.copies.step_rows, node.backend.copies.step_pause_s = 1, 0.5
+        yield cluster
+
+
+def put(calm, key, value):
+    assert calm.call(KvGatewayStub, "Put", kv.PutRequest(key=key, value=value)).status.code == kv.Status.OK
+
+
+def ask(calm, stub, method, request):
+    channel = calm.channel(calm.world.leader().address, TOKEN)
+    return calm.run(getattr(stub(channel), method)(request, timeout=10, metadata=channel.metadata))
+
+
+def reshard(calm):
+    request = operator_pb2.SetShardCountRequest(table="default", num_shards=3)
+    return ask(calm, OperatorStub, "SetShardCount", request).job.number
+
+
+def job(calm, number):
+    return ask(calm, OperatorStub, "ListJobs", operator_pb2.ListJobsRequest(number=number)).jobs[0]
+
+
+def spaces(calm):
+    return [node.durable.engine.spaces() for node in calm.world.storages]
+
+
+@pytest.mark.slow(1)
+def test_a_split_waits_for_copies_and_a_backup_and_then_copies_nothing(calm, monkeypatch):
+    number = reshard(calm)
+    calm.wait(5_000)
+    assert job(calm, number).progress.startswith("preparing the split: 0 of 3 replicas are ready")
+    assert not job(calm, number).waits_for
+    backup = ask(calm, OperatorStub, "BeginCopy", operator_pb2.BeginCopyRequest(directory="/backups/one")).job.number
+    for key in KEYS:
+        put(calm, key, b"second")
+        calm.wait(450)
+        ask(calm, OperatorStub, "ReportCopy", operator_pb2.ReportCopyRequest(number=backup))
+    waits_for = f"the replicas are ready, but operation {backup}, the backup to /backups/one, is in progress"
+    assert job(calm, number).waits_for == waits_for
+    why = ask(calm, ClusterStub, "ExplainShard", cluster_pb2.ExplainShardRequest(shard_id="shard-0"))
+    assert "the replica on node-11 is ready (30 rows read)" in why.now
+    assert why.next == [f"the split waits: {waits_for}"]
+    notes = ask(calm, ClusterStub, "ListNotes", cluster_pb2.ListNotesRequest()).notes
+    assert [note.kind for note in notes if waits_for in note.text] == ["operation-waits"]
+
+    monkeypatch.setattr(EarlyCopy, "step", lambda *_: pytest.fail("rows were copied after the switch"))
+    ask(calm, OperatorStub, "EndCopy", operator_pb2.EndCopyRequest(number=backup, outcome="done"))
+    calm.wait(10_000)
+    assert (job(calm, number).status, job(calm, number).progress) == ("DONE", "")
+    assert {calm.call(KvGatewayStub, "Get", kv.GetRequest(key=key)).kv.value for key in KEYS} == {b"second"}
+
+
+@pytest.mark.slow(1)
+def test_a_cancelled_split_frees_its_disk_space(calm):
+    before, number = spaces(calm), reshard(calm)
+    calm.wait(2_000)
+    assert [len(names) for names in spaces(calm)] == [len(names) + 2 for names in before]
+    assert ask(calm, OperatorStub, "CancelJob", operator_pb2.CancelJobRequest(number=number)).success
+    calm.wait(2_000)
+    assert (job(calm, number).status, spaces(calm)) == ("CANCELLED", before)
+
+
+@pytest.mark.slow(1)
+def test_without_disk_space_for_the_copies_an_operators_split_copies_at_its_entry(calm):
+    for node in calm.world.storages:
+        node.backend.copies.spare_bytes = lambda: -1
+    number = reshard(calm)
+    calm.wait(4_000)
+    assert job(calm, number).left == 0
+    assert {calm.call(KvGatewayStub, "Get", kv.GetRequest(key=key)).kv.value for key in KEYS} == {b"first"}

@@ -1,0 +1,97 @@
+"""Splits that are prepared: what the request reserves, what continues meanwhile, and when the table switches."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+from flotta_coordinator.core.commands.copy_commands import BeginCopy, EndCopy
+from flotta_coordinator.core.commands.operation_commands import CancelOperation, EndOperation, SwitchSplit
+from flotta_coordinator.core.commands.shard_commands import MoveReplica
+from flotta_coordinator.core.commands.table_commands import SetShardCount
+from flotta_coordinator.core.operations.operations import left
+from flotta_coordinator.core.operations.split_readiness import CopyState, NodeReadiness, ReplicaCopy, preparation
+from flotta_coordinator.core.state import NodeStatus, OperationStatus, Prepare
+from test_coordinator_splits import NODES, refused, world_of
+
+
+def prepare(world, num_shards):
+    return world.submit(SetShardCount("default", num_shards, prepare=True)).reply.operation
+
+
+@pytest.mark.parametrize("num_shards", [6, 3])
+def test_the_switch_makes_the_map_that_an_unprepared_split_makes(num_shards):
+    world, other = world_of(), world_of()
+    number = prepare(world, num_shards)
+    assert [shard.splits_to for shard in world.state.shards.values()] == [6, 6]
+    assert left(world.state, world.state.operations[number]) == world.state.operations[number].steps
+    world.report("shard-0")
+    assert not any(shard.order for shard in world.state.shards.values()), "the merge waits for the split"
+    world.do(SwitchSplit(number))
+    other.do(SetShardCount("default", num_shards))
+    other.report("shard-0")
+    assert (world.state.shards, world.state.tables) == (other.state.shards, other.state.tables)
+    assert "is not preparing" in refused(world, SwitchSplit(number)).message
+    assert "can no longer be cancelled" in refused(world, CancelOperation(number)).message
+
+
+@pytest.mark.parametrize("end", [CancelOperation, lambda number: EndOperation(number, OperationStatus.FAILED, "no")])
+def test_an_ended_preparation_leaves_nothing_and_its_groups_are_not_used_again(end):
+    world = world_of()
+    before = world.state.shards
+    number = prepare(world, 4)
+    reserved = {shard.first_child_group for shard in world.state.shards.values()}
+    world.do(end(number))
+    assert world.state.shards == before
+    assert "is not preparing" in refused(world, SwitchSplit(number)).message
+    world.do(SwitchSplit(prepare(world, 4)))
+    assert len(reserved) == 2 and not reserved & {shard.group_id for shard in world.state.shards.values()}
+
+
+def test_backups_and_moves_continue_and_the_switch_waits_for_them():
+    world = world_of()
+    number = prepare(world, 4)
+    backup = world.submit(BeginCopy(False, "/backups/one")).reply.operation
+    assert "the backup to /backups/one, is in progress" in refused(world, SwitchSplit(number)).message
+    world.do(EndCopy(number=backup, failed=False, outcome="done", steps=0, left=0))
+    members = [member.node_id for member in world.state.shards["shard-0"].members]
+    world.do(MoveReplica("shard-0", members[-1], next(node for node in NODES if node not in members)))
+    assert "shard-0 is moving" in refused(world, SwitchSplit(number)).message
+    world.progress()
+    world.do(SwitchSplit(number))
+    assert "is being changed" in refused(world, BeginCopy(False, "/backups/two")).message
+
+
+@pytest.mark.parametrize(
+    ("last", "mode", "is_ready", "obstacle"),
+    [
+        (CopyState.READY, Prepare.ALWAYS, True, ""),
+        (CopyState.COPYING, Prepare.IF_POSSIBLE, False, ""),
+        (CopyState.BEHIND, Prepare.IF_POSSIBLE, False, ""),
+        (CopyState.PRUNING, Prepare.IF_POSSIBLE, False, ""),
+        (CopyState.DAMAGED, Prepare.IF_POSSIBLE, False, "has corrupt rows"),
+        (CopyState.NO_ROOM, Prepare.IF_POSSIBLE, True, ""),
+        (CopyState.NO_ROOM, Prepare.ALWAYS, False, "has no disk space"),
+        ("an earlier release", Prepare.ALWAYS, True, ""),
+        ("no heartbeat yet", Prepare.ALWAYS, False, ""),
+        ("ready for a cancelled split", Prepare.ALWAYS, False, ""),
+        ("down", Prepare.ALWAYS, True, ""),
+        ("two are down", Prepare.ALWAYS, False, "most replicas of shard-0 do not respond"),
+    ],
+)
+def test_the_table_switches_when_its_live_voters_are_ready(last, mode, is_ready, obstacle):
+    world = world_of(shards=1)
+    number = prepare(world, 2)
+    shard = world.state.shards["shard-0"]
+    *others, node = (member.node_id for member in shard.members)
+    nodes = {one: NodeReadiness(17, {shard.first_child_group: ReplicaCopy(CopyState.READY)}) for one in others}
+    if isinstance(last, CopyState):
+        nodes[node] = NodeReadiness(17, {shard.first_child_group: ReplicaCopy(last)})
+    elif last == "an earlier release":
+        nodes[node] = NodeReadiness(16, {})
+    elif last == "ready for a cancelled split":
+        nodes[node] = NodeReadiness(17, {shard.first_child_group - 1: ReplicaCopy(CopyState.READY)})
+    for down in {"down": [node], "two are down": [node, others[0]]}.get(last, ()):
+        world.observe(down, NodeStatus.SUSPECT)
+    found = preparation(world.state, replace(world.state.operations[number], preparing=mode), nodes)
+    assert (found.is_ready, bool(found.obstacle)) == (is_ready, bool(obstacle)) and obstacle in found.obstacle
