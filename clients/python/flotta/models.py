@@ -110,6 +110,8 @@ class TableInfo:
     """The lowest current replica count of any shard; 0 if the cluster's release does not report it."""
     mirror: bool = False
     """Whether the table mirrors a table in another cluster. Writes go to that source table."""
+    grow: bool = False
+    """Whether the table splits by itself when its shards get large or busy (preview)."""
 
 
 @dataclass(frozen=True, slots=True)

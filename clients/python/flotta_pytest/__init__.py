@@ -80,7 +80,7 @@ def flotta_client(flotta_url: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[
         for table in client.tables():
             if table.name != "default":
                 client.drop_table(table.name)
-            elif table.read_only or table.value_bytes_max:
-                client.set_table_options(table.name, read_only=False, value_bytes_max=0)
+            elif table.read_only or table.value_bytes_max or table.grow:
+                client.set_table_options(table.name, read_only=False, value_bytes_max=0, grow=False if table.grow else None)
         client.delete_range(count=False)
         yield client

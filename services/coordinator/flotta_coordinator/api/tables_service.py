@@ -32,6 +32,7 @@ from flotta_coordinator.member import Context, CoordinatorMember, at_leader, rep
 
 LEVEL = 2  # first release level that knows tables
 OPTIONS_LEVEL = TAGS_LEVEL = 4  # first one that knows options of tables, and tables with tags
+GROWING_SHARDS = 3  # a growing table never has the guarantees of a single shard, so no program can rely on them
 LOOK_AGAIN_MS = 20
 ANSWER_MS = 200  # part of the caller's time that is kept for the answer
 
@@ -51,14 +52,26 @@ class TablesService(tables_pb2_grpc.TablesServicer):
     async def CreateWithTags(self, request: pb.CreateTableRequest, context: Context) -> pb.CreateTableResponse:
         return await self._create(request, context, tags=True)
 
-    async def _create(self, request: pb.CreateTableRequest, context: Context, *, tags: bool) -> pb.CreateTableResponse:
+    @at_leader()
+    async def CreateGrowing(self, request: pb.CreateGrowingRequest, context: Context) -> pb.CreateTableResponse:
+        if request.table.num_shards <= 1:
+            request.table.num_shards = GROWING_SHARDS
+        created = await self._create(request.table, context, tags=request.tags, grow=True)
+        created.message += f"; it has {created.table.num_shards} shards, and splits by itself as it grows"
+        return created
+
+    async def _create(
+        self, request: pb.CreateTableRequest, context: Context, *, tags: bool, grow: bool = False
+    ) -> pb.CreateTableResponse:
         member, name = self._member, request.name
         await member.ready_session()
         size = (request.num_shards or 1, request.replication_factor or self._replicas)
-        command = table_commands.CreateTable(name, *size, request.token, tags)
+        command = table_commands.CreateTable(name, *size, request.token, tags, grow=grow)
         if not is_done(member, command):
             state = member.store.state()
-            if tags:
+            if grow:
+                check_grow(member)
+            elif tags:
                 check_coordinators(member, TAGS_LEVEL, "tables with tags")
             elif not (state.former.groups or any(table.number for table in state.tables.values())):
                 check_coordinators(member, LEVEL)
@@ -86,6 +99,15 @@ class TablesService(tables_pb2_grpc.TablesServicer):
 
     @at_leader()
     async def SetOptions(self, request: pb.SetTableOptionsRequest, context: Context) -> pb.SetTableOptionsResponse:
+        return await self._set_options(request, context, None)
+
+    @at_leader()
+    async def SetGrow(self, request: pb.SetGrowRequest, context: Context) -> pb.SetTableOptionsResponse:
+        return await self._set_options(request.options, context, request.grow)
+
+    async def _set_options(
+        self, request: pb.SetTableOptionsRequest, context: Context, grow: bool | None
+    ) -> pb.SetTableOptionsResponse:
         read_only = request.read_only if request.HasField("read_only") else None
         value_bytes_max = request.value_bytes_max if request.HasField("value_bytes_max") else None
         member = self._member
@@ -96,8 +118,12 @@ class TablesService(tables_pb2_grpc.TablesServicer):
             raise NotFound(f"there is no table {request.name[:200]!r}")
         moved_to = request.moved_to if member.level() >= PROMOTIONS_LEVEL else ""
         dated = bool(moved_to) and member.level() >= REJOINS_LEVEL
-        command = table_commands.SetTableOptions(table.table_id, read_only, value_bytes_max, moved_to, dated)
+        command = table_commands.SetTableOptions(table.table_id, read_only, value_bytes_max, moved_to, dated, grow)
         if not is_done(member, command):
+            if grow:
+                check_grow(member)
+            elif grow is not None:
+                check_coordinators(member, GROW_LEVEL, "the option grow")
             check_coordinators(self._member, OPTIONS_LEVEL, "options of tables")
             check_nodes(member, living_nodes(state), OPTIONS_LEVEL, "options of tables")
         done = reply_of(await member.pipeline.submit(command))

@@ -16,6 +16,7 @@ from flotta_cluster.permissions import ALL_TABLES, Right
 from flotta_cluster.table_names import table_name_fault
 from flotta_proto.flotta import tables_pb2 as pb
 from flotta_proto.flotta.tables_pb2_grpc import TablesServicer, TablesStub
+from google.protobuf.message import Message
 
 from flotta_gateway.face_context import FaceContext
 
@@ -45,15 +46,21 @@ class FlottaTablesService(TablesServicer):
         self._open = 0
 
     async def Create(self, request: pb.CreateTableRequest, context: Any) -> pb.CreateTableResponse:
-        return await self._create("Create", request, context)
+        return await self._create("Create", request, request, context)
 
     async def CreateWithTags(self, request: pb.CreateTableRequest, context: Any) -> pb.CreateTableResponse:
-        return await self._create("CreateWithTags", request, context)
+        return await self._create("CreateWithTags", request, request, context)
 
-    async def _create(self, method: str, request: pb.CreateTableRequest, context: Any) -> pb.CreateTableResponse:
+    async def CreateGrowing(self, request: pb.CreateGrowingRequest, context: Any) -> pb.CreateTableResponse:
+        return await self._create("CreateGrowing", request, request.table, context)
+
+    async def _create(
+        self, method: str, request: Message, table: pb.CreateTableRequest, context: Any
+    ) -> pb.CreateTableResponse:
+        """`table` is the request, or a part of it."""
         self._gateway.permissions.caller().require(Right.ADMIN, ALL_TABLES, "")
-        if not request.token:
-            request.token = uuid4().hex
+        if not table.token:
+            table.token = uuid4().hex
         response: pb.CreateTableResponse = await self._ask(method, request, context)
         return response
 
@@ -78,13 +85,19 @@ class FlottaTablesService(TablesServicer):
         return response
 
     async def SetOptions(self, request: pb.SetTableOptionsRequest, context: Any) -> pb.SetTableOptionsResponse:
-        _checked_any(request.name)
+        return await self._set_options("SetOptions", request, request.name, context)
+
+    async def SetGrow(self, request: pb.SetGrowRequest, context: Any) -> pb.SetTableOptionsResponse:
+        return await self._set_options("SetGrow", request, request.options.name, context)
+
+    async def _set_options(self, method: str, request: Message, name: str, context: Any) -> pb.SetTableOptionsResponse:
+        _checked_any(name)
         permissions = self._gateway.permissions
         if not permissions.is_open:  # the coordinators are asked, because the map of this gateway may be late
-            found: pb.ListTablesResponse = await self._ask("List", pb.ListTablesRequest(name=request.name), context)
+            found: pb.ListTablesResponse = await self._ask("List", pb.ListTablesRequest(name=name), context)
             table_id = found.tables[0].table_id if found.tables else ALL_TABLES
-            permissions.caller().require(Right.ADMIN, table_id, request.name)
-        response: pb.SetTableOptionsResponse = await self._ask("SetOptions", request, context)
+            permissions.caller().require(Right.ADMIN, table_id, name)
+        response: pb.SetTableOptionsResponse = await self._ask(method, request, context)
         return response
 
     async def List(self, request: pb.ListTablesRequest, context: Any) -> pb.ListTablesResponse:
