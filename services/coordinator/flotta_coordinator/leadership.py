@@ -28,6 +28,7 @@ from flotta_coordinator.core.node_addresses import NOT_FOUND, ClaimedAddress, No
 from flotta_coordinator.core.planner.node_doubts import NodeDoubts, doubts_about
 from flotta_coordinator.core.planner.plan_memory import PlanMemory
 from flotta_coordinator.core.results import CommandRejection
+from flotta_coordinator.core.size_reports import SizeReports
 from flotta_coordinator.core.state import ClusterState, Node, NodeStart, NodeStatus
 from flotta_coordinator.pipeline import Pipeline, expect_applied
 from flotta_coordinator.store import MetadataStore, is_set_within
@@ -48,6 +49,7 @@ class LeaderSession:
         self.failure_detector = liveness
         self.addresses = NodeAddresses()
         self.memory = PlanMemory()
+        self.sizes = SizeReports()
         self.levels: dict[str, int] = {}  # release levels of storage nodes, from their heartbeats
         self.releases: dict[str, str] = {}  # the release of each storage node, for people
         self.map_versions: dict[str, int] = {}  # the map version of each storage node, from its heartbeats

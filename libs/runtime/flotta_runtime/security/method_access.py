@@ -67,6 +67,7 @@ RULES: Final[AccessRules] = {
     "flotta.cluster.v1.Roster": {},
     "flotta.cluster.v1.Gateways": open_to_all("List"),
     "flotta.figures.v1.Figures": {},
+    "flotta.sizes.v1.Sizes": {},
     "flotta.tables.v1.Tables": {},
     "flotta.access.v1.Access": {},
     "flotta.tables.v1.StagedTables": {},
