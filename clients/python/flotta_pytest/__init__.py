@@ -81,6 +81,7 @@ def flotta_client(flotta_url: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[
             if table.name != "default":
                 client.drop_table(table.name)
             elif table.read_only or table.value_bytes_max or table.grow:
-                client.set_table_options(table.name, read_only=False, value_bytes_max=0, grow=False if table.grow else None)
+                grow = False if table.grow else None  # earlier releases do not know the option
+                client.set_table_options(table.name, read_only=False, value_bytes_max=0, grow=grow)
         client.delete_range(count=False)
         yield client
