@@ -38,8 +38,15 @@ MIRROR_LEFT_OUT: Final = "mirror-left-out"
 """A table of the source is not mirrored, for example because a table here has its name."""
 PLAINTEXT_ACCEPTED: Final = "plaintext-accepted"
 """A process with TLS also accepts connections without it, as its `tls_mode` says."""
+GROWTH_BLOCKED: Final = "growth-blocked"
+"""A table with the option `grow` needs to split, and cannot until an operator acts."""
+GROWTH_WAITS: Final = "growth-waits"
+"""It will split later, or more shards would not help."""
+TABLE_LARGE: Final = "table-large"
+"""A table without that option has large shards."""
 HARMLESS_KINDS: Final = frozenset(
     {NODE_DRAINED, NODE_FLAPPING, RESTORE_RUNNING, CERTIFICATE_IS_SHORT, MIRROR_LEFT_OUT, PLAINTEXT_ACCEPTED}
+    | {GROWTH_WAITS, TABLE_LARGE}
 )
 """Kinds of notes and notices that require no action."""
 
