@@ -10,12 +10,15 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping
+from dataclasses import replace
 
 from flotta_cluster.errors import ServiceError, Unavailable
 from flotta_runtime.clock import Clock
+from flotta_runtime.config.sizes import size_text
 from flotta_runtime.logging import get_logger
 
 from flotta_coordinator.core.commands import ClusterCommand
+from flotta_coordinator.core.decision_wording import in_plain_words
 from flotta_coordinator.core.operations.operation_ends import ended
 from flotta_coordinator.core.operations.waiting import is_running, waits
 from flotta_coordinator.core.planner.explain import ShardExplanation, explain
@@ -23,6 +26,7 @@ from flotta_coordinator.core.planner.plan_view import ClusterView, Policy
 from flotta_coordinator.core.planner.planner import plan
 from flotta_coordinator.core.results import CommandRejection
 from flotta_coordinator.core.state import ClusterState
+from flotta_coordinator.core.tables.growing_tables import why_never_grows
 from flotta_coordinator.leadership import LeaderSession, Leadership
 from flotta_coordinator.pipeline import Pipeline
 from flotta_coordinator.store import MetadataStore, is_set_within
@@ -77,9 +81,15 @@ class Caretaker:
         """Why a shard is as it is, and what comes next. Raises as `Leadership.require` does."""
         session = self._leadership.require()
         shard = state.shards[shard_id]
-        moves = (one for one in reversed(state.decisions) if (one.kind, one.subject) == ("shard-move", shard_id))
-        because = next((one.reason for one in moves), "") if shard.moving else ""
-        return explain(self._view(session, state), self._policy, shard_id, because, session.memory.progress(shard_id))
+        because = _last_reason(state, "shard-move", shard_id) if shard.moving else ""
+        found = explain(self._view(session, state), self._policy, shard_id, because, session.memory.progress(shard_id))
+        table = state.tables[shard.table]
+        if not table.options.grow or why_never_grows(table):
+            return found
+        growth = f"{table.name} splits by itself when a shard exceeds {size_text(self._policy.shard_bytes)} or is hot"
+        if last := _last_reason(state, "shard-count", table.table_id):
+            growth += f"; the last decision: {in_plain_words(last)}"
+        return replace(found, now=(*found.now, growth))
 
     def waits_for(self, state: ClusterState) -> dict[int, str]:
         """Why running operations are blocked, by their numbers, as of the last run. Only the leader knows."""
@@ -107,6 +117,7 @@ class Caretaker:
             wall_ms=self._pipeline.now_ms(),
             ready=ready,
             doubts=lambda node: session.doubts(node, now_ms),
+            sizes=session.sizes,
         )
 
     async def _run_planner(self, session: LeaderSession) -> bool:
@@ -133,3 +144,7 @@ class Caretaker:
             return
         self.decided += 1
         session.memory.decided(command, view, self._policy, self._clock.monotonic_ms())
+
+
+def _last_reason(state: ClusterState, kind: str, subject: str) -> str:
+    return next((one.reason for one in reversed(state.decisions) if (one.kind, one.subject) == (kind, subject)), "")

@@ -7,10 +7,11 @@ from pathlib import Path
 from typing import Any, ClassVar, Self
 
 from flotta_runtime.config.addresses import all_interfaces
-from flotta_runtime.config.setting_types import DurationMs, ListenAddress, NodeId, PeerList, env
+from flotta_runtime.config.setting_types import DurationMs, ListenAddress, NodeId, PeerList, SizeBytes, env
 from flotta_runtime.config.settings import GrpcSettings
 from pydantic import Field, model_validator
 
+from flotta_coordinator.core.checks import SHARDS_MAX
 from flotta_coordinator.core.failure_detector import Timeouts
 from flotta_coordinator.core.planner.plan_view import Policy
 from flotta_coordinator.group import MEMBER_COUNTS, Coordinators
@@ -116,6 +117,34 @@ class CoordinatorSettings(GrpcSettings):
     move_hold_ms: DurationMs = Field(
         default=600_000, description="A shard whose move an operator cancelled is left alone for this long, in ms."
     )
+    disk_percent_max: int = Field(
+        default=80,
+        ge=1,
+        le=95,
+        description="Balancing fills no disk beyond this percentage. At 5 points more it moves replicas off the disk, "
+        "and automatic splits wait.",
+    )
+    shard_bytes: SizeBytes = Field(
+        default=2 << 30,
+        description="Preview. A table with the option `grow` splits when the keys and values of a shard exceed this "
+        "size. At twice this size, `flotta status` recommends the option for other tables.",
+    )
+    grow_busy_percent: int = Field(
+        default=70,
+        ge=1,
+        le=100,
+        description="Preview. Such a table also splits when a shard causes half the requests of a node whose event "
+        "loop is this busy, while the table has fewer shards than the cluster has nodes.",
+    )
+    grow_after_ms: DurationMs = Field(
+        default=300_000, description="Preview. How long a shard must be too large or too busy, in ms, before a split."
+    )
+    shards_max: int = Field(
+        default=64, ge=1, le=SHARDS_MAX, description="Preview. A table without tags grows to at most this many shards."
+    )
+    shards_max_tags: int = Field(
+        default=1_024, ge=1, le=SHARDS_MAX, description="Preview. A table with tags grows to at most this many shards."
+    )
 
     @model_validator(mode="before")
     @classmethod
@@ -169,6 +198,12 @@ class CoordinatorSettings(GrpcSettings):
             stall_ms=self.move_stall_ms,
             avoid_ms=self.move_avoid_ms,
             hold_ms=self.move_hold_ms,
+            disk_percent_max=self.disk_percent_max,
+            shard_bytes=self.shard_bytes,
+            grow_busy_percent=self.grow_busy_percent,
+            grow_after_ms=self.grow_after_ms,
+            shards_max=self.shards_max,
+            shards_max_tags=self.shards_max_tags,
         )
 
     def timeouts(self) -> Timeouts:

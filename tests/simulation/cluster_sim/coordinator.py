@@ -21,6 +21,7 @@ from flotta_coordinator.api import (
     namespaces_service,
     operator_service,
     service,
+    sizes_service,
     staged_tables_service,
     tables_service,
     wire,
@@ -50,6 +51,7 @@ from flotta_proto.flotta import (
     mirror_pb2_grpc,
     operator_pb2_grpc,
     raft_pb2_grpc,
+    sizes_pb2_grpc,
     tables_pb2_grpc,
 )
 from flotta_proto.kvdb import coordinator_pb2_grpc
@@ -168,6 +170,7 @@ class CoordinatorNode(ClusterNode):
         tables_pb2_grpc.add_NamespacesServicer_to_server(spaces, self.server)
         access = access_service.AccessService(member, settings.watch_heartbeat_ms)
         access_pb2_grpc.add_AccessServicer_to_server(access, self.server)
+        sizes_pb2_grpc.add_SizesServicer_to_server(sizes_service.SizesService(member), self.server)
         directory.start.listen_at(self.address)
         await transport.starts.check(directory.peers.numbers())
         await transport.starts.announce(directory.peers.numbers())

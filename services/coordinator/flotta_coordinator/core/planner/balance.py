@@ -1,8 +1,9 @@
-"""Balancing: replicas further apart, and equal shares of replicas and leaderships for all nodes.
+"""Balancing: replicas further apart, and equal shares of data and load for all nodes.
 
-Each step improves one measure and worsens none before it, in this order: pairs of replicas in one zone, spread of
-replicas over nodes, spread of leaderships. Nodes whose replicas or leaderships differ by one count as level. So
-balancing ends, and nothing moves back and forth. Replicas move only while all members of their shard are ALIVE; a
+Each step improves one measure and worsens none before it, in this order: pairs of replicas in one zone, disks that are
+too full, spread of replicas over nodes, spread of leaderships. Replicas and leaderships have weights (`loads.py`), and
+move only between nodes that differ by more than that weight. So balancing ends, and nothing moves back and forth. No
+step fills a disk beyond `Policy.disk_percent_max`. Replicas move only while all members of their shard are ALIVE; a
 leadership needs only a quorum of them.
 
 Balancing leaves nodes and leaders that an operator chose as they are, so the replica of a chosen leader stays, too. An
@@ -16,22 +17,25 @@ import functools
 from collections import defaultdict, deque
 from collections.abc import Iterable
 
+from flotta_coordinator.core.planner.loads import RELIEF_PERCENT
 from flotta_coordinator.core.planner.plan_draft import PlanDraft
 from flotta_coordinator.core.planner.plan_view import NodeView, ShardView
 from flotta_coordinator.core.state import Purpose
 from flotta_coordinator.core.wording import count
 
+LEVEL_WITHIN = 10  # nothing heavy moves between nodes that differ by less than its weight plus a tenth of their load
+
 
 def is_calm(draft: PlanDraft) -> bool:
     """Is nothing about to change by itself? No repair may wait, no node with replicas may be silent or DEAD for a short
     while, no node may be too new to get replicas, and no leadership may have moved by itself lately. A node that has
-    returned several times does not count as new.
+    returned several times does not count as new. A new coordinator leader must know the weights first.
 
     Nodes that are too busy to answer in time lose leaderships to others. Handing these back would burden them more, and
     the next elections would undo it.
     """
     policy = draft.policy
-    if draft.view.upset_ms < policy.settle_ms:
+    if draft.view.upset_ms < policy.settle_ms or draft.view.loads.measuring:
         return False
     waited_for = draft.holders(lambda node: not node.alive and not node.lost(policy))
     coming = [node for node in draft.nodes.values() if node.takes and node.flaps <= 1 and not node.settled(policy)]
@@ -59,7 +63,7 @@ def spread_over_zones(draft: PlanDraft) -> None:
             )
             for leaving in _free_members(shard)
             for coming in draft.settled
-            if coming not in shard.members and coming not in shard.avoid
+            if coming not in shard.members and coming not in shard.avoid and draft.has_space(coming, shard, leaving)
         ]
         after, _, _, leaving, coming = min(steps, default=(now, False, 0, "", ""))
         if after < now and draft.free(leaving) and draft.free(coming):
@@ -84,8 +88,26 @@ def _exchanged(shard: ShardView, leaving: str, coming: str) -> tuple[str, ...]:
 # --- replicas ---------------------------------------------------------------------------------------------------------
 
 
+def relieve_disks(draft: PlanDraft) -> None:
+    """Move the largest replica that fits elsewhere from each disk that is too full."""
+    loads, percent = draft.view.loads, draft.policy.disk_percent_max + RELIEF_PERCENT
+    for leaving in draft.holders(_may_lose):
+        disk = draft.disks.get(leaving)
+        if disk is None or disk.fits(-disk.leaving_bytes, percent) or not (draft.may_move() and draft.free(leaving)):
+            continue
+        takers = sorted(filter(draft.free, draft.settled), key=draft.emptiness)
+        shards = [shard for shard in _movable(draft, draft.view.shards) if leaving in _free_members(shard)]
+        for shard in sorted(shards, key=lambda shard: -loads.of(shard.shard_id).disk_bytes):
+            if disk.is_negligible(loads.of(shard.shard_id).disk_bytes):
+                break
+            if coming := _taker(draft, shard, leaving, takers):
+                reason = f"the disk of {leaving} is more than {percent}% full, {_so(draft, shard, leaving, coming)}"
+                draft.move(shard, _exchanged(shard, leaving, coming), Purpose.BALANCE, reason)
+                break
+
+
 def level_replicas(draft: PlanDraft) -> None:
-    """Move replicas from the fullest nodes to the emptiest ones, while they differ by two or more."""
+    """Move replicas from the fullest nodes to the emptiest ones, while that makes them more level."""
     while draft.may_move():
         step = _next_step(draft)
         if step is None:
@@ -93,11 +115,21 @@ def level_replicas(draft: PlanDraft) -> None:
         shard, leaving, coming = step
         if not draft.free(leaving) or not draft.free(coming):
             return  # any other pair would move more than is needed
-        reason = (
-            f"{leaving} holds {count(draft.held[leaving], 'replica')} and {coming} {draft.held[coming]}, "
-            f"so {shard.shard_id} moves from {draft.where(leaving)} to {draft.where(coming)}"
-        )
+        more, less = draft.held[leaving], draft.held[coming]
+        reason = f"{leaving} holds {count(more, 'replica')} and {coming} {less}"
+        if draft.view.loads.weighted:
+            reason = f"by size and writes, the replicas on {leaving} weigh {more} and those on {coming} {less}"
+        reason = f"{reason}, {_so(draft, shard, leaving, coming)}"
         draft.move(shard, _exchanged(shard, leaving, coming), Purpose.BALANCE, reason)
+
+
+def _so(draft: PlanDraft, shard: ShardView, leaving: str, coming: str) -> str:
+    return f"so {shard.shard_id} moves from {draft.where(leaving)} to {draft.where(coming)}"
+
+
+def _levels(weight: int, more: int, less: int) -> bool:
+    """Is it worth moving this weight from a node that has `more` to one that has `less`?"""
+    return more - less > weight + (more // LEVEL_WITHIN if weight > 1 else 0)
 
 
 def _next_step(draft: PlanDraft) -> tuple[ShardView, str, str] | None:
@@ -108,32 +140,33 @@ def _next_step(draft: PlanDraft) -> tuple[ShardView, str, str] | None:
     sources = [node_id for node_id in draft.holders(_may_lose) if draft.held[node_id] - least >= 2]
     if not sources:
         return None
-    held_by: dict[str, list[ShardView]] = defaultdict(list)
+    held_by: dict[str, list[tuple[int, ShardView]]] = defaultdict(list)
     for shard in _movable(draft, draft.view.shards):
+        weight = draft.view.loads.of(shard.shard_id).replica_weight
         for node_id in _free_members(shard):
-            held_by[node_id].append(shard)
+            held_by[node_id].append((weight, shard))
     for leaving in sorted(sources, key=lambda found: (-draft.held[found], found)):
-        best: tuple[int, bool, int, ShardView, str] | None = None
-        for place, shard in enumerate(held_by[leaving]):
-            coming = _taker(draft, shard, leaving, takers)
-            if coming is not None:
-                found = (draft.held[coming], leaving == shard.led_by, place, shard, coming)
-                if best is None or found[:3] < best[:3]:
-                    best = found
-                if found[:2] == (least, False):
+        more = draft.held[leaving]
+        best: tuple[tuple[int, bool], ShardView, str] | None = None
+        for weight, shard in sorted(held_by[leaving], key=lambda held: -held[0]):
+            lighter = (node_id for node_id in takers if _levels(weight, more, draft.held[node_id]))
+            if coming := _taker(draft, shard, leaving, lighter):
+                # The gain is half the drop in the sum of squares. It is greatest for half the difference.
+                gain, is_follower = weight * (more - draft.held[coming] - weight), leaving != shard.led_by
+                if best is None or (gain, is_follower) > best[0]:
+                    best = (gain, is_follower), shard, coming
+                if is_follower and draft.held[coming] == least and 2 * weight <= more - least:
                     break
         if best is not None:
-            return best[3], leaving, best[4]
+            return best[1], leaving, best[2]
     return None
 
 
-def _taker(draft: PlanDraft, shard: ShardView, leaving: str, takers: list[str]) -> str | None:
-    """The emptiest node that the replica could move to without making the zones worse."""
+def _taker(draft: PlanDraft, shard: ShardView, leaving: str, takers: Iterable[str]) -> str | None:
+    """The first of these nodes that the replica could move to without filling a disk or making the zones worse."""
     now = draft.collisions(shard.members)
     for coming in takers:
-        if draft.held[leaving] - draft.held[coming] < 2:
-            return None
-        if coming in shard.members or coming in shard.avoid:
+        if coming in shard.members or coming in shard.avoid or not draft.has_space(coming, shard, leaving):
             continue
         if draft.collisions(_exchanged(shard, leaving, coming)) <= now:
             return coming
@@ -164,7 +197,7 @@ def _free_members(shard: ShardView) -> list[str]:
 
 def level_leaderships(draft: PlanDraft) -> None:
     """Hand leaderships over along the shortest chain from one node to another that leads at least two fewer. The node
-    that leads most and has such a chain comes first.
+    that leads most and has such a chain comes first. A leadership that weighs more than 1 is a chain of its own.
 
     Example: a leads 4 shards, c leads 1, and they share no shard. a hands one to b, and b hands one to c.
     """
@@ -176,10 +209,10 @@ def level_leaderships(draft: PlanDraft) -> None:
         for shard, coming in reversed(chain):  # the far end first: no node ever leads more than the first one does
             if not draft.may_hand_over():
                 return
-            reason = (
-                f"{most} leads {count(draft.leads[most], 'shard')}, more than its share, so {coming} will lead "
-                f"{shard.shard_id} instead of {shard.leader}"
-            )
+            load = f"{most} leads {count(draft.leads[most], 'shard')}"
+            if draft.view.loads.weighted:
+                load = f"by requests, the shards that {most} leads weigh {draft.leads[most]}"
+            reason = f"{load}, more than its share, so {coming} will lead {shard.shard_id} instead of {shard.leader}"
             draft.hand_over(shard, coming, reason)
 
 
@@ -192,14 +225,28 @@ def _chain(draft: PlanDraft) -> list[tuple[ShardView, str]]:
     if not sources:
         return []
     led_by: dict[str, list[ShardView]] = defaultdict(list)
+    heavy: dict[str, list[ShardView]] = defaultdict(list)
     for shard in draft.undecided(draft.view.shards):
         if not shard.leader_pinned and not shard.target_leader and draft.view.margin(shard.members) >= 0:
-            led_by[shard.leader].append(shard)
+            (heavy if draft.view.loads.of(shard.shard_id).leader_weight > 1 else led_by)[shard.leader].append(shard)
     for source in sorted(sources, key=lambda found: (-draft.leads[found], found)):
-        chain = _shortest(draft, source, led_by)
+        chain = _heavy_step(draft, source, heavy[source]) or _shortest(draft, source, led_by)
         if chain:
             return chain
     return []
+
+
+def _heavy_step(draft: PlanDraft, source: str, shards: list[ShardView]) -> list[tuple[ShardView, str]]:
+    """The hand-over of one of these shards that levels most, if any does."""
+    more = draft.leads[source]
+    steps = [
+        (weight * (more - draft.leads[member] - weight), shard, member)
+        for shard in shards
+        for weight in [draft.view.loads.of(shard.shard_id).leader_weight]
+        for member in shard.members
+        if member in draft.leaders and member not in shard.avoid and _levels(weight, more, draft.leads[member])
+    ]
+    return [max(steps, key=lambda step: step[0])[1:]] if steps else []
 
 
 def _shortest(draft: PlanDraft, source: str, led_by: dict[str, list[ShardView]]) -> list[tuple[ShardView, str]]:

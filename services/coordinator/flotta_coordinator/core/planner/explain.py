@@ -9,8 +9,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 
+from flotta_cluster.health.findings import TABLE_LARGE
+
 from flotta_coordinator.core.commands import ClusterCommand
 from flotta_coordinator.core.commands.planner_commands import GiveUp, HandOver, MoveShard
+from flotta_coordinator.core.planner.growth import verdicts
 from flotta_coordinator.core.planner.plan_draft import NoNode, PlanDraft
 from flotta_coordinator.core.planner.plan_memory import ReportedProgress
 from flotta_coordinator.core.planner.plan_view import NEVER_MS, ClusterView, Policy, ShardView
@@ -37,7 +40,7 @@ def explain(
     shard = next((one for one in view.shards if one.shard_id == shard_id), None)
     if shard is None:
         raise KeyError(shard_id)
-    now = (_placed(view, shard), *_in_flight(shard, moved_because, progress), *_exempt(shard))
+    now = (_placed(view, shard), *_in_flight(shard, moved_because, progress), *_exempt(shard), *_weights(view, shard))
     return ShardExplanation(shard_id, _health(view, shard), now, tuple(_next(view, policy, shard)))
 
 
@@ -119,6 +122,12 @@ def _exempt(shard: ShardView) -> Iterator[str]:
         yield f"it avoids {', '.join(sorted(shard.avoid))} for now, where a new replica or a leadership transfer failed"
 
 
+def _weights(view: ClusterView, shard: ShardView) -> Iterator[str]:
+    load = view.loads.of(shard.shard_id)
+    if load.replica_weight > 1 or load.leader_weight > 1:
+        yield f"for balancing, each replica weighs {load.replica_weight}, and its leadership {load.leader_weight}"
+
+
 def _next(view: ClusterView, policy: Policy, shard: ShardView) -> Iterator[str]:
     if not view.ready:
         yield "nothing yet: the coordinator leader is new and is still waiting for heartbeats from all nodes"
@@ -146,11 +155,26 @@ def _next(view: ClusterView, policy: Policy, shard: ShardView) -> Iterator[str]:
         for command in _about(plan(replace(view, upset_ms=NEVER_MS), unlimited), shard):
             said = True
             yield f"in {left}, unless leaders keep changing on their own: {command.reason}"
-    for sentence in _waits_for(view, policy, shard, decided=bool(wanted)):
+    growth = verdicts(PlanDraft(view, policy))
+    for sentence in (
+        *(() if said else _held_back(view, unlimited, shard)),
+        *_waits_for(view, policy, shard, decided=bool(wanted)),
+        *(found.text for found in growth if found.table == shard.table and found.note_kind != TABLE_LARGE),
+    ):
         said = True
         yield sentence
     if not said and not shard.targets and not shard.target_leader:
         yield "nothing: no change is needed"
+
+
+def _held_back(view: ClusterView, policy: Policy, shard: ShardView) -> Iterator[str]:
+    loads, draft = view.loads, PlanDraft(view, policy)
+    if loads.measuring and loads.weighted:
+        yield "no balancing yet: the coordinator leader is new and is still measuring the load"
+    elif not all(draft.has_space(node_id, shard) for node_id in loads.disks):
+        for command in _about(plan(replace(view, loads=replace(loads, disks={})), policy), shard):
+            if isinstance(command, MoveShard):
+                yield f"skipped, because it would fill a disk beyond {policy.disk_percent_max}%: {command.reason}"
 
 
 def _about(commands: tuple[ClusterCommand, ...], shard: ShardView) -> list[MoveShard | HandOver | GiveUp]:

@@ -1,8 +1,8 @@
 """The planner's draft: the view, with the moves and hand-overs of this run already counted in.
 
-Replicas and leaderships are counted as if everything in flight had come true. So a node that replicas are on their way
-to does not look empty. A shard gets at most one move or hand-over in a run. The limits of `Policy` also count what is
-in flight, and what operators ordered. Callers of `move` and `hand_over` check both rules first.
+Replicas and leaderships are weighed (`loads.py`) as if everything in flight had come true. So a node that replicas are
+on their way to does not look empty. A shard gets at most one move or hand-over in a run. The limits of `Policy` also
+count what is in flight, and what operators ordered. Callers of `move` and `hand_over` check both rules first.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from dataclasses import dataclass, replace
 
 from flotta_coordinator.core.commands import ClusterCommand
 from flotta_coordinator.core.commands.planner_commands import HandOver, MoveShard
+from flotta_coordinator.core.planner.loads import COPIES_IN_TRANSIT
 from flotta_coordinator.core.planner.plan_view import ClusterView, NodeView, Policy, ShardView
 from flotta_coordinator.core.state import Purpose
 
@@ -42,8 +43,9 @@ class PlanDraft:
         self.settled = frozenset(node_id for node_id in self.takers if view.nodes[node_id].settled(policy))
         self.leaders = frozenset(node_id for node_id in self.settled if view.nodes[node_id].leads)
         self.shards = {shard.shard_id: shard for shard in view.shards}
-        self.held: Counter[str] = Counter()  # replicas on each node
-        self.leads: Counter[str] = Counter()  # leaderships of each node
+        self.held: Counter[str] = Counter()  # weight of the replicas on each node
+        self.leads: Counter[str] = Counter()  # weight of the leaderships of each node
+        self.disks = dict(view.loads.disks)
         self.busy: Counter[str] = Counter()  # moves in flight in which each node gets or loses a replica
         self.moving = 0
         self.handing = 0
@@ -54,10 +56,11 @@ class PlanDraft:
             self._count(shard, 1)
 
     def _count(self, shard: ShardView, sign: int) -> None:
+        load = self.view.loads.of(shard.shard_id)
         for node_id in shard.placed:
-            self.held[node_id] += sign
+            self.held[node_id] += sign * load.replica_weight
         if shard.led_by:
-            self.leads[shard.led_by] += sign
+            self.leads[shard.led_by] += sign * load.leader_weight
         if shard.targets:
             self.moving += sign
             for node_id in set(shard.targets) ^ set(shard.members):
@@ -77,6 +80,13 @@ class PlanDraft:
         self.commands.append(MoveShard(shard.shard_id, shard.epoch, tuple(nodes), purpose, reason))
         target_leader = shard.target_leader if shard.target_leader in nodes else ""
         self._replace(replace(shard, targets=tuple(nodes), purpose=purpose, target_leader=target_leader))
+        size_bytes = self.view.loads.of(shard.shard_id).disk_bytes
+        for node_id in self.disks.keys() & (set(nodes) ^ set(shard.members)):
+            disk = self.disks[node_id]
+            if node_id in nodes:
+                self.disks[node_id] = replace(disk, used_bytes=disk.used_bytes + COPIES_IN_TRANSIT * size_bytes)
+            else:
+                self.disks[node_id] = replace(disk, leaving_bytes=disk.leaving_bytes + size_bytes)
 
     def hand_over(self, shard: ShardView, node_id: str, reason: str) -> None:
         self.commands.append(HandOver(shard.shard_id, shard.epoch, node_id, reason))
@@ -98,11 +108,20 @@ class PlanDraft:
         """May this node take part in one more move?"""
         return self.busy[node_id] < self.policy.moves_per_node_max
 
+    def has_space(self, node_id: str, shard: ShardView, leaving: str = "") -> bool:
+        """Does a replica of the shard keep the node's disk within `disk_percent_max`? A tiny one may also move between
+        disks that are equally full, as when the nodes share one."""
+        disk, size_bytes = self.disks.get(node_id), self.view.loads.of(shard.shard_id).disk_bytes
+        if disk is None or disk.fits(COPIES_IN_TRANSIT * size_bytes, self.policy.disk_percent_max):
+            return True
+        source = self.disks.get(leaving)
+        return source is not None and disk.is_negligible(size_bytes) and disk.percent <= source.percent + 1
+
     # --- choosing -------------------------------------------------------------------------------------------------
 
     def choose(self, shard: ShardView, staying: Sequence[str], number: int) -> Chosen:
-        """Nodes for `number` new replicas: in other zones than the members that stay, then the emptiest. If all nodes
-        in the best zones are busy, the replica waits for one of them, and does not go to a worse zone."""
+        """Nodes for `number` new replicas: in other zones than the members that stay, then with disk space, then the
+        emptiest. If all the best nodes are busy, the replica waits for one of them, and does not go to a worse one."""
         chosen: list[str] = []
         while len(chosen) < number:
             together = (*staying, *chosen)
@@ -110,7 +129,7 @@ class PlanDraft:
             usable = [found for found in options if found in self.settled and found not in shard.avoid]
             if not usable:
                 return Chosen(tuple(chosen), NoNode.UNSETTLED if options else NoNode.NONE)
-            apart = {found: self.collisions((*together, found)) for found in usable}
+            apart = {found: (self.collisions((*together, found)), not self.has_space(found, shard)) for found in usable}
             best = min(apart.values())
             free = [found for found in usable if apart[found] == best and self.free(found)]
             if not free:

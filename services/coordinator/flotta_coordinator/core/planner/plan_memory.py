@@ -15,6 +15,8 @@ from dataclasses import dataclass, field
 from flotta_coordinator.core.commands import ClusterCommand
 from flotta_coordinator.core.commands.planner_commands import GiveUp, HandOver, MoveShard
 from flotta_coordinator.core.operations.operations import left
+from flotta_coordinator.core.planner.load_memory import LoadMemory
+from flotta_coordinator.core.planner.loads import Loads
 from flotta_coordinator.core.planner.node_doubts import NONE, NodeDoubts
 from flotta_coordinator.core.planner.plan_view import (
     NEVER_MS,
@@ -24,6 +26,7 @@ from flotta_coordinator.core.planner.plan_view import (
     ShardView,
     UnfinishedRestore,
 )
+from flotta_coordinator.core.size_reports import SizeReports
 from flotta_coordinator.core.state import (
     OUTSIDE,
     ClusterState,
@@ -71,6 +74,7 @@ class PlanMemory:
         self._avoid: dict[tuple[str, str], int] = {}  # shard and node -> until when
         self._led: dict[str, tuple[str, str]] = {}  # shard -> its leader, and the wanted one ("": any)
         self._upset_ms: int | None = None  # when a leadership last moved by itself
+        self._loads = LoadMemory()
 
     def reported(self, shard_id: str, progress: ReportedProgress | None) -> None:
         """Take the report of a shard's leader about a move; None: it reported no move."""
@@ -111,6 +115,7 @@ class PlanMemory:
         wall_ms: int,
         ready: bool,
         doubts: Callable[[Node], NodeDoubts] = lambda node: NONE,
+        sizes: SizeReports | None = None,
     ) -> ClusterView:
         """The state as the planner sees it. `now_ms` is monotonic; `wall_ms` is the time of log entries. `ready`: every
         node has had the time to be heard by this leader."""
@@ -161,7 +166,8 @@ class PlanMemory:
         self._begun = True
         notes = {key: note.text for key, note in state.notes.items()}
         upset_ms = self._since_upset_ms(shards, now_ms)
-        return ClusterView(nodes, tuple(shards), notes, copies, ready, upset_ms, _unfinished(state), resharded)
+        loads = Loads() if sizes is None else self._loads.view(state, sizes, policy, now_ms)
+        return ClusterView(nodes, tuple(shards), notes, copies, ready, upset_ms, _unfinished(state), resharded, loads)
 
     def _since_upset_ms(self, shards: Iterable[ShardView], now_ms: int) -> int:
         before, self._led = self._led, {}

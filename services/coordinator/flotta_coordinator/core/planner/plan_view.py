@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
+from flotta_coordinator.core.planner.loads import Loads
 from flotta_coordinator.core.planner.node_doubts import NONE, NodeDoubts
 from flotta_coordinator.core.planner.quorum import has_quorum, quorum
 from flotta_coordinator.core.state import NodeStatus, Purpose
@@ -32,6 +33,12 @@ class Policy:
     avoid_ms: int = 600_000  # for this long, the shard then avoids the nodes to which it could not move
     hold_ms: int = 600_000  # a shard whose move was cancelled is left alone for this long
     copy_silent_ms: int = 60_000  # a backup, restore or compaction without a report for longer is ended
+    disk_percent_max: int = 80  # balancing fills no disk beyond this
+    shard_bytes: int = 2 << 30  # a table with the option `grow` splits if a shard is larger,
+    grow_busy_percent: int = 70  # or causes half the requests of a node that is this busy,
+    grow_after_ms: int = 300_000  # for this long,
+    shards_max: int = 64  # unless it would get more shards than this,
+    shards_max_tags: int = 1_024  # or than this if it has tags
 
 
 @dataclass(frozen=True, slots=True)
@@ -140,6 +147,7 @@ class ClusterView:
     upset_ms: int = NEVER_MS  # time since a leadership moved to another node without a command
     unfinished: tuple[UnfinishedRestore, ...] = ()
     resharded: Mapping[int, int] = field(default_factory=dict)  # reshard without steps left -> ms since the last one
+    loads: Loads = field(default_factory=Loads)
     # Caches: thousands of shards have the same few sets of nodes, and each is looked at several times.
     _living: dict[tuple[str, ...], int] = field(default_factory=dict, init=False, repr=False, compare=False)
     _alive: dict[tuple[str, ...], int] = field(default_factory=dict, init=False, repr=False, compare=False)

@@ -14,7 +14,14 @@ from collections import defaultdict
 from flotta_coordinator.core.commands import ClusterCommand
 from flotta_coordinator.core.commands.planner_commands import SetNotes
 from flotta_coordinator.core.planner.abandoned_moves import give_up
-from flotta_coordinator.core.planner.balance import is_calm, level_leaderships, level_replicas, spread_over_zones
+from flotta_coordinator.core.planner.balance import (
+    is_calm,
+    level_leaderships,
+    level_replicas,
+    relieve_disks,
+    spread_over_zones,
+)
+from flotta_coordinator.core.planner.growth import grow
 from flotta_coordinator.core.planner.open_problems import unresolved_problems
 from flotta_coordinator.core.planner.plan_draft import PlanDraft
 from flotta_coordinator.core.planner.plan_view import ClusterView, Policy, ShardView
@@ -60,11 +67,15 @@ def plan(view: ClusterView, policy: Policy) -> tuple[ClusterCommand, ...]:
     # 4. Replicas and leaderships are balanced only while no repair waits and no node comes or goes.
     if is_calm(draft):
         spread_over_zones(draft)
+        relieve_disks(draft)
         level_replicas(draft)
         level_leaderships(draft)
 
-    # 5. Problems that no command can solve are written down for operators, once, until they are over.
-    found = {f"{one.kind}/{one.subject}": one for one in unresolved_problems(draft, without_node)}
+    # 5. A table with the option `grow` splits if its shards are too large or too busy.
+    growth_notes = grow(draft)
+
+    # 6. Problems that no command can solve are written down for operators, once, until they are over.
+    found = {f"{one.kind}/{one.subject}": one for one in (*unresolved_problems(draft, without_node), *growth_notes)}
     fresh = tuple(one for key, one in sorted(found.items()) if view.notes.get(key) != one.text)
     over = tuple(sorted(view.notes.keys() - found.keys()))
     if fresh or over:

@@ -29,10 +29,10 @@ def set_table_options(draft: Draft, command: SetTableOptions) -> Applied:
     read_only = before.read_only if command.read_only is None else command.read_only
     options = replace(
         before,
+        grow=before.grow if command.grow is None else command.grow,
         read_only=read_only,
         moved_to=(command.moved_to or before.moved_to) if read_only else "",
         value_bytes_max=before.value_bytes_max if command.value_bytes_max is None else command.value_bytes_max,
-        grow=before.grow if command.grow is None else command.grow,
     )
     if options.moved_to != before.moved_to:
         options = replace(options, moved_at=0, was_read_only=options.was_read_only and read_only)

@@ -71,8 +71,8 @@ def create_table(draft: Draft, command: CreateTable) -> Applied:
     table = Table(
         *(command.name, command.num_shards, command.replication_factor),
         number=draft.new_table_number(),
-        token=command.token,
         options=TableOptions(grow=command.grow),
+        token=command.token,
         tags=command.tags,
     )
     remark = create(draft, table, draft.base.former.version_of(command.name), avoid=command.avoid)

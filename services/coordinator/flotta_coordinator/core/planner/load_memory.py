@@ -1,0 +1,188 @@
+"""Turns the reports of storage nodes into the planner's `Loads`, and remembers what that needs between two runs. Pure.
+
+A replica weighs 1, plus 1 for each 256 MiB and each 1,000 writes a second. A leadership weighs 1, plus 1 for each 1,000
+requests a second. Neither depends on where the shard is, and both ignore small changes. So a move never causes another.
+
+Invariant: nothing that was measured before a split or merge makes a shard count as strained after it.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from typing import Final
+
+from flotta_coordinator.core.planner.loads import (
+    COPIES_IN_TRANSIT,
+    LIGHT,
+    Disk,
+    Loads,
+    ShardLoad,
+    StrainedShard,
+    StrainedTable,
+)
+from flotta_coordinator.core.planner.plan_view import Policy
+from flotta_coordinator.core.size_reports import SPLIT_FACTORS, SizeReports
+from flotta_coordinator.core.state import COPIES, ClusterState, NodeStatus, OperationKind, OperationStatus, Shard
+from flotta_coordinator.core.tables.growing_tables import why_never_grows
+
+WEIGHT_BYTES: Final = 256 << 20
+WEIGHTS_PER_SHARD_MIN: Final = 8  # so that bytes count with a small `shard_bytes`, too
+WEIGHT_REQUESTS: Final = 1_000
+IGNORED_CHANGE: Final = 0.2
+HOT_REQUESTS_MIN: Final = 100  # a second; with fewer, something else keeps the node busy
+SAMPLE_MS_PER_SHARD: Final = 2  # time between two readings of all reports, for each shard of the cluster
+
+
+@dataclass(slots=True)
+class _Sample:
+    """What is known about one shard since its last split or merge."""
+
+    bytes: int = 0  # at least
+    parts: dict[int, float] = field(default_factory=dict)  # as in `StrainedShard`
+    requests: dict[str, float] = field(default_factory=dict)  # a second, by node
+    replica_weight: float = 1
+    leader_weight: float = 1
+    hot_on: str = ""
+    strained_ms: int | None = None  # since when
+
+
+def _key(shard: Shard) -> tuple[int, int]:
+    return shard.group_id, shard.shard_count
+
+
+class LoadMemory:
+    def __init__(self) -> None:
+        self._began_ms: int | None = None
+        self._next_sample_ms = 0
+        self._samples: dict[tuple[int, int], _Sample] = {}
+        self._loads: dict[str, ShardLoad] = {}
+        self._weighted = False
+        self._strained: list[str] = []
+        self._table_bytes: dict[str, int] = {}  # when all shards of the table were last counted
+        self._transfers: dict[tuple[str, str, bool], tuple[int, int]] = {}  # node, shard, arrives -> bytes, until when
+
+    def view(self, state: ClusterState, sizes: SizeReports, policy: Policy, now_ms: int) -> Loads:
+        if self._began_ms is None:
+            self._began_ms = now_ms
+        running = [op for op in state.operations.values() if op.status is OperationStatus.RUNNING]
+        resharded = {op.subject for op in running if op.kind is OperationKind.SHARD_COUNT}
+        is_new = now_ms - self._began_ms < policy.settle_ms
+        if now_ms >= self._next_sample_ms:
+            self._sample(state, sizes, policy, now_ms)
+            self._next_sample_ms = now_ms + SAMPLE_MS_PER_SHARD * len(state.shards)
+        disks = self._disks(state, sizes, policy, now_ms)
+        alive = (node.node_id for node in state.nodes.values() if node.status is NodeStatus.ALIVE and node.placeable)
+        return Loads(
+            self._loads,
+            disks,
+            tuple(self._strained_tables(state, resharded, now_ms)),
+            self._weighted,
+            measuring=is_new and (self._weighted or any(node_id not in disks for node_id in alive)),
+            operation=next((op.number for op in running if op.kind in (OperationKind.SHARD_COUNT, *COPIES)), 0),
+        )
+
+    def _sample(self, state: ClusterState, sizes: SizeReports, policy: Policy, now_ms: int) -> None:
+        before, self._samples, self._loads = self._samples, {}, {}
+        by_table: dict[str, list[_Sample]] = defaultdict(list)
+        for shard in state.shards.values():
+            sample = self._samples[_key(shard)] = before.get(_key(shard)) or _Sample()
+            by_table[shard.table].append(sample)
+            self._loads[shard.shard_id] = self._weigh(shard, sample, sizes, policy, now_ms)
+        self._weighted = any(load.replica_weight + load.leader_weight > 2 for load in self._loads.values())
+        self._table_bytes = {
+            table_id: sum(sample.bytes for sample in samples)
+            if all(sample.parts for sample in samples)
+            else self._table_bytes.get(table_id, 0)
+            for table_id, samples in by_table.items()
+        }
+        self._find_strained(state, sizes, policy, now_ms)
+
+    def _weigh(self, shard: Shard, sample: _Sample, sizes: SizeReports, policy: Policy, now_ms: int) -> ShardLoad:
+        if (size := sizes.shard(shard, now_ms)) is not None:
+            sample.bytes = size.bytes
+            if not size.partial:  # the first keys of a shard say little about the others
+                shares = (part / max(1, size.bytes) for part in size.largest_parts)
+                sample.parts = dict(zip(SPLIT_FACTORS, shares, strict=False))
+        sample.requests, writes, reads, file_bytes = {}, 0.0, 0.0, 0
+        for member in shard.members:
+            if (replica := sizes.replica(shard, member.node_id, now_ms)) is not None:
+                sample.requests[member.node_id] = replica.reads + replica.writes
+                writes, reads = max(writes, replica.writes), reads + replica.reads
+                file_bytes = max(file_bytes, replica.disk_bytes)
+        size_bytes = sample.bytes
+        if not sample.parts:  # counting takes minutes after a split, or a restart of all nodes
+            size_bytes = max(size_bytes, self._table_bytes.get(shard.table, 0) // shard.shard_count or file_bytes)
+        unit_bytes = min(WEIGHT_BYTES, policy.shard_bytes / WEIGHTS_PER_SHARD_MIN)
+        sample.replica_weight = _steady(sample.replica_weight, 1 + size_bytes / unit_bytes + writes / WEIGHT_REQUESTS)
+        sample.leader_weight = _steady(sample.leader_weight, 1 + (reads + writes) / WEIGHT_REQUESTS)
+        return ShardLoad(int(sample.replica_weight), int(sample.leader_weight), max(size_bytes, file_bytes))
+
+    def _find_strained(self, state: ClusterState, sizes: SizeReports, policy: Policy, now_ms: int) -> None:
+        nodes = ((node_id, sizes.node(node_id, now_ms)) for node_id in sorted(state.nodes))
+        requests = {
+            node_id: sum(sample.requests.get(node_id, 0) for sample in self._samples.values())
+            for node_id, load in nodes
+            if load is not None and load.busy * 100 >= policy.grow_busy_percent
+        }
+        self._strained = []
+        for shard in state.shards.values():
+            sample = self._samples[_key(shard)]
+            is_large = sample.bytes > policy.shard_bytes
+            hot_on = (
+                node_id
+                for node_id, rate in sample.requests.items()
+                if node_id in requests and rate >= max(HOT_REQUESTS_MIN, requests[node_id] / 2)
+            )
+            sample.hot_on = "" if is_large else next(hot_on, "")
+            if is_large or sample.hot_on:
+                sample.strained_ms = now_ms if sample.strained_ms is None else sample.strained_ms
+                self._strained.append(shard.shard_id)
+            else:
+                sample.strained_ms = None
+
+    def _strained_tables(self, state: ClusterState, resharded: set[str], now_ms: int) -> Iterator[StrainedTable]:
+        by_table: dict[str, list[StrainedShard]] = defaultdict(list)
+        for shard in filter(None, map(state.shards.get, self._strained)):
+            sample = self._samples.get(_key(shard))
+            if sample is None or sample.strained_ms is None:
+                continue
+            if shard.table in resharded:
+                sample.strained_ms = now_ms  # so a split that an operator cancels does not begin again at once
+                continue
+            for_ms = now_ms - sample.strained_ms
+            by_table[shard.table].append(
+                StrainedShard(shard.shard_id, sample.bytes, sample.parts, sample.hot_on, for_ms)
+            )
+        for table_id, shards in sorted(by_table.items()):
+            table = state.tables[table_id]
+            if not (table.dropping or table.successor or why_never_grows(table)):
+                shards.sort(key=lambda shard: (-shard.bytes, shard.shard_id))
+                grow = table.options.grow
+                yield StrainedTable(table_id, table.name, table.num_shards, table.tags, grow, tuple(shards))
+
+    def _disks(self, state: ClusterState, sizes: SizeReports, policy: Policy, now_ms: int) -> dict[str, Disk]:
+        """Reports lag behind a move, so it still counts for a while after it has ended."""
+        self._transfers = {key: value for key, value in self._transfers.items() if value[1] > now_ms}
+        for shard in (shard for shard in state.shards.values() if shard.targets):
+            members, targets = ({replica.node_id for replica in side} for side in (shard.members, shard.targets))
+            transfer = self._loads.get(shard.shard_id, LIGHT).disk_bytes, now_ms + policy.settle_ms
+            for node_id in members ^ targets:
+                self._transfers[node_id, shard.shard_id, node_id in targets] = transfer
+        moved: Counter[tuple[str, bool]] = Counter()
+        for (node_id, _, arrives), (size_bytes, _) in self._transfers.items():
+            moved[node_id, arrives] += size_bytes
+        return {
+            node_id: Disk(
+                load.disk_bytes,
+                load.disk_bytes - load.disk_free_bytes + COPIES_IN_TRANSIT * moved[node_id, True],
+                moved[node_id, False],
+            )
+            for node_id in state.nodes
+            if (load := sizes.node(node_id, now_ms)) is not None
+        }
+
+
+def _steady(before: float, now: float) -> float:
+    return now if abs(now - before) > IGNORED_CHANGE * before else before

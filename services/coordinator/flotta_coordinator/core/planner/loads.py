@@ -1,0 +1,75 @@
+"""Sizes and load as the planner sees them. `load_memory.py` derives them from the reports of storage nodes.
+
+Without reports every shard weighs 1 and every disk has space, so balancing levels the numbers of replicas and leaders.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Final
+
+RELIEF_PERCENT: Final = 5  # a disk is relieved once it is this far above `Policy.disk_percent_max`
+COPIES_IN_TRANSIT: Final = 2  # a node keeps the snapshot file of a new replica until it has installed it
+NEGLIGIBLE_PART: Final = 10_000  # this part of a disk counts as no space
+
+
+@dataclass(frozen=True, slots=True)
+class ShardLoad:
+    replica_weight: int = 1
+    leader_weight: int = 1
+    disk_bytes: int = 0  # of one replica; rather too many than too few
+
+
+LIGHT: Final = ShardLoad()
+
+
+@dataclass(frozen=True, slots=True)
+class Disk:
+    total_bytes: int  # 0: unknown
+    used_bytes: int  # with replicas that are arriving, and their snapshot files
+    leaving_bytes: int = 0  # of replicas that are leaving, or have left so recently that they may still be there
+
+    def fits(self, more_bytes: int, percent: int) -> bool:
+        return not self.total_bytes or (self.used_bytes + more_bytes) * 100 <= self.total_bytes * percent
+
+    def is_negligible(self, size_bytes: int) -> bool:
+        return size_bytes * NEGLIGIBLE_PART <= self.total_bytes
+
+    @property
+    def percent(self) -> float:
+        return 100 * self.used_bytes / self.total_bytes if self.total_bytes else 0
+
+
+@dataclass(frozen=True, slots=True)
+class StrainedShard:
+    """A shard that is too large, or hot: it causes half the requests of a busy node."""
+
+    shard_id: str
+    bytes: int
+    parts: Mapping[int, float]  # factor -> share of the bytes in the largest part of such a split; empty until counted
+    hot_on: str  # the busy node; empty if the shard is too large
+    for_ms: int
+
+
+@dataclass(frozen=True, slots=True)
+class StrainedTable:
+    table_id: str
+    name: str
+    num_shards: int
+    tags: bool
+    grow: bool
+    shards: tuple[StrainedShard, ...]  # the largest first
+
+
+@dataclass(frozen=True, slots=True)
+class Loads:
+    shards: Mapping[str, ShardLoad] = field(default_factory=dict)
+    disks: Mapping[str, Disk] = field(default_factory=dict)  # of the nodes that report
+    strained: tuple[StrainedTable, ...] = ()  # without tables that can never grow, or are being resharded
+    weighted: bool = False  # some shard weighs more than 1
+    measuring: bool = False  # the coordinator leader is new, and does not know the weights yet
+    operation: int = 0  # a running reshard, backup or restore
+
+    def of(self, shard_id: str) -> ShardLoad:
+        return self.shards.get(shard_id, LIGHT)
