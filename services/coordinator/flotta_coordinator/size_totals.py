@@ -13,7 +13,7 @@ from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
 from flotta_coordinator.core.size_reports import SizeReports
-from flotta_coordinator.core.state import ClusterState, Shard
+from flotta_coordinator.core.state import ClusterState, Shard, ShardPhase
 from flotta_coordinator.member import CoordinatorMember
 
 SHARDS_AT_ONCE: Final = 200  # then heartbeats get a turn
@@ -65,7 +65,8 @@ async def read_sizes(
     shards = (shard for shard in state.shards.values() if request.table_id in ("", shard.table))
     for number, shard in enumerate(shards, 1):
         size = shard_size(reports, shard, now_ms())
-        tables.setdefault(shard.table, []).append(size)
+        if shard.phase is not ShardPhase.AWAITED:  # its rows are still in its parent
+            tables.setdefault(shard.table, []).append(size)
         if request.with_shards:
             answer.shards[shard.shard_id].CopyFrom(size)
         if number % SHARDS_AT_ONCE == 0:
