@@ -28,6 +28,7 @@ LOCK_PATCHES = HERE / "planted_locks"
 SDK_PATCHES = HERE / "planted_sdk"
 ARCHIVE_PATCHES = HERE / "planted_archive"
 SPLIT_PATCHES = HERE / "planted_split"
+GROWTH_PATCHES = HERE / "planted_growth"
 PARTS = ("libs", "services", "clients/python", "native", "tests/harness", "tests/simulation")
 PACKAGES = (
     "libs/proto", "libs/cluster", "libs/consensus", "libs/replica", "libs/embedded", "libs/runtime", "libs/backup",
@@ -171,6 +172,7 @@ def main() -> int:
     parser.add_argument("--sdk", action="store_true", help="the bugs for the simulator of the SDK's transport")
     parser.add_argument("--archive", action="store_true", help="the bugs for the simulator of archives")
     parser.add_argument("--split", action="store_true", help="the bugs for the simulator of splits")
+    parser.add_argument("--growth", action="store_true", help="the bugs for the simulator of growing tables")
     options = parser.parse_args()
     base = options.base if options.base is not None else int(time.time() * 1_000) % (1 << 40)
     folder, flags = (CLUSTER_PATCHES, ["--cluster"]) if options.cluster else (PATCHES, [])
@@ -182,6 +184,8 @@ def main() -> int:
         folder, flags = ARCHIVE_PATCHES, ["--archive"]
     if options.split:
         folder, flags = SPLIT_PATCHES, ["--split"]
+    if options.growth:
+        folder, flags = GROWTH_PATCHES, ["--growth"]
     patches = sorted(read_patches(options.names, folder), key=lambda patch: patch.native)
     garden = Garden(options.folder.resolve())
     print(f"copying the tree; seeds from {base} on", flush=True)

@@ -1,7 +1,8 @@
 """The simulators' command line: `make sim SEEDS=n` runs fresh seeds, `make sim SEED=k` replays one and prints it all;
 `make sim-cluster` (here `--cluster`) does the same with whole clusters, `make sim-locks` (`--locks`) with the SDK's
 lock client, `make sim-sdk` (`--sdk`) with its transport, `make sim-archive` (`--archive`) with the archiver, and
-`make sim-split` (`--split`) with one node's early copy.
+`make sim-split` (`--split`) with one node's early copy. `make sim-growth` (`--growth`) runs the planner over tables
+that fill up.
 
 A replay runs the seed twice, the second time in silence, and fails if the two transcripts differ; `--once` does not.
 """
@@ -17,6 +18,7 @@ from pathlib import Path
 sys.path.append(str(Path(__file__).parents[1] / "harness"))
 from campaign import ARCHIVE, CLUSTER, LOCKS, SDK, SHARDS, SPLIT, Simulator, fresh_seeds, read_corpus, run_campaign
 from cluster_sim.profile import draw_site
+from growth_world import SIMULATOR as GROWTH
 
 SEED_SPACE = 1 << 40
 
@@ -49,11 +51,12 @@ def main() -> int:
     parser.add_argument("--sdk", action="store_true", help="the SDK against faulty networks, proxies and gateways")
     parser.add_argument("--archive", action="store_true", help="archivers and restores of a cluster")
     parser.add_argument("--split", action="store_true", help="one node whose shard splits")
+    parser.add_argument("--growth", action="store_true", help="the planner over tables that fill up")
     parser.add_argument("--mirrored", action="store_true", help="only seeds with a second cluster, with --cluster")
     options = parser.parse_args()
     gc.freeze()  # the modules live to the end
     gc.set_threshold(50_000, 20, 20)
-    simulators = {"cluster": CLUSTER, "locks": LOCKS, "sdk": SDK, "archive": ARCHIVE, "split": SPLIT}
+    simulators = {"cluster": CLUSTER, "locks": LOCKS, "sdk": SDK, "archive": ARCHIVE, "split": SPLIT, "growth": GROWTH}
     simulator = next((simulator for flag, simulator in simulators.items() if getattr(options, flag)), SHARDS)
     if options.seed is not None:
         return replay(simulator, options.seed, quiet=options.quiet, once=options.once)

@@ -202,6 +202,7 @@ class Client(Table[bytes]):
         shards: int = 1,
         replicas: int | None = None,
         tags: bool = False,
+        grow: bool = False,
         exist_ok: bool = False,
         timeout_ms: Duration = TABLE_TIMEOUT_MS,
     ) -> TableInfo:
@@ -215,15 +216,18 @@ class Client(Table[bytes]):
         example, `{ann}:name` and `{ann}:age` are always in the same shard, so one transaction can change both. This
         option cannot be changed later.
 
+        With `grow` (preview), the table splits by itself when its shards get large or busy. It starts with 3 shards
+        instead of 1, so a transaction covers only one key or tag, and `put_many` and `delete_range` are not atomic.
+
         With `exist_ok`, an existing table is returned, which requires only read permission on it. Its shard and replica
-        counts may differ from the arguments. AlreadyExistsError is still raised if you ask for `tags` and the table
-        does not have them.
+        counts and `grow` may differ from the arguments, because operators can change them. AlreadyExistsError is still
+        raised if you ask for `tags` and the table does not have them.
         """
         from flotta._sync import table_admin  # most programs manage no tables
 
         if arguments.flag("exist_ok", exist_ok):
-            return table_admin.ensure(self._calls, name, shards, replicas, tags, timeout_ms)
-        made = table_admin.create(self._calls, name, shards, replicas, tags, timeout_ms)
+            return table_admin.ensure(self._calls, name, shards, replicas, tags, timeout_ms, grow)
+        made = table_admin.create(self._calls, name, shards, replicas, tags, timeout_ms, grow)
         return table_admin.info_of(made.table)
 
     def set_table_options(
@@ -232,6 +236,7 @@ class Client(Table[bytes]):
         *,
         read_only: bool | None = None,
         value_bytes_max: int | None = None,
+        grow: bool | None = None,
         timeout_ms: Duration = TABLE_TIMEOUT_MS,
     ) -> TableInfo:
         """Change a table's options and wait until every live node enforces them. Options left as None are unchanged.
@@ -239,10 +244,13 @@ class Client(Table[bytes]):
         With `read_only`, writes raise PreconditionFailedError; rows still expire. Values larger than `value_bytes_max`
         raise PayloadTooLargeError; 0 removes the table's limit, leaving only the cluster's. Raises NoTableError if the
         table does not exist.
+
+        With `grow` (preview), the table splits by itself when its shards get large or busy. A table with one shard
+        loses that shard's guarantees at its first split: see `create_table`. Mirrors and namespaces cannot grow.
         """
         from flotta._sync import table_admin
 
-        done = table_admin.set_options(self._calls, name, read_only, value_bytes_max, timeout_ms)
+        done = table_admin.set_options(self._calls, name, read_only, value_bytes_max, timeout_ms, grow)
         return table_admin.info_of(done.table)
 
     def drop_table(self, name: str, *, timeout_ms: Duration = TABLE_TIMEOUT_MS) -> None:

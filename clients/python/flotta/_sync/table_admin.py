@@ -15,7 +15,7 @@ from typing import Any
 
 from flotta_cluster.hashing import has_tags
 from flotta_cluster.requests.request_limits import VALUE_BYTES_MAX
-from flotta_cluster.table_options import is_read_only
+from flotta_cluster.table_options import create_call, is_read_only, set_options_call
 from flotta_proto.flotta import tables_pb2 as pb
 from google.protobuf.message import Message
 
@@ -30,10 +30,18 @@ from flotta.transport.methods import service
 _TABLES = service(pb, "Tables", "tables")
 _TABLES["CreateWithTags"] = _TABLES["CreateWithTags"]._replace(feature="tables with tags")
 _TABLES["SetOptions"] = _TABLES["SetOptions"]._replace(feature="table options")
+_TABLES["CreateGrowing"] = _TABLES["CreateGrowing"]._replace(feature="the table option grow")
+_TABLES["SetGrow"] = _TABLES["SetGrow"]._replace(feature="the table option grow")
 
 
 def create(
-    calls: Calls, name: str, shards: int, replicas: int | None, tags: bool, timeout_ms: Duration | None
+    calls: Calls,
+    name: str,
+    shards: int,
+    replicas: int | None,
+    tags: bool,
+    timeout_ms: Duration | None,
+    grow: bool = False,
 ) -> pb.CreateTableResponse:
     """Return once every shard has a leader. With `replicas` None the coordinators' setting decides."""
     request = pb.CreateTableRequest(
@@ -42,8 +50,8 @@ def create(
         replication_factor=0 if replicas is None else arguments.positive("replicas", replicas),
         token=secrets.token_hex(16),
     )
-    method = "CreateWithTags" if arguments.flag("tags", tags) else "Create"
-    response: pb.CreateTableResponse = _ask(calls, method, request, calls.attempts(timeout_ms))
+    call = create_call(request, tags=arguments.flag("tags", tags), grow=arguments.flag("grow", grow))
+    response: pb.CreateTableResponse = _ask(calls, *call, calls.attempts(timeout_ms))
     return response
 
 
@@ -56,7 +64,7 @@ def drop(calls: Calls, name: str, timeout_ms: Duration | None) -> None:
 
 
 def ensure(
-    calls: Calls, name: str, shards: int, replicas: int | None, tags: bool, timeout_ms: Duration | None
+    calls: Calls, name: str, shards: int, replicas: int | None, tags: bool, timeout_ms: Duration | None, grow: bool
 ) -> TableInfo:
     """The table, created if it is missing. It is looked up first, because creating needs another permission."""
     attempts, request = calls.attempts(timeout_ms), pb.ListTablesRequest(name=arguments.table(name))
@@ -64,7 +72,7 @@ def ensure(
         table = _found(calls, request, attempts)
     except NoTableError:
         try:
-            table = (create(calls, name, shards, replicas, tags, attempts.left_s() * 1000)).table
+            table = (create(calls, name, shards, replicas, tags, attempts.left_s() * 1000, grow)).table
         except AlreadyExistsError:  # another process was faster
             table = _found(calls, request, attempts)
     if tags and not has_tags(table.table_id):
@@ -78,6 +86,7 @@ def set_options(
     read_only: bool | None,
     value_bytes_max: int | None,
     timeout_ms: Duration | None,
+    grow: bool | None = None,
 ) -> pb.SetTableOptionsResponse:
     """Return once the table's live nodes enforce the options. None leaves an option as it is."""
     if value_bytes_max is not None:
@@ -87,7 +96,8 @@ def set_options(
     request = pb.SetTableOptionsRequest(
         name=arguments.table(name), read_only=read_only, value_bytes_max=value_bytes_max
     )
-    response: pb.SetTableOptionsResponse = _ask(calls, "SetOptions", request, calls.attempts(timeout_ms))
+    call = set_options_call(request, None if grow is None else arguments.flag("grow", grow))
+    response: pb.SetTableOptionsResponse = _ask(calls, *call, calls.attempts(timeout_ms))
     return response
 
 
@@ -131,4 +141,5 @@ def info_of(table: pb.Table) -> TableInfo:
         has_tags(table.table_id),
         table.replicas,
         options.HasField("mirror"),
+        options.grow,
     )

@@ -47,7 +47,7 @@ def is_calm(draft: PlanDraft) -> bool:
 
 def spread_over_zones(draft: PlanDraft) -> None:
     zones = {draft.zone(node_id) for node_id in draft.settled}
-    for shard in _movable(draft, draft.view.shards):
+    for shard in _movable(draft):
         if not draft.may_move():
             return
         now = draft.collisions(shard.members)
@@ -93,10 +93,10 @@ def relieve_disks(draft: PlanDraft) -> None:
     loads, percent = draft.view.loads, draft.policy.disk_percent_max + RELIEF_PERCENT
     for leaving in draft.holders(_may_lose):
         disk = draft.disks.get(leaving)
-        if disk is None or disk.fits(-disk.leaving_bytes, percent) or not (draft.may_move() and draft.free(leaving)):
+        if disk is None or not (disk.exceeds(percent) and draft.may_move() and draft.free(leaving)):
             continue
         takers = sorted(filter(draft.free, draft.settled), key=draft.emptiness)
-        shards = [shard for shard in _movable(draft, draft.view.shards) if leaving in _free_members(shard)]
+        shards = [shard for shard in _movable(draft, is_urgent=True) if leaving in _free_members(shard)]
         for shard in sorted(shards, key=lambda shard: -loads.of(shard.shard_id).disk_bytes):
             if disk.is_negligible(loads.of(shard.shard_id).disk_bytes):
                 break
@@ -141,7 +141,7 @@ def _next_step(draft: PlanDraft) -> tuple[ShardView, str, str] | None:
     if not sources:
         return None
     held_by: dict[str, list[tuple[int, ShardView]]] = defaultdict(list)
-    for shard in _movable(draft, draft.view.shards):
+    for shard in _movable(draft):
         weight = draft.view.loads.of(shard.shard_id).replica_weight
         for node_id in _free_members(shard):
             held_by[node_id].append((weight, shard))
@@ -177,11 +177,13 @@ def _may_lose(node: NodeView) -> bool:
     return node.alive and not node.draining
 
 
-def _movable(draft: PlanDraft, shards: Iterable[ShardView]) -> list[ShardView]:
+def _movable(draft: PlanDraft, *, is_urgent: bool = False) -> list[ShardView]:
+    """Only urgent moves may delay a split that is being prepared."""
     return [
         shard
-        for shard in draft.undecided(shards)
+        for shard in draft.undecided(draft.view.shards)
         if not shard.replicas_pinned
+        and (is_urgent or not shard.preparing)
         and not shard.target_leader
         and draft.view.alive(shard.members) == len(shard.members)
     ]

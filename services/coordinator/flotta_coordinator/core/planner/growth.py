@@ -83,7 +83,7 @@ def _advice(policy: Policy, table: StrainedTable) -> Verdict | None:
         f"`flotta table set {shlex.quote(table.name)} --grow` lets the table split by itself (preview)"
     )
     if table.num_shards == 1:
-        text += ", unless it needs a single shard for functions, atomic range deletes or ordered watches"
+        text += "; do not use it if transactions or functions span arbitrary keys, which needs a single shard"
     return Verdict(table.name, text, note_kind=TABLE_LARGE)
 
 

@@ -13,15 +13,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Final
 
-from flotta_coordinator.core.planner.loads import (
-    COPIES_IN_TRANSIT,
-    LIGHT,
-    Disk,
-    Loads,
-    ShardLoad,
-    StrainedShard,
-    StrainedTable,
-)
+from flotta_coordinator.core.planner.loads import LIGHT, Disk, Loads, ShardLoad, StrainedShard, StrainedTable
 from flotta_coordinator.core.planner.plan_view import Policy
 from flotta_coordinator.core.size_reports import SPLIT_FACTORS, SizeReports
 from flotta_coordinator.core.state import COPIES, ClusterState, NodeStatus, OperationKind, OperationStatus, Shard
@@ -60,6 +52,7 @@ class LoadMemory:
         self._loads: dict[str, ShardLoad] = {}
         self._weighted = False
         self._strained: list[str] = []
+        self._ended: set[int] = set()  # reshards that had ended at the last view
         self._table_bytes: dict[str, int] = {}  # when all shards of the table were last counted
         self._transfers: dict[tuple[str, str, bool], tuple[int, int]] = {}  # node, shard, arrives -> bytes, until when
 
@@ -67,7 +60,9 @@ class LoadMemory:
         if self._began_ms is None:
             self._began_ms = now_ms
         running = [op for op in state.operations.values() if op.status is OperationStatus.RUNNING]
-        resharded = {op.subject for op in running if op.kind is OperationKind.SHARD_COUNT}
+        reshards = [op for op in state.operations.values() if op.kind is OperationKind.SHARD_COUNT]
+        resharded = {op.subject for op in reshards if op.number not in self._ended}  # now, or since the last view
+        self._ended = {op.number for op in reshards if op.status is not OperationStatus.RUNNING}
         is_new = now_ms - self._began_ms < policy.settle_ms
         if now_ms >= self._next_sample_ms:
             self._sample(state, sizes, policy, now_ms)
@@ -174,11 +169,7 @@ class LoadMemory:
         for (node_id, _, arrives), (size_bytes, _) in self._transfers.items():
             moved[node_id, arrives] += size_bytes
         return {
-            node_id: Disk(
-                load.disk_bytes,
-                load.disk_bytes - load.disk_free_bytes + COPIES_IN_TRANSIT * moved[node_id, True],
-                moved[node_id, False],
-            )
+            node_id: Disk(load.disk_bytes, load.disk_bytes - load.disk_free_bytes, moved[node_id, True], moved[node_id, False])
             for node_id in state.nodes
             if (load := sizes.node(node_id, now_ms)) is not None
         }

@@ -27,11 +27,18 @@ LIGHT: Final = ShardLoad()
 @dataclass(frozen=True, slots=True)
 class Disk:
     total_bytes: int  # 0: unknown
-    used_bytes: int  # with replicas that are arriving, and their snapshot files
-    leaving_bytes: int = 0  # of replicas that are leaving, or have left so recently that they may still be there
+    used_bytes: int  # as reported
+    arriving_bytes: int = 0  # of replicas that are moving here, or have come so recently that the report may lack them
+    leaving_bytes: int = 0  # likewise
 
     def fits(self, more_bytes: int, percent: int) -> bool:
-        return not self.total_bytes or (self.used_bytes + more_bytes) * 100 <= self.total_bytes * percent
+        """Assumes the worst about arriving replicas."""
+        used_bytes = self.used_bytes + COPIES_IN_TRANSIT * self.arriving_bytes + more_bytes
+        return not self.total_bytes or used_bytes * 100 <= self.total_bytes * percent
+
+    def exceeds(self, percent: int) -> bool:
+        """Assumes the best about moving replicas. Otherwise a replica's arrival could cause its own relief."""
+        return (self.used_bytes - self.leaving_bytes) * 100 > self.total_bytes * percent > 0
 
     def is_negligible(self, size_bytes: int) -> bool:
         return size_bytes * NEGLIGIBLE_PART <= self.total_bytes

@@ -84,7 +84,7 @@ class PlanDraft:
         for node_id in self.disks.keys() & (set(nodes) ^ set(shard.members)):
             disk = self.disks[node_id]
             if node_id in nodes:
-                self.disks[node_id] = replace(disk, used_bytes=disk.used_bytes + COPIES_IN_TRANSIT * size_bytes)
+                self.disks[node_id] = replace(disk, arriving_bytes=disk.arriving_bytes + size_bytes)
             else:
                 self.disks[node_id] = replace(disk, leaving_bytes=disk.leaving_bytes + size_bytes)
 

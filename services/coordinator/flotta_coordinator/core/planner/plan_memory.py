@@ -232,6 +232,7 @@ class PlanMemory:
             merging=shard.order > 0,
             dropped=shard.sealing and not shard.into,
             splitting=splitting,
+            preparing=shard.splits_to > 0,
             awaited=shard.phase is ShardPhase.AWAITED,
             survivor=shard.heir.node_id if shard.heir is not None else "",
         )

@@ -103,6 +103,7 @@ class ShardView:
     idle_ms: int = 0  # time since the move or hand-over last made progress
     copying: bool = False  # a snapshot is on its way to a new replica
     splitting: bool = False  # its children are being created: its voters must stay
+    preparing: bool = False  # its replicas copy rows for a split; a new replica would begin from scratch
     parent: str = ""  # for a child: its parent, until all replicas of the child have been created
     into: str = ""  # for a source: the target that takes its keys
     merging: bool = False  # it is the source or the target of a merge

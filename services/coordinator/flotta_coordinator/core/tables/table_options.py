@@ -56,8 +56,8 @@ def _growth(table: Table) -> str:
     if table.num_shards > 1:
         return ", and splits by itself as it grows"
     return (
-        ", and splits by itself as it grows. After its first split it cannot run functions, put_many and delete_range "
-        "are not atomic, and watches and snapshots are consistent only within each shard"
+        ", and splits by itself as it grows. After its first split, transactions, functions, atomic batches and range "
+        "deletes, snapshots and the order of watches each cover only one shard, no longer the whole table"
     )
 
 

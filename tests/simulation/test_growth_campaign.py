@@ -1,0 +1,15 @@
+"""The corpus of the simulator of growing tables. `make sim-growth` draws fresh seeds."""
+
+from __future__ import annotations
+
+import pytest
+from campaign import read_corpus, run_campaign
+from growth_world import SIMULATOR
+
+
+@pytest.mark.slow(2)
+def test_tables_split_only_when_they_must_and_the_planner_comes_to_rest() -> None:
+    campaign = run_campaign(SIMULATOR, [seed for seed, _ in read_corpus(SIMULATOR.corpus)], print)
+    assert not campaign.failures(), campaign.summary()
+    for event in ("splits", "splits_cancelled", "weighted_moves", "disks_relieved"):
+        assert campaign.counts[event], campaign.summary()
