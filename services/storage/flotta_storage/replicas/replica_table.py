@@ -30,6 +30,7 @@ class Replica:
     replica: int
     machine: Machine
     time: GroupTime = field(default_factory=GroupTime)
+    reads: int = 0  # gets, scan pages and read transactions served here, for size reports
 
     def state(self) -> ShardState | None:
         """The shard's record as applied here; None while the replica is still empty."""
