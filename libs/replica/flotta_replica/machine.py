@@ -74,6 +74,8 @@ class Machine:
         self._view: LiveView = GapView(engine.view(self._space), self._gaps)
         self._kept = dict.fromkeys(registry.kept_rows) if is_lost else _kept(self._view, registry)
         self._header = header
+        self.rows_written = 0  # puts and deletes since the machine was opened, of index rows too
+        self.range_changes = 0  # range deletes and restores, which change an unknown number of rows
         self._index_given = header.index  # the part of the index that did not come from entries applied here
         self._durable = DurableIndex(engine.writes(self._space), header.index)
         self._sink: MachineSink | None = None
@@ -282,6 +284,7 @@ class Machine:
         self._failpoints.reach("machine.apply_before_write")
         self._engine.write(self._space, made.puts, made.deletes)
         self._gaps.wrote(made.puts, made.deletes)
+        self.rows_written += len(made.puts) + len(made.deletes)
         self._header = after
         self._failpoints.reach("machine.apply_written")
         if self._recorder is not None:
@@ -331,6 +334,8 @@ class Machine:
         prepared.write()
         if overlay.cleared:
             self._gaps.cleared(overlay.cleared)
+            self.range_changes += 1
+        self.rows_written += len(prepared.puts) + len(prepared.deletes)
         self._gaps.wrote(prepared.puts, prepared.deletes)
         self._kept.update(prepared.kept)
         self._header = execution.header
@@ -405,6 +410,7 @@ class Machine:
         self._view = GapView(self._engine.view(self._space), self._gaps)
         self._kept = _kept(self._view, self._registry)
         self._index_given += header.index - self._header.index
+        self.range_changes += 1
         self._header = header
         self._durable = DurableIndex(self._engine.writes(self._space), header.index)
         drop(self._engine, self.name, old)
