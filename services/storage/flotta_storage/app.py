@@ -60,6 +60,7 @@ from flotta_storage.replicas.replica_table import ReplicaTable
 from flotta_storage.request_path import RequestPath
 from flotta_storage.requests.connection import UNSENT_BYTES_MAX
 from flotta_storage.settings import StorageSettings
+from flotta_storage.sizes.reporter import UsageMeter
 
 DATA_SERVICES = ("flotta.storage.v1.Shards", "kvdb.kvstore.KVService")  # not healthy before the node is ready
 
@@ -249,6 +250,7 @@ class StorageNode:
         ReleaseLevels(self.metrics, self._transport.levels.by_name)
         if (disk := backend.disk) is not None:
             disk.add_to(self.metrics, free="flotta_storage_disk_free_bytes", total="flotta_storage_disk_bytes")
+            backend.sizes.usage = UsageMeter(disk, self._clock)
             self._figures.watch(lambda _: {"led": backend.health.led})
             self._figures.watch(LogDiskStats(backend.host.sync_times, disk, lambda: backend.health.log_bytes).measure)
             check = partial(self._requests.check_disk, disk)

@@ -54,6 +54,7 @@ from flotta_storage.replicas.leader_duties import LeaderDuties
 from flotta_storage.replicas.records import NodeRecords, RecordsError
 from flotta_storage.replicas.replica_manager import ReplicaManager, open_machines
 from flotta_storage.replicas.shared_files import SharedFiles
+from flotta_storage.sizes.reporter import SizeReporter
 
 ENGINE_DIR = "rocks"
 FIRST_MAP_MS = 2_000
@@ -125,6 +126,7 @@ class Backend:
             "cannot-catch-up",
             lambda: starved_notice(host.starved_followers(), parts.replicas, parts.model.view.numbers),
         )
+        self.sizes = SizeReporter(parts, self._leads, figures.bytes_of_spaces if figures else None)
         host.on_role(self.heartbeats.role_changed)
         host.on_event(self._event)
 
@@ -148,6 +150,8 @@ class Backend:
         supervisor.spawn("heartbeats", self.heartbeats.run())
         supervisor.spawn("health", self.health.run())
         supervisor.spawn("compaction", self.compactor.run())
+        supervisor.spawn("size reports", self.sizes.run(), critical=False)
+        supervisor.spawn("row counts", self.sizes.counter.run(), critical=False)
         for name, part in (("engine stats", self.figures), ("renewals", self.renewals), ("upkeep", self._upkeep)):
             if part is not None:
                 supervisor.spawn(name, part.run())
@@ -156,6 +160,10 @@ class Backend:
         """End replication. The owner of `engine` closes that later."""
         await self.host.close()
         self._parts.replicas.clear()
+
+    def _leads(self, group: int) -> bool:
+        role = self.host.role(group)
+        return role is not None and role.is_leader
 
     def _map_changed(self, following: ShardMap, delta: ShardMapDelta | None) -> None:
         self._parts.model.take(following, delta)

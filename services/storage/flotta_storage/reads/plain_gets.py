@@ -52,11 +52,12 @@ class PlainGets:
                     host.catch_up(replica.group)
                 if replica.machine.applied_index() >= index:
                     made = self._replies(run, place, replica, epoch, keys)
-            if made is None:
+            if replica is None or made is None:
                 left.append(place)
                 continue
             frames, missing = made
             answered += len(keys)
+            replica.reads += len(keys)
             absent += missing
             connection.answer_frames(frames, len(keys))
         if answered:

@@ -113,6 +113,7 @@ class RequestHandler:
             stamps.next_shard()
             reads, scans, proposals, not_taken = self._admission.sort(for_shard, replica, state, role, stamps, limits)
             refused += not_taken
+            replica.reads += len(reads) + len(scans)
             if link:  # before the reads, which may have entries applied: a plan is about the state that was checked
                 for proposal in proposals.values():
                     proposal.plan = plan_of(link, replica, state.table, proposal.requests, stamps.now_ms)

@@ -66,6 +66,7 @@ class Transactions:
         if refused:
             answer(refused, 0)
         for (_, timeout_ms), (replica, admitted) in reads.items():
+            replica.reads += len(admitted)
             done = partial(self._read, replica, admitted, answer, timeout_ms)
             shards.groups.read_barrier_with(replica.group, done, timeout_ms)
         if writes:

@@ -87,6 +87,7 @@ class Views:
             answer([replies.rate_limited(request)], 0)
         else:
             view.take(self._groups.now_ms())
+            view.replica.reads += 1
             self._scans.add_kept(view, request, size, answer)
 
     def _open_view(self, request: Operation, answer: Answer) -> None:

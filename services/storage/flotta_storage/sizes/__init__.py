@@ -1,0 +1,1 @@
+"""Measures the sizes and rates of replicas, and reports them to the coordinators."""
