@@ -39,6 +39,8 @@ async def grpc_request(cluster: MatrixCluster, row: Row, caller: str) -> GrpcReq
         request = {}
     elif service == "flotta.tables.v1.Tables":
         request = await _tables(cluster, method, variant)
+    elif service == "flotta.sizes.v1.TableSizes":
+        request = GrpcRequest([{"with_shards": True}], cluster.table_id(TABLE).encode())
     elif row.service == "coordinator":
         request = await _coordinator(cluster, f"{service.rpartition('.')[2]}/{method}")
     elif row.service == "storage node":
@@ -316,6 +318,8 @@ async def _coordinator(cluster: MatrixCluster, method: str) -> Fields:
                 "Rotate": {"digest": f"{cluster.number():064x}"},
             }
             return {"name": await cluster.new_credential(), **more.get(name, {})}
+        case "Sizes", "Report":
+            return {"node_id": "node-1", "store_id": "another"}
         case "Namespaces", "Create":
             return {"name": cluster.unique(), "owner": "cluster-write"}
         case "StagedTables", "Stage":

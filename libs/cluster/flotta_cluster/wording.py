@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 NAMED_MAX = 5
+_UNITS = ("bytes", "KiB", "MiB", "GiB", "TiB")
 
 
 def name_some(names: Sequence[str]) -> str:
@@ -16,6 +17,15 @@ def name_some(names: Sequence[str]) -> str:
 def count(number: int, noun: str) -> str:
     """`1 shard`, `2 shards`."""
     return f"{number} {noun}" if number == 1 else f"{number} {noun}s"
+
+
+def byte_size(value: float) -> str:
+    """`1.4 MiB`."""
+    power = 0
+    while value >= 1024 and power < len(_UNITS) - 1:
+        value /= 1024
+        power += 1
+    return f"{value:.0f} {_UNITS[power]}" if power == 0 or value >= 10 else f"{value:.1f} {_UNITS[power]}"
 
 
 def duration(ms: float) -> str:

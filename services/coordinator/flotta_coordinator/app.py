@@ -59,6 +59,7 @@ from flotta_coordinator.recovery.coordinator_recovery import QuorumRecovery
 from flotta_coordinator.recovery.founding import COORDINATOR, check_members
 from flotta_coordinator.recovery.member_changes import wanted
 from flotta_coordinator.settings import CoordinatorSettings
+from flotta_coordinator.size_totals import SizeMetrics
 from flotta_coordinator.stats import CoordinatorStats
 from flotta_coordinator.store import MetadataStore
 
@@ -255,6 +256,7 @@ class CoordinatorApp:
         tasks, directory = self.node.tasks, self.node.directory
         FindingsMetrics(self.metrics, self._facts)
         ClusterMetrics(self.metrics, lambda: self._map() if self.is_leader else None)
+        SizeMetrics(self.metrics, self.member)
         LogSyncMetrics(self.metrics, host.sync_times)
         ReleaseLevels(self.metrics, self.node.transport.levels.by_name)
         disk = DiskWatch(directory.path, 0, self._clock)

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import os
 import sys
+from collections.abc import Mapping
 from typing import Any
 
 from flotta_cluster.health.overview import NodeRow, ShardRow
+from flotta_cluster.size_display import COLUMNS, size_cells
+from flotta_proto.flotta.sizes_pb2 import Size
 from rich.console import Console
 from rich.table import Table
 from rich.text import Text
@@ -65,6 +68,12 @@ def table(*columns: str) -> Table:
     return made
 
 
+def with_size_columns(made: Table) -> Table:
+    for column in COLUMNS:
+        made.add_column(column, justify="right", no_wrap=True)
+    return made
+
+
 def coloured(state: str, colour: str = "") -> Text:
     return Text(printable(state), colour or _COLOURS.get(state, "red"))
 
@@ -81,9 +90,13 @@ def node_table(nodes: tuple[NodeRow, ...]) -> Table:
     return made
 
 
-def shard_table(shards: tuple[ShardRow, ...]) -> Table:
+def shard_table(shards: tuple[ShardRow, ...], sizes: Mapping[str, Size] | None = None) -> Table:
+    """`sizes`: by shard id; None leaves their columns out."""
     made = table("shard", "epoch", "state", "leader", "replicas")
+    if sizes is not None:
+        with_size_columns(made)
     for shard in shards:
         leader = shard.leader or coloured("none")
-        made.add_row(shard.shard_id, str(shard.epoch), coloured(shard.state), leader, ", ".join(shard.replicas))
+        size = () if sizes is None else size_cells(sizes.get(shard.shard_id))
+        made.add_row(shard.shard_id, str(shard.epoch), coloured(shard.state), leader, ", ".join(shard.replicas), *size)
     return made

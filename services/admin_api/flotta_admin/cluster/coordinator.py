@@ -39,6 +39,8 @@ from flotta_proto.flotta import (
     mirror_pb2_grpc,
     operator_pb2,
     operator_pb2_grpc,
+    sizes_pb2,
+    sizes_pb2_grpc,
     tables_pb2,
     tables_pb2_grpc,
 )
@@ -272,6 +274,14 @@ class CoordinatorClient:
     async def set_table_options(self, request: tables_pb2.SetTableOptionsRequest) -> tables_pb2.SetTableOptionsResponse:
         """Return when the nodes of the table enforce the options. A DEAD one is waited for only if it leads there."""
         return await self._send(tables_pb2_grpc.TablesStub, lambda stub: stub.SetOptions, request, takes_long=True)
+
+    async def sizes(self, table_id: str = "") -> sizes_pb2.ReadSizesResponse:
+        """The sizes and rates of all tables, or of one table and its shards."""
+        request = sizes_pb2.ReadSizesRequest(table_id=table_id, with_shards=bool(table_id))
+        try:
+            return await self._send(sizes_pb2_grpc.SizesStub, lambda stub: stub.Read, request)
+        except PreconditionFailed:  # a coordinator of an earlier release, which knows no sizes
+            return sizes_pb2.ReadSizesResponse()
 
     async def mirrors(self) -> mirror_pb2.ListMirrorsResponse:
         """Tables that follow tables of another cluster."""

@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 from urllib.parse import quote, unquote_to_bytes, urlencode
 
 from flotta_cluster.errors import PermissionDenied, ServiceError, Unauthenticated
-from flotta_cluster.wording import count
+from flotta_cluster.wording import byte_size, count
 from flotta_proto.kvdb.gateway_pb2 import KeyValue
 from markupsafe import Markup
 from starlette.requests import Request
@@ -14,7 +14,6 @@ from starlette.requests import Request
 from flotta_admin.console import key_bytes
 from flotta_admin.console.json_layout import NotJson, indented
 from flotta_admin.console.sessions import Viewer
-from flotta_admin.console.words import size
 
 TEXT: Final = "text"
 JSON: Final = "json"
@@ -82,7 +81,7 @@ def view_of(value: bytes, wanted: str = "") -> ShownValue:
         notes.append("This text contains invisible bidirectional control characters. View it as hex.")
     if wanted == JSON or (not wanted and text.lstrip()[:1] in ("{", "[")):
         if len(value) > TEXT_BYTES:
-            notes.append(f"JSON is formatted only up to {size(TEXT_BYTES)}.")
+            notes.append(f"JSON is formatted only up to {byte_size(TEXT_BYTES)}.")
         else:
             try:
                 return ShownValue(JSON, indented(text), notes)
@@ -94,15 +93,17 @@ def view_of(value: bytes, wanted: str = "") -> ShownValue:
 def _cut(part: bytes, value: bytes) -> list[str]:
     if len(part) == len(value):
         return []
-    return [f"Showing the first {size(len(part))} of {size(len(value))}. Download the value to see all of it."]
+    return [
+        f"Showing the first {byte_size(len(part))} of {byte_size(len(value))}. Download the value to see all of it."
+    ]
 
 
 def size_of(row: KeyValue) -> str:
     """The size of a value that a scan has left out; empty if a node of an earlier release did not report it."""
-    return size(row.value_bytes) if row.HasField("value_bytes") else ""
+    return byte_size(row.value_bytes) if row.HasField("value_bytes") else ""
 
 
 def exact_size(value: bytes) -> str:
     """`1.4 MiB (1,468,006 bytes)`."""
     exact = count(len(value), "byte") if len(value) < 1024 else f"{len(value):,} bytes"
-    return exact if len(value) < 1024 else f"{size(len(value))} ({exact})"
+    return exact if len(value) < 1024 else f"{byte_size(len(value))} ({exact})"

@@ -4,23 +4,12 @@ from __future__ import annotations
 
 from datetime import UTC, datetime
 
-from flotta_cluster.wording import count, duration
+from flotta_cluster.wording import byte_size, count, duration
 from markupsafe import Markup, escape
-
-UNITS = ("bytes", "KiB", "MiB", "GiB", "TiB")
 
 
 def number(value: float) -> str:
     return f"{value:,}"
-
-
-def size(value: float) -> str:
-    """`1.4 MiB`."""
-    power = 0
-    while value >= 1024 and power < len(UNITS) - 1:
-        value /= 1024
-        power += 1
-    return f"{value:.0f} {UNITS[power]}" if power == 0 or value >= 10 else f"{value:.1f} {UNITS[power]}"
 
 
 def moment(time_ms: int) -> Markup:
@@ -43,7 +32,7 @@ def figure(value: float | None, unit: str) -> str:
     if value is None:
         return "–"
     if unit == "bytes":
-        return size(value)
+        return byte_size(value)
     if unit == "ms" and abs(value) >= 1000:
         value, unit = value / 1000, "s"
     return f"{value:,.4g}" + (f" {unit}" if unit in ("ms", "s", "%") else unit)
@@ -51,7 +40,7 @@ def figure(value: float | None, unit: str) -> str:
 
 FILTERS = {
     "number": number,
-    "size": size,
+    "size": byte_size,
     "moment": moment,
     "duration": duration,
     "count": count,

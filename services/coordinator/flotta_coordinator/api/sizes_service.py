@@ -1,4 +1,4 @@
-"""`flotta.sizes.v1.Sizes`: takes the reports of storage nodes."""
+"""`flotta.sizes.v1.Sizes`: takes the reports of storage nodes, and returns their totals."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from flotta_proto.flotta import sizes_pb2_grpc
 
 from flotta_coordinator.core.size_reports import SPLIT_FACTORS
 from flotta_coordinator.member import Context, CoordinatorMember, at_leader, require_text
+from flotta_coordinator.size_totals import read_sizes
 
 
 def _check_report(report: pb.SizeReport) -> None:
@@ -40,3 +41,8 @@ class SizesService(sizes_pb2_grpc.SizesServicer):
             self._pruned_at = state.map_version
             sizes.keep_only(state.nodes, state.shards.values())
         return pb.SizeReportResponse(accepted=accepted)
+
+    @at_leader(reads=True)
+    async def Read(self, request: pb.ReadSizesRequest, context: Context) -> pb.ReadSizesResponse:
+        session = await self._member.ready_session()
+        return await read_sizes(self._member.store.state(), session.sizes, self._member.clock.monotonic_ms, request)

@@ -14,6 +14,8 @@ from flotta_cluster.health.mirror_reports import summary
 from flotta_cluster.health.overview import Overview
 from flotta_cluster.health.process_findings import CLUSTERS_MIXED
 from flotta_cluster.health.processes import OTHER_TLS, Peer
+from flotta_cluster.size_display import size_json
+from flotta_proto.flotta.sizes_pb2 import ReadSizesResponse
 from rich.console import Console
 from rich.text import Text
 from typer import Option
@@ -21,6 +23,7 @@ from typer import Option
 from flotta.command_line.certificates import reasons
 from flotta.command_line.commands.keys import Gateway, Json, Timeout
 from flotta.command_line.overview import gather, with_mirror_reports
+from flotta.command_line.sizes import no_sizes, read_sizes
 from flotta.command_line.support import CERTIFICATE_HINT, Exit, complete_from_map, duration_ms, fail, find, run
 from flotta.command_line.tables import coloured, console, joined, node_table, shard_table, table
 
@@ -132,9 +135,16 @@ def nodes(coordinators: Coordinators = None, timeout: Timeout = "2s", json_: Jso
 
 
 def shards(
-    node: OnNode = None, coordinators: Coordinators = None, timeout: Timeout = "2s", json_: Json = False
+    node: OnNode = None,
+    coordinators: Coordinators = None,
+    gateway: Gateway = None,
+    timeout: Timeout = "2s",
+    json_: Json = False,
 ) -> None:
-    """List the shards with their leaders and replicas.
+    """List the shards with their leaders, replicas and sizes.
+
+    Sizes and rates are a preview. A gateway provides them, for the tables that you can read. `?` means unknown, and
+    `+` that a count is unfinished.
 
     Examples:
         flotta shards
@@ -144,10 +154,22 @@ def shards(
     if node is not None and node not in {one.node_id for one in found.nodes}:
         fail(f"there is no node {node!r}", Exit.NOT_FOUND, "`flotta nodes` lists them")
     chosen = tuple(shard for shard in found.shards if node is None or node in shard.replicas)
+    sizes = _shard_sizes(found.cluster_id, coordinators, gateway, timeout).shards
     if json_:
-        print(json.dumps([asdict(shard) for shard in chosen], indent=2))
+        print(json.dumps([asdict(one) | {"size": size_json(sizes.get(one.shard_id))} for one in chosen], indent=2))
     else:
-        console().print(shard_table(chosen))
+        console().print(shard_table(chosen, sizes))
+
+
+def _shard_sizes(cluster_id: str, coordinators: str | None, gateway: str | None, timeout: str) -> ReadSizesResponse:
+    """A gateway is not required, and the default one is not asked about coordinators that the user chose."""
+    where = find(coordinators=coordinators, **({"gateway": gateway} if gateway else {}))
+    if not where.gateway or (where.gateway_from == "the default" != where.coordinators_from):
+        return no_sizes("specify a gateway with --gateway")
+    sizes = read_sizes(where, duration_ms(timeout, "--timeout"), with_shards=True)
+    if sizes.cluster_id not in ("", cluster_id):
+        return no_sizes(f"the gateway from {where.gateway_from} belongs to another cluster")
+    return sizes
 
 
 def _map(coordinators: str | None, timeout: str) -> Overview:

@@ -10,6 +10,7 @@ from typing import Annotated
 
 import typer
 from flotta_cluster.health.overview import shard_row
+from flotta_cluster.size_display import size_cells, size_json
 from flotta_cluster.table_options import options_in_words
 from flotta_proto.flotta import tables_pb2 as pb
 from typer import Argument, Option
@@ -20,8 +21,9 @@ from flotta._sync.calls import Calls
 from flotta.command_line.commands.keys import Gateway, Json, Timeout
 from flotta.command_line.gateway_calls import gateway_calls
 from flotta.command_line.help_pages import GroupWithHelp
-from flotta.command_line.support import Exit, fail
-from flotta.command_line.tables import console, shard_table, table
+from flotta.command_line.sizes import read_sizes
+from flotta.command_line.support import Exit, duration_ms, fail, find
+from flotta.command_line.tables import console, shard_table, table, with_size_columns
 
 LIST_HINT = "`flotta table list` lists the existing tables"
 
@@ -67,23 +69,28 @@ def create(
 def list_(gateway: Gateway = None, timeout: Timeout = "5s", json_: Json = False) -> None:
     """List the tables that you can read.
 
+    Sizes and rates are a preview. `?` means unknown, and `+` that a count is unfinished.
+
     Examples:
         flotta table list
     """
     with _calls(gateway, timeout) as calls:
         found = table_admin.listed(calls, None)
+    sizes = read_sizes(find(gateway=gateway), duration_ms(timeout, "--timeout")).tables
     if json_:
-        print(json.dumps([_facts(one) for one in found], indent=2))
+        print(json.dumps([_facts(one) | {"size": size_json(sizes.get(one.table_id))} for one in found], indent=2))
         return
-    shown = table("table", "id", "shards", "replicas", "options")
+    shown = with_size_columns(table("table", "id", "shards", "replicas"))
+    shown.add_column("options")
     for one in found:
-        shown.add_row(one.name, one.table_id, str(one.num_shards), _replicas(one), _options(one))
+        size = size_cells(sizes.get(one.table_id))
+        shown.add_row(one.name, one.table_id, str(one.num_shards), _replicas(one), *size, _options(one))
     console().print(shown)
 
 
 @group.command()
 def show(name: Name, gateway: Gateway = None, timeout: Timeout = "5s", json_: Json = False) -> None:
-    """Show a table's shards, leaders and replicas.
+    """Show a table's shards, leaders, replicas and sizes.
 
     Examples:
         flotta table show orders
@@ -91,12 +98,16 @@ def show(name: Name, gateway: Gateway = None, timeout: Timeout = "5s", json_: Js
     with _calls(gateway, timeout) as calls:
         found = table_admin.described(calls, name, None)
     rows = tuple(shard_row(shard, is_lost=shard.shard_id in found.lost_shards) for shard in found.shards)
+    where, timeout_ms = find(gateway=gateway), duration_ms(timeout, "--timeout")
+    sizes = read_sizes(where, timeout_ms, table_id=found.table_id, with_shards=True)
     if json_:
-        print(json.dumps(_facts(found) | {"placement": [asdict(row) for row in rows]}, indent=2))
+        placement = [asdict(row) | {"size": size_json(sizes.shards.get(row.shard_id))} for row in rows]
+        size = size_json(sizes.tables.get(found.table_id))
+        print(json.dumps(_facts(found) | {"size": size, "placement": placement}, indent=2))
     else:
         if options := _options(found):
             print(printable(f"{name}: {options}"))
-        console().print(shard_table(rows))
+        console().print(shard_table(rows, sizes.shards))
 
 
 @group.command("set")

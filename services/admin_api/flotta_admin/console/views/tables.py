@@ -11,8 +11,10 @@ from fastapi import APIRouter
 from flotta_cluster.errors import NotFound, ServiceError, Unavailable
 from flotta_cluster.health.mirror_reports import MirrorReport, behind, mirrors_on_map, reports_of_list, state_of
 from flotta_cluster.health.table_health import HEALTHY, ILL, WORST_FIRST, ShardJudge, TableHealth, nodes_of
+from flotta_cluster.size_display import size_cells
 from flotta_cluster.table_options import options_in_words
 from flotta_proto.flotta.operator_pb2 import ListJobsRequest
+from flotta_proto.flotta.sizes_pb2 import ReadSizesResponse
 from flotta_proto.kvdb import coordinator_pb2 as pb
 from starlette.requests import Request
 from starlette.responses import Response
@@ -43,8 +45,15 @@ def router(parts: Parts) -> APIRouter:
         found = matching(every, text) if text else every
         ill = [one for one in found if health.get(one.table_id, NEW).is_ill]
         page = page_of(ill if show == "ill" else found, after, ROWS)
+        sizes = (await _sizes(parts, "")).tables
         rows = [
-            (one, health.get(one.table_id, NEW), options_in_words(one.table_id, one.options)) for one in page.tables
+            (
+                one,
+                health.get(one.table_id, NEW),
+                size_cells(sizes.get(one.table_id)),
+                options_in_words(one.table_id, one.options),
+            )
+            for one in page.tables
         ]
         content: dict[str, Any] = {"text": text, "show": show, "page": page, "rows": rows, "known": known}
         counts = {"total": len(every), "found": len(found), "ill": len(ill)}
@@ -62,16 +71,19 @@ def router(parts: Parts) -> APIRouter:
         pages = max(1, -(-len(shards) // ROWS))
         page = min(max(page, 1), pages)
         shown = shards[(page - 1) * ROWS : page * ROWS]
-        reasons, (mirror, missing), (operations, late) = await asyncio.gather(
+        reasons, (mirror, missing), (operations, late), sizes = await asyncio.gather(
             _explain(parts, state, [one.shard_id for one, health in shown if health != HEALTHY], why),
             _mirror(parts, state, found),
             _operations(parts, found, {one.shard_id for one in every}),
+            _sizes(parts, found.table_id),
         )
         content = {
             "table": found,
             "known": known,
             "options": options_in_words(found.table_id, found.options),
             "shards": shown,
+            "size": size_cells(sizes.tables.get(found.table_id)),
+            "sizes": {one.shard_id: size_cells(sizes.shards.get(one.shard_id)) for one, _ in shown},
             "reasons": reasons,
             "ill": sum(health in ILL for _, health in shards),
             "nodes": list(nodes_of(shards)),
@@ -121,6 +133,12 @@ async def _explain(parts: Parts, state: pb.ClusterState, ill: Sequence[str], fir
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
     return found
+
+
+async def _sizes(parts: Parts, table_id: str) -> ReadSizesResponse:
+    """All sizes are unknown while no coordinator responds."""
+    sizes = await parts.answers.get(f"sizes {table_id}", lambda: parts.context.coordinators.sizes(table_id))
+    return ReadSizesResponse() if isinstance(sizes, str) else sizes
 
 
 async def _mirror(parts: Parts, state: pb.ClusterState, table: pb.TableRecord) -> tuple[dict[str, Any] | None, str]:

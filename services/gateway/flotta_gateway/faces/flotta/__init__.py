@@ -3,6 +3,7 @@
 - `flotta.kv.v1.Kv`: batches of requests, and scans; `flotta.kv.v2.Kv`: the same for any table, and single requests.
 - `flotta.txn.v1`: transactions, snapshots, functions, and deletion of whole ranges.
 - `flotta.tables.v1.Tables`: creating, listing and dropping tables.
+- `flotta.sizes.v1.TableSizes`: their sizes and request rates.
 - `flotta.watch.v1.Watches`: the changes of a table, as they happen.
 - `flotta.mirror.v1.Sources`: what gateways of other clusters need to mirror tables.
 """
@@ -20,6 +21,7 @@ from flotta_gateway.faces.flotta.kv_handlers import KvHandlers, TableKvHandlers
 from flotta_gateway.faces.flotta.named_tables import FlottaTablesService
 from flotta_gateway.faces.flotta.ranges import RangesService
 from flotta_gateway.faces.flotta.snapshots import SnapshotsService
+from flotta_gateway.faces.flotta.table_sizes import TableSizesService
 from flotta_gateway.faces.flotta.txns import TransactionHandlers
 from flotta_gateway.faces.flotta.watches import SERVICE as WATCHES
 from flotta_gateway.faces.flotta.watches import WatchesService, add_to_server
@@ -34,6 +36,7 @@ def face(gateway: FaceContext) -> Face:
             (add_KvServicer_to_server, kv, "flotta.kv.v1.Kv"),
             (add_TableKvServicer_to_server, table_kv, "flotta.kv.v2.Kv"),
             service_of(FlottaTablesService(gateway)),
+            service_of(TableSizesService(gateway)),
             (txn_grpc.add_TransactionsServicer_to_server, transactions, "flotta.txn.v1.Transactions"),
             service_of(SnapshotsService(gateway)),
             service_of(RangesService(gateway)),

@@ -1,0 +1,34 @@
+"""`flotta.sizes.v1.TableSizes`: the sizes and rates of the tables that a client may read."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any, Final
+
+from flotta_cluster.errors import RateLimited
+from flotta_cluster.hashing import table_of
+from flotta_cluster.permissions import Right
+from flotta_proto.flotta import sizes_pb2 as pb
+from flotta_proto.flotta.sizes_pb2_grpc import SizesStub, TableSizesServicer
+
+from flotta_gateway.face_context import FaceContext
+
+CALLS_MAX: Final = 4  # any client may call, and the leading coordinator adds up all shards for each call
+RETRY_AFTER_MS: Final = 100
+
+
+class TableSizesService(TableSizesServicer):
+    def __init__(self, gateway: FaceContext) -> None:
+        self._gateway = gateway
+        self._slots = asyncio.Semaphore(CALLS_MAX)
+
+    async def Read(self, request: pb.ReadSizesRequest, context: Any) -> pb.ReadSizesResponse:
+        if self._slots.locked():
+            raise RateLimited(f"{CALLS_MAX} requests for sizes are open on this gateway", retry_after_ms=RETRY_AFTER_MS)
+        async with self._slots:
+            deadline_ms = self._gateway.deadline_ms(context)
+            sizes: pb.ReadSizesResponse = await self._gateway.coordinators.call(SizesStub, "Read", request, deadline_ms)
+        may = self._gateway.permissions.may
+        tables = {table_id: size for table_id, size in sizes.tables.items() if may(Right.READ, table_id)}
+        shards = {shard_id: size for shard_id, size in sizes.shards.items() if table_of(shard_id) in tables}
+        return pb.ReadSizesResponse(cluster_id=sizes.cluster_id, tables=tables, shards=shards)

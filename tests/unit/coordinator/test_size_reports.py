@@ -1,0 +1,161 @@
+"""Sizes and rates at the leading coordinator: means, ages, totals and metrics."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from math import exp, nan
+from types import SimpleNamespace
+
+import pytest
+from flotta_cluster.errors import InvalidArgument
+from flotta_cluster.size_display import size_cells, size_json
+from flotta_coordinator.api.sizes_service import SizesService
+from flotta_coordinator.core.size_reports import MEAN_MS, STALE_MS, SizeReports
+from flotta_coordinator.core.state import ClusterState, PlacedReplica, Shard, ShardPhase, Table
+from flotta_coordinator.size_totals import TABLES_SHOWN, SizeMetrics, read_sizes
+from flotta_proto.flotta import sizes_pb2 as pb
+from flotta_runtime.metrics import Metrics
+from manual_clock import ManualClock
+
+MEMBERS = (PlacedReplica("a", 1), PlacedReplica("b", 2))
+
+
+def shard(group, table="t1", phase=ShardPhase.ACTIVE):
+    return Shard(f"{table}-{group}", table, group, 0, 1, 1, phase, (), MEMBERS, leader="a")
+
+
+def rows(number, **fields):
+    return pb.RowCount(rows=number, bytes=10 * number, largest_parts=[3, 2, 1], **fields)
+
+
+def replica(group=1, reads=0, writes=0, modulus=1, **fields):
+    return pb.ReplicaReport(
+        group_id=group, shard_count=modulus, reads_per_second=reads, writes_per_second=writes, **fields
+    )
+
+
+def report(*replicas, node="a", base=0, **fields):
+    return pb.SizeReport(node_id=node, store_id="s", number=1, base=base, replicas=replicas, **fields)
+
+
+ONE = shard(1)
+
+
+def test_a_mean_weighs_time_and_not_reports():
+    sizes = SizeReports()
+    sizes.take(report(replica(reads=100)), 0)
+    assert sizes.replica(ONE, "a", 0).reads == sizes.replica(ONE, "a", 5_000).reads == 100
+    sizes.take(report(replica(reads=0), base=1), MEAN_MS)
+    sizes.take(report(base=1), 2 * MEAN_MS)
+    load = sizes.replica(ONE, "a", 2 * MEAN_MS)
+    assert (load.reads, load.observed_ms) == (pytest.approx(100 * (exp(-1) - exp(-2)) / (1 - exp(-2))), 2 * MEAN_MS)
+
+
+def test_a_silent_node_has_no_load_and_its_count_ages():
+    sizes = SizeReports()
+    sizes.take(report(replica(count=rows(5, unchanged=True, age_ms=9_000))), 0)
+    sizes.take(report(base=1), 5_000)
+    now_ms = 5_000 + STALE_MS
+    assert sizes.node("a", now_ms - 1).age_ms == STALE_MS - 1
+    assert (sizes.node("a", now_ms), sizes.replica(ONE, "a", now_ms)) == (None, None)
+    assert sizes.shard(ONE, now_ms).age_ms == STALE_MS
+
+
+@pytest.mark.parametrize(
+    "later", [report(replica(count=rows(5, age_ms=20_000)), base=1), report(replica(), base=1), report()]
+)
+def test_a_count_ages_from_the_last_report_that_confirmed_it(later):
+    sizes = SizeReports()
+    sizes.take(report(replica(count=rows(5, unchanged=True))), 0)
+    sizes.take(report(base=1), 15_000)
+    sizes.take(later, 20_000)
+    sizes.take(report(base=1), 25_000)
+    assert (sizes.shard(ONE, 25_000).rows, sizes.shard(ONE, 25_000).age_ms) == (5, 10_000)
+
+
+def test_a_new_leaders_count_replaces_the_old_one_once_it_is_larger_or_finished():
+    sizes, seen = SizeReports(), []
+    sizes.take(report(replica(count=rows(50))), 0)
+    for now_ms, count in enumerate((rows(10, partial=True), rows(60, partial=True), rows(61), rows(7, age_ms=99)), 1):
+        sizes.take(report(replica(count=count), node="b"), now_ms)
+        seen.append(sizes.shard(ONE, now_ms).rows)
+    assert seen == [50, 60, 61, 61]
+
+
+def test_nothing_from_before_a_split_counts_after_it():
+    sizes, halved = SizeReports(), replace(ONE, shard_count=2)
+    sizes.take(report(replica(reads=100, count=rows(50))), 0)
+    assert (sizes.shard(halved, 1), sizes.replica(halved, "a", 1)) == (None, None)
+    sizes.take(report(replica(reads=10, modulus=2, count=rows(2, partial=True)), base=1), 5_000)
+    load = sizes.replica(halved, "a", 6_000)
+    assert (sizes.shard(halved, 6_000).rows, load.reads, load.observed_ms) == (2, 10, 1_000)
+
+
+def test_a_report_after_a_lost_one_changes_nothing_and_dropped_shards_are_forgotten():
+    sizes = SizeReports()
+    assert not sizes.take(report(base=1), 0)
+    assert sizes.take(report(replica(count=rows(1)), replica(2, count=rows(2))), 0)
+    assert not sizes.take(report(replica(count=rows(9)), base=2), 1)
+    sizes.keep_only({"b"}, [ONE])
+    assert (sizes.shard(ONE, 1).rows, sizes.shard(shard(2), 1), sizes.node("a", 1)) == (1, None, None)
+
+
+@pytest.mark.parametrize(
+    ("bad", "field"),
+    [
+        (report(node=""), "node_id"),
+        (report(usage=pb.NodeUsage(busy=nan)), "usage.busy"),
+        (report(replica(reads=-1)), "reads_per_second"),
+        (report(replica(count=pb.RowCount(rows=1))), "largest_parts"),
+    ],
+)
+async def test_a_malformed_report_is_refused(bad, field):
+    with pytest.raises(InvalidArgument, match=field):
+        await SizesService(None).Report(bad, None)
+
+
+async def test_totals_tell_unknown_from_zero():
+    shards = [ONE, shard(2), shard(3, phase=ShardPhase.AWAITED), shard(4, "t2"), shard(5, "t3")]
+    state, sizes = ClusterState(shards={one.shard_id: one for one in shards}), SizeReports()
+
+    async def cells():
+        answer = await read_sizes(state, sizes, lambda: 3_000, pb.ReadSizesRequest())
+        return answer.tables, {table_id: size_cells(size) for table_id, size in answer.tables.items()}
+
+    first = replica(1, 100, 7, count=rows(1_000), disk_bytes=5)
+    sizes.take(report(first, replica(4, count=rows(0))), 0)
+    tables, shown = await cells()
+    assert shown == {
+        "t1": ("1,000+", "9.8 KiB+", "3 s", "?", "?"),
+        "t2": ("0", "0 bytes", "3 s", "0", "0"),
+        "t3": ("?",) * 5,
+    }
+    assert set(size_json(tables["t3"]).values()) == {None, False}
+    assert size_json(tables["t2"])["disk_bytes"] is None
+
+    sizes.take(report(replica(2, count=rows(24), disk_bytes=1), base=1), 1_000)
+    sizes.take(report(replica(1, 20, 7, disk_bytes=6), node="b"), 1_000)
+    tables, shown = await cells()
+    assert shown["t1"] == ("1,024", "10 KiB", "3 s", "120", "7.0")
+    assert (tables["t1"].disk_bytes, tables["t1"].largest_shard_bytes) == (12, 10_000)
+
+
+async def test_metrics_have_the_largest_and_the_busiest_tables_at_the_leader():
+    numbers, sizes = range(1, 3 * TABLES_SHOWN + 1), SizeReports()
+    state = ClusterState(
+        tables={f"t{n}": Table(f"table{n}", 1, 2, number=n) for n in numbers},
+        shards={f"t{n}-{n}": shard(n, f"t{n}") for n in numbers},
+    )
+    sizes.take(report(*(replica(n, reads=1_000 - n, count=rows(n)) for n in numbers)), 0)
+    leadership, metrics = SimpleNamespace(session=SimpleNamespace(sizes=sizes)), Metrics("coordinator")
+    store = SimpleNamespace(state=lambda: state)
+    SizeMetrics(metrics, SimpleNamespace(leadership=leadership, store=store, clock=ManualClock()))
+
+    async def values(name):
+        lines = (await metrics.scraped()).decode().splitlines()
+        return sorted(float(line.split()[1]) for line in lines if line.startswith(f"flotta_coordinator_table_{name}"))
+
+    assert await values("rows") == [*numbers[:TABLES_SHOWN], *numbers[-TABLES_SHOWN:]]
+    assert await values("disk_bytes") == []
+    leadership.session = None
+    assert await values("rows") == []
