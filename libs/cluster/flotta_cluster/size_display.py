@@ -14,11 +14,8 @@ UNKNOWN: Final = "?"
 
 def size_json(size: Size | None) -> dict[str, Any]:
     """All fields, with None for those that are unknown."""
-    size = size or Size()
-    return {
-        field.name: None if field.has_presence and not size.HasField(field.name) else getattr(size, field.name)
-        for field in size.DESCRIPTOR.fields
-    }
+    known = {field.name: value for field, value in size.ListFields()} if size else {}
+    return dict.fromkeys(field.name for field in Size.DESCRIPTOR.fields) | {"partial": False} | known
 
 
 def size_cells(size: Size | None) -> tuple[str, ...]:

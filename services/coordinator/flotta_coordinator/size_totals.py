@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterator, Sequence
 from heapq import nlargest
-from typing import Final
+from typing import Any, Final
 
+from flotta_cluster.size_display import size_json
 from flotta_proto.flotta import sizes_pb2 as pb
 from flotta_runtime.metrics import Metrics
 from prometheus_client.core import GaugeMetricFamily, Metric
@@ -87,7 +88,7 @@ class SizeMetrics(Collector):
 
     def __init__(self, metrics: Metrics, member: CoordinatorMember) -> None:
         self._member = member
-        self._tables: dict[str, pb.Size] = {}  # by name
+        self._tables: dict[str, dict[str, Any]] = {}  # the fields of `Size`, by table name
         self._busy: dict[str, float] = {}
         metrics.before_scrape(self._read)
         metrics.registry.register(self)
@@ -100,7 +101,7 @@ class SizeMetrics(Collector):
         tables = {table.name: sizes.tables[table.table_id] for table in records if not table.dropping}
         largest = nlargest(TABLES_SHOWN, sorted(tables), lambda name: tables[name].bytes)
         busiest = nlargest(TABLES_SHOWN, sorted(tables), lambda name: _requests(tables[name]))
-        self._tables = {name: tables[name] for name in (*largest, *busiest)}
+        self._tables = {name: size_json(tables[name]) for name in (*largest, *busiest)}
         self._busy = {node_id: node.usage.busy for node_id, node in sizes.nodes.items()}
 
     def collect(self) -> Iterator[Metric]:
@@ -108,8 +109,8 @@ class SizeMetrics(Collector):
         for name, field, divisor, text in _GAUGES:
             gauge = GaugeMetricFamily(f"flotta_coordinator_table_{name}", f"{text} {which}", labels=("table",))
             for table, size in self._tables.items():
-                if size.HasField(field):
-                    gauge.add_metric((table,), getattr(size, field) / divisor)
+                if size[field] is not None:
+                    gauge.add_metric((table,), size[field] / divisor)
             yield gauge
         busy = GaugeMetricFamily(
             "flotta_coordinator_node_busy_ratio",
