@@ -25,7 +25,9 @@ def read_sizes(
     request = pb.ReadSizesRequest(table_id=table_id, with_shards=with_shards)
     try:
         with closing(Gateways(where.gateway, tls_of(where.tls), where.token)) as gateways:
-            sizes: pb.ReadSizesResponse = gateways.exchange(_READ, request, Attempts(timeout_ms), outlasts_overload=True)
+            sizes: pb.ReadSizesResponse = gateways.exchange(
+                _READ, request, Attempts(timeout_ms), outlasts_overload=True
+            )
     except FlottaError as error:
         return no_sizes(str(error))
     return sizes

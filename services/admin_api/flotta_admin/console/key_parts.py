@@ -93,7 +93,9 @@ def view_of(value: bytes, wanted: str = "") -> ShownValue:
 def _cut(part: bytes, value: bytes) -> list[str]:
     if len(part) == len(value):
         return []
-    return [f"Showing the first {byte_size(len(part))} of {byte_size(len(value))}. Download the value to see all of it."]
+    return [
+        f"Showing the first {byte_size(len(part))} of {byte_size(len(value))}. Download the value to see all of it."
+    ]
 
 
 def size_of(row: KeyValue) -> str:
