@@ -38,6 +38,7 @@ from flotta_coordinator.api import (
     raft_service,
     recovery_service,
     service,
+    sizes_service,
     staged_tables_service,
     tables_service,
     wire,
@@ -58,6 +59,7 @@ from flotta_coordinator.recovery.coordinator_recovery import QuorumRecovery
 from flotta_coordinator.recovery.founding import COORDINATOR, check_members
 from flotta_coordinator.recovery.member_changes import wanted
 from flotta_coordinator.settings import CoordinatorSettings
+from flotta_coordinator.size_totals import SizeMetrics
 from flotta_coordinator.stats import CoordinatorStats
 from flotta_coordinator.store import MetadataStore
 
@@ -228,6 +230,7 @@ class CoordinatorApp:
             mirrors_service.MirrorsService(member, settings.table_replicas),
             access_service.AccessService(member, settings.watch_heartbeat_ms),
             gateways_service.GatewaysService(member),
+            sizes_service.SizesService(member),
             raft_service.KvdbRaftService(member),
             recovery_service.RecoveryService(member, self._recovery),
             self._figures,
@@ -253,6 +256,7 @@ class CoordinatorApp:
         tasks, directory = self.node.tasks, self.node.directory
         FindingsMetrics(self.metrics, self._facts)
         ClusterMetrics(self.metrics, lambda: self._map() if self.is_leader else None)
+        SizeMetrics(self.metrics, self.member)
         LogSyncMetrics(self.metrics, host.sync_times)
         ReleaseLevels(self.metrics, self.node.transport.levels.by_name)
         disk = DiskWatch(directory.path, 0, self._clock)
