@@ -1,4 +1,4 @@
-"""Watches of a real cluster whose gateways and nodes are killed while somebody writes."""
+"""Watches of a real cluster whose shards split, and whose gateways and nodes are killed, during writes."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ from process_cluster import ProcessCluster, running, until
 
 pytestmark = [pytest.mark.slow(8), pytest.mark.timeout(240)]
 KEYS = key_of_each_shard("user:a", 2) + key_of_each_shard("user:b", 2)
+NOTES = key_of_each_shard("note:", 4)
 
 
 class Follower:
@@ -49,7 +50,7 @@ async def restart(cluster: ProcessCluster, *names: str) -> None:
     await cluster.command("start")
 
 
-async def test_a_watch_tells_each_change_once_while_processes_are_killed(tmp_path: Path) -> None:
+async def test_a_watch_delivers_each_change_once_while_shards_split_and_processes_die(tmp_path: Path) -> None:
     async with running(tmp_path, coordinators=1, shards=1, gateways=2) as cluster:
         addresses = [cluster.gateway_address(1), cluster.gateway_address(2)]
         async with AsyncClient(*addresses) as client, AsyncClient(*addresses, timeout_ms=60_000) as writer:
@@ -73,6 +74,29 @@ async def test_a_watch_tells_each_change_once_while_processes_are_killed(tmp_pat
                 await until(all_told, "the watch goes on")
 
             await goes_on()
+            revisions: list[int] = []
+            live.on_change(lambda change: revisions.append(change.revision))
+            async with table.watch("note:") as changes:
+                token = changes.token
+            await written.put_many(dict.fromkeys(NOTES, "before"))
+            status, body = await cluster.admin("POST", "/admin/tables/people/shards", {"num_shards": 4})
+            assert status < 300, body
+
+            async def has_split() -> bool:
+                return any(one.name == "people" and one.shards == 4 for one in await client.tables())
+
+            await until(has_split, "the table has split")
+            await written.put_many(dict.fromkeys(NOTES, "after"))
+            notes: dict[bytes, list[bytes | None]] = {key: [] for key in NOTES}
+            async with table.watch("note:", after=token) as changes:
+                while sum(map(len, notes.values())) < 2 * len(NOTES):
+                    for key, value in (await anext(changes)).rows:
+                        notes[key].append(value)
+            assert notes == {key: [b"before", b"after"] for key in NOTES}
+            for key in key_of_each_shard("user:c", 4):
+                await live.wait_for(await written.put(key, "1"), key, timeout_ms=60_000)
+                assert live[key] == b"1"
+            assert 0 not in revisions, "the live copy has reloaded its rows"
             await restart(cluster, "gateway")
             await goes_on()
             status, shard = await cluster.admin("GET", f"/admin/shards/{made.table_id}-0")

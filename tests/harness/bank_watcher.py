@@ -10,7 +10,7 @@ class BankWatcher:
     """Keeps a copy of all rows. Each change must have whole transfers, which follow those before.
 
     `stay`: after so many changes it leaves, and goes on from its token; 0: it stays. It reads all rows anew when the
-    cluster no longer knows the changes, as after a split."""
+    cluster no longer knows the changes, as after a merge."""
 
     def __init__(self, stay: int = 0) -> None:
         self.copy: dict[bytes, bytes] = {}

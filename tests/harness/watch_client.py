@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from flotta_cluster.hashing import table_key_hash
+from flotta_gateway.core.scans import missing_residues
 from flotta_proto.flotta.watch_pb2 import Change, Position, WatchResponse
 
 Residue = tuple[int, int]
@@ -46,6 +47,8 @@ class WatchCopy:
                 self._part = None
         for change in whole:
             residue = (change.shard_index, change.shard_count)
+            if change.revision and residue not in known:
+                self._fail(f"revision {change.revision} is of {residue}, which is not in the position {known}")
             if change.revision and change.revision <= known.get(residue, 0):
                 self._fail(f"revision {change.revision} of {residue} was told before {known.get(residue)}")
             known[residue] = change.revision
@@ -59,13 +62,16 @@ class WatchCopy:
             self.position = Position()
             self.position.CopyFrom(position)
         elif position.shards and self.position is not None:
-            moved = {(shard.shard_index, shard.shard_count): shard for shard in position.shards}
+            moved = {shard.shard_index: shard for shard in position.shards}
             for shard in self.position.shards:
-                newer = moved.get((shard.shard_index, shard.shard_count))
+                newer = moved.pop(shard.shard_index, None)
                 if newer is not None:
-                    if newer.revision < max(shard.revision, known[newer.shard_index, newer.shard_count]):
+                    if newer.revision < max(shard.revision, known[shard.shard_index, shard.shard_count]):
                         self._fail(f"a position went back from {shard} to {newer}")
-                    shard.revision = newer.revision
+                    shard.CopyFrom(newer)
+            self.position.shards.extend(moved.values())
+            if missing_residues(self.revisions()) != []:
+                self._fail(f"a position does not have each key once: {self.revisions()}")
 
     def _apply(self, change: Change) -> None:
         for cleared in change.cleared:
@@ -74,6 +80,10 @@ class WatchCopy:
                 if inside and table_key_hash(self._table_id, key) % change.shard_count == change.shard_index:
                     del self.rows[key]
         for row in change.rows:
+            if table_key_hash(self._table_id, row.key) % change.shard_count != change.shard_index:
+                self._fail(f"{row.key!r} is no key of shard {change.shard_index} of {change.shard_count}")
+            if change.revision and change.revision <= self.rows.get(row.key, (b"", 0))[1]:
+                self._fail(f"{row.key!r} changed at revision {change.revision} after {self.rows[row.key]}")
             if row.deleted:
                 self.rows.pop(row.key, None)
             else:

@@ -30,7 +30,7 @@ def fail(text: str) -> NoReturn:
 class Watch:
     """A watch that reads all the time."""
 
-    def __init__(self, cluster: CalmCluster, gateway: int = 0, token: str = "", **wanted: Any) -> None:
+    def __init__(self, cluster: CalmCluster, gateway: int = 0, token: str = "", waits: bool = True, **wanted) -> None:
         self._cluster = cluster
         self.copy = WatchCopy(fail)
         self.error: Any = None
@@ -39,7 +39,7 @@ class Watch:
         metadata = (("authorization", f"Bearer {token}"),) if token else ()
         self._stream = WatchesStub(channel).Watch(WatchRequest(**wanted), metadata=metadata)
         self._reading = cluster.begin(self._read())
-        self.until(lambda: self.copy.position is not None or self.error is not None)
+        self.until(lambda: not waits or self.copy.position is not None or self.error is not None)
 
     async def _read(self) -> None:
         try:
@@ -192,7 +192,7 @@ def test_a_watch_goes_on_when_a_leader_dies_and_a_shard_moves():
         assert watch.error is None
 
 
-def test_a_split_and_a_merge_end_watches():
+def test_a_split_ends_watches_that_do_not_follow_splits_and_a_merge_ends_all():
     with calm_cluster(shards=1) as cluster:
         watch = Watch(cluster)
         put(cluster, b"a", b"1")
@@ -201,7 +201,7 @@ def test_a_split_and_a_merge_end_watches():
         assert (watch.error.name, "split" in watch.error.message) == ("COMPACTED", True)
         cluster.world.settle(idle=False)
         assert Watch(cluster, after=watch.copy.position).error.name == "COMPACTED"
-        anew = Watch(cluster, present=True)
+        anew = Watch(cluster, present=True, follows_splits=True)
         assert anew.copy.rows == {b"a": (b"1", anew.copy.rows[b"a"][1])}
         order(cluster, "SetShardCount", SetShardCountRequest(table="default", num_shards=1))
         anew.until(lambda: anew.error is not None)

@@ -84,25 +84,29 @@ class TableSnapshots:
         return (await self.open_at(table, deadline_ms))[0]
 
     async def open_at(self, table: str, deadline_ms: float) -> tuple[Snapshot, dict[Residue, int]]:
-        """Like `open`, with the revision of each view."""
-        count = await self._scanner.shards(table, deadline_ms)
-        make = [partial(_OpenView, table, index, deadline_ms) for index in range(count)]
-        snapshot, failures, revisions = Snapshot(), [], dict[Residue, int]()
-        names = {node.address: name for name, node in self._scanner.maps.current.nodes.items()}
-        for answer in await answers_to(self._dispatcher, make, failures=True):
-            if isinstance(answer, Failure):
-                failures.append(answer)
-                continue
-            address, reply = answer
-            view = pb.ViewOpened.FromString(reply.value)
-            revisions[view.shard_index, view.shard_count] = view.revision
-            snapshot.parts.add(
-                node_id=names.get(address, ""),
-                shard_id=reply.shard_id,
-                view=view.view,
-                shard_index=view.shard_index,
-                shard_count=view.shard_count,
-            )
+        """Like `open`, with the revision of each view. While a table splits, the map's number of shards leaves out the
+        children, so they are found by the keys that their parents no longer have."""
+        wanted, asked = list(range(await self._scanner.shards(table, deadline_ms))), set[int]()
+        snapshot, failures, revisions = Snapshot(), list[Failure](), dict[Residue, int]()
+        while wanted and asked.isdisjoint(wanted):
+            make = [partial(_OpenView, table, index, deadline_ms) for index in wanted]
+            names = {node.address: name for name, node in self._scanner.maps.current.nodes.items()}
+            for answer in await answers_to(self._dispatcher, make, failures=True):
+                if isinstance(answer, Failure):
+                    failures.append(answer)
+                    continue
+                address, reply = answer
+                view = pb.ViewOpened.FromString(reply.value)
+                revisions[view.shard_index, view.shard_count] = view.revision
+                snapshot.parts.add(
+                    node_id=names.get(address, ""),
+                    shard_id=reply.shard_id,
+                    view=view.view,
+                    shard_index=view.shard_index,
+                    shard_count=view.shard_count,
+                )
+            asked.update(wanted)
+            wanted = [] if failures else [index for index, _ in missing_residues(revisions) or ()]
         if not failures and _is_whole(snapshot):
             return snapshot, revisions
         self._close(snapshot, deadline_ms)

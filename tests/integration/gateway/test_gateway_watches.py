@@ -335,9 +335,9 @@ async def test_a_dropped_table_ends_its_watches(cluster, start_gateway):
     await watch.close()
 
 
-async def test_a_split_ends_the_watches_of_its_table(cluster, start_gateway):
+async def test_a_split_at_nodes_of_an_earlier_release_ends_the_watches_of_its_table(cluster, start_gateway):
     gateway, _ = await start_gateway(cluster)
-    watch = await Watch(gateway).begin()
+    watch = await Watch(gateway, follows_splits=True).begin()
     shard = cluster.history.of("shard-1")
     shard.count = 8
     async with shard.news:

@@ -4,12 +4,15 @@ Each has a copy of the rows, which must equal the table in the end. What they we
 between two positions of a watch lie exactly the changes that the log has there, each once, whole and in order. Some
 positions that are sent were never told, and a credential is deleted while it watches. Watchers often wait for the
 key limit of that credential, or for memory.
+
+All but one of them follow splits. They must get every change of the parent and of its children, and may lose their
+position only if shards merge, or if a replica of the shard has said that its history does not reach back so far.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from copy import deepcopy
 from dataclasses import dataclass, field
@@ -32,9 +35,12 @@ from flotta_gateway.dispatch import reply_memory
 from flotta_gateway.watches import watcher
 from flotta_proto.flotta import access_pb2
 from flotta_proto.flotta.access_pb2_grpc import AccessStub
+from flotta_proto.flotta.storage_pb2 import Operation, Reply, ShardChanges
 from flotta_proto.flotta.watch_pb2 import WatchRequest
 from flotta_proto.flotta.watch_pb2_grpc import WatchesStub
+from flotta_replica import new_machine
 from flotta_replica.machine import Machine
+from flotta_replica.machine_header import Header
 from flotta_runtime.rpc.coordinator_link import CoordinatorLink
 from flotta_runtime.security.credentials import digest_of
 from flotta_storage.command_registry import new_registry
@@ -42,6 +48,9 @@ from flotta_storage.core import keys
 from flotta_storage.core.commands import new_shard_rows
 from flotta_storage.core.rows import header_of, value_of
 from flotta_storage.replicas.replica_table import Replica
+from flotta_storage.requests.connection import Answer
+from flotta_storage.split.open_splits import child_rows
+from flotta_storage.watches.watch_requests import ShardWatches
 from shard_sim.watches import owned_rows
 from watch_client import Residue, WatchCopy
 
@@ -55,13 +64,38 @@ SMALL_WAITING_BYTES = 300
 SMALL_MEMORY_BYTES = 100
 KEYS_PER_S = (0, 2, 20)  # limits of the credential; 0: none
 EXPECTED = ("UNAVAILABLE", "CONNECTION_LOST", "UNAUTHENTICATED", "PERMISSION_DENIED", "RATE_LIMITED")
+END = 1 << 64  # after every revision
 Rows = dict[bytes, tuple[bytes, int]]
+Changes = dict[int, dict[bytes, tuple[bytes, int] | None]]
+"""By revision, the value and version of each key that it changed."""
+
+_refused: dict[Residue, int] = {}  # in this run: the greatest position for which a replica had no history
+_take = ShardWatches.take
+
+
+def _take_and_record(self: ShardWatches, requests: Sequence[Operation], answer: Answer, no_puts: str) -> None:
+    wanted_by_call = {request.call: request.changes for request in requests}
+
+    def record(replies: list[Reply], taken: int) -> None:
+        for reply in replies:
+            wanted, changes = wanted_by_call[reply.call], ShardChanges.FromString(reply.value)
+            if changes.compacted and not wanted.strong and changes.shard_index == wanted.shard_index:
+                residue = (wanted.shard_index, wanted.shard_count)
+                machine = self._shards.replicas.of_shard(reply.shard_id).machine
+                if machine.revision(new_machine.FIRST_INDEX) <= wanted.after <= changes.upto:  # a revision that it had
+                    _refused[residue] = max(_refused.get(residue, 0), wanted.after)
+        answer(replies, taken)
+
+    _take(self, requests, record, no_puts)
 
 
 @contextmanager
 def slow_readers() -> Iterator[None]:
-    """There is no flow control here. So watchers count as slow, and memory as full, after a few changes."""
+    """There is no flow control here. So watchers count as slow, and memory as full, after a few changes. Also records
+    which positions replicas refuse."""
+    _refused.clear()
     with (
+        patch.object(ShardWatches, "take", _take_and_record),
         patch.object(watcher, "WAITING_BYTES_MAX", SMALL_WAITING_BYTES),
         patch.object(reply_memory, "SMALL_LIMIT_BYTES", SMALL_MEMORY_BYTES),
     ):
@@ -78,7 +112,7 @@ class Told:
 
     after: int
     upto: int
-    changes: dict[int, dict[bytes, tuple[bytes, int] | None]] = field(default_factory=dict)
+    changes: Changes = field(default_factory=dict)
 
 
 class WatchClient:
@@ -86,10 +120,12 @@ class WatchClient:
         self.copy: WatchCopy | None = None
         self.told: list[tuple[Residue, Told]] = []
         self.token = f"watcher-{number}" if number == 1 else ""
+        self._follows_splits = number < WATCHERS
         self._cluster = cluster
         self._outsider = outsider
         self._rng = stream(cluster.world.seed, f"cluster/watches/{number}")
         self._kept: WatchCopy | None = None  # an earlier state, to go on from
+        self._before_split: WatchCopy | None = None  # likewise
         self._stopped = False
         cluster.spawn(outsider, self._run())
 
@@ -106,13 +142,32 @@ class WatchClient:
                     await self._send_future(self.copy)
                 if rng.random() < 0.3:
                     self.copy, self._kept = self._kept or self.copy, deepcopy(self.copy)
+                if self._before_split is not None and rng.random() < 0.5:
+                    self.copy = deepcopy(self._before_split)
+            before = deepcopy(self.copy)
             error = await self._watch(rng.expovariate(1 / 3.0) if not self._stopped else 3_600)
+            if before is not None and len(self.copy.revisions()) > len(before.revisions()):
+                self._before_split = self._before_split or before
             if error is not None:
                 count(f"watches_ended_{error.name.lower()}")
                 if error.name == "COMPACTED":
-                    self.copy = self._kept = None
+                    self._check_lost(error)
+                    self.copy = self._kept = self._before_split = None
                 elif error.name not in EXPECTED:
                     _fail(f"it ended with {error.name}: {error.message}")
+
+    def _check_lost(self, error: ServiceError) -> None:
+        """The gateway may be further than this client, even beyond splits."""
+        shards = self._cluster.map_rules.newest.shards.values()
+        if not self._follows_splits or any(shard.into or shard.absorbed for shard in shards):
+            return
+        position = self.copy.revisions() if self.copy is not None else {(0, 1): 0}
+        if not any(
+            index % own_count == own_index and count >= own_count and after >= revision
+            for (index, count), after in _refused.items()
+            for (own_index, own_count), revision in position.items()
+        ):
+            _fail(f"no replica lacks the changes after {position}, but: {error.message}")
 
     async def _send_future(self, copy: WatchCopy) -> None:
         """A position that was never told must not pass for another one."""
@@ -131,6 +186,7 @@ class WatchClient:
             call.cancel()
 
     def _call(self, gateway: GatewayProcess, request: WatchRequest) -> Any:
+        request.follows_splits = self._follows_splits
         channel: Any = SimChannel(self._cluster.wires, self._outsider, gateway.address, None)
         metadata = (("authorization", f"Bearer {self.token}"),) if self.token else ()
         return WatchesStub(channel).Watch(request, metadata=metadata)
@@ -162,14 +218,14 @@ class WatchClient:
                     revoked_us = self._check_credential(gateway, revoked_us)
                 known = following.revisions()
                 changes = following.take(response)
+                following.told.clear()  # keeps copies cheap
                 for change in changes:
                     if change.revision:
                         part = parts[change.shard_index, change.shard_count]
                         part.changes[change.revision] = {
                             row.key: None if row.deleted else (row.value, row.version) for row in change.rows
                         }
-                for residue, revision in following.revisions().items():
-                    parts.setdefault(residue, Told(known.get(residue, revision), revision)).upto = revision
+                self._note_position(parts, known, following.revisions())
                 if following.position is not None:
                     self.copy = following
                 self._cluster.world.transcript.count("changes_watched", len(changes))
@@ -181,6 +237,16 @@ class WatchClient:
             call.cancel()
             self.told += parts.items()
         return None
+
+    def _note_position(self, parts: dict[Residue, Told], before: dict[Residue, int], after: dict[Residue, int]) -> None:
+        """At a split, the client must have had all changes of the former shard, and is owed all of the new ones."""
+        for residue in before.keys() - after.keys():
+            if not self._follows_splits:
+                _fail(f"a client that does not follow splits was moved from {before} to {after}")
+            parts[residue].upto = END
+            self._cluster.world.transcript.count("splits_followed")
+        for residue, revision in after.items():
+            parts.setdefault(residue, Told(before.get(residue, 0) if before else revision, revision)).upto = revision
 
     def _check_credential(self, gateway: GatewayProcess, revoked_us: int) -> int:
         """Since when this gateway knows that the credential was deleted; 0: it does not."""
@@ -241,46 +307,68 @@ class WatchClients:
         return ""
 
     def check(self, shard: Shard, log: CommittedLog) -> None:
-        """Compare what was told of a shard with its log, up to its first split."""
-        residue = (shard.shard_index, self._cluster.profile.shards)
-        told = [part for client in self._clients for known, part in client.told if known == residue]
-        if not told:
+        """Compare what was delivered of one of the first shards, and of its children, with their logs."""
+        if not self._clients:
             return
-        changes = changes_of(shard, residue, log)
-        for part in told:
-            expected = {revision: rows for revision, rows in changes.items() if part.after < revision <= part.upto}
+        header = _first_header(sorted(replica.replica_id for replica in shard.birth), 0, shard.revision_base)
+        changes: dict[Residue, Changes] = {}
+        self._replay(shard, log, _new_replica(shard, self._cluster.profile.shards, header, ()), changes)
+        for residue, part in (told for client in self._clients for told in client.told if told[0] in changes):
+            expected = {at: rows for at, rows in changes[residue].items() if part.after < at <= part.upto}
             if list(part.changes.items()) != list(expected.items()):
-                _fail(f"{shard.shard_id} after {part.after} up to {part.upto}: {part.changes}, by the log {expected}")
+                _fail(f"{residue} after {part.after} up to {part.upto}: {part.changes}, by the log {expected}")
             self._cluster.world.transcript.count("watches_compared")
 
+    def _replay(self, shard: Shard, log: CommittedLog, replica: Replica, changes: dict[Residue, Changes]) -> None:
+        """Add what each entry changed: the rows before and after it differ."""
+        count, before = _count_of(replica), owned_rows(replica)
+        changes[shard.shard_index, count] = {}
+        for applied in log.in_order(2):
+            is_conf = applied.kind == EntryKind.CONF
+            members = members_of_bytes(applied.payload) if is_conf else None
+            payload = b"" if is_conf else applied.payload
+            entry = LogEntry(applied.index, applied.term, EntryKind(applied.kind), payload, members)
+            replica.machine.apply_many([entry])
+            after = owned_rows(replica)
+            if _count_of(replica) != count:
+                count = _count_of(replica)
+                changes[shard.shard_index, count] = {}
+                self._replay_children(replica, changes)
+            elif changed := sorted(key for key in before.keys() | after.keys() if before.get(key) != after.get(key)):
+                changes[shard.shard_index, count][replica.applied_revision()] = {
+                    key: (value_of(after[key]), header_of(after[key]).version) if key in after else None
+                    for key in changed
+                }
+            before = after
 
-def changes_of(shard: Shard, residue: Residue, log: CommittedLog) -> dict[int, dict[bytes, tuple[bytes, int] | None]]:
-    """What each entry changed, by revision: the rows before and after it differ."""
-    voters = Members(tuple(sorted(replica.replica_id for replica in shard.birth)))
-    rows = new_shard_rows(shard.shard_id, DEFAULT_TABLE, *residue)
-    machine = Machine.create(
-        SimEngine(), "g", new_registry(), members=voters, rows=rows, revision_base=shard.revision_base
-    )
-    replica = Replica(shard.shard_id, shard.group_id, voters.voters[0], machine)
-    changes, before = {}, owned_rows(replica)
-    for applied in log.in_order(2):
-        is_conf = applied.kind == EntryKind.CONF
-        members = members_of_bytes(applied.payload) if is_conf else None
-        payload = b"" if is_conf else applied.payload
-        machine.apply_many([LogEntry(applied.index, applied.term, EntryKind(applied.kind), payload, members)])
-        state = replica.state()
-        if state is None or state.shard_count != residue[1]:
-            break
-        after = owned_rows(replica)
-        changed = {
-            key: after.get(key) for key in sorted(before.keys() | after.keys()) if before.get(key) != after.get(key)
-        }
-        if changed:
-            changes[replica.applied_revision()] = {
-                key: None if row is None else (value_of(row), header_of(row).version) for key, row in changed.items()
-            }
-        before = after
-    return changes
+    def _replay_children(self, parent: Replica, changes: dict[Residue, Changes]) -> None:
+        split = parent.open_split()
+        assert split is not None
+        slices = list(child_rows(parent.machine.view(), DEFAULT_TABLE, split))
+        for child in split.children:
+            shard = self._cluster.map_rules.newest.shards[child.shard_id]
+            header = _first_header(child.voters(split.voters), split.group_time_ms, split.revision)
+            rows = [row for some in slices for row in some.get(child.shard_index, ())]
+            replica = _new_replica(shard, split.shard_count, header, rows)
+            self._replay(shard, self._cluster.observer.log(shard.group_id), replica, changes)
+
+
+def _count_of(replica: Replica) -> int:
+    state = replica.state()
+    assert state is not None
+    return state.shard_count
+
+
+def _first_header(voters: Sequence[int], time_ms: int, revision_base: int) -> Header:
+    return Header(new_machine.FIRST_INDEX, new_machine.FIRST_TERM, time_ms, revision_base, Members(tuple(voters)))
+
+
+def _new_replica(shard: Shard, count: int, header: Header, rows: Sequence[tuple[bytes, bytes]]) -> Replica:
+    engine = SimEngine()
+    (machine,) = new_machine.begin(engine, ["g"])
+    machine.write([*rows, *new_shard_rows(shard.shard_id, DEFAULT_TABLE, shard.shard_index, count)])
+    new_machine.finish([(machine, header)])
+    return Replica(shard.shard_id, shard.group_id, 0, Machine.open(engine, "g", new_registry()))
 
 
 def stored_rows(cluster: Cluster) -> Rows:

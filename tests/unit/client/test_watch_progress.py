@@ -47,7 +47,28 @@ def test_the_token_covers_what_was_told_and_no_more() -> None:
     assert revisions(progress.token) == [12]
     assert progress.next() is None
     assert told(progress, reached=position(20)) == []
-    assert WatchProgress("t", after=progress.token).request() == pb.WatchRequest(table="t", after=position(20))
+    resumed = WatchProgress("t", after=progress.token).request()
+    assert resumed == pb.WatchRequest(table="t", after=position(20), follows_splits=True)
+
+
+def test_a_shard_that_splits_is_replaced_in_the_token() -> None:
+    def shards(*triples: tuple[int, int, int]) -> list[pb.ShardPosition]:
+        return [pb.ShardPosition(shard_index=index, shard_count=count, revision=at) for index, count, at in triples]
+
+    def in_token() -> list[tuple[int, int, int]]:
+        token = pb.Position.FromString(progress.token)
+        return sorted((shard.shard_index, shard.shard_count, shard.revision) for shard in token.shards)
+
+    progress = WatchProgress("t")
+    told(progress, reached=position(7, 8))
+    assert in_token() == [(0, 2, 7), (1, 2, 8)]
+    assert told(progress, reached=pb.Position(shards=shards((1, 4, 9), (3, 4, 10)))) == []
+    assert in_token() == [(0, 2, 7), (1, 4, 9), (3, 4, 10)]
+    progress = WatchProgress("t", after=progress.token)
+    told(progress, reached=pb.Position(shards=shards((3, 8, 20), (7, 8, 21))))
+    progress.take(pb.WatchResponse(changes=[change(at, b"a", shard_index=7, shard_count=8) for at in (22, 23)]))
+    progress.next()
+    assert in_token() == [(0, 2, 7), (1, 4, 9), (3, 8, 20), (7, 8, 22)]
 
 
 def test_a_token_has_the_newest_revision_of_each_shard() -> None:
@@ -80,13 +101,13 @@ def test_present_rows_that_break_off_come_anew_after_a_clear() -> None:
     for one in told(progress, change(0, b"web:a", b"web:b")):
         one.update(copy)
     assert not progress.is_whole and progress.token == b""
-    assert progress.request() == pb.WatchRequest(table="t", prefix=b"web:", present=True)
+    assert progress.request() == pb.WatchRequest(table="t", prefix=b"web:", present=True, follows_splits=True)
     for one in told(progress, change(0, b"web:b")):
         one.update(copy)
     assert copy == {b"other": b"2", b"web:b": b"0"}
     assert told(progress, reached=position(4)) == [Change(revision=0, time_ms=0, rows=[], cleared=[])]
     assert progress.is_whole and told(progress, reached=position(4)) == []
-    assert progress.request() == pb.WatchRequest(table="t", prefix=b"web:", after=position(4))
+    assert progress.request() == pb.WatchRequest(table="t", prefix=b"web:", after=position(4), follows_splits=True)
 
 
 def test_a_shard_clears_its_own_keys_alone() -> None:

@@ -85,7 +85,7 @@ class Shard:
 
     def compact(self, reading: Reading[Watcher]) -> None:
         self.requests.remove(reading)
-        ended, following = self.feed.compacted(reading)
+        ended, following = self.feed.finish(reading)
         for watcher in ended:
             self.watchers.remove(watcher)
         if following is not None:

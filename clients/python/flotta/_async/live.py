@@ -60,7 +60,7 @@ class AsyncLive(LiveRows[Key, V]):
         self._calls = calls.of_table(calls.table)
         self._callbacks: list[Callable[[Change[V]], object]] = []
         self._waiters: list[Callable[[], None]] = []  # are woken at each change
-        self._applied: dict[tuple[int, int], int] = {}  # the revision of each shard that readers see
+        self._applied: dict[tuple[int, int], int] = {}  # the revision that readers see of each shard, split ones too
         self._table_id = ""
         self._prefix = prefix
         self._watch: AsyncWatch | None = None
@@ -109,7 +109,7 @@ class AsyncLive(LiveRows[Key, V]):
             try:
                 shards = self._applied.copy()
                 if key is None and len(shards) > 1:
-                    raise InvalidArgumentError(f"key is missing: the table has {len(shards)} shards")
+                    raise InvalidArgumentError(f"key is missing: the table has {max(n for _, n in shards)} shards")
                 if key is not None and not arguments.data("key", key).startswith(self._prefix):
                     raise InvalidArgumentError("key does not begin with the prefix of this copy")
                 place = 0 if key is None else table_key_hash(self._table_id, arguments.data("key", key))

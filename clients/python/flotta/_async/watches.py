@@ -1,10 +1,11 @@
 """Watches: the changes of a table's keys, as they happen.
 
 Invariant: after a lost connection the watch resumes at the next gateway that answers, and each change is delivered
-once, in order within its shard. The existing rows are sent again if the connection drops partway through them. A loop
-that waits looks for a gateway for as long as the watch is open; only the first connection has a timeout. If the cluster
-no longer knows all changes, or shards have split or merged, the loop raises CompactedError. An interrupt at any line,
-such as Ctrl-C or a cancellation, ends only that call: the next one continues with the same change.
+once, in order within its shard, and a shard's changes before a split come before those of its children. The existing
+rows are sent again if the connection drops partway through them. A loop that waits looks for a gateway for as long as
+the watch is open; only the first connection has a timeout. If the cluster no longer knows all changes, or shards have
+merged, the loop raises CompactedError. An interrupt at any line, such as Ctrl-C or a cancellation, ends only that
+call: the next one continues with the same change.
 """
 
 from __future__ import annotations

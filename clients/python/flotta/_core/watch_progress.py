@@ -3,6 +3,7 @@
 Invariants:
 - The position covers a change only once the change was given to the program.
 - A change that came in pieces is given as a whole. If the connection is lost between two chunks, it is sent again.
+- The position has each key in exactly one shard. One message replaces a shard that has split with its successors.
 - Present rows are given piece by piece. If the connection is lost before all of them have arrived, they are all sent
   again. If some were given already, a change that clears the prefix comes first.
 - An exception at any line loses and repeats nothing. A message is taken in one assignment, and a change is given by
@@ -94,7 +95,7 @@ class WatchProgress:
         been handed out."""
         batch = self._batch
         self._batch = batch._replace(source=None, pieces={}, must_clear=batch.has_rows and not self.is_whole)
-        request = pb.WatchRequest(table=self.table, prefix=self._prefix)
+        request = pb.WatchRequest(table=self.table, prefix=self._prefix, follows_splits=True)
         if self.is_whole:
             request.after.MergeFromString(self.token)
         else:
@@ -120,6 +121,9 @@ class WatchProgress:
         revisions = last.after.revisions.copy()
         revisions |= {(one.shard_index, one.shard_count): one.revision for one in changes if one.revision}
         revisions |= {_shard_of(one): one.revision for one in reached.shards if _shard_of(one) not in pieces}
+        if len(revisions) > len(last.after.revisions):  # a shard that splits keeps its index, with a greater count
+            counts = dict(sorted(revisions))
+            revisions = {(index, count): at for (index, count), at in revisions.items() if counts[index] == count}
         has_rows = last.has_rows or (bool(changes) and not self.is_whole)
         before = last.after._replace(revisions=last.after.revisions.copy())
         self._batch = _Batch(

@@ -3,6 +3,9 @@
 The shard's leader is asked. If it no longer knows the changes, or its release knows no watches, the other replicas are
 asked before a watch ends.
 
+A feed is for one class of keys, so it never passes a split of its shard. Each watcher that has received all changes
+before the split is handed over to the feeds of the new classes. That keeps the changes of each key in order.
+
 Watchers that catch up from different positions have a request each, and each answer may have the same large value. So
 only a few of these requests run at a time.
 
@@ -20,9 +23,11 @@ from typing import Final, Generic, Protocol, TypeVar
 
 from flotta_cluster.change_rate import ChangeRate
 from flotta_cluster.errors import KvCode, ServiceError, Unavailable, UnexpectedError
+from flotta_cluster.hashing import shard_name
 from flotta_cluster.namespaces import is_of_namespace
 from flotta_cluster.retry import Failure, pause_ms
-from flotta_proto.flotta.storage_pb2 import ShardChanges
+from flotta_cluster.shard_map import Route
+from flotta_proto.flotta.storage_pb2 import ShardChanges, ShardSplit
 from flotta_proto.flotta.watch_pb2 import Change
 from flotta_proto.kvdb.coordinator_pb2 import DEAD
 from flotta_runtime.clock import Clock
@@ -60,11 +65,12 @@ W = TypeVar("W", bound=FeedWatcher)
 class _FeedRequest(Generic[W]):
     """The running request of a reading, or the timer of the next one."""
 
-    __slots__ = ("address", "call", "failures", "has_advanced", "leader_is_older", "reading", "sent_ms", "timer",
-                 "too_old", "tried")  # fmt: skip
+    __slots__ = ("address", "began_ms", "call", "failures", "has_advanced", "leader_is_older", "reading", "sent_ms",
+                 "timer", "too_old", "tried")  # fmt: skip
 
-    def __init__(self, reading: Reading[W]) -> None:
+    def __init__(self, reading: Reading[W], began_ms: float) -> None:
         self.reading = reading
+        self.began_ms = began_ms
         self.sent_ms = 0.0
         self.call: ChangesCall | None = None
         self.timer: asyncio.TimerHandle | None = None
@@ -77,7 +83,8 @@ class _FeedRequest(Generic[W]):
 
 
 class Feed(Generic[W]):
-    """All watches of this gateway that follow one shard. `deliver` sends the updates of an answer."""
+    """All watches of this gateway that follow one shard. `deliver` sends the updates of an answer. `on_split`
+    takes over the watchers that have reached a split, and have left this feed."""
 
     def __init__(
         self,
@@ -88,6 +95,7 @@ class Feed(Generic[W]):
         clock: Clock,
         rate: ChangeRate,
         deliver: Callable[[Feed[W], ChangeBatch, Sequence[Update[W]]], None],
+        on_split: Callable[[Feed[W], ShardSplit, Sequence[W]], None],
     ) -> None:
         self.table = table
         self.residue = residue
@@ -99,6 +107,7 @@ class Feed(Generic[W]):
         self._clock = clock
         self._rate = rate
         self._deliver = deliver
+        self._on_split = on_split
         self._watchers: ShardFeed[W] = ShardFeed()
         self._requests: dict[Reading[W], _FeedRequest[W]] = {}
         self._catching_up: set[_FeedRequest[W]] = set()
@@ -141,7 +150,7 @@ class Feed(Generic[W]):
         if reading is not None:
             if not self._requests:
                 self._heard_ms = self._clock.monotonic_ms()
-            request = self._requests[reading] = _FeedRequest(reading)
+            request = self._requests[reading] = _FeedRequest(reading, self._clock.monotonic_ms())
             self._send(request)
 
     def _send_after(self, request: _FeedRequest[W], wait_ms: float) -> None:
@@ -189,11 +198,12 @@ class Feed(Generic[W]):
 
     def _answered(self, request: _FeedRequest[W], answer: tuple[str, bytes]) -> None:
         address, value = answer
-        self.is_failing, self._heard_ms = False, self._clock.monotonic_ms()
         found = ShardChanges.FromString(value)
-        if (found.shard_index, found.shard_count) != self.residue:
-            self._end_all(positions.changed_shards())
+        if found.shard_index != self.residue[0] and not self._was_merged(request):
+            request.address = ""
+            self._retry(request, "", "its shard map is out of date")
             return
+        self.is_failing, self._heard_ms = False, self._clock.monotonic_ms()
         if found.compacted:
             request.too_old = positions.too_old(found.compacted)
             self._ask_another(request, address, request.too_old)
@@ -213,12 +223,27 @@ class Feed(Generic[W]):
         if following is None:
             del self._requests[reading]
         self._deliver(self, batch, updates)
-        if reading in self._requests:  # otherwise its watchers have joined another reading, or have left
+        if reading not in self._requests:  # its watchers have joined another reading, or have left
+            return
+        if found.HasField("split"):
+            self._on_split(self, found.split, self._finish(reading))
+        else:
             now_ms = self._clock.monotonic_ms()
             has_more = len(value) > ANSWER_BYTES_MAX // 2  # perhaps: the node sends that much at once at most
             every_ms = FAST_EVERY_MS if self._rate.is_fast(now_ms) and not has_more else EVERY_MS
             every_ms = max(every_ms, len(self._watchers) // WATCHERS_PER_MS)
             self._send_after(request, request.sent_ms + every_ms - now_ms)
+
+    def _was_merged(self, request: _FeedRequest[W]) -> bool:
+        """Whether the shard is missing from a map that is newer than the reading. An older map may lack a new child,
+        and sends its requests to the parent."""
+        route = self._route()
+        is_missing = route is None or route.shard_id != shard_name(self.table.table_id, self.residue[0])
+        return is_missing and self._maps.asked_ms > request.began_ms
+
+    def _route(self) -> Route | None:
+        routes = self.table.routes_in(self._maps.current)
+        return None if routes is None else self._maps.current.route_at(routes, self.residue[0])
 
     def _failed(self, request: _FeedRequest[W], failure: Failure) -> None:
         """Ask again after a pause, or ask another replica, unless the table was dropped or the shard has been silent
@@ -234,12 +259,15 @@ class Feed(Generic[W]):
             text = f"no replica of {failure.shard_id or 'a shard'} can return its changes: {failure.message}"
             self._ask_another(request, request.address or failure.address, Unavailable(text))
             return
+        self._retry(request, failure.shard_id, failure.message)
+
+    def _retry(self, request: _FeedRequest[W], shard_id: str, reason: str) -> None:
         self._maps.refresh_soon()
         if is_down := self._is_down():
             self._heard_ms = self._clock.monotonic_ms()
         elif self._clock.monotonic_ms() - self._heard_ms >= SILENT_MS_MAX:
-            shard = failure.shard_id or f"a shard of table {self.table.name!r}"
-            text = f"this gateway has had no answer from {shard} for {SILENT_MS_MAX // 1000} s ({failure.message})"
+            shard = shard_id or f"a shard of table {self.table.name!r}"
+            text = f"this gateway has had no answer from {shard} for {SILENT_MS_MAX // 1000} s ({reason})"
             self._end_all(Unavailable(f"{text}: resume at another gateway, from your last position"))
             return
         self.is_failing = not is_down
@@ -248,9 +276,7 @@ class Feed(Generic[W]):
 
     def _is_down(self) -> bool:
         """Whether a fresh map shows that the shard has lost its quorum."""
-        current = self._maps.current
-        routes = self.table.routes_in(current)
-        route = None if routes is None else current.route_at(routes, self.residue[0])
+        current, route = self._maps.current, self._route()
         if route is None or self._clock.monotonic_ms() - self._maps.asked_ms >= SILENT_MS_MAX:
             return False
         dead = {node.address for node in current.nodes.values() if node.status == DEAD}
@@ -260,18 +286,21 @@ class Feed(Generic[W]):
         """`address` cannot return these changes. If no other replica can, the watchers that need them end, with `why`
         unless a replica no longer knew the changes."""
         request.tried.add(address)
-        routes = self.table.routes_in(self._maps.current)
-        route = self._maps.current.route_at(routes, self.residue[0]) if routes is not None else None
+        route = self._route()
         replicas = route.candidates() if route is not None else ()
         request.address = next((one for one in replicas if one not in request.tried), "")
         if request.address:
             self._send_after(request, EVERY_MS)
             return
-        self._abandon(request.reading)
-        ended, following = self._watchers.compacted(request.reading)
-        self._begin(following)
-        for watcher in ended:
+        for watcher in self._finish(request.reading):
             watcher.end(request.too_old or why)
+
+    def _finish(self, reading: Reading[W]) -> list[W]:
+        """End a reading. Returns the watchers at its position, which have left the feed."""
+        self._abandon(reading)
+        watchers, following = self._watchers.finish(reading)
+        self._begin(following)
+        return watchers
 
     def _end_all(self, error: ServiceError) -> None:
         for watcher in tuple(self._watchers):

@@ -1,4 +1,4 @@
-"""Checks the position that a client sends to resume a watch."""
+"""Checks the position that a client sends to resume a watch, and moves positions across splits."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from flotta_cluster.errors import HistoryCompacted, InvalidArgument
+from flotta_proto.flotta.storage_pb2 import ShardSplit
 from flotta_proto.flotta.watch_pb2 import Position
 
 from flotta_gateway.core.scans import Residue, missing_residues
@@ -37,17 +38,27 @@ def check_origin(position: Position, cluster_id: str, table: WatchedTable) -> No
         raise HistoryCompacted(f"after belongs to another table, not the current {table.name!r}: {_READ_AGAIN}")
 
 
-def check_reached(revisions: Mapping[Residue, int], newest: Mapping[Residue, int]) -> None:
-    """Raise HistoryCompacted if the shards have split or merged since the position, or have not reached it. `newest`
-    covers all changes that any watch has received."""
-    if revisions.keys() != newest.keys():
-        raise changed_shards()
-    for residue, revision in revisions.items():
-        if revision > newest[residue]:
+def check_reached(revisions: Mapping[Residue, int], newest: Mapping[Residue, int], *, follows_splits: bool) -> None:
+    """Raise HistoryCompacted if the shards have not reached the position, have merged since, or have split and the
+    client does not follow splits. `newest` covers all changes that any watch has received."""
+    by_index = {index: (count, revision) for (index, count), revision in newest.items()}
+    for (index, count), revision in revisions.items():
+        count_now, reached = by_index.get(index, (0, 0))  # a shard that splits keeps its index and its revisions
+        if count_now != count and not (follows_splits and count_now and count_now % count == 0):
+            raise changed_shards()
+        if revision > reached:
             raise HistoryCompacted(
-                f"after names revision {revision} of shard {residue[0]}, which has only reached {newest[residue]}: "
+                f"after names revision {revision} of shard {index}, which has only reached {reached}: "
                 f"it may have lost changes since, so {_READ_AGAIN}"
             )
+
+
+def after_split(parent: Residue, split: ShardSplit) -> dict[Residue, int]:
+    """The positions that replace that of a shard, once all its changes before a split were delivered."""
+    index, count = parent
+    children = range(index + count, split.shard_count, count)
+    revisions = {(index, split.shard_count): split.revision}
+    return revisions | {(child, split.shard_count): split.child_revision for child in children}
 
 
 def changed_shards() -> HistoryCompacted:

@@ -8,7 +8,7 @@ Example: the front waits at revision 100, and the newest change that it delivere
 everything up to 98 joins it at once, and one at 95 reads the changes after 95 first.
 
 Invariants:
-- Each watcher receives every change of its prefix after its position, once and in order, until `compacted` ends it.
+- Each watcher receives every change of its prefix after its position, once and in order, until `finish` removes it.
 - The position of a watcher never passes a change that it has yet to receive.
 - Watchers of the same reading never wait for each other.
 """
@@ -59,7 +59,7 @@ class Update(NamedTuple, Generic[W]):
 
 
 class ShardFeed(Generic[W]):
-    """All readings of one shard. A reading that `join`, `answered` or `compacted` returns is to be sent, from its
+    """All readings of one shard. A reading that `join`, `answered` or `finish` returns is to be sent, from its
     position."""
 
     def __init__(self) -> None:
@@ -133,9 +133,9 @@ class ShardFeed(Generic[W]):
         updates = [Update(group, part, changes[part.first_change].revision - 1, upto) for part, group in groups.items()]
         return updates, reading if reading is self._front else self._continue(reading)
 
-    def compacted(self, reading: Reading[W]) -> tuple[list[W], Reading[W] | None]:
-        """No replica can return the changes after `reading.after`. Returns the watchers that this ends, and the reading
-        of those that have come further."""
+    def finish(self, reading: Reading[W]) -> tuple[list[W], Reading[W] | None]:
+        """Nothing follows `reading.after`: the shard split there, or no replica has the next changes. Removes and
+        returns the watchers at that position. Also returns the reading of those that have come further."""
         ended = list(reading.level)
         for watcher in ended:
             del self._readings[watcher]

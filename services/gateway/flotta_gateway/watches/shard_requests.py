@@ -76,7 +76,7 @@ class NewestCall(_WatchCall):
 class ChangesCall(_WatchCall):
     """Long polling: asks a shard for the changes after a revision, and waits until there are any or it times out.
     With `at_once` it does not wait. `address` names the replica to ask; empty: the leader. The answer is the address of
-    the node that answered, and its serialised `ShardChanges`."""
+    the node that answered, and its serialised `ShardChanges`, which may end with a split."""
 
     def __init__(
         self,
@@ -91,7 +91,12 @@ class ChangesCall(_WatchCall):
     ) -> None:
         index, count = residue
         wanted = ChangesWanted(
-            after=after, shard_index=index, shard_count=count, bytes_max=ANSWER_BYTES_MAX, at_once=at_once
+            after=after,
+            shard_index=index,
+            shard_count=count,
+            bytes_max=ANSWER_BYTES_MAX,
+            at_once=at_once,
+            follows_splits=True,
         )
         super().__init__(table, index, Operation(kind=CHANGES, changes=wanted), deadline_ms, done)
         self._address = address

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from functools import partial
 from typing import Any, Final, NoReturn
 
@@ -11,6 +11,7 @@ from flotta_cluster.change_rate import ChangeRate
 from flotta_cluster.errors import HistoryCompacted, KvCode, RateLimited, ServiceError, Unavailable
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.requests.request_limits import SNAPSHOT_IDLE_MS, VALUE_BYTES_MAX
+from flotta_proto.flotta.storage_pb2 import ShardSplit
 from flotta_proto.flotta.watch_pb2 import WatchRequest
 from flotta_runtime.clock import Clock
 from flotta_runtime.security.credentials import PRESENTED
@@ -86,9 +87,12 @@ class Watches:
                     positions.check_origin(after, self.scanner.maps.current.cluster_id, watcher.table)
                 newest = await self._newest.of(watcher.table)
                 if given is not None:
-                    positions.check_reached(given, newest)
+                    positions.check_reached(given, newest, follows_splits=request.follows_splits)
             watcher.check()
-            self._follow(watcher, given or newest, newest)
+            revisions = given or newest
+            self._follow(watcher, revisions, {index: revision for (index, _), revision in newest.items()})
+            first = position_message(revisions, self.scanner.maps.current.cluster_id, watcher.table.table_id)
+            self.delivery.send((watcher,), (first,))
             await watcher.run()
         except HistoryCompacted:
             self.compacted += 1
@@ -109,7 +113,9 @@ class Watches:
             raise Unavailable(f"table {name!r} is being dropped")
         table, presented = WatchedTable(name, routes.table_id), PRESENTED.get()
         self.dispatcher.permissions.admit_reader(presented, table.table_id, name, self.clock.monotonic_ms())
-        watcher = Watcher(table, request.prefix, presented, writer, self.memory, self._forget)
+        watcher = Watcher(
+            table, request.prefix, presented, writer, self.memory, self._forget, follows_splits=request.follows_splits
+        )
         self._open[watcher] = None
         self._look_soon()
         return watcher
@@ -158,28 +164,41 @@ class Watches:
         await watcher.flush()
         await watcher.sleep(RETRY_AFTER_MS)
 
-    def _follow(self, watcher: Watcher, revisions: Mapping[Residue, int], newest: Mapping[Residue, int]) -> None:
-        """Send a watcher its positions, and all changes after them."""
-        table = watcher.table
-        first = position_message(revisions, self.scanner.maps.current.cluster_id, table.table_id)
+    def _follow(self, watcher: Watcher, revisions: Mapping[Residue, int], newest: Mapping[int, int]) -> None:
+        """Deliver all changes after these positions, from the next step of the event loop on. The caller sends the
+        positions before that."""
+        table, deliver = watcher.table, self.delivery.deliver
         feeds = {}
         for residue, revision in revisions.items():
             feed = self._feeds.get((table, residue))
             if feed is None:
-                feed = Feed(
-                    table, residue, self.dispatcher, self.scanner, self.clock, self._rate, self.delivery.deliver
-                )
+                feed = Feed(table, residue, self.dispatcher, self.scanner, self.clock, self._rate, deliver, self._split)
                 self._feeds[table, residue] = feed
             feed.members += 1
             feeds[feed] = revision
         watcher.follow(feeds, newest)
-        self.delivery.send((watcher,), (first,))
+
+    def _split(self, feed: Feed[Watcher], split: ShardSplit, watchers: Sequence[Watcher]) -> None:
+        """Move watchers that were sent all changes before a split to the shards that have its keys now."""
+        revisions, following = positions.after_split(feed.residue, split), []
+        for watcher in watchers:
+            if watcher.follows_splits:
+                watcher.drop(feed)
+                self._release(feed)
+                self._follow(watcher, revisions, {})
+                following.append(watcher)
+            else:
+                watcher.end(positions.changed_shards())
+        self.delivery.send(following, (position_message(revisions),))
 
     def _forget(self, watcher: Watcher) -> None:
         for feed in watcher.close():
-            feed.members -= 1
-            if not feed.members:
-                del self._feeds[feed.table, feed.residue]
+            self._release(feed)
+
+    def _release(self, feed: Feed[Watcher]) -> None:
+        feed.members -= 1
+        if not feed.members:
+            del self._feeds[feed.table, feed.residue]
 
     def stop(self) -> None:
         """End all watches, and refuse new ones."""

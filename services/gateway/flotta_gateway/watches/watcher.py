@@ -44,7 +44,7 @@ class Watcher:
     them while that has a hold. It joins them again at its own positions."""
 
     __slots__ = ("_bytes", "_error", "_feeds", "_is_paused", "_left", "_memory", "_news", "_on_end", "_waiting",
-                 "_writer", "holds", "prefix", "presented", "sent_ms", "stream", "table")  # fmt: skip
+                 "_writer", "follows_splits", "holds", "prefix", "presented", "sent_ms", "stream", "table")  # fmt: skip
 
     def __init__(
         self,
@@ -54,7 +54,10 @@ class Watcher:
         writer: Writer,
         memory: ReplyMemory,
         on_end: Callable[[Watcher], None],
+        *,
+        follows_splits: bool,
     ) -> None:
+        self.follows_splits = follows_splits
         self.table = table
         self.prefix = prefix
         self.presented = presented
@@ -72,11 +75,16 @@ class Watcher:
         self._news = asyncio.Event()
         self._error: ServiceError | None = None
 
-    def follow(self, feeds: Mapping[Feed[Watcher], int], newest: Mapping[Residue, int]) -> None:
-        """Join these feeds, each at its position. `newest`: a revision that each shard has reached."""
-        self._feeds = tuple(feeds)
+    def follow(self, feeds: Mapping[Feed[Watcher], int], newest: Mapping[int, int]) -> None:
+        """Also join these feeds, each at its position. `newest`: revisions that shards have reached, by their index."""
+        self._feeds = (*self._feeds, *feeds)
         for feed, position in feeds.items():
-            feed.join(self, position, newest[feed.residue])
+            feed.join(self, position, newest.get(feed.residue[0], 0))
+
+    def drop(self, feed: Feed[Watcher]) -> None:
+        """Forget a feed that has no more changes for this watcher."""
+        self._feeds = tuple(other for other in self._feeds if other is not feed)
+        self.holds.pop(feed, None)
 
     def close(self) -> Sequence[Feed[Watcher]]:
         """Leave all feeds and queues permanently, and drop unsent messages. Returns the feeds."""
