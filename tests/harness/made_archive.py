@@ -11,7 +11,7 @@ from flotta_backup.format.frames import FIRST_LINE, frame_of
 from flotta_backup.format.manifest import Manifest, SavedTable, ShardFile, encode, file_of
 from flotta_backup.format.names import ChangesName, FullBackupName, ShardKey
 from flotta_backup.format.summary import Summarizer
-from flotta_cluster.hashing import shard_index, shard_name
+from flotta_cluster.hashing import shard_name, table_key_hash
 from flotta_proto.flotta.archive_pb2 import Behind, Block, Catalog, Round, ShardBlock, Span, Summary
 from flotta_proto.flotta.storage_pb2 import ShardChanges
 from flotta_proto.flotta.watch_pb2 import Change, Range, Row
@@ -34,10 +34,12 @@ class MadeTable:
         self.saved = [10] * num_shards  # revisions that the archive has reached
         self.history: list[tuple[int, Rows]] = []
         self.behind_shards = num_shards  # that are named while the table is behind
+        self.former_blocks: list[Block] = []  # of shards that have split since the last round
+        self.splits: list[Span] = []
 
     def put(self, now_ms: int, key: bytes, value: bytes | None) -> None:
         """None: delete the key."""
-        index = shard_index(key, len(self.rows))
+        index = table_key_hash(self.table_id, key) % len(self.rows)
         revision, rows = self._next(index, now_ms), self.rows[index]
         if value is None:
             rows.pop(key, None)
@@ -48,8 +50,9 @@ class MadeTable:
             row = Row(key=key, value=value, version=revision, create_time_ms=created, update_time_ms=now_ms)
         self._note(index, Change(revision=revision, time_ms=now_ms, rows=[row]))
 
-    def clear(self, now_ms: int, start: bytes, end: bytes) -> None:
-        for index, rows in enumerate(self.rows):
+    def clear(self, now_ms: int, start: bytes, end: bytes, only: int | None = None) -> None:
+        """`only`: the index of the one shard that clears the range."""
+        for index, rows in enumerate(self.rows) if only is None else [(only, self.rows[only])]:
             revision = self._next(index, now_ms)
             for key in [key for key in rows if start <= key and (not end or key < end)]:
                 del rows[key]
@@ -65,7 +68,7 @@ class MadeTable:
 
     def blocks(self) -> list[Block]:
         """What the archive does not have yet."""
-        found = []
+        found, self.former_blocks = self.former_blocks, []
         for index, changes in enumerate(self.waiting):
             if changes:
                 found.append(self._block(index, changes))
@@ -83,9 +86,18 @@ class MadeTable:
         rows, newest = [row for some in self.rows for row in some.values()], max(self.revisions)
         self.rows = [{} for _ in range(num_shards)]
         for row in rows:
-            self.rows[shard_index(row.key, num_shards)][row.key] = row
+            self.rows[table_key_hash(self.table_id, row.key) % num_shards][row.key] = row
         self.revisions, self.times_ms = [newest + 1] * num_shards, [max(self.times_ms)] * num_shards
         self.lose()
+
+    def split_and_follow(self, num_shards: int) -> None:
+        """The next round has the waiting changes, and the split."""
+        self.former_blocks, count = self.blocks(), len(self.rows)
+        saved = list(self.saved)
+        self.split(num_shards)
+        for index, upto in enumerate(saved):
+            key = ShardKey(self.table_id, index, count)._asdict()
+            self.splits.append(Span(**key, after=upto, upto=upto, checked=self.saved[0], split_count=num_shards))
 
     def _block(self, index: int, changes: list[Change]) -> Block:
         told = ShardChanges(changes=changes, upto=self.revisions[index], shard_index=index, shard_count=len(self.rows))
@@ -171,6 +183,8 @@ class MadeArchive:
         for block in blocks[1:-1]:
             summary.add_changes(block.shard)
         for table in self.tables:
+            while table.splits:
+                summary.add_span(table.splits.pop(0))
             for index, saved in enumerate(table.saved if table.table_id not in late else ()):
                 key = ShardKey(table.table_id, index, len(table.rows))._asdict()
                 summary.add_span(Span(**key, after=saved, upto=saved, checked=saved, complete_ms=told.time_ms))

@@ -16,7 +16,7 @@ from cluster_sim.world import Cluster
 from flotta_backup.format import files
 from flotta_backup.format.manifest import decode
 from flotta_backup.pitr.as_of import BackupAsOf
-from flotta_backup.pitr.plan import Wanted, newest_ms
+from flotta_backup.pitr.plan import Wanted, make_plan, newest_ms
 from flotta_backup.pitr.reading import ArchiveReader
 from flotta_backup.pitr.restore_points import RestorePoint
 from flotta_backup.stores.store import Store
@@ -50,6 +50,7 @@ class Restored(NamedTuple):
     names: dict[str, str]
     remarks: str
     listed: Collection[str]  # the tables that any catalog or manifest names
+    splits: int  # tables whose rows were divided among more shards than their full backup has
 
 
 def restore(store: Store, until_ms: int | None) -> Restored:
@@ -57,10 +58,13 @@ def restore(store: Store, until_ms: int | None) -> Restored:
     reader = ArchiveReader(store)
     named = RestorePoint(until_ms or newest_ms(reader.survey()))
     with tempfile.TemporaryDirectory(dir=MEMORY) as folder:
-        making = BackupAsOf(reader, Path(folder), Wanted(named if until_ms else None, named))
+        wanted = Wanted(named if until_ms else None, named)
+        making = BackupAsOf(reader, Path(folder), wanted)
         for _ in making.steps():
             pass
-        restored = Restored(named.ms, {}, {}, {}, making.lacking, reader.survey().timeline.lives.keys())
+        coverage = reader.survey()
+        splits = sum(table.num_shards > len(table.starts) for table in make_plan(coverage, wanted).tables)
+        restored = Restored(named.ms, {}, {}, {}, making.lacking, coverage.timeline.lives.keys(), splits)
         for table in decode(making.document).tables:
             pieces = (rows for shard in table.shards for rows in files.read_rows(Path(folder), shard))
             restored.rows[table.table_id] = {row.key: row.value for rows in pieces for row in rows}

@@ -2,7 +2,8 @@
 
 Tables are written, closed, resharded and dropped, and storage nodes crash. Archivers are killed at any step, their
 clocks jump, and their store fails, is slow, fills up, and loses or corrupts files. Every restore is exact or refused,
-and every time that an archiver offers can be restored. After the faults, the archive must recover by itself.
+and every time that an archiver offers can be restored. A split leaves no gap while some replica has the history. After
+the faults, the archive must recover by itself.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ from flotta_admin.backups.archiver import archiver, retention
 from flotta_admin.backups.overview import look_at_archive
 from flotta_admin.cluster.coordinator import CoordinatorClient
 from flotta_admin.models.archive import Archive
-from flotta_backup.pitr.coverage import MISSING
+from flotta_backup.pitr.coverage import MISSING, SPLIT
 from flotta_backup.stores.store import StoreFailed
 from flotta_cluster.errors import PreconditionFailed, ServiceError
 from flotta_embedded.testing.checkers import LivenessViolation, SafetyViolation
@@ -47,8 +48,10 @@ from shard_sim.world import RunResult
 
 RUN_MS = 40_000
 RECOVERY_MS = 90_000
+DROP_MS = 3_000  # from the request until the shards are sealed
 FULL_EVERY_MS, KEEP_MS = 15_000, 20_000
 QUICK = ((archiver, "SURVEY_S", 4.0), (archiver, "MAINTENANCE_MS", 7_000), (retention, "SLACK_MS", 3_000))
+SHARDS_MAX = 8
 NAMES = ("orders", "users")
 FIRST_ARCHIVER = 4_001
 
@@ -115,9 +118,12 @@ class ArchiveWorld:
         self._corrupted: set[str] = set()
         self._drops: list[int] = []  # times just before tables were dropped
         self._is_over = False
+        self._only_splits = self.rng.random() < 0.5
+        self._largest = {"default": 2}  # the greatest shard count that was requested, by the name of the table
+        self._merged: set[str] = set()  # names
         self._wrong_clock = self.rng.choice(((self, "clock_offset_ms"), (cluster.coordinators[0], "wall_offset_ms")))
         kinds = (self._kill, self._jump, self._outage, self._fill, self._slow, self._lose, self._corrupt, self._crash)
-        self._faults = self.rng.sample(kinds, self.rng.choice((0, 1, 2, 3, 5, 8)))
+        self._faults = self.rng.sample(kinds, self.rng.choice((0, 0, 1, 2, 3, 5, 8)))
 
     def run(self) -> None:
         cluster = self.cluster
@@ -127,6 +133,7 @@ class ArchiveWorld:
         self._began_ms = cluster.world.wall_ms
         self._processes = [self._start() for _ in range(self.rng.choice((1, 1, 2)))]
         work = [self._operate(), self._disturb(), self._disturb(), *map(self._write, ("default", *NAMES))]
+        work += [self._forget()] if len(cluster.storages) > 1 and self.rng.random() < 0.7 else []
         tasks = [self._calm.begin(self._guarded(coroutine)) for coroutine in work]
         for _ in range(4):
             cluster.pass_ms(RUN_MS // 4)
@@ -170,7 +177,17 @@ class ArchiveWorld:
             is_offered = is_current and offer is not None and time_ms is not None and _is_offered(offer, time_ms)
             self._restore(time_ms, must_work=is_offered)
             self._count("offers_restored", int(is_offered))
+        if offer is not None and not {self._lose, self._corrupt, self._jump, self._crash} & set(self._faults):
+            self._check_no_gap(offer)
         return offer
+
+    def _check_no_gap(self, offer: Archive) -> None:
+        """Some replica has every change. An archiver that dies just after a full backup may leave a gap before it."""
+        for gap in offer.gaps:
+            is_dropped = any(gap.from_ms - DROP_MS < time_ms < (gap.until_ms or 0) for time_ms in self._drops)
+            is_excused = gap.table in self._merged or "no earlier full backup" in gap.why
+            if not is_excused and not is_dropped and (self._kill not in self._faults or gap.why == SPLIT):
+                raise SafetyViolation(f"no history was lost, but there is a gap: {gap}")
 
     def _restore(self, time_ms: int | None, *, must_work: bool) -> None:
         """Only reading a file to its end shows that it is corrupt."""
@@ -184,6 +201,7 @@ class ArchiveWorld:
             return
         self._model.check(restored, is_newest=time_ms is None)
         self._count("restores_fell_back", int(".rows" in restored.remarks))
+        self._count("restores_across_splits", restored.splits)
         self._count("drops_restored", int(time_ms in self._drops))
 
     def _recover(self) -> None:
@@ -241,17 +259,14 @@ class ArchiveWorld:
             name, chance = rng.choice(NAMES), rng.random()
             if self.cluster.map_rules.newest.table_named(name) is None:
                 create = tables_pb2.CreateTableRequest(name=name, num_shards=rng.choice((1, 2)), token=f"{chance}")
+                self._largest[name] = create.num_shards
                 await self._call(TablesStub, "Create", create, coordinator)
             elif chance < 0.2:
                 self._drops.append(self.cluster.world.wall_ms)
                 done = await self._call(TablesStub, "Drop", tables_pb2.DropTableRequest(name=name), coordinator)
                 self._count("tables_dropped", int(done is not None))
-            elif chance < 0.45:
-                reshard = operator_pb2.SetShardCountRequest(
-                    table=rng.choice((name, "default")), num_shards=rng.choice((1, 2, 4))
-                )
-                done = await self._call(OperatorStub, "SetShardCount", reshard, coordinator)
-                self._count("tables_resharded", int(done is not None and done.success))
+            elif chance < (0.7 if self._only_splits else 0.45):
+                await self._reshard(rng.choice((name, name, "default")))
             else:
                 for _ in range(rng.choice((1, 1, 3))):
                     grant = access_pb2.Grant(table=name, right=rng.choice((access_pb2.NONE, access_pb2.ADMIN)))
@@ -261,7 +276,26 @@ class ArchiveWorld:
                     )
                     await asyncio.sleep(rng.random())
 
+    async def _reshard(self, table: str) -> None:
+        largest = self._largest[table]
+        count = largest * self.rng.choice((2, 2, 3)) if self._only_splits else self.rng.choice((1, 2, 4))
+        if count <= SHARDS_MAX:
+            self._merged |= {table} if count < largest else set()
+            self._largest[table] = max(count, largest)
+            request = operator_pb2.SetShardCountRequest(table=table, num_shards=count)
+            done = await self._call(OperatorStub, "SetShardCount", request, self.cluster.coordinator_addresses[0])
+            self._count("tables_resharded", int(done is not None and done.success))
+
     # --- faults
+
+    async def _forget(self) -> None:
+        """One node keeps discarding its histories, as if its memory were taken by other tables."""
+        node = self.rng.choice(self.cluster.storages)
+        while not self._is_over:
+            await asyncio.sleep(self.rng.random() * 3)
+            if node.alive:
+                self._count("histories_discarded")
+                self.cluster.world.scheduler.after(0, partial(_discard_histories, node))
 
     async def _disturb(self) -> None:
         while self._faults and not self._is_over:
@@ -329,6 +363,11 @@ class ArchiveWorld:
             scheduler.after(0, partial(node.crash, power=self.rng.random() < 0.5, why="a fault"))
             scheduler.after(int(for_s * US_PER_S) + US_PER_MS, node.start)
             await asyncio.sleep(for_s + 1)
+
+
+def _discard_histories(node: Any) -> None:
+    for history in node.table.histories._by_group.values() if node.alive else ():
+        history.let_go(history.size)
 
 
 def _is_offered(offer: Archive, time_ms: int) -> bool:

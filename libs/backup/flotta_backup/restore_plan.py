@@ -14,7 +14,7 @@ from flotta_cluster.wording import name_some
 from flotta_backup.format.manifest import Manifest, SavedTable
 from flotta_backup.format.saved_permissions import saved_grants
 
-OPTIONS: Final[Mapping[str, type]] = {"read_only": bool, "value_bytes_max": int, "rights": dict}
+OPTIONS: Final[Mapping[str, type]] = {"read_only": bool, "value_bytes_max": int, "grow": bool, "rights": dict}
 
 
 @dataclass(frozen=True, slots=True)

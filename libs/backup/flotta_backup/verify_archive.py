@@ -86,7 +86,7 @@ class StoredArchive:
 
     def missing(self) -> list[str]:
         """Changes that the archive has lost, and why its newest state cannot be restored. Call this after
-        `look_through`. Gaps that never were archived, as after a split, are no fault of the files."""
+        `look_through`. Gaps that never were archived, as after a merge, are no fault of the files."""
         coverage = self._coverage
         faults = [
             f"{coverage.timeline.lives[gap.table_id].table.name} lacks changes from {RestorePoint(gap.from_ms)} "

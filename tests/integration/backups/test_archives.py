@@ -128,7 +128,7 @@ async def test_the_archive_has_exactly_what_the_cluster_did(tmp_path: Path) -> N
         assert len(archive.fulls) <= 2  # the restarted archiver needed no other
 
 
-async def test_after_a_split_a_new_full_backup_begins_and_the_gap_is_named(tmp_path: Path) -> None:
+async def test_after_a_merge_a_new_full_backup_begins_and_the_gap_is_named(tmp_path: Path) -> None:
     async with running(tmp_path / "c", nodes=1, backup_dir=tmp_path / "b", of_admin=ARCHIVING) as cluster:
         await cluster.create(2, 1)
         await archived(cluster)
@@ -136,17 +136,17 @@ async def test_after_a_split_a_new_full_backup_begins_and_the_gap_is_named(tmp_p
         for n in range(12):
             await writer.put(f"k{n}", f"value {n}")
         await archived(cluster)
-        await cluster.order("/admin/tables/default/shards", num_shards=4)
+        await cluster.order("/admin/tables/default/shards", num_shards=1)
         await archived(cluster, lambda found: bool(found["gaps"]))
         for n in range(12):
-            await writer.put(f"k{n}", f"after the split {n}")
+            await writer.put(f"k{n}", f"after the merge {n}")
         found = await archived(cluster)
         (gap,) = found["gaps"]
         assert (gap["table"], "split or merged" in gap["why"]) == ("default", True), gap
         assert gap["from_ms"] < gap["until_ms"] < found["until_ms"]
         archive = contents(cluster)
         assert archive.restored("default")[0] == writer.rows
-        assert {(one.shard_index, one.shard_count) for one in archive.behind} == {(0, 2), (1, 2)}
+        assert (0, 2) in {(one.shard_index, one.shard_count) for one in archive.behind}
 
 
 async def test_lost_history_is_named_and_a_new_full_backup_ends_the_gap(tmp_path: Path) -> None:

@@ -8,10 +8,13 @@ from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import grpc.aio
 import pytest
 from flotta_admin.backups import backup
+from flotta_admin.cluster.coordinator import CoordinatorClient
+from flotta_backup.format.files import read_manifest
 from flotta_proto.flotta import kv_pb2, operator_pb2
 from flotta_proto.flotta import kv_tables_pb2 as pb
 from flotta_proto.flotta.kv_tables_pb2_grpc import KvStub
@@ -19,6 +22,7 @@ from flotta_proto.flotta.operator_pb2_grpc import OperatorStub
 from flotta_proto.kvdb import gateway_pb2 as kv
 from flotta_replica.node.group_node import GroupNode
 from flotta_runtime.rpc.server import channel
+from made_archive import MadeArchive, MadeTable
 from test_backup_commands import flotta
 from whole_cluster import WholeCluster, running, until
 
@@ -220,3 +224,19 @@ async def test_while_coordinators_are_upgraded_default_alone_is_restored(
         await link.close()
         assert "200 keys" in await done(new, "/admin/restores", directory="all", tables=["default"])
         assert await sizes(new) == {"default": 2}
+
+
+async def test_the_option_grow_is_restored_and_saved_unless_the_coordinators_would_ignore_it(tmp_path: Path) -> None:
+    backups, table = tmp_path / "b", MadeTable("orders", "t10009")
+    table.options = {"grow": True}
+    saved = MadeArchive(backups, [table]).save(1_000, 1_001).rename(backups / "saved")
+    async with running(tmp_path / "c", nodes=1, backup_dir=backups) as cluster:
+        await cluster.create(1, 1)
+        earlier = operator_pb2.ListUnfinishedResponse(available=True)
+        with mock.patch.object(CoordinatorClient, "unfinished", return_value=earlier):
+            refused = await cluster.web.post("/admin/restores", json={"directory": saved.name})
+        assert (refused.status_code, "the option grow of orders" in refused.text) == (412, True)
+        await done(cluster, "/admin/restores", directory=saved.name)
+        await done(cluster, "/admin/backups", directory="again")
+    options = {one.name: one.options for one in read_manifest(backups / "again").tables}
+    assert options == {"default": {}, "orders": {"grow": True}}

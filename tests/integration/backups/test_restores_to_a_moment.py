@@ -149,26 +149,39 @@ async def test_a_new_cluster_gets_everything_that_the_archive_has(tmp_path: Path
 
 
 @pytest.mark.slow(6)
-async def test_a_split_leaves_a_gap_with_moments_around_it(tmp_path: Path) -> None:
-    backups = tmp_path / "b"
-    async with running(tmp_path / "old", nodes=1, backup_dir=backups, of_admin=ARCHIVING) as old:
-        await old.create(1, 1)
-        await create(old, "orders", 1)
-        await archived(old)
-        await fill(old, "orders", KEYS[:100])
-        await archived(old)
-        await old.order("/admin/tables/orders/shards", num_shards=2)
-        found = await archived(old, lambda found: bool(found["gaps"]) and bool(found["gaps"][0]["until_ms"]))
-        (gap,) = found["gaps"]
-        await fill(old, "orders", KEYS)
-        last_ms = (await archived(old))["until_ms"]
-    async with running(tmp_path / "new", nodes=1, backup_dir=backups) as new:
-        await until(new.takes_a_restore)
+async def test_every_time_around_two_splits_is_restored_from_one_full_backup(tmp_path: Path) -> None:
+    """The archiver follows the first split as it happens, and is stopped during the second."""
+    backups, states = tmp_path / "b", []
+    async with running(tmp_path / "c", nodes=1, backup_dir=backups, of_admin=ARCHIVING) as cluster:
+        await cluster.create(1, 1)
+        await create(cluster, "orders", 1)
+        await fill(cluster, "orders", KEYS[:60])
+        await archived(cluster)
+        fulls = set((backups / "archive").glob("full-*"))
 
-        async def restored(until_ms: int) -> str:
+        async def change(keys: list[bytes], shards: int) -> None:
+            await cluster.client.table("orders").delete_range(start=keys[0], end=keys[20])
+            await fill(cluster, "orders", keys[10:])
+            states.append((await newest_change_ms(cluster, "orders") + 1, shards, await rows(cluster, "orders")))
+
+        await change(KEYS[:80], 1)
+        await cluster.ended(await cluster.order("/admin/tables/orders/shards", num_shards=2))
+        await archived(cluster)
+        await change(KEYS[30:100], 2)
+        await archived(cluster)
+        splitting = await cluster.order("/admin/tables/orders/shards", num_shards=6)
+        await cluster.stop_admin()
+        await fill(cluster, "orders", KEYS[90:120])
+        await cluster.start_admin()
+        await cluster.ended(splitting)
+        await archived(cluster)
+        await change(KEYS[60:140], 6)
+        found = await archived(cluster)
+        assert (found["gaps"], found["problem"]) == ([], None)
+        assert set((backups / "archive").glob("full-*")) == fulls
+        assert not (await flotta(cluster, "check", str(backups / "archive")))["problems"]
+        for until_ms, shards, expected in states:
             order = ("restore", "archive", "--until", named(until_ms), "--table", "orders")
-            return str((await flotta(new, *order, "--as", f"at-{until_ms}", "--wait"))["outcome"])
-
-        assert "100 keys of 1 shards into 1 of" in await restored(gap["from_ms"])
-        assert "100 keys of 2 shards into" in await restored(gap["until_ms"])
-        assert "200 keys of 2 shards into 2 of" in await restored(last_ms)
+            done = await flotta(cluster, *order, "--as", f"of-{shards}", "--wait")
+            assert f"{len(expected)} keys of {shards} shards into {shards} of" in done["outcome"]
+            assert await rows(cluster, f"of-{shards}") == expected

@@ -26,7 +26,10 @@ class World:
         self.sent: list[tuple[str, Operation]] = []
         self.blocks: list[ShardBlock] = []
         self.has_room = True
-        self.follower = Follower(self.chains, self._send, self.blocks.append, lambda: self.has_room)
+        self.replicas = ["a:1"]
+        self.follower = Follower(
+            self.chains, self._send, self.blocks.append, lambda: self.has_room, lambda _: self.replicas
+        )
         self.follower.lead({"shard-0": "a:1", "shard-1": "b:1"})
         self.now_ms = 0
 

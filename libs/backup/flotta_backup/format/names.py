@@ -93,3 +93,7 @@ class ShardKey(NamedTuple):
     @property
     def shard_id(self) -> str:
         return shard_name(self.table_id, self.shard_index)
+
+    def parts(self, count: int) -> list[ShardKey]:
+        """The shards that have this one's keys after a split to `count` shards. The first one keeps its id."""
+        return [ShardKey(self.table_id, index, count) for index in range(self.shard_index, count, self.shard_count)]

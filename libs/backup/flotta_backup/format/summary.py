@@ -30,6 +30,7 @@ def append_span(chains: list[Span], span: Span) -> None:
     last.last_ms = max(last.last_ms, span.last_ms)
     last.complete_ms = max(last.complete_ms, span.complete_ms)
     last.sealed |= span.sealed
+    last.split_count = last.split_count or span.split_count
 
 
 def append_catalog(catalogs: list[Catalog], catalog: Catalog) -> None:

@@ -2,7 +2,8 @@
 
 1. Prove that the archive has every change before that time (`plan.py`). Nothing is written before that.
 2. Keep the newest of these changes for each key (`newest_rows.py`).
-3. Write the rows of the full backup with these changes, one shard after the other.
+3. Write the rows of the full backup with these changes, one shard after the other. If a shard has split since, its rows
+   are divided by the hashes of their keys.
 
 If a file turns out to be damaged, all this is repeated without it: an older full backup or a second archiver's file may
 replace it.
@@ -14,27 +15,29 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Generator, Iterator, Mapping
+from contextlib import ExitStack, closing
 from pathlib import Path
 from shutil import disk_usage
-from typing import Final
+from typing import Any, Final
 
 from flotta_cluster.errors import PreconditionFailed, Unavailable
 from flotta_proto.flotta.archive_pb2 import ShardBlock, Span, Summary
 from flotta_proto.flotta.storage_pb2 import ShardChanges
 
 from flotta_backup.format import files
-from flotta_backup.format.manifest import Manifest, SavedTable, ShardFile, encode
+from flotta_backup.format.manifest import Manifest, SavedTable, ShardFile, encode, file_of
 from flotta_backup.format.names import ShardKey
 from flotta_backup.format.summary import key_of
 from flotta_backup.pitr import reading
-from flotta_backup.pitr.coverage import ChainStart
-from flotta_backup.pitr.newest_rows import Chunk, NewestRows
+from flotta_backup.pitr.coverage import ChainStart, Segment
+from flotta_backup.pitr.newest_rows import Chunk, NewestRows, by_shard
 from flotta_backup.pitr.plan import Plan, PlannedTable, Wanted, make_plan
 from flotta_backup.pitr.reading import ArchiveReader, FileCorrupt
 from flotta_backup.stores.store import Store
 
 STEP_BYTES: Final = 4 << 20
 HELD_BYTES_MAX: Final = 128 << 20  # changes in memory, of all shards
+OPEN_FILES_MAX: Final = 256  # a shard with more parts is read several times
 
 
 class BackupAsOf:
@@ -72,7 +75,7 @@ class BackupAsOf:
 
     def _write(self, plan: Plan) -> Generator[None, None, None]:
         shards = {
-            _key(table, start): _GrowingShard(start, self._growing, self._last_key(table, start), self._wanted.until_ms)
+            _key(start): _GrowingShard(start, self._growing, self._last_key(table, start), self._wanted.until_ms)
             for table in plan.tables
             for start in table.starts
         }
@@ -81,14 +84,14 @@ class BackupAsOf:
                 self._growing, sum(start.shard.file_bytes for table in plan.tables for start in table.starts)
             )
         self.shards, self.written = len(shards), 0
-        yield from self._sort(shards)
+        yield from self._sort(list(shards.values()))
         tables = []
         for table in plan.tables:
             saved: list[ShardFile] = []
             for start in table.starts:
-                yield from shards.pop(_key(table, start)).write(self._store, self._growing, saved)
+                yield from shards.pop(_key(start)).write(self._store, self._growing, table.num_shards, saved)
                 self.written += 1
-            tables.append(table.listed.with_shards(saved))
+            tables.append(table.listed.with_shards(sorted(saved, key=lambda shard: shard.shard_index)))
         self.document = encode(manifest_of(plan, self._wanted, tables))
 
     def _check_full_backups(self, plan: Plan) -> Generator[None, None, None]:
@@ -113,9 +116,10 @@ class BackupAsOf:
                 left -= len(keys)
         return None
 
-    def _sort(self, shards: dict[ShardKey, _GrowingShard]) -> Generator[None, None, None]:
+    def _sort(self, growing: list[_GrowingShard]) -> Generator[None, None, None]:
         """Read the changes. Files whose blocks do not follow yet are read again."""
         size = held = 0
+        shards = {cursor.key: cursor for shard in growing for cursor in shard.cursors}
         while lacking := [key for key, shard in shards.items() if shard.lacks_changes]:
             goes_on = False
             for file in self._reader.survey().changes:
@@ -129,7 +133,7 @@ class BackupAsOf:
                         if shard is not None and (added := shard.add(block.shard)) is not None:
                             goes_on, held = True, held + added
                             if held > HELD_BYTES_MAX:
-                                held = _free([one.newest for one in shards.values()])
+                                held = _free([one.newest for one in growing])
                         if size >= STEP_BYTES:
                             size = 0
                             yield
@@ -154,68 +158,112 @@ def manifest_of(plan: Plan, wanted: Wanted, tables: list[SavedTable]) -> Manifes
     )
 
 
-class _GrowingShard:
-    """A shard, and the changes before `until_ms` that it has got so far. Without the keys after `last`, unless it is
-    None."""
+class _Cursor:
+    """Takes the changes of a segment before `until_ms`, once its `parent` has all of its own. Without the keys after
+    `last`, unless it is None."""
 
-    def __init__(self, start: ChainStart, growing: Path, last: bytes | None, until_ms: int) -> None:
-        self._start = start
+    def __init__(
+        self, segment: Segment, parent: _Cursor | None, newest: NewestRows, last: bytes | None, until_ms: int
+    ) -> None:
+        self.key = segment.key
+        self._parent = parent
+        self._newest = newest
         self._last = last
         self._until_ms = until_ms
-        self._upto = start.upto
-        self._revision = start.shard.revision
-        self._time_ms = start.shard.group_time_ms
-        self.newest = NewestRows(growing / f"{start.shard.file}.changes")
+        self._upto = segment.upto
+        self.revision = segment.after
+        self.time_ms = 0
 
     @property
     def lacks_changes(self) -> bool:
-        return self._revision < self._upto
+        return self.revision < self._upto
+
+    @property
+    def _waits(self) -> bool:
+        return self._parent is not None and (self._parent.lacks_changes or self._parent._waits)
+
+    def _is_next(self, changes: Span | ShardBlock) -> bool:
+        return self.lacks_changes and changes.after <= self.revision < changes.upto and not self._waits
 
     def needs(self, span: Span) -> bool:
         """Whether the span has the shard's next change. If that is too late, the shard is complete."""
-        is_next = self.lacks_changes and span.after <= self._revision < span.upto
+        is_next = self._is_next(span)
         if is_next and span.first_ms >= self._until_ms:
-            self._upto = self._revision
+            self._upto = self.revision
         return is_next and self.lacks_changes
 
     def add(self, block: ShardBlock) -> int | None:
         """How many more bytes are held; None if the block does not continue the shard."""
-        if not self.lacks_changes or not block.after <= self._revision < block.upto:
+        if not self._is_next(block):
             return None
-        before, changes = self.newest.held_bytes, ShardChanges.FromString(block.changes).changes
+        before, changes = self._newest.held_bytes, ShardChanges.FromString(block.changes).changes
         if self._last is not None:
             for change in changes:
                 wanted = [row for row in change.rows if row.key <= self._last]
                 del change.rows[:]
                 change.rows.extend(wanted)
-        time_ms = self.newest.add(changes, self._revision, self._until_ms)
-        self._revision, self._time_ms = block.upto, max(self._time_ms, time_ms)
+        time_ms = self._newest.add(self.key, changes, self.revision, self._until_ms)
+        self.revision, self.time_ms = block.upto, max(self.time_ms, time_ms)
         if block.last_ms >= self._until_ms:
-            self._upto = self._revision
-        return self.newest.held_bytes - before
+            self._upto = self.revision
+        return self._newest.held_bytes - before
 
-    def write(self, store: Store, growing: Path, made: list[ShardFile]) -> Generator[None, None, None]:
-        """Write the rows of the full backup with all changes, and add the file to `made`."""
-        saved, size, count = self._start.shard, 0, 0
+
+class _GrowingShard:
+    """A shard of a full backup, and the changes of its keys that its `cursors` have taken so far."""
+
+    def __init__(self, start: ChainStart, growing: Path, last: bytes | None, until_ms: int) -> None:
+        self._start = start
+        self._last = last
+        self.newest = NewestRows(_key(start).table_id, growing / f"{start.shard.file}.changes")
+        self.cursors: list[_Cursor] = []
+        parents: dict[ShardKey, _Cursor] = {}
+        for segment in start.segments:
+            self.cursors.append(_Cursor(segment, parents.get(segment.key), self.newest, last, until_ms))
+            parents.update(dict.fromkeys(segment.key.parts(segment.split_count), self.cursors[-1]))
+
+    def write(self, store: Store, growing: Path, count: int, made: list[ShardFile]) -> Generator[None, None, None]:
+        """Write the rows of the full backup with all changes, as those of a table with `count` shards, and add the
+        files to `made`."""
+        parts = _key(self._start).parts(count)
+        try:
+            for at in range(0, len(parts), OPEN_FILES_MAX):
+                yield from self._write_parts(store, growing, parts[at : at + OPEN_FILES_MAX], made)
+        finally:
+            self.newest.remove()
+
+    def _write_parts(
+        self, store: Store, growing: Path, parts: list[ShardKey], made: list[ShardFile]
+    ) -> Generator[None, None, None]:
+        saved, size = self._start.shard, 0
+        table_id, first, count = parts[0]
         old = reading.full_rows(store, self._start.folder, saved)
         if self._last is not None:
             old = _up_to(self._last, old)
-        file = files.RowFile(growing / saved.file)
-        try:
-            for rows in self.newest.over(old) if self.newest else (rows for _, rows in old):
-                piece = b"".join(rows)
-                file.write(piece)
-                count += len(rows)
-                size += len(piece)
+        with ExitStack() as stack:
+            opened = {
+                part.shard_index: stack.enter_context(closing(files.RowFile(growing / file_of(part.shard_id))))
+                for part in parts
+            }
+            counts = dict.fromkeys(opened, 0)
+            for keys, rows in self.newest.over(old) if self.newest else old:
+                divided = {first: rows} if count == saved.shard_count else by_shard(table_id, keys, rows, count)
+                for index in divided.keys() & opened.keys():
+                    opened[index].write(b"".join(divided[index]))
+                    counts[index] += len(divided[index])
+                size += sum(map(len, rows))
                 if size >= STEP_BYTES:
                     size = 0
                     yield
-            sha256 = file.finish()
-        finally:
-            file.close()
-            self.newest.remove()
-        facts = {"revision": self._revision, "group_time_ms": self._time_ms, "rows": count, "sha256": sha256}
-        made.append(saved.model_copy(update={**facts, "file_bytes": file.file_bytes}))
+            shared: dict[str, Any] = {
+                "shard_count": count,
+                "revision": max(cursor.revision for cursor in self.cursors),
+                "group_time_ms": max(saved.group_time_ms, *(cursor.time_ms for cursor in self.cursors)),
+            }
+            for part, (index, file) in zip(parts, opened.items(), strict=True):
+                facts = {"shard_id": part.shard_id, "shard_index": index, "rows": counts[index], **shared}
+                made.append(saved.model_copy(update={**facts, "sha256": file.finish(), "file_bytes": file.file_bytes}))
+                yield
 
 
 def _up_to(last: bytes, rows: Iterator[Chunk]) -> Iterator[Chunk]:
@@ -226,8 +274,8 @@ def _up_to(last: bytes, rows: Iterator[Chunk]) -> Iterator[Chunk]:
             return
 
 
-def _key(table: PlannedTable, start: ChainStart) -> ShardKey:
-    return ShardKey(table.listed.table_id, start.shard.shard_index, start.shard.shard_count)
+def _key(start: ChainStart) -> ShardKey:
+    return start.segments[0].key
 
 
 def _free(shards: list[NewestRows]) -> int:

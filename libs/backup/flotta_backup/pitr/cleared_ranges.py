@@ -22,9 +22,6 @@ class ClearedRanges:
         self._join_at = JOINED_FROM
         self._is_joined = True
 
-    def __bool__(self) -> bool:
-        return bool(self._ranges)
-
     def add(self, start: bytes, end: bytes, revision: int) -> None:
         """An empty end stands for no end."""
         self._ranges.append((start, end or BEHIND_ALL_KEYS, revision))
@@ -33,13 +30,10 @@ class ClearedRanges:
             self._join()
             self._join_at = max(JOINED_FROM, 2 * len(self._ranges))
 
-    def delete_from(self, rows: dict[bytes, bytes], revision_of: Callable[[bytes], int]) -> None:
-        """Delete the rows that a later range covers."""
-        if not self._ranges or not rows:
-            return
+    def delete_from(self, rows: dict[bytes, bytes], keys: list[bytes], revision_of: Callable[[bytes], int]) -> None:
+        """Delete the rows with these keys that a later range covers. `keys` is sorted and not empty."""
         if not self._is_joined:
             self._join()
-        keys = sorted(rows)
         first = bisect_left(self._ranges, keys[0], key=lambda one: one[1])
         for start, end, revision in self._ranges[first : bisect_right(self._ranges, keys[-1], key=lambda one: one[0])]:
             for key in keys[bisect_left(keys, start) : bisect_left(keys, end)]:

@@ -3,6 +3,8 @@
 A shard can be restored to a time if a full backup has it from before that time, the changes since that revision are
 there without a hole, and a file states that no other change was acknowledged before that time. Restores, checks and
 reports all use this proof. It depends neither on the names of files, nor on an archiver's memory.
+
+If a file states that the shard split where its chain ends, the same must hold for each part, from the split's revision.
 """
 
 from __future__ import annotations
@@ -16,7 +18,7 @@ from typing import Final, NamedTuple
 from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_proto.flotta.archive_pb2 import Behind, Span, Summary
 
-from flotta_backup.format.manifest import Manifest, ShardFile
+from flotta_backup.format.manifest import SHARDS_MAX, Manifest, ShardFile
 from flotta_backup.format.names import ChangesName, ShardKey
 from flotta_backup.format.summary import append_span, key_of
 from flotta_backup.pitr.timeline import CLOCKS_DIFFER_MS, NEVER, Listing, Timeline
@@ -39,19 +41,38 @@ class ChangesFile(NamedTuple):
     damage: str
 
 
+class Segment(NamedTuple):
+    """The archive has all changes of a shard after the revision `after`. The other fields are as in a `Span`."""
+
+    key: ShardKey
+    after: int
+    upto: int
+    checked: int
+    complete_ms: int
+    sealed: bool
+    split_count: int
+
+
 @dataclass(frozen=True, slots=True)
 class ChainStart:
-    """A shard in a full backup, and how far the changes continue it: up to the revision `upto`, which is proven to be
-    complete before `complete_ms`. An earlier release claims the same of `claimed_ms`."""
+    """A shard in a full backup, and the changes that continue it. `segments`: its own, then those of the shards that it
+    has split into, each after its parent's. They are proven to be complete before `complete_ms`. An earlier release
+    claims the same of `claimed_ms`."""
 
     folder: str
     full: Manifest
     shard: ShardFile
-    upto: int
-    checked: int
+    segments: Sequence[Segment]
     complete_ms: int
     claimed_ms: int
-    sealed: bool
+
+    @property
+    def upto(self) -> int:
+        return self.segments[0].upto
+
+    @property
+    def sealed(self) -> bool:
+        return all(segment.sealed or segment.split_count for segment in self.segments)
 
     @property
     def period(self) -> Period:
@@ -118,14 +139,12 @@ class Coverage:
         for folder, shard in self._saved[key]:
             if f"{folder}/{shard.file}" in self.damaged:
                 continue
-            full, revision = self.fulls[folder], shard.revision
-            chains = [chain for chain in self._chains.get(key, ()) if chain.after <= revision <= chain.checked]
-            upto = max([revision, *(chain.upto for chain in chains)])
-            checked = max([revision, *(chain.checked for chain in chains)])
-            begun_ms = full.begun_ms - CLOCKS_DIFFER_MS
-            complete_ms = max([begun_ms, shard.group_time_ms + 1, *(chain.complete_ms for chain in chains)])
+            full = self.fulls[folder]
+            saved_ms = max(full.begun_ms - CLOCKS_DIFFER_MS, shard.group_time_ms + 1)
+            segments = self._segments(key, shard.revision, saved_ms)
+            complete_ms = min(segment.complete_ms for segment in segments if not segment.split_count)
             # Claims name no revision. They apply across an interruption only if no later change is known.
-            is_last = not self._has_later(key, checked)
+            is_last = not self._has_later(key, segments[0].checked)
             claimed_ms = max(
                 (
                     until_ms
@@ -134,9 +153,20 @@ class Coverage:
                 ),
                 default=0,
             )
-            sealed = any(chain.sealed for chain in chains)
-            starts.append(ChainStart(folder, full, shard, upto, checked, complete_ms, claimed_ms, sealed))
+            starts.append(ChainStart(folder, full, shard, segments, complete_ms, 0 if segments[1:] else claimed_ms))
         return starts
+
+    def _segments(self, key: ShardKey, revision: int, known_ms: int) -> list[Segment]:
+        """What continues a shard from a revision, which has every change that was acknowledged before `known_ms`."""
+        chains = [chain for chain in self._chains.get(key, ()) if chain.after <= revision <= chain.checked]
+        upto = max([revision, *(chain.upto for chain in chains)])
+        checked = max([revision, *(chain.checked for chain in chains)])
+        complete_ms = max([known_ms, *(chain.complete_ms for chain in chains)])
+        count = max((chain.split_count for chain in chains), default=0)
+        if count % key.shard_count or not key.shard_count < count <= SHARDS_MAX:
+            count = 0
+        own = Segment(key, revision, upto, checked, complete_ms, any(chain.sealed for chain in chains), count)
+        return [own, *(segment for part in key.parts(count) for segment in self._segments(part, checked, complete_ms))]
 
     def _has_later(self, key: ShardKey, revision: int) -> bool:
         chains, saved = self._chains.get(key, ()), self._saved.get(key, ())
@@ -193,10 +223,16 @@ class Coverage:
         starts = self.newest(table_id)
         if not starts:
             return table_id in self._keys
-        count, complete_ms = len(starts), self.complete_ms(table_id, starts)
-        if any(self._has_later(ShardKey(table_id, at, count), start.checked) for at, start in enumerate(starts)):
+        complete_ms = self.complete_ms(table_id, starts)
+        segments = {segment.key: segment for start in starts for segment in start.segments}
+        if any(self._has_later(key, segment.checked) for key, segment in segments.items()):
             return True
-        others = [key for key in self._keys[table_id] if key.shard_count != count]
+        others = [key for key in self._keys[table_id] if key not in segments]
+        for count in {key.shard_count for key in segments}:  # the file that states a split may be missing
+            for key in (key for key in others if key.shard_count % count == 0):
+                end = segments.get(ShardKey(table_id, key.shard_index % count, count))
+                if end is not None and not end.split_count and self._has_later(key, end.checked):
+                    return True
         times = [chain.complete_ms for key in others for chain in self._chains.get(key, ())]
         times += [self.fulls[folder].begun_ms for key in others for folder, _ in self._saved.get(key, ())]
         return any(time_ms > max(start.period[1] for start in starts) for time_ms in times) or any(
@@ -230,7 +266,8 @@ class Coverage:
             for chain, following in pairwise(self._chains.get(key, ())):
                 if from_ms <= chain.complete_ms < until_ms and following.after not in saved:
                     return MISSING
-        if len({key.shard_count for key in keys}) > 1:
+        followed = {chain.split_count for key in keys for chain in self._chains.get(key, ())}
+        if len({key.shard_count for key in keys} - followed) > 1:
             return SPLIT
         if self.timeline.lives[table_id].gone_ms <= until_ms < NEVER:
             return "it was dropped before its last changes were archived"

@@ -1,8 +1,8 @@
-"""Keeps the newest change of each key of a shard, in memory and in files.
+"""Keeps the newest change of each key of a shard, and of the shards that it has split into, in memory and in files.
 
-Changes come in the order of their revisions. The caller bounds the memory: `write_run` moves the changes there to a
-file, a *run*, in the order of the keys. At the end all runs are read side by side; a later one replaces what earlier
-ones say of a key.
+The changes of a key come in the order of their revisions. The caller bounds the memory: `write_run` moves the changes
+there to a file, a *run*, in the order of the keys. At the end all runs are read side by side; a later one replaces what
+earlier ones say of a key.
 
 A held change is its revision, followed by the encoded row; a deleted key has no row. The runs are private to this
 process.
@@ -13,12 +13,16 @@ from __future__ import annotations
 import marshal
 import struct
 from bisect import bisect_right
-from collections.abc import Iterable, Iterator
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import Final
 
+from flotta_cluster.hashing import hashed_parts
+from flotta_native import key_hashes
 from flotta_proto.flotta.watch_pb2 import Change
 
+from flotta_backup.format.names import ShardKey
 from flotta_backup.pitr.cleared_ranges import ClearedRanges
 
 CHANGE_BYTES: Final = 200  # memory for a change beside its key and value
@@ -32,22 +36,31 @@ Chunk = tuple[list[bytes], list[bytes]]
 """Keys in ascending order, and a row or change for each."""
 
 
+def by_shard(table_id: str, keys: list[bytes], items: list[bytes], count: int) -> dict[int, list[bytes]]:
+    """Divides the items, one for each key, among `count` shards. Returns them in their order, by shard index."""
+    divided = defaultdict(list)
+    for hashed, item in zip(key_hashes(hashed_parts(table_id, keys)), items, strict=True):
+        divided[hashed % count].append(item)
+    return divided
+
+
 class NewestRows:
     """The changes of one shard. `path`: where its runs go, with a number at the end. Call `remove()` at the end."""
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, table_id: str, path: Path) -> None:
+        self._table_id = table_id
         self._path = path
         self._held: dict[bytes, bytes] = {}
         self._runs: list[Path] = []
         self._written = 0
-        self._cleared = ClearedRanges()
+        self._cleared: dict[int, dict[int, ClearedRanges]] = {}  # by the count and the index of their shard
         self.held_bytes = 0  # an upper bound
 
     def __bool__(self) -> bool:
         """Whether there are any changes."""
         return bool(self._held or self._runs or self._cleared)
 
-    def add(self, changes: Iterable[Change], after: int, until_ms: int) -> int:
+    def add(self, shard: ShardKey, changes: Iterable[Change], after: int, until_ms: int) -> int:
         """Take the changes above a revision and before a moment. Returns the time of the last one; 0: there is none."""
         held, pack, time_ms, size = self._held, _HEAD.pack, 0, 0
         for change in changes:
@@ -58,7 +71,8 @@ class NewestRows:
                 break
             time_ms = changed_ms
             for cleared in change.cleared:
-                self._cleared.add(cleared.start, cleared.end, revision)
+                ranges = self._cleared.setdefault(shard.shard_count, {}).setdefault(shard.shard_index, ClearedRanges())
+                ranges.add(cleared.start, cleared.end, revision)
             for row in change.rows:
                 key, value = row.key, row.value
                 size += CHANGE_BYTES + len(key) + len(value)
@@ -86,13 +100,22 @@ class NewestRows:
             self._held.clear()
         self.held_bytes = 0
 
-    def over(self, rows: Iterator[Chunk]) -> Iterator[list[bytes]]:
+    def over(self, rows: Iterator[Chunk]) -> Iterator[Chunk]:
         """The encoded rows after the changes, in the order of their keys. `rows`: those from before."""
         for old, new in self._side_by_side(rows, self._held_chunks()):
-            self._cleared.delete_from(old, lambda _: 0)
-            self._cleared.delete_from(new, lambda told: int(_REVISION.unpack_from(told)[0]))
+            self._delete_cleared(old, lambda _: 0)
+            self._delete_cleared(new, lambda told: int(_REVISION.unpack_from(told)[0]))
             old.update(zip(new, [told[_REVISION.size :] for told in new.values()], strict=True))
-            yield [row for key in sorted(old) if (row := old[key])]
+            keys = [key for key in sorted(old) if old[key]]
+            yield keys, [old[key] for key in keys]
+
+    def _delete_cleared(self, rows: dict[bytes, bytes], revision_of: Callable[[bytes], int]) -> None:
+        """A range deletes only keys of the shard that cleared it."""
+        for count, ranges in self._cleared.items():
+            keys = sorted(rows)
+            for index, owned in by_shard(self._table_id, keys, keys, count).items():
+                if index in ranges:
+                    ranges[index].delete_from(rows, owned, revision_of)
 
     def remove(self) -> None:
         self._held.clear()

@@ -47,6 +47,13 @@ class PlannedTable:
     listed: ListedTable  # as it was at the time
     starts: Sequence[ChainStart]  # by the index of the shard
 
+    @property
+    def num_shards(self) -> int:
+        """As in the full backup, or as the table had at the time if splits lead there."""
+        has_split = any(start.segments[1:] for start in self.starts)
+        count = self.listed.num_shards
+        return count if has_split and count % len(self.starts) == 0 else len(self.starts)
+
 
 @dataclass(slots=True)
 class Plan:
@@ -121,7 +128,7 @@ def starts_of(
         if all(shards := [[one for one in starts if one.period[0] < until_ms <= one.period[1]] for starts in layout])
     ]
     if proven:
-        return min(proven, key=lambda starts: min(start.period[1] for start in starts)), None
+        return min(proven, key=lambda starts: (min(start.period[1] for start in starts), -len(starts))), None
     starts = coverage.newest(table_id, until_ms)
     if wanted.moment is None and starts and not coverage.has_lost(table_id):
         return starts, None

@@ -22,6 +22,7 @@ from flotta_admin.cluster.coordinator import CoordinatorClient
 def check_possible(wanted: Sequence[Target], state: ClusterState) -> None:
     """AlreadyExists if a table is in the way; if `default` is restored too, the coordinators find that later.
     PreconditionFailed if a restored table would be open to more clients than the saved one."""
+    refuse_growing(wanted)
     closed = [one.saved.name for one in wanted if "rights" in one.saved.options]
     if closed:
         text = (
@@ -33,6 +34,13 @@ def check_possible(wanted: Sequence[Target], state: ClusterState) -> None:
     taken = [one.name for one in wanted if one.name in there]
     if taken and all(one.name != DEFAULT_TABLE for one in wanted):
         raise AlreadyExists(f"tables: table {taken[0]!r:.100} already exists; restore it under another name")
+
+
+def refuse_growing(wanted: Sequence[Target]) -> None:
+    """PreconditionFailed if a table has the option `grow`, which coordinators of earlier releases would ignore."""
+    if growing := [one.saved.name for one in wanted if one.saved.options.get("grow")]:
+        text = f"tables: the option grow of {name_some(growing)} cannot be restored"
+        raise PreconditionFailed(f"{text}, because some coordinators run an older release: upgrade them first")
 
 
 async def make_tables(

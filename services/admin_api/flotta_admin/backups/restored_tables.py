@@ -95,6 +95,7 @@ def _table(one: Target, manifest: Manifest, source_id: str) -> pb.RestoreTablesR
         source_id=source_id,
         read_only=options.get("read_only", False),
         value_bytes_max=options.get("value_bytes_max", 0),
+        grow=options.get("grow", False),
         has_rights=manifest.has_rights or "rights" in options,
         grants=saved_grants(options.get("rights", {})),
     )

@@ -29,6 +29,7 @@ LOOK_S: Final = 1.0
 PAUSE_MS: Final = 2_000
 PAUSE_MS_MAX: Final = 600_000
 PROBLEM_TIMES: Final = 4
+RESHARDING_MS: Final = 10_000  # until the next attempt, for a table whose shards are splitting
 
 
 class _Failure(NamedTuple):
@@ -59,6 +60,7 @@ class FullBackups:
         self._report = report
         self._running: dict[str, FullBackupName] = {}  # by table id
         self._failures: dict[str, _Failure] = {}  # by table id
+        self._postponed: dict[str, int] = {}  # until when, by table id; monotonic
         self._log = get_logger("admin.archive")
         self.given_up: set[str] = set()  # folders of failed backups that could not be deleted
 
@@ -76,6 +78,8 @@ class FullBackups:
     def _due(self) -> set[str]:
         now_ms = self._clock.monotonic_ms()
         due = self._chains.due(self._clock.wall_ms(), self._every_ms, self._running)
+        self._postponed = {table_id: until_ms for table_id, until_ms in self._postponed.items() if until_ms > now_ms}
+        due -= self._postponed.keys() & self._chains.roots.keys()
         return {one for one in due if one not in self._failures or self._failures[one].next_ms <= now_ms}
 
     async def _save(self, name: FullBackupName, table_ids: set[str]) -> None:
@@ -98,6 +102,8 @@ class FullBackups:
         for table_id in sorted(table_ids):
             if table_id in rooted or table_id not in self._chains.wanted:
                 self._failures.pop(table_id, None)
+            elif table_id in backup.resharding and table_id in self._chains.roots:  # its last full backup still serves
+                self._postponed[table_id] = self._clock.monotonic_ms() + RESHARDING_MS
             else:
                 self._failed(table_id, backup.left_out.get(table_id, why))
         late = ((table_id, one.why) for table_id, one in self._failures.items() if one.times >= PROBLEM_TIMES)
@@ -116,6 +122,7 @@ class FullBackups:
             }
             if self._chains.take_root(table.table_id, manifest.begun_ms, read_as_of):
                 rooted.add(table.table_id)
+        self._chains.drop_merged(rooted)
         self._report.full_ms = max(self._report.full_ms, manifest.ended_ms)
         self._log.info("full backup completed", name=str(name), what=manifest.what)
         return rooted

@@ -5,7 +5,9 @@ None of this is stored: a new archiver finds its positions in the files (`flotta
 Invariants:
 - A chain has all changes of its shard from `since` up to `upto`. `saved` is the end of its last block, which the next
   round stores; nothing has changed between `saved` and `upto`.
-- A table has a root only while each of its shards has a chain that continues the rows in the root.
+- A table has a root only while each of its keys is in a chain that continues the rows in the root.
+- The shard map may be ahead of a chain or behind it, so only the shard's history says when it has split. Then the chain
+  ends, and one begins for each part.
 """
 
 from __future__ import annotations
@@ -18,6 +20,7 @@ from flotta_backup.format.names import ShardKey
 from flotta_backup.format.summary import key_of
 from flotta_backup.pitr.coverage import SPLIT, Coverage
 from flotta_proto.flotta.archive_pb2 import Behind, Span
+from flotta_proto.flotta.storage_pb2 import ShardSplit
 
 ENDING_MS: Final = 60_000  # for so long, storage nodes keep the last changes of a dropped table
 
@@ -32,6 +35,17 @@ class Chain:
     ends_ms: int = 0  # its table is gone, and the chain is given up at this time; 0: the table exists
     sealed: bool = False  # it has the last change of its shard
 
+    def position(self, key: ShardKey, split_count: int = 0) -> Span:
+        return Span(
+            **key._asdict(),
+            after=self.saved,
+            upto=self.saved,
+            checked=self.upto,
+            complete_ms=self.covered_ms,
+            sealed=self.sealed,
+            split_count=split_count,
+        )
+
 
 @dataclass(slots=True)
 class Chains:
@@ -42,6 +56,8 @@ class Chains:
     followed: int = 0  # grows when chains begin or end
     requested_ms: int = 0  # an operator wants full backups that begin at this time or later
     _lost: list[Behind] = field(default_factory=list)
+    _splits: list[Span] = field(default_factory=list)  # the ends of the chains that have split in this round
+    _parents: dict[str, dict[ShardKey, int]] = field(default_factory=dict)  # `covered_ms` of all since the table's root
 
     @classmethod
     def resumed(cls, coverage: Coverage) -> Chains:
@@ -49,12 +65,15 @@ class Chains:
         chains = cls()
         for table_id in coverage.tables:
             starts = coverage.newest(table_id)
-            for index, start in enumerate(starts):
-                key = ShardKey(table_id, index, len(starts))
+            for segment in (segment for start in starts for segment in start.segments):
+                key = segment.key
+                if segment.split_count:
+                    chains._parents.setdefault(table_id, {})[key] = segment.complete_ms
+                    continue
                 last = coverage.last_span(key)
-                if last is None or last.upto <= start.upto:
-                    last = Span(after=start.shard.revision, upto=start.upto, complete_ms=start.complete_ms)
-                chains.shards[key] = Chain(last.after, max(last.checked, start.checked), last.upto, last.complete_ms)
+                if last is None or last.upto <= segment.upto:
+                    last = Span(after=segment.after, upto=segment.upto, complete_ms=segment.complete_ms)
+                chains.shards[key] = Chain(last.after, max(last.checked, segment.checked), last.upto, last.complete_ms)
             if starts and not coverage.has_lost(table_id):
                 chains.roots[table_id] = coverage.saved_ms(table_id)
         return chains
@@ -64,25 +83,51 @@ class Chains:
         self.names = {table_id: name for table_id, (name, _) in tables.items()}
         self.wanted = {table_id: frozenset(keys) for table_id, (_, keys) in tables.items()}
         self.roots = {table_id: begun_ms for table_id, begun_ms in self.roots.items() if table_id in tables}
-        for key, chain in list(self.shards.items()):
+        self._parents = {table_id: parents for table_id, parents in self._parents.items() if table_id in tables}
+        for key, chain in self.shards.items():
             if key.table_id not in tables:
                 chain.ends_ms = chain.ends_ms or now_ms + ENDING_MS
-            elif key not in self.wanted[key.table_id] or chain.sealed:
-                self.lose(key, SPLIT)
             else:
                 chain.ends_ms = 0
+        for key in [key for key, chain in self.shards.items() if chain.sealed and not chain.ends_ms]:
+            self.lose(key, SPLIT)
 
     def begin(self, key: ShardKey, revision: int, begun_ms: int) -> None:
-        """A full backup reads this shard as of `revision`. A shard without a chain gets one that begins there."""
-        if key in self.wanted.get(key.table_id, ()):
+        """A full backup reads this shard as of `revision`. A shard without a chain gets one that begins there, unless
+        its table has a root: then its keys are in a chain on the other side of a split."""
+        if key in self.wanted.get(key.table_id, ()) and (key in self.shards or key.table_id not in self.roots):
             self.shards.setdefault(key, Chain(revision, revision, revision, begun_ms)).needed = revision
             self.followed += 1
+
+    def split(self, key: ShardKey, split: ShardSplit) -> None:
+        """This chain has every change before the split. Chains that a full backup began for its parts are replaced,
+        because they begin later."""
+        parent, revision = self.shards.pop(key), split.revision
+        parent.upto = revision
+        self._splits.append(parent.position(key, split.shard_count))
+        self._parents.setdefault(key.table_id, {})[key] = parent.covered_ms
+        for part in key.parts(split.shard_count):
+            upto = revision if part.shard_index == key.shard_index else split.child_revision
+            self.shards[part] = Chain(revision, upto, revision, parent.covered_ms, ends_ms=parent.ends_ms)
+        self.followed += 1
+
+    def split_parents(self) -> list[Behind]:
+        """The shards that have split since their table's last full backup: a gap for releases that follow no splits."""
+        parents = (parent for parents in self._parents.values() for parent in parents.items())
+        return [Behind(**key._asdict(), since_ms=since_ms, why=SPLIT) for key, since_ms in parents]
 
     def lose(self, key: ShardKey, why: str) -> None:
         """This archiver cannot get the changes after the end of this chain."""
         self._lost.append(Behind(**key._asdict(), since_ms=self.shards.pop(key).covered_ms, why=why))
         self.roots.pop(key.table_id, None)
         self.followed += 1
+
+    def drop_merged(self, rooted: Collection[str]) -> None:
+        """These tables have just got a root. Any further shard of theirs has merged, and may never answer again."""
+        for key in list(self.shards):
+            if key.table_id in rooted and key.shard_index >= len(self.wanted[key.table_id]):
+                del self.shards[key]
+                self.followed += 1
 
     def take_root(self, table_id: str, begun_ms: int, revisions: Mapping[ShardKey, int]) -> bool:
         """A full backup of this table is complete. `revisions`: as of which its shards were read. Returns whether
@@ -92,22 +137,13 @@ class Chains:
         if any(key not in self.shards or self.shards[key].since > revision for key, revision in revisions.items()):
             return False
         self.roots[table_id] = begun_ms
+        self._parents.pop(table_id, None)
         return True
 
     def end_round(self, now_ms: int) -> tuple[list[Span], list[Behind]]:
         """The position of each chain, and the shards that have lost changes since their table last had a root.
         `now_ms`: monotonic."""
-        spans = [
-            Span(
-                **key._asdict(),
-                after=chain.saved,
-                upto=chain.saved,
-                checked=chain.upto,
-                complete_ms=chain.covered_ms,
-                sealed=chain.sealed,
-            )
-            for key, chain in self.shards.items()
-        ]
+        spans, self._splits = [*self._splits, *(chain.position(key) for key, chain in self.shards.items())], []
         for key, chain in list(self.shards.items()):
             if chain.ends_ms and (chain.sealed or chain.ends_ms < now_ms):
                 del self.shards[key]
@@ -124,8 +160,10 @@ class Chains:
             if self.roots.get(table_id) != begun_ms:
                 continue
             starts = coverage.newest(table_id)
-            reached = {ShardKey(table_id, index, len(starts)): start.upto for index, start in enumerate(starts)}
-            is_short = any(reached.get(key, -1) < revisions.get(key, 0) for key in self.wanted[table_id])
+            reached = {segment.key: segment.upto for start in starts for segment in start.segments}
+            # The map may be ahead of a split that is being followed, or behind another archiver's full backup.
+            keys = (key for key in self.wanted[table_id] if key in revisions and key.shard_count >= len(starts))
+            is_short = any(reached.get(key, -1) < revisions[key] for key in keys)
             if is_short or coverage.saved_ms(table_id) < begun_ms:
                 del self.roots[table_id]
                 names.append(self.names[table_id])

@@ -50,8 +50,11 @@ class ChangeLog:
         self._blocks.append(block)
         self._bytes += block.ByteSize()
 
-    def end_round(self, positions: Sequence[Span], covered_ms: int, behind: Sequence[Behind]) -> None:
-        """The next file gets the blocks that were added until now."""
+    def end_round(
+        self, positions: Sequence[Span], covered_ms: int, behind: Sequence[Behind], parents: Sequence[Behind] = ()
+    ) -> None:
+        """The next file gets the blocks that were added until now. `parents` have split, and are behind only for the
+        earlier releases that read the `Round`."""
         for block in self._blocks:
             self._summary.add_changes(block)
             self._frames.append(frame_of(Block(shard=block)))
@@ -59,7 +62,11 @@ class ChangeLog:
             self._summary.add_span(span)
         self._summary.add_behind(behind)
         self._summary.round_ms = covered_ms
-        self._blocks, self._positions, self._round = [], positions, Round(time_ms=covered_ms, behind=behind)
+        self._blocks, self._positions, self._round = (
+            [],
+            positions,
+            Round(time_ms=covered_ms, behind=[*behind, *parents]),
+        )
 
     def add_catalog(self, catalog: Catalog) -> None:
         """While the store fails, catalogs wait too. If there are too many, the period of the oldest is unproven."""

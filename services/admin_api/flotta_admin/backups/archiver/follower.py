@@ -5,13 +5,15 @@
   all at once.
 - Each node with waiting requests is probed every `EVERY_MS`, as the leader of one of their shards. While it answers, a
   silent shard there has had no changes: a node that leads a shard no more would say so within `SLACK_MS`.
+- If the leader lacks the history, the other replicas are asked before the chain is given up. Their answers continue the
+  chain, but do not prove that it is up to date.
 - The shards of a dropped table are asked at their last leaders, until they answer that they are sealed.
 - While `has_room` is false, no shard is asked, and answers are dropped.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final
 
 from flotta_backup.format.names import ShardKey
@@ -19,10 +21,10 @@ from flotta_backup.pitr.coverage import SPLIT
 from flotta_backup.pitr.timeline import CLOCKS_DIFFER_MS
 from flotta_cluster.backoff import backoff
 from flotta_proto.flotta.archive_pb2 import Behind, ShardBlock
-from flotta_proto.flotta.storage_pb2 import CHANGES, ChangesWanted, Operation, Reply, ShardChanges
+from flotta_proto.flotta.storage_pb2 import CHANGES, ChangesWanted, Operation, Reply, ShardChanges, ShardSplit
 from flotta_proto.kvdb.gateway_pb2 import Status
 
-from flotta_admin.backups.archiver.chains import Chains
+from flotta_admin.backups.archiver.chains import Chain, Chains
 
 EVERY_MS: Final = 1_000
 WAIT_MS: Final = 60_000
@@ -33,16 +35,21 @@ BEHIND_MS: Final = 10_000
 ANSWER_BYTES_MAX: Final = 1 << 20
 PAUSE_MS: Final = 250
 PAUSE_MS_MAX: Final = 5_000
+REPLICA_TRIES: Final = 3  # for each other replica that fails to answer
 
 Send = Callable[[str, list[Operation]], None]
 """(address of a node, requests)"""
 
 
 class _Shard:
-    __slots__ = ("address", "call", "due_ms", "failures", "has_answered", "hint", "key", "sent_ms", "why")
+    __slots__ = (
+        "address", "call", "chain", "due_ms", "failures", "has_answered", "hint", "key", "others", "sent_ms", "why",
+    )  # fmt: skip
 
-    def __init__(self, key: ShardKey) -> None:
+    def __init__(self, key: ShardKey, chain: Chain) -> None:
         self.key = key
+        self.chain = chain
+        self.others: list[str] = []  # replicas still to ask for history that the leader lacks; the first one is asked
         self.call = 0  # of the running request; 0: there is none
         self.address = ""
         self.hint = ""  # the node that leads, according to another one
@@ -51,6 +58,10 @@ class _Shard:
         self.failures = 0
         self.has_answered = False
         self.why = ""
+
+    def waits_at(self, address: str) -> bool:
+        """Whether a request is running at this node, as the shard's leader."""
+        return bool(self.call) and self.address == address and not self.others
 
 
 class _Node:
@@ -65,22 +76,29 @@ class _Node:
 
 
 class Follower:
-    """`take` gets each block of changes. All times are those of the caller: `now_ms` is monotonic, `wall_ms` is not."""
+    """`take` gets each block of changes. `replicas_of` returns the addresses of a shard's live replicas. All times are
+    those of the caller: `now_ms` is monotonic, `wall_ms` is not."""
 
     def __init__(
-        self, chains: Chains, send: Send, take: Callable[[ShardBlock], None], has_room: Callable[[], bool]
+        self,
+        chains: Chains,
+        send: Send,
+        take: Callable[[ShardBlock], None],
+        has_room: Callable[[], bool],
+        replicas_of: Callable[[str], Sequence[str]],
     ) -> None:
         self._chains = chains
         self._send = send
         self._take = take
         self._has_room = has_room
+        self._replicas_of = replicas_of
         self._shards: dict[ShardKey, _Shard] = {}
         self._nodes: dict[str, _Node] = {}
         self._calls: dict[int, _Shard | _Node] = {}
         self._last_call = 0
         self._followed = -1  # `Chains.followed` when the shards were compared last
         self._idle: dict[ShardKey, _Shard] = {}  # without a running request
-        self.leaders: Mapping[str, str] = {}  # address by shard id; empty if unknown
+        self.leaders: dict[str, str] = {}  # address by shard id; empty if unknown
         self.node_ms = 0  # the nodes' time in the last replies; 0: they had none
 
     def lead(self, leaders: Mapping[str, str]) -> None:
@@ -89,7 +107,7 @@ class Follower:
         self.leaders = {shard_id: self.leaders.get(shard_id, "") for shard_id in ending} | dict(leaders)
         for shard in self._shards.values():
             shard.hint = ""
-            if shard.call and leaders.get(shard.key.shard_id, shard.address) != shard.address:
+            if shard.waits_at(shard.address) and leaders.get(shard.key.shard_id, shard.address) != shard.address:
                 self._rest(shard, 0)
 
     def tick(self, now_ms: int, wall_ms: int) -> None:
@@ -97,10 +115,10 @@ class Follower:
         if self._followed != self._chains.followed:
             self._followed = self._chains.followed
             chains = self._chains.shards
-            for key in sorted(chains.keys() - self._shards.keys()):
-                self._shards[key] = self._idle[key] = _Shard(key)
-            for key in self._shards.keys() - chains.keys():
+            for key in [key for key, shard in self._shards.items() if not self._is_current(shard)]:
                 self._drop(self._shards.pop(key))
+            for key in sorted(chains.keys() - self._shards.keys()):
+                self._shards[key] = self._idle[key] = _Shard(key, chains[key])
             for key, chain in chains.items():
                 if chain.upto < chain.needed:
                     self._rest(self._shards[key], 0)
@@ -108,7 +126,7 @@ class Follower:
             return
         sending: dict[str, list[Operation]] = {}
         for shard in [one for one in self._idle.values() if one.due_ms <= now_ms]:
-            address = shard.hint or self.leaders.get(shard.key.shard_id, "")
+            address = shard.others[0] if shard.others else shard.hint or self.leaders.get(shard.key.shard_id, "")
             if address:
                 sending.setdefault(address, []).append(self._request(shard, address, now_ms, wall_ms))
             else:
@@ -130,9 +148,9 @@ class Follower:
             elif asked is not None and asked.call == reply.call:
                 if reply.code != Status.OK:
                     self._failed(asked, reply.message, now_ms, reply.leader_hint or reply.new_node_hint)
-                elif not self._has_room():
+                elif not self._has_room() or not self._is_current(asked):
                     self._rest(asked, now_ms + PAUSE_MS)
-                elif self._answered(asked, reply.value):
+                elif self._answered(asked, reply.value, now_ms):
                     again.append(self._request(asked, address, now_ms, wall_ms))
         if again:
             self._send(address, again)
@@ -152,7 +170,7 @@ class Follower:
             shard = self._shards.get(key)
             if chain.ends_ms:
                 continue
-            if shard is not None and shard.call:
+            if shard is not None and shard.chain is chain and shard.waits_at(shard.address):
                 node = self._nodes.get(shard.address)
                 if node is not None and node.alive_ms >= shard.sent_ms:
                     chain.covered_ms = max(chain.covered_ms, node.alive_ms - SLACK_MS)
@@ -163,10 +181,14 @@ class Follower:
             behind.append(Behind(**key._asdict(), since_ms=chain.covered_ms, why=why))
         return least, behind
 
+    def _is_current(self, shard: _Shard) -> bool:
+        """A chain may end or be replaced between two ticks."""
+        return self._chains.shards.get(shard.key) is shard.chain
+
     # --- requests
 
     def _request(self, shard: _Shard, address: str, now_ms: int, wall_ms: int) -> Operation:
-        key, chain = shard.key, self._chains.shards[shard.key]
+        key, chain = shard.key, shard.chain
         self._idle.pop(key, None)
         self._nodes.setdefault(address, _Node())
         shard.call, shard.address, shard.sent_ms, shard.due_ms = self._next(shard), address, wall_ms, now_ms + EVERY_MS
@@ -177,14 +199,15 @@ class Follower:
             shard_count=key.shard_count,
             bytes_max=ANSWER_BYTES_MAX,
             at_once=chain.upto < chain.needed or not shard.has_answered,
-            strong=True,
+            strong=not shard.others,
+            follows_splits=True,
         )
         return Operation(call=shard.call, kind=CHANGES, shard_id=key.shard_id, deadline_ms=wait_ms, changes=wanted)
 
     def _probe(self, address: str, node: _Node, now_ms: int, wall_ms: int) -> Operation | None:
         """Ask a node for the newest revision of a shard that waits there: only a leader with a quorum knows it."""
-        if node.shard is None or not node.shard.call or node.shard.address != address:
-            node.shard = next((one for one in self._shards.values() if one.call and one.address == address), None)
+        if node.shard is None or not node.shard.waits_at(address):
+            node.shard = next((one for one in self._shards.values() if one.waits_at(address)), None)
             if node.shard is None:
                 return None
         self._calls.pop(node.call, None)
@@ -207,21 +230,26 @@ class Follower:
             node.alive_ms = max(node.alive_ms, node.sent_ms)
             return
         node.shard = None
-        if shard is not None and shard.call and reply.code in (Status.NOT_LEADER, Status.SHARD_MOVED):
+        if (
+            shard is not None
+            and shard.waits_at(shard.address)
+            and reply.code in (Status.NOT_LEADER, Status.SHARD_MOVED)
+        ):
             self._failed(shard, reply.message, now_ms, reply.leader_hint or reply.new_node_hint)
 
-    def _answered(self, shard: _Shard, value: bytes) -> bool:
+    def _answered(self, shard: _Shard, value: bytes, now_ms: int) -> bool:
         """Take the changes. Returns whether there may be more by now."""
-        key, found = shard.key, ShardChanges.FromString(value)
-        chain, self.node_ms = self._chains.shards.get(key), found.now_ms
-        if chain is None or found.compacted:
-            self._rest(shard, 0)  # a new full backup may begin a new chain before the next tick
-            if chain is not None:
-                is_reshaped = (found.shard_index, found.shard_count) != (key.shard_index, key.shard_count)
-                self._chains.lose(key, SPLIT if is_reshaped and found.shard_count else found.compacted)
+        key, chain, found = shard.key, shard.chain, ShardChanges.FromString(value)
+        self.node_ms = found.now_ms
+        if found.compacted:
+            self._lacks_history(shard, found)
             return False
-        shard.failures, shard.why, shard.hint, shard.has_answered = 0, "", "", True
-        # Nodes of earlier releases do not say whether more changes are waiting.
+        if shard.others and found.upto <= chain.upto and not found.HasField("split"):  # this replica is behind
+            self._failed(shard, "", now_ms, "")
+            return False
+        shard.failures, shard.hint, shard.has_answered = 0, "", not shard.others
+        shard.why = shard.why if shard.others else ""
+        # Only leaders of recent releases say whether more changes are waiting.
         is_full = found.upto < found.newest if found.newest else len(value) > ANSWER_BYTES_MAX // 2
         if found.changes:
             last_ms = found.changes[-1].time_ms
@@ -241,8 +269,15 @@ class Follower:
             if is_full:
                 chain.covered_ms = max(chain.covered_ms, min(last_ms, shard.sent_ms) - SLACK_MS)
         chain.upto = max(chain.upto, found.upto)
+        if found.HasField("split"):
+            self._split(shard, found.split)
+            return False
         if is_full:
             return True
+        if shard.others:
+            shard.others = []
+            self._rest(shard, 0)
+            return False
         asked_ms = shard.sent_ms - (CLOCKS_DIFFER_MS if found.newest else SLACK_MS)
         chain.covered_ms = max(chain.covered_ms, found.sealed_ms or asked_ms)
         if found.sealed_ms:
@@ -252,8 +287,32 @@ class Follower:
             self._rest(shard, shard.due_ms)
         return False
 
+    def _split(self, shard: _Shard, split: ShardSplit) -> None:
+        self._drop(shard)
+        self._chains.split(shard.key, split)
+        if shard.chain.ends_ms:  # no map names the children of a dropped table; they began on their parent's nodes
+            for part in shard.key.parts(split.shard_count):
+                self.leaders[part.shard_id] = self.leaders.get(part.shard_id) or shard.address
+
+    def _lacks_history(self, shard: _Shard, found: ShardChanges) -> None:
+        key = shard.key
+        if not shard.others:
+            is_reshaped = (found.shard_index, found.shard_count) != (key.shard_index, key.shard_count)
+            shard.why = SPLIT if is_reshaped and found.shard_count else found.compacted
+            shard.others, shard.has_answered = list(self._replicas_of(key.shard_id)) * REPLICA_TRIES, False
+        self._ask_others(shard, [address for address in shard.others if address != shard.address])
+        self._rest(shard, 0)
+
+    def _ask_others(self, shard: _Shard, others: list[str]) -> None:
+        shard.others = others
+        if not others and self._is_current(shard):
+            self._chains.lose(shard.key, shard.why)
+
     def _failed(self, shard: _Shard, why: str, now_ms: int, hint: str) -> None:
-        shard.why, shard.hint = why, hint if hint != shard.address else ""
+        if shard.others:
+            self._ask_others(shard, shard.others[1:])
+        else:
+            shard.why, shard.hint = why, hint if hint != shard.address else ""
         self._rest(shard, now_ms + int(backoff(shard.failures, PAUSE_MS, PAUSE_MS_MAX)))
         shard.failures += 1
 

@@ -43,7 +43,7 @@ class Following:
         self._link = CoordinatorLink(addresses, dial)
         self._maps = MapWatch(self._link, self._map_changed, clock, idle_ms=MAP_IDLE_MS)
         self._streams = NodeStreams(dial, self._replied, self._broken)
-        self._follower = Follower(chains, self._streams.send, take, has_room)
+        self._follower = Follower(chains, self._streams.send, take, has_room, self._replicas_of)
         self._seen: ShardMap | None = None
         self._tables: list[TableRecord] = []
         self._changed = asyncio.Event()
@@ -96,6 +96,12 @@ class Following:
         addresses = {node_id: node.address for node_id, node in current.nodes.items() if node.status != DEAD}
         self._follower.lead({shard_id: addresses.get(one.leader, "") for shard_id, one in current.shards.items()})
         self._streams.keep(set(addresses.values()))
+
+    def _replicas_of(self, shard_id: str) -> list[str]:
+        current = self._maps.current
+        replicas = current.shards[shard_id].replicas if shard_id in current.shards else ()
+        nodes = (current.nodes[node_id] for node_id in replicas if node_id in current.nodes)
+        return [node.address for node in nodes if node.status != DEAD]
 
     def _replied(self, address: str, replies: Sequence[Reply]) -> None:
         self._follower.replied(address, replies, self._clock.monotonic_ms(), self._clock.wall_ms())

@@ -34,7 +34,7 @@ OnHead = Callable[[DumpHead], None]
 
 
 class FullBackup:
-    """`left_out` says why a table was not saved, by table id."""
+    """`left_out` says why a table was not saved, by table id. `resharding`: those whose shards split or merged."""
 
     def __init__(
         self, coordinators: CoordinatorClient, client: ShardClient, store: Store, clock: Clock, on_head: OnHead
@@ -46,6 +46,7 @@ class FullBackup:
         self._on_head = on_head
         self._slots = asyncio.Semaphore(SHARDS_AT_ONCE)
         self.left_out: dict[str, str] = {}
+        self.resharding: set[str] = set()
 
     async def save(self, name: FullBackupName, table_ids: Collection[str]) -> Manifest | None:
         """Save these tables. Returns the manifest of the complete backup; None if no table could be saved. After an
@@ -59,6 +60,7 @@ class FullBackup:
             table_id, shards = table.table_id, shards_of(state, table.table_id)
             if [shard.detail.shard_count for shard in shards] != [table.num_shards] * table.num_shards:
                 self.left_out[table_id] = f"shards of {table.name} are splitting or merging"
+                self.resharding.add(table_id)
                 return
             try:
                 saved[table_id] = await self._save_table(name, shards)
@@ -78,6 +80,7 @@ class FullBackup:
                 self.left_out[table_id] = f"{table.name} was dropped"
             elif table_id in saved and owners_of(now, table_id) != owners_of(state, table_id):
                 self.left_out[table_id] = f"shards of {table.name} split or merged during the backup"
+                self.resharding.add(table_id)
             if table_id in self.left_out:
                 files = [f"{name}/{file_of(shard.shard_id)}" for shard in shards_of(state, table_id)]
                 await asyncio.to_thread(self._store.remove, files)

@@ -62,7 +62,7 @@ class ArchiveRounds:
         covered_ms, behind = self._following.covered()
         positions, lost = self._chains.end_round(self._clock.monotonic_ms())
         behind = [*lost, *behind]
-        self._changes.end_round(positions, covered_ms, behind)
+        self._changes.end_round(positions, covered_ms, behind, self._chains.split_parents())
         try:
             async with asyncio.timeout(catalog_s):
                 await self._read_catalog()
