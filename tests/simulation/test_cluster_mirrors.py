@@ -31,7 +31,7 @@ def test_a_second_cluster_mirrors_the_first() -> None:
     quiet = replace(draw_cluster(3, alone=True, run_ms=8_000), nodes=4, shards=2, clients=2, events=(), copies=())
     result = run_cluster(replace(quiet, site=1, any_count=False, bank=False, locks=False, watches=False))
     assert not result.violation
-    for name in ("mirror_writes", "mirror_reads", "mirrors_compared", "moved_rows", "drills"):
+    for name in ("mirror_writes", "mirror_reads", "mirrors_compared", "moved_rows", "drills", "splits_mirrored"):
         assert result.counts[name] > 0, name
 
 

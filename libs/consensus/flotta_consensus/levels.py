@@ -37,6 +37,7 @@ LEVEL: Final = 17
 | 15 | the field `shared` of `create_namespace` | no command; leaders delete the rows of transient locks |
 | 16 | `rejoin_mirror`, fields of `commit_mirror`, `set_table_options`, `init_shards`, `abandon_restore` | `kv.reopen` |
 | 17 | `grow_table`, the field `grow` of `create_table`, `set_table_options` and `restore_tables` | |
+| 17 | `split_mirror` | `kv.mirror@2` |
 """
 
 NOT_HEARD: Final = -1

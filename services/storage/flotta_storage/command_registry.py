@@ -18,7 +18,7 @@ from flotta_storage.core.write_runs import apply_write_runs
 from flotta_storage.core.writes import WRITE, WRITE_VERSION
 from flotta_storage.expiry.expire_command import EXPIRE, apply_careful_expiries, apply_expiries
 from flotta_storage.merge import merge_source, merge_target
-from flotta_storage.mirrors.mirror_command import MIRROR, MIRROR_VERSION, REOPEN, REOPEN_VERSION, apply_steps, reopen
+from flotta_storage.mirrors import mirror_command
 from flotta_storage.mirrors.request_ids import IMPORT, IMPORT_VERSION, import_ids
 from flotta_storage.mirrors.term_log import TERM, TERM_VERSION, record_term
 from flotta_storage.split.split_commands import PRUNE, PRUNE_VERSION, SPLIT, SPLIT_VERSION, prune_rows, split_shard
@@ -31,8 +31,9 @@ def new_registry() -> Registry:
     registry.vector(EXPIRE, version=1)(apply_expiries)
     registry.vector(EXPIRE, version=2)(apply_careful_expiries)
     registry.vector(CLEAR, version=CLEAR_VERSION)(apply_clears)
-    registry.vector(MIRROR, version=MIRROR_VERSION)(apply_steps)
-    registry.vector(REOPEN, version=REOPEN_VERSION)(one_by_one(reopen))
+    registry.vector(mirror_command.MIRROR, version=1)(mirror_command.apply_steps)
+    registry.vector(mirror_command.MIRROR, version=2)(one_by_one(mirror_command.record_split))
+    registry.vector(mirror_command.REOPEN, version=mirror_command.REOPEN_VERSION)(one_by_one(mirror_command.reopen))
     registry.vector(IMPORT, version=IMPORT_VERSION)(one_by_one(import_ids))
     registry.vector(TERM, version=TERM_VERSION)(one_by_one(record_term))
     registry.vector(TXN, version=TXN_VERSION)(apply_txns)

@@ -1,7 +1,7 @@
 """A table that moves to the second cluster and back, once or twice, while programs write at both sides.
 
 After each move the old table has to become a mirror of the new one. An operator confirms that only if the move was not
-a clean, planned one, and only after waiting. What must hold:
+a clean, planned one, and only after waiting. Sometimes the table splits just before or during a move. What must hold:
 
 - No acknowledged write is lost, unless the operator has confirmed that. So a table that has the only copy of a write
   does not rejoin by itself.
@@ -31,6 +31,7 @@ from flotta_proto.kvdb import gateway_pb2 as kv
 from flotta_runtime.rpc.coordinator_link import CoordinatorLink
 
 from cluster_sim.clients import CODES
+from cluster_sim.mirrored_splits import request_shards
 
 if TYPE_CHECKING:
     from cluster_sim.site import MirrorSite
@@ -43,6 +44,7 @@ SHARED = b"shared"
 WAYS = ("planned", "planned", "unsafe", "given up", "written again")
 HESITATES_S = 2.5  # before an operator confirms a rejoin
 PAUSE_S = 0.15
+SHARDS_MAX = 4
 
 
 async def _until(holds: Callable[[], object]) -> None:
@@ -68,6 +70,7 @@ class Drill:
         self._site = site
         self._outsider = outsider
         self._rng = stream(cluster.world.seed, "cluster/drill")
+        self._split_rng = stream(cluster.world.seed, "cluster/drill splits")
         self._stopped = False
         self._writes = 0
         self._needed: set[bytes] = set()
@@ -105,6 +108,8 @@ class Drill:
         self._cluster.world.transcript.note("drill", f"to {new.cluster_id}: {way}")
         writers = [asyncio.ensure_future(self._write_on(place)) for place in (old, new)]
         await _until(lambda: _is_mirror(new))
+        if self._split_rng.random() < 0.4:
+            writers.append(asyncio.ensure_future(self._split(old)))
         await asyncio.sleep(self._rng.random())
         if way != "planned":
             await _until(lambda: any(status.whole for status in self._statuses(new)))
@@ -130,6 +135,13 @@ class Drill:
         await _until(lambda: _is_mirror(old))
         await self._check(new)
         self._cluster.world.transcript.count("rejoins")
+
+    async def _split(self, place: Place) -> None:
+        await asyncio.sleep(1.5 * self._split_rng.random())
+        table = _table(place)
+        if table is not None and table.num_shards < SHARDS_MAX:
+            self._cluster.world.transcript.count("drill_splits")
+            await request_shards(self._cluster, place, self._outsider, NAME, 2 * table.num_shards)
 
     async def _hold_gateways(self, old: Place, new: Place) -> None:
         """Pause those of the old cluster when the promotion ends."""

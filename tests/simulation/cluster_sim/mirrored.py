@@ -35,6 +35,7 @@ from sim.history import History, Operation, Verdict
 
 from cluster_sim.clients import Client, Keys, Wish
 from cluster_sim.drills import Drill
+from cluster_sim.mirrored_splits import SplitTable
 from cluster_sim.moves import NAME, MovedTable
 from cluster_sim.reshaped import check_order
 from cluster_sim.rest import site_unsettled
@@ -133,6 +134,7 @@ class Mirroring:
         ]
         self._moves = MovedTable(cluster, site, outsider)
         self._drill = Drill(cluster, site, outsider)
+        self._splits = SplitTable(cluster, site, outsider)
         self._outsider = outsider
         self._is_quiet = self._is_compared = False
         self._restored = RestoredSource(cluster, site, outsider, lambda: lasting_rows(site))
@@ -142,7 +144,7 @@ class Mirroring:
     @property
     def idle(self) -> bool:
         """Whether the source has no table of its own any more."""
-        return self._moves.idle and self._drill.idle
+        return self._moves.idle and self._drill.idle and self._splits.idle
 
     def stop_faults(self) -> None:
         """The rest of the run is quiet."""
@@ -150,6 +152,7 @@ class Mirroring:
         self._site.faults.stop()
         self._moves.stop()
         self._drill.stop()
+        self._splits.stop()
 
     async def _copy_on(self) -> None:
         """An operator orders new copies, while clients go on. After the faults, only if wrong clocks have cost a

@@ -6,7 +6,7 @@ the first cluster, by the addresses of the gateways there.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
 from flotta_cluster.hashing import table_of
@@ -14,6 +14,7 @@ from flotta_consensus.api import LogEntry
 from flotta_embedded.testing.checkers import SafetyViolation
 from flotta_embedded.testing.clock import US_PER_MS, stream
 from flotta_embedded.testing.observed import InvariantChecker
+from flotta_storage.replicas.replica_table import Replica
 
 from cluster_sim.checks import MapRules, ShardRules, Views
 from cluster_sim.coordinator import CoordinatorNode
@@ -67,6 +68,7 @@ class StepRules(ShardRules):
 
     def __init__(self, site: MirrorSite) -> None:
         super().__init__(site)
+        self.on_progress: Callable[[Replica], None] = lambda replica: None
         self._faults = site.faults
         self._storages = {node.number: node for node in site.storages}
         self._reached: dict[tuple[int, int, int], tuple[int, int]] = {}
@@ -78,6 +80,7 @@ class StepRules(ShardRules):
         progress = replica.mirror_progress() if replica is not None else None
         if progress is None:
             return
+        self.on_progress(replica)
         life = (node, process.incarnation, group)
         copy, revision = self._reached.get(life, (0, 0))
         if progress.copy == copy and 0 < progress.revision < revision:

@@ -78,7 +78,7 @@ async def test_a_table_with_the_same_name_is_copied_instead() -> None:
     assert "replaced by the new table that has its name there" in await site.look(heir, dropped=("t7",))
     site.clock.advance(DROP_AFTER_MS)
     assert await site.look(heir, dropped=("t7",)) == ""
-    assert site.ordered == [CopyMirrorRequest(table_id="t10001", copy=1, source_id="t8", num_shards=3)]
+    assert site.ordered == [CopyMirrorRequest(table_id="t10001", copy=1, source_id="t8", num_shards=3, known_shards=1)]
 
 
 async def test_the_time_begins_anew_if_the_source_had_its_table_again() -> None:
@@ -106,4 +106,4 @@ async def test_one_shard_orders_no_copy_while_another_doubts_the_source() -> Non
     assert not site.ordered
     shards.pop()
     await site.look(THERE)
-    assert site.ordered == [CopyMirrorRequest(table_id="t10001", copy=1, whole=True)]
+    assert site.ordered == [CopyMirrorRequest(table_id="t10001", copy=1, whole=True, known_shards=1)]

@@ -28,6 +28,7 @@ MIRROR_ENTRIES: Final = LogEntries(11, "mirrors")
 TERM_ENTRIES: Final = LogEntries(14, "term logs")
 IMPORT_ENTRIES: Final = LogEntries(14, "the import of request ids")
 REOPEN_ENTRIES: Final = LogEntries(16, "tables that rejoin their source")
+SOURCE_SPLIT_ENTRIES: Final = LogEntries(17, "mirrors that follow splits")
 
 
 class RequestKind(NamedTuple):

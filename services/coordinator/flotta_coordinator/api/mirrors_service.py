@@ -30,10 +30,11 @@ from flotta_coordinator.core.commands import ClusterCommand, mirror_commands
 from flotta_coordinator.core.commands.table_commands import SetTableOptions
 from flotta_coordinator.core.mirror_promotions import LEVEL as PROMOTIONS_LEVEL
 from flotta_coordinator.core.mirror_rejoins import LEVEL as REJOINS_LEVEL
-from flotta_coordinator.core.mirrors import GUARDS_LEVEL, LEVEL, LIMITS_LEVEL, mirror_of
+from flotta_coordinator.core.mirrors import GUARDS_LEVEL, LEVEL, LIMITS_LEVEL, SPLITS_LEVEL, mirror_of
+from flotta_coordinator.core.operations.operations import running
 from flotta_coordinator.core.reported_mirrors import copied_so_far, reported_mirrors
 from flotta_coordinator.core.results import Applied, Reply
-from flotta_coordinator.core.state import ClusterState, Copied, Promotion, Table
+from flotta_coordinator.core.state import ClusterState, Copied, OperationKind, Promotion, Table
 from flotta_coordinator.core.transitions import apply
 from flotta_coordinator.member import Context, CoordinatorMember, at_leader, reply_of, time_left_ms
 
@@ -140,6 +141,12 @@ class MirrorsService(mirror_pb2_grpc.MirrorsServicer):
         wanted = (request.source_id, request.num_shards, request.copy, request.by_operator)
         command = mirror_commands.CopyMirror(request.table_id, *wanted)
         await self._member.ready_session()
+        is_resharding = request.copy and request.num_shards and not request.source_id
+        if is_resharding and _is_late(request, await self._member.fresh(context)):
+            return pb.MirrorResponse(message="the shards of the mirror have changed, or are about to")
+        if request.follows_split and self._member.level() >= SPLITS_LEVEL:
+            split = mirror_commands.SplitMirror(request.table_id, request.num_shards, request.copy)
+            return _answer(await self._submit(split))
         if request.by_operator:
             self._check_cluster(request.table_id, await self._member.fresh(context))
         copied = Copied.ALL if request.whole else await self._copied(request.table_id, context)
@@ -260,6 +267,17 @@ class MirrorsService(mirror_pb2_grpc.MirrorsServicer):
         """Mirrors that this leader has made so lately that no gateway may have reported about them."""
         made = self._member.leadership.require().new_mirrors
         return {table_id: made_ms for table_id, made_ms in made.items() if now_ms - made_ms < REPORTED_MS}
+
+
+def _is_late(request: pb.CopyMirrorRequest, state: ClusterState) -> bool:
+    """Whether a gateway asks for another shard count only because its map is old, or does not show a split that is
+    being prepared."""
+    table = state.tables.get(request.table_id)
+    if table is None or table.mirror is None:
+        return False
+    operation = running(state, (OperationKind.SHARD_COUNT,), table.table_id)
+    is_repeat = operation is not None and operation.target == str(request.num_shards)
+    return is_repeat or request.known_shards not in (0, table.num_shards)
 
 
 def _answer(done: Reply) -> pb.MirrorResponse:

@@ -28,6 +28,7 @@ from flotta_coordinator.core.commands.mirror_commands import (
     LimitMirror,
     RejoinMirror,
     ShowMirror,
+    SplitMirror,
 )
 from flotta_coordinator.core.draft import Draft
 from flotta_coordinator.core.operations.operations import running
@@ -51,6 +52,8 @@ LIMITS_LEVEL: Final = 14
 """The first release level at which mirrors follow the permissions of their sources."""
 GUARDS_LEVEL: Final = 14
 """The first release level that knows `MirrorRecord.guarded` and `copied_before`."""
+SPLITS_LEVEL: Final = 17
+"""The first release level at which mirrors follow splits without a new copy."""
 COPIES_MAX: Final = (1 << 32) - 1
 _TABLE_ID: Final = re.compile(rf"{DEFAULT_TABLE}|[tg][1-9][0-9]{{0,18}}", re.ASCII)
 
@@ -163,6 +166,25 @@ def copy_mirror(draft: Draft, command: CopyMirror) -> Applied:
         reason = f"the source of {table.name} has {count(command.num_shards, 'shard')} instead of {table.num_shards}"
         change, number = change_shard_count(draft, table, command.num_shards, reason)
         message += f"; {change}" if number else ""
+    return draft.finish(message, operation=number)
+
+
+def split_mirror(draft: Draft, command: SplitMirror) -> Applied:
+    """Each shard knows for itself where to continue after the split. One that has lost this record, as in an unsafe
+    recovery, copies its rows again. No operator asked for that, so the copy is guarded from now on."""
+    checks.check_range("num_shards", command.num_shards, 1, checks.SHARDS_MAX)
+    table, mirror = found_mirror(draft, command.table_id)
+    if command.copy != mirror.copy:
+        return draft.finish(f"copy {mirror.copy} of {table.name} is in progress")
+    if mirror.promotion is Promotion.UNSAFE:
+        raise checks.unmet("table_id", f"{table.name} is being promoted with the rows that it has")
+    if command.num_shards % table.num_shards:
+        raise checks.unmet("num_shards", f"must be a multiple of {table.num_shards}, the shard count of {table.name}")
+    reason = f"the source of {table.name} has split into {command.num_shards} shards"
+    if not mirror.guarded and command.num_shards != table.num_shards:
+        table = replace(table, mirror=replace(mirror, guarded=True))
+        draft.put_table(table)
+    message, number = change_shard_count(draft, table, command.num_shards, reason)
     return draft.finish(message, operation=number)
 
 

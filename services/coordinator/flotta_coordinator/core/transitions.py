@@ -116,6 +116,7 @@ COMMANDS: Final[dict[str, tuple[type[ClusterCommand], Callable[[Draft, Any], App
     "limit_mirror.1": (mirror_commands.LimitMirror, mirrors.limit_mirror),
     "show_mirror.1": (mirror_commands.ShowMirror, mirrors.show_mirror),
     "copy_mirror.1": (mirror_commands.CopyMirror, mirrors.copy_mirror),
+    "split_mirror.1": (mirror_commands.SplitMirror, mirrors.split_mirror),
     "promote_mirror.1": (mirror_commands.PromoteMirror, mirror_promotions.promote_mirror),
     "commit_mirror.1": (mirror_commands.CommitMirror, mirror_promotions.commit_mirror),
     "cancel_mirror.1": (mirror_commands.CancelMirror, mirror_promotions.cancel_mirror),

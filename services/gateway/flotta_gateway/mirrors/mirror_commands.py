@@ -1,4 +1,4 @@
-"""The commands with which a gateway creates, recopies, shows and drops mirrors. Each is idempotent."""
+"""The commands with which a gateway creates, recopies, splits, shows and drops mirrors. Each is idempotent."""
 
 from __future__ import annotations
 
@@ -35,6 +35,7 @@ from flotta_gateway.mirrors.replication.local_shard import LocalShard
 from flotta_gateway.mirrors.replication.shard_supervisor import MirrorParts
 from flotta_gateway.mirrors.replication.source_checks import UNPROVEN, why_doubtful
 from flotta_gateway.mirrors.replication.source_proofs import has_branched
+from flotta_gateway.mirrors.replication.source_splits import can_follow_split, is_at_split, record_split
 from flotta_gateway.mirrors.replication.table_mirror import TableMirror
 from flotta_gateway.mirrors.replication.table_plan import (
     DROP_AFTER_MS,
@@ -168,7 +169,8 @@ class MirrorCommands:
         return await self._run_command(MirrorsStub, "Promote", PromoteMirrorRequest(name=mirror.name, unsafe=True))
 
     async def renew(self, table: TableMirror, there: SourceTables | None) -> bool:
-        """Request a new copy if the mirror cannot continue without one. Returns and raises the same as `give`."""
+        """Request a split or a new copy if the mirror cannot continue without one. Returns and raises the same as
+        `give`."""
         mirror = table.mirror
         if (reason := table.forgotten) and not mirror.is_changing and not table.only_unsafe:
             self._log.info("copying a mirror from scratch", table=mirror.name, reason=reason)
@@ -178,8 +180,17 @@ class MirrorCommands:
             positions = [one.progress for one in landed]
             # An operator's copy cannot begin while the shard counts differ, so this copy takes its place.
             is_ordered = not mirror.of.guarded and all(0 < at.copy < mirror.of.copy for at in positions)
+            follows = can_follow_split(table, positions, renewal.num_shards)
+            if follows and not is_at_split(table):
+                table.awaits_split = True
+                return False
             if not is_ordered:
                 await self._check_source(mirror, positions, renewal.num_shards)
+            if follows and not is_at_split(table):
+                return False  # a shard has lost contact with the source meanwhile
+            if follows and (count := await record_split(table)):
+                self._log.info("splitting a mirror as its source has split", table=mirror.name, shards=count)
+                return await self._copy(table, Renewal("", count), follows_split=True)
             return await self._renew(table, renewal, by_operator=is_ordered and not mirror.of.promotion)
         return False
 
@@ -214,10 +225,13 @@ class MirrorCommands:
         self._log.info("copying a mirror from scratch", table=mirror.name, reason="its source has changed")
         return await self._copy(table, renewal, by_operator=by_operator)
 
-    async def _copy(self, table: TableMirror, renewal: Renewal, *, by_operator: bool = False) -> bool:
+    async def _copy(
+        self, table: TableMirror, renewal: Renewal, *, by_operator: bool = False, follows_split: bool = False
+    ) -> bool:
         mirror = table.mirror
         request = CopyMirrorRequest(table_id=mirror.table.table_id, copy=mirror.of.copy, **renewal._asdict())
         request.whole, request.by_operator = table.is_whole, by_operator
+        request.follows_split, request.known_shards = follows_split, mirror.num_shards
         return await self._run_command(MirrorsStub, "Copy", request)
 
     async def _check_unused(self, source: SourceTable, current: ShardMap) -> None:
@@ -248,13 +262,14 @@ class MirrorCommands:
                     raise SourceDoubtful(UNPROVEN)
 
     async def _run_command(self, stub: Callable[[Any], Any], method: str, request: Any) -> bool:
-        """Returns once the command is carried out, and this gateway's map shows that or the deadline has passed."""
+        """Returns once the command is carried out, and this gateway's map shows that or the deadline has passed. False:
+        the coordinators had nothing to do."""
         deadline_ms = self._parts.clock.monotonic_ms() + COMMAND_TIMEOUT_MS
         answer = await self._coordinators.call(stub, method, request, deadline_ms)
         while self._maps.current.version < answer.map_version and self._parts.clock.monotonic_ms() < deadline_ms:
             self._maps.refresh_soon()
             await asyncio.sleep(MAP_LOOK_MS / 1000)
-        return True
+        return bool(answer.map_version)
 
 
 def _source_of(mirror: LocalMirror) -> tuple[str, str]:

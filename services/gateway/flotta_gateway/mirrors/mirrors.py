@@ -42,6 +42,7 @@ from flotta_gateway.mirrors.open_mirrors import (
 from flotta_gateway.mirrors.promotion import MirrorPromotion
 from flotta_gateway.mirrors.replication.shard_supervisor import MirrorParts
 from flotta_gateway.mirrors.replication.source_news import SourceNews
+from flotta_gateway.mirrors.replication.source_splits import is_at_split
 from flotta_gateway.mirrors.replication.source_turns import SourceTurns
 from flotta_gateway.mirrors.replication.table_mirror import TEXT_CHARS_MAX, TableMirror, problems_in
 from flotta_gateway.mirrors.replication.table_plan import (
@@ -59,6 +60,7 @@ ROUND_MS: Final = 5_000
 SOON_MS: Final = 100  # the next round, after one that has changed something
 LOOK_MS: Final = 250  # how often a round may begin early, because something has changed here or at the source
 NEWS_MS: Final = 500  # shortest time between rounds that begin because of the source
+SPLIT_LOOK_MS: Final = 50  # how often a write looks for a shard that the source has, and the mirror does not have yet
 DESCRIBE_MS: Final = 4_000
 TENDED_AT_ONCE: Final = 100  # in one step of the event loop
 COMMANDS_MAX: Final = 16  # that are given at a time
@@ -130,12 +132,27 @@ class Mirrors:
     ) -> int:
         """Wait until a shard here has everything up to the source's `revision`. Returns a revision of the local shard
         that shows it. While all rows are copied from scratch, a `key` that was copied already is enough. Raises
-        NotReached."""
+        NotReached.
+
+        The wait continues across splits within one copy: a shard splits only once it has all earlier changes, so its
+        children have them too. After a new copy, one shard says nothing about the keys that it has given away."""
         self._look_at_map()
-        mirror = self._mirrors.get(mirror_table_id)
-        if mirror is None or shard_index >= mirror.num_shards:
-            raise NotReached("the table is no longer a mirror, or its shards have split or merged")
-        return await self._table(mirror).shards[shard_index].reach(revision, key, deadline_ms)
+        first = mirror = self._mirrors.get(mirror_table_id)
+        while first is not None and mirror is not None and mirror.of.copy == first.of.copy:
+            table = self._table(mirror)
+            if shard_index < mirror.num_shards:
+                try:
+                    return await table.shards[shard_index].reach(revision, key, deadline_ms)
+                except NotReached:
+                    if self._tables.get(mirror_table_id) is table:
+                        raise
+            elif self._clock.monotonic_ms() + SPLIT_LOOK_MS < deadline_ms:
+                await asyncio.sleep(SPLIT_LOOK_MS / 1000)
+            else:
+                break
+            self._look_at_map()
+            mirror = self._mirrors.get(mirror_table_id)
+        raise NotReached("the table is no longer a mirror, or its shards are being split or merged")
 
     # For operators
 
@@ -192,7 +209,7 @@ class Mirrors:
                 await asyncio.sleep(min(LOOK_MS, left_ms) / 1000)
                 self._look_at_map()
                 has_rivals = able(rivals_in(self._gateways(), self.source_name)) != self._rivals
-                if self._has_news or has_rivals or self._is_any_to_show():
+                if self._has_news or has_rivals or self._is_any_to_show() or self._is_any_to_split():
                     self._news.stop()
                     break
                 if self._clock.monotonic_ms() - began_ms >= NEWS_MS and self._news.have_come():
@@ -248,7 +265,7 @@ class Mirrors:
 
     async def _tend(self, table: TableMirror, there: SourceTables | None) -> bool:
         """Follow a mirror, and submit the command that it needs. Returns whether there was one."""
-        mirror = table.mirror
+        mirror, table.awaits_split = table.mirror, False
         is_of_source = there is None or there.cluster_id == mirror.of.cluster_id
         if mirror.of.promotion != MirrorOf.NONE:  # its last problem is reported until it ends or has another one
             return await self._promote(table, there if is_of_source else None)
@@ -322,12 +339,17 @@ class Mirrors:
             for table in self._tables.values()
         )
 
+    def _is_any_to_split(self) -> bool:
+        return any(table.awaits_split and is_at_split(table) for table in self._tables.values())
+
     def _table(self, mirror: LocalMirror) -> TableMirror:
         table_id = mirror.table.table_id
         known = self._tables.get(table_id)
         if known is None or not known.is_same(mirror):
             if known is not None:
                 known.close()
+                for shard in known.shards:
+                    shard.reached.give_up("the mirror has other shards or another source now")
             known = self._tables[table_id] = TableMirror(self._parts, mirror)
         known.update(mirror)
         return known

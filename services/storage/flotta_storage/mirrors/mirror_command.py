@@ -2,7 +2,7 @@
 
 The entry has the bytes of a `flotta.mirror.v1.Step`. Its `after` becomes the shard's progress in the same batch as its
 rows, so each step lands whole, and once. An entry with an empty step comes first. It makes the shard a mirror's, if no
-client ever wrote to it.
+client ever wrote to it. `kv.mirror@2` is a step without rows that also records the source's split.
 
 Invariants:
 - A step is taken only if the shard is exactly at its `before`, or if it begins a later copy of the table. So a page
@@ -39,18 +39,19 @@ from flotta_storage.mirrors.mirror_progress import (
     NOTHING_COPIED,
     MirrorProgress,
     decode_progress,
+    encode_at_split,
     encode_progress,
     of_message,
     takes,
 )
 
 MIRROR: Final = "kv.mirror"
-MIRROR_VERSION: Final = 1
 REOPEN: Final = "kv.reopen"
 REOPEN_VERSION: Final = 1
 
 _EPOCH = struct.Struct(">Q")
-_encode = command_encoder(MIRROR, MIRROR_VERSION)
+_encode = command_encoder(MIRROR, 1)
+_encode_split = command_encoder(MIRROR, 2)
 _REOPEN_ARGS = struct.Struct(">QI")
 _encode_reopen = command_encoder(REOPEN, REOPEN_VERSION)
 
@@ -75,6 +76,11 @@ class StepOutcome(NamedTuple):
 def mirror_payload(stamp_ms: int, epoch: int, step: bytes) -> bytes:
     """The log entry of a serialised `Step`."""
     return _encode(stamp_ms, _EPOCH.pack(epoch) + step)
+
+
+def split_step_payload(stamp_ms: int, epoch: int, step: bytes) -> bytes:
+    """The log entry of a serialised `Step` with `split`."""
+    return _encode_split(stamp_ms, _EPOCH.pack(epoch) + step)
 
 
 def begin_payload(epoch: int) -> bytes:
@@ -109,6 +115,15 @@ def apply_steps(overlay: Overlay, commands: Sequence[Command]) -> list[Any]:
     return [StepOutcome(_apply(overlay, command), command.revision) for command in commands]
 
 
+def record_split(overlay: Overlay, command: Command) -> StepOutcome:
+    """Apply `kv.mirror@2`. Any later step removes the record."""
+    kind = _apply(overlay, command)
+    if kind is StepKind.DONE:
+        step = Step.FromString(command.args[_EPOCH.size :])
+        overlay.put(keys.MIRROR_KEY, encode_at_split(of_message(step.after), step.num_shards, step.split))
+    return StepOutcome(kind, command.revision)
+
+
 def _apply(overlay: Overlay, command: Command) -> StepKind:
     (epoch,), step = _EPOCH.unpack_from(command.args), Step.FromString(command.args[_EPOCH.size :])
     state = read_state(overlay)
@@ -123,7 +138,7 @@ def _apply(overlay: Overlay, command: Command) -> StepKind:
             return StepKind.WRITTEN
         overlay.put(keys.MIRROR_KEY, encode_progress(NOTHING_COPIED, state.shard_count))
         return StepKind.DONE
-    if not takes(decode_progress(raw, state.shard_count), step, state.shard_count):
+    if not takes(decode_progress(raw, state.shard_count, state.shard_index), step, state.shard_count):
         return StepKind.ELSEWHERE
     if any(row.version >= command.revision for row in step.rows):
         return StepKind.TOO_NEW

@@ -3,6 +3,9 @@
 The row also has the number of shards that the table had. After a split or a merge the shard has other keys, of which
 the old progress says nothing. So it then counts as a shard of this copy into which nothing was copied yet, unless the
 mirror has ended.
+
+The exception is a split that follows one of the source. The row then has format 2, and also the source's split. The
+children inherit it, so the shard and each child continue where their sources began after that split.
 """
 
 from __future__ import annotations
@@ -11,9 +14,11 @@ from functools import lru_cache
 from typing import Final, NamedTuple
 
 from flotta_proto.flotta import mirror_pb2 as pb
+from flotta_proto.flotta.storage_pb2 import ShardSplit
 from flotta_replica.codec import decode_value, encode_value
 
 FORMAT: Final = 1
+FORMAT_AT_SPLIT: Final = 2
 
 
 class MirrorProgress(NamedTuple):
@@ -50,11 +55,20 @@ def encode_progress(progress: MirrorProgress, shard_count: int) -> bytes:
     return encode_value([FORMAT, shard_count, *progress])
 
 
+def encode_at_split(progress: MirrorProgress, shard_count: int, split: ShardSplit) -> bytes:
+    """The row of a shard that has all changes of its source before `split`."""
+    source_split = [split.shard_count, split.revision, split.child_revision]
+    return encode_value([FORMAT_AT_SPLIT, shard_count, *progress, source_split])
+
+
 @lru_cache(maxsize=256)
-def decode_progress(row: bytes, shard_count: int) -> MirrorProgress:
-    """The progress of a shard whose table has so many shards now."""
+def decode_progress(row: bytes, shard_count: int, shard_index: int = 0) -> MirrorProgress:
+    """The progress of a shard whose table has so many shards now. Only `revision` depends on `shard_index`."""
     found, known_count, *fields = decode_value(row)
-    if found != FORMAT:
-        raise ValueError(f"the progress of a mirror has format {found}, this build reads {FORMAT}")
+    if found not in (FORMAT, FORMAT_AT_SPLIT):
+        raise ValueError(f"the progress of a mirror has format {found}, this build reads up to {FORMAT_AT_SPLIT}")
+    split_count, revision, child_revision = fields.pop() if found == FORMAT_AT_SPLIT else (0, 0, 0)
     progress = MirrorProgress(*fields)
+    if shard_count == split_count:
+        return progress._replace(revision=revision if shard_index < known_count else child_revision)
     return progress if known_count == shard_count or progress.ended_ms else MirrorProgress(progress.copy)

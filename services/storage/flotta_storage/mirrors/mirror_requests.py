@@ -15,7 +15,7 @@ from functools import partial
 from typing import Final
 
 from flotta_cluster.hashing import table_of
-from flotta_cluster.requests.request_kinds import REOPEN_ENTRIES
+from flotta_cluster.requests.request_kinds import REOPEN_ENTRIES, SOURCE_SPLIT_ENTRIES
 from flotta_consensus.api import Committed, Outcome
 from flotta_proto.flotta.mirror_pb2 import Step
 from flotta_proto.flotta.storage_pb2 import Operation, Reply
@@ -25,7 +25,13 @@ from google.protobuf.message import DecodeError
 
 from flotta_storage.core.limits import Refusal
 from flotta_storage.core.shard_state import ShardState
-from flotta_storage.mirrors.mirror_command import StepKind, begin_payload, mirror_payload, reopen_payload
+from flotta_storage.mirrors.mirror_command import (
+    StepKind,
+    begin_payload,
+    mirror_payload,
+    reopen_payload,
+    split_step_payload,
+)
 from flotta_storage.mirrors.mirror_progress import NOTHING_COPIED, takes
 from flotta_storage.mirrors.step_checks import check_step
 from flotta_storage.replicas.replica_table import Replica
@@ -86,6 +92,8 @@ class MirrorSteps:
         if step.reopens and replica.level(self._shards.levels) < REOPEN_ENTRIES.level:
             text = f"a node of the shard runs a release that does not know {REOPEN_ENTRIES.name}"
             return replies.unavailable(request, text)
+        if step.HasField("split") and replica.level(self._shards.levels) < SOURCE_SPLIT_ENTRIES.level:
+            return _progress(request, replica)  # without `has_split`, so the gateway requests a new copy
         if no_puts and not all(row.deleted for row in step.rows):
             return replies.no_room(request, no_puts)
         return step
@@ -133,7 +141,8 @@ class MirrorSteps:
         now_ms = self._shards.stamps.now_ms()
         # Rows keep their times if the clocks of the two clusters differ as little as correct clocks do.
         stamp_ms = max(self._shards.stamps.of(one.replica, now_ms), min(newest_ms, now_ms + AHEAD_MS))
-        payloads.append(mirror_payload(stamp_ms, one.epoch, one.request.value))
+        payload_of = split_step_payload if one.step.HasField("split") else mirror_payload
+        payloads.append(payload_of(stamp_ms, one.epoch, one.request.value))
         self._propose(one, payloads, partial(self._done, one))
 
     def _is_late(self, one: _Step) -> bool:
@@ -164,7 +173,8 @@ class MirrorSteps:
         elif outcome.result.kind is StepKind.WRITTEN:
             one.end(_written(request))
         else:
-            one.end(_progress(request, one.replica, outcome.result.revision))
+            has_split = outcome.result.kind is StepKind.DONE and one.step.HasField("split")
+            one.end(_progress(request, one.replica, outcome.result.revision, has_split=has_split))
 
 
 class _Step:
@@ -184,12 +194,13 @@ class _Step:
         self.answer([reply], self.size)
 
 
-def _progress(request: Operation, replica: Replica, revision: int = 0) -> Reply:
+def _progress(request: Operation, replica: Replica, revision: int = 0, *, has_split: bool = False) -> Reply:
     """How far the shard has come. `revision`: one that shows it; 0: the newest."""
     progress = replica.mirror_progress()
     if progress is None and replica.machine.group_time_ms():
         return _written(request)
     message = (progress or NOTHING_COPIED).to_message()
+    message.has_split = has_split
     return replies.done(request, message.SerializeToString(), revision=max(revision, replica.applied_revision()))
 
 

@@ -27,4 +27,17 @@ def check_step(step: Step) -> Refusal | None:
             return Refusal("rows", f"rows: a key has {size} bytes, it must have 1 to {KEY_BYTES_MAX}")
         if not row.deleted and not 0 < row.version <= VERSION_MAX:
             return Refusal("rows", f"rows: {row.key[:64]!r} has version {row.version}, it must be 1 to {VERSION_MAX}")
+    return _check_split(step) if step.HasField("split") else None
+
+
+def _check_split(step: Step) -> Refusal | None:
+    at, split, count = step.after, step.split, step.num_shards
+    if step.before != at or not at.whole or at.ended_ms or step.rows or step.HasField("cleared") or step.reopens:
+        return Refusal("split", "a step with split must be of a complete copy, and must change nothing else")
+    if not 0 < count < split.shard_count or split.shard_count % count:
+        text = f"split.shard_count is {split.shard_count}, it must be a larger multiple of num_shards, {count}"
+        return Refusal("split.shard_count", text)
+    if not at.revision + 1 == split.revision <= split.child_revision <= VERSION_MAX:
+        text = f"split.revision must be {at.revision + 1}, and split.child_revision between that and {VERSION_MAX}"
+        return Refusal("split.revision", text)
     return None

@@ -50,7 +50,7 @@ class Replica:
         """How far the shard has copied its source, as applied here; None if it never was part of a mirror."""
         raw = self.machine.kept_row(MIRROR_KEY)
         state = self.state() if raw is not None else None
-        return None if raw is None or state is None else decode_progress(raw, state.shard_count)
+        return None if raw is None or state is None else decode_progress(raw, state.shard_count, state.shard_index)
 
     def promoted_ms(self) -> int:
         """The group time at which the shard stopped following its source, as applied here; 0: it never had one, or

@@ -64,6 +64,15 @@ class CopyMirror(ClusterCommand):
 
 
 @dataclass(frozen=True, slots=True)
+class SplitMirror(ClusterCommand):
+    """Split the shards of a mirror as its source has split, without a new copy."""
+
+    table_id: str
+    num_shards: int  # that the source had after the split
+    copy: int  # whose shards have all changes before the split
+
+
+@dataclass(frozen=True, slots=True)
 class PromoteMirror(ClusterCommand):
     """Begin to make an ordinary table of a mirror."""
 

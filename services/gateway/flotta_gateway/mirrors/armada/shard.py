@@ -57,7 +57,7 @@ class ArmadaShard:
         self._coming: tuple[bytes, asyncio.Task[CopiedPage]] | None = None  # the next page, and its start
         self._recent: list[tuple[bytes, CopiedPage]] = []  # two pages, as the last one may not have landed
 
-    async def revision(self) -> int:
+    async def revision(self, *, may_have_split: bool = False) -> int:
         self._log.newest = await self._client.newest(self._table, self._log.newest)
         await self._check_group()
         return self._log.newest

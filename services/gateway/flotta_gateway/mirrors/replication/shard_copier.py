@@ -3,6 +3,9 @@
 While the steps of one answer land, the next answer is fetched, except after the last page. The mirror's shard takes a
 step only if it is exactly where the step begins, or if the step begins a later copy. So nothing is lost if this gateway
 fails, or if two gateways follow the same shard: the later one asks the shard how far it is.
+
+If the source's shard splits, this one follows it up to the split, and waits there until the mirror splits too
+(`source_splits.py`).
 """
 
 from __future__ import annotations
@@ -16,7 +19,7 @@ from flotta_cluster.change_rate import ChangeRate
 from flotta_cluster.errors import KvCode, ServiceError
 from flotta_cluster.retry import pause_ms
 from flotta_proto.flotta.mirror_pb2 import Progress, Step, TermLog
-from flotta_proto.flotta.storage_pb2 import ShardChanges
+from flotta_proto.flotta.storage_pb2 import ShardChanges, ShardSplit
 from flotta_proto.flotta.watch_pb2 import Change
 from flotta_runtime.clock import Clock
 from flotta_runtime.logging import get_logger
@@ -25,6 +28,7 @@ from flotta_gateway.dispatch.node_call import RequestFailed
 from flotta_gateway.mirrors.failures import (
     MirrorFailure,
     MovedOn,
+    SourceChanging,
     SourceDoubtful,
     SourceHistoryGone,
     SourceLost,
@@ -54,6 +58,8 @@ FAST_EVERY_MS: Final = 40
 log entry."""
 TERMS_EVERY_MS: Final = 60_000  # how often a source without a term log is asked to start one, as after its upgrade
 REPORT_AFTER_MS: Final = 5_000  # shorter problems end by themselves
+AT_SPLIT_MS: Final = 1_000  # how often a shard that waits at a split asks the source again
+AT_SPLIT: Final = "the source has split its shards, and the mirror continues once its own have split too"
 
 
 class _MirrorTurn(NamedTuple):
@@ -103,6 +109,8 @@ class ShardMirror:
         self._heard_ms = clock.monotonic_ms()  # when the source last answered
         self._behind_ms = clock.monotonic_ms()  # since when changes are missing here; 0: none is
         self._newest = 0  # the newest revision of the source that is known here
+        self._split: ShardSplit | None = None  # that the source's last answer named
+        self.has_other_keys = False  # the source's shard has split or merged, and this one cannot follow it there
         self.at = Progress()
         self.rows = 0  # that this copy has, as far as this gateway knows
         self.stopped: SourceDoubtful | SourceHistoryGone | None = (
@@ -114,10 +122,18 @@ class ShardMirror:
         return self.at.whole and self.at.copy == self._copy
 
     @property
+    def split(self) -> ShardSplit | None:
+        """The split of the source's shard, once all changes before it are here."""
+        split = self._split
+        return split if split is not None and self.is_whole and self.at.revision + 1 == split.revision else None
+
+    @property
     def problem(self) -> str:
         """Why the shard is stalled, or empty. A problem that may be transient is reported after `REPORT_AFTER_MS`."""
         if self.stopped is not None:
             return self.stopped.message
+        if self.split is not None and not self._problem and self.lag_ms >= REPORT_AFTER_MS:
+            return AT_SPLIT
         is_old = self._clock.monotonic_ms() - self._problem_ms >= REPORT_AFTER_MS
         return self._problem if is_old else ""
 
@@ -156,6 +172,7 @@ class ShardMirror:
             except (MirrorFailure, RequestFailed, ServiceError) as failure:
                 if isinstance(failure, SourceLost):
                     self._turns.lost()
+                self.has_other_keys = isinstance(failure, SourceChanging)
                 self._failed(str(failure))
             except Exception as error:  # without another attempt, the mirror would stall forever
                 get_logger("gateway.mirrors").error("a mirror has failed", exc_info=error)
@@ -182,7 +199,7 @@ class ShardMirror:
             raise MirrorFailure("this gateway does not know yet that a new copy was requested")
         if at.copy < self._copy:
             at = Progress(copy=self._copy)
-        self.at, self._is_settled, self._has_caught_up = at, False, False
+        self.at, self._is_settled, self._has_caught_up, self._split = at, False, False, None
         if at.key:
             self.rows = max(self.rows, 1)  # another gateway has copied some
         try:
@@ -243,7 +260,7 @@ class ShardMirror:
         return turn
 
     async def _land(self, turn: _MirrorTurn) -> None:
-        if turn.steps:
+        if turn.steps or not turn.is_last:
             self._behind_ms = self._behind_ms or self._clock.monotonic_ms()
         for step in turn.steps:
             step.num_shards = self._source.num_shards
@@ -253,7 +270,7 @@ class ShardMirror:
                 raise MovedOn("another gateway has moved the shard")
             self.at = landed.progress
         self.rows += turn.rows
-        self._problem = ""
+        self._problem, self.has_other_keys = "", False
         if turn.is_last and self.at.whole:
             self._behind_ms = 0
 
@@ -265,9 +282,12 @@ class ShardMirror:
         rest_ms = self._asked_ms + FAST_EVERY_MS - now_ms
         if rest_ms > 0 and self._rate.is_fast(now_ms) and not self._reached.lowest_wanted:
             await asyncio.sleep(rest_ms / 1000)
+        if self._split is not None:
+            await asyncio.sleep(AT_SPLIT_MS / 1000)
         self._asked_ms = self._clock.monotonic_ms()
         found = await self._wait(at.revision)
         _check_revision(at, found.upto)
+        split = found.split if found.HasField("split") else None
         # A source that was started again has forgotten its revisions until then. Those without a change must not count.
         self._is_settled = self._has_caught_up and found.upto == at.revision
         self._has_caught_up = self._has_caught_up or not found.changes
@@ -278,10 +298,10 @@ class ShardMirror:
             await asyncio.sleep(SHORT_MS / 1000)
         elif (found.changes or self._source.swaps_logs) and waited_ms >= CHECK_AFTER_MS:
             await check_history(self._source, at)
-        is_last = found.ByteSize() < CHANGES_BYTES // 2
+        is_last = found.ByteSize() < CHANGES_BYTES // 2 and split is None
         if not is_last and self._newest <= found.upto:
-            self._newest = await self._source.revision()
-        self._newest = max(self._newest, found.upto)
+            self._newest = await self._source.revision(may_have_split=True)
+        self._newest, self._split = max(self._newest, found.upto), split
         return _MirrorTurn(fold(at, found.changes, found.upto, mark=self._mark()), is_last=is_last)
 
     async def _wait(self, revision: int) -> ShardChanges:

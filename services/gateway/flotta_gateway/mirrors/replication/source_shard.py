@@ -50,7 +50,7 @@ class FollowedShard(Protocol):
     @property
     def swaps_logs(self) -> bool: ...
 
-    async def revision(self) -> int: ...
+    async def revision(self, *, may_have_split: bool = False) -> int: ...
 
     async def changes(
         self, after: int, *, wait_ms: int = TRANSFER_MS, at_once: bool = False, bytes_max: int = CHANGES_BYTES
@@ -82,19 +82,25 @@ class SourceShard:
         """That the source has, as far as the mirror knows. No answer comes from a shard of another number."""
         return self._residue[1]
 
-    async def revision(self) -> int:
-        """The shard's revision, which covers all writes that were acknowledged before."""
+    async def revision(self, *, may_have_split: bool = False) -> int:
+        """The shard's revision, which covers all writes that were acknowledged before. `may_have_split`: it need not
+        cover those of keys that the shard has given to its children."""
         found = await self._changes(ChangesWanted(), ANSWER_MS)
+        self._check((found.shard_index, found.shard_count), may_have_split=may_have_split)
         return found.upto
 
     async def changes(
         self, after: int, *, wait_ms: int = TRANSFER_MS, at_once: bool = False, bytes_max: int = CHANGES_BYTES
     ) -> ShardChanges:
         """The next changes after a revision, once there are any. After nearly `wait_ms`, or with `at_once`, the answer
-        may be that nothing has changed. Raises SourceHistoryGone if the source cannot return them any more."""
+        may be that nothing has changed. They end at the shard's next split, which the answer then names. Raises
+        SourceHistoryGone if the source cannot return them any more."""
         index, count = self._residue
         wanted = ChangesWanted(after=after, shard_index=index, shard_count=count, bytes_max=bytes_max, at_once=at_once)
+        wanted.follows_splits = True
         found = await self._changes(wanted, wait_ms)
+        if not (found.compacted and found.shard_count < count):  # as for a revision from before a split
+            self._check((found.shard_index, found.shard_count))
         if found.compacted:
             raise SourceHistoryGone(found.compacted)
         return found
@@ -121,7 +127,7 @@ class SourceShard:
                 return TermLog()
             raise
         log = TermLog.FromString(reply.value)
-        self._check((log.shard_index, log.shard_count))
+        self._check((log.shard_index, log.shard_count), may_have_split=True)
         return log
 
     async def has_row(self, row: Row) -> bool:
@@ -150,9 +156,7 @@ class SourceShard:
 
     async def _changes(self, wanted: ChangesWanted, wait_ms: float) -> ShardChanges:
         reply = await self._reply(Operation(kind=CHANGES, changes=wanted), wait_ms)
-        found = ShardChanges.FromString(reply.value)
-        self._check((found.shard_index, found.shard_count))
-        return found
+        return ShardChanges.FromString(reply.value)
 
     async def _reply(self, request: Operation, wait_ms: float) -> Reply:
         reply = await self._ask(self._residue[0], request, self._clock.monotonic_ms() + wait_ms)
@@ -160,8 +164,10 @@ class SourceShard:
             raise SourceRefused(KvCode(reply.code), reply.message)
         return reply
 
-    def _check(self, residue: Residue) -> None:
-        if residue != self._residue:
+    def _check(self, residue: Residue, *, may_have_split: bool = False) -> None:
+        index, count = self._residue
+        has_split = may_have_split and residue[0] == index and residue[1] > count and not residue[1] % count
+        if residue != self._residue and not has_split:
             raise SourceChanging("the source's shards are being split or merged")
 
 
@@ -179,7 +185,7 @@ def row_of(key: bytes, entry: KeyValue) -> Row:
 async def check_source(source: FollowedShard, at: Progress) -> int:
     """The revision of the source's shard. Raises SourceDoubtful if that seems to lack rows that it had when the
     mirror's came to `at`."""
-    revision = await source.revision()
+    revision = await source.revision(may_have_split=True)
     if doubt := why_doubtful(at, revision):
         raise SourceDoubtful(doubt)
     await check_history(source, at)
@@ -193,7 +199,7 @@ async def check_history(source: FollowedShard, at: Progress) -> bool:
         return False
     try:
         found = await source.changes(revision - 1, at_once=True, bytes_max=1)
-    except SourceHistoryGone:
+    except (SourceHistoryGone, SourceChanging):  # a shard that has split and forgotten answers with its present keys
         return False
     if doubt := why_other_history(at, found.changes):
         raise SourceDoubtful(doubt)

@@ -30,6 +30,7 @@ class TableMirror:
         self.is_source_gone = False  # it was dropped, for example, so only an unsafe promotion can end
         self.rejoin: RejoinMirrorRequest | None = None  # if the gateway's source is another cluster by now
         self.promotion = ""  # how far it is
+        self.awaits_split = False  # the source has split, and some shards still lack changes from before
         self.is_committed = False  # this gateway has ended the planned part of the promotion
 
     def is_same(self, mirror: LocalMirror) -> bool:

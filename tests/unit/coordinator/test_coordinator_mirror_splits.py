@@ -1,0 +1,46 @@
+"""A mirror splits as its source has, without a new copy."""
+
+from __future__ import annotations
+
+from flotta_coordinator.api.mirrors_service import _is_late
+from flotta_coordinator.core.commands.mirror_commands import CopyMirror, PromoteMirror, SplitMirror
+from flotta_coordinator.core.operations.operations import running
+from flotta_coordinator.core.state import OperationKind
+from flotta_proto.flotta.mirror_pb2 import CopyMirrorRequest
+from test_coordinator_mirrors import now, shown
+from test_coordinator_splits import refused, world_of
+
+
+def target(world, table_id):
+    operation = running(world.state, (OperationKind.SHARD_COUNT,), table_id)
+    return None if operation is None else operation.target
+
+
+def test_a_split_keeps_the_copy_and_guards_it():
+    world = world_of()
+    table_id = shown(world).table_id
+    world.do(SplitMirror(table_id, 4, 1))
+    assert (now(world).mirror.copy, now(world).mirror.guarded, target(world, table_id)) == (1, True, "4")
+    assert not world.submit(SplitMirror(table_id, 4, 1)).changed
+
+
+def test_a_split_is_only_for_its_copy_and_not_during_an_unsafe_promotion():
+    world = world_of()
+    table_id = shown(world).table_id
+    assert [refused(world, SplitMirror(table_id, count, 1)).field for count in (0, 1, 3)] == ["num_shards"] * 3
+    world.do(CopyMirror(table_id, "", 0, 0))
+    assert not world.submit(SplitMirror(table_id, 4, 1)).changed
+    world.do(PromoteMirror("orders", True))
+    assert refused(world, SplitMirror(table_id, 4, 2)).field == "table_id"
+
+
+def test_a_gateway_with_an_old_map_causes_no_new_copy():
+    world = world_of()
+    table_id = shown(world).table_id
+
+    def is_late(count, known):
+        return _is_late(CopyMirrorRequest(table_id=table_id, num_shards=count, known_shards=known), world.state)
+
+    assert [is_late(4, known) for known in (0, 1, 2)] == [False, True, False]
+    world.do(SplitMirror(table_id, 4, 1))
+    assert is_late(4, 0) and not is_late(8, 2)
