@@ -458,12 +458,12 @@ async def test_a_revoked_token_is_a_problem_after_a_while(site: Site) -> None:
     await site.same()
 
 
-async def test_shards_that_split_at_the_source_are_waited_for(site: Site) -> None:
+async def test_a_copy_waits_while_the_source_has_other_shards(site: Site) -> None:
     site.source.residue = (0, 2)
     mirror = site.follow()
     async with asyncio.timeout(20):
-        await site.source.next_request()
-        await site.source.next_request()  # the first one was refused by then
+        while not mirror.has_other_keys:
+            await site.source.next_request()
     site.clock.advance(REPORT_AFTER_MS)
     assert mirror.problem == "the source's shards are being split or merged"
     site.source.residue = (0, 1)

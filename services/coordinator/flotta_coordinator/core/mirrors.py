@@ -34,7 +34,7 @@ from flotta_coordinator.core.draft import Draft
 from flotta_coordinator.core.operations.operations import running
 from flotta_coordinator.core.operations.split_transitions import change_shard_count
 from flotta_coordinator.core.results import Applied
-from flotta_coordinator.core.state import ClusterState, MirrorRecord, OperationKind, Promotion, Table
+from flotta_coordinator.core.state import ClusterState, MirrorRecord, OperationKind, Prepare, Promotion, Table
 from flotta_coordinator.core.tables.staged_tables import WRITES_MEANWHILE, staged
 from flotta_coordinator.core.tables.table_grants import apply_limits_of_name, close, give, lower
 from flotta_coordinator.core.tables.table_transitions import (
@@ -184,7 +184,7 @@ def split_mirror(draft: Draft, command: SplitMirror) -> Applied:
     if not mirror.guarded and command.num_shards != table.num_shards:
         table = replace(table, mirror=replace(mirror, guarded=True))
         draft.put_table(table)
-    message, number = change_shard_count(draft, table, command.num_shards, reason)
+    message, number = change_shard_count(draft, table, command.num_shards, reason, Prepare.IF_POSSIBLE)
     return draft.finish(message, operation=number)
 
 
