@@ -183,7 +183,8 @@ async def test_a_table_grows_and_spreads_without_an_operator(tmp_path):
                 return (await archive_state(cluster))["until_ms"] > ended_s * 1000
 
             await until(is_archived, "the archive has the whole day")
-            assert (await archive_state(cluster))["gaps"] == []
+            gaps = (await archive_state(cluster))["gaps"]  # the table has one before its first full backup
+            assert not [gap for gap in gaps if gap["until_ms"] is None or gap["until_ms"] > began_s * 1000]
             times = [Random(number).uniform(began_s, ended_s) for number in range(RESTORES)]
             times += [min(at_s + offset_s, ended_s) for at_s in day.splits for offset_s in (-1.0, -0.3, 0.3)]
             for at_s in times:
