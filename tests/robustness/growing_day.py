@@ -21,7 +21,7 @@ from process_cluster import QUICK_PLANS, operation_ends, running, until
 
 TABLE = "shop"
 ROW = b"order:"
-ROWS_AT_ONCE, VALUE_BYTES = 20, 500
+ROWS_AT_ONCE, VALUE_BYTES = 20, 1_000
 RESTORES = 6  # random times; each split adds three more
 CLOCK_MARGIN_S = 0.005
 SOURCE = {
@@ -175,7 +175,7 @@ async def test_a_table_grows_and_spreads_without_an_operator(tmp_path):
             done = {int(key.rpartition(b":")[2]): rows[key].decode() for key in rows if key.startswith(TRANSFER)}
             check(day.book, done, {name: int(rows[name.encode()]) for name in NAMES})
             assert {key for key in rows if key.startswith(ROW)} == set(day.rows)
-            assert await mirror_id() == first_copy
+            assert await until(mirror_id, "the mirror follows") == first_copy
             for one in (cluster, site):
                 assert (await one.admin("GET", "/admin/check"))[1]["problems"] == []
 
