@@ -35,7 +35,8 @@ class Shop:
 @asynccontextmanager
 async def lifespan(app: FastAPI) -> AsyncIterator[None]:
     async with AsyncClient() as client:
-        for name in ("products", "orders", "reports"):
+        await client.create_table("orders", grow=True, exist_ok=True)
+        for name in ("products", "reports"):
             await client.create_table(name, exist_ok=True)
         app.state.shop = Shop(client)
         yield

@@ -302,7 +302,9 @@ def run_growth(seed: int, echo: Callable[[str], None] | None = None) -> RunResul
         violation = str(error)
     digest = hashlib.sha256("\n".join(world.sentences).encode()).hexdigest()
     described = f"{world.tables}, disks {world.disks}"
-    return RunResult(seed, digest, dict(world.counts), violation, world.sentences[-12:], described, len(world.sentences))
+    return RunResult(
+        seed, digest, dict(world.counts), violation, world.sentences[-12:], described, len(world.sentences)
+    )
 
 
 DEMANDED = (

@@ -25,8 +25,8 @@ from flotta_coordinator.core.failure_detector import FailureDetector, ReportedNo
 from flotta_coordinator.core.known_gateways import KnownGateways
 from flotta_coordinator.core.leader_checks import prepare_for_log, with_own_address
 from flotta_coordinator.core.node_addresses import NOT_FOUND, ClaimedAddress, NodeAddresses
-from flotta_coordinator.core.planner.node_doubts import NodeDoubts, doubts_about
 from flotta_coordinator.core.operations.split_readiness import NodeReadiness
+from flotta_coordinator.core.planner.node_doubts import NodeDoubts, doubts_about
 from flotta_coordinator.core.planner.plan_memory import PlanMemory
 from flotta_coordinator.core.results import CommandRejection
 from flotta_coordinator.core.size_reports import SizeReports

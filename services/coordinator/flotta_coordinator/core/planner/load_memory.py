@@ -169,7 +169,9 @@ class LoadMemory:
         for (node_id, _, arrives), (size_bytes, _) in self._transfers.items():
             moved[node_id, arrives] += size_bytes
         return {
-            node_id: Disk(load.disk_bytes, load.disk_bytes - load.disk_free_bytes, moved[node_id, True], moved[node_id, False])
+            node_id: Disk(
+                load.disk_bytes, load.disk_bytes - load.disk_free_bytes, moved[node_id, True], moved[node_id, False]
+            )
             for node_id in state.nodes
             if (load := sizes.node(node_id, now_ms)) is not None
         }

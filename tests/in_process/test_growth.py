@@ -1,0 +1,117 @@
+"""Tables with the option `grow`, from the nodes' counts to the split and its sentences."""
+
+import grpc
+import pytest
+from calm_cluster import small_cluster
+from cluster_sim import settings, world
+from flotta_coordinator.api import tables_service
+from flotta_embedded.testing.rpc import TOKEN
+from flotta_proto.flotta import cluster_pb2, kv_pb2, kv_tables_pb2
+from flotta_proto.flotta import tables_pb2 as pb
+from flotta_proto.flotta.cluster_pb2_grpc import ClusterStub
+from flotta_proto.flotta.kv_tables_pb2_grpc import KvStub
+from flotta_proto.flotta.tables_pb2_grpc import TablesStub
+from flotta_proto.kvdb import gateway_pb2 as kv
+from flotta_runtime.rpc.server import token_metadata
+
+SHARD_BYTES = 8 << 10
+
+
+@pytest.fixture(scope="module")
+def calm():
+    def quick(*arguments):
+        changes = {"shard_bytes": SHARD_BYTES, "grow_after_ms": 1_000}
+        return settings.coordinator_settings(*arguments).model_copy(update=changes)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(world, "coordinator_settings", quick)
+        with small_cluster() as cluster:
+            yield cluster
+
+
+def create(calm, name, *, tags=False):
+    request = pb.CreateGrowingRequest(table=pb.CreateTableRequest(name=name, replication_factor=1), tags=tags)
+    return calm.call(TablesStub, "CreateGrowing", request, timeout=20)
+
+
+def set_grow(calm, name, grow=True, **options):
+    request = pb.SetGrowRequest(options=pb.SetTableOptionsRequest(name=name, **options), grow=grow)
+    return calm.call(TablesStub, "SetGrow", request, timeout=20)
+
+
+def table(calm, name):
+    return calm.call(TablesStub, "List", pb.ListTablesRequest(name=name, with_shards=True)).tables[0]
+
+
+def fill(calm, name, keys):
+    items = [kv_pb2.BatchItem(put=kv.PutRequest(key=key, value=b"v" * 200)) for key in keys]
+    results = calm.call(KvStub, "Batch", kv_tables_pb2.BatchRequest(table=name, items=items)).results
+    assert {result.put.status.code for result in results} == {kv.Status.OK}
+
+
+def ask(calm, method, request):
+    stub = ClusterStub(calm.channel(calm.world.coordinator_addresses[0]))
+    return calm.run(getattr(stub, method)(request, timeout=5, metadata=token_metadata(TOKEN)))
+
+
+def notes(calm, name):
+    found = ask(calm, "ListNotes", cluster_pb2.ListNotesRequest()).notes
+    return [f"{note.kind}: {note.text}" for note in found if note.subject == name]
+
+
+def until(calm, is_reached):
+    for _ in range(120):
+        if is_reached():
+            return
+        calm.wait(1_000)
+    raise AssertionError("not within two minutes of virtual time")
+
+
+def test_a_large_table_gets_advice_and_with_the_option_splits_as_its_keys_allow(calm):
+    calm.call(TablesStub, "Create", pb.CreateTableRequest(name="carts", replication_factor=1), timeout=20)
+    keys = sorted(b"user:%d:cart:%d" % (number, number) for number in range(100, 190))
+    fill(calm, "carts", keys)
+    until(calm, lambda: notes(calm, "carts"))
+    (advice,) = notes(calm, "carts")
+    assert advice.startswith("table-large: carts has a shard larger than 16KiB") and "set carts --grow`" in advice
+    assert table(calm, "carts").num_shards == 1
+
+    assert "no longer the whole table" in set_grow(calm, "carts").message
+    until(calm, lambda: table(calm, "carts").num_shards > 1 and not notes(calm, "carts"))
+    grown = table(calm, "carts")
+    assert (grown.num_shards, grown.options.grow) == (3, True)
+    why = ask(calm, "ExplainShard", cluster_pb2.ExplainShardRequest(shard_id=grown.shards[2].shard_id))
+    assert any("is larger than 8KiB, so carts grows from 1 to 3 shards (a smaller factor" in line for line in why.now)
+    page = calm.call(KvStub, "Scan", kv_tables_pb2.ScanRequest(table="carts", scan=kv_pb2.ScanRequest(limit=100)))
+    assert [entry.key for entry in page.entries] == keys
+
+    fill(calm, "carts", [b"order:%d" % number for number in range(90)])
+    until(calm, lambda: table(calm, "carts").num_shards > 3)
+
+
+def test_a_huge_tag_is_named_and_splits_nothing(calm):
+    created = create(calm, "tagged", tags=True)
+    assert created.message == "tagged is created; it has 3 shards, and splits by itself as it grows"
+    fill(calm, "tagged", [b"{ann}:%d" % number for number in range(50)])
+    until(calm, lambda: notes(calm, "tagged"))
+    reason = "a shard of tagged is larger than 8KiB, but no split would divide it: most of its data has one tag or key"
+    assert notes(calm, "tagged") == [f"growth-waits: {reason}"]
+    shard_id = table(calm, "tagged").shards[0].shard_id
+    assert reason in ask(calm, "ExplainShard", cluster_pb2.ExplainShardRequest(shard_id=shard_id)).next
+    changed = set_grow(calm, "tagged", False, value_bytes_max=9).table
+    assert (changed.num_shards, changed.options.grow, changed.options.value_bytes_max) == (3, False, 9)
+    until(calm, lambda: not notes(calm, "tagged"))
+
+
+@pytest.mark.parametrize("older", ["coordinators are stopped, or run", "runs"])
+def test_the_option_is_refused_by_name_until_the_cluster_is_upgraded(calm, monkeypatch, older):
+    if older == "runs":
+        monkeypatch.setattr("flotta_storage.cluster.heartbeat.LEVEL", 16)
+        calm.wait(3_000)
+    else:
+        monkeypatch.setattr(tables_service, "GROW_LEVEL", 1_000)
+    for call in (lambda: create(calm, "early"), lambda: set_grow(calm, "default")):
+        with pytest.raises(grpc.aio.AioRpcError) as caught:
+            call()
+        assert f"{older} a release without the option grow" in caught.value.details()
+    assert not table(calm, "default").options.grow
