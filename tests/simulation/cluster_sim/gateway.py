@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from flotta_embedded.testing.checkers import SafetyViolation
 from flotta_embedded.testing.cluster_node import ClusterNode, supervised
 from flotta_embedded.testing.loop import SimLoop
 from flotta_embedded.testing.node import SimNode
+from flotta_embedded.testing.wires import End
 from flotta_gateway.gateway_core import GatewayCore
 from flotta_gateway.mirrors.mirrors import Mirrors
 from flotta_gateway.settings import GatewaySettings
@@ -54,6 +55,12 @@ class GatewayProcess(ClusterNode):
     def dropped(self) -> None:
         super().dropped()
         self.maps = self.mirrors = None
+
+    def accept(self, end: End, greeting: Any) -> None:
+        if self.maps is None:  # a real gateway listens only once it has all its services
+            end.abandoned(silently=False)
+        else:
+            super().accept(end, greeting)
 
     def dial_source(self) -> Dial:
         """Makes connections to the cluster that this one mirrors."""
