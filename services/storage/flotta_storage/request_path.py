@@ -29,6 +29,7 @@ from flotta_storage.clears.clear_requests import Clears
 from flotta_storage.clocks.stamps import Stamps
 from flotta_storage.cluster.map_model import MapModel
 from flotta_storage.core.limits import Limits
+from flotta_storage.history.upkeep import HistoryUpkeep, record_to_files
 from flotta_storage.locks.lock_requests import Locks
 from flotta_storage.metrics.node_metrics import NodeMetrics
 from flotta_storage.mirrors.mirror_requests import MirrorSteps
@@ -110,6 +111,9 @@ class RequestPath:
         serve_links(links, self.handler, self._unchecked, self._connections, access, report, self._puts, self._gets)
         self.telemetry.watch(budget, replicas, stamps, self._puts)
         replicas.on_removal = self.handler.close_lanes
+        self._history = HistoryUpkeep(settings, stamps.now_ms, metrics)
+        if self._history.is_enabled:
+            record_to_files(replicas, self._history.files, lambda: model.map.cluster_id)
         self._locks: Locks | None = None
         self._views: Views | None = None
         self._watches: ShardWatches | None = None
@@ -134,6 +138,8 @@ class RequestPath:
         self._views = Views(shards, scans, loop.call_later)
         self._locks = Locks(shards, loop.call_later)
         self._watches = ShardWatches(shards, self._turns.soon, loop.call_later)
+        self._history.start(supervisor)
+        backend.notices.add("history-files", self._history.problem)
         host.on_role(self._watches.role_changed)
         host.on_plain(self.handler.plain_applied)
         host.take_puts(self._puts, self._links.hub)
@@ -161,8 +167,9 @@ class RequestPath:
             self._views.close()
 
     def close(self) -> None:
-        """End the threads that run functions."""
+        """End the threads that run functions, and sync the history files."""
         self._threads.close()
+        self._history.close()
 
 
 def request_parts(

@@ -8,7 +8,17 @@ from typing import Annotated, Any, ClassVar, Self
 from flotta_cluster.requests.request_limits import VALUE_BYTES_MAX
 from flotta_replica.engine.rocks_options import MEMORY_BYTES_DEFAULT, MEMORY_BYTES_MIN
 from flotta_runtime.config.addresses import all_interfaces, join_address, split_address
-from flotta_runtime.config.setting_types import Address, AddressList, DurationMs, ListenAddress, NodeId, SizeBytes, env
+from flotta_runtime.config.setting_types import (
+    SIZE,
+    Address,
+    AddressList,
+    DurationMs,
+    ListenAddress,
+    LongDuration,
+    NodeId,
+    SizeBytes,
+    env,
+)
 from flotta_runtime.config.settings import COORDINATORS, TracedSettings
 from flotta_runtime.config.sizes import size_text
 from flotta_runtime.process.memory import available_bytes
@@ -17,6 +27,7 @@ from pydantic import AfterValidator, Field, model_validator
 from flotta_storage.watches.history import HISTORY_BYTES
 
 _PORT = 8001
+_HISTORY_DISK_BYTES_MIN = 1 << 20
 _WILDCARDS = ("0.0.0.0", "::", "")
 
 
@@ -28,7 +39,16 @@ def _check_memory(size_bytes: int) -> int:
     return size_bytes
 
 
+def _check_history_disk(size_bytes: int) -> int:
+    if 0 < size_bytes < _HISTORY_DISK_BYTES_MIN:
+        raise ValueError(
+            f"{size_text(size_bytes)} is too small; it must be 0, or at least {size_text(_HISTORY_DISK_BYTES_MIN)}"
+        )
+    return size_bytes
+
+
 MemoryBytes = Annotated[SizeBytes, AfterValidator(_check_memory)]
+HistoryDiskBytes = Annotated[int, Field(ge=0), SIZE, AfterValidator(_check_history_disk)]
 
 
 class StorageSettings(TracedSettings):
@@ -93,6 +113,16 @@ class StorageSettings(TracedSettings):
         description="Memory for the recent changes of all shards, from which watches resume after an "
         "interruption. With more, a client can be disconnected for longer before it must reread all rows.",
     )
+    history_disk_bytes: HistoryDiskBytes = Field(
+        default=0,
+        description="Preview. Disk space for history files, from which watches, mirrors and the archive resume after "
+        "a restart or a long interruption. They contain deleted and overwritten values. 0 turns them off, and deletes "
+        "existing ones.",
+    )
+    history_age: LongDuration = Field(
+        default=86_400_000,
+        description="Preview. How long history files keep a change, unless `history_disk_bytes` is reached first.",
+    )
     functions: str = Field(
         default="",
         max_length=256,
@@ -106,7 +136,7 @@ class StorageSettings(TracedSettings):
     report_ms: DurationMs = Field(
         default=5_000,
         description="How often unchanged shards are reported to the coordinators again; changes go with the next "
-        "heartbeat.",
+        "heartbeat. Sizes and rates are reported as often, and at least every 10 s.",
     )
     map_poll_ms: DurationMs = Field(
         default=1_000, description="How often the shard map is fetched while no watch is open."

@@ -5,12 +5,16 @@ histories, and the shard splits, merges and loses its quorum. A reader has a cop
 what came after it, through the code of the storage node. The model is the log, applied entry by entry, with a look at
 all rows before and after each entry. So each answer must have exactly the model's changes, and the copy must equal the
 model's rows afterwards.
+
+In most runs the replicas keep history files, through power losses, corruption, full disks and downgrades. A replica
+that has met none of these must then answer from any revision, however often it has crashed.
 """
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
 
@@ -29,6 +33,8 @@ from flotta_storage.core.commands import new_shard_rows
 from flotta_storage.core.rows import encode_row
 from flotta_storage.core.shard_state import ShardState, Stage
 from flotta_storage.core.unsafe_recovery import recovery_payloads
+from flotta_storage.history.files import FileLimits, HistoryFiles
+from flotta_storage.history.upkeep import record_to_files
 from flotta_storage.merge import merge_source
 from flotta_storage.merge.merge_source import CopyPhase, SourcePage
 from flotta_storage.merge.merge_target import (
@@ -48,8 +54,11 @@ from flotta_storage.split.split_commands import Split, prune_payload, split_payl
 from flotta_storage.watches.watch_requests import ShardWatches
 from shard_entries import NAMES, OF_MIRROR, draw_entry
 
+from shard_sim.history_disk import SimDirectory
+
 GROUP, SHARD, VOTER = 1, "t1-0", 1
-STEPS = 400
+STEPS = 500
+UNLIMITED = 1 << 40
 REPLICAS, READERS = 3, 3
 Rows = dict[bytes, bytes]
 """Stored rows by the user's keys."""
@@ -75,7 +84,7 @@ class Model:
         self.replica = Replica(SHARD, GROUP, VOTER, new_machine(SimEngine(), self.shard_count))
         self.rows = {self.replica.applied_revision(): owned_rows(self.replica)}
         self.changes: dict[int, dict[bytes, bytes | None]] = {}
-        self.classes: dict[int, tuple[int, int]] = {}
+        self.classes = {self.replica.applied_revision(): (0, self.shard_count)}
 
     @property
     def state(self) -> ShardState:
@@ -120,14 +129,28 @@ class Node:
         self.name = name
         self.engine = SimEngine()
         new_machine(self.engine, world.model.shard_count)
+        self.replica_id = VOTER
+        self.disk = SimDirectory(world.rng)
+        self.is_downgraded = False  # its release ignores history files
+        self.complete_after = 0  # no fault excuses a gap in its files after this revision
+        self.synced = 0  # up to this revision its files survive a power loss
+        self.has_stale_cache = False  # an earlier process has left unsynced writes
         self.start()
 
     def start(self) -> None:
         machine = Machine.open(self.engine, "g", new_registry())
         table = ReplicaTable(self._world.history_bytes)
-        self.replica = Replica(SHARD, GROUP, VOTER, machine)
-        table.add(self.replica)
-        table.histories.begin(GROUP, machine)
+        self.table, self.files = table, None
+        self.reads: list[tuple[Callable[[], Any], Callable[[Any], None]]] = []
+        if self._world.limits is not None and not self.is_downgraded:
+            self.files = HistoryFiles(
+                self.disk, self._world.limits, self._wall_ms, lambda *read: self.reads.append(read), lambda _: None
+            )
+            record_to_files(table, self.files, lambda: "cluster")
+        self.serve(machine)
+        if self.files is not None:
+            self.files.discard_unclaimed()
+        self.synced = min(self.synced, self.replica.applied_revision())
         self.turn: list[Callable[[], None]] = []
         at_once = self._world.rng.random() < 0.5
         hints, budget = Hints(MapModel(), self.name), Budget(100, 1 << 20)
@@ -139,9 +162,58 @@ class Node:
             shards, (lambda action: action()) if at_once else self.turn.append, lambda delay_s, callback: None
         )
 
-    def crash(self) -> None:
+    def serve(self, machine: Machine) -> None:
+        self.replica = Replica(SHARD, GROUP, self.replica_id, machine)
+        self.table.add(self.replica)
+        self.table.histories.begin(GROUP, machine)
+
+    def crash(self, *, loses_power: bool, downgrades: bool) -> None:
+        if self.is_downgraded or self.disk.is_full:
+            self.excuse()
         self.engine.crash()
+        if loses_power:
+            self.disk.lose_power()
+        self.has_stale_cache, self.is_downgraded = not loses_power, downgrades
         self.start()
+        if loses_power and self.replica.applied_revision() > self.synced:
+            self.excuse()
+
+    def excuse(self) -> None:
+        """A fault may have cost this replica all history so far."""
+        self.complete_after = self._world.model.replica.applied_revision()
+
+    def sync(self) -> None:
+        if self.files is not None:
+            self.disk.sync(self.files.unsynced)
+            self.files.unsynced.clear()
+            if not self.has_stale_cache:
+                self.synced = self.replica.applied_revision()
+
+    def maintain(self, *, fills_up: bool) -> None:
+        if self.disk.is_full:
+            self.excuse()
+        self.disk.is_full = fills_up
+        if self.files is not None:
+            self.files.maintain(UNLIMITED)
+            self.disk.delete(self.files.obsolete)
+            self.files.obsolete.clear()
+            if (size := sum(self.disk.sizes().values())) > self.files.limits.bytes_max:
+                raise SafetyViolation(f"{self.name} has {size} bytes of files, over its limit")
+
+    def advance_read(self) -> None:
+        """Do the thread's part of a read, or else the event loop's, so that anything may happen in between."""
+        if self.reads:
+            read, done = self.reads.pop()
+            result = read()
+            if self._world.rng.random() < 0.2:
+                self.reads.append((lambda: result, done))
+            else:
+                self._world.counts["history_file_reads"] += 1
+                done(result)
+                self.end_turn()
+
+    def _wall_ms(self) -> int:
+        return self._world.now_ms
 
     def end_turn(self) -> None:
         while self.turn:
@@ -156,6 +228,7 @@ class Node:
         self.replica.machine.apply_many(entries)
 
     def take_snapshot(self, of: Node) -> None:
+        self.excuse()
         machine = of.replica.machine
         source, sink = machine.snapshot(), self.replica.machine.restore()
         for chunk in source.chunks(1 << 20):
@@ -188,6 +261,7 @@ class Reader:
         self.revision = 0
         self.shard = (0, 0)
         self.epoch = 0
+        self.follows_splits = world.rng.random() < 0.7
 
     def step(self, node: Node | None = None) -> None:
         if not self.revision:
@@ -199,6 +273,13 @@ class Reader:
         """The node has crashed."""
         if self._node is node:
             self._node = None
+
+    def rewind(self) -> None:
+        """Resume from an old position."""
+        if self._node is None:
+            model = self._world.model
+            self.revision = self._world.rng.choice(list(model.rows))
+            self.rows, self.shard = dict(model.rows[self.revision]), model.classes[self.revision]
 
     def _read_all(self) -> None:
         replica = self._world.rng.choice(self._world.nodes).replica
@@ -212,6 +293,7 @@ class Reader:
         wanted = ChangesWanted(
             after=self.revision, shard_index=index, shard_count=count, bytes_max=rng.choice([0, 9, 1_000])
         )
+        wanted.follows_splits = self.follows_splits
         epoch = rng.choice([0, self.epoch])
         self._node = node
         request = Operation(kind=CHANGES, shard_id=SHARD, epoch=epoch, deadline_ms=10_000, changes=wanted)
@@ -229,6 +311,8 @@ class Reader:
             return
         found = ShardChanges.FromString(reply.value)
         if found.compacted:
+            if self.follows_splits and self._world.must_have(node, self.revision):
+                raise SafetyViolation(f"{node.name} has lost its history without a fault: {found.compacted}")
             self._world.counts["watches_compacted"] += 1
             self.revision = 0
             return
@@ -257,6 +341,18 @@ class Reader:
         if (found.shard_index, found.shard_count) != self.shard:
             raise SafetyViolation(f"{told}, of the keys {found.shard_index} of {found.shard_count}, not {self.shard}")
 
+        if any((change.shard_index, change.shard_count) != self.shard for change in found.changes):
+            raise SafetyViolation(f"{told}, and labels them with other keys than {self.shard}")
+        if found.HasField("split"):
+            self._follow_split(found, told)
+
+    def _follow_split(self, found: ShardChanges, told: str) -> None:
+        model, revision, shard = self._world.model, found.split.revision, (0, found.split.shard_count)
+        if revision != found.upto + 1 or shard == self.shard or model.classes.get(revision) != shard:
+            raise SafetyViolation(f"{told}, and of a split at {revision} that the log does not have")
+        self.revision, self.shard, self.rows = revision, shard, dict(model.rows[revision])
+        self._world.counts["splits_followed"] += 1
+
     def _changed_by(self, change: Change) -> dict[bytes, bytes | None]:
         found: dict[bytes, bytes | None] = {}
         for gone in change.cleared:
@@ -272,21 +368,41 @@ class WatchWorld:
         self.rng = stream(seed, "watches")
         self.counts: Counter[str] = Counter()
         self.history_bytes = self.rng.choice([3_000, 20_000, 1 << 20])
+        self.limits = self._draw_limits()
+        self.reset_at = 0  # the revision of the last merge or unsafe recovery
         self.model = Model(self.rng.choice([1, 2]))
         self.now_ms = 1_700_000_000_000
         self.nodes = [Node(self, f"replica-{number}") for number in range(REPLICAS)]
         self.readers = [Reader(self) for _ in range(READERS)]
         self._merges = 0
+        self._recovered_entries = 0  # every replica's log has these, because it descends from the last survivor
+
+    def _draw_limits(self) -> FileLimits | None:
+        """None: the replicas keep no files."""
+        rng = self.rng
+        ample = FileLimits(UNLIMITED, UNLIMITED, rng.choice([1, 500, 1 << 20]), rng.choice([500, 1 << 20]))
+        return rng.choice([None, ample, ample, ample, replace(ample, bytes_max=8_000), replace(ample, age_ms=80)])
+
+    def must_have(self, node: Node, revision: int) -> bool:
+        """Whether a replica has to return the changes after a revision."""
+        if node.files is None or min(node.files.limits.bytes_max, node.files.limits.age_ms) < UNLIMITED:
+            return False
+        return not node.disk.is_full and revision >= max(node.complete_after, self.reset_at)
 
     def run(self) -> Counter[str]:
         """SafetyViolation if a reader is told anything but the truth."""
-        events = {
+        events: dict[Callable[[], None], float] = {
             self._write: 10,
             self._apply: 12,
             self._read: 12,
             self._flush: 1,
-            self._crash: 0.5,
-            self._install: 0.5,
+            self._crash: self.rng.choice([0.5, 2]),
+            self._install: self.rng.choice([0, 0.5]),
+            self._advance_reads: 12,
+            self._rewind: 2,
+            self._sync: 2,
+            self._maintain: 2,
+            self._corrupt: self.rng.choice([0, 0, 1]),
             self._change_leader: 0.5,
             self._reshape: self.rng.choice([0, 0.5, 2]),
             self._recover: self.rng.choice([0, 0.3]),
@@ -319,7 +435,25 @@ class WatchWorld:
     def _crash(self) -> None:
         node = self._node()
         self._lose(node)
-        node.crash()
+        node.crash(loses_power=self.rng.random() < 0.5, downgrades=self.rng.random() < 0.15)
+
+    def _advance_reads(self) -> None:
+        for node in self.nodes:
+            node.advance_read()
+
+    def _rewind(self) -> None:
+        self.rng.choice(self.readers).rewind()
+
+    def _sync(self) -> None:
+        self._node().sync()
+
+    def _maintain(self) -> None:
+        self._node().maintain(fills_up=self.rng.random() < 0.05)
+
+    def _corrupt(self) -> None:
+        node = self._node()
+        node.disk.corrupt()
+        node.excuse()
 
     def _lose(self, node: Node) -> None:
         for reader in self.readers:
@@ -343,6 +477,8 @@ class WatchWorld:
         elif state.stage is Stage.TARGET:
             cancelled = self.rng.random() < 0.3
             model.add((cancel_merge_payload if cancelled else merge_payload)(now_ms, self._merges))
+            if not cancelled:
+                self.reset_at = model.replica.applied_revision()
         elif state.stage is Stage.SOURCE:
             model.add(merge_source.seal_payload(now_ms))
         elif state.shard_count == 1 and self.rng.random() < 0.05:
@@ -366,7 +502,7 @@ class WatchWorld:
         state = survivor.replica.state()
         if state is None:
             return
-        kept = self.rng.randint(applied, len(self.model.log))
+        kept = self.rng.randint(max(applied, self._recovered_entries), len(self.model.log))
         self._write()
         lost = next(node for node in self.nodes if node is not survivor)
         lost.apply(len(self.model.log))
@@ -375,7 +511,11 @@ class WatchWorld:
         self.model.cut(kept)
         for payload in recovery_payloads(self.model.state, 0):
             self.model.add(payload)
+        self.reset_at, self._recovered_entries = self.model.replica.applied_revision(), len(self.model.log)
         survivor.apply(len(self.model.log))
+        survivor.replica_id += 1
+        if self.rng.random() < 0.5:  # otherwise the node learns the new id when it restarts
+            survivor.serve(survivor.replica.machine)
         survivor.end_turn()
         self.counts["unsafe_recoveries"] += 1
         for place, node in enumerate(self.nodes):

@@ -13,8 +13,9 @@ from flotta_storage.core.keys import DATA_PREFIX
 from flotta_storage.core.noted_changes import NotedChange
 from flotta_storage.core.rows import header_of, value_of
 from flotta_storage.core.shard_state import ShardState
-from flotta_storage.watches.history import NoteRecord, Record
+from flotta_storage.history.records import NoteRecord, Record
 
+BYTES_MAX: Final = 4 << 20  # of keys and values in one answer
 PREFIX_BYTES: Final = len(DATA_PREFIX)
 
 

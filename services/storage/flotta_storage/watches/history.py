@@ -1,4 +1,4 @@
-"""The last changes of each replica, in memory, for clients that watch tables.
+"""The last changes of each replica, in memory, for clients that watch tables. A node may also append them to files.
 
 Invariants:
 - A reader of a history after a revision that is at least `since` finds every later change, each once and whole. The
@@ -20,12 +20,14 @@ from bisect import bisect_right
 from collections.abc import Callable, Container, Sequence
 from copy import copy
 from operator import itemgetter
-from typing import Any, Final, NamedTuple, Protocol
+from typing import Any, Final, Protocol
 
 from flotta_replica.recorder import Recorder
 
 from flotta_storage.core.noted_changes import HistoryBegins, HistoryEnds, HistorySplits, NotedChange
 from flotta_storage.core.write_runs import WriteResults
+from flotta_storage.history.files import ReplicaFiles
+from flotta_storage.history.records import NoteRecord, Record
 
 HISTORY_BYTES: Final = 64 << 20
 SLACK: Final = 64  # a full memory is cleared by this share of it at a time
@@ -34,23 +36,6 @@ RUN_BYTES: Final = 280
 WRITE_BYTES: Final = 60
 NOTE_BYTES: Final = 400
 ROW_BYTES: Final = 200
-
-
-WriteRunRecord = tuple[int, int, int, int, tuple[bytes, ...], bytes, tuple[int, ...]]
-"""Consecutive writes: the revision of the last one, the size of the record, the revision of the first one, the group
-time before it, the log entries, their `created_ms` as in `WriteResults`, and the positions of those that changed
-nothing.
-
-A plain tuple of such values costs Python's garbage collector nothing, and there may be a hundred thousand of them."""
-
-
-class NoteRecord(NamedTuple):
-    last: int
-    size: int
-    change: NotedChange
-
-
-Record = WriteRunRecord | NoteRecord
 _LAST: Final = itemgetter(0)
 
 
@@ -65,9 +50,10 @@ class Recorded(Protocol):
 
 
 class History:
-    """The history of one replica: the `Recorder` of its machine. `since`: the revision after which it is complete."""
+    """The history of one replica: the `Recorder` of its machine. `since`: the revision after which it is complete in
+    memory. `files` may reach further back."""
 
-    __slots__ = ("_group", "_machine", "_records", "_share", "_splits", "since", "size")
+    __slots__ = ("_group", "_machine", "_records", "_share", "_splits", "files", "since", "size")
 
     def __init__(self, group: int, machine: Recorded, share: Histories) -> None:
         self._group = group
@@ -77,6 +63,7 @@ class History:
         self._splits: tuple[HistorySplits, ...] = ()  # few, because each at least doubles the shard count
         self.size = 0
         self.since = self.revision()
+        self.files = share.open_files(group)
 
     def revision(self) -> int:
         """The revision that the replica has applied."""
@@ -93,6 +80,8 @@ class History:
         return next((split for split in self._splits if split.revision > revision), None)
 
     def applied(self, notes: Sequence[Any]) -> None:
+        if self.files is not None:
+            self.files.append_notes(notes, self.revision())
         for note in notes:
             if isinstance(note, HistoryBegins):
                 self._begin(note.revision)
@@ -100,7 +89,7 @@ class History:
                 self._splits += (note,)
             elif isinstance(note, HistoryEnds):
                 final = copy(self)
-                self._records, self.size, self.since = [], 0, note.revision
+                self._records, self.size, self.since, self.files = [], 0, note.revision, None
                 self._share.keep_sealed(self._group, final, note.revision)
             elif isinstance(note, NotedChange):
                 size = NOTE_BYTES + sum(ROW_BYTES + len(key) + len(row or b"") for key, row in note.rows)
@@ -115,7 +104,10 @@ class History:
         count, share = len(payloads), self._share
         size = RUN_BYTES + WRITE_BYTES * count + sum(map(len, payloads))
         last, refused = revision + count - 1, tuple(results.others) if results.others else ()
-        self._records.append((last, size, revision, now_ms, tuple(payloads), results.created_ms, refused))
+        run = (last, size, revision, now_ms, tuple(payloads), results.created_ms, refused)
+        self._records.append(run)
+        if self.files is not None:
+            self.files.append_writes(run)
         self.size += size
         share.size += size
         if share.size > share.bytes_max:
@@ -125,11 +117,19 @@ class History:
 
     def replaced(self) -> None:
         self._begin(self.revision())
+        if self.files is not None:
+            self.files.reset(self.since)
         self._share.notify(self._group)
 
     def end(self) -> None:
         self._machine.record(None)
         self._begin(self.since)
+        self.delete_files()
+
+    def delete_files(self) -> None:
+        if self.files is not None:
+            self.files.delete()
+            self.files = None
 
     def let_go(self, size: int) -> None:
         """Forget the oldest changes, at least this many bytes of them."""
@@ -159,7 +159,8 @@ class Histories:
     """The histories of a node's replicas, by group.
 
     For the groups in `awaited`, `on_news(group)` is called in the step that applies entries, and when a history
-    restarts or ends. `on_sealed(group, history, revision)` takes over the history of a sealed shard."""
+    restarts or ends. `on_sealed(group, history, revision)` takes over the history of a sealed shard.
+    `open_files(group)` returns the history files of a replica, if the node keeps any."""
 
     def __init__(self, bytes_max: int = HISTORY_BYTES) -> None:
         self.bytes_max = bytes_max
@@ -167,6 +168,7 @@ class Histories:
         self.awaited: Container[int] = ()
         self.on_news: Callable[[int], None] = lambda group: None
         self.on_sealed: Callable[[int, History, int], None] = lambda group, history, _: self.forget_sealed(history)
+        self.open_files: Callable[[int], ReplicaFiles | None] = lambda group: None
         self._by_group: dict[int, History] = {}
         self._sealed: list[History] = []
 
@@ -189,6 +191,7 @@ class Histories:
     def forget_sealed(self, history: History) -> None:
         self._sealed.remove(history)
         history.let_go(history.size)
+        history.delete_files()
 
     def of(self, group: int) -> History | None:
         return self._by_group.get(group)

@@ -2,7 +2,7 @@
 
 A gateway has one such request for each shard that its clients watch, and more while some of them lack older changes.
 It sends the next one after each answer. Any replica answers a request that names a revision, if its history reaches
-back so far.
+back so far. Changes that are no longer in memory come from history files (`file_reads.py`).
 
 Invariants:
 - An answer has all changes after the revision that the request names, up to the revision that the answer names. If
@@ -38,17 +38,18 @@ from flotta_replica.new_machine import FIRST_INDEX
 
 from flotta_storage.core.noted_changes import HistorySplits
 from flotta_storage.core.shard_state import ShardState
+from flotta_storage.history.files import ReplicaFiles
 from flotta_storage.reads.turn_reads import Later
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests import replies
 from flotta_storage.requests.connection import STOPPING, Answer
 from flotta_storage.requests.shard_access import ShardAccess
 from flotta_storage.views.view_requests import Timer
-from flotta_storage.watches.change_messages import changes_after
+from flotta_storage.watches.change_messages import BYTES_MAX, changes_after
+from flotta_storage.watches.file_reads import FileReads, Poll
 from flotta_storage.watches.history import History
 
 WAITING_MAX: Final = 20_000
-BYTES_MAX: Final = 4 << 20  # of keys and values in one answer
 STEP_BYTES_MAX: Final = 32 << 20  # of all answers to one frame, one turn's changes, or one look at the deadlines
 REST_MS: Final = 20  # while shards change fast: time until the next look whether they still do
 EARLY_MS: Final = 1_000  # how long before its deadline a request is answered, but at most a quarter of its time
@@ -63,18 +64,6 @@ class _Sealed(NamedTuple):
     time_ms: int
 
 
-class _Waiting:
-    """`seen`: up to this revision there is nothing to return."""
-
-    __slots__ = ("answer", "request", "seen", "until_ms")
-
-    def __init__(self, request: Operation, answer: Answer, until_ms: int) -> None:
-        self.request = request
-        self.answer = answer
-        self.until_ms = until_ms
-        self.seen = request.changes.after
-
-
 class ShardWatches:
     """`later` runs a function at the end of the turn, `timer` after some seconds."""
 
@@ -84,10 +73,11 @@ class ShardWatches:
         self._histories = shards.replicas.histories
         self._later = later
         self._timer = timer
-        self._waiting: dict[int, list[_Waiting]] = {}  # by group
+        self._waiting: dict[int, list[Poll]] = {}  # by group
         self._histories.awaited, self._histories.on_news = self._waiting, self._news
         self._sealed: dict[str, _Sealed] = {}  # by shard id
         self._histories.on_sealed = self._keep_sealed
+        self._file_reads = FileReads(self._files_for, self._resume)
         self._count = 0
         self._step_bytes = 0
         self._changed: dict[int, None] = {}  # groups to look at when the turn ends
@@ -103,16 +93,18 @@ class ShardWatches:
     def take(self, requests: Sequence[Operation], answer: Answer, no_puts: str) -> None:
         self._step_bytes = 0
         for request in requests:
-            if self._is_closed:
-                answer([replies.unavailable(request, STOPPING)], 0)
-            elif request.changes.HasField("after"):
-                self._begin(request, partial(self._dated, answer) if request.changes.strong else answer)
-            else:
-                self._reply_with_revision(request, answer)
+            timeout_ms = self._shards.deadlines.of(request)
+            until_ms = self._groups.now_ms() + timeout_ms - min(EARLY_MS, timeout_ms // 4)
+            is_dated = request.changes.strong and request.changes.HasField("after")
+            poll = Poll(request, partial(self._dated, answer) if is_dated else answer, until_ms)
+            if not self._reads_files(poll):
+                self._start(poll)
 
     def close(self) -> None:
         """Answer all requests, so that gateways turn to other nodes."""
         self._is_closed = True
+        for poll in list(self._file_reads.queue):
+            self._file_reads.fail(poll, STOPPING)
         for group in list(self._waiting):
             self._end(group, lambda request: replies.unavailable(request, STOPPING))
 
@@ -122,6 +114,14 @@ class ShardWatches:
             self._end(change.group, lambda request: replies.not_leader(request, self._shards.hints, change))
 
     # --- requests
+
+    def _start(self, poll: Poll) -> None:
+        if self._is_closed:
+            poll.answer([replies.unavailable(poll.request, STOPPING)], 0)
+        elif poll.request.changes.HasField("after"):
+            self._begin(poll)
+        else:
+            self._reply_with_revision(poll.request, poll.answer)
 
     def _reply_with_revision(self, request: Operation, answer: Answer) -> None:
         found = self._shards.admit(request, has_key=False)
@@ -138,10 +138,11 @@ class ShardWatches:
 
         self._after_barrier(found[0], request, answer, reply)
 
-    def _begin(self, request: Operation, answer: Answer) -> None:
+    def _begin(self, poll: Poll) -> None:
+        request, answer = poll.request, poll.answer
         replica, state = self._shard_of(request)
         if replica is None or state is None:
-            answer([self._without_shard(request)], 0)
+            answer([self._without_shard(poll)], 0)
         elif self._count >= WAITING_MAX or self._shards.budget.full:
             answer([replies.rate_limited(request)], 0)
         elif request.changes.strong and (refusal := self._unless_leader(request, replica)):
@@ -149,13 +150,10 @@ class ShardWatches:
         else:
             if request.changes.at_once:  # a write that was answered may not be applied yet
                 self._groups.catch_up(replica.group)
-            timeout_ms = self._shards.deadlines.of(request)
-            until_ms = self._groups.now_ms() + timeout_ms - min(EARLY_MS, timeout_ms // 4)
-            one = _Waiting(request, answer, until_ms)
             if request.changes.after <= replica.applied_revision() and not request.changes.strong:
-                self._answer_or_wait(replica.group, one)
+                self._answer_or_wait(replica.group, poll)
             else:  # unless it is strong: this replica is behind, or the revision does not exist
-                self._after_barrier(replica, request, answer, partial(self._answer_or_wait, replica.group, one))
+                self._after_barrier(replica, request, answer, partial(self._answer_or_wait, replica.group, poll))
 
     def _dated(self, answer: Answer, answers: list[Reply], taken: int) -> None:
         for reply in answers:
@@ -182,7 +180,9 @@ class ShardWatches:
         state = replica.state() if replica is not None else None
         return replica, None if state is None or state.sealed else state
 
-    def _answer_or_wait(self, group: int, one: _Waiting) -> None:
+    def _answer_or_wait(self, group: int, one: Poll) -> None:
+        if self._reads_files(one):  # memory was trimmed meanwhile
+            return
         reply = self._nothing(one) if one.request.changes.at_once else self._reply(one)
         if reply is None and self._is_closed:
             reply = replies.unavailable(one.request, STOPPING)
@@ -194,36 +194,42 @@ class ShardWatches:
         self._plan_look(one.until_ms)
         self._hurry(group)
 
-    def _reply(self, one: _Waiting) -> Reply | None:
+    def _reply(self, one: Poll) -> Reply | None:
         """The answer to a request; None: there is nothing to return yet."""
         request = one.request
         replica, state = self._shard_of(request)
         if replica is None or state is None:
-            return self._without_shard(request)
+            return self._without_shard(one)
         history = self._histories.of(replica.group)
         if history is None:
             return replies.unavailable(request, f"this node keeps no history of {request.shard_id}")
         upto = history.revision()
-        reply = self._changes(request, one.seen, history, state, upto)
+        reply = self._changes(one, history, state, upto)
         one.seen = upto
         return reply
 
-    def _without_shard(self, request: Operation) -> Reply:
+    def _without_shard(self, poll: Poll) -> Reply:
+        request = poll.request
         sealed = self._sealed.get(request.shard_id) if request.changes.strong else None
         if sealed is None:
             return replies.moved(request, self._shards.hints)
         history, state, upto, time_ms = sealed
-        reply = self._changes(request, request.changes.after, history, state, upto) or _done(request, state, upto)
+        reply = self._changes(poll, history, state, upto) or _done(request, state, upto)
         if reply.code == Status.OK:
             reply.value += ShardChanges(sealed_ms=time_ms).SerializeToString()
         return reply
 
-    def _changes(self, request: Operation, seen: int, history: History, state: ShardState, upto: int) -> Reply | None:
-        """The changes after the revision `seen`, or why they are not available; None: there are none."""
+    def _changes(self, poll: Poll, history: History, state: ShardState, upto: int) -> Reply | None:
+        """The changes after the revision `poll.seen`, or why they are not available; None: there are none."""
+        request, seen, page = poll.request, poll.seen, poll.page
         wanted, after = request.changes, request.changes.after
-        split = history.split_after(seen)
-        if split is not None and wanted.follows_splits and seen >= history.since:
-            state = replace(state, shard_count=split.former_count)
+        if page is not None:
+            split, count = page.split, page.shard_count
+        else:
+            split = history.split_after(seen) if seen >= history.since else None
+            count = state.shard_count if split is None else split.former_count
+        if wanted.follows_splits and count != state.shard_count:
+            state = replace(state, shard_count=count)
         compacted = ""
         if (wanted.shard_index, wanted.shard_count) != (state.shard_index, state.shard_count):
             if request.epoch not in (0, state.epoch):  # the gateway needs a new map first
@@ -231,15 +237,19 @@ class ShardWatches:
             compacted = f"{request.shard_id} has split or merged since revision {after}"
         elif after > upto:
             compacted = f"revision {after} does not exist: {request.shard_id} is at {upto}"
-        elif seen < history.since:
-            compacted = f"the history of {request.shard_id} begins after revision {history.since}, not after {after}"
-        elif split is not None and not wanted.follows_splits:
+        elif seen < history.since and page is None:
+            since = history.since if history.files is None else min(history.since, history.files.since)
+            compacted = f"the history of {request.shard_id} begins after revision {since}, not after {after}"
+        elif count != state.shard_count:
             compacted = f"{request.shard_id} has split since revision {after}"
         if compacted:
             return _done(request, state, upto, compacted=compacted)
         if upto > seen and (self._step_bytes >= STEP_BYTES_MAX or self._shards.budget.full):
             return replies.rate_limited(request)
-        changes, last = changes_after(history.after(seen), seen, state, min(wanted.bytes_max, BYTES_MAX))
+        if page is not None:
+            changes, last = page.changes, 0 if split else min(page.upto, upto)
+        else:
+            changes, last = changes_after(history.after(seen), seen, state, min(wanted.bytes_max, BYTES_MAX))
         self._step_bytes += len(changes)
         if wanted.strong and len(changes) > CHANGE_BYTES_MAX:
             text = f"a change of {request.shard_id} has {len(changes)} bytes; the limit is {CHANGE_BYTES_MAX}"
@@ -247,6 +257,30 @@ class ShardWatches:
         if split is not None and not last:
             return _done(request, state, split.revision - 1, changes=changes + _split_message(split), newest=upto)
         return _done(request, state, last or upto, changes=changes, newest=upto) if changes else None
+
+    # --- history files
+
+    def _reads_files(self, poll: Poll) -> bool:
+        """Queue a request if it has to wait for files. Returns whether it does."""
+        if self._is_closed or not self._file_reads.take(poll):
+            return False
+        self._plan_look(poll.until_ms)
+        return True
+
+    def _files_for(self, poll: Poll) -> tuple[ReplicaFiles, ShardState] | None:
+        replica, state = self._shard_of(poll.request)
+        history = None
+        if replica is not None and state is not None:
+            history = self._histories.of(replica.group)
+        elif poll.request.changes.strong and (sealed := self._sealed.get(poll.request.shard_id)):
+            history, state = sealed.history, sealed.state
+        if history is None or history.files is None or state is None or poll.page is not None:
+            return None
+        return (history.files, state) if history.files.since <= poll.seen < history.since else None
+
+    def _resume(self, poll: Poll) -> None:
+        self._step_bytes = 0
+        self._start(poll)
 
     # --- what happens meanwhile
 
@@ -295,11 +329,13 @@ class ShardWatches:
         if group in self._waiting:
             self._hurry(group)
 
-    def _look(self, group: int, reply_to: Callable[[_Waiting], Reply | None]) -> None:
+    def _look(self, group: int, reply_to: Callable[[Poll], Reply | None]) -> None:
         """Answer the requests of a group that have a reply."""
         waiting = self._waiting.pop(group, [])
         left = []
         for one in waiting:
+            if self._reads_files(one):  # memory was trimmed before it got the new changes
+                continue
             reply = reply_to(one)
             if reply is None:
                 left.append(one)
@@ -328,13 +364,15 @@ class ShardWatches:
         now_ms = self._groups.now_ms()
         for group in list(self._waiting):
             self._look(group, lambda one: self._nothing(one) if one.until_ms <= now_ms else None)
-        if self._waiting:
-            self._plan_look(min(_deadlines(self._waiting.values())))
+        for poll in [poll for poll in self._file_reads.queue if poll.until_ms <= now_ms]:
+            self._file_reads.fail(poll, "reading the history files takes too long")
+        if self._waiting or self._file_reads.queue:
+            self._plan_look(min(_deadlines([*self._waiting.values(), self._file_reads.queue])))
 
-    def _nothing(self, one: _Waiting) -> Reply:
+    def _nothing(self, one: Poll) -> Reply:
         replica, state = self._shard_of(one.request)
         if replica is None or state is None:
-            return self._without_shard(one.request)
+            return self._without_shard(one)
         if (reply := self._reply(one)) is not None:
             return reply
         role = self._groups.role(replica.group)
@@ -343,7 +381,7 @@ class ShardWatches:
         return _done(one.request, state, one.seen)
 
 
-def _deadlines(waiting: Iterable[Sequence[_Waiting]]) -> Iterable[int]:
+def _deadlines(waiting: Iterable[Iterable[Poll]]) -> Iterable[int]:
     return (one.until_ms for some in waiting for one in some)
 
 

@@ -1,0 +1,1 @@
+"""Change history in files, which reaches further back than memory and survives restarts."""
