@@ -42,8 +42,8 @@ async def test_a_watch_and_the_archive_resume_after_a_restart_of_all_nodes(tmp_p
         delivered: dict[bytes, list[bytes | None]] = {}
         async with asyncio.timeout(60), cluster.client.watch(after=token) as watch:
             for _ in range(32):
-                for row in (await anext(watch)).rows:
-                    delivered.setdefault(row.key, []).append(row.value)
+                for key, value in (await anext(watch)).rows:
+                    delivered.setdefault(key, []).append(value)
         assert delivered == {key: [event.value for event in events] for key, events in writer.events.items()}
         assert (await archived(cluster))["gaps"] == []
         assert contents(cluster).restored("default", first=True) == (writer.rows, writer.events)

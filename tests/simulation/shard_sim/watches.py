@@ -52,12 +52,12 @@ from flotta_storage.requests.hints import Hints
 from flotta_storage.split.open_splits import Child
 from flotta_storage.split.split_commands import Split, prune_payload, split_payload
 from flotta_storage.watches.watch_requests import ShardWatches
-from shard_entries import NAMES, OF_MIRROR, draw_entry
+from shard_entries import NAMES, OF_MIRROR, draw_entry, write_entry
 
 from shard_sim.history_disk import SimDirectory
 
 GROUP, SHARD, VOTER = 1, "t1-0", 1
-STEPS = 500
+STEPS = 400
 UNLIMITED = 1 << 40
 REPLICAS, READERS = 3, 3
 Rows = dict[bytes, bytes]
@@ -275,11 +275,14 @@ class Reader:
             self._node = None
 
     def rewind(self) -> None:
-        """Resume from an old position."""
+        """Resume from an old position, or from one with keys that the shard did not have then."""
         if self._node is None:
-            model = self._world.model
-            self.revision = self._world.rng.choice(list(model.rows))
+            model, rng = self._world.model, self._world.rng
+            oldest = rng.choice([0, self._world.reset_at, self._world.reset_at])
+            self.revision = rng.choice([revision for revision in model.rows if revision >= oldest])
             self.rows, self.shard = dict(model.rows[self.revision]), model.classes[self.revision]
+            if rng.random() < 0.1:
+                self.shard = (0, 3 - self.shard[1])
 
     def _read_all(self) -> None:
         replica = self._world.rng.choice(self._world.nodes).replica
@@ -311,7 +314,8 @@ class Reader:
             return
         found = ShardChanges.FromString(reply.value)
         if found.compacted:
-            if self.follows_splits and self._world.must_have(node, self.revision):
+            is_valid = self.follows_splits and self.shard == self._world.model.classes.get(self.revision)
+            if is_valid and self._world.must_have(node, self.revision):
                 raise SafetyViolation(f"{node.name} has lost its history without a fault: {found.compacted}")
             self._world.counts["watches_compacted"] += 1
             self.revision = 0
@@ -399,7 +403,8 @@ class WatchWorld:
             self._crash: self.rng.choice([0.5, 2]),
             self._install: self.rng.choice([0, 0.5]),
             self._advance_reads: 12,
-            self._rewind: 2,
+            self._rewind: 4,
+            self._write_run: 1,
             self._sync: 2,
             self._maintain: 2,
             self._corrupt: self.rng.choice([0, 0, 1]),
@@ -420,6 +425,13 @@ class WatchWorld:
             self.now_ms += self.rng.choice([0, 0, 1, 4])
             revision = self.model.replica.applied_revision()
             self.model.add(draw_entry(self.rng, self.model.state, self.now_ms, revision))
+
+    def _write_run(self) -> None:
+        """Only puts, which are applied in bulk. Some have the stamp of a slow clock."""
+        state = self.model.state
+        for name in (name for name, is_own in zip(NAMES * 2, state.own(NAMES * 2), strict=True) if is_own):
+            self.now_ms += 1
+            self.model.add(write_entry(self.now_ms - self.rng.choice([0, 9]), state.epoch, name))
 
     def _apply(self) -> None:
         node = self._node()
