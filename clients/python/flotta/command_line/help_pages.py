@@ -11,6 +11,7 @@ the `click` package.
 from __future__ import annotations
 
 import inspect
+import os
 import shutil
 import textwrap
 from collections.abc import Iterator, Sequence
@@ -121,6 +122,8 @@ def _wrap(text: str, width: int, first: str = "", hanging: str = "") -> list[str
 
 
 def _heading(title: str) -> str:
+    if os.environ.get("NO_COLOR") or os.environ.get("TERM") == "dumb":
+        return f"{title}:"
     return typer.style(f"{title}:", bold=True)  # `echo` strips the style unless it writes to a terminal
 
 
@@ -128,10 +131,17 @@ class CommandWithHelp(TyperCommand):
     def format_help(self, ctx: Any, formatter: Any) -> None:
         formatter.write(page(ctx))
 
+    def get_short_help_str(self, limit: int = 45) -> str:
+        """Shell completion shows this. The default would cut the summary off at `limit`."""
+        return description(self).summary
+
 
 class GroupWithHelp(TyperGroup):
     def format_help(self, ctx: Any, formatter: Any) -> None:
         formatter.write(page(ctx, brief=ctx.parent is None))
+
+    def get_short_help_str(self, limit: int = 45) -> str:
+        return description(self).summary
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         """Without a subcommand, print the help to standard output, where a pager can read it."""

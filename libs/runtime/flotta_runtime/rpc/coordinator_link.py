@@ -110,22 +110,25 @@ class CoordinatorLink(CoordinatorChoice):
         retry_unknown: tuple[type[Timeout], ...],
         attempt_s: float = float("inf"),
     ) -> T:
-        """Rounds of `call(channel, timeout_s)`, with backoff, until one is served or `left_s()` runs out. An attempt
-        takes at most `attempt_s`. After an unknown outcome, the call is retried only if `retry_unknown` has its class.
+        """Rounds of `call(channel, timeout_s)`, with backoff, until one is served or `left_s()` runs out. Connecting
+        and calling each take at most `attempt_s`. After an unknown outcome, the call is retried only if `retry_unknown`
+        has its class.
 
         Raises NotServed if it stops retrying. Any other error is a coordinator's answer."""
         failures = NotServed()
 
+        def timeout_s() -> float:
+            return max(0.001, min(left_s(), attempt_s))
+
         async def attempt(address: str) -> T:
             channel = self.channels[address]
-            timeout_s = max(0.001, min(left_s(), attempt_s))
             try:
-                await channel.reach(timeout_s)
+                await channel.reach(timeout_s())
             except Unavailable as error:
                 failures.unreached = error
                 raise
             try:
-                return await call(channel, timeout_s)
+                return await call(channel, timeout_s())
             except grpc.aio.AioRpcError as error:
                 if error.code() is not grpc.StatusCode.UNIMPLEMENTED:
                     raise
