@@ -467,7 +467,7 @@ def console(layout: Layout) -> None:
         return
     key = environment(layout)["KVDB_ADMIN_SECURITY_API_KEY"]
     address = flotta("console", FLOTTA_ADMIN=layout.admin_url, FLOTTA_ADMIN_API_KEY=key).strip()
-    print("Web console (this link works once, for a minute; `flotta console` prints a new one):")
+    print("Web console (single-use link, valid for one minute; `flotta console` prints a new one):")
     print(f"  {address}")
 
 

@@ -41,46 +41,46 @@ async def lifespan(app: FastAPI) -> AsyncIterator[None]:
         yield
 
 
-def shop_of(request: Request) -> Shop:
+def get_shop(request: Request) -> Shop:
     shop: Shop = request.app.state.shop
     return shop
 
 
 app = FastAPI(lifespan=lifespan)
-TheShop = Annotated[Shop, Depends(shop_of)]
+ShopDep = Annotated[Shop, Depends(get_shop)]
 
 
 @app.put("/products/{sku}")
-async def save_product(sku: str, product: Product, shop: TheShop) -> None:
+async def save_product(sku: str, product: Product, shop: ShopDep) -> None:
     await shop.products.put(sku, product)
 
 
 @app.get("/products")
-async def list_products(shop: TheShop) -> dict[str, Product]:
+async def list_products(shop: ShopDep) -> dict[str, Product]:
     return {entry.key.decode(): entry.value async for entry in shop.products.scan(limit=100)}
 
 
 @app.put("/orders/{order_id}")
-async def place_order(order_id: str, items: Annotated[dict[str, int], Body()], shop: TheShop) -> Order:
+async def place_order(order_id: str, items: Annotated[dict[str, int], Body()], shop: ShopDep) -> Order:
     cents = 0
     for (sku, count), product in zip(items.items(), await shop.products.get_many(items), strict=True):
         if product is None or count < 1:
-            raise HTTPException(422, f"{count} of {sku} cannot be ordered")
+            raise HTTPException(422, f"cannot order {count} of {sku}")
         cents += count * product.value.cents
     order = Order(items, cents, datetime.now(UTC))
     try:
         await shop.orders.put(order_id, order, if_absent=True)
     except AlreadyExistsError:
-        order = await order_of(order_id, shop)
+        order = await load_order(order_id, shop)
         if order.items != items:
-            raise HTTPException(409, "another order has this id") from None
+            raise HTTPException(409, "order id already in use") from None
     return order
 
 
-async def order_of(order_id: str, shop: Shop) -> Order:
+async def load_order(order_id: str, shop: Shop) -> Order:
     entry = await shop.orders.get(order_id)
     if entry is None:
-        raise HTTPException(404, "there is no such order")
+        raise HTTPException(404, "order not found")
     return entry.value
 
 
@@ -90,8 +90,8 @@ async def charge(cents: int, idempotency_key: str) -> str:
 
 
 @app.post("/orders/{order_id}/payment")
-async def pay(order_id: str, shop: TheShop) -> Order | None:
-    order = await order_of(order_id, shop)
+async def pay(order_id: str, shop: ShopDep) -> Order | None:
+    order = await load_order(order_id, shop)
     if order.receipt is not None:
         return order
     receipt = await charge(order.cents, idempotency_key=order_id)
@@ -99,11 +99,11 @@ async def pay(order_id: str, shop: TheShop) -> Order | None:
 
 
 @app.post("/reports/revenue")
-async def report_revenue(shop: TheShop) -> int:
+async def report_revenue(shop: ShopDep) -> int:
     try:
         async with shop.client.lock("revenue-report", timeout_ms=0):
             cents = sum([entry.value.cents async for entry in shop.orders.scan() if entry.value.receipt])
             await shop.reports.put("revenue", cents)
     except LockTimeoutError:
-        raise HTTPException(409, "another worker is making the report") from None
+        raise HTTPException(409, "the report is already being generated") from None
     return cents

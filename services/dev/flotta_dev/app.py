@@ -23,6 +23,7 @@ from typing import IO, Any
 from flotta.local_cluster import DATA_VARIABLE, ENDPOINT_FILE, publish
 from flotta_admin.service import start as start_admin
 from flotta_admin.settings import AdminSettings
+from flotta_cluster.wording import count
 from flotta_coordinator.app import start as start_coordinator
 from flotta_coordinator.settings import CoordinatorSettings
 from flotta_gateway.app import Gateway
@@ -250,11 +251,11 @@ def announcement(cluster: DevCluster, data_dir: Path, took_s: float) -> str:
     """The startup message. The commands in it work in any terminal and directory."""
     data = data_dir.resolve()
     return (
-        f"Flotta is running ({cluster.shards} shards, ready in {took_s:.1f} s). Data: {data}\n"
+        f"Flotta is running ({count(cluster.shards, 'shard')}, ready in {took_s:.1f} s). Data: {data}\n"
         f"  gateway   {cluster.gateway_address}\n"
         f"  regatta   {cluster.regatta}\n"
         f"  admin     {cluster.admin_url}   (X-Admin-Api-Key: {data / API_KEY_FILE})\n"
-        f"Web console (this link works once, for a minute; `flotta console` prints a new one):\n"
+        f"Web console (single-use link, valid for one minute; `flotta console` prints a new one):\n"
         f"  {cluster.console}\n"
         f"Try this in another terminal:\n"
         f"  export {DATA_VARIABLE}={shlex.quote(str(data))}\n"

@@ -55,6 +55,10 @@ MERGE = "2 shards each of orders grow together into one: 4 become 2, and every r
         ("n1 leads shard-0 in term 3; before it was n2", "n1 leads shard-0 in term 3; the previous leader was n2"),
         ("orders has all rows, and takes writes", "orders has all rows, and takes writes unless it is read-only"),
         ("orders was dropped", "orders was dropped or replaced"),
+        ("the first leader founded cluster c1", "cluster c1 was created"),
+        ("n1 sent its first heartbeat and may take replicas", "n1 sent its first heartbeat and can now host replicas"),
+        ("shard-0 is placed on n1; n1 should lead it", "shard-0 is placed on n1; its preferred leader is n1"),
+        ("1 shards of 1 replicas, round robin over n1", "1 shard with replication factor 1, round robin over n1"),
         ("n1 was registered at h:1", "n1 was registered at h:1"),
     ],
 )
