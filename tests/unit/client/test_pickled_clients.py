@@ -63,3 +63,22 @@ def test_a_copy_has_none_of_the_locks(monkeypatch):
 def test_a_smart_client_and_errors_travel_too():
     assert copied(Client.smart("127.0.0.1:1", internal_token="t"))._calls.connections
     assert copied(FlottaError("why", shard_id="t1-0")).shard_id == "t1-0"
+
+
+async def test_a_pickle_with_the_module_names_of_earlier_builds_loads(gateway, tmp_path, monkeypatch):
+    (tmp_path / "token").write_text("secret")
+    monkeypatch.setenv("FLOTTA_TOKEN_FILE", str(tmp_path / "token"))
+    data = pickle.dumps((AsyncClient(gateway.address), TlsFiles(ca_file="ca.pem")), protocol=0)
+    for now, earlier in (
+        (b"flotta._core.token_file", b"flotta.token_file"),
+        (b"flotta._core.arguments", b"flotta.arguments"),
+        (b"flotta._core.request_ids", b"flotta.write_ids"),
+        (b"flotta_runtime.tls.tls_files", b"flotta_runtime.security.tls_files"),
+    ):
+        assert now in data
+        data = data.replace(now, earlier)
+    client, files = pickle.loads(data)
+    async with client:
+        await client.put("k", "1")
+        assert (await client.get("k")).value == b"1"
+    assert files == TlsFiles(ca_file="ca.pem")
