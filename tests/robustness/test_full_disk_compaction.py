@@ -22,9 +22,9 @@ def test_dropped_spaces_wait_for_room_to_be_deleted_in(tmp_path: Path) -> None:
         engine.flush("a")
         engine.drop("a")
         filler = fill(disk)
-        with pytest.raises(OSError, match="no room to delete dropped spaces: 0 MiB are free"):
+        with pytest.raises(OSError, match="too little disk space to delete dropped spaces: 0 MiB are free"):
             engine.reclaim()
-        with pytest.raises(OSError, match="no room to move space b"):
+        with pytest.raises(OSError, match="too little disk space to move space b"):
             engine.write("b", [(b"k", b"v")], ())
             engine.move_out("b")
         filler.unlink()
@@ -47,7 +47,7 @@ def test_a_compaction_without_room_says_so_and_works_once_there_is_some(tmp_path
         before = engine.statistics()["table_bytes"]
         filler = fill(disk)
         for _ in range(2):
-            with pytest.raises(OSError, match="no room to compact space s: 0 MiB are free") as caught:
+            with pytest.raises(OSError, match="too little disk space to compact space s: 0 MiB are free") as caught:
                 engine.compact("s")
             assert caught.value.errno == errno.ENOSPC
         engine.write("s", [(b"more", b"v")], ())
