@@ -150,7 +150,7 @@ def test_a_gateway_whose_map_lacks_the_children_waits_for_a_new_one():
         begin_split(cluster, 2)
         watch.until(lambda: len(watch.copy.position.shards) == 2)
         write(cluster, 0)
-        cluster.wait(3_000)
+        cluster.wait(12_000)
         assert watch.error is None and "shard-1" not in maps.current.shards
         world.world.network.heal()
         assert_delivers(watch, range(1))
