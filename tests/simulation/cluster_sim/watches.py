@@ -22,7 +22,7 @@ from unittest.mock import patch
 import grpc.aio
 from flotta_cluster.errors import ServiceError, Unauthenticated
 from flotta_cluster.grpc_errors import from_rpc_error
-from flotta_cluster.hashing import DEFAULT_TABLE
+from flotta_cluster.hashing import DEFAULT_TABLE, shard_index
 from flotta_consensus.api import EntryKind, LogEntry, Members
 from flotta_coordinator.core.state import Shard
 from flotta_embedded.testing import SimEngine
@@ -49,7 +49,7 @@ from flotta_storage.core.commands import new_shard_rows
 from flotta_storage.core.rows import header_of, value_of
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests.connection import Answer
-from flotta_storage.split.open_splits import child_rows
+from flotta_storage.split.open_splits import row_kinds
 from flotta_storage.watches.watch_requests import ShardWatches
 from shard_sim.watches import owned_rows
 from watch_client import Residue, WatchCopy
@@ -344,12 +344,17 @@ class WatchClients:
     def _replay_children(self, parent: Replica, changes: dict[Residue, Changes]) -> None:
         split = parent.open_split()
         assert split is not None
-        slices = list(child_rows(parent.machine.view(), DEFAULT_TABLE, split))
+        rows: dict[int, list[tuple[bytes, bytes]]] = {}  # by shard index
+        for kind in row_kinds():
+            for key, row in parent.machine.view().scan(kind.low, kind.high):
+                theirs = rows.setdefault(shard_index(kind.key_of(key), split.shard_count), [])
+                theirs.append((key, row))
+                if (index_key := kind.beside(key, row)) is not None:
+                    theirs.append((index_key, b""))
         for child in split.children:
             shard = self._cluster.map_rules.newest.shards[child.shard_id]
             header = _first_header(child.voters(split.voters), split.group_time_ms, split.revision)
-            rows = [row for some in slices for row in some.get(child.shard_index, ())]
-            replica = _new_replica(shard, split.shard_count, header, rows)
+            replica = _new_replica(shard, split.shard_count, header, rows.get(child.shard_index, ()))
             self._replay(shard, self._cluster.observer.log(shard.group_id), replica, changes)
 
 
