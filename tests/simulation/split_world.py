@@ -152,6 +152,7 @@ class SplitWorld:
             model=self.model,
             replicas=self.replicas,
             failpoints=NoFailpoints(),
+            clock=SimpleNamespace(monotonic_ms=lambda: self.scheduler.now_ms),
             directory=SimpleNamespace(mark_formed=lambda: None),
             asker=self,
         )

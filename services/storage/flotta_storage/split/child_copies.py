@@ -32,7 +32,7 @@ from flotta_storage.split.early_copy import ChildPlan, EarlyCopy
 
 STEP_ROWS: Final = 256
 URGENT_STEPS: Final = 8  # for each turn of the event loop, while keys wait for the copy
-BUSY_TURN_S: Final = 0.0002  # a longer turn of the event loop has served requests
+SLICE_MS: Final = 4  # after steps of this duration, a copy rests if the event loop had other work between them
 REST_FACTOR: Final = 3  # so a copy takes a quarter of a busy event loop
 FLUSH_BYTES: Final = 4 << 20
 FLUSHED_FILES_MAX: Final = 20  # well below the number at which RocksDB delays writes, which would hold the GIL
@@ -56,6 +56,7 @@ class ChildCopies:
         on_change: Callable[[], None],
     ) -> None:
         self._model, self._replicas, self._failpoints = parts.model, parts.replicas, parts.failpoints
+        self._now_ms = parts.clock.monotonic_ms
         self._engine, self._registry, self._disk = engine, registry, disk
         self._confirm, self._on_change = confirm, on_change
         self._copies: dict[int, EarlyCopy] = {}  # by the parent's group, like the next three
@@ -192,27 +193,28 @@ class ChildCopies:
             for group, copy in list(self._copies.items()):
                 await self._flush(copy)
                 while copy.is_valid and copy.pending:
-                    await self._paced_step(group, copy)
+                    await self._copy_slice(group, copy)
                     await self._flush(copy)
             await _wait(self._has_work, CHECK_S if self._copies else None)
 
-    async def _paced_step(self, group: int, copy: EarlyCopy) -> None:
-        now = asyncio.get_running_loop().time
-        began = now()
-        try:
-            copy.step(self.step_rows)
-        except StateDamaged:  # the next review begins again, by then perhaps from a repaired replica
-            copy.stop()
-            self._damaged.add(group)
+    async def _copy_slice(self, group: int, copy: EarlyCopy) -> None:
+        began_ms, own_ms = self._now_ms(), 0
+        while own_ms < SLICE_MS and copy.is_valid and copy.pending:
+            step_ms = self._now_ms()
+            try:
+                copy.step(self.step_rows)
+            except StateDamaged:  # the next review begins again, by then perhaps from a repaired replica
+                copy.stop()
+                self._damaged.add(group)
+            own_ms += self._now_ms() - step_ms
+            await asyncio.sleep(self.step_pause_s)
         if not copy.pending:
             self._damaged.discard(group)
             self._has_finished.set()
-        stepped = now()
-        await asyncio.sleep(self.step_pause_s)
-        replica = self._replicas.of_group(group)
+        others_ms, replica = self._now_ms() - began_ms - own_ms, self._replicas.of_group(group)
         is_mirror = replica is not None and replica.mirror_progress() is not None and not replica.promoted_ms()
-        if (others_s := now() - stepped) > BUSY_TURN_S and not is_mirror:  # a mirror stalls until it has split
-            await asyncio.sleep(REST_FACTOR * (stepped - began) - others_s)
+        if others_ms and not is_mirror:  # a mirror stalls until it has split
+            await asyncio.sleep(max(0, REST_FACTOR * own_ms - others_ms) / 1000)
 
     async def _flush(self, copy: EarlyCopy) -> None:
         """Keep the last flush short, and wait while RocksDB's compactions are behind."""
