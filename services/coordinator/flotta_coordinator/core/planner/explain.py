@@ -169,8 +169,9 @@ def _next(view: ClusterView, policy: Policy, shard: ShardView) -> Iterator[str]:
 
 def _held_back(view: ClusterView, policy: Policy, shard: ShardView) -> Iterator[str]:
     loads, draft = view.loads, PlanDraft(view, policy)
-    if loads.measuring and loads.weighted:
-        yield "no balancing yet: the coordinator leader is new and is still measuring the load"
+    if loads.measuring:
+        for command in _about(plan(replace(view, loads=replace(loads, measuring=False)), policy), shard):
+            yield f"unless the new coordinator leader measures a different load: {command.reason}"
     elif not all(draft.has_space(node_id, shard) for node_id in loads.disks):
         for command in _about(plan(replace(view, loads=replace(loads, disks={})), policy), shard):
             if isinstance(command, MoveShard):

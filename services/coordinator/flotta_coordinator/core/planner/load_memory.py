@@ -115,12 +115,11 @@ class LoadMemory:
         return ShardLoad(int(sample.replica_weight), int(sample.leader_weight), max(size_bytes, file_bytes))
 
     def _find_strained(self, state: ClusterState, sizes: SizeReports, policy: Policy, now_ms: int) -> None:
-        nodes = ((node_id, sizes.node(node_id, now_ms)) for node_id in sorted(state.nodes))
-        requests = {
-            node_id: sum(sample.requests.get(node_id, 0) for sample in self._samples.values())
-            for node_id, load in nodes
-            if load is not None and load.busy * 100 >= policy.grow_busy_percent
-        }
+        nodes = ((node_id, sizes.node(node_id, now_ms)) for node_id in state.nodes)
+        requests = {node_id: 0.0 for node_id, load in nodes if load and load.busy * 100 >= policy.grow_busy_percent}
+        for sample in self._samples.values() if requests else ():
+            for node_id in sample.requests.keys() & requests:
+                requests[node_id] += sample.requests[node_id]
         self._strained = []
         for shard in state.shards.values():
             sample = self._samples[_key(shard)]
