@@ -15,7 +15,6 @@ from __future__ import annotations
 
 import functools
 from collections import defaultdict, deque
-from collections.abc import Iterable
 
 from flotta_coordinator.core.planner.loads import RELIEF_PERCENT
 from flotta_coordinator.core.planner.plan_draft import PlanDraft
@@ -24,6 +23,7 @@ from flotta_coordinator.core.state import Purpose
 from flotta_coordinator.core.wording import count
 
 LEVEL_WITHIN = 10  # nothing heavy moves between nodes that differ by less than its weight plus a tenth of their load
+_Paths = dict[str, tuple[str, ShardView] | None]  # node -> the node and shard by which a search reached it
 
 
 def is_calm(draft: PlanDraft) -> bool:
@@ -137,7 +137,8 @@ def _next_step(draft: PlanDraft) -> tuple[ShardView, str, str] | None:
     if not takers:
         return None
     least = draft.held[takers[0]]
-    sources = [node_id for node_id in draft.holders(_may_lose) if draft.held[node_id] - least >= 2]
+    lightest = min((load.replica_weight for load in draft.view.loads.shards.values()), default=1)
+    sources = [node_id for node_id in draft.holders(_may_lose) if _levels(lightest, draft.held[node_id], least)]
     if not sources:
         return None
     held_by: dict[str, list[tuple[int, ShardView]]] = defaultdict(list)
@@ -149,8 +150,10 @@ def _next_step(draft: PlanDraft) -> tuple[ShardView, str, str] | None:
         more = draft.held[leaving]
         best: tuple[tuple[int, bool], ShardView, str] | None = None
         for weight, shard in sorted(held_by[leaving], key=lambda held: -held[0]):
-            lighter = (node_id for node_id in takers if _levels(weight, more, draft.held[node_id]))
-            if coming := _taker(draft, shard, leaving, lighter):
+            if not _levels(weight, more, least):
+                continue
+            coming = _taker(draft, shard, leaving, takers)
+            if coming and _levels(weight, more, draft.held[coming]):
                 # The gain is half the drop in the sum of squares. It is greatest for half the difference.
                 gain, is_follower = weight * (more - draft.held[coming] - weight), leaving != shard.led_by
                 if best is None or (gain, is_follower) > best[0]:
@@ -162,7 +165,7 @@ def _next_step(draft: PlanDraft) -> tuple[ShardView, str, str] | None:
     return None
 
 
-def _taker(draft: PlanDraft, shard: ShardView, leaving: str, takers: Iterable[str]) -> str | None:
+def _taker(draft: PlanDraft, shard: ShardView, leaving: str, takers: list[str]) -> str | None:
     """The first of these nodes that the replica could move to without filling a disk or making the zones worse."""
     now = draft.collisions(shard.members)
     for coming in takers:
@@ -231,8 +234,9 @@ def _chain(draft: PlanDraft) -> list[tuple[ShardView, str]]:
     for shard in draft.undecided(draft.view.shards):
         if not shard.leader_pinned and not shard.target_leader and draft.view.margin(shard.members) >= 0:
             (heavy if draft.view.loads.of(shard.shard_id).leader_weight > 1 else led_by)[shard.leader].append(shard)
+    came: _Paths = {}
     for source in sorted(sources, key=lambda found: (-draft.leads[found], found)):
-        chain = _heavy_step(draft, source, heavy[source]) or _shortest(draft, source, led_by)
+        chain = _heavy_step(draft, source, heavy[source]) or _shortest(draft, source, led_by, came)
         if chain:
             return chain
     return []
@@ -251,9 +255,14 @@ def _heavy_step(draft: PlanDraft, source: str, shards: list[ShardView]) -> list[
     return [max(steps, key=lambda step: step[0])[1:]] if steps else []
 
 
-def _shortest(draft: PlanDraft, source: str, led_by: dict[str, list[ShardView]]) -> list[tuple[ShardView, str]]:
-    """Breadth-first search. Two nodes are neighbours if one leads a shard of which the other has a replica."""
-    came: dict[str, tuple[str, ShardView] | None] = {source: None}
+def _shortest(
+    draft: PlanDraft, source: str, led_by: dict[str, list[ShardView]], came: _Paths
+) -> list[tuple[ShardView, str]]:
+    """Breadth-first search. Two nodes are neighbours if one leads a shard of which the other has a replica. `came` has
+    the nodes that searches from busier sources reached in vain, so they cannot help this one either."""
+    if source in came:
+        return []
+    came[source] = None
     rest = deque([source])
     while rest:
         node_id = rest.popleft()
@@ -268,7 +277,7 @@ def _shortest(draft: PlanDraft, source: str, led_by: dict[str, list[ShardView]])
     return []
 
 
-def _back(came: dict[str, tuple[str, ShardView] | None], end: str) -> list[tuple[ShardView, str]]:
+def _back(came: _Paths, end: str) -> list[tuple[ShardView, str]]:
     chain: list[tuple[ShardView, str]] = []
     node_id = end
     while (step := came[node_id]) is not None:
