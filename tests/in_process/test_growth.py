@@ -59,11 +59,11 @@ def notes(calm, name):
     return [f"{note.kind}: {note.text}" for note in found if note.subject == name]
 
 
-def until(calm, is_reached):
-    for _ in range(120):
+def until(calm, is_reached, step_ms=1_000):
+    for _ in range(120_000 // step_ms):
         if is_reached():
             return
-        calm.wait(1_000)
+        calm.wait(step_ms)
     raise AssertionError("not within two minutes of virtual time")
 
 
@@ -101,6 +101,21 @@ def test_a_huge_tag_is_named_and_splits_nothing(calm):
     changed = set_grow(calm, "tagged", False, value_bytes_max=9).table
     assert (changed.num_shards, changed.options.grow, changed.options.value_bytes_max) == (3, False, 9)
     until(calm, lambda: not notes(calm, "tagged"))
+
+
+@pytest.mark.parametrize(("is_preparing", "status"), [(True, "CANCELLED"), (False, "DONE")])
+def test_a_drop_cancels_an_automatic_split_or_waits_for_its_end(calm, is_preparing, status):
+    table_id = create(calm, "dropped").table.table_id
+    fill(calm, "dropped", [b"order:%d" % number for number in range(150)])
+
+    def split():
+        operations = calm.world.coordinators[0].state().operations.values()
+        return next((operation for operation in operations if operation.subject == table_id), None)
+
+    until(calm, lambda: split() is not None and split().is_preparing == is_preparing, step_ms=20)
+    assert split().status.value == "RUNNING"
+    calm.call(TablesStub, "Drop", pb.DropTableRequest(name="dropped"), timeout=30)
+    assert (split().status.value, split().by) == (status, "the planner")
 
 
 @pytest.mark.parametrize("older", ["coordinators are stopped, or run", "runs"])

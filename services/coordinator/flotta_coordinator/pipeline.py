@@ -26,6 +26,8 @@ from flotta_runtime.errors import InvariantError
 from flotta_runtime.security.requested_by import REQUESTED_BY
 
 from flotta_coordinator.core.commands import ClusterCommand
+from flotta_coordinator.core.commands.operation_commands import CancelOperation
+from flotta_coordinator.core.planner.automatic_splits import blocking_split
 from flotta_coordinator.core.results import Applied, CommandRejection, Result
 from flotta_coordinator.core.state import ClusterState
 from flotta_coordinator.core.transitions import apply
@@ -72,7 +74,18 @@ class Pipeline:
     async def submit(self, command: ClusterCommand) -> Result:
         """The result, also of a refused command. ServiceError if no result is known. A caller that is cancelled
         withdraws its command, unless `run` has taken it out of the queue already. The command is logged with the author
-        in `REQUESTED_BY`."""
+        in `REQUESTED_BY`. It takes precedence over an automatic split (`automatic_splits.py`)."""
+        result = await self._submit(command)
+        split = blocking_split(self._store.state(), command, result)
+        if split is not None and split.is_preparing:
+            await self._submit(CancelOperation(split.number))  # refused if it has just switched
+            result = await self._submit(command)
+            split = blocking_split(self._store.state(), command, result)
+        if split is not None:
+            raise Unavailable(f"operation {split.number}, an automatic split, is finishing; try again in a few seconds")
+        return result
+
+    async def _submit(self, command: ClusterCommand) -> Result:
         if len(self._calls) >= COMMANDS_WAITING_MAX:
             raise RateLimited(
                 f"{COMMANDS_WAITING_MAX} commands are already waiting; try again", retry_after_ms=RETRY_AFTER_MS

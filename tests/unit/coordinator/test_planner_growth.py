@@ -9,11 +9,13 @@ import pytest
 from flotta_coordinator.core.codec import to_plain
 from flotta_coordinator.core.commands.copy_commands import BeginCopy, RestoredTable, RestoreTables
 from flotta_coordinator.core.commands.mirror_commands import CreateMirror
+from flotta_coordinator.core.commands.operation_commands import SwitchSplit
 from flotta_coordinator.core.commands.planner_commands import GrowTable, HandOver, MoveShard
-from flotta_coordinator.core.commands.shard_commands import SetShardReplicas
-from flotta_coordinator.core.commands.table_commands import CreateNamespace, CreateTable, SetTableOptions
+from flotta_coordinator.core.commands.shard_commands import MoveReplica, SetShardReplicas
+from flotta_coordinator.core.commands.table_commands import CreateNamespace, CreateTable, DropTable, ReplaceTable, SetShardCount, SetTableOptions, StageTable
+from flotta_coordinator.core.planner.automatic_splits import blocking_split
 from flotta_coordinator.core.planner.explain import explain
-from flotta_coordinator.core.planner.growth import choose_factor
+from flotta_coordinator.core.planner.growth import AUTHOR, choose_factor
 from flotta_coordinator.core.planner.loads import StrainedShard
 from flotta_coordinator.core.planner.plan_memory import PlanMemory
 from flotta_coordinator.core.planner.planner import plan
@@ -87,7 +89,7 @@ def test_a_table_splits_once_a_shard_has_been_too_large_for_long_enough():
     assert plan(world.view(), world.policy) == ()
     world.tick()
     reason = "shard-0 is larger than 2GiB, so default grows from 3 to 6 shards"
-    assert plan(world.view(), world.policy) == (GrowTable("default", 3, 2, reason),)
+    assert plan(world.view(), world.policy) == (GrowTable("default", 3, 2, reason, author="the planner"),)
     assert world.next_of() == (reason,)
 
 
@@ -219,6 +221,32 @@ def test_a_restored_table_keeps_the_option_and_cannot_grow_before_it_is_complete
     table = world.state.table_named("orders")
     assert table.options.grow
     assert "being restored" in refused(world, GrowTable(table.table_id, 3, 2, "it is large")).message
+
+
+@pytest.mark.parametrize("author", [AUTHOR, "credential ann"])
+def test_only_an_automatic_split_gives_way_and_only_to_requests_that_it_blocks(author):
+    world = Measured()
+    world.join("d")
+    world.do(CreateTable("orders", 1, 3, "", grow=True))
+    orders = world.state.table_named("orders").table_id
+    world.report(f"{orders}-0")
+    world.do(StageTable("orders", "", 0))
+    (staged,) = (table.table_id for table in world.state.tables.values() if table.stands_for)
+    world.do(GrowTable(orders, 1, 2, "it is large", author=author))
+
+    def gives_way(command) -> bool:
+        return blocking_split(world.state, command, refused(world, command)) is not None
+
+    blocked = [DropTable(orders), StageTable("orders", "", 0), ReplaceTable(staged), SetShardCount("orders", 5)]
+    assert [gives_way(command) for command in blocked] == [author == AUTHOR] * 4
+    assert not gives_way(DropTable("default")) and not gives_way(SetShardCount("orders", 0))
+    assert not gives_way(BeginCopy(True, "/backup")), "a restore of everything needs an empty cluster"
+    world.do(SwitchSplit(1))
+    shard = world.state.shards[f"{orders}-0"]
+    (spare,) = (node_id for node_id in world.state.nodes if not shard.member_on(node_id))
+    blocked += [BeginCopy(False, "/backup"), MoveReplica(shard.shard_id, shard.leader, spare)]
+    assert [gives_way(command) for command in blocked] == [author == AUTHOR] * 6
+    assert not gives_way(DropTable("default"))
 
 
 def test_earlier_releases_can_read_commands_without_the_option():

@@ -29,6 +29,7 @@ from flotta_coordinator.core.planner.plan_draft import PlanDraft
 from flotta_coordinator.core.planner.plan_view import Policy, ShardView
 from flotta_coordinator.core.wording import count, name_some, seconds
 
+AUTHOR: Final = "the planner"  # `Operation.by` of automatic splits
 EVEN: Final = 1.25  # a split is even if no part exceeds its share by more than this
 USEFUL: Final = 0.75  # an uneven split is still worth it if no part keeps more of the shard
 ADVICE_FACTOR: Final = 2  # tables without the option get advice at this many times `shard_bytes`
@@ -127,7 +128,7 @@ def _of_growing(draft: PlanDraft, table: StrainedTable, first: str) -> Verdict:
     reason = f"{_strain(policy, cause)}, so {name} grows from {table.num_shards} to {table.num_shards * factor} shards"
     if factor > min(cause.parts):
         reason += " (a smaller factor would divide its keys unevenly)"
-    return Verdict(name, reason, GrowTable(table.table_id, table.num_shards, factor, reason))
+    return Verdict(name, reason, GrowTable(table.table_id, table.num_shards, factor, reason, author=AUTHOR))
 
 
 def _strain(policy: Policy, shard: StrainedShard) -> str:
