@@ -4,7 +4,7 @@ import grpc
 import pytest
 from calm_cluster import small_cluster
 from cluster_sim import settings, world
-from flotta_coordinator.api import tables_service
+from flotta_coordinator.api import split_switch, tables_service
 from flotta_embedded.testing.rpc import TOKEN
 from flotta_proto.flotta import cluster_pb2, kv_pb2, kv_tables_pb2
 from flotta_proto.flotta import tables_pb2 as pb
@@ -104,7 +104,9 @@ def test_a_huge_tag_is_named_and_splits_nothing(calm):
 
 
 @pytest.mark.parametrize(("is_preparing", "status"), [(True, "CANCELLED"), (False, "DONE")])
-def test_a_drop_cancels_an_automatic_split_or_waits_for_its_end(calm, is_preparing, status):
+def test_a_drop_cancels_an_automatic_split_or_waits_for_its_end(calm, monkeypatch, is_preparing, status):
+    if is_preparing:
+        monkeypatch.setattr(split_switch, "preparations", lambda member, state: {})  # so it never switches
     table_id = create(calm, "dropped").table.table_id
     fill(calm, "dropped", [b"order:%d" % number for number in range(150)])
 

@@ -12,7 +12,15 @@ from flotta_coordinator.core.commands.mirror_commands import CreateMirror
 from flotta_coordinator.core.commands.operation_commands import SwitchSplit
 from flotta_coordinator.core.commands.planner_commands import GrowTable, HandOver, MoveShard
 from flotta_coordinator.core.commands.shard_commands import MoveReplica, SetShardReplicas
-from flotta_coordinator.core.commands.table_commands import CreateNamespace, CreateTable, DropTable, ReplaceTable, SetShardCount, SetTableOptions, StageTable
+from flotta_coordinator.core.commands.table_commands import (
+    CreateNamespace,
+    CreateTable,
+    DropTable,
+    ReplaceTable,
+    SetShardCount,
+    SetTableOptions,
+    StageTable,
+)
 from flotta_coordinator.core.planner.automatic_splits import blocking_split
 from flotta_coordinator.core.planner.explain import explain
 from flotta_coordinator.core.planner.growth import AUTHOR, choose_factor
