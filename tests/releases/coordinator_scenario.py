@@ -274,6 +274,11 @@ def copy_mirror(cluster: Cluster) -> Fields:
     return {"table_id": id_of(mirror(cluster)), "source_id": "", "num_shards": num_shards, "known_copy": 0}
 
 
+def split_mirror(cluster: Cluster) -> Fields:
+    found = mirror(cluster)
+    return {"table_id": id_of(found), "num_shards": 2, "copy": found["mirror"]["copy"]}
+
+
 def promote_mirror(cluster: Cluster) -> Fields:
     wanted: Fields = {"name": mirror(cluster)["name"], "unsafe": cluster.random.random() < 0.15}
     return {**wanted, "cancellable": True} if cluster.random.random() < 0.7 else wanted
@@ -676,7 +681,7 @@ ASKED: list[Callable[[Cluster], Fields]] = [
     set_table_options, stage_table, replace_table, unstage_table, create_credential, drop_credential,
     rotate_credential, set_grant, create_namespace, hold_default, restore_tables, finish_restore, abandon_restore,
     note_starts, create_mirror, show_mirror, copy_mirror, promote_mirror, commit_mirror, cancel_mirror, drop_mirror,
-    finish_mirror, limit_mirror, rejoin_mirror, grow_table,
+    finish_mirror, limit_mirror, rejoin_mirror, split_mirror, grow_table,
 ]  # fmt: skip
 WEIGHTS = [{**OFTEN, **SELDOM}.get(request, 1.0) for request in ASKED]
 

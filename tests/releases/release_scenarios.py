@@ -16,6 +16,7 @@ from flotta_cluster.requests.row_digest import digest_of_rows
 from flotta_proto.flotta.calls_pb2 import CallRound
 from flotta_proto.flotta.mirror_pb2 import Progress, RequestIds
 from flotta_proto.flotta.mirror_pb2 import Step as MirrorStep
+from flotta_proto.flotta.storage_pb2 import ShardSplit
 from flotta_proto.flotta.txn_pb2 import AddStep, Compare, DeleteStep, GetStep, PutStep, Step, TouchStep, Txn
 from flotta_proto.flotta.watch_pb2 import Range
 from flotta_proto.flotta.watch_pb2 import Row as Change
@@ -313,6 +314,9 @@ def mirror(random: Random, folder: Path) -> Recorded:
     epoch = shard.record.epoch
     shard.do(wire.reopen(epoch + 1, 7), wire.reopen(epoch, 5), wire.reopen(epoch, 7))
     _take(shard, sent, Progress(copy=7), Progress(copy=7, whole=True), [], Range())
+    at, split = Progress(copy=7, whole=True), ShardSplit(revision=1, shard_count=2, child_revision=2)
+    step = MirrorStep(before=at, after=at, num_shards=1, split=split).SerializeToString(deterministic=True)
+    shard.do(wire.mirror(shard.stamp(), epoch, step), wire.mirror(shard.stamp(), epoch, step, version=2))
     yield "mirror", shard.finish()
 
 

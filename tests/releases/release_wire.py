@@ -86,9 +86,9 @@ def clear(stamp_ms: int, epoch: int, start: bytes, end: bytes) -> bytes:
     return command("kv.clear", stamp_ms, encode_value([epoch, start, end]))
 
 
-def mirror(stamp_ms: int, epoch: int, step: bytes) -> bytes:
+def mirror(stamp_ms: int, epoch: int, step: bytes, version: int = 1) -> bytes:
     """`step`: a serialised `flotta.mirror.v1.Step`."""
-    return command("kv.mirror", stamp_ms, _U64.pack(epoch) + step)
+    return command("kv.mirror", stamp_ms, _U64.pack(epoch) + step, version)
 
 
 def import_ids(stamp_ms: int, epoch: int, page: bytes) -> bytes:

@@ -4,7 +4,7 @@ is reached by a split to the least common multiple of both, then a merge.
 
 A split is first *prepared*: the command only reserves the children's groups, and the replicas copy their rows. Moves,
 backups and recoveries continue meanwhile. Once the replicas are ready (`split_readiness.py`), the *switch* creates the
-children of all shards in the map as AWAITED. Mirrors, and coordinators of earlier releases, begin with that step.
+children of all shards in the map as AWAITED. New copies of mirrors, and earlier releases, begin with that step.
 
 Each shard splits by one entry of its own log, and no node creates children before that entry. Once a shard reports that
 it has split, routers find its children by its own `shard_count`. The table's `num_shards` rises when every shard has

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
 
-from flotta_cluster.health.findings import HARMLESS_KINDS, RESTORE_KINDS
+from flotta_cluster.health.findings import GROWTH_BLOCKED, HARMLESS_KINDS, RESTORE_KINDS
 
 from flotta_coordinator.core.decision_wording import in_plain_words
 from flotta_coordinator.core.planner.plan_memory import ReportedProgress
@@ -93,9 +93,8 @@ def _without_quorum(view: ClusterView, shards: list[ShardView]) -> Iterator[str]
 def _noted(state: ClusterState, operation: Operation) -> Iterator[str]:
     table = state.tables.get(operation.subject)
     subject = operation.subject if table is None else table.name
-    yield from (
-        note.text for note in state.notes.values() if note.subject == subject and note.kind not in HARMLESS_KINDS
-    )
+    unrelated = (*HARMLESS_KINDS, GROWTH_BLOCKED)
+    yield from (note.text for note in state.notes.values() if note.subject == subject and note.kind not in unrelated)
 
 
 def _stalled(
