@@ -223,7 +223,7 @@ class ChildCopies:
             if copy.is_valid and engine.bytes_unflushed(child.space) >= FLUSH_BYTES:
                 with contextlib.suppress(KeyError):  # the copy was dropped meanwhile
                     await asyncio.to_thread(engine.flush, child.space)
-                while copy.is_valid and _is_congested(engine, child.space):  # noqa: ASYNC110 - RocksDB has no event
+                while _is_congested(engine, copy, child.space):  # noqa: ASYNC110 - RocksDB has no event for it
                     await asyncio.sleep(CHECK_S)
 
     async def _check_readiness(self) -> None:
@@ -246,8 +246,8 @@ def _bytes_left(parent: int, plan: ChildPlan, sizes: Mapping[int, int]) -> int:
     return max(0, total - sum(sizes.get(group, 0) for group in plan.groups.values()))
 
 
-def _is_congested(engine: Engine, space: str) -> bool:
-    return isinstance(engine, RocksEngine) and engine.flushed_files(space) >= FLUSHED_FILES_MAX
+def _is_congested(engine: Engine, copy: EarlyCopy, space: str) -> bool:
+    return copy.is_valid and isinstance(engine, RocksEngine) and engine.flushed_files(space) >= FLUSHED_FILES_MAX
 
 
 async def _wait(event: asyncio.Event, timeout_s: float | None) -> None:
