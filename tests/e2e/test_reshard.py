@@ -170,6 +170,8 @@ async def test_any_number_of_shards_under_load_while_a_coordinator_is_killed(tmp
         for sentence in await told(cluster):
             print(sentence)
         held = await replicas_equal(cluster)
+        _, checked = await cluster.admin("GET", "/admin/check")
+        assert [shard["state"] for shard in checked["shards"]] == ["AGREE"] * 3, checked
         keys = {name: {digest[1] for digest in digests.values()} for name, digests in held.items()}
         assert all(len(digests) == 1 for digests in keys.values()), keys
         total = sum(digests.pop() for digests in keys.values())

@@ -37,6 +37,8 @@ async def reshard(cluster: ProcessCluster, shards: int) -> None:
 
     operation = await operation_ends(cluster, await until(accepted, f"the change to {shards} shards begins"))
     assert operation["status"] == "DONE", operation
+    status, checked = await cluster.admin("GET", "/admin/check")
+    assert status == 200 and all(shard["state"] != "DIFFER" for shard in checked["shards"]), checked
 
 
 async def cause(cluster: ProcessCluster, fault: str, random: Random) -> bool:
