@@ -12,7 +12,7 @@ from dataclasses import dataclass, field, replace
 from flotta_coordinator.core.commands import ClusterCommand
 from flotta_coordinator.core.commands.coordinator_commands import FoundCluster
 from flotta_coordinator.core.commands.node_commands import HelloNode, NodeObservation, ObserveNodes
-from flotta_coordinator.core.commands.planner_commands import HandOver, MoveShard, SetNotes
+from flotta_coordinator.core.commands.planner_commands import GiveUp, HandOver, MoveShard
 from flotta_coordinator.core.commands.shard_commands import ReportShards, ShardReport
 from flotta_coordinator.core.commands.table_commands import InitShards
 from flotta_coordinator.core.operations.operation_ends import ended
@@ -215,7 +215,7 @@ class World:
             leads = self.will_lead()
             if not self.state.nodes[shard.leader].draining:
                 assert leads[command.leader_node_id] < max(leads.values()), f"makes a new busiest leader: {command}"
-        if not isinstance(command, SetNotes):
+        if isinstance(command, MoveShard | HandOver | GiveUp):
             assert command.reason and command.shard_id in command.reason, "a decision without a reason"
 
     def _check_move(self, command: MoveShard) -> None:
@@ -276,4 +276,4 @@ class World:
 
 def shuffled(view: ClusterView) -> ClusterView:
     """The same, with its nodes in another order."""
-    return replace(view, nodes=dict(reversed(view.nodes.items())), notes=dict(reversed(view.notes.items())))
+    return replace(view, nodes=dict([*view.nodes.items()][::-1]), notes=dict([*view.notes.items()][::-1]))

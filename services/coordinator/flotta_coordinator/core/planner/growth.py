@@ -114,8 +114,8 @@ def _of_growing(draft: PlanDraft, table: StrainedTable, first: str) -> Verdict:
     if not factor and choose_factor(wanted, None):
         return waits(f"a split would give the table more than {count(limit, 'shard')}, the coordinators' `{setting}`")
     if not factor:
-        cause = "one tag or key" if table.tags else "one key, or keys with the same hash"
-        return waits(f"no split would divide it: most of its data has {cause}")
+        culprit = "one tag or key" if table.tags else "one key, or keys with the same hash"
+        return waits(f"no split would divide it: most of its data has {culprit}")
     if len(draft.shards) + table.num_shards * (factor - 1) > SHARDS_IN_ALL_MAX:
         return waits(f"all tables together may have only {SHARDS_IN_ALL_MAX} shards: drop or merge some")
     shards = [shard for shard in draft.shards.values() if shard.table == name]
