@@ -21,6 +21,7 @@ from flotta_cluster.errors import Timeout
 from flotta_cluster.permissions import Right
 from flotta_proto.flotta.cluster_pb2 import ExplainShardResponse
 from flotta_proto.flotta.operator_pb2 import ListJobsResponse
+from flotta_proto.flotta.sizes_pb2 import ReadSizesResponse
 from flotta_proto.kvdb import coordinator_pb2 as pb
 from flotta_runtime.clock import SYSTEM_CLOCK
 
@@ -128,10 +129,12 @@ async def test_many_viewers_of_a_table_ask_the_coordinator_once(
     context.known_map.look = mock.AsyncMock(return_value=KnownMap(CountedMap(MAP), 1, ""))
     context.coordinators.operations = mock.AsyncMock(return_value=ListJobsResponse())
     context.coordinators.explain = mock.AsyncMock(return_value=ExplainShardResponse(now=["node-1 is away"]))
+    context.coordinators.sizes = mock.AsyncMock(return_value=ReadSizesResponse())
     await browser.post("/sign-in", data={"secret": "key"})
     for _ in range(3):
         assert "node-1 is away" in (await browser.get("/table?name=orders")).text
     context.coordinators.explain.assert_awaited_once_with("t1-0")
+    context.coordinators.sizes.assert_awaited_once_with("t1")
 
 
 async def test_backups_are_judged_by_the_last_known_map(context: mock.MagicMock) -> None:

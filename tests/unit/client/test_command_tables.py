@@ -55,11 +55,16 @@ def test_create_says_what_was_done(shell: Shell) -> None:
 
 def test_list_and_show(shell: Shell) -> None:
     shell.run("table create orders --shards 4 --replicas 2")
-    lines = [line.split() for line in shell.run("table list").stdout.splitlines()]
-    assert lines == [["table", "id", "shards", "replicas", "options"], ["orders", "t10001", "4", "2"]]
+    listed = shell.run("table list")  # this gateway lacks sizes, like one of an earlier release
+    assert [line.split() for line in listed.stdout.splitlines()] == [
+        ["table", "id", "shards", "replicas", "rows", "size", "age", "reads/s", "writes/s", "options"],
+        ["orders", "t10001", "4", "2", *"?????"],
+    ]
+    assert "sizes are unknown" in listed.stderr and "sizes of tables" in listed.stderr
     orders = {"name": "orders", "table_id": "t10001", "shards": 4, "replicas": 2, "replicas_now": 2, **PLAIN}
-    assert json.loads(shell.run("table list --json").stdout) == [orders]
-    assert shell.run("table show orders").stdout.splitlines()[1].split()[-3:] == ["node-1", "node-1,", "node-2"]
+    (document,) = json.loads(shell.run("table list --json").stdout)
+    assert (document.pop("size")["rows"], document) == (None, orders)
+    assert shell.run("table show orders").stdout.splitlines()[1].split()[3:6] == ["node-1", "node-1,", "node-2"]
     (shard,) = json.loads(shell.run("table show orders --json").stdout)["placement"]
     assert (shard["shard_id"], shard["leader"], shard["replicas"]) == ("t10001-0", "node-1", ["node-1", "node-2"])
     assert "there is no table 'nothing'" in shell.run("table show nothing", code=1).stderr
@@ -67,7 +72,7 @@ def test_list_and_show(shell: Shell) -> None:
 
 def test_list_tells_of_replicas_for_which_there_is_no_node(shell: Shell) -> None:
     shell.run("table create orders --replicas 9")
-    assert shell.run("table list").stdout.splitlines()[1].split() == ["orders", "t10001", "1", "2", "of", "9"]
+    assert shell.run("table list").stdout.splitlines()[1].split()[:6] == ["orders", "t10001", "1", "2", "of", "9"]
 
 
 def test_set_changes_what_is_named(shell: Shell) -> None:

@@ -52,12 +52,11 @@ class PlainGets:
                     host.catch_up(replica.group)
                 if replica.machine.applied_index() >= index:
                     made = self._replies(run, place, replica, epoch, keys)
-            if replica is None or made is None:
+            if made is None:
                 left.append(place)
                 continue
             frames, missing = made
             answered += len(keys)
-            replica.reads += len(keys)
             absent += missing
             connection.answer_frames(frames, len(keys))
         if answered:
@@ -79,4 +78,7 @@ class PlainGets:
         revision, group_ms = replica.applied_revision(), machine.group_time_ms()
         made = run.replies(place, rows, revision, group_ms)
         # Most rows never expire, so the time is looked up only if one may.
-        return made or run.replies(place, rows, revision, group_ms, self._stamp_ms(replica))
+        made = made or run.replies(place, rows, revision, group_ms, self._stamp_ms(replica))
+        if made is not None:
+            replica.reads += len(keys)
+        return made

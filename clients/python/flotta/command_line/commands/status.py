@@ -22,6 +22,7 @@ from typer import Option
 
 from flotta.command_line.certificates import reasons
 from flotta.command_line.commands.keys import Gateway, Json, Timeout
+from flotta.command_line.endpoints import Endpoints
 from flotta.command_line.overview import gather, with_mirror_reports
 from flotta.command_line.sizes import no_sizes, read_sizes
 from flotta.command_line.support import CERTIFICATE_HINT, Exit, complete_from_map, duration_ms, fail, find, run
@@ -150,20 +151,20 @@ def shards(
         flotta shards
         flotta shards --node node-2
     """
+    where = find(coordinators=coordinators, **({} if gateway is None else {"gateway": gateway}))
     found = _map(coordinators, timeout)
     if node is not None and node not in {one.node_id for one in found.nodes}:
         fail(f"there is no node {node!r}", Exit.NOT_FOUND, "`flotta nodes` lists them")
     chosen = tuple(shard for shard in found.shards if node is None or node in shard.replicas)
-    sizes = _shard_sizes(found.cluster_id, coordinators, gateway, timeout).shards
+    sizes = _shard_sizes(where, found.cluster_id, timeout).shards
     if json_:
         print(json.dumps([asdict(one) | {"size": size_json(sizes.get(one.shard_id))} for one in chosen], indent=2))
     else:
         console().print(shard_table(chosen, sizes))
 
 
-def _shard_sizes(cluster_id: str, coordinators: str | None, gateway: str | None, timeout: str) -> ReadSizesResponse:
+def _shard_sizes(where: Endpoints, cluster_id: str, timeout: str) -> ReadSizesResponse:
     """A gateway is not required, and the default one is not asked about coordinators that the user chose."""
-    where = find(coordinators=coordinators, **({"gateway": gateway} if gateway else {}))
     if not where.gateway or (where.gateway_from == "the default" != where.coordinators_from):
         return no_sizes("specify a gateway with --gateway")
     sizes = read_sizes(where, duration_ms(timeout, "--timeout"), with_shards=True)
