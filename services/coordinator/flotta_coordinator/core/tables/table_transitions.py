@@ -34,6 +34,7 @@ from flotta_coordinator.core.state import (
     Shard,
     ShardPhase,
     Table,
+    TableOptions,
 )
 from flotta_coordinator.core.tables.table_grants import apply_limits_of_name, keep_limits_of_name
 from flotta_coordinator.core.wording import count, name_some
@@ -70,6 +71,7 @@ def create_table(draft: Draft, command: CreateTable) -> Applied:
     table = Table(
         *(command.name, command.num_shards, command.replication_factor),
         number=draft.new_table_number(),
+        options=TableOptions(grow=command.grow),
         token=command.token,
         tags=command.tags,
     )
