@@ -10,6 +10,7 @@ from built_command_line import command_line
 from typer.testing import CliRunner
 from whole_cluster import KEY, running, until
 
+SAME_SITE = {"sec-fetch-site": "same-origin"}
 ROWS = {b"order:%d" % number: bytes(number % 9) for number in range(300)}
 BYTES = sum(len(key + value) for key, value in ROWS.items())
 
@@ -61,7 +62,7 @@ async def test_sizes_are_shown_everywhere_and_follow_a_split_and_a_merge(tmp_pat
         assert [one["size"]["rows"] for one in json.loads(alone.stdout)] == [None, None]
         assert "sizes are unknown: specify a gateway" in alone.stderr
 
-        await web.post("/console/sign-in", data={"secret": KEY}, headers={"sec-fetch-site": "same-origin"})
+        await web.post("/console/sign-in", data={"secret": KEY}, headers=SAME_SITE)
         for page in ("tables", "table?name=orders"):
 
             async def is_shown(page=page):
@@ -73,6 +74,28 @@ async def test_sizes_are_shown_everywhere_and_follow_a_split_and_a_merge(tmp_pat
         for shards in (2, 1):
             await cluster.ended(await cluster.order("/admin/tables/orders/shards", num_shards=shards))
             await until(lambda shards=shards: counted(shards))
+
+
+async def test_growth_is_set_in_the_command_line_the_api_and_the_console(tmp_path):
+    async with running(tmp_path, nodes=1, backup_dir=None) as cluster:
+        web, gateway = cluster.web, ("--gateway", f"127.0.0.1:{cluster.gateway.port}")
+        (tmp_path / "config.toml").touch()
+        await cluster.create(1, 1)
+        await web.post("/console/sign-in", data={"secret": KEY}, headers=SAME_SITE)
+
+        async def grows(name):
+            return (await web.get(f"/admin/tables/{name}")).json()["grow"]
+
+        await flotta(cluster, "table", "create", "a", "--grow", *gateway)
+        await web.post("/admin/tables", json={"name": "b", "grow": True})
+        await web.post("/console/create-table", data={"name": "c", "shards": "1", "grow": "on"}, headers=SAME_SITE)
+        assert [await grows(name) for name in "abc"] == [True] * 3
+        await flotta(cluster, "table", "set", "a", "--no-grow", *gateway)
+        await web.patch("/admin/tables/b", json={"grow": False})
+        await web.post("/console/table-options", data={"name": "c", "was_grow": "on"}, headers=SAME_SITE)
+        assert [await grows(name) for name in "abc"] == [False] * 3
+        await flotta(cluster, "table", "set", "a", "--grow", *gateway)
+        assert await grows("a")
 
 
 async def test_sizes_are_unknown_with_coordinators_of_an_earlier_release(cluster, web):

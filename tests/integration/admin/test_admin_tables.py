@@ -37,6 +37,7 @@ async def test_a_table_is_created_read_changed_and_dropped(tmp_path: Path) -> No
             "value_bytes_max": 0,
             "tags": False,
             "mirror": False,
+            "grow": False,
         }
         assert await names(web) == ["default", ODD]
 

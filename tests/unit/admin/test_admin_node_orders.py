@@ -121,6 +121,12 @@ def test_what_has_ended_or_is_unsafe_cannot_be_cancelled() -> None:
     assert "unsafe recovery" in cancelling(state_of("abc"), job("recover")).refusal
 
 
+def test_a_split_can_be_cancelled_while_it_is_being_prepared() -> None:
+    state = state_of("abc", "abc")
+    state.shards["shard-0"].detail.splits_to = 4
+    assert "split stops" in cancelling(state, job("shard-count", subject="default")).effects[0]
+
+
 def test_a_merge_can_be_cancelled_until_its_first_source_is_sealed() -> None:
     state, change = state_of("abc", "abc"), job("shard-count", subject="default")
     assert cancelling(state, change).refusal == TOO_LATE  # it splits

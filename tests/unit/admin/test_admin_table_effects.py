@@ -24,7 +24,7 @@ def test_a_change_of_shards_is_told(wanted: int, way: str, replicas: int, splits
     told = of_shard_count(TABLE, SHARDS, wanted)
     assert told[0] == f"{way}. Reads and writes continue during the change."
     assert told[-1] == f"The table has 12 replicas now and will have {replicas}."
-    assert any("A split cannot be cancelled" in one for one in told) is splits
+    assert any("A split can be cancelled only" in one for one in told) is splits
     assert any("For the merge" in one for one in told) is merges
 
 

@@ -17,7 +17,7 @@ from flotta.command_line.commands import operations as cli_orders
 from typer.testing import CliRunner
 
 NOBODY = "http://127.0.0.1:1"
-OF_A_RESHARD = "; `flotta ops 7 --cancel` works while shards merge and no source is sealed; a split cannot be cancelled"
+OF_A_RESHARD = "; `flotta ops 7 --cancel` works while a split is being prepared, or a merge has not sealed a source"
 Run = Callable[..., Any]
 
 
@@ -229,6 +229,11 @@ def test_an_operation_that_cannot_go_on_says_what_would_let_it(
     waited = flotta_cli("drain", "node-2", "--wait")
     assert (waited.exit_code, waited.stderr.count(text)) == (0, 1)
     assert flotta_cli("ops").stdout.splitlines()[-1] == f"! {text}"
+
+
+def test_the_progress_of_a_split_is_shown(flotta_cli: Run, admin: FakeAdmin) -> None:
+    admin.answers = {"GET /admin/ops": {"operations": [operation(progress="1 of 3 replicas are ready")]}}
+    assert flotta_cli("ops").stdout.splitlines()[-1] == "operation 7: 1 of 3 replicas are ready"
 
 
 def test_operations_are_listed(flotta_cli: Run, admin: FakeAdmin) -> None:

@@ -94,6 +94,7 @@ def table_facts(found: coordinator_pb2.TableRecord | tables_pb2.Table) -> Table:
         value_bytes_max=found.options.value_bytes_max,
         tags=has_tags(found.table_id),
         mirror=found.options.HasField("mirror"),
+        grow=found.options.grow,
     )
 
 
@@ -171,6 +172,7 @@ def operation(found: operator_pb2.Job) -> Operation:
         steps_total=max(found.steps, found.left),
         steps_done=max(found.steps, found.left) - found.left,
         outcome=found.outcome or None,
+        progress=found.progress or None,
         waits_for=found.waits_for or None,
         by=found.by,
     )

@@ -28,6 +28,7 @@ from flotta_cluster.grpc_errors import from_rpc_error
 from flotta_cluster.health.findings import ClusterFinding, finding_of_notice, judge
 from flotta_cluster.health.mirror_reports import reports_of_list, with_mirrors
 from flotta_cluster.shard_map import RECORDS_METADATA
+from flotta_cluster.table_options import create_call, set_options_call
 from flotta_proto.flotta import (
     access_pb2,
     access_pb2_grpc,
@@ -241,17 +242,13 @@ class CoordinatorClient:
         return listed.nodes
 
     async def create_table(
-        self, request: tables_pb2.CreateTableRequest, *, tags: bool = False
+        self, request: tables_pb2.CreateTableRequest, *, tags: bool = False, grow: bool = False
     ) -> tables_pb2.CreateTableResponse:
         """Return the table when its shards have leaders. The caller sets `request.token` to a new random text. By this
         text the coordinators recognise a repeated request, which succeeds and creates nothing. Without it, a repeat
         raises AlreadyExists if the first request has created the table."""
-        return await self._send(
-            tables_pb2_grpc.TablesStub,
-            lambda stub: stub.CreateWithTags if tags else stub.Create,
-            request,
-            takes_long=True,
-        )
+        method, sent = create_call(request, tags=tags, grow=grow)
+        return await self._send(tables_pb2_grpc.TablesStub, lambda stub: getattr(stub, method), sent, takes_long=True)
 
     async def drop_table(self, table_id: str) -> tables_pb2.DropTableResponse:
         """Return when the table accepts no more writes. Raises NotFound if the table does not exist. Once the request
@@ -271,9 +268,12 @@ class CoordinatorClient:
                 raise
             return tables_pb2.DropTableResponse(table_id=table_id, map_version=(await self.state()).map_version)
 
-    async def set_table_options(self, request: tables_pb2.SetTableOptionsRequest) -> tables_pb2.SetTableOptionsResponse:
+    async def set_table_options(
+        self, request: tables_pb2.SetTableOptionsRequest, grow: bool | None = None
+    ) -> tables_pb2.SetTableOptionsResponse:
         """Return when the nodes of the table enforce the options. A DEAD one is waited for only if it leads there."""
-        return await self._send(tables_pb2_grpc.TablesStub, lambda stub: stub.SetOptions, request, takes_long=True)
+        method, sent = set_options_call(request, grow)
+        return await self._send(tables_pb2_grpc.TablesStub, lambda stub: getattr(stub, method), sent, takes_long=True)
 
     async def sizes(self, table_id: str = "") -> sizes_pb2.ReadSizesResponse:
         """The sizes and rates of all tables, or of one table and its shards."""

@@ -13,7 +13,7 @@ from flotta_cluster.wording import count
 from flotta_proto.flotta import operator_pb2
 from flotta_proto.kvdb import coordinator_pb2 as pb
 
-TOO_LATE: Final = "A split cannot be cancelled, nor can a merge once its first source is sealed."
+TOO_LATE: Final = "A split cannot be cancelled once it is prepared, nor can a merge once its first source is sealed."
 _EFFECTS: Final = {
     "replication-factor": "The table returns to its previous replication factor. Replica changes made so far "
     "are reverted.",
@@ -65,8 +65,11 @@ def returns(node_id: str) -> str:
 
 
 def _of_shard_count(state: pb.ClusterState, table_id: str) -> Cancelling:
-    """A merge can be cancelled until its first source is sealed."""
+    """A split can be cancelled while it is being prepared, and a merge until its first source is sealed."""
     shards = shards_of(state, table_id)
+    if any(shard.detail.splits_to for shard in shards):
+        kept = count(len(shards), "shard")
+        return Cancelling((f"The split stops. The table keeps its {kept}, and no rows are lost.",))
     counts = {shard.detail.shard_count for shard in shards}
     is_merging = any(shard.detail.into for shard in shards)
     if not is_merging or len(counts) != 1 or any(shard.detail.sealing for shard in shards):

@@ -17,7 +17,7 @@ def of_shard_count(table: pb.TableRecord, shards: Sequence[pb.ShardRecord], want
     per_shard = max((len(one.replicas) for one in shards), default=table.replication_factor)
     effects = [f"{way_between(before, wanted)}. Reads and writes continue during the change."]
     if multiple > before:
-        effects.append("The new shards start on the same nodes as the old ones. A split cannot be cancelled.")
+        effects.append("The new shards start on the same nodes. A split can be cancelled only during its copy.")
     if multiple > wanted:
         effects.append(
             f"For the merge, the rows of {count(multiple - wanted, 'shard')} are copied into the other {wanted}. "

@@ -24,6 +24,7 @@ class Operation(Answer):
     steps_total: int = Field(description="Number of steps, such as replicas to move or shards to copy.")
     steps_done: int = Field(description="Number of completed steps.")
     outcome: str | None = Field(description="Its result; null while it is RUNNING.")
+    progress: str | None = Field(default=None, description="While a split is being prepared: how far its copy is.")
     waits_for: str | None = Field(
         default=None, description="Why it is blocked and what would unblock it; null if it is not blocked."
     )

@@ -309,6 +309,8 @@ def ops(
     out = console()
     out.print(shown)
     for one in found:
+        if progress := one.get("progress"):
+            out.print(f"operation {one['id']}: {progress}", soft_wrap=True)
         if reason := one.get("waits_for"):
             out.print(coloured("!", "yellow"), _waiting(one["id"], reason), soft_wrap=True)
 
@@ -340,7 +342,7 @@ def _how_to_cancel(operation: Any) -> str:
     if operation["operation"] == "recover":
         return "; it cannot be cancelled"
     if operation["operation"] == "shard-count":
-        return f"; {cancel} works while shards merge and no source is sealed; a split cannot be cancelled"
+        return f"; {cancel} works while a split is being prepared, or a merge has not sealed a source"
     return f", cancel it with {cancel}"
 
 
@@ -367,7 +369,7 @@ def _followed(service: Service, number: int, progress: Progress, seen: dict[str,
         if reason and reason != seen.get("waits_for"):
             progress.console.print(_waiting(number, reason), soft_wrap=True)
         seen.update(found)
-        text, total = printable(found["text"]), found["steps_total"]
+        text, total = printable(found.get("progress") or found["text"]), found["steps_total"]
         progress.update(bar, description=text, total=total, completed=found["steps_done"])
     return None
 

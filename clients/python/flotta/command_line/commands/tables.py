@@ -49,6 +49,9 @@ def create(
         Option("--replicas", min=1, metavar="N", help="Replicas per shard. Default: the cluster's, normally 3."),
     ] = None,
     tags: Annotated[bool, Option("--tags", help="Shard by hash tag: the part of a key between { and }.")] = False,
+    grow: Annotated[
+        bool, Option("--grow", help="Preview: split automatically as it grows. Starts with 3 shards instead of 1.")
+    ] = False,
     gateway: Gateway = None,
     timeout: Timeout = "30s",
     json_: Json = False,
@@ -61,7 +64,7 @@ def create(
         flotta table create orders --shards 4
     """
     with _calls(gateway, timeout) as calls:
-        made = table_admin.create(calls, name, shards, replicas, tags, None)
+        made = table_admin.create(calls, name, shards, replicas, tags, None, grow)
     print(json.dumps(_facts(made.table) | {"message": made.message}, indent=2) if json_ else printable(made.message))
 
 
@@ -120,6 +123,9 @@ def set_(
         int | None,
         Option("--value-bytes-max", min=0, metavar="N", help="Max value size; 0 uses the nodes' limit."),
     ] = None,
+    grow: Annotated[
+        bool | None, Option("--grow/--no-grow", help="Preview: split automatically as it grows.", show_default=False)
+    ] = None,
     yes: Annotated[
         bool, Option("--yes", "-y", help="Do not ask, even if the table has moved to another cluster.")
     ] = False,
@@ -134,12 +140,12 @@ def set_(
     Examples:
         flotta table set orders --read-only
     """
-    if read_only is None and value_bytes_max is None:
+    if read_only is None and value_bytes_max is None and grow is None:
         fail("no change was specified", Exit.USAGE, "`flotta table set --help` lists the options")
     with _calls(gateway, timeout) as calls:
         if read_only is False and not yes:
             _ask_if_moved(table_admin.described(calls, name, None))
-        done = table_admin.set_options(calls, name, read_only, value_bytes_max, None)
+        done = table_admin.set_options(calls, name, read_only, value_bytes_max, None, grow)
     print(json.dumps(_facts(done.table) | {"message": done.message}, indent=2) if json_ else printable(done.message))
 
 

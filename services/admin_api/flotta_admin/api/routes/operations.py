@@ -214,7 +214,8 @@ def router(context: Context) -> APIRouter:
     @routes.post("/ops/{number}/cancel", responses=refusals, summary="Cancel Operation")
     async def cancel(number: OpNumber) -> Order:
         """Cancel an operation. Drains and moves stop, and a replication factor reverts to its previous value. A
-        recovery and a split cannot be cancelled, nor can a merge once its first source is sealed."""
+        recovery cannot be cancelled, nor can a split once it is prepared, or a merge once its first source is
+        sealed."""
         return await order("CancelJob", pb.CancelJobRequest(number=number))
 
     return routes

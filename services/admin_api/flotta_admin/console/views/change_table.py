@@ -130,7 +130,9 @@ def _add_options(routes: APIRouter, parts: Parts) -> None:
     async def ask(request: Request, viewer: Acts, name: str = "") -> Response:
         table = find_table(await known_map.look(), name)
         was = _options_of(table)
-        given = was | {"largest": was["was_largest"]} | ({"read_only": "on"} if was["was_read_only"] else {})
+        given = (
+            was | {"largest": was["was_largest"]} | {box: "on" for box in ("read_only", "grow") if was[f"was_{box}"]}
+        )
         return form(request, viewer, table, given, "")
 
     @routes.post("/table-options")
@@ -147,6 +149,7 @@ def _add_options(routes: APIRouter, parts: Parts) -> None:
         wanted = TableOptionsRequest(
             read_only=None if read_only == bool(given["was_read_only"]) else read_only,
             value_bytes_max=None if largest == was_largest else largest,
+            grow=None if ("grow" in given) == bool(given["was_grow"]) else "grow" in given,
         )
         moved_to = table.options.moved_to
         if moved_to and wanted.read_only is False and not same_text(given.get("typed", ""), name):
@@ -161,7 +164,8 @@ def _add_options(routes: APIRouter, parts: Parts) -> None:
                 button="Make writable",
                 action="table-options",
                 back=link_to(name),
-                fields={"name": name, "largest": str(largest)} | {one: given[one] for one in _options_of(table)},
+                fields={"name": name, "largest": str(largest)}
+                | {field: given[field] for field in (*_options_of(table), "grow") if field in given},
                 name=name,
                 problem="The name does not match. Nothing was changed." if "typed" in given else "",
             )
@@ -176,8 +180,8 @@ def _add_options(routes: APIRouter, parts: Parts) -> None:
 
 def _options_of(table: pb.TableRecord) -> dict[str, str]:
     """The options as they are, for hidden fields of the form."""
-    read_only = "on" if is_read_only(table.options) else ""
-    return {"was_read_only": read_only, "was_largest": str(table.options.value_bytes_max or "")}
+    read_only, grow = ("on" if is_set else "" for is_set in (is_read_only(table.options), table.options.grow))
+    return {"was_read_only": read_only, "was_grow": grow, "was_largest": str(table.options.value_bytes_max or "")}
 
 
 def _add_drop(routes: APIRouter, parts: Parts) -> None:

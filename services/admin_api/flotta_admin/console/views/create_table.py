@@ -46,7 +46,11 @@ def router(parts: Parts) -> APIRouter:
         if problems := {field: text for field, text in faults.items() if text}:
             return form(request, viewer, given, problems)
         wanted = CreateTableRequest(
-            name=name, num_shards=shards, replication_factor=replicas or None, tags="tags" in given
+            name=name,
+            num_shards=shards,
+            replication_factor=replicas or None,
+            tags="tags" in given,
+            grow="grow" in given,
         )
         try:
             made = await table_commands.create_table(parts.context.coordinators, wanted)
