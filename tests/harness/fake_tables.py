@@ -29,6 +29,11 @@ class FakeTables(tables_pb2_grpc.TablesServicer):
     async def CreateWithTags(self, request: pb.CreateTableRequest, context: Any) -> pb.CreateTableResponse:
         return await self._create(request, context, "g")
 
+    async def CreateGrowing(self, request: pb.CreateGrowingRequest, context: Any) -> pb.CreateTableResponse:
+        response = await self._create(request.table, context, "g" if request.tags else "t")
+        self._records[request.table.name].options.grow = response.table.options.grow = True
+        return response
+
     async def _create(self, request: pb.CreateTableRequest, context: Any, kind: str) -> pb.CreateTableResponse:
         name = request.name
         if name in self._records and self._tokens[name] != request.token:
@@ -69,6 +74,11 @@ class FakeTables(tables_pb2_grpc.TablesServicer):
                 setattr(record.options, option, getattr(request, option))
         record.options.moved_to = request.moved_to
         return pb.SetTableOptionsResponse(table=record, message=f"{request.name} is as it should be")
+
+    async def SetGrow(self, request: pb.SetGrowRequest, context: Any) -> pb.SetTableOptionsResponse:
+        response = await self.SetOptions(request.options, context)
+        self._records[request.options.name].options.grow = response.table.options.grow = request.grow
+        return response
 
     async def List(self, request: pb.ListTablesRequest, context: Any) -> pb.ListTablesResponse:
         await self._heard(request, context)

@@ -1,4 +1,4 @@
-"""The table option `grow` at a gateway of an earlier release, which lacks its methods."""
+"""The table option `grow` in the SDK."""
 
 from __future__ import annotations
 
@@ -8,6 +8,15 @@ import pytest
 from fake_gateway import FakeGateway
 from fake_tables import FakeTables
 from flotta import AsyncClient
+
+
+async def test_the_option_is_set_together_with_others_and_stays_unless_it_is_named(gateway: FakeGateway) -> None:
+    async with AsyncClient(gateway.address) as client:
+        created = await client.create_table("orders", tags=True, grow=True, exist_ok=True)
+        assert created.tags and created.grow
+        assert (await client.set_table_options("orders", value_bytes_max=9)).grow
+        changed = await client.set_table_options("orders", read_only=True, grow=False)
+        assert changed.read_only and not changed.grow
 
 
 async def test_an_earlier_gateway_is_named_and_changes_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
