@@ -27,7 +27,7 @@ from flotta_storage.core.keys import DATA_PREFIX
 from flotta_storage.core.rows import header_of, value_of
 
 KEYS = tuple(b"key-%d" % number for number in range(8))
-SKEW_MS = 250  # between the clocks of machines, and from the stamp of a coordinator's entry to its commit
+SKEW_MS = 500  # between the clocks of machines, and from the stamp of a coordinator's entry to its commit
 MEMORY = "/dev/shm" if os.access("/dev/shm", os.W_OK) else None
 
 

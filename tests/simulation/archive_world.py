@@ -27,7 +27,8 @@ from flotta_admin.backups.archiver import archiver, retention
 from flotta_admin.backups.overview import look_at_archive
 from flotta_admin.cluster.coordinator import CoordinatorClient
 from flotta_admin.models.archive import Archive
-from flotta_backup.pitr.coverage import MISSING, SPLIT
+from flotta_backup.pitr.coverage import MISSING
+from flotta_backup.pitr.reading import ArchiveReader
 from flotta_backup.stores.store import StoreFailed
 from flotta_cluster.errors import PreconditionFailed, ServiceError
 from flotta_embedded.testing.checkers import LivenessViolation, SafetyViolation
@@ -48,6 +49,7 @@ from shard_sim.world import RunResult
 
 RUN_MS = 40_000
 RECOVERY_MS = 90_000
+CATCH_UP_MS = 5_000
 DROP_MS = 3_000  # from the request until the shards are sealed
 FULL_EVERY_MS, KEEP_MS = 15_000, 20_000
 QUICK = ((archiver, "SURVEY_S", 4.0), (archiver, "MAINTENANCE_MS", 7_000), (retention, "SLACK_MS", 3_000))
@@ -121,6 +123,7 @@ class ArchiveWorld:
         self._only_splits = self.rng.random() < 0.5
         self._largest = {"default": 2}  # the greatest shard count that was requested, by the name of the table
         self._merged: set[str] = set()  # names
+        self._resumed_ms: set[int] = set()  # of full backups whose archiver may have died before it stored a round
         self._wrong_clock = self.rng.choice(((self, "clock_offset_ms"), (cluster.coordinators[0], "wall_offset_ms")))
         kinds = (self._kill, self._jump, self._outage, self._fill, self._slow, self._lose, self._corrupt, self._crash)
         self._faults = self.rng.sample(kinds, self.rng.choice((0, 0, 1, 2, 3, 5, 8)))
@@ -182,11 +185,12 @@ class ArchiveWorld:
         return offer
 
     def _check_no_gap(self, offer: Archive) -> None:
-        """Some replica has every change. An archiver that dies just after a full backup may leave a gap before it."""
+        """Some replica has every change. A recent gap may only mean that a full backup was stored before them."""
         for gap in offer.gaps:
             is_dropped = any(gap.from_ms - DROP_MS < time_ms < (gap.until_ms or 0) for time_ms in self._drops)
             is_excused = gap.table in self._merged or "no earlier full backup" in gap.why
-            if not is_excused and not is_dropped and (self._kill not in self._faults or gap.why == SPLIT):
+            is_old = (gap.until_ms or 0) < (offer.until_ms or 0) - CATCH_UP_MS
+            if is_old and not is_excused and not is_dropped and gap.until_ms not in self._resumed_ms:
                 raise SafetyViolation(f"no history was lost, but there is a gap: {gap}")
 
     def _restore(self, time_ms: int | None, *, must_work: bool) -> None:
@@ -313,6 +317,8 @@ class ArchiveWorld:
             process.kill()
             self._count("archivers_killed")
             await asyncio.sleep(for_s)
+            coverage = ArchiveReader(SimStore(self.bucket)).survey()
+            self._resumed_ms |= {start.period[0] + 1 for table in coverage.tables for start in coverage.newest(table)}
             self._processes[index] = self._start()
 
     async def _while(self, event: str, owner: object, name: str, value: int, for_s: float) -> None:

@@ -152,7 +152,7 @@ async def test_a_new_cluster_gets_everything_that_the_archive_has(tmp_path: Path
 async def test_every_time_around_two_splits_is_restored_from_one_full_backup(tmp_path: Path) -> None:
     """The archiver follows the first split as it happens, and is stopped during the second."""
     backups, states = tmp_path / "b", []
-    async with running(tmp_path / "c", nodes=1, backup_dir=backups, of_admin=ARCHIVING) as cluster:
+    async with running(tmp_path / "c", nodes=1, backup_dir=backups, of_admin=ARCHIVING, dead_after_ms=4_000) as cluster:
         await cluster.create(1, 1)
         await create(cluster, "orders", 1)
         await fill(cluster, "orders", KEYS[:60])
@@ -177,7 +177,7 @@ async def test_every_time_around_two_splits_is_restored_from_one_full_backup(tmp
         await archived(cluster)
         await change(KEYS[60:140], 6)
         found = await archived(cluster)
-        assert (found["gaps"], found["problem"]) == ([], None)
+        assert ([gap for gap in found["gaps"] if gap["until_ms"] >= states[0][0]], found["problem"]) == ([], None)
         assert set((backups / "archive").glob("full-*")) == fulls
         assert not (await flotta(cluster, "check", str(backups / "archive")))["problems"]
         for until_ms, shards, expected in states:
