@@ -9,7 +9,13 @@ from campaign import ARCHIVE, read_corpus, run_campaign
 @pytest.mark.slow(8)
 @pytest.mark.timeout(300)
 def test_every_restore_is_exact_or_refused_and_every_offered_time_is_restored() -> None:
-    campaign = run_campaign(ARCHIVE, [read_corpus(ARCHIVE.corpus)[-1][0], 1], print)
+    campaign = run_campaign(ARCHIVE, [read_corpus(ARCHIVE.corpus)[-1][0], 10], print)
     assert not campaign.failures(), campaign.summary()
-    for event in ("offers_restored", "restores_refused", "restores_across_splits", "tables_dropped", "archivers_killed"):
+    for event in (
+        "offers_restored",
+        "restores_refused",
+        "restores_across_splits",
+        "tables_dropped",
+        "archivers_killed",
+    ):
         assert campaign.counts[event], campaign.summary()
