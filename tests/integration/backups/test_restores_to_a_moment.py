@@ -12,8 +12,9 @@ import pytest
 from flotta_admin.backups.archiver import backup_schedule, rounds
 from flotta_admin.backups.shard_client import ShardClient
 from flotta_backup.format import files
+from flotta_backup.pitr.coverage import SPLIT
 from flotta_cluster.errors import Unavailable
-from test_archives import ARCHIVING, archived
+from test_archives import ARCHIVING, archived, contents
 from test_backup_commands import flotta
 from test_backups_of_tables import create, fill, rows
 from whole_cluster import WholeCluster, running, until
@@ -179,6 +180,7 @@ async def test_every_time_around_two_splits_is_restored_from_one_full_backup(tmp
         found = await archived(cluster)
         assert ([gap for gap in found["gaps"] if gap["until_ms"] >= states[0][0]], found["problem"]) == ([], None)
         assert set((backups / "archive").glob("full-*")) == fulls
+        assert 1 in {one.shard_count for one in contents(cluster).behind if one.why == SPLIT}  # for earlier releases
         assert not (await flotta(cluster, "check", str(backups / "archive")))["problems"]
         for until_ms, shards, expected in states:
             order = ("restore", "archive", "--until", named(until_ms), "--table", "orders")
