@@ -126,6 +126,7 @@ class ArchiveWorld:
         self._resumed_ms: set[int] = set()  # of full backups whose archiver may have died before it stored a round
         self._wrong_clock = self.rng.choice(((self, "clock_offset_ms"), (cluster.coordinators[0], "wall_offset_ms")))
         kinds = (self._kill, self._jump, self._outage, self._fill, self._slow, self._lose, self._corrupt, self._crash)
+        self._lossy = {self._lose, self._corrupt, self._jump, self._crash}  # these may leave gaps
         self._faults = self.rng.sample(kinds, self.rng.choice((0, 0, 1, 2, 3, 5, 8)))
 
     def run(self) -> None:
@@ -136,7 +137,9 @@ class ArchiveWorld:
         self._began_ms = cluster.world.wall_ms
         self._processes = [self._start() for _ in range(self.rng.choice((1, 1, 2)))]
         work = [self._operate(), self._disturb(), self._disturb(), *map(self._write, ("default", *NAMES))]
-        work += [self._forget()] if len(cluster.storages) > 1 and self.rng.random() < 0.7 else []
+        if len(cluster.storages) > 1 and self.rng.random() < 0.5:  # only the other replicas prevent gaps
+            self._faults, self._only_splits = [fault for fault in self._faults if fault not in self._lossy], True
+            work.append(self._forget())
         tasks = [self._calm.begin(self._guarded(coroutine)) for coroutine in work]
         for _ in range(4):
             cluster.pass_ms(RUN_MS // 4)
@@ -180,7 +183,7 @@ class ArchiveWorld:
             is_offered = is_current and offer is not None and time_ms is not None and _is_offered(offer, time_ms)
             self._restore(time_ms, must_work=is_offered)
             self._count("offers_restored", int(is_offered))
-        if offer is not None and not {self._lose, self._corrupt, self._jump, self._crash} & set(self._faults):
+        if offer is not None and not self._lossy & set(self._faults):
             self._check_no_gap(offer)
         return offer
 
