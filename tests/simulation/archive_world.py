@@ -50,7 +50,7 @@ from shard_sim.world import RunResult
 RUN_MS = 40_000
 RECOVERY_MS = 90_000
 CATCH_UP_MS = 5_000
-DROP_MS = 3_000  # from the request until the shards are sealed
+DROP_MS = 3_000  # between a request to drop a table and its effect, by any clock
 FULL_EVERY_MS, KEEP_MS = 15_000, 20_000
 QUICK = ((archiver, "SURVEY_S", 4.0), (archiver, "MAINTENANCE_MS", 7_000), (retention, "SLACK_MS", 3_000))
 SHARDS_MAX = 8
@@ -190,7 +190,7 @@ class ArchiveWorld:
     def _check_no_gap(self, offer: Archive) -> None:
         """Some replica has every change. A recent gap may only mean that a full backup was stored before them."""
         for gap in offer.gaps:
-            is_dropped = any(gap.from_ms - DROP_MS < time_ms < (gap.until_ms or 0) for time_ms in self._drops)
+            is_dropped = any(gap.from_ms - DROP_MS < at < (gap.until_ms or 0) + DROP_MS for at in self._drops)
             is_excused = gap.table in self._merged or "no earlier full backup" in gap.why
             is_old = (gap.until_ms or 0) < (offer.until_ms or 0) - CATCH_UP_MS
             if is_old and not is_excused and not is_dropped and gap.until_ms not in self._resumed_ms:
