@@ -27,7 +27,8 @@ from flotta_admin.backups.archiver import archiver, retention
 from flotta_admin.backups.overview import look_at_archive
 from flotta_admin.cluster.coordinator import CoordinatorClient
 from flotta_admin.models.archive import Archive
-from flotta_backup.pitr.coverage import MISSING, SPLIT
+from flotta_backup.pitr.coverage import MISSING
+from flotta_backup.pitr.reading import ArchiveReader
 from flotta_backup.stores.store import StoreFailed
 from flotta_cluster.errors import PreconditionFailed, ServiceError
 from flotta_embedded.testing.checkers import LivenessViolation, SafetyViolation
@@ -48,7 +49,8 @@ from shard_sim.world import RunResult
 
 RUN_MS = 40_000
 RECOVERY_MS = 90_000
-DROP_MS = 3_000  # from the request until the shards are sealed
+CATCH_UP_MS = 5_000
+DROP_MS = 3_000  # between a request to drop a table and its effect, by any clock
 FULL_EVERY_MS, KEEP_MS = 15_000, 20_000
 QUICK = ((archiver, "SURVEY_S", 4.0), (archiver, "MAINTENANCE_MS", 7_000), (retention, "SLACK_MS", 3_000))
 SHARDS_MAX = 8
@@ -121,8 +123,10 @@ class ArchiveWorld:
         self._only_splits = self.rng.random() < 0.5
         self._largest = {"default": 2}  # the greatest shard count that was requested, by the name of the table
         self._merged: set[str] = set()  # names
+        self._resumed_ms: set[int] = set()  # of full backups whose archiver may have died before it stored a round
         self._wrong_clock = self.rng.choice(((self, "clock_offset_ms"), (cluster.coordinators[0], "wall_offset_ms")))
         kinds = (self._kill, self._jump, self._outage, self._fill, self._slow, self._lose, self._corrupt, self._crash)
+        self._lossy = {self._lose, self._corrupt, self._jump, self._crash}  # these may leave gaps
         self._faults = self.rng.sample(kinds, self.rng.choice((0, 0, 1, 2, 3, 5, 8)))
 
     def run(self) -> None:
@@ -133,7 +137,9 @@ class ArchiveWorld:
         self._began_ms = cluster.world.wall_ms
         self._processes = [self._start() for _ in range(self.rng.choice((1, 1, 2)))]
         work = [self._operate(), self._disturb(), self._disturb(), *map(self._write, ("default", *NAMES))]
-        work += [self._forget()] if len(cluster.storages) > 1 and self.rng.random() < 0.7 else []
+        if len(cluster.storages) > 1 and self.rng.random() < 0.5:  # only the other replicas prevent gaps
+            self._faults, self._only_splits = [fault for fault in self._faults if fault not in self._lossy], True
+            work.append(self._forget())
         tasks = [self._calm.begin(self._guarded(coroutine)) for coroutine in work]
         for _ in range(4):
             cluster.pass_ms(RUN_MS // 4)
@@ -177,16 +183,17 @@ class ArchiveWorld:
             is_offered = is_current and offer is not None and time_ms is not None and _is_offered(offer, time_ms)
             self._restore(time_ms, must_work=is_offered)
             self._count("offers_restored", int(is_offered))
-        if offer is not None and not {self._lose, self._corrupt, self._jump, self._crash} & set(self._faults):
+        if offer is not None and not self._lossy & set(self._faults):
             self._check_no_gap(offer)
         return offer
 
     def _check_no_gap(self, offer: Archive) -> None:
-        """Some replica has every change. An archiver that dies just after a full backup may leave a gap before it."""
+        """Some replica has every change. A recent gap may only mean that a full backup was stored before them."""
         for gap in offer.gaps:
-            is_dropped = any(gap.from_ms - DROP_MS < time_ms < (gap.until_ms or 0) for time_ms in self._drops)
+            is_dropped = any(gap.from_ms - DROP_MS < at < (gap.until_ms or 0) + DROP_MS for at in self._drops)
             is_excused = gap.table in self._merged or "no earlier full backup" in gap.why
-            if not is_excused and not is_dropped and (self._kill not in self._faults or gap.why == SPLIT):
+            is_old = (gap.until_ms or 0) < (offer.until_ms or 0) - CATCH_UP_MS
+            if is_old and not is_excused and not is_dropped and gap.until_ms not in self._resumed_ms:
                 raise SafetyViolation(f"no history was lost, but there is a gap: {gap}")
 
     def _restore(self, time_ms: int | None, *, must_work: bool) -> None:
@@ -313,6 +320,8 @@ class ArchiveWorld:
             process.kill()
             self._count("archivers_killed")
             await asyncio.sleep(for_s)
+            coverage = ArchiveReader(SimStore(self.bucket)).survey()
+            self._resumed_ms |= {start.period[0] + 1 for table in coverage.tables for start in coverage.newest(table)}
             self._processes[index] = self._start()
 
     async def _while(self, event: str, owner: object, name: str, value: int, for_s: float) -> None:
