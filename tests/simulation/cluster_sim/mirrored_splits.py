@@ -10,6 +10,7 @@ Sometimes it splits twice while the mirror's gateways stand still. Each write cr
 from __future__ import annotations
 
 import asyncio
+from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -108,7 +109,7 @@ class SplitTable:
             await asyncio.sleep(LOOK_MS / 1000)
         table = _table(cluster)
         assert table is not None
-        is_twice = table.num_shards == 2 and self._rng.random() < 0.4
+        is_twice = table.num_shards == 2 and self._rng.random() < 0.6
         await self._follow((4, 8) if is_twice else (2 * table.num_shards,))
         while _table(cluster) is not None:
             await self._ask(cluster, TablesStub, "Drop", tables_pb2.DropTableRequest(name=NAME))
@@ -172,13 +173,17 @@ class SplitTable:
         return len(found) == len(self._versions)
 
     def _look_at_histories(self) -> None:
-        """Excuse a new copy if a replica of the source lacks changes that the mirror may need."""
+        """Excuse a new copy if a replica of the source lacks changes that the mirror may need. After the faults, only
+        if fewer than two others can answer in its place."""
+        has_changes: dict[int, list[bool]] = defaultdict(list)
         for node, replica in _replicas(self._cluster) if self._start is not None else ():
             born = replica.machine.revision(FIRST_INDEX)
             history = node.table.histories.of(replica.group)
-            if history is not None and history.since > self._start.revisions.get(replica.state().shard_index, born):
-                self._start = None
-                return
+            if history is not None:
+                needed = self._start.revisions.get(replica.state().shard_index, born)
+                has_changes[replica.group].append(history.since <= needed)
+        if any(not all(known) and (sum(known) < 2 or not self._stopped) for known in has_changes.values()):
+            self._start = None
 
     def _check_whole(self, replica: Replica) -> None:
         start, mirror = self._start, _table(self._site)
