@@ -48,18 +48,18 @@ class Sites:
     def begin(self) -> None:
         self.paris = CalmSite(self.rome, "default")
         self.address = self.paris.world.gateways[0].address
-        self.until(lambda: any(status.whole for status in self._statuses()))
+        self.until(lambda: any(status.whole for status in self.statuses()))
 
     def until(self, holds: Any) -> None:
-        self.rome.world.pass_until(lambda: "" if holds() else f"the mirrors report {self._statuses()}", "not there")
+        self.rome.world.pass_until(lambda: "" if holds() else f"the mirrors report {self.statuses()}", "not there")
 
     def until_equal(self) -> None:
         self.until(lambda: not difference(self.rome.world, self.paris.world))
 
     def until_problem(self, problem: str) -> None:
-        self.until(lambda: any(status.problem == problem for status in self._statuses()))
+        self.until(lambda: any(status.problem == problem for status in self.statuses()))
 
-    def _statuses(self) -> list[Any]:
+    def statuses(self) -> list[Any]:
         return [status for one in self.paris.world.gateways if one.mirrors for status in one.mirrors.statuses()]
 
     def put(self, key: bytes, value: bytes = b"v", address: str = "") -> int:

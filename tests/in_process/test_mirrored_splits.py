@@ -31,6 +31,8 @@ def test_splits_cost_no_copy_and_keep_the_promises_of_a_mirror(sites, monkeypatc
     pages, page = [], SourceShard.page
     monkeypatch.setattr(SourceShard, "page", lambda *args: pages.append(args) or page(*args))
 
+    is_whole = []  # by the reports of each millisecond
+    sites.rome.world.world.scheduler.every(1_000, lambda: is_whole.append(any(one.whole for one in sites.statuses())))
     order(sites.rome, OperatorStub, "SetShardCount", SetShardCountRequest(table="default", num_shards=2))
     while sites.paris.world.map_rules.newest.default_table.num_shards == 1:
         for key in KEYS[:4]:
@@ -38,6 +40,7 @@ def test_splits_cost_no_copy_and_keep_the_promises_of_a_mirror(sites, monkeypatc
             found = sites.rome.call(KvGatewayStub, "Get", kv.GetRequest(key=key), address=sites.address)
             assert found.kv.version == version
     sites.until_equal()
+    assert all(is_whole)
 
     sites.cut()
     for count in (4, 8):

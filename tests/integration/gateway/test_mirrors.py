@@ -388,7 +388,7 @@ async def test_a_dropped_source_leaves_only_an_unsafe_promotion(sites: Sites) ->
     assert row is not None and row.value == b"v"
 
 
-async def test_a_source_that_has_just_split_is_copied_before_a_planned_move(
+async def test_a_source_that_has_just_split_is_followed_before_a_planned_move(
     sites: Sites, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     rome, paris = sites

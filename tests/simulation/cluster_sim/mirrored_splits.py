@@ -118,7 +118,7 @@ class SplitTable:
     async def _follow(self, counts: tuple[int, ...]) -> None:
         """Split the source into each of these counts, and wait until the mirror has followed."""
         cluster, site = self._cluster, self._site
-        while (start := self._settled()) is None:
+        while (start := self._settled()) is None:  # noqa: ASYNC110
             await asyncio.sleep(LOOK_MS / 1000)
         self._start = start
         followed = asyncio.Event()

@@ -346,11 +346,10 @@ class Mirrors:
         table_id = mirror.table.table_id
         known = self._tables.get(table_id)
         if known is None or not known.is_same(mirror):
-            if known is not None:
-                known.close()
-                for shard in known.shards:
-                    shard.reached.give_up("the mirror has other shards or another source now")
-            known = self._tables[table_id] = TableMirror(self._parts, mirror)
+            earlier, known = known, TableMirror(self._parts, mirror)
+            self._tables[table_id] = known
+            if earlier is not None:
+                known.take_over(earlier)
         known.update(mirror)
         return known
 

@@ -31,6 +31,7 @@ class TableMirror:
         self.rejoin: RejoinMirrorRequest | None = None  # if the gateway's source is another cluster by now
         self.promotion = ""  # how far it is
         self.awaits_split = False  # the source has split, and some shards still lack changes from before
+        self._was_whole = False  # this copy was complete before the mirror split
         self.is_committed = False  # this gateway has ended the planned part of the promotion
 
     def is_same(self, mirror: LocalMirror) -> bool:
@@ -39,10 +40,21 @@ class TableMirror:
         sources = [(one.num_shards, one.of.cluster_id, one.of.table_id, one.of.first_copy) for one in (known, now)]
         return sources[0] == sources[1]
 
+    def take_over(self, earlier: TableMirror) -> None:
+        """Replace the same mirror with other shards or another source. After a split within one copy, following and
+        its reports continue without a gap."""
+        self._was_whole = earlier.is_followed and earlier.is_whole and earlier.mirror.of.copy == self.mirror.of.copy
+        earlier.close()
+        for shard in earlier.shards:
+            shard.reached.give_up("the mirror has other shards or another source now")
+        if self._was_whole:
+            self.follow()
+
     def update(self, mirror: LocalMirror) -> None:
         """Take over what the map says now. If it names a new copy, that begins, provided that this gateway follows the
         mirror."""
         if mirror.of.copy != self.mirror.of.copy:
+            self._was_whole = False
             for shard in self.shards:
                 shard.begin_copy(mirror.of.copy, is_guarded=mirror.of.guarded)
         self.mirror = mirror
@@ -96,12 +108,14 @@ class TableMirror:
         following = self._following()
         has_times = self.mirror.of.cluster_id != ARMADA
         changed_ms = max((one.at.changed_ms for one in following if has_times and newest_change(one.at)), default=0)
+        # A shard whose progress this gateway has not read yet is at copy 0.
+        stays_whole = self._was_whole and all(one.is_whole or not one.at.copy for one in following)
         return MirrorStatus(
             name=self.mirror.name,
             table_id=self.mirror.table.table_id,
             source=source,
             cluster_id=self.mirror.of.cluster_id,
-            whole=self.is_whole,
+            whole=self.is_whole or stays_whole,
             rows=sum(one.rows for one in following),
             lag_changes=sum(one.lag_changes for one in following),
             lag_ms=max((one.lag_ms for one in following), default=0),
