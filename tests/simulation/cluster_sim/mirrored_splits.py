@@ -1,6 +1,6 @@
 """A mirrored table that splits, under faults and once more after them, while programs write at both sides.
 
-Sometimes it splits twice while the mirror's gateways stand still. Each write creates a row. What must hold:
+Sometimes it splits twice while the mirror's gateways are paused. Each write creates a row. What must hold:
 
 - Unless a replica of the source has lost history, no row is copied again: neither by a new copy, nor by a single shard.
 - A shard of the mirror that has reached a revision has every row of its keys up to that revision.
