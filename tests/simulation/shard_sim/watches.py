@@ -132,6 +132,7 @@ class Node:
         self.replica_id = VOTER
         self.disk = SimDirectory(world.rng)
         self.is_downgraded = False  # its release ignores history files
+        self.is_corrupt = False  # the file that it appends to may be
         self.complete_after = 0  # no fault excuses a gap in its files after this revision
         self.synced = 0  # up to this revision its files survive a power loss
         self.has_stale_cache = False  # an earlier process has left unsynced writes
@@ -168,8 +169,9 @@ class Node:
         self.table.histories.begin(GROUP, machine)
 
     def crash(self, *, loses_power: bool, downgrades: bool) -> None:
-        if self.is_downgraded or self.disk.is_full:
+        if self.is_downgraded or self.disk.is_full or self.is_corrupt or self.replica.replica != self.replica_id:
             self.excuse()
+        self.is_corrupt = False
         self.engine.crash()
         if loses_power:
             self.disk.lose_power()
@@ -391,7 +393,7 @@ class WatchWorld:
         """Whether a replica has to return the changes after a revision."""
         if node.files is None or min(node.files.limits.bytes_max, node.files.limits.age_ms) < UNLIMITED:
             return False
-        return not node.disk.is_full and revision >= max(node.complete_after, self.reset_at)
+        return not node.disk.is_full and not node.is_corrupt and revision >= max(node.complete_after, self.reset_at)
 
     def run(self) -> Counter[str]:
         """SafetyViolation if a reader is told anything but the truth."""
@@ -465,7 +467,7 @@ class WatchWorld:
     def _corrupt(self) -> None:
         node = self._node()
         node.disk.corrupt()
-        node.excuse()
+        node.is_corrupt = True
 
     def _lose(self, node: Node) -> None:
         for reader in self.readers:
