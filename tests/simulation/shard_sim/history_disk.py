@@ -25,6 +25,9 @@ class SimDirectory:
 
     def append(self, name: str, head: bytes, data: bytes) -> None:
         record = head + data
+        if name not in self.files:  # a deleted file may have had the name
+            self._synced.pop(name, None)
+            self._deleted.pop(name, None)
         file = self.files.setdefault(name, bytearray())
         if self.is_full:
             file += record[: self._rng.randrange(len(record))]

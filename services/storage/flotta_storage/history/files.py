@@ -28,8 +28,8 @@ from flotta_storage.history.directory import Files
 from flotta_storage.history.records import CorruptHistory, WriteRunRecord
 from flotta_storage.history.segments import Segment, SegmentName, SegmentPart, read_segment
 
-SEGMENT_BYTES_MAX: Final = 8 << 20
-STEPS: Final = 8  # a segment has about this share of its history's size, and of the retention time
+SEGMENT_BYTES_MIN: Final = 16 << 10
+STEPS: Final = 8  # a segment has about this share of the space that its history may take, and of the retention time
 
 ReadResult = SegmentPart | CorruptHistory | OSError
 InThread = Callable[[Callable[[], ReadResult], Callable[[ReadResult], None]], None]
@@ -40,7 +40,7 @@ InThread = Callable[[Callable[[], ReadResult], Callable[[ReadResult], None]], No
 class FileLimits:
     bytes_max: int
     age_ms: int
-    segment_bytes_min: int = 64 << 10
+    segment_bytes_max: int = 8 << 20
     run_bytes_max: int = 512 << 10  # longer runs of writes become several records, because a record is read whole
 
 
@@ -184,7 +184,8 @@ class ReplicaFiles:
             count = shard_count or self._shard_count()
             name = SegmentName(*self._owner, node.next_serial(), after, count, node.now_ms())
             segment = self._active = self.add_segment(name, after, 0)
-            self._active_bytes_max = min(max(self.size // STEPS, node.limits.segment_bytes_min), SEGMENT_BYTES_MAX)
+            share = max(self.size, node.bytes_max // len(node.replicas)) // STEPS
+            self._active_bytes_max = min(max(share, SEGMENT_BYTES_MIN), node.limits.segment_bytes_max)
         head, data = records.encode(segment.seed, kind, after, last, fields)
         try:
             node.directory.append(segment.file_name, head, data)
