@@ -237,11 +237,13 @@ def test_a_failed_write_costs_history_but_no_row(tmp_path: Path, monkeypatch) ->
 def test_many_replicas_share_few_descriptors(tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setattr(directory, "DESCRIPTORS_MAX", 3)
     files = HistoryDirectory(tmp_path)
-    for name in "abcdefabcdef":
+    names = [f"{number}.v1" for number in range(6)]
+    for name in names * 2:
         files.append(name, b"x", b"y")
         assert len(files._descriptors) <= 3
     files.close_descriptors()
-    assert files.sizes() == dict.fromkeys("abcdef", 4)
+    (tmp_path / "notes.txt").touch()
+    assert files.sizes() == dict.fromkeys(names, 4)
 
 
 @pytest.mark.parametrize(

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import errno
 import os
+import re
 from collections.abc import Iterable
 from pathlib import Path
 from typing import BinaryIO, Final, Protocol
@@ -14,6 +15,7 @@ from flotta_consensus.durable_files import make_directory, sync_directory
 DESCRIPTORS_MAX: Final = 256  # a node may have thousands of replicas, and exits if RocksDB cannot open a file
 _APPEND: Final = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC
 _READ_BUFFER_BYTES: Final = 256 << 10
+_ANY_FORMAT: Final = re.compile(r"[0-9-]+\.v[0-9]+")
 
 
 class Files(Protocol):
@@ -35,11 +37,11 @@ class HistoryDirectory:
         make_directory(self.path)
 
     def sizes(self) -> dict[str, int]:
-        """The size of each file, by name."""
-        if not self.path.exists():
+        """The size of each history file of any release, by name. Other files are not Flotta's to delete."""
+        if not self.path.is_dir():
             return {}
         with os.scandir(self.path) as entries:
-            return {entry.name: entry.stat().st_size for entry in entries if entry.is_file()}
+            return {entry.name: entry.stat().st_size for entry in entries if _ANY_FORMAT.fullmatch(entry.name)}
 
     def append(self, name: str, head: bytes, data: bytes) -> None:
         descriptor = self._descriptors.get(name)

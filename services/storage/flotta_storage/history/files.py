@@ -115,7 +115,7 @@ class HistoryFiles:
 
     def trim(self) -> None:
         """The longest history loses its oldest segment first, so a busy table does not cost quiet ones theirs."""
-        if self.size > self.bytes_max < self.limits.bytes_max:
+        if self.bytes_max < self.limits.bytes_max and self.size >= self.bytes_max:
             self.report("the disk is nearly full, so history files are deleted early: enlarge it, or free space")
         while self.size > self.bytes_max:
             max(self.replicas, key=lambda files: files.size).drop_oldest(1)

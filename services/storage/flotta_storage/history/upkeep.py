@@ -122,8 +122,8 @@ class HistoryUpkeep:
     async def _clean(self) -> None:
         while True:
             try:
-                self._directory.close_descriptors()
                 await to_thread(self._directory.create)  # an operator may have removed it
+                self._directory.close_descriptors()
                 await self._delete_obsolete()
                 space = await to_thread(disk_space_of, self._directory.path, self._reserve_bytes)
                 self.files.maintain(space.free_bytes - int(RESERVES_FREE * space.reserve_bytes))
