@@ -125,12 +125,11 @@ class SplitTable:
         for _ in range(WRITERS):
             cluster.spawn(self._outsider, self._write_until(followed))
         await asyncio.sleep(self._rng.random() / 2)
-        if len(counts) > 1 or self._rng.random() < 0.4:
-            for gateway in site.gateways:
-                if gateway.alive and not gateway.paused:
-                    site.faults.hold(gateway, AWAY_MS * len(counts))
+        is_away = len(counts) > 1 or self._rng.random() < 0.4
         for count in counts:
             while (table := _table(cluster)) is not None and table.num_shards != count:
+                if is_away:
+                    self._pause_gateways()
                 await request_shards(cluster, cluster, self._outsider, NAME, count)
                 await asyncio.sleep(3 * LOOK_MS / 1000)
         while self._settled() is None:  # noqa: ASYNC110
@@ -144,6 +143,11 @@ class SplitTable:
                 raise SafetyViolation(f"a split without lost history has cost copy {copy} of {NAME}")
             cluster.world.transcript.count("splits_mirrored", len(counts))
         self._start = None
+
+    def _pause_gateways(self) -> None:
+        for gateway in self._site.gateways:
+            if gateway.alive and not gateway.paused:
+                self._site.faults.hold(gateway, AWAY_MS)
 
     def _settled(self) -> _Start | None:
         """Where the mirror is, if it has the source's shards and each has a complete copy."""
