@@ -24,7 +24,8 @@ COLLECT := $(PYTHON) -m pytest --collect-only --quiet --quiet
 	mixed-releases sim sim-cluster sim-locks sim-embedded sim-planted sim-cluster-planted sim-locks-planted bank \
 	bank-mirrored bank-embedded self-care overload fuzz bench-tools bench bench-full soak profile k6-gateway-bench \
 	k6-admin-bench ghz-gateway-bench vegeta-admin-bench docs site console-pictures release help sim-archive \
-	sim-archive-planted sim-sdk sim-sdk-planted test-frameworks kubernetes-test alerts-test growth
+	sim-archive-planted sim-sdk sim-sdk-planted test-frameworks kubernetes-test alerts-test growth \
+	sim-split sim-split-planted sim-growth sim-growth-planted
 
 ##@ Every day
 
@@ -193,6 +194,18 @@ bank: build ## check bank transfers while nodes are killed, paused and wiped; MI
 
 bank-mirrored: build ## check bank transfers at two mirrored sites that fail, are partitioned and swap roles; MINUTES=10 SEED=7
 	BANK_SECONDS=$$(($(or $(MINUTES),10) * 60)) BANK_SEED=$(or $(SEED),7) $(PYTHON) -m pytest -q -s tests/robustness/test_mirrored_bank.py
+
+sim-split: build ## simulate the early copy of a shard that splits; SEEDS=n or SEED=k
+	$(PYTHON) tests/simulation/run.py --split $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),50))
+
+sim-split-planted: build ## plant bugs for the split simulator
+	$(PYTHON) tests/simulation/planted.py --split
+
+sim-growth: build ## simulate the planner with growing tables; SEEDS=n or SEED=k
+	$(PYTHON) tests/simulation/run.py --growth $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),50))
+
+sim-growth-planted: build ## plant bugs for the growth simulator
+	$(PYTHON) tests/simulation/planted.py --growth
 
 growth: build ## fill a table until it has split twice and spread to six nodes, beside a bank, a watch, a mirror and an archive
 	$(PYTHON) -m pytest -q -s tests/robustness/growing_day.py

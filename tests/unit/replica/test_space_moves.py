@@ -148,8 +148,7 @@ def test_a_space_that_is_dropped_meanwhile_or_later_leaves_no_family(tmp_path: P
     assert not engine.move_out("a")
     assert families(tmp_path / "db") == []
     assert engine.move_out("b")
-    with pytest.raises(ValueError, match="family of its own"):
-        engine.move_out("b")
+    assert not engine.move_out("b"), "it has a family of its own"
     engine.drop("b")
     assert families(tmp_path / "db") == []
     assert engine.reclaim() == 2

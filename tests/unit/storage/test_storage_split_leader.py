@@ -69,7 +69,8 @@ class Cluster:
         parts: Any = SimpleNamespace(
             replicas=self.replicas, model=self.model, clock=self.clock, stamps=SimpleNamespace(of=lambda replica: 5)
         )
-        parts.levels = lambda nodes: self.level
+        self.older: set[int] = set()
+        parts.levels = lambda nodes: 16 if self.older.intersection(nodes) else self.level
         self.model.connected_until_ms = 1 << 40
         self.splitting = Splitting(parts, cast(Any, self.host), self.leader_view, self.told)
 
@@ -239,6 +240,20 @@ async def test_pruning_releases_the_voters_once_all_know_how(level: int, version
     await cluster.round()
     assert cluster.host.proposed[-1] == f"kv.prune@{version} 10" and cluster.replica(0).open_split() is not None
     assert cluster.splitting.holds_members(cluster.replica(0)) is (version == 1)
+
+
+async def test_the_voters_stay_while_the_shard_could_move_to_a_node_of_an_older_release(monkeypatch: Any) -> None:
+    monkeypatch.setattr(split_leader, "PRUNE_ROWS_MAX", 1)
+    monkeypatch.setattr(split_leader, "PRUNE_ENTRIES_MAX", 1)
+    cluster = Cluster()
+    cluster.level, cluster.older = 17, {99}
+    cluster.state.nodes["old"].CopyFrom(pb.NodeRecord(node_id="old", detail=pb.NodeDetail(node_num=99)))
+    cluster.host.shards[10].write(*(Write(b"%d" % number, b"v", epoch=1) for number in range(4)))
+    cluster.order(4)
+    await cluster.round()
+    cluster.order(4, pb.ShardDetail.ACTIVE, parent=False)
+    await cluster.round()
+    assert cluster.host.proposed[-1] == "kv.prune@1 10" and cluster.splitting.holds_members(cluster.replica(0))
 
 
 async def test_a_child_that_the_map_does_not_show_is_not_whole() -> None:

@@ -295,7 +295,7 @@ class RocksEngine:
         False if it was dropped meanwhile, or if the engine closes. Blocks, and may be called from any thread."""
         found = self._space(space)
         if not isinstance(found, SmallSpace) or not found.location.is_shared:
-            raise ValueError(f"space {space!r} has a family of its own")
+            return False  # it was dropped, and a large space has taken its name
         with self._at_compacting(f"moving space {space}"):
             self._need_room(f"move space {space}", _table_bytes(found.family))
             with self._lock:

@@ -92,7 +92,8 @@ class MirrorSteps:
         if step.reopens and replica.level(self._shards.levels) < REOPEN_ENTRIES.level:
             text = f"a node of the shard runs a release that does not know {REOPEN_ENTRIES.name}"
             return replies.unavailable(request, text)
-        if step.HasField("split") and replica.level(self._shards.levels) < SOURCE_SPLIT_ENTRIES.level:
+        nodes = self._shards.hints.nodes
+        if step.HasField("split") and replica.level(self._shards.levels, nodes) < SOURCE_SPLIT_ENTRIES.level:
             return _progress(request, replica)  # without `has_split`, so the gateway requests a new copy
         if no_puts and not all(row.deleted for row in step.rows):
             return replies.no_room(request, no_puts)

@@ -75,10 +75,10 @@ class Replica:
     def applied_revision(self) -> int:
         return self.machine.revision(self.machine.applied_index())
 
-    def level(self, levels: Levels) -> int:
+    def level(self, levels: Levels, others: Iterable[int] = ()) -> int:
         """The level of log entries that all replicas of the shard know. A replica stops at an entry that it does not
-        know."""
-        return levels(self.machine.members().nodes())
+        know. `others`: further nodes to count, for an entry whose rows an older node could not read after a move."""
+        return levels((*self.machine.members().nodes(), *others))
 
 
 class ReplicaTable:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
 from flotta_cluster.hashing import table_of
 from flotta_consensus.api import node_of
@@ -22,6 +22,11 @@ class Hints:
     def rules(self) -> Mapping[str, TableRule]:
         """The rules for tables, by table id. Most tables have no rule."""
         return self._model.rules
+
+    @property
+    def nodes(self) -> Iterable[int]:
+        """The numbers of all nodes on the map."""
+        return self._model.view.numbers
 
     def limits_of(self, table: str, of_node: Limits) -> Limits:
         rule = self._model.rules.get(table)

@@ -186,7 +186,8 @@ class Splitting:
         return all(shard is None or not (shard.awaited or shard.parent) for shard in found.values())
 
     async def _prune(self, replica: Replica) -> None:
-        payload = prune_payload(NO_STAMP, PRUNE_ROWS_MAX, release=replica.level(self._levels) >= PRUNE_RELEASING_LEVEL)
+        level = replica.level(self._levels, self._model.view.numbers)
+        payload = prune_payload(NO_STAMP, PRUNE_ROWS_MAX, release=level >= PRUNE_RELEASING_LEVEL)
         for _ in range(PRUNE_ENTRIES_MAX):
             outcome = await self._groups.propose(replica.group, payload, PRUNE_TIMEOUT_MS)
             if not isinstance(outcome, Committed):
