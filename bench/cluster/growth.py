@@ -111,7 +111,7 @@ async def split(target: Flotta, rows: int) -> int:
                 asyncio.to_thread(operation, target, f"/admin/tables/{TABLE}/shards", num_shards=4)
             )
             while not splitting.done() and len(await asyncio.to_thread(shards_of, target)) == 1:
-                await asyncio.sleep(0.5)
+                await asyncio.wait([splitting], timeout=0.5)
             prepared_s = time.monotonic() - began_s
             print(f"prepared in {prepared_s:.1f} s, at {(load.puts - puts) / prepared_s / rate:.2f} of that rate")
             await splitting

@@ -1,5 +1,5 @@
-"""A day without an operator (`make growth`): a table with `grow=True` and a small threshold is filled until it has split
-twice and spread from three nodes to six, while a bank, a watch, a mirror and an archive run on it.
+"""A day without an operator (`make growth`): a table with `grow=True` and a small threshold is filled until it has
+split twice and spread from three nodes to six, while a bank, a watch, a mirror and an archive run on it.
 
 No request fails, the watch delivers every change once, the mirror is never copied again, and the table can be restored
 to any point in time. It takes minutes, so `make test` does not collect this file.
