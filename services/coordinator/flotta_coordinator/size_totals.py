@@ -20,15 +20,25 @@ from flotta_coordinator.member import CoordinatorMember
 SHARDS_AT_ONCE: Final = 200  # then heartbeats get a turn
 TABLES_SHOWN: Final = 100
 _GAUGES: Final = (
-    ("rows", "rows", 1, "Rows of the table."),
-    ("bytes", "bytes", 1, "Bytes of the table's keys and values, in one replica."),
-    ("largest_shard_bytes", "largest_shard_bytes", 1, "Bytes of the keys and values of the table's largest shard."),
-    ("size_age_seconds", "age_ms", 1000, "Age of the oldest row count of the table's shards."),
-    ("disk_bytes", "disk_bytes", 1, "Bytes of the files of all the table's replicas; absent if they share files."),
-    ("reads_per_second", "reads_per_second", 1, "Reads of the table."),
-    ("writes_per_second", "writes_per_second", 1, "Log entries of the table."),
+    ("flotta_coordinator_table_rows", "rows", 1, "Rows of the table."),
+    ("flotta_coordinator_table_bytes", "bytes", 1, "Bytes of the table's keys and values, in one replica."),
+    (
+        "flotta_coordinator_table_largest_shard_bytes",
+        "largest_shard_bytes",
+        1,
+        "Bytes of the keys and values of the table's largest shard.",
+    ),
+    ("flotta_coordinator_table_size_age_seconds", "age_ms", 1000, "Age of the oldest row count of the table's shards."),
+    (
+        "flotta_coordinator_table_disk_bytes",
+        "disk_bytes",
+        1,
+        "Bytes of the files of all the table's replicas; absent if they share files.",
+    ),
+    ("flotta_coordinator_table_reads_per_second", "reads_per_second", 1, "Reads of the table."),
+    ("flotta_coordinator_table_writes_per_second", "writes_per_second", 1, "Log entries of the table."),
 )
-"""The end of the metric's name, the field of `Size`, its divisor, and the description."""
+"""The metric's name, the field of `Size`, its divisor, and the description."""
 
 
 def shard_size(reports: SizeReports, shard: Shard, now_ms: int) -> pb.Size:
@@ -107,7 +117,7 @@ class SizeMetrics(Collector):
     def collect(self) -> Iterator[Metric]:
         which = f"The coordinator leader reports the {TABLES_SHOWN} largest and the {TABLES_SHOWN} busiest tables."
         for name, field, divisor, text in _GAUGES:
-            gauge = GaugeMetricFamily(f"flotta_coordinator_table_{name}", f"{text} {which}", labels=("table",))
+            gauge = GaugeMetricFamily(name, f"{text} {which}", labels=("table",))
             for table, size in self._tables.items():
                 if size[field] is not None:
                     gauge.add_metric((table,), size[field] / divisor)

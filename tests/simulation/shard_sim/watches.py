@@ -166,7 +166,7 @@ class Node:
     def serve(self, machine: Machine) -> None:
         self.replica = Replica(SHARD, GROUP, self.replica_id, machine)
         self.table.add(self.replica)
-        self.table.histories.begin(GROUP, machine)
+        self.table.begin_history(self.replica)
 
     def crash(self, *, loses_power: bool, downgrades: bool) -> None:
         if self.is_downgraded or self.disk.is_full or self.is_corrupt or self.replica.replica != self.replica_id:

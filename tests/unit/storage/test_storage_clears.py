@@ -16,6 +16,7 @@ from flotta_storage.core.commands import new_shard_rows
 from flotta_storage.core.shard_state import Stage, decode_state, encode_state
 from flotta_storage.core.writes import Write
 from flotta_storage.expiry.expire_command import expire_payload, sweep_payload
+from flotta_storage.split.open_splits import OpenSplit, encode_open_split
 from kv_writes import encode_payload, encode_write
 
 NOW_MS = 1_700_000_000_000
@@ -124,7 +125,7 @@ def test_a_sweep_by_the_index_alone_serves_shards_that_were_never_cleared() -> N
 
 def test_other_shards_are_not_cleared() -> None:
     """Their spaces have rows that are not theirs, or others wait for a note of each row."""
-    open_split = ((keys.SPLIT_KEY, b"of another test"),)
+    open_split = ((keys.SPLIT_KEY, encode_open_split(OpenSplit(2, 1, 1, (1,), ()))),)
     for shard, expected in (
         (Shard(Stage.SOURCE), ClearKind.CHANGING),
         (Shard(Stage.TARGET), ClearKind.CHANGING),

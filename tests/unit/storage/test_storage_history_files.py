@@ -40,7 +40,7 @@ class FileNode(Node):
             self.directory, self.limits, self.clock.wall_ms, lambda *job: self.jobs.append(job), self.problems.append
         )
         record_to_files(self.replicas, self.files, lambda: cluster_id)
-        self.replicas.histories.begin(GROUP, self.machine)
+        self.replicas.begin_history(self.replicas.of_group(GROUP))
         self.files.discard_unclaimed()
 
     def end_turn(self) -> None:

@@ -22,6 +22,7 @@ from flotta_storage.core.shard_state import Stage, encode_state, new_shard_state
 from flotta_storage.core.write_runs import SHORT_ROW_BYTES, SLICE_ROWS, WriteResults, apply_write_runs
 from flotta_storage.core.writes import WRITE, Write, WriteKind, WriteResult
 from flotta_storage.expiry.expire_command import EXPIRE, apply_expiries, expire_payload
+from flotta_storage.split.open_splits import OpenSplit, encode_open_split
 from hypothesis import given
 from hypothesis import strategies as st
 from kv_writes import encode_payload, encode_write, fingerprint
@@ -57,7 +58,7 @@ def payload_of(write: Write, stamp_ms: int) -> bytes:
 def machine_of(registry: Registry, *, splits: bool) -> Machine:
     rows = commands.new_shard_rows("shard-0", "default", 0, 1)
     if splits:
-        rows.append((keys.SPLIT_KEY, b"to be looked at by nobody here"))
+        rows.append((keys.SPLIT_KEY, encode_open_split(OpenSplit(2, 1, 1, (1,), ()))))
     return Machine.create(SimEngine(), "m", registry, members=MEMBERS, revision_base=REVISION_BASE, rows=rows)
 
 

@@ -94,6 +94,7 @@ def shard_table(shards: tuple[ShardRow, ...], sizes: Mapping[str, Size] | None =
     """`sizes`: by shard id; None leaves their columns out."""
     made = table("shard", "epoch", "state", "leader", "replicas")
     if sizes is not None:
+        made.columns[-1].no_wrap = True  # one line for each shard, also in a narrow terminal
         with_size_columns(made)
     for shard in shards:
         leader = shard.leader or coloured("none")

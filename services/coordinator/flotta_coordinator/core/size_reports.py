@@ -76,7 +76,7 @@ class _Replica:
 
 
 @dataclass(slots=True)
-class _Node:
+class _NodeReports:
     busy: _Mean
     usage: NodeUsage = field(default_factory=NodeUsage)
     number: int = 0
@@ -84,11 +84,11 @@ class _Node:
 
 
 @dataclass(frozen=True, slots=True)
-class _Count:
+class _RowCount:
     shard_count: int
     size: ShardSize  # at `received_ms`
     received_ms: int
-    confirmed_by: _Node | None  # each report of this node confirms the count, until one says otherwise
+    confirmed_by: _NodeReports | None  # each report of this node confirms the count, until one says otherwise
 
     def at(self, now_ms: int) -> ShardSize:
         node = self.confirmed_by
@@ -100,8 +100,8 @@ class SizeReports:
     """Every getter returns None for what is unknown. Times are monotonic."""
 
     def __init__(self) -> None:
-        self._nodes: dict[str, _Node] = {}
-        self._counts: dict[int, _Count] = {}  # by group; a count outlives the leadership of its node
+        self._nodes: dict[str, _NodeReports] = {}
+        self._counts: dict[int, _RowCount] = {}  # by group; a count outlives the leadership of its node
 
     def take(self, report: SizeReport, now_ms: int) -> bool:
         """False if the report builds on one that is not the last one here. Then nothing changes."""
@@ -109,7 +109,7 @@ class SizeReports:
         if report.base and (node is None or node.number != report.base):
             return False
         if node is None:
-            node = self._nodes[report.node_id] = _Node(_Mean(0.0, now_ms, now_ms))
+            node = self._nodes[report.node_id] = _NodeReports(_Mean(0.0, now_ms, now_ms))
         listed = {replica.group_id for replica in report.replicas}
         for group in report.removed_groups if report.base else node.replicas.keys() - listed:
             node.replicas.pop(group, None)
@@ -148,11 +148,11 @@ class SizeReports:
         count = self._counts.get(shard.group_id)
         return count.at(now_ms) if count and count.shard_count == shard.shard_count else None
 
-    def _fresh(self, node_id: str, now_ms: int) -> _Node | None:
+    def _fresh(self, node_id: str, now_ms: int) -> _NodeReports | None:
         node = self._nodes.get(node_id)
         return node if node and now_ms - node.busy.set_ms < STALE_MS else None
 
-    def _take_replica(self, node: _Node, report: ReplicaReport, now_ms: int) -> None:
+    def _take_replica(self, node: _NodeReports, report: ReplicaReport, now_ms: int) -> None:
         group, replica = report.group_id, node.replicas.get(report.group_id)
         if replica is None or replica.shard_count != report.shard_count:
             replica = _Replica(report.shard_count, _Mean(0.0, now_ms, now_ms), _Mean(0.0, now_ms, now_ms))
@@ -164,15 +164,15 @@ class SizeReports:
         count = report.count
         if report.HasField("count") and _replaces(count, report.shard_count, self._counts.get(group), now_ms):
             size = ShardSize(count.rows, count.bytes, tuple(count.largest_parts), count.partial, count.age_ms)
-            self._counts[group] = _Count(report.shard_count, size, now_ms, node if count.unchanged else None)
+            self._counts[group] = _RowCount(report.shard_count, size, now_ms, node if count.unchanged else None)
 
-    def _unconfirm(self, group: int, node: _Node) -> None:
+    def _unconfirm(self, group: int, node: _NodeReports) -> None:
         count = self._counts.get(group)
         if count and count.confirmed_by is node:
-            self._counts[group] = _Count(count.shard_count, count.at(node.busy.set_ms), node.busy.set_ms, None)
+            self._counts[group] = _RowCount(count.shard_count, count.at(node.busy.set_ms), node.busy.set_ms, None)
 
 
-def _replaces(count: RowCount, shard_count: int, known: _Count | None, now_ms: int) -> bool:
+def _replaces(count: RowCount, shard_count: int, known: _RowCount | None, now_ms: int) -> bool:
     """A new leader's unfinished count does not replace a larger one, and an old count does not replace a newer one."""
     if known is None or known.shard_count != shard_count or count.unchanged:
         return True

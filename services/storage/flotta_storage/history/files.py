@@ -26,7 +26,7 @@ from flotta_storage.core.noted_changes import HistoryBegins, HistorySplits, Note
 from flotta_storage.history import records
 from flotta_storage.history.directory import Files
 from flotta_storage.history.records import CorruptHistory, WriteRunRecord
-from flotta_storage.history.segments import Segment, SegmentName, SegmentPart, read_segment
+from flotta_storage.history.segments import SegmentFile, SegmentName, SegmentPart, read_segment
 
 SEGMENT_BYTES_MIN: Final = 16 << 10
 STEPS: Final = 8  # a segment has about this share of the space that its history may take, and of the retention time
@@ -132,9 +132,9 @@ class ReplicaFiles:
         self._owner = owner
         self._shard_count = shard_count
         self._last = revision
-        self._active: Segment | None = None  # None: the next record begins a segment
+        self._active: SegmentFile | None = None  # None: the next record begins a segment
         self._active_bytes_max = 0
-        self.segments: list[Segment] = []
+        self.segments: list[SegmentFile] = []
         self.size = 0
 
     @property
@@ -165,9 +165,9 @@ class ReplicaFiles:
                 self._active = None
         self._append(records.NOTES, revision, records.note_fields(changes))
 
-    def add_segment(self, name: SegmentName, last: int, size: int) -> Segment:
+    def add_segment(self, name: SegmentName, last: int, size: int) -> SegmentFile:
         # With this seed, records of another file or another cluster fail their checksums.
-        segment = Segment(name, str(name), crc32(f"{self._cluster_id}/{name}".encode()), last, size)
+        segment = SegmentFile(name, str(name), crc32(f"{self._cluster_id}/{name}".encode()), last, size)
         self.segments.append(segment)
         self.size += size
         self._node.size += size
@@ -225,7 +225,7 @@ class ReplicaFiles:
         self._node.in_thread(read, partial(self._finish_read, segment, done))
 
     def _finish_read(
-        self, segment: Segment, done: Callable[[SegmentPart | OSError | None], None], result: ReadResult
+        self, segment: SegmentFile, done: Callable[[SegmentPart | OSError | None], None], result: ReadResult
     ) -> None:
         if segment not in self.segments:
             done(None)

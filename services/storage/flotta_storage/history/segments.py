@@ -39,7 +39,7 @@ class SegmentName(NamedTuple):
 
 
 @dataclass(slots=True, eq=False)
-class Segment:
+class SegmentFile:
     """`last`: the revision up to which the file must have records. Any later ones are ignored."""
 
     name: SegmentName
@@ -60,7 +60,7 @@ class SegmentPart(NamedTuple):
     split: HistorySplits | None  # at the revision after `upto`
 
 
-def read_segment(file: BinaryIO, segment: Segment, after: int, last: int, bytes_min: int) -> SegmentPart:
+def read_segment(file: BinaryIO, segment: SegmentFile, after: int, last: int, bytes_min: int) -> SegmentPart:
     """About `bytes_min` of the records after a revision, but none beyond `last`. Raises CorruptHistory."""
     marks = segment.marks
     if not marks:

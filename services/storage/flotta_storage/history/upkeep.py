@@ -21,7 +21,7 @@ from flotta_runtime.throttle import Throttle
 
 from flotta_storage.history.directory import HistoryDirectory
 from flotta_storage.history.files import FileLimits, HistoryFiles, ReadResult, ReplicaFiles
-from flotta_storage.replicas.replica_table import ReplicaTable
+from flotta_storage.replicas.replica_table import Replica, ReplicaTable
 from flotta_storage.settings import StorageSettings
 
 HISTORY_DIR: Final = "history"
@@ -34,18 +34,14 @@ RESERVES_FREE: Final = 1.5  # above the free space at which a node that refused 
 def record_to_files(replicas: ReplicaTable, files: HistoryFiles, cluster_id: Callable[[], str]) -> None:
     """Give files to all histories that begin from now on."""
 
-    def open_files(group: int) -> ReplicaFiles | None:
-        replica = replicas.of_group(group)
-        if replica is None:
-            return None
-
+    def open_files(replica: Replica) -> ReplicaFiles | None:
         def shard_count() -> int:
             state = replica.state()
             return 0 if state is None else state.shard_count
 
-        return files.open(cluster_id(), group, replica.replica, replica.applied_revision(), shard_count)
+        return files.open(cluster_id(), replica.group, replica.replica, replica.applied_revision(), shard_count)
 
-    replicas.histories.open_files = open_files
+    replicas.open_files = open_files
 
 
 class HistoryUpkeep:

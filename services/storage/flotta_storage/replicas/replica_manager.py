@@ -260,7 +260,7 @@ class ReplicaManager:
             return
         made = list(zip(records, machines, strict=True))
         for record, machine in made:  # before the group can apply an entry, so that watches of a parent can continue
-            self._replicas.histories.begin(record.group, machine)
+            self._replicas.begin_history(Replica(record.shard_id, record.group, record.replica, machine))
         await asyncio.gather(*(self._host.create_group(one.group, one.replica, one.voters, its) for one, its in made))
         self._directory.mark_formed()
         self._records.mark_made([record.group for record in records])
@@ -304,7 +304,7 @@ class ReplicaManager:
         else:
             self._replicas.add(replica)
             if not has_history:
-                self._replicas.histories.begin(record.group, machine)
+                self._replicas.begin_history(replica)
 
     def _kept_changed(self, group: int) -> None:
         """Review at once, because the shard may have split."""

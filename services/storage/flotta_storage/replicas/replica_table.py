@@ -14,6 +14,7 @@ from flotta_replica.machine import Machine
 
 from flotta_storage.core.keys import HISTORY_KEY, MERGE_KEY, MIRROR_KEY, SHARD_KEY, SPLIT_KEY
 from flotta_storage.core.shard_state import ShardState, Stage, decode_state
+from flotta_storage.history.files import ReplicaFiles
 from flotta_storage.merge.merge_target import OpenMerge, decode_open_merge
 from flotta_storage.mirrors.mirror_progress import MirrorProgress, decode_progress
 from flotta_storage.split.open_splits import OpenSplit, decode_open_split, holds_shard
@@ -84,10 +85,15 @@ class Replica:
 class ReplicaTable:
     def __init__(self, history_bytes: int = HISTORY_BYTES) -> None:
         self.histories = Histories(history_bytes)
+        self.open_files: Callable[[Replica], ReplicaFiles | None] = lambda replica: None
         self._by_shard: dict[str, Replica] = {}
         self._by_group: dict[int, Replica] = {}
         self._retired: dict[int, Replica] = {}  # by group
         self.on_removal: Callable[[], None] = lambda: None  # called before a replica is removed or retired
+
+    def begin_history(self, replica: Replica) -> None:
+        """Record the changes of a replica, which need not be in this table yet."""
+        self.histories.begin(replica.group, replica.machine, lambda: self.open_files(replica))
 
     def add(self, replica: Replica) -> None:
         self._retired.pop(replica.group, None)

@@ -26,7 +26,7 @@ QUEUED_MAX: Final = 10_000
 READ_BYTES_MIN: Final = 64 << 10
 
 
-class Page(NamedTuple):
+class FilePage(NamedTuple):
     """Changes from files, as a serialised `ShardChanges`."""
 
     changes: bytes
@@ -45,7 +45,7 @@ class Poll:
         self.answer = answer
         self.until_ms = until_ms
         self.seen = request.changes.after
-        self.page: Page | None = None
+        self.page: FilePage | None = None
 
 
 class FileReads:
@@ -98,7 +98,7 @@ class FileReads:
             wanted, former = poll.request.changes, replace(state, shard_count=part.shard_count)
             changes, last = changes_after(part.records, poll.seen, former, min(wanted.bytes_max, BYTES_MAX))
             if changes or part.split or part.shard_count != wanted.shard_count:
-                poll.page = Page(changes, last or part.upto, part.shard_count, None if last else part.split)
+                poll.page = FilePage(changes, last or part.upto, part.shard_count, None if last else part.split)
             else:  # readers take an answer without changes to mean that they have caught up
                 poll.seen = part.upto
         self._read_next()

@@ -55,7 +55,7 @@ class History:
 
     __slots__ = ("_group", "_machine", "_records", "_share", "_splits", "files", "since", "size")
 
-    def __init__(self, group: int, machine: Recorded, share: Histories) -> None:
+    def __init__(self, group: int, machine: Recorded, share: Histories, files: ReplicaFiles | None = None) -> None:
         self._group = group
         self._machine = machine
         self._share = share
@@ -63,7 +63,7 @@ class History:
         self._splits: tuple[HistorySplits, ...] = ()  # few, because each at least doubles the shard count
         self.size = 0
         self.since = self.revision()
-        self.files = share.open_files(group)
+        self.files = files
 
     def revision(self) -> int:
         """The revision that the replica has applied."""
@@ -159,8 +159,7 @@ class Histories:
     """The histories of a node's replicas, by group.
 
     For the groups in `awaited`, `on_news(group)` is called in the step that applies entries, and when a history
-    restarts or ends. `on_sealed(group, history, revision)` takes over the history of a sealed shard.
-    `open_files(group)` returns the history files of a replica, if the node keeps any."""
+    restarts or ends. `on_sealed(group, history, revision)` takes over the history of a sealed shard."""
 
     def __init__(self, bytes_max: int = HISTORY_BYTES) -> None:
         self.bytes_max = bytes_max
@@ -168,14 +167,15 @@ class Histories:
         self.awaited: Container[int] = ()
         self.on_news: Callable[[int], None] = lambda group: None
         self.on_sealed: Callable[[int, History, int], None] = lambda group, history, _: self.forget_sealed(history)
-        self.open_files: Callable[[int], ReplicaFiles | None] = lambda group: None
         self._by_group: dict[int, History] = {}
         self._sealed: list[History] = []
 
-    def begin(self, group: int, machine: Recorded) -> None:
+    def begin(
+        self, group: int, machine: Recorded, open_files: Callable[[], ReplicaFiles | None] = lambda: None
+    ) -> None:
         """Keep a history of the replica from now on."""
         self._forget(group)
-        history = self._by_group[group] = History(group, machine, self)
+        history = self._by_group[group] = History(group, machine, self, open_files())
         machine.record(history)
         self.notify(group)
 

@@ -37,7 +37,7 @@ _KINDS: Final = (GROWTH_BLOCKED, GROWTH_WAITS, TABLE_LARGE)
 
 
 @dataclass(frozen=True, slots=True)
-class Verdict:
+class GrowthVerdict:
     """What happens to a table with strained shards. Without a command or a note, it is still being observed."""
 
     table: str
@@ -65,7 +65,7 @@ def grow(draft: PlanDraft) -> list[Standing]:
     return notes
 
 
-def verdicts(draft: PlanDraft) -> Iterator[Verdict]:
+def verdicts(draft: PlanDraft) -> Iterator[GrowthVerdict]:
     """At most one has a command: that of the table with the largest shard, among those that can split."""
     first = ""
     for table in sorted(draft.view.loads.strained, key=lambda table: -table.shards[0].bytes):
@@ -75,7 +75,7 @@ def verdicts(draft: PlanDraft) -> Iterator[Verdict]:
             yield verdict
 
 
-def _advice(policy: Policy, table: StrainedTable) -> Verdict | None:
+def _advice(policy: Policy, table: StrainedTable) -> GrowthVerdict | None:
     limit = ADVICE_FACTOR * policy.shard_bytes
     if table.shards[0].bytes <= limit:
         return None
@@ -85,21 +85,23 @@ def _advice(policy: Policy, table: StrainedTable) -> Verdict | None:
     )
     if table.num_shards == 1:
         text += "; do not use it if transactions or functions span arbitrary keys, which needs a single shard"
-    return Verdict(table.name, text, note_kind=TABLE_LARGE)
+    return GrowthVerdict(table.name, text, note_kind=TABLE_LARGE)
 
 
-def _of_growing(draft: PlanDraft, table: StrainedTable, first: str) -> Verdict:
+def _of_growing(draft: PlanDraft, table: StrainedTable, first: str) -> GrowthVerdict:
     """`first`: the table that this run splits already."""
     policy, name, nodes = draft.policy, table.name, len(draft.takers)
     due = [shard for shard in table.shards if shard.for_ms >= policy.grow_after_ms]
     if not due:
         oldest = max(table.shards, key=lambda shard: shard.for_ms)
         left = seconds(policy.grow_after_ms - oldest.for_ms)
-        return Verdict(name, f"{_strain(policy, oldest)}: if that lasts for another {left}, {name} is due to split")
+        return GrowthVerdict(
+            name, f"{_strain(policy, oldest)}: if that lasts for another {left}, {name} is due to split"
+        )
 
-    def waits(reason: str, kind: str = GROWTH_WAITS) -> Verdict:
+    def waits(reason: str, kind: str = GROWTH_WAITS) -> GrowthVerdict:
         strain = "is overloaded" if due[0].hot_on else f"is larger than {size_text(policy.shard_bytes)}"
-        return Verdict(name, f"a shard of {name} {strain}, but {reason}", note_kind=kind)
+        return GrowthVerdict(name, f"a shard of {name} {strain}, but {reason}", note_kind=kind)
 
     wanted = [shard for shard in due if not shard.hot_on or table.num_shards < nodes]
     if not wanted:
@@ -128,7 +130,7 @@ def _of_growing(draft: PlanDraft, table: StrainedTable, first: str) -> Verdict:
     reason = f"{_strain(policy, cause)}, so {name} grows from {table.num_shards} to {table.num_shards * factor} shards"
     if factor > min(cause.parts):
         reason += " (a smaller factor would divide its keys unevenly)"
-    return Verdict(name, reason, GrowTable(table.table_id, table.num_shards, factor, reason, author=AUTHOR))
+    return GrowthVerdict(name, reason, GrowTable(table.table_id, table.num_shards, factor, reason, author=AUTHOR))
 
 
 def _strain(policy: Policy, shard: StrainedShard) -> str:
