@@ -54,7 +54,8 @@ def test_a_node_is_drained_by_keyboard_and_then_removed(two_nodes: Console) -> N
     page.get_by_role("heading", name="Safe to restart?").wait_for()
     go_to(page, "Drain")
     page.get_by_text("1 replica moves: 1 to node-2").wait_for()
-    page.keyboard.press("Enter")  # the button has the focus
+    expect(page.get_by_role("button", name="Drain")).to_be_focused()  # browsers autofocus only after rendering
+    page.keyboard.press("Enter")
     expect(page.get_by_role("status").first).to_contain_text("node-1 is being drained")
     page.get_by_text("This node has no replicas.").wait_for()  # the page brings itself up to date
     page.get_by_text("drained", exact=True).wait_for()

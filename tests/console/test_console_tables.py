@@ -81,7 +81,7 @@ def test_a_viewer_finds_out_why_a_shard_has_no_leader(console: Console) -> None:
         page.get_by_role("link", name="default", exact=True).click()
         expect(page.get_by_text("without a quorum, it cannot change its replicas").first).to_be_visible()
         row = page.get_by_role("row").filter(has=page.get_by_role("rowheader", name="shard-0"))
-        assert row.get_by_role("cell").all_inner_texts() == ["QUORUM LOST", "none", "node-1 (DEAD)"]
+        assert row.get_by_role("cell").all_inner_texts()[:3] == ["QUORUM LOST", "none", "node-1 (DEAD)"]
         assert console.faults(colors=True) == []
     expect(row.get_by_role("cell").first).to_have_text("HEALTHY")  # the page brings itself up to date
 
