@@ -1,6 +1,6 @@
 """Flotta versus etcd and Redis: same machine, same run. Each part can run alone.
 
-    python -m bench run                                     what `make bench` runs: core, requests and idle
+    python -m bench run                                     what `make bench` runs: everyday, core, requests, idle
     python -m bench run --full                              what `make bench-full` runs: all parts
     python -m bench run --only put --conc 50 --rounds 3     one change, measured quickly
     python -m bench run --parts failover --kills 5
@@ -19,7 +19,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from bench.clients import locks, sdk, watches
+from bench.clients import everyday, locks, sdk, watches
 from bench.cluster import failover, idle, mirrors, startup
 from bench.commands import command_parser
 from bench.embedded import comparison
@@ -31,6 +31,7 @@ from bench.storage import deletions
 from bench.throughput import batches, core, regatta, request_costs, saturation, sweeps, transactions
 
 PARTS: dict[str, Callable[[argparse.Namespace, Path], Result]] = {
+    "everyday": everyday.run,
     "core": core.run,
     "batches": batches.run,
     "idle": idle.run,
@@ -52,7 +53,7 @@ PARTS: dict[str, Callable[[argparse.Namespace, Path], Result]] = {
     "watches": watches.run,
     "mirrors": mirrors.run,
 }
-BENCH = ("core", "requests", "idle")
+BENCH = ("everyday", "core", "requests", "idle")
 
 
 def make_parser() -> argparse.ArgumentParser:

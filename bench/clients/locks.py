@@ -98,7 +98,6 @@ def program_table(title: str, measures: Sequence[Measure]) -> Table:
     rows = []
     for cell, systems in by_cell(measures).items():
         for system, found in systems.items():
-            servers = [sum(us for name, us in one.cpu_us.items() if name != "program") for one in found]
             rows.append(
                 [
                     cell,
@@ -106,7 +105,7 @@ def program_table(title: str, measures: Sequence[Measure]) -> Table:
                     f"{median(one.rate for one in found):.0f}",
                     f"{median(one.p50_ms for one in found):.2f}",
                     f"{median(one.p99_ms for one in found):.2f}",
-                    f"{median(servers):.0f}",
+                    f"{median(one.servers_cpu_us for one in found):.0f}",
                     f"{median(one.cpu_us['program'] for one in found):.0f}",
                 ]
             )

@@ -53,6 +53,11 @@ class Measure:
         return self.cpu_us.get("program", 0.0)
 
     @property
+    def servers_cpu_us(self) -> float:
+        """CPU time of all processes except the client program."""
+        return self.cpu_us_total - self.program_cpu_us
+
+    @property
     def serving_cpu_us(self) -> float:
         """CPU time of Flotta's gateways and storage nodes."""
         return sum(us for name, us in self.cpu_us.items() if name.startswith(("gateway", "node-")))

@@ -26,6 +26,7 @@ PAGE = ROOT / "bench" / "figures.md"
 SUMMARIES = [ROOT / "docs" / "performance.md", ROOT / "README.md"]
 BEGIN, END = "<!-- measured: begin -->", "<!-- measured: end -->"
 TITLES = {
+    "everyday": "A Python program, compared with etcd",
     "sdk": "SDK and request ids",
     "requests": "Request types",
     "core": "Comparison with etcd and Redis",

@@ -14,7 +14,7 @@ import process_cluster
 import pytest
 
 from bench import ROOT
-from bench.clients import locks, sdk, watches
+from bench.clients import everyday, locks, sdk, watches
 from bench.embedded.comparison import killed_and_started
 from bench.embedded.systems import one_node, sqlite
 from bench.harness.generators import Work, shuffled_keys
@@ -44,7 +44,7 @@ def test_links_and_streams_carry_every_frame_of_the_benchmark_and_its_answer() -
         assert way.frames_per_s > 0 and way.p50_us > 0, transport
 
 
-@pytest.mark.parametrize("module", [locks.PROGRAMS, sdk.PROGRAMS, watches.PROGRAMS])
+@pytest.mark.parametrize("module", [everyday.PROGRAMS, locks.PROGRAMS, sdk.PROGRAMS, watches.PROGRAMS])
 def test_client_programs_start_and_compile_the_messages_of_etcd(tmp_path: Path, module: str) -> None:
     with contextlib.ExitStack() as stack:
         program = Program(tmp_path / "log", module, "etcd", {}, {})

@@ -1,0 +1,75 @@
+"""What a Python program does most, with the SDK and with grpcio for etcd: the ratios of the rate, and of the CPU time
+of all server processes.
+
+Both stores have one Raft group with three replicas.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from argparse import Namespace
+from collections.abc import Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+from bench.clients.locks import WithClient, by_program, program_table
+from bench.harness.programs import Call, running
+from bench.harness.rounds import Bench, Cell, Plan
+from bench.harness.stats import Measure, ratios
+from bench.harness.systems import Target, etcd, flotta
+from bench.reporting.records import Result, Table
+from bench.reporting.tables import by_cell, failures, quietness
+
+PROGRAMS = "bench.clients.everyday_programs"
+SMOKE_CALLS = 64
+
+
+class Row(NamedTuple):
+    """A workload, and its goals as ratios to etcd."""
+
+    label: str
+    cell: Call
+    rate_min: float
+    cpu_max: float
+
+
+ROWS = [
+    Row("scan of 100 rows", Call("scan", 1), 1.0, 1.0),
+    Row("scan of 100 rows", Call("scan", 8), 1.0, 1.0),
+    Row("read two keys and write both", Call("transact", 1), 1.1, 1.0),
+    Row("read two keys and write both", Call("transact", 32), 2.0, 0.45),
+    Row("get", Call("read", 1), 1.2, 0.8),
+    Row("get", Call("read", 32), 3.5, 0.42),
+    Row("put", Call("put", 1), 1.2, 0.8),
+    Row("put", Call("put", 32), 2.1, 0.42),
+    Row("compare-and-swap", Call("swap", 1), 1.2, 0.8),
+    Row("compare-and-swap", Call("swap", 32), 2.7, 0.42),
+]
+
+
+def run(given: Namespace, folder: Path) -> Result:
+    rounds, calls = (1, SMOKE_CALLS) if given.smoke else (given.rounds, given.calls)
+    with contextlib.ExitStack() as stack:
+        ours = flotta(folder / "cluster", shards=1, coordinators=given.coordinators, transport=given.transport)
+        services: list[Target] = [stack.enter_context(ours), stack.enter_context(etcd(folder / "members"))]
+        cells: dict[str, tuple[Target, Sequence[Cell]]] = {}
+        for service in services:
+            program = stack.enter_context(running(WithClient(folder / f"{service.name}-client", service, PROGRAMS)))
+            cells[service.name] = (program, [row.cell for row in ROWS])
+        measures = Bench(folder, Plan(rounds, given.seconds, calls), {"program": by_program}).run(cells)
+    tables = [ratio_table(measures), program_table("A program in Python, one shard", measures)]
+    return Result("everyday", tables, {}, measures, failures(measures))
+
+
+def ratio_table(measures: Sequence[Measure]) -> Table:
+    cells, rows = by_cell(measures), []
+    for row in ROWS:
+        ours, theirs = (cells[row.cell.name][system] for system in ("flotta", "etcd"))
+        rate, cpu = ratios(ours, theirs, "rate"), ratios(ours, theirs, "servers_cpu_us")
+        verdict = "not measured"
+        if rate is not None and cpu is not None:
+            verdict = "met" if rate.middle >= row.rate_min and cpu.middle <= row.cpu_max else "NOT MET"
+        texts = ["–" if ratio is None else ratio.text() for ratio in (rate, cpu)]
+        rows.append([f"{row.label}, {row.cell.concurrency}", *texts, f"{row.rate_min:g}; {row.cpu_max:g}", verdict])
+    header = ["operation, callers", "rate", "servers' CPU", "goal: min rate; max CPU", "result"]
+    return Table("The SDK ÷ grpcio for etcd, median of the rounds (min–max)", header, rows, quietness(measures))
