@@ -15,8 +15,8 @@ import os
 import sys
 import threading
 import time
-from collections.abc import Awaitable, Callable, Container, Iterable, Iterator
-from contextlib import contextmanager, nullcontext
+from collections.abc import Awaitable, Callable, Container, Iterable
+from contextlib import nullcontext
 from dataclasses import replace
 from typing import Any, Generic, TypeVar
 
@@ -48,6 +48,7 @@ R = TypeVar("R")
 CONFLICTS_AT_ONCE = 3  # conflicts after which a function runs again without a pause
 _NOT_WRITTEN = "nothing was written"
 _IN_DOUBT = "what the function wrote may have been committed"
+_VERSION = pb.Compare.VERSION
 _CLUSTER_FAILURES = (UnavailableError, OutcomeUnknownError, RateLimitedError, InternalError)
 
 TURN_S_MAX = 2.0  # for one turn: its caller may be waiting for a later one, or have been interrupted in `leave`
@@ -149,7 +150,8 @@ class AsyncTransaction(Generic[V]):
         for key in keys if self._calls.cluster.queues else ():
             if key not in self._read:
                 await self._take_turn(key)
-        with self._open():
+        with self._lock:
+            self._check_open()
             found = {key: _entry_of(self._written[key]) for key in keys if key in self._written}
             missing = [key for key in dict.fromkeys(keys) if key not in found and key not in self._read]
         with nothing_written():
@@ -157,7 +159,8 @@ class AsyncTransaction(Generic[V]):
                 entries = [await self._calls.get(get_request(missing[0]), self._left_ms())]
             else:
                 entries = await self._calls.each([Get(key) for key in missing], self._left_ms)
-        with self._open():
+        with self._lock:
+            self._check_open()
             for key, entry in zip(missing, entries, strict=True):
                 self._read.setdefault(key, entry)  # concurrent reads of a key all return the first answer
             stored = [found[key] if key in found else self._read[key] for key in keys]
@@ -170,7 +173,8 @@ class AsyncTransaction(Generic[V]):
         if turn.place == place:
             entry, turn.queue.entry = turn.queue.entry, None
             if entry is not None:
-                with self._open():
+                with self._lock:
+                    self._check_open()
                     self._read.setdefault(key, entry)
 
     def _contended(self, before: dict[bytes, Entry | None]) -> list[bytes]:
@@ -193,7 +197,8 @@ class AsyncTransaction(Generic[V]):
         limit, _ = sizes(limit, 0)
         request = scan_request(prefix, start, end, reverse=reverse, consistency=Consistency.STRONG)
         low, high = bounds_of(request.prefix, request.start, request.end)
-        with self._open():
+        with self._lock:
+            self._check_open()
             written = {key: step for key, step in self._written.items() if _is_within(key, low, high)}
         if high and low >= high:
             return []
@@ -205,7 +210,8 @@ class AsyncTransaction(Generic[V]):
         if rows_max and len(stored) == rows_max:
             low, high = (stored[-1].key, high) if reverse else (low, stored[-1].key + b"\x00")
         digest = digest_of_rows(sorted((entry.key, entry.version) for entry in stored))
-        with self._open():
+        with self._lock:
+            self._check_open()
             self._ranges.append(pb.Compare(key=low, range_end=high, target=pb.Compare.ROWS, value=digest))
         merged: dict[bytes, Entry | None] = {entry.key: entry for entry in stored}
         merged.update((key, _entry_of(step)) for key, step in written.items() if _is_within(key, low, high))
@@ -223,7 +229,8 @@ class AsyncTransaction(Generic[V]):
         self._write(name, pb.Step(delete=pb.DeleteStep(key=name)))
 
     def _write(self, key: bytes, step: pb.Step) -> None:
-        with self._open():
+        with self._lock:
+            self._check_open()
             self._written[key] = step
 
     async def commit(self, *, write: bool = True) -> bool:
@@ -232,21 +239,19 @@ class AsyncTransaction(Generic[V]):
         Returns False on a conflict: something that was read has changed, nothing is written, and the function will be
         retried. With `write=False`, only the reads are validated and the transaction stays open.
         """
-        with self._open():
+        with self._lock:
+            self._check_open()
             if write:
                 self._closed_by, self._committed = "its commit", OutcomeUnknownError(_IN_DOUBT)
         return await self._commit() if write else await self._send(self._txn(write=False))
 
-    @contextmanager
-    def _open(self) -> Iterator[None]:
-        """Keeps the transaction open during the block. InvalidArgumentError if it has ended."""
-        with self._lock:
-            if self._closed_by:
-                outcome = "what the function wrote was committed before" if self._committed is True else _NOT_WRITTEN
-                if isinstance(self._committed, FlottaError):
-                    outcome = _IN_DOUBT
-                raise InvalidArgumentError(f"a transaction was used after {self._closed_by}; {outcome}")
-            yield
+    def _check_open(self) -> None:
+        """InvalidArgumentError if the transaction has ended. It stays open while the caller holds the lock."""
+        if self._closed_by:
+            outcome = "what the function wrote was committed before" if self._committed is True else _NOT_WRITTEN
+            if isinstance(self._committed, FlottaError):
+                outcome = _IN_DOUBT
+            raise InvalidArgumentError(f"a transaction was used after {self._closed_by}; {outcome}")
 
     def _new_attempts(self) -> Attempts:
         """For one request. Requests run concurrently, so they share only the deadline."""
@@ -310,11 +315,10 @@ class AsyncTransaction(Generic[V]):
 
     def _txn(self, *, write: bool) -> pb.Txn:
         with self._lock:
-            compares = [
-                pb.Compare(key=key, target=pb.Compare.VERSION, version=entry.version if entry is not None else 0)
-                for key, entry in self._read.items()
-            ]
-            txn = pb.Txn(compares=[*compares, *self._ranges], success=self._written.values() if write else ())
+            txn = pb.Txn(success=self._written.values() if write else ())
+            for key, entry in self._read.items():
+                txn.compares.add(key=key, target=_VERSION, version=entry.version if entry is not None else 0)
+            txn.compares.extend(self._ranges)
         count = len(txn.compares) + len(txn.success)
         if count > STEPS_MAX:
             raise InvalidArgumentError(
@@ -351,7 +355,8 @@ async def transact(
     arguments.function(function)
     attempts = calls.attempts(timeout_ms)
     handled, turn = sys.exception(), AsyncTurn(calls.cluster.queues, function)
-    conflicts, transaction = 0, AsyncTransaction[Any](calls, attempts, turn)
+    transaction: AsyncTransaction[Any] = AsyncTransaction(calls, attempts, turn)
+    conflicts = 0
     try:
         while True:
             before, cancellations_before = transaction._read, cancellations()

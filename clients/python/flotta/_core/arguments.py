@@ -305,6 +305,8 @@ def _utf8(name: str, given: str, otherwise: str = "") -> bytes:
 
 
 def _milliseconds(name: str, given: object) -> float:
+    if type(given) is int or type(given) is float:  # checks against `Real` and `Integral` are slow
+        return given
     if isinstance(given, timedelta):
         return given / timedelta(milliseconds=1)
     if isinstance(given, Real) and not isinstance(given, Integral):  # numpy's, too

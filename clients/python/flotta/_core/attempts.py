@@ -31,6 +31,12 @@ class Attempts:
         """Whether an earlier attempt may have changed something. The caller sets it, and resets it before the call's
         next request."""
 
+    def __copy__(self) -> Attempts:
+        """Each request of a transaction gets a copy. The generic `copy.copy` takes several times as long."""
+        other = object.__new__(type(self))
+        other.__dict__.update(self.__dict__)
+        return other
+
     def begin(self) -> int:
         """Begin an attempt. Returns the age in milliseconds of the first attempt in doubt; 0: there is none."""
         now_ms = self._clock.elapsed_ms()
