@@ -66,6 +66,8 @@ __all__ = [
     "chain_objection",
     "key_hashes",
     "pack_round",
+    "run_simple_txn",
+    "simple_txn_keys",
     "snappy_pack",
     "snappy_unpack",
     "take_rows",
@@ -244,6 +246,16 @@ class CallRows:
         """The rows to put and the keys to delete. None if a row that was read has changed since. `values` are those of
         the keys in `put`. `before` is the revision of the previous round, or 0."""
 
+def simple_txn_keys(txn: bytes) -> list[bytes] | None:
+    """The stored keys of a serialised `flotta.txn.v1.Txn`, each once. None unless it is *simple*: at most 16 compares
+    of single keys, and puts and deletes of distinct keys that return no rows."""
+
+def run_simple_txn(
+    txn: bytes, rows: Sequence[bytes | None], revision: int, now_ms: int
+) -> tuple[bytes, list[tuple[bytes, bytes | None]], list[tuple[bytes, bytes | None]]] | None:
+    """Run a simple transaction on the rows of its keys. Returns a part of its `CommitResponse` (empty if a compare does
+    not hold), the changed rows, and the changes of the expiry index in order. None if a row is long or malformed."""
+
 class LogCorruption(Exception):
     """The log is damaged before its end. The text names file and offset. A torn last frame is no damage."""
 
@@ -326,6 +338,9 @@ class Polled:
     # (group, index, term, request_id, kind, payload): committed entries. `request_id` is 0 if this host did not propose
     # it since its start.
     applies: list[tuple[int, int, int, int, int, bytes | list[bytes] | Membership | tuple[Membership, bytes]]]
+    # (group, link, indexes, frame): entries in `applies` that `PlainPuts` took from a link and that the application
+    # must answer. The `OperationFrame` has their operations, without values and conditions.
+    undecided: list[tuple[int, int, list[int], bytes]]
     # (group, role, term, leader_replica)
     roles: list[tuple[int, int, int, int]]
     # (group, read_id, index): the read is linearizable once the state machine has applied `index`.
@@ -554,9 +569,10 @@ class PlainRouter:
 
 @final
 class PlainPuts:
-    """Proposes plain puts of gateways to a storage node's Raft host without Python, for shards with an open *lane*. The
-    host answers each after its commit, and delivers it as APPLY_PLAIN_PUT. Python gets those that the host does not
-    admit, as a frame of their link."""
+    """Proposes puts, deletes and simple transactions of gateways to a storage node's Raft host without Python, for
+    shards with an open *lane*. The host answers a put whose result is certain after its commit, and delivers it as
+    APPLY_PLAIN_PUT. Other committed writes come in `Polled.undecided`. Python gets those that the host does not admit,
+    as a frame of their link."""
 
     def __new__(cls, *, requests_max: int = 20_000, bytes_max: int = 256 << 20, has_spans: bool = False) -> PlainPuts:
         """Python gets all requests above these limits. `has_spans`: it also gets all traced requests."""
@@ -577,19 +593,24 @@ class PlainPuts:
         revision_base: int,
         group_ms: int,
         ids_until_ms: int,
+        promoted_ms: int,
+        takes_txns: bool,
         time_ms: int,
         stamp_ms: int,
         value_bytes_max: int,
         now_us: int | None = None,
     ) -> None:
-        """Take the shard's plain puts for one second. `epoch`, `revision_base` and `group_ms` (group time) are those of
+        """Take the shard's writes for one second. `epoch`, `revision_base` and `group_ms` (group time) are those of
         the state at index `applied`. `time_ms` is the cluster's time, and `stamp_ms` the clock stamp for an entry.
 
-        Merges may have brought request ids that the host has not seen. So Python gets puts whose id has a time up to
-        `ids_until_ms`."""
+        Merges may have brought request ids that the host has not seen. So puts whose id has a time up to `ids_until_ms`
+        are undecided. Writes whose id has a time before `promoted_ms` are left to Python."""
     def open_gets(self, shard_id: str, group: int, *, now_us: int | None = None) -> None:
         """Take the shard's plain gets for one second, since it is led here. They wait until the state can answer
         them."""
+    @staticmethod
+    def answer(hub: LinkHub, link: int, frame: bytes) -> None:
+        """Send a `ReplyFrame` as the host sends its answers: also if the link is full, and not if it has ended."""
     def close_lanes(self) -> None:
         """Leave all requests to Python until it opens lanes again, which may be at once."""
     def take_counts(self) -> tuple[dict[int, int], int, int]:

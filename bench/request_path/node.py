@@ -241,7 +241,7 @@ class ScriptedHost:
         applies, self.applies = self.applies, []
         return SimpleNamespace(
             messages=(), answers=(), snapshot_messages=(), applies=applies, roles=(), reads=(), dropped=(),
-            snapshots_wanted=(), compactions_wanted=(), events=(), more=False,
+            snapshots_wanted=(), compactions_wanted=(), events=(), undecided=(), more=False,
         )  # fmt: skip
 
 

@@ -75,6 +75,7 @@ SHARDS = Simulator(
     {
         **_COMMON,
         "puts_without_python": "puts without Python",
+        "undecided_writes": "undecided writes through lanes",
         "changes_told": "changes told to readers",
         "catch_ups": "catch-ups under writes",
     },
@@ -94,6 +95,8 @@ CLUSTER = Simulator(
         "frames_without_python": "puts without Python",
         "gets_with_a_barrier": "gets with a barrier",
         "ids_known_to_be_new": "request ids known to be new",
+        "undecided_writes": "undecided writes through lanes",
+        "undecided_txns": "transactions through lanes",
         "moves_planned": "moves of the planner",
         "move_ordered": "moves by operators",
         "drain_ordered": "drains",

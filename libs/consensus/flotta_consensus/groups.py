@@ -65,6 +65,7 @@ class Groups(ABC):
         self.snapshot_steps = driver.snapshot_steps
         self.starved_followers = driver.starved_followers
         self.on_plain = driver.on_plain
+        self.on_undecided = driver.on_undecided
 
     # -- for subclasses -------------------------------------------------------------------------------------------
 
@@ -210,8 +211,14 @@ class Groups(ABC):
         return self._host.sync_times()
 
     def take_puts(self, puts: flotta_native.PlainPuts, hub: flotta_native.LinkHub) -> None:
-        """Let plain puts go from gateways to the host without Python, for shards whose *lane* is open: see
+        """Let writes go from gateways to the host without Python, for shards whose *lane* is open: see
         `flotta_native.PlainPuts`."""
+
+        def answer(link: int, frame: bytes, is_request: bool) -> None:
+            if not is_request:
+                puts.answer(hub, link, frame)
+
+        self._driver.on_answer = answer
         puts.serve(hub, self._host)
         self._puts = puts
 

@@ -30,6 +30,8 @@ pub fn stamp_ms(entry: &[u8]) -> u64 {
 }
 
 pub const FINGERPRINT_BYTES: usize = 16;
+pub const KEY_BYTES_MAX: usize = 1024;
+pub const TTL_MS_MAX: u64 = 1 << 42;
 
 /// Read the eight bytes from `at` as a number. The caller has checked the length.
 pub fn number(bytes: &[u8], at: usize) -> u64 {
@@ -38,33 +40,15 @@ pub fn number(bytes: &[u8], at: usize) -> u64 {
     u64::from_be_bytes(eight)
 }
 
-/// The entry of a put without conditions. `ttl_ms` 0: the row never expires. An empty `request_id`: the put has none.
-pub fn plain_put(
-    stamp_ms: u64,
-    epoch: u64,
-    ttl_ms: u64,
-    key: &[u8],
-    request_id: &[u8],
-    value: &[u8],
-) -> Vec<u8> {
-    let mut entry =
-        Vec::with_capacity(KEY_AT + key.len() + request_id.len() + FINGERPRINT_BYTES + value.len());
+/// The start of an entry up to the epoch, with capacity for the other fixed fields and `more_bytes`.
+pub fn head(stamp_ms: u64, name: &[u8], flags: u8, epoch: u64, more_bytes: usize) -> Vec<u8> {
+    let mut entry = Vec::with_capacity(KEY_AT + FINGERPRINT_BYTES + more_bytes);
     entry.push(FORMAT);
     entry.extend_from_slice(&stamp_ms.to_be_bytes());
-    entry.push(NAME.len() as u8);
-    entry.extend_from_slice(NAME);
-    entry.push(0);
+    entry.push(name.len() as u8);
+    entry.extend_from_slice(name);
+    entry.push(flags);
     entry.extend_from_slice(&epoch.to_be_bytes());
-    entry.extend_from_slice(&ttl_ms.to_be_bytes());
-    entry.extend_from_slice(&[0; KEY_BYTES_AT - VERSION_AT]);
-    entry.extend_from_slice(&(key.len() as u16).to_be_bytes());
-    entry.extend_from_slice(&(request_id.len() as u16).to_be_bytes());
-    entry.extend_from_slice(key);
-    if !request_id.is_empty() {
-        entry.extend_from_slice(request_id);
-        entry.extend_from_slice(&fingerprint(&entry[ARGS_AT..], value));
-    }
-    entry.extend_from_slice(value);
     entry
 }
 
@@ -80,7 +64,7 @@ fn fingerprint(args: &[u8], value: &[u8]) -> [u8; FINGERPRINT_BYTES] {
 }
 
 /// `ttl_ms` 0: the row never expires. `if_version_equals` 0: the version does not matter.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Default, PartialEq, Eq)]
 pub struct Write<'a> {
     pub stamp_ms: u64,
     pub epoch: u64,
@@ -95,6 +79,25 @@ pub struct Write<'a> {
 }
 
 impl<'a> Write<'a> {
+    /// The entry of this write. Its fingerprint is computed here.
+    pub fn entry(&self) -> Vec<u8> {
+        let Write { key, request_id, value, .. } = *self;
+        let flags = (u8::from(self.delete) * DELETE) | (u8::from(self.if_not_exists) * IF_NOT_EXISTS);
+        let mut entry =
+            head(self.stamp_ms, NAME, flags, self.epoch, key.len() + request_id.len() + value.len());
+        entry.extend_from_slice(&self.ttl_ms.to_be_bytes());
+        entry.extend_from_slice(&self.if_version_equals.to_be_bytes());
+        entry.extend_from_slice(&(key.len() as u16).to_be_bytes());
+        entry.extend_from_slice(&(request_id.len() as u16).to_be_bytes());
+        entry.extend_from_slice(key);
+        if !request_id.is_empty() {
+            entry.extend_from_slice(request_id);
+            entry.extend_from_slice(&fingerprint(&entry[ARGS_AT..], value));
+        }
+        entry.extend_from_slice(value);
+        entry
+    }
+
     pub fn of(entry: &'a [u8]) -> Option<Self> {
         if entry.len() < KEY_AT || entry[0] != FORMAT || entry[NAME_AT - 1] as usize != NAME.len() {
             return None;
@@ -154,21 +157,18 @@ pub mod tests {
 
     #[test]
     fn a_plain_put_is_the_entry_that_python_makes() {
-        assert_eq!(plain_put(5, 7, 0, b"key", b"", b"value"), encode(&put(5, b"key", b"value")));
+        assert_eq!(put(5, b"key", b"value").entry(), encode(&put(5, b"key", b"value")));
         let mortal = Write { ttl_ms: 900, ..put(5, b"key", b"value") };
-        assert_eq!(plain_put(5, 7, 900, b"key", b"", b"value"), encode(&mortal));
-        let entry = plain_put(5, 7, 0, b"key", b"id", b"value");
+        assert_eq!(mortal.entry(), encode(&mortal));
+        let guarded = Write { request_id: b"id", ..put(5, b"key", b"value") };
+        let entry = guarded.entry();
         // flotta_storage.core.writes.fingerprint(0, 0, 0, b"key", b"id", b"value")
         let fingerprint = *b"\xc8\x0a\xc1\x19\x06\xec\xf4\xd4\x09\x68\xef\xb0\x05\xbf\x75\x30";
         assert_eq!(
             entry,
             encode(&Write { request_id: b"id", fingerprint: &fingerprint, ..put(5, b"key", b"value") })
         );
-        assert_eq!(
-            plain_put(5, 8, 0, b"key", b"id", b"value")[KEY_AT..],
-            entry[KEY_AT..],
-            "whatever the epoch is"
-        );
+        assert_eq!(Write { epoch: 8, ..guarded }.entry()[KEY_AT..], entry[KEY_AT..], "whatever the epoch is");
     }
 
     pub fn put<'a>(stamp_ms: u64, key: &'a [u8], value: &'a [u8]) -> Write<'a> {

@@ -2,7 +2,8 @@
 //!
 //! - Writes: `writes` applies a run of them. `entry` reads their log entries, `rows` changes users' rows, `ids`
 //!   answers repeated requests, and `stored` has the formats of the stored rows.
-//! - Other entries: `effects` computes what an entry may change, and `calls` has the rows of calls.
+//! - Other entries: `effects` computes what an entry may change, `calls` has the rows of calls, and `txn` runs simple
+//!   transactions.
 //! - Scans: `scan` makes the messages of clients, and `armada` those of Armada's clients.
 //! - Watches: `changes` makes the messages that report changes to clients.
 
@@ -15,4 +16,5 @@ pub mod ids;
 pub mod rows;
 pub mod scan;
 pub mod stored;
+pub mod txn;
 pub mod writes;

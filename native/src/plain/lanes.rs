@@ -1,17 +1,17 @@
-//! Takes plain puts and gets out of the frames of gateways, and gives them to the Raft host without Python.
+//! Takes writes and plain gets out of the frames of gateways, and gives them to the Raft host without Python.
 //!
-//! Python opens a lane for a shard that this node leads. The lane holds all values that Python would use for a plain
-//! put at this moment. When a put gets its index, the Raft host checks that the shard has not changed since
-//! (`raft::log_tail`). It gives refused puts to Python. A lane closes after a second, because its clock drifts. Python
-//! closes all lanes at each new map, since that may have other options for tables.
+//! Python opens a lane for a shard that this node leads. The lane holds all values that Python would use for a
+//! write at this moment. When a write gets its index, the Raft host checks that the shard has not changed since
+//! (`raft::log_tail`). It gives refused writes to Python. A lane closes after a second, because its clock drifts.
+//! Python closes all lanes at each new map, since that may have other options for tables.
 //!
-//! Gets need one turn of Python instead of two: the host asks for their ReadIndex, and Python gets them afterwards.
+//! The host answers plain puts whose result is certain. The other requests need one turn of Python instead of two.
+//! Python answers such *undecided* writes once it has applied them, and gets after the host has done their ReadIndex.
 
 use super::gets::{shard_of, PlainGets};
 use super::message::{Fields, Value};
 use super::puts::Put;
 use super::ticket::{InWork, Ticket};
-use crate::kv::entry::plain_put;
 use crate::link::hub::FrameTaker;
 use crate::locks::lock;
 use crate::raft::answers::{ClientCall, Plan};
@@ -20,13 +20,12 @@ use crate::raft::mailbox::{Command, Mailbox};
 use crate::raft::proposals::PlainPut;
 use bytes::Bytes;
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Instant;
 
 const OPEN_US: u64 = 1_000_000;
 
-/// The values that apply to plain puts to a shard.
+/// The values that apply to writes to a shard.
 #[derive(Debug)]
 pub struct Lane {
     pub group: u64,
@@ -37,6 +36,10 @@ pub struct Lane {
     pub group_ms: u64,
     /// Request ids that came by a merge, or from the time when the table was a mirror, name no later time than this.
     pub ids_until_ms: u64,
+    /// When the table stopped being a mirror. Python checks request ids with an earlier time.
+    pub promoted_ms: u64,
+    /// Whether all replicas know the entries of transactions.
+    pub takes_txns: bool,
     /// The time of the cluster, and the clock stamp for entries, when the lane was opened.
     pub time_ms: u64,
     pub stamp_ms: u64,
@@ -44,17 +47,14 @@ pub struct Lane {
     pub opened_us: u64,
 }
 
-/// A lane, and a time that the host updates: a request id must name a later time if its put is to use the lane.
-type Open = (Lane, Arc<AtomicU64>);
-
 #[derive(Default)]
 pub struct Lanes {
-    by_shard: HashMap<Vec<u8>, Open>,
+    by_shard: HashMap<Vec<u8>, Lane>,
     /// Shards that this node leads: their groups, and when Python said so.
     led: HashMap<Vec<u8>, (u64, u64)>,
     /// Links of gateways, which have checked their requests.
     pub links: HashSet<u64>,
-    /// The number of frames, by how many plain puts they had.
+    /// The number of frames, by how many writes were taken from them.
     pub frames: BTreeMap<usize, u64>,
     pub in_work: Arc<InWork>,
     /// Python takes all requests above these limits.
@@ -70,9 +70,7 @@ impl Lanes {
     }
 
     pub fn open(&mut self, shard_id: &[u8], lane: Lane) {
-        let before = self.by_shard.remove(shard_id).filter(|(before, _)| before.group == lane.group);
-        let ids_after_ms = before.map(|(_, ids_after_ms)| ids_after_ms).unwrap_or_default();
-        self.by_shard.insert(shard_id.to_vec(), (lane, ids_after_ms));
+        self.by_shard.insert(shard_id.to_vec(), lane);
     }
 
     /// Let the host ask for the ReadIndex of gets of this shard.
@@ -108,17 +106,9 @@ impl Lanes {
             };
             if !self.has_room(operation.len()) || (self.has_spans && is_traced(operation)) {
                 rest.extend_from_slice(raw);
-            } else if let Some((lane, ids_after_ms, payload, asked)) =
-                self.entry(operation, link, now_us, &mut plans)
+            } else if let Some(put) = self.write(operation, || body.slice_ref(raw), link, now_us, &mut plans)
             {
-                puts.push(PlainPut {
-                    group: lane.group,
-                    ticket: Ticket::new(&self.in_work, payload.len()),
-                    payload,
-                    asked,
-                    operation: body.slice_ref(raw),
-                    ids_after_ms: ids_after_ms.clone(),
-                });
+                puts.push(put);
             } else if let Some(group) = self.led_group(operation, now_us) {
                 let some = gets.entry(group).or_insert_with(|| PlainGets::new(group, link));
                 some.operations.extend_from_slice(raw);
@@ -147,20 +137,20 @@ impl Lanes {
         (now_us.saturating_sub(*said_us) < OPEN_US).then_some(*group)
     }
 
-    /// The lane, the log entry and the call of a plain put that the host may take.
-    fn entry<'a>(
+    /// A write that the host may take. `raw`: the operation as a frame of its own.
+    fn write<'a>(
         &self,
         operation: &'a [u8],
+        raw: impl FnOnce() -> Bytes,
         link: u64,
         now_us: u64,
         plans: &mut HashMap<&'a [u8], Arc<Plan>>,
-    ) -> Option<(&Lane, &Arc<AtomicU64>, Bytes, ClientCall)> {
+    ) -> Option<PlainPut> {
         let put = Put::read(operation)?;
-        let (lane, ids_after_ms) = self.by_shard.get(put.shard_id)?;
+        let lane = self.by_shard.get(put.shard_id)?;
         let age_us = now_us.saturating_sub(lane.opened_us);
-        let is_open = put.epoch == lane.epoch && put.value.len() <= lane.value_bytes_max && age_us < OPEN_US;
-        let after_ms = lane.ids_until_ms.max(ids_after_ms.load(Ordering::Relaxed));
-        if !is_open || !put.may_be_new(after_ms) {
+        let is_open = put.epoch == lane.epoch && age_us < OPEN_US && (lane.takes_txns || !put.is_txn());
+        if !is_open || put.longest_value()? > lane.value_bytes_max || put.began_before(lane.promoted_ms) {
             return None;
         }
         let age_ms = age_us / 1_000;
@@ -174,9 +164,15 @@ impl Lanes {
                 shard_id: put.shard_id.to_vec(),
             })
         });
-        let payload =
-            plain_put(lane.stamp_ms + age_ms, put.epoch, put.ttl_ms, put.key, put.request_id, put.value);
-        Some((lane, ids_after_ms, payload.into(), ClientCall { plan: plan.clone(), call: put.call }))
+        let payload = put.entry(lane.stamp_ms + age_ms);
+        Some(PlainPut {
+            group: lane.group,
+            ticket: Ticket::new(&self.in_work, payload.len()),
+            payload: payload.into(),
+            asked: ClientCall { plan: plan.clone(), call: put.call },
+            operation: raw(),
+            is_certain: put.is_plain() && put.may_be_new(lane.ids_until_ms),
+        })
     }
 }
 
@@ -276,6 +272,8 @@ mod tests {
             revision_base: 100,
             group_ms: 4_990,
             ids_until_ms: 0,
+            promoted_ms: 0,
+            takes_txns: true,
             time_ms: 4_995,
             stamp_ms: 5_000,
             value_bytes_max: 5,
@@ -292,7 +290,7 @@ mod tests {
 
     #[test]
     fn plain_puts_become_entries_and_the_rest_passes() {
-        let other = [operation(2, b"s", &[(21, 5)]), operation(3, b"t", &[])].concat();
+        let other = [operation(2, b"s", &[(21, 5), (22, 1)]), operation(3, b"t", &[])].concat();
         let frame = [operation(1, b"s", &[(7, 900)]), other.clone()].concat();
         let mut lanes = lanes();
         let Sorted { rest, puts, .. } = lanes.sort(3, frame.into(), 3_000);
@@ -326,19 +324,19 @@ mod tests {
             (5_003, &b"flotta:5001:x"[..], &b"value"[..])
         );
         assert_eq!((puts[0].asked.plan.group_ms, puts[0].asked.plan.time_ms), (4_990, 4_998));
-        puts[0].ids_after_ms.store(5_001, Ordering::Relaxed);
         drop(puts);
-        let is_taken = |lanes: &mut Lanes, id: &[u8]| !lanes.sort(3, with(id).into(), 4_000).puts.is_empty();
-        assert!(!is_taken(&mut lanes, b"flotta:5001:y"), "the host has said so");
-        lanes.open(b"s", lane());
-        assert!(!is_taken(&mut lanes, b"flotta:5001:y") && is_taken(&mut lanes, b"flotta:5002:y"));
-        lanes.open(b"s", Lane { ids_until_ms: 5_002, ..lane() });
-        assert!(!is_taken(&mut lanes, b"flotta:5002:y"), "a merge may have brought it");
-        assert!(is_taken(&mut lanes, b"flotta:5003:y"));
-        lanes.open(b"s", lane());
-        let long = [&b"flotta:5002:"[..], &[b'y'; 60]].concat();
-        for other in [&b"of no time"[..], b"flotta:5002:\xff", &long] {
-            assert!(!is_taken(&mut lanes, other));
+        // None: Python gets it. Otherwise whether the host may find that its result is certain.
+        let certain = |lanes: &mut Lanes, id: &[u8]| {
+            lanes.sort(3, with(id).into(), 4_000).puts.first().map(|put| put.is_certain)
+        };
+        lanes.open(b"s", Lane { ids_until_ms: 5_002, promoted_ms: 5_002, ..lane() });
+        assert_eq!(certain(&mut lanes, b"flotta:5001:y"), None, "the source of a mirror may have done it");
+        assert_eq!(certain(&mut lanes, b"flotta:5002:y"), Some(false), "a merge may have brought it");
+        assert_eq!(certain(&mut lanes, b"flotta:5003:y"), Some(true));
+        assert_eq!(certain(&mut lanes, b"of no time"), Some(false));
+        let long = [&b"flotta:5003:"[..], &[b'y'; 60]].concat();
+        for other in [&b"flotta:5003:\xff"[..], &long] {
+            assert_eq!(certain(&mut lanes, other), None);
         }
     }
 
@@ -363,10 +361,10 @@ mod tests {
         assert!(is_taken(&mut lanes(), 3, 1_000_999) && !is_taken(&mut lanes(), 3, 1_001_000));
         assert!(!is_taken(&mut lanes(), 4, 2_000), "a link that checks nothing");
         let mut other = lanes();
-        other.by_shard.get_mut(&b"s"[..]).unwrap().0.epoch = 8;
+        other.by_shard.get_mut(&b"s"[..]).unwrap().epoch = 8;
         assert!(!is_taken(&mut other, 3, 2_000));
         let mut short = lanes();
-        short.by_shard.get_mut(&b"s"[..]).unwrap().0.value_bytes_max = 4;
+        short.by_shard.get_mut(&b"s"[..]).unwrap().value_bytes_max = 4;
         assert!(!is_taken(&mut short, 3, 2_000));
         let mut closed = lanes();
         closed.close();

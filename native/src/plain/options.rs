@@ -4,13 +4,13 @@
 //! Only a missing request id is left to `request.rs`.
 
 use super::message::{once, Fields};
+use crate::kv::entry::TTL_MS_MAX;
 
 const STRONG: u64 = 1;
 const EVENTUAL: u64 = 2;
 const READ_YOUR_WRITES: u64 = 1;
 const LOW_LATENCY: u64 = 2;
 const DURABILITY_MAX: u64 = 3;
-const TTL_MS_MAX: u64 = 1 << 42;
 
 /// The states that a read may see. The default is STRONG: a state with all acknowledged writes.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]

@@ -1,21 +1,47 @@
-//! Reads the plain puts in the frames of gateways.
+//! Reads the puts, deletes and simple transactions in the frames of gateways.
+//!
+//! Invariant: a write whose fields `admission.py` or `txn_requests.py` refuses is `None`, or too large for its lane.
 
-use super::message::{Fields, Value};
+use super::message::{put_bytes, put_number, Fields, Value};
+use crate::kv::entry::{Write, KEY_BYTES_MAX, TTL_MS_MAX};
 use crate::kv::ids::attempt_ms;
+use crate::kv::txn::{txn_entry, SimpleTxn};
 
-const KEY_BYTES_MAX: usize = 1024;
 /// Python checks longer request ids.
 const REQUEST_ID_BYTES_MAX: usize = 64;
 const PUT: u64 = 2;
-const TTL_MS_MAX: u64 = 1 << 42;
+const DELETE: u64 = 3;
+const TXN: u64 = 5;
 
-/// How many plain puts an `OperationFrame` has.
-pub fn puts_in(frame: &[u8]) -> usize {
-    let is_put = |operation: &[u8]| Put::read(operation).is_some();
-    Fields(frame).flatten().filter(|(field, value)| *field == 1 && value.bytes().is_some_and(is_put)).count()
+fn writes_in(frame: &[u8]) -> impl Iterator<Item = Put<'_>> {
+    Fields(frame)
+        .flatten()
+        .filter(|(field, _)| *field == 1)
+        .filter_map(|(_, value)| Put::read(value.bytes()?))
 }
 
-/// The fields of a plain put.
+/// How many writes of an `OperationFrame` a lane could take.
+pub fn puts_in(frame: &[u8]) -> usize {
+    writes_in(frame).count()
+}
+
+/// An `OperationFrame` with only those fields of the writes in `frame` that their replies need.
+pub fn without_values(frame: &[u8]) -> Vec<u8> {
+    let mut out = Vec::new();
+    for put in writes_in(frame) {
+        let mut operation =
+            Vec::with_capacity(20 + put.shard_id.len() + put.key.len() + put.request_id.len());
+        put_number(&mut operation, 1, put.call);
+        put_number(&mut operation, 2, put.kind);
+        for (field, text) in [(3, put.shard_id), (5, put.key), (23, put.request_id)] {
+            put_bytes(&mut operation, field, text);
+        }
+        put_bytes(&mut out, 1, &operation);
+    }
+    out
+}
+
+/// The fields of a write. The value of a transaction is a `flotta.txn.v1.Txn`.
 #[derive(Default)]
 pub struct Put<'a> {
     pub call: u64,
@@ -24,8 +50,10 @@ pub struct Put<'a> {
     pub epoch: u64,
     pub key: &'a [u8],
     pub value: &'a [u8],
-    pub request_id: &'a [u8],
-    pub ttl_ms: u64,
+    request_id: &'a [u8],
+    ttl_ms: u64,
+    if_version_equals: u64,
+    if_not_exists: bool,
 }
 
 impl<'a> Put<'a> {
@@ -42,19 +70,67 @@ impl<'a> Put<'a> {
                 // The gateway watches the deadline, and a trace changes nothing.
                 (7, Value::Number(_)) | (8 | 9, Value::Bytes(_)) => {}
                 (20, Value::Number(ttl_ms)) if ttl_ms <= TTL_MS_MAX => put.ttl_ms = ttl_ms,
+                (21, Value::Number(version)) => put.if_version_equals = version,
+                (22, Value::Number(flag)) => put.if_not_exists = flag != 0,
                 (23, Value::Bytes(request_id)) => put.request_id = request_id,
                 _ => return None,
             }
         }
-        let is_put = put.kind == PUT && put.epoch != 0 && (1..=KEY_BYTES_MAX).contains(&put.key.len());
-        (is_put && put.request_id.len() <= REQUEST_ID_BYTES_MAX).then_some(put)
+        let is_valid = match put.kind {
+            PUT => !put.if_not_exists || put.if_version_equals == 0,
+            DELETE => !put.if_not_exists && put.ttl_ms == 0 && put.value.is_empty(),
+            kind => kind == TXN,
+        };
+        let is_routed = put.epoch != 0 && (1..=KEY_BYTES_MAX).contains(&put.key.len());
+        let id_fits =
+            put.request_id.len() <= REQUEST_ID_BYTES_MAX && std::str::from_utf8(put.request_id).is_ok();
+        (is_valid && is_routed && id_fits).then_some(put)
     }
 
-    /// Whether the Raft host may find that the request id is new: there is none, or it is text that names a time after
-    /// `after_ms`.
+    /// Whether the result does not depend on the stored row.
+    pub fn is_plain(&self) -> bool {
+        self.kind == PUT && !self.if_not_exists && self.if_version_equals == 0
+    }
+
+    pub fn is_txn(&self) -> bool {
+        self.kind == TXN
+    }
+
+    /// `None` for a transaction that is not simple.
+    pub fn longest_value(&self) -> Option<usize> {
+        match self.kind {
+            TXN => SimpleTxn::read(self.value).map(|txn| txn.longest_value()),
+            _ => Some(self.value.len()),
+        }
+    }
+
+    /// Whether the Raft host may find that the request id is new: there is none, or it names a time after `after_ms`.
     pub fn may_be_new(&self, after_ms: u64) -> bool {
-        self.request_id.is_empty()
-            || (attempt_ms(self.request_id).is_some_and(|first_ms| first_ms > after_ms)
-                && std::str::from_utf8(self.request_id).is_ok())
+        self.request_id.is_empty() || attempt_ms(self.request_id).is_some_and(|first_ms| first_ms > after_ms)
+    }
+
+    pub fn began_before(&self, time_ms: u64) -> bool {
+        attempt_ms(self.request_id).is_some_and(|first_ms| first_ms < time_ms)
+    }
+
+    pub fn entry(&self, stamp_ms: u64) -> Vec<u8> {
+        let Put { epoch, key, value, request_id, ttl_ms, if_version_equals, if_not_exists, .. } = *self;
+        if self.is_txn() {
+            return txn_entry(stamp_ms, epoch, key, request_id, value);
+        }
+        let (delete, fingerprint) = (self.kind == DELETE, &[][..]);
+        Write {
+            stamp_ms,
+            epoch,
+            delete,
+            if_not_exists,
+            ttl_ms,
+            if_version_equals,
+            key,
+            request_id,
+            fingerprint,
+            value,
+        }
+        .entry()
     }
 }

@@ -120,6 +120,8 @@ fn flotta_native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<Peer>()?;
     module.add_class::<writes::WriteRun>()?;
     module.add_class::<writes::CallRows>()?;
+    module.add_function(wrap_pyfunction!(writes::simple_txn_keys, module)?)?;
+    module.add_function(wrap_pyfunction!(writes::run_simple_txn, module)?)?;
     module.add_class::<tls::ServerTls>()?;
     module.add_class::<tls::ClientTls>()?;
     module.add_class::<rpc_values::RpcStats>()?;

@@ -8,7 +8,7 @@ use crate::raft::host::Membership;
 use crate::raft::out::{Applied, Out, Payload};
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyList};
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 
 #[pyclass(frozen, get_all, module = "flotta_native")]
 pub struct Polled {
@@ -16,6 +16,7 @@ pub struct Polled {
     answers: Py<PyList>,
     snapshot_messages: Py<PyList>,
     applies: Py<PyList>,
+    undecided: Py<PyList>,
     roles: Py<PyList>,
     reads: Py<PyList>,
     dropped: Py<PyList>,
@@ -51,6 +52,7 @@ impl Polled {
             answers: PyList::new(py, answers)?.unbind(),
             snapshot_messages: PyList::new(py, snapshots)?.unbind(),
             applies: applies.unbind(),
+            undecided: undecided_of(py, &out.applies)?.unbind(),
             roles: PyList::new(py, roles)?.unbind(),
             reads: PyList::new(py, &out.reads)?.unbind(),
             dropped: PyList::new(py, dropped)?.unbind(),
@@ -60,6 +62,22 @@ impl Polled {
             more: out.more,
         })
     }
+}
+
+/// A tuple for the undecided writes of each group and link.
+fn undecided_of<'py>(py: Python<'py>, applies: &[Applied]) -> PyResult<Bound<'py, PyList>> {
+    let mut writes: BTreeMap<(u64, u64), (Vec<u64>, Vec<u8>)> = BTreeMap::new();
+    for applied in applies {
+        if let Payload::Undecided(_, link, operation) = &applied.payload {
+            let (indexes, frame) = writes.entry((applied.group, *link)).or_default();
+            indexes.push(applied.index);
+            frame.extend_from_slice(operation);
+        }
+    }
+    let tuples = writes
+        .iter()
+        .map(|((group, link), (indexes, frame))| (group, link, indexes, PyBytes::new(py, frame)));
+    PyList::new(py, tuples)
 }
 
 /// Consecutive entries of a group that have one tuple together: no caller in Python waits for any of them.
@@ -79,7 +97,7 @@ fn runs_of<'py>(py: Python<'py>, applies: &[Applied]) -> PyResult<Bound<'py, PyL
         let Applied { group, index, term, request, .. } = *applied;
         let bytes = match &applied.payload {
             Payload::Normal(bytes) if request == 0 => bytes,
-            Payload::Plain(bytes) => bytes,
+            Payload::Plain(bytes) | Payload::Undecided(bytes, ..) => bytes,
             _ => {
                 open.remove(&group);
                 tuples.append(apply_tuple(py, applied)?)?;
@@ -106,7 +124,9 @@ fn runs_of<'py>(py: Python<'py>, applies: &[Applied]) -> PyResult<Bound<'py, PyL
 pub fn apply_tuple<'py>(py: Python<'py>, applied: &Applied) -> PyResult<Bound<'py, PyAny>> {
     let Applied { group, index, term, request, .. } = *applied;
     let (kind, payload) = match &applied.payload {
-        Payload::Normal(bytes) => (APPLY_NORMAL, PyBytes::new(py, bytes).into_any()),
+        Payload::Normal(bytes) | Payload::Undecided(bytes, ..) => {
+            (APPLY_NORMAL, PyBytes::new(py, bytes).into_any())
+        }
         Payload::Told(bytes) => (APPLY_ANSWERED, PyBytes::new(py, bytes).into_any()),
         Payload::Plain(bytes) => (APPLY_PLAIN_PUT, PyBytes::new(py, bytes).into_any()),
         Payload::Empty => (APPLY_EMPTY, PyBytes::new(py, b"").into_any()),

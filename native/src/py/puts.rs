@@ -1,7 +1,7 @@
-//! `PlainPuts`: gives the Raft host most plain puts and gets of shards that Python has opened (`plain/lanes.rs`).
+//! `PlainPuts`: gives the Raft host most writes and plain gets of shards that Python has opened (`plain/lanes.rs`).
 //!
-//! The host answers the puts that it admits. Python answers the other puts, and the gets after the host has done their
-//! read barriers. `flotta_native.pyi` documents the arguments and results.
+//! The host answers the puts whose result is certain. Python answers the other writes, and the gets after the host has
+//! done their read barriers. `flotta_native.pyi` documents the arguments and results.
 
 use super::fatal_error;
 use super::host::RaftHost;
@@ -44,8 +44,8 @@ impl PlainPuts {
     }
 
     #[pyo3(signature = (
-        shard_id, group, *, epoch, applied, revision_base, group_ms, ids_until_ms, time_ms, stamp_ms, value_bytes_max,
-        now_us=None
+        shard_id, group, *, epoch, applied, revision_base, group_ms, ids_until_ms, promoted_ms, takes_txns, time_ms,
+        stamp_ms, value_bytes_max, now_us=None
     ))]
     #[allow(clippy::too_many_arguments)] // the keyword options of the contract
     fn open_lane(
@@ -57,6 +57,8 @@ impl PlainPuts {
         revision_base: u64,
         group_ms: u64,
         ids_until_ms: u64,
+        promoted_ms: u64,
+        takes_txns: bool,
         time_ms: u64,
         stamp_ms: u64,
         value_bytes_max: usize,
@@ -70,6 +72,8 @@ impl PlainPuts {
             revision_base,
             group_ms,
             ids_until_ms,
+            promoted_ms,
+            takes_txns,
             time_ms,
             stamp_ms,
             value_bytes_max,
@@ -82,6 +86,12 @@ impl PlainPuts {
     fn open_gets(&self, shard_id: &str, group: u64, now_us: Option<u64>) {
         let now_us = now_us.unwrap_or_else(|| self.puts.now_us());
         self.puts.lock().open_gets(shard_id.as_bytes(), group, now_us);
+    }
+
+    #[staticmethod]
+    fn answer(py: Python<'_>, hub: &Bound<'_, LinkHub>, link: u64, frame: &[u8]) {
+        let hub = &hub.get().hub;
+        py.detach(|| hub.answer([(link, frame.to_vec())]));
     }
 
     fn close_lanes(&self) {

@@ -1,7 +1,9 @@
 //! `WriteRun` and `CallRows`: the stored rows that consecutive writes, or the calls of a round, read and change.
-//! `flotta_native.pyi` documents the arguments and results.
+//! Also simple transactions. `flotta_native.pyi` documents the arguments and results.
 
 use crate::kv::calls::{CallRows as Rows, Touched};
+use crate::kv::stored::data_key;
+use crate::kv::txn::SimpleTxn;
 use crate::kv::writes::Run;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
@@ -140,4 +142,27 @@ impl CallRows {
         let puts = changes.puts.into_iter().map(|(key, row)| (bytes(key), bytes(row))).collect();
         Some((puts, changes.deletes.into_iter().map(bytes).collect()))
     }
+}
+
+type Written<'py> = Vec<(Bound<'py, PyBytes>, Option<Bound<'py, PyBytes>>)>;
+
+#[pyfunction]
+pub fn simple_txn_keys<'py>(py: Python<'py>, txn: &[u8]) -> Option<Keys<'py>> {
+    Some(SimpleTxn::read(txn)?.keys.iter().map(|key| PyBytes::new(py, &data_key(key))).collect())
+}
+
+#[pyfunction]
+pub fn run_simple_txn<'py>(
+    py: Python<'py>,
+    txn: &[u8],
+    rows: Vec<Option<Bound<'py, PyBytes>>>,
+    revision: u64,
+    now_ms: u64,
+) -> Option<(Bound<'py, PyBytes>, Written<'py>, Written<'py>)> {
+    let rows: Vec<Option<&[u8]>> = rows.iter().map(|row| row.as_ref().map(|row| row.as_bytes())).collect();
+    let done = SimpleTxn::read(txn)?.run(&rows, revision, now_ms)?;
+    let bytes = |bytes: Vec<u8>| PyBytes::new(py, &bytes);
+    let [rows, index] = [done.rows, done.index]
+        .map(|written| written.into_iter().map(|(key, row)| (bytes(key), row.map(bytes))).collect());
+    Some((bytes(done.response), rows, index))
 }

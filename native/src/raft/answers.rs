@@ -48,6 +48,9 @@ pub struct Answer {
     pub has_barrier: bool,
     /// For a put that the application did not propose.
     pub ticket: Option<Ticket>,
+    /// An `OperationFrame` with the write, if its result is not certain. The application answers it after the commit,
+    /// and `frame` only serves to make refusals.
+    pub undecided: Option<Vec<u8>>,
 }
 
 impl Answer {

@@ -1,5 +1,6 @@
 //! One replica of a group: the Raft core, its part of the log, and its open requests.
 
+use super::answers::Answer;
 use super::catch_up::Response;
 use super::log_tail::LogTail;
 use super::mix;
@@ -207,8 +208,15 @@ impl Group {
             kind => Payload::Conf(self.change_conf(kind, &entry)?),
         };
         self.delivered = index;
-        let (request, answer) =
+        let (request, mut answer) =
             self.pending.committed(index, term, |lost, answer| out.lost(group, lost, answer));
+        let undecided = answer.take_if(|answer| answer.undecided.is_some());
+        let payload = match (payload, undecided) {
+            (Payload::Normal(data), Some(Answer { link, undecided: Some(operation), .. })) => {
+                Payload::Undecided(data, link, operation)
+            }
+            (payload, _) => payload,
+        };
         let (request, payload) = match (payload, &answer) {
             (Payload::Normal(data), Some(answer)) if request == 0 => (answer.revision, Payload::Plain(data)),
             (Payload::Normal(data), Some(_)) => (request, Payload::Told(data)),

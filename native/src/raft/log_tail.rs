@@ -25,15 +25,6 @@ pub struct LogTail {
     ids: RecentIds,
 }
 
-/// Why the result of a put is not certain.
-#[derive(Debug, PartialEq)]
-pub enum Uncertain {
-    /// The shard may have changed.
-    Shard,
-    /// The request id may not be new. Only ids with a later time than this can be certain.
-    Id(u64),
-}
-
 impl LogTail {
     /// The log ends at `last` before something is appended to it in this term.
     pub fn begin(&mut self, term: u64, last: u64) {
@@ -44,12 +35,12 @@ impl LogTail {
 
     /// Whether the result of a put is certain, if it becomes one of the next entries. The application has not looked up
     /// its request id. An admitted put must be appended, or this `LogTail` be replaced, since it has noted the id.
-    pub fn admit(&mut self, payload: &[u8], plan: &Plan) -> Result<(), Uncertain> {
+    pub fn admit(&mut self, payload: &[u8], plan: &Plan) -> bool {
         if self.changed > plan.applied {
-            return Err(Uncertain::Shard);
+            return false;
         }
         let Some(write) = Write::of(payload).filter(|write| !write.request_id.is_empty()) else {
-            return Ok(());
+            return true;
         };
         self.see(plan);
         let now_ms = self.now_ms.max(write.stamp_ms);
@@ -58,14 +49,25 @@ impl LogTail {
         let is_new = is_certain
             && !untimely(write.request_id, now_ms)
             && self.ids.note(self.last, now_ms, write.key, write.request_id);
-        if !is_new {
-            return Err(Uncertain::Id(certain_after_ms));
+        if is_new {
+            self.now_ms = now_ms;
         }
-        self.now_ms = now_ms;
-        Ok(())
+        is_new
     }
 
-    /// An admitted put was appended to the log. Returns the answer for its client, to be sent after the commit.
+    /// Like `admit`, for a write that is answered only after it is applied. False: the shard may have changed.
+    pub fn admit_undecided(&mut self, payload: &[u8], plan: &Plan) -> bool {
+        if self.changed > plan.applied {
+            return false;
+        }
+        self.see(plan);
+        self.now_ms = self.now_ms.max(stamp_ms(payload));
+        leaves_shard(payload, |key, request_id| {
+            self.ids.note(self.last, self.now_ms, key, request_id);
+        })
+    }
+
+    /// An admitted write was appended to the log. Returns the answer for its client, in case the result is certain.
     pub fn append_admitted(&mut self, payload: &[u8], asked: &ClientCall) -> Answer {
         self.last += 1;
         self.now_ms = self.now_ms.max(stamp_ms(payload));
@@ -179,13 +181,13 @@ mod tests {
     fn puts_that_were_admitted_are_answered_whoever_applied_what() {
         let mut tail = tail();
         let write = encode(&put(5, b"key", b"value"));
-        assert_eq!(tail.admit(&write, &asked(6).plan), Err(Uncertain::Shard));
+        assert!(!tail.admit(&write, &asked(6).plan));
         for _ in 0..2 * BEHIND_MAX {
-            assert_eq!(tail.admit(&write, &asked(7).plan), Ok(()));
+            assert!(tail.admit(&write, &asked(7).plan));
             assert_eq!(tail.append_admitted(&write, &asked(7)).frame[0], 0x0a);
         }
         tail.append(&named(b"kv.split@1"), None);
-        assert_eq!(tail.admit(&write, &asked(7).plan), Err(Uncertain::Shard));
+        assert!(!tail.admit(&write, &asked(7).plan));
     }
 
     #[test]
@@ -193,28 +195,33 @@ mod tests {
         let (mut tail, plan) = (tail(), asked(7).plan);
         let id = |first_ms: u64, name: &str| once(&format!("flotta:{first_ms}:{name}"), 5);
         let (early, later) = (NOW_MS + SKEW_MS, NOW_MS + SKEW_MS + 1);
-        let refused = Err(Uncertain::Id(early));
-        assert_eq!(tail.admit(&id(early, "a"), &plan), refused, "another leader may have done it");
-        assert_eq!(tail.admit(&id(later, "a"), &plan), refused, "the shard does not do it yet");
+        assert!(!tail.admit(&id(early, "a"), &plan), "another leader may have done it");
+        assert!(!tail.admit(&id(later, "a"), &plan), "the shard does not do it yet");
         tail.append(&encode(&put(NOW_MS + 1, b"another", b"")), None);
-        assert_eq!(tail.admit(&id(later, "a"), &plan), Ok(()));
-        assert_eq!(tail.admit(&id(later, "a"), &plan), refused, "it is on its way");
+        assert!(tail.admit(&id(later, "a"), &plan));
+        assert!(!tail.admit(&id(later, "a"), &plan), "it is on its way");
         let answer = tail.append_admitted(&id(later, "a"), &asked(7));
         assert_eq!(answer.frame[answer.frame.len() - 4..], *b"\xb8\x06\xc8\x01", "the cluster's time");
-        assert_eq!(tail.admit(&id(later, "a"), &plan), refused);
-        assert_eq!(tail.admit(&once("of no time", 5), &plan), refused);
+        assert!(!tail.admit(&id(later, "a"), &plan));
+        assert!(!tail.admit(&once("of no time", 5), &plan));
         tail.append(&id(later, "b"), None);
-        assert_eq!(tail.admit(&id(later, "b"), &plan), refused, "the application proposed it");
+        assert!(!tail.admit(&id(later, "b"), &plan), "the application proposed it");
         let txn = [&named(b"kv.txn@1")[..], &[0; 9], &[0, 3, 0, 22], b"key"].concat();
         tail.append(&[&txn, format!("flotta:{later}:c").as_bytes()].concat(), None);
-        assert_eq!(tail.admit(&id(later, "c"), &plan), refused, "a transaction has it");
-        assert_eq!(tail.admit(&id(later, "d"), &plan), Ok(()));
+        assert!(!tail.admit(&id(later, "c"), &plan), "a transaction has it");
+        assert!(tail.admit(&id(later, "d"), &plan));
         tail.append(&named(b"kv.merge@1"), None);
-        assert_eq!(tail.admit(&id(later, "e"), &plan), Err(Uncertain::Shard));
-        assert!(
-            matches!(tail.admit(&id(later, "e"), &asked(14).plan), Err(Uncertain::Id(_))),
-            "ids came along"
-        );
+        assert!(!tail.admit(&id(later, "e"), &plan));
+        assert!(!tail.admit(&id(later, "e"), &asked(14).plan), "ids came along");
+    }
+
+    #[test]
+    fn the_request_id_of_an_undecided_write_is_no_longer_new() {
+        let (mut tail, plan) = (tail(), asked(7).plan);
+        let id = |name: &str| once(&format!("flotta:{}:{name}", NOW_MS + SKEW_MS + 1), NOW_MS + 1);
+        assert!(!tail.admit_undecided(&id("a"), &asked(6).plan), "the shard may have changed");
+        assert!(tail.admit_undecided(&id("b"), &plan));
+        assert!(tail.admit(&id("a"), &plan) && !tail.admit(&id("b"), &plan));
     }
 
     #[test]

@@ -27,6 +27,8 @@ pub enum Payload {
     Told(Bytes),
     /// A put that the host took and answered without the application. `Applied::request` is the revision in the answer.
     Plain(Bytes),
+    /// A write that the host took and the application has to answer: its entry, its link and `Answer::undecided`.
+    Undecided(Bytes, u64, Vec<u8>),
     Empty,
     Conf(ConfState),
     Snapshot(ConfState, Bytes),
@@ -50,6 +52,7 @@ impl Applied {
             | Payload::Told(bytes)
             | Payload::Plain(bytes)
             | Payload::Snapshot(_, bytes) => bytes.len() as u64,
+            Payload::Undecided(bytes, _, operation) => (bytes.len() + operation.len()) as u64,
             Payload::Empty | Payload::Conf(_) => 0,
         }
     }
@@ -194,7 +197,7 @@ impl Out {
         let is_waited_for = match applied.payload {
             Payload::Told(_) | Payload::Plain(_) => false,
             Payload::Normal(_) | Payload::Empty => applied.request != 0,
-            Payload::Conf(_) | Payload::Snapshot(..) => true,
+            Payload::Undecided(..) | Payload::Conf(_) | Payload::Snapshot(..) => true,
         };
         if is_waited_for {
             self.want(applied.group);

@@ -1,22 +1,21 @@
-//! Appends proposals to the logs of groups that are led here. Most come from the application. Plain puts may come from
+//! Appends proposals to the logs of groups that are led here. Most come from the application. Writes may come from
 //! gateways directly.
 
 use super::answers::{Answer, ClientCall};
 use super::group::Group;
 use super::host::Host;
-use super::log_tail::{LogTail, Uncertain};
+use super::log_tail::LogTail;
 use super::out::Reason;
+use crate::plain::puts::without_values;
 use crate::plain::ticket::Ticket;
 use bytes::Bytes;
 use raft::eraftpb::{Entry, Message, MessageType};
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::Arc;
 
 /// A proposal: group, request id, payload, and the client's call if the host may answer it.
 pub type Proposal = (u64, u64, Bytes, Option<ClientCall>);
 
-/// A put that came from a gateway directly. If it is not admitted, the application gets its `operation`.
+/// A write that came from a gateway directly. If it is not admitted, the application gets its `operation`.
 pub struct PlainPut {
     pub group: u64,
     pub payload: Bytes,
@@ -24,8 +23,8 @@ pub struct PlainPut {
     /// The request as it came, in a frame of its own.
     pub operation: Bytes,
     pub ticket: Ticket,
-    /// Set when a put is not admitted for its request id: only ids with a later time can be admitted.
-    pub ids_after_ms: Arc<AtomicU64>,
+    /// Whether the result is certain, as far as the checks so far show. Otherwise the write is undecided.
+    pub is_certain: bool,
 }
 
 /// If the outbox has more than this, the application cannot keep up. It then gets the puts, so that their clients wait
@@ -56,7 +55,7 @@ impl Host {
         }
     }
 
-    /// Propose puts of gateways. The host answers the admitted ones after the commit.
+    /// Propose writes of gateways. After the commit, the host answers those whose result is certain.
     pub fn propose_plain(&mut self, puts: Vec<PlainPut>) {
         let mut by_group: BTreeMap<u64, Vec<PlainPut>> = BTreeMap::new();
         for put in puts {
@@ -76,27 +75,25 @@ impl Host {
     }
 }
 
-/// Propose the puts whose results are certain and for which there is room, and return the others.
+/// Propose the writes for which there is room, unless the shard may have changed, and return the others.
 fn propose_plain_to(group: &mut Group, puts: Vec<PlainPut>, uncommitted_max: usize) -> Vec<PlainPut> {
     if !group.is_leader() || group.node.raft.lead_transferee.is_some() {
         return puts;
     }
     group.log_tail.begin(group.node.raft.term, group.node.raft.raft_log.last_index());
     let mut room = uncommitted_max.saturating_sub(group.node.raft.uncommitted_size());
-    let (admitted, mut refused): (Vec<_>, Vec<_>) = puts.into_iter().partition(|put| {
-        if put.payload.len() > room {
-            return false;
+    let (mut admitted, mut refused) = (Vec::with_capacity(puts.len()), Vec::new());
+    for mut put in puts {
+        let (tail, plan) = (&mut group.log_tail, &put.asked.plan);
+        let fits = put.payload.len() <= room;
+        put.is_certain = put.is_certain && fits && tail.admit(&put.payload, plan);
+        if put.is_certain || (fits && tail.admit_undecided(&put.payload, plan)) {
+            room -= put.payload.len();
+            admitted.push(put);
+        } else {
+            refused.push(put);
         }
-        let admitted = group.log_tail.admit(&put.payload, &put.asked.plan);
-        match admitted {
-            Ok(()) => room -= put.payload.len(),
-            Err(Uncertain::Id(certain_after_ms)) => {
-                put.ids_after_ms.store(certain_after_ms, Ordering::Relaxed)
-            }
-            Err(Uncertain::Shard) => {}
-        }
-        admitted.is_ok()
-    });
+    }
     if admitted.is_empty() {
         return refused;
     }
@@ -112,7 +109,13 @@ fn propose_plain_to(group: &mut Group, puts: Vec<PlainPut>, uncommitted_max: usi
     let (last, term) = (group.node.raft.raft_log.last_index(), group.node.raft.term);
     for (index, put) in (last + 1 - admitted.len() as u64..).zip(admitted) {
         let answer = group.log_tail.append_admitted(&put.payload, &put.asked);
-        group.pending.proposed(index, term, 0, Some(Answer { ticket: Some(put.ticket), ..answer }));
+        let undecided = (!put.is_certain).then(|| without_values(&put.operation));
+        group.pending.proposed(
+            index,
+            term,
+            0,
+            Some(Answer { ticket: Some(put.ticket), undecided, ..answer }),
+        );
     }
     refused
 }

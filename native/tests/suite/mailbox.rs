@@ -1,7 +1,7 @@
 //! When the mailbox wakes the application, and what the links take without it. The tests drive the hosts and the clock.
 
 use crate::common::*;
-use flotta_native::kv::entry::plain_put;
+use flotta_native::kv::entry::Write;
 use flotta_native::plain::gets::PlainGets;
 use flotta_native::raft::answers::{Answer, ClientCall, Plan};
 use flotta_native::raft::clock::Clock;
@@ -154,7 +154,7 @@ fn who_waits_for_the_next_entry_gets_it_at_once_and_later_ones_are_delayed() {
 
 /// A plain write whose proposer has seen the shard at an index.
 fn write(cluster: &mut Cluster, leader: u32, request: u64, applied: u64) {
-    let payload = plain_put(0, 1, 0, b"key", b"", b"value");
+    let payload = Write { epoch: 1, key: b"key", value: b"value", ..Write::default() }.entry();
     let (link, group_ms, revision_base, time_ms) = (5, 0, 0, 0);
     let plan = Plan { link, applied, group_ms, revision_base, time_ms, shard_id: b"s".to_vec() };
     let asked = ClientCall { plan: Arc::new(plan), call: request };

@@ -73,7 +73,10 @@ impl Run {
         let state = self.cluster.nodes.get(&node).unwrap();
         for applied in &state.applies[from..] {
             let payload = match &applied.payload {
-                Payload::Normal(bytes) | Payload::Told(bytes) | Payload::Plain(bytes) => bytes.to_vec(),
+                Payload::Normal(bytes)
+                | Payload::Told(bytes)
+                | Payload::Plain(bytes)
+                | Payload::Undecided(bytes, ..) => bytes.to_vec(),
                 Payload::Empty => Vec::new(),
                 Payload::Conf(conf) => format!("{conf:?}").into_bytes(),
                 Payload::Snapshot(_, manifest) => {

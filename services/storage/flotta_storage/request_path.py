@@ -142,6 +142,7 @@ class RequestPath:
         backend.notices.add("history-files", self._history.problem)
         host.on_role(self._watches.role_changed)
         host.on_plain(self.handler.plain_applied)
+        host.on_undecided(self.handler.undecided_applied)
         host.take_puts(self._puts, self._links.hub)
         self._gets.attach(host)
         self.handler.open_lanes(self._puts)

@@ -125,6 +125,8 @@ class BankClient:
                 _put(target, int(before[1].value) + amount),
                 note,
             ]
+            if amount % 2:  # a simple transaction, which takes the native paths
+                steps[:2] = [_put(source, int(before[0].value) - amount)]
             txn = pb.Txn(compares=compares, success=steps)
         if rng.random() < 0.1:  # it cannot be done as a whole: the note is no number
             txn.success.append(_add(name, 1))

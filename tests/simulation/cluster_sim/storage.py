@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from flotta_consensus.api import StateMachine
 from flotta_consensus.core.clock_bounds import PeerClocks
+from flotta_consensus.core.group import UndecidedApplied
 from flotta_consensus.identity import DataDirectory
 from flotta_consensus.levels import LEVEL
 from flotta_embedded.testing.checkers import SafetyViolation
@@ -25,7 +26,7 @@ from flotta_embedded.testing.peer_links import PeerTransport
 from flotta_embedded.testing.wires import End
 from flotta_native import PlainPuts
 from flotta_proto.flotta.raft_pb2_grpc import add_RaftTransportServicer_to_server
-from flotta_proto.flotta.storage_pb2 import OperationFrame, Reply
+from flotta_proto.flotta.storage_pb2 import TXN, OperationFrame, Reply
 from flotta_proto.flotta.storage_pb2_grpc import add_BackupsServicer_to_server, add_ShardsServicer_to_server
 from flotta_proto.kvdb.kvstore_pb2_grpc import add_KVServiceServicer_to_server
 from flotta_replica.machine import Machine
@@ -69,7 +70,7 @@ from cluster_sim.functions import FUNCTIONS, at_once
 from cluster_sim.links import GatewayLink
 
 if TYPE_CHECKING:
-    from collections.abc import Coroutine, Sequence
+    from collections.abc import Coroutine, Mapping, Sequence
 
     from cluster_sim.world import Cluster
 
@@ -198,6 +199,14 @@ class StorageProcess(ClusterNode):
             self.wake()
         return rest
 
+    def _counted(self, applied: UndecidedApplied) -> UndecidedApplied:
+        def count(group: int, operations: bytes, results: Mapping[int, Any]) -> bytes:
+            for operation in OperationFrame.FromString(operations).operations:
+                self.world.transcript.count("undecided_txns" if operation.kind == TXN else "undecided_writes")
+            return applied(group, operations, results)
+
+        return count
+
     def answered(self, link: int, frame: bytes, is_request: bool) -> None:
         """By the Raft host."""
         end, gateway = self.links[link]
@@ -273,6 +282,7 @@ class StorageProcess(ClusterNode):
         watches = ShardWatches(work, turns.soon, loop.call_later)
         backend.host.on_role(watches.role_changed)
         backend.host.on_plain(handler.plain_applied)
+        backend.host.on_undecided(self._counted(handler.undecided_applied))
         self.gets.attach(backend.host)
         handler.open_lanes(_LanesByHand(self))
         replicas.on_removal = handler.close_lanes

@@ -1,11 +1,11 @@
-"""Plain puts to a simulated node by the native way: into the log without Python, and answered by the host."""
+"""Writes to a simulated node by the native way: into the log without Python, and answered by the host if it can."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 
 from flotta_native import PlainPuts
-from flotta_proto.flotta.storage_pb2 import PUT, Operation, OperationFrame, ReplyFrame
+from flotta_proto.flotta.storage_pb2 import DELETE, PUT, Operation, OperationFrame, ReplyFrame
 from flotta_replica.machine import Machine
 from flotta_storage.core.shard_state import read_state
 from flotta_storage.core.writes import Write, WriteKind, WriteResult
@@ -34,13 +34,16 @@ class Lane:
         self._calls = 0
         process.driver.on_answer = self._answered
         process.driver.on_plain(_check)
+        process.driver.on_undecided(self._applied)
 
     def take(self, group: int, write: Write, told: Told, otherwise: Callable[[], None]) -> bool:
         """Whether the host has it. `otherwise`: what to do if it gives it back."""
-        if write != Write(write.key, write.value, epoch=write.epoch, request_id=write.request_id) or not write.epoch:
-            return False
         self._calls += 1
-        operation = Operation(call=self._calls, kind=PUT, shard_id=str(group), epoch=write.epoch, key=write.key)
+        if self._calls % 4 == 0:  # so that proposals of the application come between those of the lane
+            return False
+        operation = Operation(call=self._calls, shard_id=str(group), epoch=write.epoch, key=write.key)
+        operation.kind, operation.ttl_ms = DELETE if write.delete else PUT, write.ttl_ms
+        operation.if_version_equals, operation.if_not_exists = write.if_version_equals, write.if_not_exists
         operation.value, operation.request_id = write.value, write.request_id.decode()
         self._waiting[self._calls] = (group, told, otherwise)
         frame = OperationFrame(operations=[operation]).SerializeToString()
@@ -65,11 +68,22 @@ class Lane:
             revision_base=self._bases[group],
             group_ms=machine.group_time_ms(),
             ids_until_ms=self._brought_ids.until_ms(group, state.epoch, machine),
+            promoted_ms=0,
+            takes_txns=False,
             time_ms=stamp_ms,
             stamp_ms=stamp_ms,
             value_bytes_max=VALUE_BYTES_MAX,
             now_us=self._process.now_ms * 1_000,
         )
+
+    def _applied(self, group: int, operations: bytes, results: Mapping[int, WriteResult | None]) -> bytes:
+        taken = OperationFrame.FromString(operations).operations
+        for operation, (index, result) in zip(taken, results.items(), strict=True):
+            _, told, _ = self._waiting.pop(operation.call)
+            if result is not None:
+                self._process.world.transcript.count("undecided_writes")
+                told(Answer(result.kind.name, result.revision, result.version, result.duplicate), index)
+        return b""
 
     def _answered(self, link: int, frame: bytes, is_request: bool) -> None:
         count = self._process.world.transcript.count

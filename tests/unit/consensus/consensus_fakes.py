@@ -43,6 +43,7 @@ class FakePolled:
     dropped: list[Any] = field(default_factory=list)
     snapshots_wanted: list[Any] = field(default_factory=list)
     compactions_wanted: list[Any] = field(default_factory=list)
+    undecided: list[Any] = field(default_factory=list)
     events: list[Any] = field(default_factory=list)
     more: bool = False
 

@@ -225,6 +225,22 @@ def test_entries_that_are_alike_come_and_are_applied_as_one() -> None:
         come((10, 0, [b"i"]))
 
 
+def test_undecided_writes_are_answered_with_their_results_or_with_none_if_they_were_not_applied() -> None:
+    bench, seen, sent = Bench(DriverLimits(apply_entries_max=2)), list[object](), list[object]()
+    bench.driver.on_undecided(lambda group, frame, results: seen.append((group, list(results.items()))) or frame)
+    bench.driver.on_answer = lambda *answer: sent.append(answer)
+    bench.host.polled.applies.append((bench.group, 2, 1, 0, CODES.APPLY_RUN, [b"a", b"b", b"c"]))
+    bench.host.polled.undecided += [(bench.group, 7, [2, 4], b"x"), (bench.group, 8, [3], b"y")]
+    bench.driver.turn(0)
+    assert seen == [(bench.group, [(2, (2, b"a")), (4, (4, b"c"))]), (bench.group, [(3, (3, b"b"))])]
+    assert sent == [(7, b"x", False), (8, b"y", False)]
+    bench.driver.remove_group(bench.group, lambda: None)
+    bench.host.polled.applies.append((bench.group, 5, 1, 0, CODES.APPLY_RUN, [b"d"]))
+    bench.host.polled.undecided.append((bench.group, 7, [5], b"z"))
+    bench.driver.turn(1)
+    assert seen[2:] == [(bench.group, [(5, None)])]
+
+
 def test_entries_for_a_group_without_a_machine_are_fatal() -> None:
     bench = Bench()
     bench.host.polled.applies.append((99, 2, 1, 0, CODES.APPLY_NORMAL, b"x"))

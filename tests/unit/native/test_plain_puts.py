@@ -11,7 +11,19 @@ from typing import Any, cast
 
 import flotta_native as native
 import pytest
-from flotta_proto.flotta.storage_pb2 import GET, PUT, Operation, OperationFrame, ReadBarrier, Reply, ReplyFrame
+from flotta_proto.flotta.storage_pb2 import (
+    DELETE,
+    GET,
+    PUT,
+    READ_TXN,
+    TXN,
+    Operation,
+    OperationFrame,
+    ReadBarrier,
+    Reply,
+    ReplyFrame,
+)
+from flotta_proto.flotta.txn_pb2 import Compare, DeleteStep, PutStep, Step, Txn
 from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_runtime.metrics import Metrics
 from flotta_storage.core.writes import write_payload
@@ -20,6 +32,7 @@ from flotta_storage.replicas.replica_table import ReplicaTable
 from flotta_storage.requests.budget import Budget
 from flotta_storage.requests.connection import Connections
 from flotta_storage.requests.request_links import _RequestLink
+from flotta_storage.txns.txn_command import txn_payload
 from native_cluster import GROUP, replica
 from native_links import PATIENCE_S, Pair
 
@@ -42,6 +55,7 @@ class Node:
         self.host.start()
         self.host.campaign(GROUP)
         self.applies: list[Applied] = []
+        self.undecided: dict[int, Operation] = {}  # by index
         self.applied(1)  # the leader's own entry
 
     def applied(self, count: int) -> list[Applied]:
@@ -49,13 +63,18 @@ class Node:
         while len(self.applies) < count:
             assert time.monotonic() < deadline, self.applies
             select.select([self.host.notify_fd()], [], [], 0.1)
-            self.applies.extend(self.host.poll().applies)
+            polled = self.host.poll()
+            self.applies.extend(polled.applies)
+            for group, link, indexes, frame in polled.undecided:
+                assert (group, link) == (GROUP, self.pair.served)
+                self.undecided.update(zip(indexes, OperationFrame.FromString(frame).operations, strict=True))
         return self.applies[:count]
 
-    def open_lane(self, ids_until_ms: int = 0) -> None:
+    def open_lane(self, ids_until_ms: int = 0, *, promoted_ms: int = 0, takes_txns: bool = True) -> None:
         last = self.host.status()[0].last_index
         times = {"group_ms": GROUP_MS, "time_ms": GROUP_MS + 3, "stamp_ms": GROUP_MS + 5, "ids_until_ms": ids_until_ms}
-        self.puts.open_lane("s", GROUP, epoch=1, applied=last, revision_base=100, value_bytes_max=64, **times)
+        state: Any = {"epoch": 1, "applied": last, "revision_base": 100, "promoted_ms": promoted_ms, **times}
+        self.puts.open_lane("s", GROUP, takes_txns=takes_txns, value_bytes_max=64, **state)
 
     def send(self, *operations: Operation) -> None:
         frame = OperationFrame(operations=operations).SerializeToString()
@@ -119,15 +138,79 @@ def test_a_put_with_a_request_id_goes_the_same_way_if_the_shard_cannot_have_seen
     assert isinstance(payload, bytes)
     stamp_ms = int.from_bytes(payload[1:9], "big")
     assert payload == write_payload(stamp_ms, b"k", b"v", False, 1, 0, 0, False, known.request_id)
-    for other in (early, known, early):
-        node.send(other)
-        assert node.handed_on() == [other], "it may have been done"
-    node.send(early, later)
-    assert (node.handed_on(), [reply.call for reply in node.answered()]) == ([early], [3])
+    node.send(early, known, early, later)
+    assert [reply.call for reply in node.answered()] == [3]
+    node.applied(6)
+    assert [one.call for one in node.undecided.values()] == [1, 2, 1], "they may have been done"
     node.open_lane(ids_until_ms=GROUP_MS + 60_010)
     brought, new = (put(call, request_id=f"flotta:{GROUP_MS + 60_000 + call}:d") for call in (10, 11))
     node.send(brought, new)
-    assert (node.handed_on(), [reply.call for reply in node.answered()]) == ([brought], [11]), "a merge brought ids"
+    assert [reply.call for reply in node.answered()] == [11]
+    node.applied(8)
+    assert [one.call for one in node.undecided.values()][3:] == [10], "a merge brought ids"
+
+
+def write(kind: Any, call: int, **fields: Any) -> Operation:
+    return Operation(**{"call": call, "kind": kind, "shard_id": "s", "epoch": 1, "key": b"k", **fields})
+
+
+def simple_txn(value: bytes = b"v") -> bytes:
+    compare = Compare(key=b"k", target=Compare.VERSION, version=300)
+    steps = [Step(put=PutStep(key=b"k", value=value, ttl_ms=9)), Step(delete=DeleteStep(key=b"other"))]
+    return Txn(compares=[compare], success=steps).SerializeToString()
+
+
+def test_undecided_writes_get_the_entries_that_python_makes_and_are_left_to_it_to_answer(node: Node) -> None:
+    node.open_lane()
+    writes = [
+        put(1, if_not_exists=True, ttl_ms=5),
+        put(2, if_version_equals=300, request_id="a"),
+        put(3, request_id="of no time"),
+        write(DELETE, 4),
+        write(DELETE, 5, if_version_equals=7, request_id="b"),
+        write(TXN, 6, value=simple_txn()),
+        write(TXN, 7, value=simple_txn(), request_id="c"),
+    ]
+    node.send(*writes)
+    for one, (_, index, _, request, kind, payload) in zip(writes, node.applied(8)[1:], strict=True):
+        assert isinstance(payload, bytes) and (request, kind) == (0, native.APPLY_NORMAL)
+        stamp_ms, conditions = int.from_bytes(payload[1:9], "big"), (one.if_version_equals, one.if_not_exists)
+        expected = write_payload(
+            stamp_ms, b"k", one.value, one.kind == DELETE, 1, one.ttl_ms, *conditions, one.request_id
+        )
+        assert payload == (txn_payload(stamp_ms, 1, b"k", one.request_id, one.value) if one.kind == TXN else expected)
+        assert node.undecided[index] == write(one.kind, one.call, epoch=0, request_id=one.request_id)
+    node.send(put(8))
+    assert [reply.call for reply in node.answered()] == [8], "the host has answered none of them"
+    assert node.puts.in_work() == (0, 0)
+
+
+def test_a_put_behind_an_undecided_write_with_its_request_id_is_undecided_too(node: Node) -> None:
+    node.open_lane()
+    first, second = (f"flotta:{GROUP_MS + 60_004}:{name}" for name in "ab")
+    earlier = [write(DELETE, 1, request_id=first), write(TXN, 2, value=simple_txn(), request_id=second)]
+    node.send(*earlier, put(3, request_id=first), put(4, request_id=second), put(5, request_id=second + "c"))
+    assert [reply.call for reply in node.answered()] == [5]
+
+
+def test_writes_that_python_may_refuse_are_left_to_it(node: Node) -> None:
+    node.open_lane(promoted_ms=GROUP_MS)
+    writes = [
+        put(1, if_not_exists=True, if_version_equals=3),
+        write(DELETE, 2, if_not_exists=True),
+        write(DELETE, 3, ttl_ms=5),
+        write(DELETE, 4, value=b"v"),
+        write(DELETE, 5, epoch=2),
+        write(DELETE, 6, request_id=f"flotta:{GROUP_MS - 1}:before the promotion"),
+        write(TXN, 7, value=simple_txn(bytes(65))),
+        write(TXN, 8, value=simple_txn() + b"\x78\x01"),
+        write(READ_TXN, 9, value=simple_txn()),
+    ]
+    node.send(*writes)
+    assert node.handed_on() == writes
+    node.open_lane(takes_txns=False)
+    node.send(txn := write(TXN, 10, value=simple_txn()))
+    assert node.handed_on() == [txn], "a replica may not know its entry"
 
 
 def test_gets_come_with_the_index_that_their_state_must_have(node: Node) -> None:
@@ -147,8 +230,8 @@ def test_what_may_have_changed_sends_them_to_the_application(node: Node) -> None
     node.open_lane()
     node.host.propose_many([(GROUP, 5, b"\x01" + bytes(8) + b"\x0akv.split@1")])
     node.applied(2)
-    node.send(put(7), put(8))
-    assert node.handed_on() == [put(7), put(8)]
+    node.send(put(7), write(DELETE, 8))
+    assert node.handed_on() == [put(7), write(DELETE, 8)]
     node.open_lane()
     node.send(put(7))
     assert [reply.call for reply in node.answered()] == [7]

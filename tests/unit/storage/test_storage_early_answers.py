@@ -7,8 +7,10 @@ from types import SimpleNamespace
 
 import pytest
 from flotta_cluster.hashing import shard_index
+from flotta_cluster.requests.request_kinds import TXN_ENTRIES
 from flotta_consensus.api import AnswerPlan, StateDamaged
 from flotta_proto.flotta import storage_pb2 as pb
+from flotta_proto.flotta.txn_pb2 import AddStep, PutStep, Step, Txn
 from flotta_proto.kvdb import gateway_pb2
 from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_replica.dedup import row_key
@@ -16,6 +18,7 @@ from flotta_storage.core.dedup import SKEW_MS
 from flotta_storage.core.writes import WriteKind, WriteResult
 from flotta_storage.merge.merge_source import CopyPhase, SourcePage
 from flotta_storage.merge.merge_target import MergeSource, OpenMerge, copy_payload, merge_payload, start_merge_payload
+from flotta_storage.txns.txn_command import TxnKind, TxnOutcome
 from handler_setup import Setup, get, put
 
 
@@ -116,7 +119,7 @@ class Lanes:
         return self.busy
 
 
-def test_a_lane_is_open_for_shards_with_plain_puts_until_something_may_be_otherwise() -> None:
+def test_a_lane_is_open_for_shards_with_writes_until_something_may_be_otherwise() -> None:
     setup, lanes = Setup(), Lanes()
     setup.handler.open_lanes(lanes)
 
@@ -125,30 +128,70 @@ def test_a_lane_is_open_for_shards_with_plain_puts_until_something_may_be_otherw
             request.call, request.shard_id = call, "shard-0"
         setup.handler.handle(requests, setup.into([]), link=link)
 
-    send(put(epoch=1, request_id="id"), put(epoch=1, if_not_exists=True), get())
-    send(put(epoch=1), link=0)
-    assert not lanes.open, "these have something to decide, or come by another way"
+    send(put(epoch=2), get())
+    send(put(epoch=1, request_id="id"), put(epoch=1, if_not_exists=True), put(epoch=1), link=0)
+    assert not lanes.open, "these are refused, write nothing, or come by another way"
     send(put(epoch=1, request_id="another"), put(epoch=1, ttl_ms=9))
     now_ms = setup.stamps.now_ms()
     times = {"group_ms": now_ms, "time_ms": now_ms, "stamp_ms": now_ms}
     expected = {"group": 100, "epoch": 1, "applied": 4, "revision_base": 0, "value_bytes_max": 64, **times}
     expected["ids_until_ms"] = now_ms + SKEW_MS  # one is recorded
+    expected |= {"promoted_ms": 0, "takes_txns": True}
     assert lanes.open == {"shard-0": expected}
     lanes.open.clear()
-    send(put(epoch=1, request_id=f"flotta:{now_ms}:x"))
-    assert lanes.open, "the host may know whether a request id is new that says its time"
+    setup.level = TXN_ENTRIES.level - 1
+    send(pb.Operation(kind=pb.DELETE, key=b"k", epoch=1))
+    assert not lanes.open["shard-0"]["takes_txns"]
     lanes.busy = (100, 10)
     assert [reply.code for reply in setup.run(put())] == [Status.RATE_LIMITED], "the host has as many as are allowed"
     lanes.busy = (0, 0)
     setup.handler.no_puts = "the disk is full"
     assert not lanes.open
-    send(put(epoch=1))
-    assert not lanes.open, "none is taken"
+    send(put(epoch=1), pb.Operation(kind=pb.DELETE, key=b"k", epoch=1))
+    assert not lanes.open, "the delete is admitted, but its lane would take puts"
     setup.handler.no_puts = ""
     send(put(epoch=1))
     assert lanes.open
     setup.handler.detach()
     assert not lanes.open
+
+
+def test_a_simple_transaction_opens_the_lane_if_its_shard_admits_it() -> None:
+    setup, lanes = Setup(), Lanes()
+    setup.handler.open_lanes(lanes)
+    simple = Step(put=PutStep(key=b"k", value=b"v"))
+
+    def opens(step: Step, epoch: int = 1) -> bool:
+        value = Txn(success=[step]).SerializeToString()
+        request = pb.Operation(call=1, kind=pb.TXN, shard_id="shard-0", epoch=epoch, key=b"k", value=value)
+        setup.handler.handle([request], setup.into([]), 3)
+        return lanes.open.pop("shard-0", None) is not None
+
+    assert opens(simple)
+    assert not opens(simple, epoch=2) and not opens(Step(add=AddStep(key=b"n", number=1)))
+    setup.handler.no_puts = "the disk is full"
+    assert not opens(simple)
+
+
+def test_undecided_writes_are_answered_by_their_results() -> None:
+    setup, kinds = Setup(), (pb.PUT, pb.DELETE, pb.TXN, pb.DELETE)
+    requests = [pb.Operation(call=call, kind=kind, shard_id="shard-0") for call, kind in enumerate(kinds, 1)]
+    requests[0].request_id = "id"
+    results = {
+        7: WriteResult(WriteKind.OK, 7, 7),
+        9: WriteResult(WriteKind.NOT_FOUND, 9),
+        10: TxnOutcome(TxnKind.DONE, 10, b"\x10\x01"),
+        11: None,
+    }
+    frame = setup.handler.undecided_applied(100, pb.OperationFrame(operations=requests).SerializeToString(), results)
+    assert [
+        (one.call, one.code, one.revision, one.value, one.time_ms) for one in pb.ReplyFrame.FromString(frame).replies
+    ] == [
+        (1, Status.OK, 7, b"", setup.stamps.now_ms()),
+        (2, Status.NOT_FOUND, 9, b"", 0),
+        (3, Status.OK, 10, b"\x10\x01", 0),
+        (4, Status.TIMEOUT, 0, b"", 0),
+    ]
 
 
 def test_a_lane_leaves_out_request_ids_that_a_merge_may_have_brought() -> None:

@@ -376,14 +376,14 @@ def test_no_lane_takes_writes_from_before_the_promotion() -> None:
 
         def close_lanes(self) -> None: ...
 
-        def open_lane(self, shard_id: str, group: int, *, ids_until_ms: int, **state: int) -> None:
-            opened.append(ids_until_ms)
+        def open_lane(self, shard_id: str, group: int, *, ids_until_ms: int, promoted_ms: int, **state: int) -> None:
+            opened.extend((ids_until_ms, promoted_ms))
 
     lanes: Any = Lanes()
     node.handler.open_lanes(lanes)
     request = put(call=1, shard_id="shard-0", epoch=1)
     node.handler.handle([request], node.into([]), link=3)
-    assert opened == [int(new.split(":")[1])]
+    assert opened == [int(new.split(":")[1])] * 2
 
 
 async def test_each_call_from_before_the_promotion_is_refused_also_among_others() -> None:

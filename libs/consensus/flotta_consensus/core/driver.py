@@ -35,7 +35,7 @@ from flotta_consensus.api import (
     Unknown,
 )
 from flotta_consensus.core.effects import Effects, HostEvent, SendSnapshot
-from flotta_consensus.core.group import Group, GroupError, GroupPhase, HostApply, PlainApplied
+from flotta_consensus.core.group import Group, GroupError, GroupPhase, HostApply, PlainApplied, UndecidedApplied
 from flotta_consensus.core.host import HostCodes, HostPlan, MembershipChange
 from flotta_consensus.core.log_compaction import compact_log
 from flotta_consensus.core.open_proposals import ProposeManyDone
@@ -72,7 +72,8 @@ class Driver(GroupSnapshots):
         self._plans: list[HostPlan] = []
         self.on_answer: Callable[[int, bytes, bool], None] = lambda link, frame, is_request: None
         """(link, frame, is_request): sends an answer to a link, or, with `is_request`, takes a request that the host
-        could not serve. A host with links calls it only for links that have ended."""
+        could not serve. A host with links sends its own answers, unless their link has ended."""
+        self._on_undecided: UndecidedApplied | None = None
         self._now_ms = 0
         self._spill_check_ms = 0
         self._log_share = 0, self._limits.log  # the number of groups, and what each may use
@@ -245,12 +246,20 @@ class Driver(GroupSnapshots):
         runs: dict[int, list[HostApply]] = {}
         for item in polled.applies:
             runs.setdefault(item[0], []).append(item)
+        results: dict[int, dict[int, Any]] = {number: {} for number, *_ in polled.undecided}
         for number, items in runs.items():
             found = self._groups.get(number)
             if found is None:
                 raise GroupError(f"group {number} has entries to apply but no state machine")
             if found.phase is not GroupPhase.REMOVING:
+                found.results = results.get(number)
                 self._apply(found, items)
+                found.results = None
+        for number, link, indexes, operations in polled.undecided:
+            if self._on_undecided is None:
+                raise GroupError(f"group {number} has writes to answer, but no function that makes their replies")
+            replies = self._on_undecided(number, operations, {index: results[number].get(index) for index in indexes})
+            self.on_answer(link, replies, False)
         for number, read_id, index in polled.reads:
             if (found := self._groups.get(number)) is not None:
                 self._barriers.answered(found.reads, read_id, index, found.machine.applied_index())
@@ -316,6 +325,9 @@ class Driver(GroupSnapshots):
     def on_plain(self, applied: PlainApplied) -> None:
         """`applied` is called for puts that the host answered by itself, so that their answers can be checked."""
         self._applier.on_plain = applied
+
+    def on_undecided(self, applied: UndecidedApplied) -> None:
+        self._on_undecided = applied
 
     def must_catch_up(self, group: int) -> bool:
         """Have a leader's host give out the entries that it delays. True: the next turn may apply some."""

@@ -40,6 +40,11 @@ PlainApplied = Callable[[Sequence[int], Sequence[Any]], None]
 entries."""
 
 
+UndecidedApplied = Callable[[int, bytes, Mapping[int, Any]], bytes]
+"""(group, operations, results): makes the `ReplyFrame` for committed writes that the host took from a link and could
+not answer (`Polled.undecided`). The results are by index, in order; None: the entry was not applied here."""
+
+
 class GroupError(RuntimeError):
     """An invariant is broken. The host must stop, since continuing could spread corruption."""
 
@@ -89,6 +94,7 @@ class Group:
     # By follower: how often the entries that it needed were dropped for lack of space, since it last had caught up.
     spill_drops: Counter[int] = field(default_factory=Counter)
     is_damaged: bool = False  # until a snapshot has replaced the state
+    results: dict[int, Any] | None = None  # by index; collected only in a turn that has undecided writes
 
     def ready(self) -> None:
         """The log has the created or recovered replica durably."""
@@ -255,4 +261,6 @@ class Applier:
                 f"group {group.number}: the state machine answered {len(results)} of {len(batch)} entries and is "
                 f"at {machine.applied_index()}, not at {batch[-1].index}"
             )
+        if group.results is not None:
+            group.results.update(enumerate(results, batch[0].index))
         return results

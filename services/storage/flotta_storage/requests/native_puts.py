@@ -1,27 +1,24 @@
-"""Lanes, through which most plain puts of gateways go into the log of a shard without Python. The Raft host also does
-the read barriers of most plain gets, whose rows Python then reads (`reads/plain_gets.py`). Python opens a lane when
-such a request comes to it on the shard's leader. The lane closes after a second at the latest.
+"""Lanes, through which most puts, deletes and simple transactions of gateways go into the log of a shard without
+Python. The Raft host answers puts whose result is certain. The other writes are *undecided*: Python answers them once
+it has applied them. The host also does the read barriers of most plain gets, whose rows Python then reads
+(`reads/plain_gets.py`). Python opens a lane when such a request comes to it on the shard's leader. The lane closes
+after a second at the latest.
 
-Invariant: the host takes no put whose request id the shard may have seen. The host knows the newest ids in its log.
+Invariant: the host answers no put whose request id the shard may have seen. The host knows the newest ids in its log.
 Python gives it the time up to which there may be others, from merges or from the time when the table was a mirror.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from typing import Final
-
+from flotta_cluster.requests.request_kinds import TXN_ENTRIES
 from flotta_consensus.api import StateDamaged
 from flotta_native import PlainPuts
 from flotta_replica.dedup import EXPIRY, EXPIRY_END, recorded_ms
 from flotta_replica.machine import Machine
 
 from flotta_storage.clocks.stamps import FrameStamps
-from flotta_storage.core.dedup import SKEW_MS, TIMED_PREFIX
-from flotta_storage.replicas.replica_table import Replica
-from flotta_storage.requests.admission import Proposal
-
-_TIMED: Final = TIMED_PREFIX.decode()
+from flotta_storage.core.dedup import SKEW_MS
+from flotta_storage.replicas.replica_table import Levels, Replica
 
 
 class MergedIds:
@@ -45,45 +42,35 @@ class MergedIds:
 
 
 class Lanes:
-    def __init__(self, lanes: PlainPuts) -> None:
+    def __init__(self, lanes: PlainPuts, levels: Levels) -> None:
+        self._levels = levels
         self._lanes = lanes
         self._merged_ids = MergedIds()
         self.in_work = lanes.in_work
         self.close = lanes.close_lanes  # closes all; the next requests may open them again
 
-    def open_for_puts(
-        self, replica: Replica, epoch: int, proposals: Iterable[Proposal], stamps: FrameStamps, value_bytes_max: int
-    ) -> None:
-        """Open the shard's lane if one of the proposals has a plain put. `epoch`: of the state that they were checked
-        in."""
-        plan = next((one.plan for one in proposals if _has_plain_put(one)), None)
-        if plan is None:
-            return
+    def open_for_writes(self, replica: Replica, epoch: int, stamps: FrameStamps, value_bytes_max: int) -> None:
+        """Call this when a write was admitted in the replica's present state, which has this epoch."""
+        machine = replica.machine
         try:
-            ids_until_ms = self._merged_ids.until_ms(replica.group, epoch, replica.machine)
+            ids_until_ms = self._merged_ids.until_ms(replica.group, epoch, machine)
         except StateDamaged:
-            return  # puts keep coming to Python
+            return  # writes keep coming to Python
+        stamp_ms, promoted_ms = stamps.ms(replica), replica.promoted_ms()
         self._lanes.open_lane(
             replica.shard_id,
             replica.group,
             epoch=epoch,
-            applied=plan.applied,
-            revision_base=plan.revision_base,
-            group_ms=plan.group_ms,
-            ids_until_ms=max(ids_until_ms, replica.promoted_ms()),
-            time_ms=plan.time_ms,
-            stamp_ms=stamps.ms(replica),
+            applied=machine.applied_index(),
+            revision_base=machine.revision_base,
+            group_ms=machine.group_time_ms(),
+            ids_until_ms=max(ids_until_ms, promoted_ms),
+            promoted_ms=promoted_ms,
+            takes_txns=replica.level(self._levels) >= TXN_ENTRIES.level,
+            time_ms=stamps.now_ms,
+            stamp_ms=stamp_ms,
             value_bytes_max=value_bytes_max,
         )
 
     def open_for_gets(self, replica: Replica) -> None:
         self._lanes.open_gets(replica.shard_id, replica.group)
-
-
-def _has_plain_put(proposal: Proposal) -> bool:
-    """Whether the host could have taken one of the puts: it has no request id, or one that names its time, by which the
-    host knows whether the id is new."""
-    return proposal.plan is not None and any(
-        call and (not write.request_id or write.request_id.startswith(_TIMED))
-        for write, call in zip(proposal.requests, proposal.plan.calls, strict=True)
-    )

@@ -5,9 +5,9 @@ writes of a shard are proposed to its log in one call, and its STRONG gets share
 Requests of another kind go to the part of the node that `request_kinds.py` names for it. Unknown kinds
 are refused.
 
-Many plain puts and gets never come here. While the lane of their shard is open (`native_puts.py`), the Raft host takes
-most of the puts by itself, and `reads/plain_gets.py` answers most of the gets. A check or a count that is only here
-misses them.
+Many writes and plain gets never come here. While the lane of their shard is open (`native_puts.py`), the Raft host
+takes most puts, deletes and simple transactions by itself, and `reads/plain_gets.py` answers most of the gets. A check
+or a count that is only here or in `txns/txn_requests.py` misses them.
 
 Invariant: each request gets exactly one reply.
 """
@@ -19,9 +19,9 @@ from functools import partial
 from typing import Final, Protocol
 
 from flotta_cluster.requests.request_kinds import KEYS, KINDS
-from flotta_consensus.api import AnsweredByHost, Committed, Outcome
-from flotta_native import PlainPuts
-from flotta_proto.flotta.storage_pb2 import Operation, ReadBarrier, Reply
+from flotta_consensus.api import AnsweredByHost, Committed, Outcome, Unknown
+from flotta_native import PlainPuts, simple_txn_keys
+from flotta_proto.flotta.storage_pb2 import TXN, Operation, OperationFrame, ReadBarrier, Reply, ReplyFrame
 from flotta_proto.kvdb.gateway_pb2 import Status
 
 from flotta_storage.clocks.stamps import FrameStamps
@@ -39,6 +39,8 @@ from flotta_storage.requests.replies import NOT_SERVING
 from flotta_storage.requests.shard_access import ShardAccess
 from flotta_storage.requests.tracing import RequestTracer
 from flotta_storage.scans.scan_requests import ShardScanner
+from flotta_storage.txns.txn_command import TxnOutcome
+from flotta_storage.txns.txn_replies import txn_reply
 
 _ABOUT_KEYS: Final = frozenset(number for number, kind in KINDS.items() if kind.part == KEYS)
 
@@ -99,6 +101,9 @@ class RequestHandler:
 
         refused: list[Reply] = []
         stamps = FrameStamps(shards.stamps)
+        lanes = self._lanes if link and not self.no_puts else None  # a lane takes puts, whatever write has opened it
+        if lanes is not None and "transactions" in by_part:
+            self._open_for_txns(lanes, by_part["transactions"], stamps)
         read_indexes: dict[int, int] = {}  # by group: the entry that a state must have to answer gets of this frame
         for barrier in barriers:
             read_indexes[barrier.group_id] = max(barrier.index, read_indexes.get(barrier.group_id, 0))
@@ -117,10 +122,10 @@ class RequestHandler:
             if link:  # before the reads, which may have entries applied: a plan is about the state that was checked
                 for proposal in proposals.values():
                     proposal.plan = plan_of(link, replica, state.table, proposal.requests, stamps.now_ms)
-            if self._lanes is not None and link:
-                self._lanes.open_for_puts(replica, state.epoch, proposals.values(), stamps, limits.value_bytes_max)
-                if reads and not read_index and role is not None and role.is_leader:
-                    self._lanes.open_for_gets(replica)
+            if lanes is not None and proposals:
+                lanes.open_for_writes(replica, state.epoch, stamps, limits.value_bytes_max)
+            if self._lanes is not None and link and reads and not read_index and role is not None and role.is_leader:
+                self._lanes.open_for_gets(replica)
             if reads:
                 turn_reads.add(replica, reads, answer, read_index)
             if scans:
@@ -130,6 +135,34 @@ class RequestHandler:
                 shards.groups.propose_many_with(replica.group, proposal.payloads, done, timeout_ms, proposal.plan)
         if refused:
             answer(refused, 0)
+
+    def _open_for_txns(self, lanes: Lanes, requests: Sequence[Operation], stamps: FrameStamps) -> None:
+        """Open the lanes of shards that admit a simple transaction now."""
+        for request in {one.shard_id: one for one in requests if one.kind == TXN}.values():
+            if simple_txn_keys(request.value) is not None and not isinstance(
+                found := self._shards.admit(request), Reply
+            ):
+                replica, state, limits = found
+                if limits.value_bytes_max >= 0:
+                    stamps.next_shard()
+                    lanes.open_for_writes(replica, state.epoch, stamps, limits.value_bytes_max)
+
+    def undecided_applied(
+        self, group: int, operations: bytes, results: Mapping[int, WriteResult | TxnOutcome | None]
+    ) -> bytes:
+        """Implements `UndecidedApplied`."""
+        hints, replica, now_ms = self._shards.hints, self._shards.replicas.kept(group), self._shards.stamps.now_ms()
+        group_ms = now_ms if replica is None else replica.machine.group_time_ms()
+        found = []
+        for request, result in zip(OperationFrame.FromString(operations).operations, results.values(), strict=True):
+            if result is None:
+                found.append(replies.without_result(request, Unknown("not applied here"), hints))
+            elif isinstance(result, TxnOutcome):
+                found.append(txn_reply(request, result, hints, now_ms, group_ms))
+            else:
+                found.append(replies.written(request, result, hints, now_ms, group_ms))
+        self._observer.answered(found)
+        return ReplyFrame(replies=found).SerializeToString()
 
     def _answer_writes(
         self, proposal: Proposal, answer: Answer, replica: Replica, now_ms: int, outcomes: list[Outcome]
@@ -172,9 +205,9 @@ class RequestHandler:
             self.close_lanes()
 
     def open_lanes(self, lanes: PlainPuts) -> None:
-        """From now on, a plain put or get opens the lane of its shard (`native_puts.py`). While the lane is open, few
-        others come here."""
-        self._lanes = Lanes(lanes)
+        """From now on, a write or a plain get opens the lane of its shard (`native_puts.py`). While the lane is open,
+        few others come here."""
+        self._lanes = Lanes(lanes, self._shards.levels)
 
     def close_lanes(self) -> None:
         """Close all open lanes, since the host's copy of their state may be stale. The next request for a shard comes

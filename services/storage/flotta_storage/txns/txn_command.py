@@ -22,6 +22,7 @@ from typing import Any, Final
 
 from flotta_cluster.hashing import has_tags, is_within_one_tag
 from flotta_cluster.requests.txn_checks import key_ranges, point_keys
+from flotta_native import run_simple_txn, simple_txn_keys
 from flotta_proto.flotta.txn_pb2 import CommitResponse, Txn
 from flotta_replica.api import Command, Overlay
 from flotta_replica.codec import command_encoder, encode_value
@@ -79,6 +80,7 @@ class LoggedTxn:
     request_id: bytes
     fingerprint: bytes
     txn: Txn
+    serialised: bytes
     again: bool
 
 
@@ -95,9 +97,9 @@ def decode_txn(args: bytes) -> LoggedTxn:
     key_end = _HEADER.size + key_bytes
     request_end = key_end + request_bytes
     mark_end = request_end + (FINGERPRINT_BYTES if request_bytes else 0)
-    txn = Txn.FromString(args[mark_end:])
+    txn = args[mark_end:]
     key, request_id = args[_HEADER.size : key_end], args[key_end:request_end]
-    return LoggedTxn(epoch, key, request_id, args[request_end:mark_end], txn, flags & _AGAIN != 0)
+    return LoggedTxn(epoch, key, request_id, args[request_end:mark_end], Txn.FromString(txn), txn, flags & _AGAIN != 0)
 
 
 def apply_txns(overlay: Overlay, commands: Sequence[Command]) -> list[Any]:
@@ -126,7 +128,7 @@ def apply_txns(overlay: Overlay, commands: Sequence[Command]) -> list[Any]:
         if answered is not None:
             outcomes.append(answered)
             continue
-        outcome, changed, succeeded = _run(overlay, command, txn)
+        outcome, changed, succeeded = _run_simple(overlay, command, txn.serialised) or _run(overlay, command, txn)
         if txn.again and not succeeded:
             guard = b""
         if run is not None and guard:
@@ -161,6 +163,21 @@ def earlier_outcome(
     if dedup.is_untimely(request_id, command.now_ms):
         return TxnOutcome(TxnKind.DEDUP_UNTIMELY, command.revision)
     return None
+
+
+def _run_simple(overlay: Overlay, command: Command, txn: bytes) -> tuple[TxnOutcome, list[bytes], bool] | None:
+    """The native fast path of `_run`, which defines the result; a test compares both. None: it declines."""
+    row_keys = simple_txn_keys(txn)
+    if row_keys is None:
+        return None
+    done = run_simple_txn(txn, [overlay.peek(key) for key in row_keys], command.revision, command.now_ms)
+    if done is None:
+        return None
+    said, changed, index = done
+    if changed:
+        overlay.note(NotedChange(command.revision, command.now_ms, changed))
+        overlay.write(dict(index + changed))
+    return TxnOutcome(TxnKind.DONE, command.revision, said), [key for key, _ in changed], bool(said)
 
 
 def _run(overlay: Overlay, command: Command, txn: LoggedTxn) -> tuple[TxnOutcome, list[bytes], bool]:

@@ -1,0 +1,209 @@
+//! Simple transactions: a few compares of single keys, then puts and deletes of distinct keys that return no rows.
+//! Most commits of the SDK's `transact` are simple. `txn_steps.py` defines what they do.
+//!
+//! Invariant: a transaction that `txn_checks.py` refuses is not simple, except for the size of its values. Nor is one
+//! that protobuf would serialise differently, so that its fingerprint is the same on every path to the log.
+
+use super::entry::{head, FINGERPRINT_BYTES, KEY_BYTES_MAX, TTL_MS_MAX};
+use super::stored::{data_key, expiry_key, Head, ROW_HEAD};
+use crate::plain::message::{put_bytes, put_head, put_number, Fields};
+use blake2::digest::consts::U16;
+use blake2::{Blake2b, Digest};
+
+const PARTS_MAX: usize = 16;
+const BYTES_MAX: usize = 64 << 10;
+/// Far below `READ_BYTES_MAX`, so that only Python has to count towards that limit.
+const ROW_BYTES_MAX: usize = 1 << 20;
+const EXISTS: u64 = 0;
+const VALUE: u64 = 1;
+const VERSION: u64 = 2;
+const PUT: u64 = 2;
+const DELETE: u64 = 3;
+
+#[derive(Default)]
+struct Compare<'a> {
+    key: &'a [u8],
+    target: u64,
+    relation: u64,
+    value: &'a [u8],
+    version: u64,
+}
+
+#[derive(Default)]
+struct Step<'a> {
+    kind: u64,
+    key: &'a [u8],
+    value: &'a [u8],
+    ttl_ms: u64,
+}
+
+#[derive(Default)]
+pub struct SimpleTxn<'a> {
+    compares: Vec<Compare<'a>>,
+    steps: Vec<Step<'a>>,
+    /// All keys, each once. The first one decides the shard.
+    pub keys: Vec<&'a [u8]>,
+}
+
+/// A stored key and its new row. `None`: it is deleted.
+pub type Written = (Vec<u8>, Option<Vec<u8>>);
+
+#[derive(Default)]
+pub struct Done {
+    /// A part of a `flotta.txn.v1.CommitResponse`. Empty: a compare did not hold.
+    pub response: Vec<u8>,
+    pub rows: Vec<Written>,
+    /// Changes of the expiry index, in order.
+    pub index: Vec<Written>,
+}
+
+impl<'a> SimpleTxn<'a> {
+    /// `message`: a `flotta.txn.v1.Txn`.
+    pub fn read(message: &'a [u8]) -> Option<Self> {
+        let mut txn = SimpleTxn::default();
+        for field in Fields(Some(message).filter(|_| message.len() <= BYTES_MAX)?) {
+            match field.filter(|_| txn.compares.len() + txn.steps.len() < PARTS_MAX)? {
+                (1, compare) => txn.compares.push(Compare::read(compare.bytes()?)?),
+                (2, step) => {
+                    let step = Step::read(step.bytes()?)?;
+                    txn.steps.iter().all(|other| other.key != step.key).then_some(())?;
+                    txn.steps.push(step);
+                }
+                _ => return None,
+            }
+        }
+        for key in txn.compares.iter().map(|one| one.key).chain(txn.steps.iter().map(|one| one.key)) {
+            (1..=KEY_BYTES_MAX).contains(&key.len()).then_some(())?;
+            if !txn.keys.contains(&key) {
+                txn.keys.push(key);
+            }
+        }
+        (!txn.steps.is_empty() && txn.serialised() == message).then_some(txn)
+    }
+
+    pub fn longest_value(&self) -> usize {
+        self.steps.iter().map(|step| step.value.len()).max().unwrap_or(0)
+    }
+
+    fn serialised(&self) -> Vec<u8> {
+        let (mut out, mut part) = (Vec::new(), Vec::new());
+        for compare in &self.compares {
+            part.clear();
+            put_bytes(&mut part, 1, compare.key);
+            put_number(&mut part, 3, compare.target);
+            put_number(&mut part, 4, compare.relation);
+            put_bytes(&mut part, 5, compare.value);
+            put_number(&mut part, 6, compare.version);
+            put_bytes(&mut out, 1, &part);
+        }
+        for step in &self.steps {
+            part.clear();
+            put_bytes(&mut part, 1, step.key);
+            put_bytes(&mut part, 2, step.value);
+            put_number(&mut part, 3, step.ttl_ms);
+            let mut whole = Vec::with_capacity(part.len() + 4);
+            put_bytes(&mut whole, step.kind, &part);
+            put_bytes(&mut out, 2, &whole);
+        }
+        out
+    }
+
+    /// `rows`: the stored rows of `keys`. `None`: one is long or has an unknown format, so Python has to decide.
+    pub fn run(&self, rows: &[Option<&[u8]>], revision: u64, now_ms: u64) -> Option<Done> {
+        let is_known = |row: &&[u8]| row.len() <= ROW_BYTES_MAX && Head::of(row).is_some();
+        (rows.len() == self.keys.len() && rows.iter().flatten().all(is_known)).then_some(())?;
+        let stored = |key: &[u8]| {
+            let row = rows[self.keys.iter().position(|known| *known == key)?]?;
+            Some((Head::of(row)?, &row[ROW_HEAD..]))
+        };
+        let living = |key| stored(key).filter(|(head, _)| head.expire_ms == 0 || head.expire_ms > now_ms);
+        let mut done = Done::default();
+        if !self.compares.iter().all(|compare| compare.holds(living(compare.key))) {
+            return Some(done);
+        }
+        put_number(&mut done.response, 2, 1);
+        for Step { kind, key, value, ttl_ms } in &self.steps {
+            let before = living(key);
+            let result: &[u8] = if *kind == DELETE && before.is_some() { b"\x10\x01" } else { b"" }; // `count`
+            put_head(&mut done.response, 3, result.len());
+            done.response.extend_from_slice(result);
+            if *kind == DELETE && before.is_none() {
+                continue;
+            }
+            if let Some((head, _)) = stored(key).filter(|(head, _)| head.expire_ms != 0) {
+                done.index.push((expiry_key(head.expire_ms, key), None));
+            }
+            let expire_ms = if *ttl_ms == 0 { 0 } else { now_ms.checked_add(*ttl_ms)? };
+            if expire_ms != 0 {
+                done.index.push((expiry_key(expire_ms, key), Some(Vec::new())));
+            }
+            let create_ms = before.map_or(now_ms, |(head, _)| head.create_ms);
+            let head = Head { version: revision, create_ms, update_ms: now_ms, expire_ms };
+            done.rows.push((data_key(key), (*kind == PUT).then(|| head.row(value))));
+        }
+        put_number(&mut done.response, 4, if done.rows.is_empty() { 0 } else { revision });
+        Some(done)
+    }
+}
+
+impl<'a> Compare<'a> {
+    fn read(message: &'a [u8]) -> Option<Self> {
+        let mut compare = Compare::default();
+        for field in Fields(message) {
+            match field? {
+                (1, key) => compare.key = key.bytes()?,
+                (3, target) => compare.target = target.number()?,
+                (4, relation) => compare.relation = relation.number()?,
+                (5, value) => compare.value = value.bytes()?,
+                (6, version) => compare.version = version.number()?,
+                _ => return None,
+            }
+        }
+        matches!((compare.target, compare.relation), (EXISTS, 0..=1) | (VALUE | VERSION, 0..=3))
+            .then_some(compare)
+    }
+
+    fn holds(&self, row: Option<(Head, &[u8])>) -> bool {
+        let order = match (self.target, row) {
+            (EXISTS, _) => row.is_some().cmp(&true),
+            (VERSION, _) => row.map_or(0, |(head, _)| head.version).cmp(&self.version),
+            (_, Some((_, value))) => value.cmp(self.value),
+            (_, None) => return false,
+        };
+        [order.is_eq(), order.is_ne(), order.is_gt(), order.is_lt()][self.relation as usize]
+    }
+}
+
+impl<'a> Step<'a> {
+    fn read(message: &'a [u8]) -> Option<Self> {
+        let (kind, inner) = Fields(message).next()?.filter(|(kind, _)| matches!(*kind, PUT | DELETE))?;
+        let mut step = Step { kind, ..Step::default() };
+        for field in Fields(inner.bytes()?) {
+            match (kind, field?) {
+                (_, (1, key)) => step.key = key.bytes()?,
+                (PUT, (2, value)) => step.value = value.bytes()?,
+                (PUT, (3, ttl_ms)) => step.ttl_ms = ttl_ms.number().filter(|ms| *ms <= TTL_MS_MAX)?,
+                _ => return None,
+            }
+        }
+        Some(step)
+    }
+}
+
+/// The log entry of a transaction, as `txn_payload` makes it.
+pub fn txn_entry(stamp_ms: u64, epoch: u64, key: &[u8], request_id: &[u8], txn: &[u8]) -> Vec<u8> {
+    let mut entry = head(stamp_ms, b"kv.txn@1", 0, epoch, key.len() + request_id.len() + txn.len());
+    entry.extend([key, request_id].iter().flat_map(|part| (part.len() as u16).to_be_bytes()));
+    entry.extend_from_slice(key);
+    if !request_id.is_empty() {
+        let mut hash = Blake2b::<U16>::new();
+        for part in [b"txn", key, request_id, txn] {
+            hash.update((part.len() as u64).to_be_bytes());
+            hash.update(part);
+        }
+        entry.extend_from_slice(request_id);
+        entry.extend_from_slice(&<[u8; FINGERPRINT_BYTES]>::from(hash.finalize()));
+    }
+    entry.extend_from_slice(txn);
+    entry
+}
