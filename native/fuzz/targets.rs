@@ -229,6 +229,7 @@ pub fn plain_requests(input: &[u8]) {
         "/kvdb.gateway.KvGateway/Delete",
         "/flotta.kv.v1.Kv/Batch",
         "/flotta.kv.v2.Kv/Put",
+        "/flotta.txn.v1.Transactions/Commit",
     ];
     let Some((path, message)) = input.split_first() else { return };
     let Some(method) = Method::of(paths[usize::from(*path) % paths.len()]) else { return };

@@ -65,6 +65,12 @@ impl<'a> Reply<'a> {
         put_number(out, 1, self.code);
         put_bytes(out, 2, message);
         put_bytes(out, 4, self.shard_id);
+        if kind == Kind::Txn {
+            put_number(out, 5, shard_count);
+            put_number(out, 6, self.time_ms);
+            out.extend_from_slice(self.value); // the other fields of the `CommitResponse`
+            return;
+        }
         if !self.is_done() {
             put_number(out, 100, self.revision);
             put_number(out, 102, shard_count);

@@ -5,6 +5,7 @@
 use super::context::{Caller, Context, Trace};
 use super::message::{bytes_bytes, number_bytes, once, put_bytes, put_head, put_number, Fields};
 use super::options::{ReadOptions, WriteOptions};
+use crate::kv::txn::SimpleTxn;
 use std::collections::HashSet;
 
 const KEY_BYTES_MAX: usize = 1024;
@@ -16,6 +17,8 @@ pub enum Kind {
     Get = 1,
     Put = 2,
     Delete = 3,
+    /// A simple transaction. Never in a batch.
+    Txn = 5,
 }
 
 impl Kind {
@@ -40,10 +43,14 @@ impl Method {
             "Get" => Some(Kind::Get),
             "Put" => Some(Kind::Put),
             "Delete" => Some(Kind::Delete),
+            "Commit" => Some(Kind::Txn),
             "Batch" => None,
             _ => return None,
         };
         match (service, kind) {
+            (_, Some(Kind::Txn)) => {
+                (service == "flotta.txn.v1.Transactions").then_some(Method { kind, names_table: true })
+            }
             ("kvdb.gateway.KvGateway", Some(_)) | ("flotta.kv.v1.Kv", None) => {
                 Some(Method { kind, names_table: false })
             }
@@ -85,6 +92,9 @@ pub struct Request<'a> {
 pub type TableRequests<'a> = (Option<&'a str>, Vec<Request<'a>>);
 
 pub fn read(method: Method, message: &[u8], limits: Limits) -> Option<TableRequests<'_>> {
+    if method.kind == Some(Kind::Txn) {
+        return read_commit(message, limits);
+    }
     let mut table = None;
     let mut requests = Vec::with_capacity(1);
     let first = if method.names_table { 2 } else { 1 };
@@ -106,6 +116,25 @@ pub fn read(method: Method, message: &[u8], limits: Limits) -> Option<TableReque
     let is_whole = table.is_some() == method.names_table && !requests.is_empty();
     let fits = if method.is_batch() { message.len() <= limits.batch_bytes_max } else { requests.len() == 1 };
     (is_whole && fits && are_apart(&requests)).then_some((table, requests))
+}
+
+/// Reads a `flotta.txn.v1.CommitRequest`. The value of its request is the transaction.
+fn read_commit(message: &[u8], limits: Limits) -> Option<TableRequests<'_>> {
+    let (mut table, mut context, mut value, mut seen) = (None, Context::default(), &[][..], 0);
+    for field in Fields(message) {
+        let (number, bytes) = field.and_then(|(number, value)| Some((number, value.bytes()?)))?;
+        once(&mut seen, number)?;
+        match number {
+            1 => table = Some(std::str::from_utf8(bytes).ok()?),
+            2 => context = Context::read(bytes)?,
+            3 => value = bytes,
+            _ => return None,
+        }
+    }
+    let txn = SimpleTxn::read(value).filter(|txn| txn.longest_value() <= limits.value_bytes_max)?;
+    let (Context { request_id, caller, trace }, key) = (context, *txn.keys.first()?);
+    let request = Request { kind: Kind::Txn, key, value, request_id, caller, trace, ..Request::default() };
+    (!limits.has_spans || trace.parent.is_empty()).then(|| (table, vec![request]))
 }
 
 fn read_item<'a>(method: Method, item: &'a [u8], limits: Limits) -> Option<Request<'a>> {

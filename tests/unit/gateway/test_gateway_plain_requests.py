@@ -16,11 +16,12 @@ from flotta_cluster.trace_context import STATE_CHARS_MAX
 from flotta_gateway.dispatch.native_handlers import NativeHandlers
 from flotta_gateway.dispatch.plain_requests import PlainRequests
 from flotta_gateway.faces.flotta.kv_handlers import KvHandlers, TableKvHandlers
+from flotta_gateway.faces.flotta.txns import TransactionHandlers
 from flotta_gateway.faces.kvdb.handlers import KvdbHandlers
 from flotta_gateway.permissions import Permissions
 from flotta_native import PlainRouter
 from flotta_proto.flotta import kv_pb2 as kv
-from flotta_proto.flotta import kv_tables_pb2
+from flotta_proto.flotta import kv_tables_pb2, txn_pb2
 from flotta_proto.flotta import storage_pb2 as sp
 from flotta_proto.kvdb import gateway_pb2 as gw
 from flotta_proto.kvdb.gateway_pb2 import Status
@@ -30,6 +31,8 @@ from gateway_support import NODES, SHARDS, Cluster, Replies
 from google.protobuf.message import Message
 
 METHODS = [method.path for one in (KvdbHandlers, KvHandlers, TableKvHandlers) for method in one.methods]
+COMMIT = len(METHODS)
+METHODS.append(TransactionHandlers.methods[0].path)
 GET, PUT, DELETE, BATCH, _, TABLE_PUT = range(6)
 RESPONSES = (gw.GetResponse, gw.PutResponse, gw.DeleteResponse)
 SECOND_US = 1_000_000
@@ -194,6 +197,58 @@ async def test_the_same_traffic_comes_to_the_same_both_ways(cluster: Cluster) ->
     assert taken > 1_000 and given_back > 100
     assert cluster.dispatcher.calls_open == cluster.dispatcher.bytes_open == routed.router.calls_open() == 0
     cluster.dispatcher.close()
+
+
+def some_commit(rng: random.Random) -> txn_pb2.CommitRequest:
+    """Now and then it is not simple, or is refused."""
+    keys = [b"key-%d" % rng.randrange(20) if rng.random() < 0.97 else b"" for _ in range(3)]
+    txn = txn_pb2.Txn(compares=[txn_pb2.Compare(key=keys[0], target=txn_pb2.Compare.VERSION)] * rng.randrange(2))
+    txn.success.add(put=txn_pb2.PutStep(key=keys[1], value=bytes(rng.randrange(1_050)), previous=rng.random() < 0.1))
+    txn.success.add(delete=txn_pb2.DeleteStep(key=keys[2]))
+    ctx = some_context(rng) if rng.random() < 0.7 else None
+    return txn_pb2.CommitRequest(table=rng.choice(("", "default")), ctx=ctx, txn=txn)
+
+
+async def test_the_same_commits_come_to_the_same_both_ways(cluster: Cluster) -> None:
+    rng, routed, service = random.Random(5), Routed(cluster.current), TransactionHandlers(cluster.door())
+    taken = given_back = 0
+    for number in range(1, 401):
+        message, replies, again = some_commit(rng), Replies(), Replies()
+        if not routed.offer(number, COMMIT, message):
+            continue
+        taken += 1
+        assert len(message.txn.success[0].put.value) <= 1_000
+        data = message.SerializeToString()
+        service.take([TurnCall(number, 0, data, None, None, Peer())], replies)
+        ((link, sent),), (by_python,) = routed.sent(), cluster.sent()
+        assert meant(sent) == meant(by_python)
+        said = txn_pb2.CommitResponse(succeeded=True, results=[{}, {"count": 1}], version=9).SerializeToString()
+        reply = sp.Reply(call=sent.call, shard_id=sent.shard_id, revision=9, time_ms=77 if sent.request_id else 0)
+        reply.code, reply.value = rng.choice(((Status.OK, said), (Status.OK, b""), (Status.INVALID_ARGUMENT, b"")))
+        for node in cluster.nodes.values():
+            frames, node.frames = node.frames, []
+            cluster.dispatcher.replied(node.address, [(attempt, reply) for frame in frames for attempt in frame])
+        routed.reply(link, [reply])
+        ((_, response, tried),) = routed.router.take_done()
+        if tried is not None:
+            given_back += 1
+            attempts = [NativeAttempt(*one) for one in tried[1]]
+            service.take([TurnCall(number, 0, data, None, None, Peer(), (tried[0], attempts))], again)
+            response = again.replies[number]
+        assert response == replies.replies[number]
+    assert 200 < taken < 350 and 40 < given_back < taken / 2
+    assert routed.router.take_counts()[0][-1] == (sp.TXN, taken - given_back, 0)
+    cluster.dispatcher.close()
+
+
+def test_a_commit_needs_the_permission_to_write(cluster: Cluster) -> None:
+    routed = Routed(cluster.current)
+    message = txn_pb2.CommitRequest(txn=txn_pb2.Txn(success=[txn_pb2.Step(put=txn_pb2.PutStep(key=b"k"))]))
+    routed.router.allow_everybody(False)
+    routed.router.allow("token", "default", writes=False, now_us=0)
+    assert not routed.offer(1, COMMIT, message, shown="token")
+    routed.router.allow("token", "default", writes=True, now_us=0)
+    assert routed.offer(2, COMMIT, message, shown="token")
 
 
 async def given_back(cluster: Cluster, message: Message, attempt: NativeAttempt, method: int = PUT) -> Replies:

@@ -1,5 +1,5 @@
 """Keeps the router of the native transport up to date, which answers most plain requests there without Python. Plain
-requests are gets, puts and deletes of single keys, and batches of these.
+requests are gets, puts and deletes of single keys, batches of these, and simple transactions.
 
 At each change of the map, the router gets the new routes of the tables that clients may name. `storage_link.py`
 notifies it which links are up.
