@@ -1,9 +1,11 @@
 """Reads rows from a RocksDB iterator in blocks, and jumps over known gaps.
 
-To reach the next row, RocksDB passes all tombstones in between, at 0.1 to 0.3 µs each. A step that took long has
-probably passed many, so the range between its two rows is reported as a gap. RocksDB itself knows no gaps: a step that
-begins before one would walk through it. So a scan looks up the last row before the next gap (`edge`), and continues
-from there at the end of the gap.
+To reach the next row, RocksDB passes all tombstones in between, at 0.1 to 0.3 µs each. A step that took long may
+have passed many. It may also have read the disk or been preempted, so it is repeated as a seek. If that is slow too,
+the range between its two rows is reported as a gap. Otherwise only much longer steps are repeated in this block.
+
+RocksDB itself knows no gaps: a step that begins before one would walk through it. So a scan looks up the last row
+before the next gap (`edge`), and continues from there at the end of the gap.
 
 Invariant: when an iterator ends, its status is checked. So a damaged block is an error, and never a gap.
 """
@@ -11,6 +13,7 @@ Invariant: when an iterator ends, its status is checked. So a damaged block is a
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from time import perf_counter_ns
 from typing import Final
 
@@ -20,6 +23,7 @@ from flotta_replica.api import KnownGaps, Row
 
 BLOCK_BYTES: Final = 256 << 10
 LONG_STEP_NS: Final = 20_000  # usual steps take 1 to 10 µs. A longer one passed many tombstones, or read the disk
+CERTAIN_NS: Final = 20_000_000  # a step this long is too expensive to repeat
 
 HasRow = Callable[[bytes, bytes], bool]
 """(low, high): whether the live state has a row in this range. A scan asks only while it shows the live state."""
@@ -34,45 +38,74 @@ def scan_up(
     if gaps is None:
         return _take_all_up(rows, low, high, rows_max)
     block: list[Row] = []
-    size = 0
-    behind = low  # there is no row between this key and the next one that is found
+    size, long_ns, ask = 0, LONG_STEP_NS, True
     edge: bytes | None = None  # the last row before the next gap
-    ask = True
-    began_ns = perf_counter_ns()
-    rows.seek(_past_up(has_row, low, high, gaps))
+    sought: bytes | None  # where the last step began; None: at the last row
+    sought = _past_up(has_row, low, high, gaps)
+    valid, key_of, value_of, step, clock = rows.valid, rows.key, rows.value, rows.next, perf_counter_ns
+    began_ns = clock()
+    rows.seek(sought)
     while True:
-        took_ns = perf_counter_ns() - began_ns
-        if not rows.valid():
+        now_ns = clock()
+        if now_ns - began_ns >= long_ns:
+            behind = block[-1][0] + _NEXT_KEY if block else low
+            if not _learn_up(rows, behind, sought or behind, high, now_ns - began_ns, gaps):
+                long_ns = 2 * (now_ns - began_ns)
+            now_ns = clock()
+        began_ns, sought = now_ns, None
+        if not valid():
             rows.status()
-            if took_ns >= LONG_STEP_NS and high is not None:
-                gaps.learn(behind, high, took_ns)
             return block, False
-        key = rows.key()
-        if took_ns >= LONG_STEP_NS:
-            gaps.learn(behind, key, took_ns)
+        key = key_of()
         if high is not None and key >= high:
             return block, False
-        value = rows.value()
+        value = value_of()
         block.append((key, value))
         size += len(key) + len(value)
         if len(block) == rows_max or size > BLOCK_BYTES:
             return block, True
-        behind = key + _NEXT_KEY
         if ask:
-            gap, ask = gaps.above(behind), False
+            gap, ask = gaps.above(key + _NEXT_KEY), False
             if gap is not None and (high is None or gap[0] <= high):
-                began_ns = perf_counter_ns()
                 _seek_below(rows, gap[0])  # finds at least the current row
                 edge = _key_of(rows)
-                gaps.learn(edge + _NEXT_KEY, gap[0], perf_counter_ns() - began_ns)
-        began_ns = perf_counter_ns()
+                gaps.learn(edge + _NEXT_KEY, gap[0], clock() - began_ns)
+                if edge != key:
+                    rows.seek(key)
+                    _key_of(rows)
+                began_ns = clock()
         if key == edge:
-            rows.seek(_past_up(has_row, behind, high, gaps))
-            ask = True
-        elif _key_of(rows) == key:
-            rows.next()
+            sought, ask = _past_up(has_row, key + _NEXT_KEY, high, gaps), True
+            began_ns = clock()
+            rows.seek(sought)
         else:
-            rows.seek(behind)
+            step()
+
+
+def _learn_up(rows: RdictIter, low: bytes, sought: bytes, high: bytes | None, took_ns: int, gaps: KnownGaps) -> bool:
+    """After a long step from `sought`: report the range from `low` to the iterator's position as a gap, if tombstones
+    made the step long. The iterator keeps its position."""
+    if rows.valid():
+        key = rows.key()
+    else:
+        rows.status()
+        if high is None:
+            return False
+        key = high
+    if took_ns < CERTAIN_NS:
+        took_ns = _extra_ns(rows.seek, sought, key) if sought < key else 0
+    if took_ns >= LONG_STEP_NS:
+        gaps.learn(low, key, took_ns)
+    return took_ns >= LONG_STEP_NS
+
+
+def _extra_ns(seek: Callable[[bytes], None], far: bytes, near: bytes) -> int:
+    """How much longer a seek takes from `far` than from `near`. Both lead to the same row."""
+    began_ns = perf_counter_ns()
+    seek(far)
+    between_ns = perf_counter_ns()
+    seek(near)
+    return max(0, 2 * between_ns - began_ns - perf_counter_ns())
 
 
 def _take_all_up(rows: RdictIter, low: bytes, high: bytes | None, rows_max: int) -> tuple[list[Row], bool]:
@@ -98,49 +131,62 @@ def scan_down(
 ) -> tuple[list[Row], bool]:
     """The last rows with low <= key < high in descending order, and whether there may be more."""
     block: list[Row] = []
-    size = 0
-    before = high  # there is no row between the next one that is found and this key
+    size, long_ns, ask = 0, LONG_STEP_NS, True
     edge: bytes | None = None  # the first row above the next gap
-    ask = True
-    began_ns = perf_counter_ns()
-    _seek_below(rows, high if gaps is None or high is None else _past_down(has_row, low, high, gaps))
+    sought = high if gaps is None or high is None else _past_down(has_row, low, high, gaps)
+    valid, key_of, value_of, step, clock = rows.valid, rows.key, rows.value, rows.prev, perf_counter_ns
+    began_ns = clock()
+    _seek_below(rows, sought)
     while True:
-        took_ns = perf_counter_ns() - began_ns
-        long = gaps is not None and before is not None and took_ns >= LONG_STEP_NS
-        if not rows.valid():
+        now_ns = clock()
+        if now_ns - began_ns >= long_ns and gaps is not None:
+            before = block[-1][0] if block else high
+            if before is not None and not _learn_down(
+                rows, low, before if sought is None else sought, before, now_ns - began_ns, gaps
+            ):
+                long_ns = 2 * (now_ns - began_ns)
+            now_ns = clock()
+        began_ns, sought = now_ns, None
+        if not valid():
             rows.status()
-            if long and gaps is not None and before is not None:
-                gaps.learn(low, before, took_ns)
             return block, False
-        key = rows.key()
-        if long and gaps is not None and before is not None:
-            gaps.learn(key + _NEXT_KEY, before, took_ns)
+        key = key_of()
         if key < low:
             return block, False
-        value = rows.value()
+        value = value_of()
         block.append((key, value))
         size += len(key) + len(value)
         if len(block) == rows_max or size > BLOCK_BYTES:
             return block, True
-        if gaps is None:
-            rows.prev()
-            continue
-        before = key
-        if ask:
-            gap, ask = gaps.below(before), False
+        if ask and gaps is not None:
+            gap, ask = gaps.below(key), False
             if gap is not None and gap[1] >= low:
-                began_ns = perf_counter_ns()
                 rows.seek(gap[1])  # finds at least the current row
                 edge = _key_of(rows)
-                gaps.learn(gap[1], edge, perf_counter_ns() - began_ns)
-        began_ns = perf_counter_ns()
-        if key == edge:
-            _seek_below(rows, _past_down(has_row, low, before, gaps))
-            ask = True
-        elif _key_of(rows) == key:
-            rows.prev()
+                gaps.learn(gap[1], edge, clock() - began_ns)
+                if edge != key:
+                    rows.seek_for_prev(key)
+                    _key_of(rows)
+                began_ns = clock()
+        if key == edge and gaps is not None:
+            sought, ask = _past_down(has_row, low, key, gaps), True
+            began_ns = clock()
+            _seek_below(rows, sought)
         else:
-            _seek_below(rows, key)
+            step()
+
+
+def _learn_down(rows: RdictIter, low: bytes, sought: bytes, high: bytes, took_ns: int, gaps: KnownGaps) -> bool:
+    """Like `_learn_up`, for the range from the iterator's position to `high`."""
+    if rows.valid():
+        low = rows.key() + _NEXT_KEY
+    else:
+        rows.status()
+    if took_ns < CERTAIN_NS:
+        took_ns = _extra_ns(partial(_seek_below, rows), sought, low) if low < sought else 0
+    if took_ns >= LONG_STEP_NS:
+        gaps.learn(low, high, took_ns)
+    return took_ns >= LONG_STEP_NS
 
 
 def _past_up(has_row: HasRow, low: bytes, high: bytes | None, gaps: KnownGaps) -> bytes:
