@@ -13,14 +13,17 @@ class TimedRows:
     """A RocksDB iterator. Each move takes `move_ns`, and more for each tombstone. A stall delays one move."""
 
     def __init__(self, deleted=(), stalls=(), move_ns=1_000):
-        self.deleted, self.stalls, self.move_ns = set(deleted), set(stalls), move_ns
-        self.now_ns = self.at = self.passed = self.seeks = 0
+        self.deleted, self.stalls, self.move_ns = set(deleted), list(stalls), move_ns
+        self.now_ns = self.at = self.passed = self.seeks = self.stalled_ns = 0
 
     def _move(self, at, direction):
         while at in self.deleted:
             at, self.passed, self.now_ns = at + direction, self.passed + 1, self.now_ns + TOMBSTONE_NS
-        self.at, self.now_ns = at, self.now_ns + self.move_ns + (3_000_000 if at in self.stalls else 0)
-        self.stalls.discard(at)
+        stall_ns = 50_000_000 if at in self.stalls else 0
+        if stall_ns:
+            self.stalls.remove(at)
+        self.at, self.now_ns = at, self.now_ns + self.move_ns + stall_ns
+        self.stalled_ns += stall_ns
 
     def seek(self, key):
         self.seeks += 1
@@ -55,6 +58,7 @@ class TimedRows:
 def scan(request, monkeypatch):
     def run(rows, gaps):
         monkeypatch.setattr(block_scans, "perf_counter_ns", lambda: rows.now_ns)
+        monkeypatch.setattr(block_scans, "thread_time_ns", lambda: rows.now_ns - rows.stalled_ns)
         block, more = request.param(rows, b"", b"z", len(KEYS) + 1, gaps, rows.has_row)
         assert not more
         assert sorted(key for key, _ in block) == [key for at, key in enumerate(KEYS) if at not in rows.deleted]
@@ -62,9 +66,10 @@ def scan(request, monkeypatch):
     return run
 
 
-def test_a_stalled_step_is_no_gap(scan):
+@pytest.mark.parametrize("stalls", [[1_500], [1_500, 1_500]])
+def test_a_stalled_step_is_no_gap_even_if_its_repetition_stalls(scan, stalls):
     gaps = Gaps()
-    scan(TimedRows(stalls=range(0, len(KEYS), 100)), gaps)
+    scan(TimedRows(stalls=stalls), gaps)
     assert len(gaps) == 0
 
 

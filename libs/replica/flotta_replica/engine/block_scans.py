@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from time import perf_counter_ns
+from time import perf_counter_ns, thread_time_ns
 from typing import Final
 
 from rocksdict import RdictIter
@@ -23,11 +23,12 @@ from flotta_replica.api import KnownGaps, Row
 
 BLOCK_BYTES: Final = 256 << 10
 LONG_STEP_NS: Final = 20_000  # usual steps take 1 to 10 µs. A longer one passed many tombstones, or read the disk
-CERTAIN_NS: Final = 20_000_000  # a step this long is too expensive to repeat
+CERTAIN_NS: Final = 3_000_000  # a step that used this much CPU time has passed tombstones, and is not repeated
 
 HasRow = Callable[[bytes, bytes], bool]
 """(low, high): whether the live state has a row in this range. A scan asks only while it shows the live state."""
 
+_LongStep = tuple[int, int]  # its duration, and the CPU time of the thread when its block began
 _NEXT_KEY = b"\x00"  # a key followed by this byte is the next possible key
 
 
@@ -43,13 +44,13 @@ def scan_up(
     sought: bytes | None  # where the last step began; None: at the last row
     sought = _past_up(has_row, low, high, gaps)
     valid, key_of, value_of, step, clock = rows.valid, rows.key, rows.value, rows.next, perf_counter_ns
-    began_ns = clock()
+    cpu_ns, began_ns = thread_time_ns(), clock()
     rows.seek(sought)
     while True:
         now_ns = clock()
         if now_ns - began_ns >= long_ns:
             behind = block[-1][0] + _NEXT_KEY if block else low
-            if not _learn_up(rows, behind, sought or behind, high, now_ns - began_ns, gaps):
+            if not _learn_up(rows, behind, sought or behind, high, (now_ns - began_ns, cpu_ns), gaps):
                 long_ns = 2 * (now_ns - began_ns)
             now_ns = clock()
         began_ns, sought = now_ns, None
@@ -82,7 +83,7 @@ def scan_up(
             step()
 
 
-def _learn_up(rows: RdictIter, low: bytes, sought: bytes, high: bytes | None, took_ns: int, gaps: KnownGaps) -> bool:
+def _learn_up(rows: RdictIter, low: bytes, sought: bytes, high: bytes | None, long: _LongStep, gaps: KnownGaps) -> bool:
     """After a long step from `sought`: report the range from `low` to the iterator's position as a gap, if tombstones
     made the step long. The iterator keeps its position."""
     if rows.valid():
@@ -92,20 +93,27 @@ def _learn_up(rows: RdictIter, low: bytes, sought: bytes, high: bytes | None, to
         if high is None:
             return False
         key = high
-    if took_ns < CERTAIN_NS:
-        took_ns = _extra_ns(rows.seek, sought, key) if sought < key else 0
+    took_ns = _tombstones_ns(long, rows.seek, sought, key) if sought < key else 0
     if took_ns >= LONG_STEP_NS:
         gaps.learn(low, key, took_ns)
     return took_ns >= LONG_STEP_NS
 
 
-def _extra_ns(seek: Callable[[bytes], None], far: bytes, near: bytes) -> int:
-    """How much longer a seek takes from `far` than from `near`. Both lead to the same row."""
-    began_ns = perf_counter_ns()
-    seek(far)
-    between_ns = perf_counter_ns()
-    seek(near)
-    return max(0, 2 * between_ns - began_ns - perf_counter_ns())
+def _tombstones_ns(long: _LongStep, seek: Callable[[bytes], None], far: bytes, near: bytes) -> int:
+    """How much of a long step was spent on tombstones: the time by which a seek from `far` exceeds one from `near`,
+    which leads to the same row. It is measured twice, because caches are cold after a preemption."""
+    took_ns, block_began_cpu_ns = long
+    if min(took_ns, thread_time_ns() - block_began_cpu_ns) >= CERTAIN_NS:
+        return took_ns
+    for _ in range(2):
+        began_ns = perf_counter_ns()
+        seek(far)
+        between_ns = perf_counter_ns()
+        seek(near)
+        took_ns = min(took_ns, max(0, (between_ns - began_ns) - (perf_counter_ns() - between_ns)))
+        if took_ns < LONG_STEP_NS:
+            break
+    return took_ns
 
 
 def _take_all_up(rows: RdictIter, low: bytes, high: bytes | None, rows_max: int) -> tuple[list[Row], bool]:
@@ -135,14 +143,14 @@ def scan_down(
     edge: bytes | None = None  # the first row above the next gap
     sought = high if gaps is None or high is None else _past_down(has_row, low, high, gaps)
     valid, key_of, value_of, step, clock = rows.valid, rows.key, rows.value, rows.prev, perf_counter_ns
-    began_ns = clock()
+    cpu_ns, began_ns = thread_time_ns(), clock()
     _seek_below(rows, sought)
     while True:
         now_ns = clock()
         if now_ns - began_ns >= long_ns and gaps is not None:
             before = block[-1][0] if block else high
             if before is not None and not _learn_down(
-                rows, low, before if sought is None else sought, before, now_ns - began_ns, gaps
+                rows, low, before if sought is None else sought, before, (now_ns - began_ns, cpu_ns), gaps
             ):
                 long_ns = 2 * (now_ns - began_ns)
             now_ns = clock()
@@ -176,14 +184,13 @@ def scan_down(
             step()
 
 
-def _learn_down(rows: RdictIter, low: bytes, sought: bytes, high: bytes, took_ns: int, gaps: KnownGaps) -> bool:
+def _learn_down(rows: RdictIter, low: bytes, sought: bytes, high: bytes, long: _LongStep, gaps: KnownGaps) -> bool:
     """Like `_learn_up`, for the range from the iterator's position to `high`."""
     if rows.valid():
         low = rows.key() + _NEXT_KEY
     else:
         rows.status()
-    if took_ns < CERTAIN_NS:
-        took_ns = _extra_ns(partial(_seek_below, rows), sought, low) if low < sought else 0
+    took_ns = _tombstones_ns(long, partial(_seek_below, rows), sought, low) if low < sought else 0
     if took_ns >= LONG_STEP_NS:
         gaps.learn(low, high, took_ns)
     return took_ns >= LONG_STEP_NS
