@@ -160,3 +160,14 @@ def test_the_blocking_client_does_the_same() -> None:
             first = next(iter(client.scan("user:", limit=1)))
             assert (first.key, first.value) == (b"user:00", b"v0")
         loop.run(gateway.kill())
+
+
+async def test_a_scanned_entry_is_like_a_constructed_one(client: AsyncClient, gateway: FakeGateway) -> None:
+    gateway.rows[b"other"] = gw.KeyValue(
+        key=b"other", value=b"o", version=1, create_time_ms=2, update_time_ms=3, expire_time_ms=1 << 50
+    )
+    (entry,) = [entry async for entry in client.scan("other")]
+    expected = flotta.Entry(b"other", b"o", 1, 2, 3, 1 << 50, Guarantee.LINEARIZABLE)
+    assert (type(entry), repr(entry), hash(entry)) == (flotta.Entry, repr(expected), hash(expected))
+    with pytest.raises(AttributeError, match="cannot assign"):
+        entry.version = 2  # type: ignore[misc]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Generic
 
 from flotta_proto.flotta import kv_pb2
 from flotta_proto.flotta.kv_pb2 import ScanRequest, ScanResponse
@@ -14,7 +14,7 @@ from flotta import errors
 from flotta._core import arguments
 from flotta._core.request_ids import WriteIds
 from flotta._core.tracing import add_trace
-from flotta.models import Consistency, Data, Duration, Entry, Get, Guarantee, Page, Put
+from flotta.models import Consistency, Data, Duration, Entry, Get, Guarantee, Page, Put, V
 from flotta.models import Request as Operation
 
 if TYPE_CHECKING:
@@ -213,11 +213,29 @@ def sizes(limit: int, page_size: int) -> tuple[int, int]:
     )
 
 
+class _EntryDraft(Generic[V]):
+    """A mutable object with the layout of `Entry`, which it becomes by assignment to `__class__`. The constructor of a
+    frozen dataclass takes several times as long, because it sets each field with `object.__setattr__`."""
+
+    __slots__ = Entry.__slots__
+
+
 def page_of(response: ScanResponse, values: Values | None = None) -> Page[Any]:
     """The page in a response. The guarantee of its entries is the weakest of all shards that were read."""
     raise_unless_ok(response.status)
     weakest = max((shard.guarantee for shard in response.shards), default=0)
     guarantee = GUARANTEES.get(weakest, Guarantee.UNKNOWN)
-    entries = tuple(entry_in(kv, values, guarantee) for kv in response.entries)
+    entries = []
+    for kv in response.entries:
+        entry: Any = _EntryDraft()
+        entry.key = kv.key
+        entry.value = kv.value if values is None else values.decode(entry.key, kv.value)
+        entry.version = kv.version
+        entry.create_time_ms = kv.create_time_ms
+        entry.update_time_ms = kv.update_time_ms
+        entry.expire_time_ms = kv.expire_time_ms
+        entry.guarantee, entry.shard_id, entry.revision = guarantee, "", 0
+        entry.__class__ = Entry
+        entries.append(entry)
     revisions = {shard.shard_id: shard.revision for shard in response.shards}
-    return Page(entries, response.next_page_token, revisions)
+    return Page(tuple(entries), response.next_page_token, revisions)
