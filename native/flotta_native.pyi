@@ -124,7 +124,7 @@ def take_rows(
     is_empty: bool,
     keys_only: bool,
     count_only: bool,
-) -> tuple[list[bytes], list[bytes], int, int, int, bool]:
+) -> tuple[bytes, int, int, int, bool]:
     """The next rows of a scan, from (stored key, stored value) pairs.
 
     - Rows that have expired at `group_ms` are left out, and so are those that the shard does not own. `owned` has a
@@ -133,7 +133,7 @@ def take_rows(
     - At most `rows_left` rows and `bytes_left` bytes are taken. With `bytes_left` None one row of any length is taken,
       if the page `is_empty` so far.
 
-    Returns the users' keys, a serialised `KeyValue` for each, the number of rows taken, their bytes, the position of
+    Returns a serialised `ScanPart` with only keys and entries, the number of rows taken, their bytes, the position of
     the next pair, and whether the scan stopped at a row that has expired by `wall_ms`, but not by `group_ms`.
     ValueError if a row has an unknown format."""
 
@@ -203,7 +203,7 @@ class GetRun:
 
     @staticmethod
     def of(frame: bytes) -> GetRun | None:
-        """None if the `flotta.storage.v1.OperationFrame` has other requests too."""
+        """None if the `flotta.storage.v1.OperationFrame` has no gets, or requests besides gets and scans."""
     @property
     def barriers(self) -> dict[int, int]:
         """By group: the index of the entry that its state must have applied."""
@@ -216,7 +216,7 @@ class GetRun:
         time, `wall_ms` the time by the clocks. None if a row has an unknown format, or may have expired by `wall_ms`.
         ValueError if `rows` has not one row for each key."""
     def frame_of(self, places: Sequence[int]) -> bytes:
-        """An `OperationFrame` with the gets of these parts, without their barriers."""
+        """An `OperationFrame` with the gets of these parts and all scans. It has barriers only if it has scans."""
 
 @final
 class CallRows:
@@ -502,6 +502,14 @@ class PlainRouter:
     def admit(self, tenant: str, principal: str, *, now_us: int | None = None) -> tuple[int, int]:
         """Count a request that Python handles. (0, 0) if both rates allow it. Otherwise the milliseconds until the
         tenant's rate allows one, and until the principal's does."""
+    def limit_pages(self, rows_max: int, page_bytes_max: int, bytes_max: int) -> None:
+        """Serve scans of one shard from now on. The first two limits are for one page. `bytes_max` is the memory of all
+        pages, here and in Python. With `rows_max` 0, Python makes all pages."""
+    def reserve_page(self, bytes: int) -> bool:
+        """Reserve memory for a page that Python makes. False if other pages leave no room."""
+    def release_page(self, bytes: int) -> None: ...
+    def page_bytes(self) -> int:
+        """The memory that is reserved for all pages."""
     def calls_open(self) -> int: ...
     def bytes_open(self) -> int:
         """The bytes of all keys and values in open calls."""

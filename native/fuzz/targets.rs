@@ -10,6 +10,7 @@ use flotta_native::kv::stored::Outcome;
 use flotta_native::kv::writes::Run;
 use flotta_native::link::wire as link;
 use flotta_native::plain::message::{Fields, Value};
+use flotta_native::plain::page::{Page, Pages};
 use flotta_native::plain::puts::Put;
 use flotta_native::plain::request::{read, Limits, Method};
 use flotta_native::raft::frame::{self, Parsed};
@@ -234,6 +235,14 @@ pub fn plain_requests(input: &[u8]) {
     let Some(method) = Method::of(paths[usize::from(*path) % paths.len()]) else { return };
     let limits =
         Limits { value_bytes_max: 1 << 10, items_max: 8, batch_bytes_max: 1 << 12, has_spans: false };
+    let mut pages = Pages::default();
+    (pages.rows_max, pages.page_bytes_max) = (100, 1 << 10);
+    if let Some((page, request)) = Page::read(message, &pages) {
+        let mut frame = Vec::new();
+        page.complete(request).put_into(&mut frame, b"\x1a\x01s\x20\x07", 5, 900);
+        assert!(Fields(&frame).all(|field| field.is_some()) && pages.bytes() > 0);
+    }
+    assert_eq!(pages.bytes(), 0);
     let Some((_, requests)) = read(method, message, limits) else { return };
     for request in requests {
         let mut frame = Vec::new();

@@ -106,6 +106,7 @@ CLUSTER = Simulator(
         "shards_merged": "shards merged into others",
         "event_removed": "replicas removed",
         "scan_pages": "pages of scans",
+        "pages_without_python": "pages without Python",
         "copies_refused": "copies refused",
         "changes_watched": "changes told to watches",
         "splits_followed": "splits followed by watches",

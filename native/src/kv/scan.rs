@@ -2,7 +2,7 @@
 //! (`scans/scan_cursor.py`).
 
 use super::stored::{Head, ROW_HEAD};
-use crate::plain::message::{put_bytes, put_number};
+use crate::plain::message::{bytes_bytes, number_bytes, put_bytes, put_head, put_number};
 
 /// Counted for each row besides its key and value.
 const ROW_BYTES: usize = 48;
@@ -23,11 +23,10 @@ pub struct Wanted {
     pub count_only: bool,
 }
 
-/// The positions of the taken rows, and their messages, `kvdb.gateway.KeyValue`. Both are empty with `count_only`.
 #[derive(Default, Debug, PartialEq, Eq)]
 pub struct Taken {
-    pub places: Vec<usize>,
-    pub entries: Vec<Vec<u8>>,
+    /// The keys and entries of the taken rows, as fields of a `flotta.storage.v1.ScanPart`. Empty with `count_only`.
+    pub block: Vec<u8>,
     pub count: usize,
     pub bytes: usize,
     pub end: usize, // the position of the first row that is left for the next piece
@@ -37,13 +36,16 @@ pub struct Taken {
 /// `key_at`: where the user's key begins in a stored key. `owned`: for each row whether the shard has it; empty: it has
 /// all. Returns `None` if a row has another format.
 pub fn take<'a>(
-    rows: impl Iterator<Item = (&'a [u8], &'a [u8])>,
+    rows: impl Iterator<Item = (&'a [u8], &'a [u8])> + Clone,
     key_at: usize,
     owned: &[bool],
     wanted: Wanted,
     mut room: Room,
 ) -> Option<Taken> {
     let mut taken = Taken::default();
+    if !wanted.count_only && !wanted.keys_only {
+        taken.block.reserve(rows.clone().map(|(key, row)| 2 * key.len() + row.len() + ROW_BYTES).sum());
+    }
     for (place, (row_key, row)) in rows.enumerate() {
         let head = Head::of(row)?;
         let expired = |now_ms: u64| head.expire_ms != 0 && head.expire_ms <= now_ms;
@@ -69,8 +71,7 @@ pub fn take<'a>(
                 None => {}
             }
             taken.bytes += size;
-            taken.places.push(place);
-            taken.entries.push(message(key, value, &head));
+            put_row(&mut taken.block, key, value, &head, wanted.keys_only.then(|| row.len() - ROW_HEAD));
         }
         room.rows -= 1;
         room.is_empty = false;
@@ -80,13 +81,26 @@ pub fn take<'a>(
     Some(taken)
 }
 
-fn message(key: &[u8], value: &[u8], head: &Head) -> Vec<u8> {
-    let mut out = Vec::with_capacity(key.len() + value.len() + ROW_BYTES);
-    put_bytes(&mut out, 1, key);
-    put_bytes(&mut out, 2, value);
-    let numbers = [head.version, head.create_ms, head.update_ms, head.expire_ms];
-    (3..).zip(numbers).for_each(|(field, number)| put_number(&mut out, field, number));
-    out
+/// Write a key and its `kvdb.gateway.KeyValue`. `value_bytes`: the size of a value that is left out.
+fn put_row(out: &mut Vec<u8>, key: &[u8], value: &[u8], head: &Head, value_bytes: Option<usize>) {
+    let numbers = [(3, head.version), (4, head.create_ms), (5, head.update_ms), (6, head.expire_ms)];
+    let mut length = bytes_bytes(1, key.len()) + bytes_bytes(2, value.len());
+    length += value_bytes.map_or(0, |size| number_bytes(100, size.max(1) as u64));
+    for (field, number) in numbers {
+        length += number_bytes(field, number);
+    }
+    put_head(out, 2, key.len());
+    out.extend_from_slice(key);
+    put_head(out, 3, length);
+    put_bytes(out, 1, key);
+    put_bytes(out, 2, value);
+    for (field, number) in numbers {
+        put_number(out, field, number);
+    }
+    match value_bytes {
+        Some(0) => out.extend_from_slice(b"\xa0\x06\x00"), // the field is optional, so 0 is written too
+        size => put_number(out, 100, size.unwrap_or(0) as u64),
+    }
 }
 
 #[cfg(test)]
@@ -111,13 +125,15 @@ mod tests {
     #[test]
     fn rows_that_live_are_taken_until_there_is_no_room() {
         let all = taken(WANTED, &[], room(9, Some(1000)));
-        assert_eq!((all.places, all.end, all.count), (vec![0, 2, 3], 4, 3));
-        assert_eq!(all.entries[0], b"\x0a\x03key\x12\x01a\x18\xac\x02\x20\x01\x28\x02");
+        assert_eq!((all.end, all.count), (4, 3));
+        assert!(all
+            .block
+            .starts_with(b"\x12\x03key\x1a\x0f\x0a\x03key\x12\x01a\x18\xac\x02\x20\x01\x28\x02"));
         assert_eq!(all.bytes, 52 + 52 + 151);
         assert_eq!(taken(WANTED, &[], room(2, Some(1000))).end, 3);
         assert_eq!(taken(WANTED, &[], room(9, Some(110))).end, 3);
         assert_eq!(taken(WANTED, &[], room(9, None)).end, 2);
-        assert_eq!(taken(WANTED, &[false, true, true, false], room(9, Some(1000))).places, [2]);
+        assert_eq!(taken(WANTED, &[false, true, true, false], room(9, Some(1000))).count, 1);
     }
 
     #[test]
@@ -130,6 +146,6 @@ mod tests {
     #[test]
     fn counted_rows_take_no_bytes() {
         let counted = taken(Wanted { count_only: true, ..WANTED }, &[], room(9, Some(1)));
-        assert_eq!((counted.count, counted.bytes, counted.entries.len()), (3, 0, 0));
+        assert_eq!((counted.count, counted.bytes, counted.block.len()), (3, 0, 0));
     }
 }

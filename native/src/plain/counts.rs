@@ -16,7 +16,7 @@ pub struct Times {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Counts {
     /// Answered requests by kind: done, and without such a key.
-    pub answered: [[u64; 2]; 4],
+    pub answered: [[u64; 2]; 5],
     pub tables: Vec<(String, u64)>,
     /// How many turns sent requests, by the number of requests in the turn.
     pub passes: BTreeMap<usize, u64>,

@@ -2,7 +2,7 @@
 //!
 //! `reads/turn_reads.py` does the same for STRONG reads, in more steps and with more copies of a value.
 
-use super::message::{put_bytes, put_head, put_number, Fields, Value};
+use super::message::{number_bytes, put_bytes, put_head, put_number, Fields, Value};
 use crate::kv::stored::{data_key, Head, ROW_HEAD};
 
 /// Limit for one part, whose rows are in memory together.
@@ -34,6 +34,8 @@ pub struct GetRun {
     pub parts: Vec<Part>,
     /// Groups, each with the index of an entry that a state must have applied.
     pub barriers: Vec<(u64, u64)>,
+    /// The scans of the frame as received, in a frame.
+    scans: Vec<u8>,
 }
 
 /// Serialised replies without their values, and the position of each value in them.
@@ -46,7 +48,7 @@ pub struct Replies<'a> {
 }
 
 impl GetRun {
-    /// Read a frame. `None`: the frame has something else in it, or no barrier.
+    /// Read a frame. `None`: the frame has no get, no barrier, or something besides gets and scans.
     pub fn of(frame: &[u8]) -> Option<GetRun> {
         let mut run = GetRun::default();
         for field in Fields(frame) {
@@ -56,7 +58,7 @@ impl GetRun {
                 _ => return None,
             }
         }
-        (!run.barriers.is_empty()).then_some(run)
+        (!run.barriers.is_empty() && !run.parts.is_empty()).then_some(run)
     }
 
     fn add(&mut self, operation: &[u8]) -> Option<()> {
@@ -68,6 +70,10 @@ impl GetRun {
                 (4, Value::Number(number)) => epoch = number,
                 (5, Value::Bytes(found)) => key = found,
                 (13, Value::Number(flag)) => get.head_only = flag != 0,
+                (30, _) => {
+                    put_bytes(&mut self.scans, 1, operation);
+                    return Some(());
+                }
                 _ => {}
             }
         }
@@ -91,13 +97,17 @@ impl GetRun {
         Some(())
     }
 
-    /// A frame of these parts, without barriers.
+    /// A frame of these parts and all scans. It has the barriers only if there are scans.
     pub fn frame_of(&self, places: &[usize]) -> Vec<u8> {
-        places
-            .iter()
-            .filter_map(|place| self.parts.get(*place))
-            .flat_map(|part| part.operations.clone())
-            .collect()
+        let parts = places.iter().filter_map(|place| self.parts.get(*place));
+        let mut frame: Vec<u8> =
+            parts.flat_map(|part| &part.operations).chain(&self.scans).copied().collect();
+        for (group, index) in self.barriers.iter().filter(|_| !self.scans.is_empty()) {
+            put_head(&mut frame, 2, number_bytes(1, *group) + number_bytes(2, *index));
+            put_number(&mut frame, 1, *group);
+            put_number(&mut frame, 2, *index);
+        }
+        frame
     }
 }
 

@@ -1,6 +1,8 @@
 //! Plain gets that `lanes` takes at a storage node. The Raft host asks for their ReadIndex. When they can be answered,
 //! Python reads the rows, and `get_run` makes the replies. If the host cannot ask, or gets no answer, Python asks.
 //!
+//! STRONG scans get their ReadIndex in the same way, and then go to Python's request handler.
+//!
 //! Invariant: a plain get asks for the newest value of a key, or for its head only.
 
 use super::message::{put_head, put_number, Fields, Value};
@@ -8,6 +10,7 @@ use super::ticket::Ticket;
 use crate::raft::answers::Answer;
 
 const GET: u64 = 1;
+const SCAN: u64 = 4;
 const STRONG: u64 = 1;
 
 /// The gets of one frame for one shard.
@@ -40,20 +43,21 @@ impl PlainGets {
     }
 }
 
-/// The shard of an operation, if that is a plain get.
+/// The shard of an operation, if that is a plain get or a STRONG scan.
 pub fn shard_of(operation: &[u8]) -> Option<&[u8]> {
-    let (mut kind, mut shard_id) = (0, None);
+    let (mut kind, mut shard_id, mut expected) = (0, None, GET);
     for field in Fields(operation) {
         match field? {
             (2, Value::Number(number)) => kind = number,
             (3, Value::Bytes(found)) => shard_id = Some(found),
             (10, Value::Number(consistency)) if consistency <= STRONG => {}
+            (30, Value::Bytes(_)) => expected = SCAN,
             // The call, the epoch, the key, the deadline, whether the value is wanted, and the trace.
             (1 | 4 | 7 | 13, Value::Number(_)) | (5 | 8 | 9, Value::Bytes(_)) => {}
             _ => return None,
         }
     }
-    shard_id.filter(|_| kind == GET)
+    shard_id.filter(|_| kind == expected)
 }
 
 #[cfg(test)]
@@ -84,7 +88,8 @@ pub mod tests {
             operation
         };
         assert_eq!(shard_of(&get(&[(1, 7), (4, 2), (7, 900), (10, STRONG), (13, 1)])), Some(&b"s"[..]));
-        for other in [(2, 2), (10, 2), (11, 1), (12, 5), (14, 9), (99, 1)] {
+        assert_eq!(shard_of(&[get(&[(2, SCAN)]), b"\xf2\x01\x00".to_vec()].concat()), Some(&b"s"[..]));
+        for other in [(2, 2), (2, SCAN), (10, 2), (11, 1), (12, 5), (14, 9), (99, 1)] {
             assert_eq!(shard_of(&get(&[other])), None, "{other:?}");
         }
         assert_eq!(shard_of(b"\x10\x01"), None, "no shard");

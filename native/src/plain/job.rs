@@ -1,6 +1,7 @@
 //! A call that the router has taken: its requests, the outcome of each, and the response.
 
 use super::message::{put_head, varint_bytes};
+use super::page::Page;
 use super::reply::Reply;
 use super::request::Kind;
 use super::routes::Route;
@@ -54,6 +55,8 @@ pub struct Job<T> {
     pub held: Option<T>,
     pub method: usize,
     pub is_batch: bool,
+    /// Set for a scan, which has one part.
+    pub page: Option<Box<Page>>,
     pub began_us: u64,
     /// The open attempts end at this time. The client may wait longer, and Python may try again.
     pub until_us: u64,
@@ -97,7 +100,9 @@ impl<T> Job<T> {
         out.extend_from_slice(&[0; PREFIX_BYTES]);
         let mut item = Vec::new();
         for (part, reply) in self.parts.iter().zip(&replies) {
-            if self.is_batch {
+            if let Some(page) = &self.page {
+                page.put_response(&mut out, reply)?;
+            } else if self.is_batch {
                 item.clear();
                 reply.put_into(&mut item, part.kind, &part.key, part.route.shard_count);
                 let head_bytes = varint_bytes((part.kind as u64) << 3) + varint_bytes(item.len() as u64);

@@ -1,10 +1,11 @@
-//! Plain requests: gets, puts and deletes of the usual kind, which need little or no Python.
+//! Plain requests: gets, puts, deletes and one-shard scans of the usual kind, which need little or no Python.
 //!
 //! At a gateway, `router` takes a call from its arrival to its answer, without Python:
 //! - The request: `message` reads and writes protobuf, `request` reads calls with `context` (who asks) and `options`.
 //! - Who may ask: `rights` and `rates`.
 //! - The nodes: `routes` is the map of shards, `links` collects the requests for each node.
 //! - The answer: `job` has a call with its requests, and `reply` turns the reply of a node into a response.
+//! - Scans: `page` reads their requests and makes their responses.
 //! - `router_driver` connects the router with the gRPC server and the links. `counts` and `callers` are for metrics.
 //!
 //! At a storage node, `lanes` takes plain requests out of the frames of gateways. `puts` go into the log of their
@@ -24,6 +25,7 @@ pub mod lanes;
 pub mod links;
 pub mod message;
 pub mod options;
+pub mod page;
 pub mod puts;
 pub mod rates;
 pub mod reply;

@@ -92,6 +92,18 @@ impl Rates {
         (0, self.principals.as_mut().map_or(0, |some| some.admit(name_of(caller), now_ns)))
     }
 
+    /// Undo the admission of one request, which Python will admit again.
+    pub fn give_back(&mut self, caller: Caller<'_>) {
+        let names = [caller.tenant.to_owned(), name_of(caller)];
+        for (buckets, name) in [&mut self.tenants, &mut self.principals].into_iter().zip(names) {
+            let Some(buckets) = buckets else { continue };
+            let key = Some(Some(name)).filter(|key| buckets.full_ns.contains_key(key)).flatten();
+            if let Some(full_ns) = buckets.full_ns.get_mut(&key) {
+                *full_ns = full_ns.saturating_sub(buckets.interval_ns);
+            }
+        }
+    }
+
     /// Admit all of these requests of one caller, or none. If none, Python asks `admit` for each of them.
     pub fn admit_all(&mut self, caller: Caller<'_>, requests: u64, now_us: u64) -> bool {
         let now_ns = now_us * 1_000;

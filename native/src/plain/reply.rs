@@ -12,7 +12,7 @@ const NOT_FOUND: u64 = 3;
 pub struct Reply<'a> {
     pub code: u64,
     message: &'a [u8],
-    value: &'a [u8],
+    pub value: &'a [u8],
     version: u64,
     /// Of a get: when the row was created, was updated, and expires.
     times_ms: [u64; 3],

@@ -1,13 +1,14 @@
-//! Reads gets, puts, deletes and batches of clients, and writes them for a storage node.
+//! Reads gets, puts, deletes, batches and scans of clients, and writes them for a storage node.
 //!
 //! Invariant: a call that is malformed, too large or unusual is `None`. Python reports the error, or serves the call.
 
 use super::context::{Caller, Context, Trace};
 use super::message::{bytes_bytes, number_bytes, once, put_bytes, put_head, put_number, Fields};
 use super::options::{ReadOptions, WriteOptions};
+use super::page::{Page, Pages};
 use std::collections::HashSet;
 
-const KEY_BYTES_MAX: usize = 1024;
+pub const KEY_BYTES_MAX: usize = 1024;
 
 /// The numbers are those of `flotta.storage.v1.OperationKind`, and of the fields in a batch item.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
@@ -16,9 +17,15 @@ pub enum Kind {
     Get = 1,
     Put = 2,
     Delete = 3,
+    /// Never in a batch.
+    Scan = 4,
 }
 
 impl Kind {
+    pub fn is_read(self) -> bool {
+        matches!(self, Kind::Get | Kind::Scan)
+    }
+
     fn of(number: u64) -> Option<Kind> {
         [Kind::Get, Kind::Put, Kind::Delete].into_iter().find(|kind| *kind as u64 == number)
     }
@@ -40,16 +47,20 @@ impl Method {
             "Get" => Some(Kind::Get),
             "Put" => Some(Kind::Put),
             "Delete" => Some(Kind::Delete),
+            "Scan" => Some(Kind::Scan),
             "Batch" => None,
             _ => return None,
         };
         match (service, kind) {
-            ("kvdb.gateway.KvGateway", Some(_)) | ("flotta.kv.v1.Kv", None) => {
-                Some(Method { kind, names_table: false })
-            }
+            ("kvdb.gateway.KvGateway", Some(Kind::Get | Kind::Put | Kind::Delete))
+            | ("flotta.kv.v1.Kv", None | Some(Kind::Scan)) => Some(Method { kind, names_table: false }),
             ("flotta.kv.v2.Kv", _) => Some(Method { kind, names_table: true }),
             _ => None,
         }
+    }
+
+    pub fn is_scan(self) -> bool {
+        self.kind == Some(Kind::Scan)
     }
 
     pub fn is_batch(self) -> bool {
@@ -70,7 +81,9 @@ pub struct Limits {
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub struct Request<'a> {
     pub kind: Kind,
+    /// Of a scan: a key in its shard.
     pub key: &'a [u8],
+    /// Of a scan: its serialised range.
     pub value: &'a [u8],
     /// Empty: the shard does not look for an earlier attempt.
     pub request_id: &'a str,
@@ -106,6 +119,25 @@ pub fn read(method: Method, message: &[u8], limits: Limits) -> Option<TableReque
     let is_whole = table.is_some() == method.names_table && !requests.is_empty();
     let fits = if method.is_batch() { message.len() <= limits.batch_bytes_max } else { requests.len() == 1 };
     (is_whole && fits && are_apart(&requests)).then_some((table, requests))
+}
+
+/// Like `read`, for a scan.
+pub fn read_scan<'a>(
+    method: Method,
+    message: &'a [u8],
+    limits: Limits,
+    pages: &Pages,
+) -> Option<(Option<&'a str>, Page, Request<'a>)> {
+    let (mut table, mut scan) = (None, message);
+    if method.names_table {
+        let mut fields = Fields(message);
+        let ((1, name), (2, inner), None) = (fields.next()??, fields.next()??, fields.next()) else {
+            return None;
+        };
+        (table, scan) = (Some(std::str::from_utf8(name.bytes()?).ok()?), inner.bytes()?);
+    }
+    let (page, request) = Page::read(scan, pages)?;
+    (!limits.has_spans || request.trace.parent.is_empty()).then_some((table, page, request))
 }
 
 fn read_item<'a>(method: Method, item: &'a [u8], limits: Limits) -> Option<Request<'a>> {
@@ -163,7 +195,7 @@ impl<'a> Request<'a> {
 
     /// Whether the request may be sent again if nothing is known of the first attempt.
     pub fn is_repeatable(&self) -> bool {
-        self.kind == Kind::Get || !self.request_id.is_empty()
+        self.kind.is_read() || !self.request_id.is_empty()
     }
 
     pub fn bytes(&self) -> usize {
@@ -189,9 +221,10 @@ impl<'a> Request<'a> {
             version,
             absence,
         ];
+        let is_scan = self.kind == Kind::Scan;
         let texts = [
-            (5, self.key),
-            (6, self.value),
+            (5, if is_scan { &[][..] } else { self.key }),
+            (if is_scan { 30 } else { 6 }, self.value),
             (8, self.trace.parent.as_bytes()),
             (9, self.trace.state.as_bytes()),
             (23, self.request_id.as_bytes()),
@@ -304,7 +337,8 @@ pub mod tests {
             assert!(read(method, &other, LIMITS).is_none());
         }
         assert!(
-            Method::of("/flotta.kv.v1.Kv/Scan").is_none() && Method::of("/flotta.kv.v1.Kv/Put").is_none()
+            Method::of("/flotta.txn.v1.Snapshots/Scan").is_none()
+                && Method::of("/flotta.kv.v1.Kv/Put").is_none()
         );
     }
 

@@ -31,7 +31,7 @@ impl Rights {
         self.holders.clear();
     }
 
-    /// Allow reads for a moment if `kind` is a get, and otherwise all writes. `authorization`: what the client sends.
+    /// Allow reads for a moment if `kind` is one, and otherwise all writes. `authorization`: what the client sends.
     pub fn allow(&mut self, authorization: Option<&str>, table: &str, kind: Kind, now_us: u64) {
         let tables = match authorization {
             None => &mut self.anonymous,
@@ -43,7 +43,7 @@ impl Rights {
             }
         };
         let until = tables.entry(table.into()).or_default();
-        let end_us = if kind == Kind::Get { &mut until.read_us } else { &mut until.write_us };
+        let end_us = if kind.is_read() { &mut until.read_us } else { &mut until.write_us };
         *end_us = now_us + KNOWN_US;
     }
 
@@ -56,7 +56,7 @@ impl Rights {
             Some(authorization) => self.holders.get(authorization),
         };
         let until = tables.and_then(|tables| tables.get(table)).copied().unwrap_or_default();
-        now_us < if kind == Kind::Get { until.read_us } else { until.write_us }
+        now_us < if kind.is_read() { until.read_us } else { until.write_us }
     }
 }
 

@@ -3,7 +3,7 @@
 //!
 //! A call has one request, or several of different keys in a batch. The router answers a call when each request was
 //! done or found no such key. A call with any other reply, a lost link, a late reply or too long a response goes to
-//! Python with the attempts so far.
+//! Python with the attempts so far. Python begins a scan again, so the router leaves it half of the call's time.
 //!
 //! Invariants: each call is answered or given to Python once, unless its client or its deadline ends it first. Attempts
 //! of the router have odd numbers and those of Python even ones, so the number in a reply identifies which of them
@@ -14,9 +14,10 @@ use super::job::{CallAttempts, Fate, Job, Part};
 pub use super::links::Frame;
 use super::links::Links;
 use super::message::{Fields, Value};
+use super::page::Pages;
 use super::rates::Rates;
 use super::reply::Reply;
-use super::request::{read, Kind, Limits, Method, Request};
+use super::request::{read, read_scan, Kind, Limits, Method, Request};
 use super::rights::Rights;
 use super::routes::Table;
 use bytes::Bytes;
@@ -75,6 +76,7 @@ pub struct Router<T> {
     times: Vec<Times>,
     pub rights: Rights,
     pub rates: Rates,
+    pub pages: Pages,
     tables: HashMap<Box<str>, Table>,
     pub links: Links,
     jobs: HashMap<u64, Job<T>>,
@@ -107,14 +109,25 @@ impl<T> Router<T> {
     /// is sent here.
     fn begin(&mut self, arrival: &Arrival<'_>, now_us: u64) -> Option<Job<T>> {
         let method = self.methods.get(arrival.method)?.1?;
-        let (name, mut requests) = read(method, arrival.message, self.bounds.requests)?;
+        let mut page = None;
+        let (name, mut requests) = if method.is_scan() {
+            let (name, read, request) =
+                read_scan(method, arrival.message, self.bounds.requests, &self.pages)?;
+            page = Some(Box::new(read));
+            (name, vec![page.as_ref()?.complete(request)])
+        } else {
+            read(method, arrival.message, self.bounds.requests)?
+        };
         let name = name.unwrap_or(DEFAULT_TABLE);
         let is_full = self.calls() >= self.bounds.calls_max;
         let table = self.tables.get_mut(name)?;
+        if page.as_ref().is_some_and(|page| !page.is_in_one_shard(table)) {
+            return None;
+        }
         let mut parts = Vec::with_capacity(requests.len());
         let mut bytes = 0;
         for request in &mut requests {
-            if table.is_mirror && request.kind != Kind::Get {
+            if table.is_mirror && !request.kind.is_read() {
                 return None;
             }
             let route = table.route(request.key)?.clone();
@@ -154,20 +167,23 @@ impl<T> Router<T> {
         if allowed_us < 1_000 || !are_admitted(&mut self.rates, &requests, now_us) {
             return None;
         }
-        table.requests += requests.len() as u64;
-        let time_us = allowed_us.min(attempt_us);
+        table.requests += if page.is_some() { 0 } else { requests.len() as u64 };
+        let time_us = if page.is_some() { allowed_us / 2 } else { allowed_us }.min(attempt_us);
         for (place, (part, request)) in parts.iter_mut().zip(&requests).enumerate() {
             part.number = self.next_number;
             self.next_number += 2;
             self.attempts.insert(part.number, (arrival.call, place));
             self.links.put(part.link, request, &part.route, part.number, time_us.div_ceil(1_000));
-            self.counts.callers.add(request.caller);
+            if page.is_none() {
+                self.counts.callers.add(request.caller);
+            }
         }
         self.bytes += bytes;
         Some(Job {
             held: None,
             method: arrival.method,
             is_batch: method.is_batch(),
+            page,
             began_us: now_us,
             until_us: now_us + time_us,
             left: parts.len(),
@@ -243,12 +259,15 @@ impl<T> Router<T> {
     fn answer(&mut self, call: u64) {
         let Some(job) = self.jobs.get_mut(&call) else { return };
         let Some((response, found)) = job.response() else {
-            job.is_back = true; // the response is too large
+            job.is_back = true; // the response is too large, or the page is incomplete
             self.changed.push(call);
             return;
         };
         for (part, is_done) in job.parts.iter().zip(found) {
             self.counts.answered[part.kind as usize][usize::from(!is_done)] += 1;
+        }
+        if let Some(page) = &job.page {
+            self.counts.callers.add(page.caller()); // only now, because Python counts the scans that it gets
         }
         let (method, took_us) = (job.method, job.settled_us.saturating_sub(job.began_us));
         self.jobs.remove(&call);
@@ -262,6 +281,9 @@ impl<T> Router<T> {
             let Some(job) = self.jobs.get_mut(&call) else { continue };
             let (tried, is_over) = (job.tried(), job.left == 0);
             let held = job.held.take();
+            if let Some(page) = job.page.take() {
+                self.rates.give_back(page.caller());
+            }
             if held.is_some() && !is_over {
                 // From here on Python counts the call.
                 self.given += 1;

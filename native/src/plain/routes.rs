@@ -38,7 +38,7 @@ impl Table {
 }
 
 /// The text between the first `{` and the next `}`, or the whole key without such a text.
-fn tag(key: &[u8]) -> &[u8] {
+pub fn tag(key: &[u8]) -> &[u8] {
     let place = |byte: u8, from: usize| key[from..].iter().position(|one| *one == byte).map(|at| from + at);
     let Some(begin) = place(b'{', 0).map(|at| at + 1) else { return key };
     place(b'}', begin).filter(|end| *end > begin).map_or(key, |end| &key[begin..end])

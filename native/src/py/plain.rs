@@ -145,6 +145,26 @@ impl PlainRouter {
         router.rates.admit(Caller { tenant, principal }, now_us.unwrap_or_else(|| self.driver.now_us()))
     }
 
+    fn limit_pages(&self, rows_max: u64, page_bytes_max: u64, bytes_max: u64) {
+        let pages = &mut self.driver.lock().pages;
+        (pages.rows_max, pages.page_bytes_max, pages.bytes_max) = (rows_max, page_bytes_max, bytes_max);
+    }
+
+    fn reserve_page(&self, bytes: u64) -> bool {
+        let pages = &mut self.driver.lock().pages;
+        let has_room = pages.has_room(bytes);
+        pages.python_bytes += if has_room { bytes } else { 0 };
+        has_room
+    }
+
+    fn release_page(&self, bytes: u64) {
+        self.driver.lock().pages.python_bytes -= bytes;
+    }
+
+    fn page_bytes(&self) -> u64 {
+        self.driver.lock().pages.bytes()
+    }
+
     fn calls_open(&self) -> usize {
         self.driver.lock().calls()
     }

@@ -5,10 +5,10 @@ use crate::kv::armada::{pack, Chunk};
 use crate::kv::scan::{take, Room, Wanted};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
-use pyo3::types::{PyBytes, PyList};
+use pyo3::types::PyBytes;
 
-/// The keys of the taken rows, or none with `count_only`, then the fields of `kv::scan::Taken` from `entries` on.
-type Taken<'py> = (Bound<'py, PyList>, Bound<'py, PyList>, usize, usize, usize, bool);
+/// The fields of `kv::scan::Taken`.
+type Taken<'py> = (Bound<'py, PyBytes>, usize, usize, usize, bool);
 
 #[pyfunction]
 #[allow(clippy::too_many_arguments)]
@@ -30,16 +30,7 @@ pub fn take_rows<'py>(
     let slices = rows.iter().map(|(key, row)| (key.as_bytes(), row.as_bytes()));
     let taken = take(slices, key_at, &owned, wanted, room)
         .ok_or_else(|| PyValueError::new_err("a stored row has another format"))?;
-    let keys = taken.places.iter().map(|place| PyBytes::new(py, &rows[*place].0.as_bytes()[key_at..]));
-    let entries = taken.entries.iter().map(|entry| PyBytes::new(py, entry));
-    Ok((
-        PyList::new(py, keys)?,
-        PyList::new(py, entries)?,
-        taken.count,
-        taken.bytes,
-        taken.end,
-        taken.overdue,
-    ))
+    Ok((PyBytes::new(py, &taken.block), taken.count, taken.bytes, taken.end, taken.overdue))
 }
 
 #[pyfunction]

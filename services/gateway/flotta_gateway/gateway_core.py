@@ -94,7 +94,8 @@ class GatewayCore:
             self.plain,
         )
         self.links.events = self.dispatcher
-        self.scanner = Scanner(self.dispatcher, self.maps, clock, settings.scan_bytes_max, admission)
+        self.plain.router.limit_pages(settings.scan_rows_max, settings.scan_page_bytes_max, settings.scan_bytes_max)
+        self.scanner = Scanner(self.dispatcher, self.maps, clock, self.plain.router, admission)
         self.watches = Watches(
             *(self.dispatcher, self.scanner, clock, settings.watches_max),
             lambda work: supervisor.spawn("watch positions", work, critical=False),

@@ -75,8 +75,9 @@ class Permissions:
             self._spend(holder, table_id, now_ms, 1, 0, 1)
 
     def is_unlimited(self, call: GatewayCall) -> bool:
-        """Whether the credential of a call has no limits."""
-        return not self._holder(call.presented).is_limited
+        """Whether the credential of a call has no limits, and is valid for all services."""
+        holder = self._holder(call.presented)
+        return not holder.is_limited and holder.services is None
 
     def allows_anonymous_write(self, call: GatewayCall, table_id: str) -> bool:
         """Whether a call has no token, and may write this table without one."""

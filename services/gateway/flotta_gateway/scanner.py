@@ -1,7 +1,11 @@
 """Makes pages of rows in the order of their keys, from the next rows of each shard.
 
-All shards are asked at once, through the dispatcher. Each answer names the keys that its shard had. While shards split
-or merge, the answers may overlap or leave a gap: then missing shards are asked, or the page is made again.
+All shards are asked at once, through the dispatcher. A range within one tag needs only that tag's shard. Each answer
+names the keys that its shard had. While shards split or merge, the answers may overlap or leave a gap: then missing
+shards are asked, or the page is made again.
+
+The native router makes most pages of `Kv/Scan` that need one shard (`native/src/plain/page.rs`), and must agree with
+this module.
 
 Invariants: memory for the rows of a page is reserved before its shards are asked, except those that a split adds
 meanwhile, and is released with the page; no page takes longer than its deadline; a page that failed shows nothing.
@@ -17,11 +21,12 @@ from functools import partial
 from typing import Any, Final, Protocol
 
 from flotta_cluster.errors import RateLimited, Unavailable
-from flotta_cluster.hashing import DEFAULT_TABLE, table_of
+from flotta_cluster.hashing import DEFAULT_TABLE, has_tags, is_within_one_tag, key_hash, table_of, tag_of
 from flotta_cluster.permissions import ALL_TABLES
 from flotta_cluster.requests.request_limits import VALUE_BYTES_MAX
 from flotta_cluster.retry import pause_ms
 from flotta_cluster.shard_map import Route, ShardMap
+from flotta_native import PlainRouter
 from flotta_proto.flotta.storage_pb2 import Operation, Reply, ScanPart, ScanRange
 from flotta_runtime.clock import Clock
 from flotta_runtime.security.credentials import PRESENTED
@@ -105,6 +110,13 @@ class _LiveShards:
         count = await self.scanner.shards(self.table, deadline_ms)
         return [(index, count) for index in range(count)]
 
+    def tag_hash(self, plan: PagePlan) -> int | None:
+        """The hash of all keys in the range, if it lies within one tag."""
+        table = self.scanner.maps.current.table(self.table)
+        if table is None or not has_tags(table.table_id) or not is_within_one_tag(plan.start, plan.end):
+            return None
+        return key_hash(tag_of(plan.start))
+
     async def ask(
         self, residues: Sequence[Residue], requests: Sequence[Operation], deadline_ms: float
     ) -> list[ScanPart]:
@@ -116,22 +128,26 @@ class _LiveShards:
 
 
 class Scanner:
-    """Makes pages, on the event loop. `memory_bytes_max` is for all pages together; a lone one may begin with more."""
+    """Makes pages, on the event loop. The router accounts for the memory of its own pages and of these."""
 
     def __init__(
         self,
         dispatcher: Dispatcher,
         maps: Maps,
         clock: Clock,
-        memory_bytes_max: int,
+        router: PlainRouter,
         admission: RateLimiter | None = None,
     ) -> None:
         self._dispatcher = dispatcher
         self.maps = maps
         self._clock = clock
-        self._memory_bytes_max = memory_bytes_max
+        self._router = router
         self._admission = admission
-        self.bytes_open = 0  # reserved for pages
+
+    @property
+    def bytes_open(self) -> int:
+        """The memory that is reserved for pages."""
+        return self._router.page_bytes()
 
     @asynccontextmanager
     async def page(
@@ -173,12 +189,11 @@ class Scanner:
 
     def take(self, size: int) -> None:
         """Reserve memory. Raises RateLimited if other pages leave no room."""
-        if self.bytes_open and self.bytes_open + size > self._memory_bytes_max:
+        if not self._router.reserve_page(size):
             raise RateLimited("too many scans are open on this gateway", retry_after_ms=OVERLOAD_RETRY_AFTER_MS)
-        self.bytes_open += size
 
     def give_back(self, size: int) -> None:
-        self.bytes_open -= size
+        self._router.release_page(size)
 
     async def shards(self, name: str, deadline_ms: float) -> int:
         """The number of shards of a table, as soon as that is known."""
@@ -212,6 +227,7 @@ class _PageWork:
     template: Operation
     deadline_ms: float
     _bytes: int = 0
+    _tag_hash: int | None = None  # set if all keys of the range have this hash
 
     def end(self) -> None:
         """Release the memory of the page."""
@@ -226,9 +242,10 @@ class _PageWork:
             return None
 
     async def rows(self, plan: PagePlan) -> ScanPage:
-        count = len(await self.source.residues(self.deadline_ms))
-        self._take(count * plan.piece(count).bytes_max)
-        parts = await self._complete(plan)
+        every = await self._residues(plan)
+        piece = plan.piece(len(every))
+        self._take(len(every) * piece.bytes_max)
+        parts = await self._complete(every, piece)
         page = page_of(plan, parts)
         if not page.rows and page.rest:
             parts, page = await self._with_next_row(plan, parts)
@@ -237,7 +254,8 @@ class _PageWork:
     async def count(self, plan: PagePlan) -> ScanPage:
         """Count the rows up to one key. A shard stops counting after a while. The page ends at the first key, in the
         order of the scan, at which a shard has stopped. Shards that got further count again, up to that key."""
-        parts = await self._complete(plan)
+        every = await self._residues(plan)
+        parts = await self._complete(every, plan.piece(len(every)))
         while (least := frontier(plan, parts)) is not None:
             bound, _ = least
             further = [residue for residue, part in parts.items() if part.rest != bound]
@@ -267,19 +285,29 @@ class _PageWork:
             parts = {**parts, residue: part}  # otherwise the first answer has passed more expired rows
         return parts, page_of(plan, parts)
 
-    async def _complete(self, plan: PagePlan) -> Parts:
+    async def _residues(self, plan: PagePlan) -> list[Residue]:
+        """The shards to ask first. All shards of a snapshot are asked, because it ends if one of them is not used."""
+        every = await self.source.residues(self.deadline_ms)
+        self._tag_hash = self.source.tag_hash(plan) if isinstance(self.source, _LiveShards) else None
+        return self._in_range(every)
+
+    def _in_range(self, residues: list[Residue]) -> list[Residue]:
+        hashed = self._tag_hash
+        return residues if hashed is None else [(index, count) for index, count in residues if hashed % count == index]
+
+    async def _complete(self, residues: list[Residue], piece: ScanRange) -> Parts:
         """Answers that have each key once. A shard that has split names the keys that it still has, and its children
         are asked for the others."""
-        every = await self.source.residues(self.deadline_ms)
-        residues: list[Residue] | None = every
         parts: Parts = {}
-        piece = plan.piece(len(every))
         while residues:
             for part in await self._ask(residues, piece):
+                if self._tag_hash is not None and not has_tags(table_of(part.shard_id)):
+                    raise _ShardsChanged  # a table without tags has taken the name
                 parts[part.shard_index, part.shard_count] = part
-            before, residues = residues, missing_residues(parts)
-            if residues is None or not set(residues).isdisjoint(before):
+            missing = missing_residues(parts)
+            if missing is None or not set(missing).isdisjoint(residues):
                 raise _ShardsChanged
+            residues = self._in_range(missing)
         return parts
 
     async def _ask(self, residues: Sequence[Residue], scan: ScanRange) -> list[ScanPart]:

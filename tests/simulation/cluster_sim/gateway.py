@@ -89,7 +89,8 @@ class GatewayProcess(ClusterNode):
                 add(servicer, self.server)
         if way is not None:
             core.plain.now_us = way.now_us
-            way.serve(self.server, [turns for face in core.faces for turns in face.native_handlers])
+            turn_services = [turns for face in core.faces for turns in face.native_handlers]
+            way.serve(self.server, turn_services, {name: one for face in core.faces for _, one, name in face.services})
         self.maps = core.maps
         self.credentials = core.credentials
         self.mirrors = core.mirrors

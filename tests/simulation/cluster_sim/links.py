@@ -53,6 +53,8 @@ class GatewayLink:
         """Requests for the handler."""
         data = self._gets.take(data, self._connection)
         frame = pb.OperationFrame.FromString(data)
+        if frame.barriers and not self._gets.take_scans(frame, self._connection):
+            return
         self._handler.handle(frame.operations, self._connection.answer, self._number, frame.barriers)
 
     def _wake(self) -> None:

@@ -6,7 +6,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any
 
@@ -15,9 +15,10 @@ from flotta_cluster.errors import ServiceError
 from flotta_embedded.testing.rpc import SimServer
 from flotta_gateway.dispatch.plain_requests import open_router
 from flotta_gateway.settings import GatewaySettings
+from flotta_proto.flotta import kv_pb2, kv_tables_pb2
 from flotta_runtime.clock import Clock
 from flotta_runtime.links import LinkOwner
-from flotta_runtime.rpc.turn_service import NativeAttempt, TurnCall, TurnService
+from flotta_runtime.rpc.turn_service import NativeAttempt, Replier, TurnCall, TurnService
 from flotta_runtime.security.credentials import authorization_of
 from flotta_runtime.security.method_access import OpenService
 
@@ -28,6 +29,20 @@ class _Peer:
     """Implements `flotta_native.RpcPeer`."""
 
     address = "simulated"
+
+
+class _Scans:
+    """Stands for the ordinary handlers of scans. Its empty response means that the router has left the call to them."""
+
+    paths = ("/flotta.kv.v1.Kv/Scan", "/flotta.kv.v2.Kv/Scan")
+    requests = (kv_pb2.ScanRequest, kv_tables_pb2.ScanRequest)
+
+    def take(self, calls: Sequence[TurnCall], replier: Replier) -> None:
+        for call in calls:
+            replier.reply(call.call, b"")
+
+    def ended(self, calls: Sequence[int]) -> None:
+        pass
 
 
 class PlainWay:
@@ -70,17 +85,26 @@ class PlainWay:
 
     # -- calls
 
-    def serve(self, server: SimServer, services: Sequence[TurnService]) -> None:
-        """Their methods are served by them, and not by servicers."""
+    def serve(self, server: SimServer, services: Sequence[TurnService], servicers: Mapping[str, Any]) -> None:
+        """Their methods are served by them, and not by servicers. The router sees scans before their servicers."""
+        services = [*services, _Scans()]
         self.router.serve([path for service in services for path in service.paths])
         for service in services:
             for index, path in enumerate(service.paths):
                 _, name, method = path.split("/")
                 behaviour: Any = partial(self._serve, len(self._methods))
+                if isinstance(service, _Scans):
+                    behaviour = partial(self._scan, behaviour, service.requests[index], servicers[name])
                 handler = grpc.unary_unary_rpc_method_handler(behaviour, bytes, bytes)
                 server.allow({name: OpenService()})  # they see to rights themselves
                 server.add_registered_method_handlers(name, {method: handler})
                 self._methods.append((service, index))
+
+    async def _scan(self, serve: Any, request: Any, servicer: Any, message: bytes, context: Any) -> bytes:
+        response: bytes = await serve(message, context)
+        if response:
+            self._count("pages_without_python")
+        return response or (await servicer.Scan(request.FromString(message), context)).SerializeToString()
 
     async def _serve(self, number: int, message: bytes, context: Any) -> bytes:
         self._number += 1

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 from typing import Any, cast
 from unittest.mock import patch
 
-from flotta_cluster.hashing import shard_index
+from flotta_cluster.hashing import DEFAULT_TABLE, shard_name, table_key_hash
 from flotta_cluster.shard_map import ShardMap
 from flotta_gateway.coordinators import CoordinatorChannels
 from flotta_gateway.core.deadlines import DeadlineLimits
@@ -21,8 +21,9 @@ from flotta_gateway.scanner import Scanner
 from flotta_gateway.settings import GatewaySettings
 from flotta_gateway.storage_link import Attempt
 from flotta_gateway.watches.watch_service import Watches
+from flotta_native import PlainRouter
 from flotta_proto.flotta.kv_pb2 import ScanRequest, ScanResponse
-from flotta_proto.flotta.storage_pb2 import Operation, Reply
+from flotta_proto.flotta.storage_pb2 import LINEARIZABLE, Operation, Reply
 from flotta_proto.kvdb import coordinator_pb2 as pb
 from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_runtime.clock import SYSTEM_CLOCK
@@ -82,7 +83,8 @@ class Node:
 
 class ScanWorld:
     """`shards` shards over `rows`, all led by the first node. `script` answers instead of the shards where it does not
-    return None; `steps_max` ends a piece after so many steps of `step_rows`, as a busy node does."""
+    return None; `steps_max` ends a piece after so many steps of `step_rows`, as a busy node does. Clients use a
+    `table` id as its name, too."""
 
     answered = True
 
@@ -93,9 +95,12 @@ class ScanWorld:
         admission: RateLimiter | None = None,
         memory_bytes_max: int = 256 << 20,
         plain: PlainRequests | None = None,
+        table: str = DEFAULT_TABLE,
+        router: PlainRouter | None = None,
     ) -> None:
+        self.table = table
         self.rows = rows
-        self.classes = {f"shard-{index}": (index, shards) for index in range(shards)}
+        self.classes = {shard_name(table, index): (index, shards) for index in range(shards)}
         self.epochs = dict.fromkeys(self.classes, 1)
         self.asked: list[tuple[str, Operation]] = []
         self.script: Answer = lambda request: None
@@ -110,7 +115,9 @@ class ScanWorld:
         self.dispatcher = Dispatcher(
             self, links, Observer(), SYSTEM_CLOCK, lambda: 0.5, settings, admission, plain=plain
         )
-        self.scanner = Scanner(self.dispatcher, self, SYSTEM_CLOCK, memory_bytes_max, admission)
+        self.router = router or PlainRouter()
+        self.router.limit_pages(settings.scan_rows_max, settings.scan_page_bytes_max, memory_bytes_max)
+        self.scanner = Scanner(self.dispatcher, self, SYSTEM_CLOCK, self.router, admission)
         coordinators = CoordinatorChannels((), dialer(None, None), SYSTEM_CLOCK, lambda: 0.5)
         watches = Watches(self.dispatcher, self.scanner, SYSTEM_CLOCK, settings.watches_max, asyncio.create_task)
         limits = DeadlineLimits(5_000, 60_000)
@@ -118,12 +125,18 @@ class ScanWorld:
 
     def publish(self, num_shards: int) -> None:
         """A new map: that many shards to route to, and records of all there are."""
+        self.num_shards = num_shards
         state = pb.ClusterState(map_version=self.current.version + 1, cluster_id="c")
-        state.partitioning.num_shards = num_shards
+        if self.table == DEFAULT_TABLE:
+            state.partitioning.num_shards = num_shards
+        else:
+            state.tables.add(table_id=self.table, name=self.table, num_shards=num_shards)
         for number, address in enumerate(NODES):
             state.nodes[f"node-{number}"].CopyFrom(pb.NodeRecord(node_id=f"node-{number}", address=address))
         for shard_id, epoch in self.epochs.items():
             record = pb.ShardRecord(shard_id=shard_id, leader="node-0", epoch=epoch, replicas=["node-0", "node-1"])
+            if self.table != DEFAULT_TABLE:
+                record.detail.table = self.table
             state.shards[shard_id].CopyFrom(record)
         self.current = self.current.with_state(state)
 
@@ -131,10 +144,10 @@ class ScanWorld:
         """One shard becomes so many; the map goes on to route as before."""
         index, count = self.classes[shard_id]
         for child in range(into):
-            name = f"shard-{index + child * count}"
+            name = shard_name(self.table, index + child * count)
             self.classes[name] = (index + child * count, count * into)
             self.epochs[name] = self.epochs.get(name, 0) + 1
-        self.publish(self.current.num_shards)
+        self.publish(self.num_shards)
 
     def refresh_soon(self) -> None:
         self.refreshes += 1
@@ -151,8 +164,10 @@ class ScanWorld:
         if request.shard_id not in self.classes or request.epoch not in (0, self.epochs[request.shard_id]):
             return Reply(call=request.call, code=Status.SHARD_MOVED, shard_id=request.shard_id)
         index, count = self.classes[request.shard_id]
-        view = SortedView({key: value for key, value in self.rows.items() if shard_index(key, count) == index})
-        cursor = Cursor(view, ShardState(request.shard_id, "default", 1, index, count, 1), request.scan, 0)
+        view = SortedView(
+            {key: row for key, row in self.rows.items() if table_key_hash(self.table, key) % count == index}
+        )
+        cursor = Cursor(view, ShardState(request.shard_id, self.table, 1, index, count, 1), request.scan, 0)
         steps = 0
         with patch.object(scan_cursor, "STEP_ROWS", self.step_rows):
             while not cursor.ended:
@@ -160,6 +175,7 @@ class ScanWorld:
                 steps += 1
                 if steps == self.steps_max:
                     cursor.stop()
+        cursor.part.revision, cursor.part.guarantee = 300, LINEARIZABLE
         return Reply(
             call=request.call,
             code=Status.OK,
@@ -169,7 +185,7 @@ class ScanWorld:
 
     async def page(self, timeout_ms: int = 10_000, **fields: Any) -> ScanResponse:
         context = SimpleNamespace(time_remaining=lambda: timeout_ms / 1000)
-        return await page(self.gateway, ScanRequest(**fields), context)
+        return await page(self.gateway, ScanRequest(**fields), context, self.table)
 
     async def pages(self, between: Callable[[int], object] = lambda number: None, **fields: Any) -> list[ScanResponse]:
         """All of them; `between` is called before each."""

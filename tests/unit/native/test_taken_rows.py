@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 from flotta_native import take_rows
+from flotta_proto.flotta.storage_pb2 import ScanPart
 from flotta_proto.kvdb.gateway_pb2 import KeyValue
 from flotta_storage.core.rows import encode_row
 from hypothesis import given
@@ -17,13 +18,15 @@ def test_a_row_is_the_message_that_protobuf_makes(
     key: bytes, value: bytes, version: int, created: int, updated: int, expires: int
 ) -> None:
     row = encode_row(version, created, updated, expires, value)
-    keys, entries, count, _, end, overdue = take_rows(
-        [(b"d" + key, row)], 1, [], 0, None, 1, 1 << 20, True, False, False
-    )
-    message = KeyValue(
-        key=key, value=value, version=version, create_time_ms=created, update_time_ms=updated, expire_time_ms=expires
-    )
-    assert (keys, entries, count, end, overdue) == ([key], [message.SerializeToString()], 1, 1, False)
+    for keys_only, fields in ((False, {"value": value}), (True, {"value_bytes": len(value)})):
+        block, count, _, end, overdue = take_rows(
+            [(b"d" + key, row)], 1, [], 0, None, 1, 1 << 20, True, keys_only, False
+        )
+        message = KeyValue(
+            key=key, version=version, create_time_ms=created, update_time_ms=updated, expire_time_ms=expires, **fields
+        )
+        part = ScanPart(keys=[key], entries=[message.SerializeToString()])
+        assert (block, count, end, overdue) == (part.SerializeToString(), 1, 1, False)
 
 
 def test_another_format_is_an_error() -> None:

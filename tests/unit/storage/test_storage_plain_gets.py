@@ -17,6 +17,7 @@ from flotta_storage.core.writes import write_payload
 from flotta_storage.reads.plain_gets import PlainGets
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests.connection import FRAME_BYTES, Connection
+from flotta_storage.scans.scan_cursor import STEP_ROWS
 from handler_setup import Setup, Silent, get, put
 
 SHARD = "shard-0"
@@ -144,3 +145,76 @@ def test_rows_that_do_not_fit_the_frame_are_a_mistake() -> None:
         run.replies(1, [None], 5, 5)
     assert run.replies(0, [b"\x02 a row of another format, long enough for one"], 5, 5) is None
     assert GetRun.of(b"") is None and GetRun.of(b"\x0a") is None
+
+
+def test_scans_are_left_with_the_barriers_of_their_frame() -> None:
+    setup = Setup()
+    link = Gets(setup)
+    setup.run(put(b"k"))
+    scan = pb.Operation(call=7, kind=pb.SCAN, shard_id=SHARD, epoch=1, scan=pb.ScanRange(rows_max=9))
+    barriers = [pb.ReadBarrier(group_id=100, index=setup.groups.machine.applied_index())]
+    for gets in ([], gets_of([b"k"])):
+        frame = pb.OperationFrame(operations=[scan, *gets], barriers=barriers)
+        left = link.gets.take(frame.SerializeToString(), link.connection)
+        assert pb.OperationFrame.FromString(left) == pb.OperationFrame(operations=[scan], barriers=barriers)
+        assert link.connection.answered == len(gets)
+
+
+def scans_of(*ranges: pb.ScanRange) -> list[pb.Operation]:
+    return [pb.Operation(call=n, kind=pb.SCAN, shard_id=SHARD, epoch=1, scan=one) for n, one in enumerate(ranges)]
+
+
+def take_scans(link: Gets, requests: Sequence[pb.Operation], ahead: int = 0) -> tuple[list[pb.Reply], list[int]]:
+    """The replies, and the calls that are left for the request handler."""
+    barrier = pb.ReadBarrier(group_id=100, index=link.setup.groups.machine.applied_index() + ahead)
+    frame = pb.OperationFrame(operations=requests, barriers=[barrier])
+    assert link.gets.take_scans(frame, link.connection) == bool(frame.operations)
+    replies = link.connection.take()
+    link.connection.sent()
+    return list(replies.replies if replies else ()), [request.call for request in frame.operations]
+
+
+def test_both_ways_give_the_same_scans() -> None:
+    setup, chance = Setup(), random.Random(7)
+    link = Gets(setup)
+    for number in range(40):
+        setup.run(put(b"%02d" % number, chance.randbytes(number), ttl_ms=chance.choice([0, 500, 60_000])))
+    setup.clock.advance(1_000)
+    setup.run(put(b"another"))  # advances group time
+    answered = 0
+    for _ in range(60):
+        flag = chance.choice(["reverse", "keys_only", "count_only"])
+        scan = pb.ScanRange(start=b"%02d" % chance.randrange(40), end=chance.choice([b"", b"30"]))
+        scan.rows_max, scan.bytes_max = chance.choice([1, 5, 1_000]), chance.choice([1, 200, 10_000])
+        setattr(scan, flag, chance.random() < 0.7)
+        expected = list[pb.Reply]()
+        setup.handler.handle(scans_of(scan), setup.into(expected))
+        while setup.passes:
+            setup.passes.pop(0)()
+        found, left = take_scans(link, scans_of(scan))
+        assert (found, left) in ((expected, []), ([], [0])), "expired rows may make a second step necessary"
+        answered += len(found)
+    assert answered > 30
+    assert (setup.budget.requests, setup.budget.bytes) == (0, 0)
+
+
+def test_scans_that_need_a_decision_or_more_steps_are_left_to_the_request_handler() -> None:
+    setup = Setup()
+    link = Gets(setup)
+    for number in range(STEP_ROWS + 1):
+        setup.run(put(b"%03d" % number))
+    setup.run(put(b"short", ttl_ms=500))
+    setup.clock.advance(501)
+    few = pb.ScanRange(rows_max=2, bytes_max=1_000)
+    long, overdue = pb.ScanRange(rows_max=999, bytes_max=1 << 17), pb.ScanRange(start=b"s", rows_max=2, bytes_max=99)
+    requests = scans_of(long, few, overdue, few, few, pb.ScanRange(bytes_max=9), few, few, few, few)
+    requests[3].epoch, requests[4].shard_id = 7, "shard-9"
+    found, left = take_scans(link, requests)
+    assert ([reply.call for reply in found], left) == ([1, 6, 7], [0, 2, 3, 4, 5, 8, 9])
+    assert take_scans(link, scans_of(few), ahead=1) == ([], [0]), "the state may miss something"
+    assert setup.groups.caught_up == [100]
+    (replica,) = setup.replicas
+    with mock.patch.object(Replica, "state", return_value=replace(replica.state(), stage=Stage.SEALED)):  # type: ignore[type-var]
+        assert take_scans(link, scans_of(few)) == ([], [0])
+    setup.budget.bytes = setup.budget.bytes_max // 2
+    assert take_scans(link, scans_of(few)) == ([], [0]), "scans have half of the budget"

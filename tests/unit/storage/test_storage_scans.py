@@ -363,3 +363,16 @@ def test_a_node_that_stops_answers_what_it_has_not_done() -> None:
     while setup.passes:
         setup.passes.pop(0)()
     assert (len(results), setup.budget.requests, setup.budget.bytes) == (1, 0, 0)
+
+
+@pytest.mark.parametrize(("group", "ahead", "barriers"), [(100, 0, 0), (100, 1, 1), (101, 0, 1)])
+def test_the_barrier_of_a_frame_counts_once_its_entry_is_applied(group: int, ahead: int, barriers: int) -> None:
+    setup = filled(2, ttl_ms=1_000)
+    setup.clock.advance(2_000)
+    request, results = scan(shard_id="shard-0"), list[pb.Reply]()
+    barrier = pb.ReadBarrier(group_id=group, index=setup.groups.machine.applied_index() + ahead)
+    setup.handler.handle([request], setup.into(results), barriers=[barrier])
+    while setup.passes:
+        setup.passes.pop(0)()
+    assert (len(setup.groups.barriers), len(setup.groups.caught_up)) == (barriers, ahead)
+    assert (results[0].code, keys_of(results[0])) == (Status.OK, []), "the rows have expired by the clock"

@@ -181,7 +181,7 @@ class NativePort:
             raise
 
     def _begin(self, unary: Unary) -> None:
-        number, method, message, metadata, remaining_ms, peer = unary
+        number, method, message, metadata, remaining_ms, peer = unary[:6]  # a handler ignores the router's attempts
         route = self._handled[method - self._first]
         context = CallContext(metadata, remaining_ms, peer)
         if self._server is not None:

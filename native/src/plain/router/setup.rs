@@ -2,6 +2,7 @@
 
 use super::super::counts::{Counts, Times};
 use super::super::links::Links;
+use super::super::page::Pages;
 use super::super::rates::Rates;
 use super::super::request::Method;
 use super::super::rights::Rights;
@@ -17,6 +18,7 @@ impl<T> Router<T> {
             methods: Vec::new(),
             times: Vec::new(),
             rights: Rights::default(),
+            pages: Pages::default(),
             tables: HashMap::new(),
             links: Links::default(),
             jobs: HashMap::new(),

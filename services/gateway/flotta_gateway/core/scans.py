@@ -109,7 +109,12 @@ def page_of(plan: PagePlan, parts: Mapping[Residue, ScanPart]) -> PageRows:
     """The rows before the frontier, at most as many as the plan wants."""
     least = frontier(plan, parts)
     bound = least[0] if least is not None else b""
-    rows = [row for part in parts.values() for row in zip(part.keys, part.entries, strict=True)]
+    rows: list[Row] = []
+    for part in parts.values():
+        entries = part.entries[:]
+        rows += zip(part.keys[:], entries, strict=True)
+        if len(parts) == 1 and len(rows) <= plan.rows and sum(map(len, entries)) <= plan.page_bytes:
+            return PageRows(rows, bound)  # one shard's rows are in order already
     if bound:
         rows = [row for row in rows if (row[0] >= bound if plan.reverse else row[0] < bound)]
     rows.sort(reverse=plan.reverse)

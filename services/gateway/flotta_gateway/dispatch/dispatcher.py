@@ -28,7 +28,7 @@ from flotta_cluster.requests.request_kinds import KINDS
 from flotta_cluster.retry import Failure, Fate
 from flotta_cluster.shard_map import Route
 from flotta_native import key_hashes
-from flotta_proto.flotta.storage_pb2 import DELETE, GET, PUT, READ_TXN, Operation, Reply
+from flotta_proto.flotta.storage_pb2 import DELETE, GET, PUT, READ_TXN, SCAN, Operation, Reply
 from flotta_proto.kvdb.gateway_pb2 import LOW_LATENCY
 from flotta_runtime.clock import Clock
 from flotta_runtime.rpc.turn_service import NativeAttempt as RouterAttempt
@@ -45,7 +45,7 @@ from flotta_gateway.settings import GatewaySettings
 from flotta_gateway.storage_link import Attempt, Reason, Unanswered
 
 OK = int(KvCode.OK)  # an int, because each reply is compared with it
-PLAIN = (GET, PUT, DELETE)
+PLAIN = (GET, PUT, DELETE, SCAN)
 _SENT_BY_ROUTER = retry.AttemptHistory(
     in_doubt=True
 )  # the history of a call while the native router waits for its reply

@@ -1,5 +1,5 @@
 """Keeps the router of the native transport up to date, which answers most plain requests there without Python. Plain
-requests are gets, puts and deletes of single keys, and batches of these.
+requests are gets, puts and deletes of single keys, batches of these, and scans of one shard.
 
 At each change of the map, the router gets the new routes of the tables that clients may name. `storage_link.py`
 notifies it which links are up.
@@ -17,7 +17,7 @@ from collections.abc import Callable
 from flotta_cluster.hashing import DEFAULT_TABLE, has_tags
 from flotta_cluster.shard_map import Route, ShardMap, TableRoutes
 from flotta_native import PlainRouter
-from flotta_proto.flotta.storage_pb2 import GET
+from flotta_proto.flotta.storage_pb2 import GET, SCAN
 from flotta_runtime.metrics import LATENCY_BUCKETS_S
 
 from flotta_gateway.dispatch.call import GatewayCall
@@ -72,7 +72,7 @@ class PlainRequests:
     def allow(self, call: GatewayCall) -> None:
         """Record in the router that this call was allowed."""
         if call.presented is None or isinstance(call.presented, str):
-            self.router.allow(call.presented, call.table, writes=call.kind != GET, now_us=self.now_us())
+            self.router.allow(call.presented, call.table, writes=call.kind not in (GET, SCAN), now_us=self.now_us())
 
     def _set_routes(self, name: str, table: TableRoutes) -> None:
         places: dict[str, int] = {}

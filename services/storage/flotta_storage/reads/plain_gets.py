@@ -1,5 +1,5 @@
 """Plain gets whose read barriers the Raft host has done already: Python reads the rows, and the native half makes the
-replies.
+replies. Short scans with such barriers are answered here too (`scans/plain_scans.py`).
 
 The request handler can answer the same gets, and defines the right replies; a test compares both. Invariant: a frame is
 answered from states that have all entries up to its barriers, under the epoch by which it was routed.
@@ -12,11 +12,13 @@ from collections.abc import Sequence
 from flotta_consensus.api import StateDamaged
 from flotta_consensus.groups import Groups
 from flotta_native import GetRun
+from flotta_proto.flotta.storage_pb2 import SCAN, OperationFrame
 
 from flotta_storage.clocks.stamps import StampSource
 from flotta_storage.replicas.replica_table import Replica, ReplicaTable
-from flotta_storage.requests.budget import Budget
+from flotta_storage.requests.budget import OVERHEAD_BYTES, Budget
 from flotta_storage.requests.connection import Connection, FrameObserver
+from flotta_storage.scans.plain_scans import FRAME_SCANS_MAX, one_step_reply
 
 
 class PlainGets:
@@ -37,7 +39,7 @@ class PlainGets:
 
     def take(self, frame: bytes, connection: Connection) -> bytes:
         """Answer the gets of a frame, and return those that the request handler has to answer; empty: none is left.
-        A frame that also has other requests is returned whole."""
+        Scans are always left. A frame that also has other requests is returned whole."""
         host = self._host
         run = GetRun.of(frame) if host is not None else None
         if host is None or run is None:
@@ -62,7 +64,32 @@ class PlainGets:
         if answered:
             self._observer.frame(answered)
             self._observer.done(answered - absent, absent)
-        return run.frame_of(left) if left else b""
+        return run.frame_of(left)
+
+    def take_scans(self, frame: OperationFrame, connection: Connection) -> bool:
+        """Answer scans of a frame with barriers, and remove them from it. False: no request is left."""
+        host, requests, answered = self._host, frame.operations, 0
+        if host is None:
+            return True
+        for place, request in enumerate(requests[:FRAME_SCANS_MAX]):
+            replica = self._replicas.of_shard(request.shard_id) if request.kind == SCAN else None
+            if replica is None:
+                continue
+            index = max([barrier.index for barrier in frame.barriers if barrier.group_id == replica.group], default=0)
+            if replica.machine.applied_index() < index:
+                host.catch_up(replica.group)
+            size = OVERHEAD_BYTES + request.scan.bytes_max
+            if not 0 < index <= replica.machine.applied_index() or not request.scan.bytes_max:
+                continue
+            reply = one_step_reply(request, replica, self._stamp_ms)
+            if reply is not None and self._budget.take_of_half(size):
+                replica.reads += 1
+                connection.answer([reply], size)
+                del requests[place - answered]
+                answered += 1
+        if answered:
+            self._observer.frame(answered)
+        return bool(requests)
 
     def _replies(
         self, run: GetRun, place: int, replica: Replica, epoch: int, keys: Sequence[bytes]

@@ -119,12 +119,12 @@ class RequestHandler:
                     proposal.plan = plan_of(link, replica, state.table, proposal.requests, stamps.now_ms)
             if self._lanes is not None and link:
                 self._lanes.open_for_puts(replica, state.epoch, proposals.values(), stamps, limits.value_bytes_max)
-                if reads and not read_index and role is not None and role.is_leader:
+                if (reads or scans) and not read_index and role is not None and role.is_leader:
                     self._lanes.open_for_gets(replica)
             if reads:
                 turn_reads.add(replica, reads, answer, read_index)
             if scans:
-                scanner.add(replica, scans, answer)
+                scanner.add(replica, scans, answer, read_index)
             for timeout_ms, proposal in proposals.items():
                 done = partial(self._answer_writes, proposal, answer, replica, stamps.now_ms)
                 shards.groups.propose_many_with(replica.group, proposal.payloads, done, timeout_ms, proposal.plan)

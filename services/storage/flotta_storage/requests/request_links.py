@@ -100,6 +100,8 @@ class _RequestLink(LinkOwner):
             if not data:
                 return
         frame = pb.OperationFrame.FromString(data)
+        if frame.barriers and self._gets is not None and not self._gets.take_scans(frame, self._connection):
+            return
         if frame.counted:
             self._connection.counted(frame.counted)
         self._handler.handle(frame.operations, self._connection.answer, self._link, frame.barriers)

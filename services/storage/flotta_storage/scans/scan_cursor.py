@@ -10,18 +10,15 @@ Invariants:
 
 from __future__ import annotations
 
-from functools import lru_cache
 from typing import Final
 
 from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
 from flotta_native import take_rows
 from flotta_proto.flotta.storage_pb2 import ScanPart, ScanRange
-from flotta_proto.kvdb.gateway_pb2 import KeyValue
 from flotta_replica.api import View
 
 from flotta_storage.core import keys
 from flotta_storage.core.limits import Refusal
-from flotta_storage.core.rows import HEADER_BYTES
 from flotta_storage.core.shard_state import ShardState
 
 STEP_ROWS: Final = 128  # about half a millisecond
@@ -50,20 +47,6 @@ def end_of(scan: ScanRange) -> bytes:
     return keys.data_key(scan.end) if scan.end else keys.DATA_END
 
 
-def _with_sizes(rows: list[Row], found: list[bytes], entries: list[bytes]) -> list[bytes]:
-    """The entries of rows without their values, with the sizes of these."""
-    if len(found) == len(rows):  # nearly always, and in half the time
-        return [entry + _size_field(len(row) - HEADER_BYTES) for entry, (_, row) in zip(entries, rows, strict=True)]
-    sizes = {row_key[_KEY_AT:]: len(row) - HEADER_BYTES for row_key, row in rows}
-    return [entry + _size_field(sizes[key]) for key, entry in zip(found, entries, strict=True)]
-
-
-@lru_cache(maxsize=4096)
-def _size_field(size: int) -> bytes:
-    """A part of a serialised KeyValue. Parts of a message can be serialised one by one and then joined."""
-    return KeyValue(value_bytes=size).SerializeToString()
-
-
 class Cursor:
     """A piece under way; `part` has the rows found so far."""
 
@@ -88,7 +71,7 @@ class Cursor:
         scan, part, state = self._scan, self.part, self._state
         rows, through = self._next_rows()
         owned = state.own([row_key[_KEY_AT:] for row_key, _ in rows]) if state.shard_count > 1 or state.sealed else ()
-        found, entries, count, size, end, self.overdue = take_rows(
+        block, count, size, end, self.overdue = take_rows(
             rows,
             _KEY_AT,
             owned,
@@ -100,8 +83,7 @@ class Cursor:
             scan.keys_only,
             scan.count_only,
         )
-        part.keys.extend(found)
-        part.entries.extend(_with_sizes(rows, found, entries) if scan.keys_only else entries)
+        part.MergeFromString(block)
         part.count += count
         self._bytes_left -= size
         if self.overdue:

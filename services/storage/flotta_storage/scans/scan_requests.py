@@ -3,7 +3,7 @@
 Each request asks one shard for one piece of a scan. Invariants:
 - A STRONG piece comes from a state that was frozen after a read barrier, which began after the request had arrived. It
   has no row that had expired by then, by the clocks as this node knows them.
-- Other requests wait for one step at most.
+- Other requests wait for one step at most, besides those of `plain_scans.py`.
 - After half of the time that its sender waits, a piece ends with its next step, and has the rows found by then.
 - The numbers of frozen views and of waiting scans are bounded.
 """
@@ -64,17 +64,21 @@ class ShardScanner:
         self._scheduled = False
         self._closed = False
 
-    def add(self, replica: Replica, scans: Sequence[Admitted], answer: Answer) -> None:
-        """Begin scans. Each has taken room in the budget for the rows that it may find."""
+    def add(self, replica: Replica, scans: Sequence[Admitted], answer: Answer, read_index: int = 0) -> None:
+        """Begin scans. Each has taken room in the budget for the rows that it may find. `read_index`: the result of a
+        read barrier that began after they had arrived; 0: there was none."""
         now_ms = self._groups.now_ms()
         demands = [demand_of(request) for request, _ in scans]
-        if any(wanted is not STRONG for wanted in demands):
+        if replica.machine.applied_index() < read_index or any(wanted is not STRONG for wanted in demands):
             self._groups.catch_up(replica.group)
+        has_barrier = 0 < read_index <= replica.machine.applied_index()
         for (request, size), wanted in zip(scans, demands, strict=True):
             timeout_ms = self._shards.deadlines.of(request)
             scan = _Scan(replica, request, wanted, answer, size, now_ms + timeout_ms // 2)
             if scan.demand.met_locally(replica.applied_revision(), self._groups.last_barrier_ms(replica.group), now_ms):
                 self._queue(scan)
+            elif has_barrier:
+                self._begin(scan)
             else:
                 self._groups.read_barrier_with(replica.group, partial(self._after_barrier, scan), timeout_ms)
 
@@ -92,9 +96,13 @@ class ShardScanner:
         self._waiting.clear()
 
     def _after_barrier(self, scan: _Scan, outcome: ReadOutcome) -> None:
-        if not isinstance(outcome, ReadReady):
+        if isinstance(outcome, ReadReady):
+            self._begin(scan)
+        else:
             self._refuse(scan, outcome)
-            return
+
+    def _begin(self, scan: _Scan) -> None:
+        """Queue a scan whose read barrier is done."""
         if scan.demand.guarantee is ReadConsistency.LINEARIZABLE:
             scan.wall_ms = self._shards.stamps.of(scan.replica)
         self._queue(scan)

@@ -1,7 +1,7 @@
 """`Kv/Scan`: pages of rows in the order of their keys. The token of a page says where the next one begins.
 
 Invariants: a token is good only for the same range of the same table, in the same direction; a page that failed shows
-no rows.
+no rows. `native/src/plain/page.rs` has the same rules for the pages that the native router makes.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from flotta_cluster.requests.node_requests import add_trace
 from flotta_cluster.requests.request_checks import check_scan_options, check_size
 from flotta_cluster.requests.request_limits import KEY_BYTES_MAX
 from flotta_proto.flotta.kv_pb2 import ScanRequest, ScanResponse, ShardRead
-from flotta_proto.flotta.storage_pb2 import SCAN, Operation
+from flotta_proto.flotta.storage_pb2 import SCAN, Operation, ScanPart
 from flotta_proto.kvdb.gateway_pb2 import READ_YOUR_WRITES, ServedGuarantee, Status
 
 from flotta_gateway.core.routing import make_strong
@@ -124,10 +124,12 @@ async def _response(request: ScanRequest, found: ScanPage) -> ScanResponse:
     for part in found.parts:
         guarantee = cast("ServedGuarantee.ValueType", part.guarantee)
         response.shards.append(ShardRead(shard_id=part.shard_id, revision=part.revision, guarantee=guarantee))
-    for position, (_, entry) in enumerate(found.rows, start=1):
-        response.entries.add().MergeFromString(entry)
-        if position % SLICE_ROWS == 0:
+    for start in range(0, len(found.rows), SLICE_ROWS):
+        if start:
             await asyncio.sleep(0)
+        # `ScanPart.keys` has the field number of `ScanResponse.entries`, so all entries are parsed in one call.
+        block = ScanPart(keys=[entry for _, entry in found.rows[start : start + SLICE_ROWS]])
+        response.MergeFromString(block.SerializeToString())
     return response
 
 

@@ -1,0 +1,37 @@
+"""Scans whose read barriers the Raft host has done already, and which need only one step. They are answered in the turn
+in which they arrive, from the live state.
+
+`scan_requests.py` can answer the same scans, and defines the right replies; a test compares both. Invariant: a scan is
+answered from a state that has all entries up to its barrier, under the epoch by which it was routed.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from flotta_consensus.api import StateDamaged
+from flotta_proto.flotta.storage_pb2 import LINEARIZABLE, Operation, Reply
+
+from flotta_storage.clocks.stamps import StampSource
+from flotta_storage.replicas.replica_table import Replica
+from flotta_storage.requests import replies
+from flotta_storage.scans.scan_cursor import Cursor, check_scan
+
+FRAME_SCANS_MAX: Final = 8  # other requests wait for these steps; further scans of a frame take turns with them
+
+
+def one_step_reply(request: Operation, replica: Replica, stamp_ms: StampSource) -> Reply | None:
+    """The reply from a replica that has applied the barrier's entry; None: the request handler has to decide."""
+    machine, state, scan = replica.machine, replica.state(), request.scan
+    if state is None or state.sealed or state.epoch != request.epoch or check_scan(scan) is not None:
+        return None
+    cursor = Cursor(machine.view(), state, scan, machine.group_time_ms(), stamp_ms(replica))
+    try:
+        cursor.step()
+    except StateDamaged:
+        return None
+    if cursor.overdue or not cursor.ended:
+        return None
+    part = cursor.part
+    part.revision, part.guarantee = replica.applied_revision(), LINEARIZABLE
+    return replies.done(request, part.SerializeToString(), revision=part.revision, guarantee=LINEARIZABLE)
