@@ -2,7 +2,7 @@
 # published on loopback only. Valid for Compose v2 and for docker-compose 1.29.
 #
 # From the environment or .env: KVDB_INTERNAL_GRPC_TOKEN and KVDB_ADMIN_SECURITY_API_KEY (made by the `secrets`
-# service when unset), FLOTTA_INTERNAL_TOKEN_ALSO, FLOTTA_TRANSPORT, FLOTTA_STORAGE_MEMORY_BYTES (2GiB), GATEWAY_PORT,
+# service when unset), FLOTTA_INTERNAL_TOKEN_ALSO, FLOTTA_TRANSPORT, FLOTTA_STORAGE_MEMORY_BYTES (80MiB), GATEWAY_PORT,
 # ADMIN_PORT, REGATTA_PORT, NUM_SHARDS, RF, FLOTTA_IMAGE, BASE_IMAGE, BUILD_IMAGE, WHEELS.
 
 x-image: &image
@@ -38,7 +38,8 @@ x-environment: &environment
 
 x-node-environment: &node-environment
   <<: *environment
-  FLOTTA_STORAGE_MEMORY_BYTES:  # as it is outside; unset: the default
+  # The containers have no memory limit, so by default each node would take an eighth of the host's memory.
+  FLOTTA_STORAGE_MEMORY_BYTES: ${FLOTTA_STORAGE_MEMORY_BYTES:-80MiB}
 
 # Its command runs in every container every few seconds: it imports next to nothing.
 x-health: &health

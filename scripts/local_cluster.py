@@ -29,6 +29,7 @@ from typing import BinaryIO
 
 ROOT = Path(__file__).resolve().parent.parent
 ENDPOINTS = "endpoints.json"
+NODE_MEMORY = "80MiB"
 STARTUP_TIMEOUT_S = 60
 STOP_TIMEOUT_S = 30
 REMOVED = "was removed from this cluster"  # the error of a node after `flotta drain NODE --remove`
@@ -236,7 +237,10 @@ def secret(layout: Layout, variable: str, *file_names: str) -> str:
 
 def environment(layout: Layout) -> dict[str, str]:
     token = "KVDB_INTERNAL_GRPC_TOKEN"
+    # The nodes share this machine with other programs. The variable would override a config file.
+    memory = {} if os.environ.get("FLOTTA_STORAGE_CONFIG") else {"FLOTTA_STORAGE_MEMORY_BYTES": NODE_MEMORY}
     return {
+        **memory,
         **os.environ,
         # KvDB's own scripts look for the second file.
         token: secret(layout, token, "internal-grpc-token", ".internal-grpc-token"),

@@ -9,6 +9,7 @@ interrupted. Invariant: requests are taken only while the host runs.
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Iterable, Mapping
 
 import flotta_native
@@ -31,6 +32,7 @@ from flotta_replica.registry import Registry
 from flotta_runtime.errors import StartupError
 from flotta_runtime.logging import get_logger
 from flotta_runtime.notice_kinds import CATCHING_UP, DISK_FAILING, ROWS_UNREADABLE
+from flotta_runtime.process.descriptors import database_files_max
 from flotta_runtime.process.disk_space import segment_bytes
 from flotta_runtime.process.disk_watch import DiskWatch
 from flotta_runtime.process.tasks import Supervisor
@@ -210,7 +212,7 @@ def open_backend(parts: NodeParts, transport: LinkTransport) -> Backend:
     identity = directory.identity
     try:
         disk = DiskWatch(directory.path, parts.settings.disk_reserve_bytes, parts.clock)
-        tuning = share_out(parts.settings.memory_bytes)
+        tuning = share_out(parts.settings.memory_bytes, files_max=database_files_max(), cores=os.cpu_count() or 1)
         engine = RocksEngine(str(directory.path / ENGINE_DIR), tuning=tuning, failpoints=parts.failpoints)
     except OSError as error:
         text = f"the rows in {directory.path / ENGINE_DIR} cannot be opened: {error.strerror}"

@@ -28,6 +28,8 @@ from flotta_storage.watches.history import HISTORY_BYTES
 
 _PORT = 8001
 _HISTORY_DISK_BYTES_MIN = 1 << 20
+_MEMORY_SHARE = 8  # four nodes on a machine then take half of its memory
+_MEMORY_BYTES_DEFAULT_MAX = 8 << 30
 _WILDCARDS = ("0.0.0.0", "::", "")
 
 
@@ -75,8 +77,10 @@ class StorageSettings(TracedSettings):
     memory_bytes: MemoryBytes = Field(
         default=MEMORY_BYTES_DEFAULT,
         description="Memory for RocksDB: its cache, and rows that are not on disk yet. The process uses 100 to 300MiB "
-        "more, plus up to `operation_bytes_max`. On a dedicated server, set it to half of the memory: the operating "
-        "system caches files in the rest. Writes slow down with less than 512KiB per replica on the node.",
+        "more, plus up to `operation_bytes_max`. On a dedicated server, give its nodes half of the memory in total: "
+        "the operating system caches files in the rest. Writes slow down with less than 512KiB per replica on the "
+        "node. RocksDB's open files and compaction threads grow with it.",
+        json_schema_extra={"chosen": "an eighth of the memory of the machine or cgroup, from `80MiB` to `8GiB`"},
     )
     disk_reserve_bytes: SizeBytes = Field(
         default=512 << 20,
@@ -179,6 +183,11 @@ class StorageSettings(TracedSettings):
         "that it can apply more entries at once. A leader may wait as long before it applies puts that are answered "
         "already. EVENTUAL reads can be up to twice this much older. Writes and STRONG reads are not delayed.",
     )
+
+    @classmethod
+    def host_defaults(cls) -> dict[str, Any]:
+        share_bytes = available_bytes() // _MEMORY_SHARE >> 20 << 20
+        return {"memory_bytes": min(max(share_bytes, MEMORY_BYTES_DEFAULT), _MEMORY_BYTES_DEFAULT_MAX)}
 
     @model_validator(mode="before")
     @classmethod

@@ -30,6 +30,21 @@ def test_much_memory_goes_into_the_cache() -> None:
     assert share_out(8192 * MIB).block_cache_bytes > 7000 * MIB
 
 
+@pytest.mark.parametrize(
+    ("memory_mib", "files_max", "cores", "expected"),
+    [
+        (80, 16_384, 64, (512, 2)),
+        (4096, 16_384, 16, (4096, 4)),
+        (4096, 1024, 6, (1024, 3)),
+        (4096, 256, 1, (512, 2)),
+        (1 << 20, 16_384, 64, (16_384, 8)),
+    ],
+)
+def test_files_and_jobs_grow_with_memory_within_the_limits_of_the_process(memory_mib, files_max, cores, expected):
+    tuning = share_out(memory_mib * MIB, files_max=files_max, cores=cores)
+    assert (tuning.open_files_max, tuning.background_jobs) == expected
+
+
 def test_too_little_is_refused() -> None:
     with pytest.raises(ValueError, match="too little"):
         share_out(MEMORY_BYTES_MIN - 1)

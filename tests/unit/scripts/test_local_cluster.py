@@ -45,6 +45,13 @@ def run_part(data, code, **variables):
     return done.stdout.split()
 
 
+def test_local_nodes_take_little_memory_unless_the_user_chooses(tmp_path):
+    used = "print(environment(layout).get('FLOTTA_STORAGE_MEMORY_BYTES'))"
+    assert run_part(tmp_path, used) == ["80MiB"]
+    assert run_part(tmp_path, used, FLOTTA_STORAGE_MEMORY_BYTES="1GiB") == ["1GiB"]
+    assert run_part(tmp_path, used, FLOTTA_STORAGE_CONFIG="storage.toml") == ["None"]
+
+
 @pytest.mark.slow(1)
 def test_kvdb_s_scripts_find_the_token(tmp_path):
     ours, theirs = tmp_path / "internal-grpc-token", tmp_path / ".internal-grpc-token"

@@ -245,3 +245,12 @@ def test_memory_that_cannot_be_is_refused_with_the_limits(given: str, words: str
     with pytest.raises(SettingsError, match=words):
         settings("--memory-bytes", given)
     assert settings("--memory-bytes", "33MiB").memory_bytes == 33 << 20
+
+
+@pytest.mark.parametrize(("available_mib", "default_mib"), [(256, 80), (16_001, 2_000), (1 << 20, 8_192)])
+def test_a_node_takes_an_eighth_of_the_memory_unless_it_is_part_of_another_program(
+    monkeypatch: pytest.MonkeyPatch, available_mib: int, default_mib: int
+) -> None:
+    monkeypatch.setattr("flotta_storage.settings.available_bytes", lambda: available_mib << 20)
+    assert settings().memory_bytes == default_mib << 20
+    assert StorageSettings(internal_token="t").memory_bytes == 80 << 20

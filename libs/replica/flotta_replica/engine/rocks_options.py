@@ -67,9 +67,12 @@ MEMORY_BYTES_MIN = 32 << 20
 
 WRITE_BUFFERS_BYTES_MAX = 512 << 20
 WRITE_BUFFER_BYTES_MAX = 16 << 20
+BYTES_PER_OPEN_FILE = 1 << 20
+BYTES_PER_JOB = 1 << 30
+BACKGROUND_JOBS_MAX = 8
 
 
-def share_out(memory_bytes: int) -> RocksTuning:
+def share_out(memory_bytes: int, *, files_max: int = 0, cores: int = 0) -> RocksTuning:
     """Divide the memory for RocksDB between write buffers and the read cache.
 
     Write buffers get three fifths: if a space has less than two arena blocks, every few writes cause a tiny flush. With
@@ -78,14 +81,20 @@ def share_out(memory_bytes: int) -> RocksTuning:
 
     RocksDB may exceed the given size for moments. It does not stop writes for that, because a stopped write would hold
     the GIL.
+
+    More memory suggests more data, so open files and background jobs grow with it, up to `files_max` and half of the
+    `cores`. Neither falls below its default.
     """
     if memory_bytes < MEMORY_BYTES_MIN:
         raise ValueError(f"{memory_bytes} bytes are too little for RocksDB; it needs {MEMORY_BYTES_MIN}")
     write_buffers = min(memory_bytes * 3 // 5, WRITE_BUFFERS_BYTES_MAX)
+    small = RocksTuning()
     return RocksTuning(
         write_buffer_bytes=min(write_buffers // 6, WRITE_BUFFER_BYTES_MAX),
         write_buffers_bytes=write_buffers,
         block_cache_bytes=memory_bytes - write_buffers,
+        open_files_max=max(small.open_files_max, min(memory_bytes // BYTES_PER_OPEN_FILE, files_max)),
+        background_jobs=max(small.background_jobs, min(memory_bytes // BYTES_PER_JOB, cores // 2, BACKGROUND_JOBS_MAX)),
     )
 
 

@@ -2,7 +2,7 @@
 package, and `docs/configuration.md` lists all.
 
 `settings_load.py` reads them from flags, environment and a TOML file. A Settings object that is made directly
-(`Settings(listen=…)`) reads none of these, so tests and dev mode are deterministic.
+(`Settings(listen=…)`) reads none of these, and has no `host_defaults`, so tests and dev mode are deterministic.
 """
 
 from __future__ import annotations
@@ -53,6 +53,11 @@ class Settings(BaseModel):
         description="Graceful shutdown timeout, in ms. After it, open requests are aborted. A service that "
         "is still running after twice this time exits with code 75.",
     )
+
+    @classmethod
+    def host_defaults(cls) -> dict[str, Any]:
+        """Defaults that depend on the machine. For a service's own process, they replace those of the fields."""
+        return {}
 
     @field_validator("*")
     @classmethod

@@ -246,6 +246,6 @@ def _write_utf8(text: str) -> None:
 def _load(cls: type[S], argv: Sequence[str], environ: Mapping[str, str]) -> tuple[S, Sources]:
     sources = gather(cls, argv, environ)
     try:
-        return cls(**sources.merged()), sources
+        return cls(**cls.host_defaults() | sources.merged()), sources
     except ValidationError as error:
         raise SettingsError(explain(error, sources)) from error

@@ -1,7 +1,7 @@
 """Raises the limit of file descriptors of this process, and limits the share that connections may take.
 
 A process without free descriptors can open no file of its database or log, and ends. Clients decide how many
-connections there are, so connections get at most half of the descriptors.
+connections there are, so connections get at most half of the descriptors. The database gets a quarter.
 """
 
 from __future__ import annotations
@@ -24,3 +24,9 @@ def connections_max(wanted: int) -> int:
     """`wanted`, or half of the descriptors if that is less."""
     soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     return wanted if soft == resource.RLIM_INFINITY else min(wanted, max(1, soft // 2))
+
+
+def database_files_max() -> int:
+    """A quarter of the descriptors."""
+    soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    return (ENOUGH if soft == resource.RLIM_INFINITY else soft) // 4
