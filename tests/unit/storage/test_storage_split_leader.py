@@ -320,3 +320,27 @@ async def test_a_child_is_whole_when_each_voter_has_been_heard_from() -> None:
     await cluster.round()
     assert cluster.splitting.whole(12) and cluster.news == news + 1
     assert keys.SPLIT_KEY not in cluster.host.shards[12].rows
+
+
+@pytest.mark.parametrize(("entry_ms", "writes", "rest_s"), [(10, False, 0.005), (10, True, 0.03), (500, True, 0.1)])
+async def test_pruning_rests_while_clients_write(entry_ms, writes, rest_s, monkeypatch) -> None:
+    monkeypatch.setattr(split_leader, "PRUNE_ROWS_MAX", 1)
+    cluster, rests = Cluster(), []
+    shard, propose = cluster.host.shards[10], cluster.host.propose
+    shard.write(*(Write(b"%d" % number, b"v", epoch=1) for number in range(4)))
+    cluster.order(4)
+    await cluster.round()
+    cluster.order(4, pb.ShardDetail.ACTIVE, parent=False)
+
+    async def commit(*arguments):
+        cluster.clock.advance(entry_ms)
+        shard.index += writes
+        return await propose(*arguments)
+
+    async def sleep(seconds):
+        rests.append(seconds)
+
+    monkeypatch.setattr(cluster.host, "propose", commit)
+    monkeypatch.setattr(split_leader, "asyncio", SimpleNamespace(sleep=sleep))
+    await cluster.splitting.work(cluster.replica(0))
+    assert rests[1:3] == [rest_s, rest_s] and cluster.replica(0).open_split() is None

@@ -38,7 +38,9 @@ from flotta_storage.split.split_commands import (
 SPLIT_TIMEOUT_MS: Final = 10_000
 PRUNE_TIMEOUT_MS: Final = 10_000
 PRUNE_PAUSE_MS: Final = 5
-PRUNE_ENTRIES_MAX: Final = 100  # in one round; sweeps and moves of the shard take their steps between rounds
+PRUNE_REST_FACTOR: Final = 3  # between clients' writes, pruning rests this many times as long as its entry took
+PRUNE_REST_MS_MAX: Final = 100  # so that pruning ends even on a node with slow commits
+PRUNE_ENTRIES_MAX: Final = 20  # in one round; sweeps and moves of the shard take their steps between rounds
 CAMPAIGN_PAUSE_MS: Final = 300
 TURN_MS: Final = 10_000  # how long the next shard waits for the children of the last one
 
@@ -63,6 +65,7 @@ class Splitting:
         self._turn_since_ms = 0
         self._campaigned_ms: dict[int, int] = {}
         self._copying_since_ms: dict[int, int] = {}
+        self._pruned_index: dict[int, int] = {}  # of the group's last `kv.prune`
         self._whole: set[int] = set()
         self._misfits: set[int] = set()  # groups whose misfit was logged
         self._log = get_logger("storage.splits")
@@ -189,13 +192,18 @@ class Splitting:
         level = replica.level(self._levels, self._model.view.numbers)
         payload = prune_payload(NO_STAMP, PRUNE_ROWS_MAX, release=level >= PRUNE_RELEASING_LEVEL)
         for _ in range(PRUNE_ENTRIES_MAX):
+            began_ms = self._clock.monotonic_ms()
             outcome = await self._groups.propose(replica.group, payload, PRUNE_TIMEOUT_MS)
             if not isinstance(outcome, Committed):
                 return  # the next round continues, here or at another leader
             if outcome.result.done:
+                self._pruned_index.pop(replica.group, None)
                 self._log.info("rows of children pruned", shard=replica.shard_id)
                 return
-            await asyncio.sleep(PRUNE_PAUSE_MS / 1000)
+            is_busy = outcome.index > self._pruned_index.get(replica.group, outcome.index) + 1
+            self._pruned_index[replica.group] = outcome.index
+            rest_ms = min(PRUNE_REST_MS_MAX, PRUNE_REST_FACTOR * (self._clock.monotonic_ms() - began_ms))
+            await asyncio.sleep(max(PRUNE_PAUSE_MS, rest_ms if is_busy else 0) / 1000)
 
     async def _check_whole(self, replica: Replica) -> None:
         view = await self._leader_view(replica)
