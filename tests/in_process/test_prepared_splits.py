@@ -90,3 +90,16 @@ def test_without_disk_space_for_the_copies_an_operators_split_copies_at_its_entr
     calm.wait(4_000)
     assert job(calm, number).left == 0
     assert {calm.call(KvGatewayStub, "Get", kv.GetRequest(key=key)).kv.value for key in KEYS} == {b"first"}
+
+
+@pytest.mark.slow(1)
+def test_a_copy_that_has_filled_the_disk_is_not_begun_again_at_once(calm):
+    node, before = calm.world.storages[0], spaces(calm)[0]
+    node.backend.copies.spare_bytes = lambda: 1 << 30 if node.durable.engine.spaces() == before else -1
+    reshard(calm)
+    calm.wait(4_000)
+    for _ in range(10):
+        calm.wait(500)
+        assert spaces(calm)[0] == before
+    why = ask(calm, ClusterStub, "ExplainShard", cluster_pb2.ExplainShardRequest(shard_id="shard-0"))
+    assert sum("has no disk space" in line for line in why.now) == 1

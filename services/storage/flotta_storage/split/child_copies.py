@@ -38,6 +38,7 @@ FLUSH_BYTES: Final = 4 << 20
 FLUSHED_FILES_MAX: Final = 20  # well below the number at which RocksDB delays writes, which would hold the GIL
 LARGE_CHILD_BYTES: Final = 32 << 20
 CHECK_S: Final = 0.5
+NO_ROOM_MS: Final = 600_000  # after copies have filled the disk; dropping them frees room that would fill again
 
 Confirm = Callable[[Iterable[Replica]], Awaitable[Mapping[str, str]]]
 """Asks the leaders what these replicas lack. The result is by shard id, without those that lack nothing."""
@@ -63,6 +64,7 @@ class ChildCopies:
         self._ready: set[int] = set()
         self._no_room: set[int] = set()
         self._damaged: set[int] = set()
+        self._gave_way_ms: dict[int, int] = {}  # by the first child's group, which is new for each operation
         self._has_work, self._has_finished = asyncio.Event(), asyncio.Event()
         self._log = get_logger("storage.splits")
         self.step_rows, self.step_pause_s = STEP_ROWS, 0.0
@@ -91,7 +93,10 @@ class ChildCopies:
     async def review(self, recorded: Container[int]) -> None:
         """Drop the copies that are invalid or no longer wanted, and begin new ones. `recorded`: the groups that have a
         replica here."""
-        is_full = self.spare_bytes() < 0
+        is_full, now_ms = self.spare_bytes() < 0, self._now_ms()
+        self._gave_way_ms = {group: at for group, at in self._gave_way_ms.items() if now_ms - at < NO_ROOM_MS}
+        if is_full:
+            self._gave_way_ms |= {min(copy.plan.groups.values()): now_ms for copy in self._copies.values()}
         await self.discard([group for group in self._copies if is_full or not self._is_wanted(group)])
         self._no_room &= self._model.preparing.keys()
         self._damaged &= self._model.preparing.keys()
@@ -101,7 +106,8 @@ class ChildCopies:
         sizes = await self._sizes() if due else {}
         for replica, plan in due:
             promised = sum(_bytes_left(group, copy.plan, sizes) for group, copy in self._copies.items())
-            if promised + _bytes_left(replica.group, plan, sizes) > self.spare_bytes():
+            gave_way = min(plan.groups.values()) in self._gave_way_ms
+            if gave_way or promised + _bytes_left(replica.group, plan, sizes) > self.spare_bytes():
                 self._no_room.add(replica.group)
             else:
                 self._no_room.discard(replica.group)
