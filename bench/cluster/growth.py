@@ -2,6 +2,8 @@
 
 split    Fills one shard, and splits it into four while 32 tasks put and get with the SDK's defaults. Reports the
          longest wait of a request, and the put rate while the split is prepared, compared with the rate before.
+         Above 2 million rows, it saves time in two ways: the additional rows are written directly into the stopped
+         nodes' databases, and the tasks pause between requests until 2 million rows are left to copy.
 history  The put rate with history files, compared with a cluster without, in alternating rounds.
 move     The time to move a shard to a fourth node beside 10 MB/s of writes, compared with an idle move.
 
@@ -16,6 +18,7 @@ import asyncio
 import contextlib
 import os
 import random
+import re
 import statistics
 import tempfile
 import time
@@ -25,6 +28,8 @@ from pathlib import Path
 from typing import Any
 
 from flotta import AsyncClient, AsyncTable, FlottaError, Put
+from flotta_replica.engine.rocks_engine import RocksEngine
+from flotta_storage.core.keys import data_key
 
 from bench.commands import command_parser
 from bench.harness.systems import Flotta, flotta, operation
@@ -35,12 +40,15 @@ LARGE_VALUE_BYTES = 16 << 10
 TASKS = 32
 BATCH_BYTES = 128 << 10
 STEADY_S = 10
+FULL_LOAD_ROWS = 2_000_000
+LIGHT_PAUSE_S = 0.1
+MEMORY = {"FLOTTA_STORAGE_MEMORY_BYTES": "1GiB"}  # the default of a machine with 8 GiB
 ROUNDS, ROUND_S = 9, 3
 MOVE_WRITE_BYTES_S = 10_000_000
 
 
 def key_of(number: int) -> bytes:
-    return b"order:%d" % number
+    return b"order:%09d" % number
 
 
 async def put_rows(table: AsyncTable, numbers: range, value_bytes: int) -> None:
@@ -60,10 +68,27 @@ async def fill(table: AsyncTable, rows: int, value_bytes: int) -> None:
     await asyncio.gather(*(work() for _ in range(8)))
 
 
+def fill_offline(target: Flotta, numbers: range) -> None:
+    """Give all replicas the same further rows, with the version and times of the table's first row."""
+    target.script("stop")
+    for folder in sorted((target.folder / "data").glob("node-*/rocks")):
+        with contextlib.closing(RocksEngine(folder)) as engine:
+            first = data_key(key_of(0))
+            ((space, row),) = [(one, row) for one in engine.spaces() if (row := engine.view(one).get(first))]
+            engine.move_out(space)  # as a running node does within ten minutes
+            header, values = row[:-VALUE_BYTES], random.Random(0)
+            for at in range(0, len(numbers), 4096):
+                rows = [(data_key(key_of(n)), header + values.randbytes(VALUE_BYTES)) for n in numbers[at : at + 4096]]
+                engine.write(space, rows, [])
+            engine.flush(space)
+    target.script("start")
+
+
 @dataclass
 class Load:
     puts: int = 0
     longest_s: float = 0.0
+    pause_s: float = 0.0
     errors: list[str] = field(default_factory=list)
 
     async def put_rate(self, seconds: float) -> float:
@@ -89,6 +114,8 @@ async def loaded(table: AsyncTable, rows: int, readers: int) -> AsyncIterator[Lo
             except FlottaError as error:
                 load.errors.append(str(error))
             load.longest_s = max(load.longest_s, time.monotonic() - began_s)
+            if load.pause_s:
+                await asyncio.sleep(load.pause_s)
 
     async with asyncio.TaskGroup() as tasks:
         for number in range(TASKS):
@@ -101,19 +128,28 @@ async def split(target: Flotta, rows: int) -> int:
     async with AsyncClient(target.address) as client:
         await client.create_table(TABLE)
         table = client.table(TABLE)
-        await fill(table, rows, VALUE_BYTES)
+        if rows > FULL_LOAD_ROWS:
+            await put_rows(table, range(1), VALUE_BYTES)
+            await asyncio.sleep(2)  # for the followers
+            await asyncio.to_thread(fill_offline, target, range(FULL_LOAD_ROWS, rows))
+        await fill(table, min(rows, FULL_LOAD_ROWS), VALUE_BYTES)
         async with loaded(table, rows, readers=TASKS // 4) as load:
             await asyncio.sleep(STEADY_S)
             rate = await load.put_rate(STEADY_S)
             print(f"{rows:,} rows; before: {rate:,.0f} puts/s, longest wait {load.longest_s:.2f} s", flush=True)
-            load.longest_s, puts, began_s = 0.0, load.puts, time.monotonic()
+            load.longest_s, began_s = 0.0, time.monotonic()
             splitting = asyncio.create_task(
                 asyncio.to_thread(operation, target, f"/admin/tables/{TABLE}/shards", num_shards=4)
             )
+            load.pause_s = LIGHT_PAUSE_S
+            while not splitting.done() and await asyncio.to_thread(rows_copied, target) < rows - FULL_LOAD_ROWS:
+                await asyncio.wait([splitting], timeout=1)
+            load.pause_s, puts, full_s = 0.0, load.puts, time.monotonic()
+            print(f"full load after {full_s - began_s:.1f} s; longest wait {load.longest_s:.2f} s", flush=True)
             while not splitting.done() and len(await asyncio.to_thread(shards_of, target)) == 1:
                 await asyncio.wait([splitting], timeout=0.5)
-            prepared_s = time.monotonic() - began_s
-            print(f"prepared in {prepared_s:.1f} s, at {(load.puts - puts) / prepared_s / rate:.2f} of that rate")
+            share = (load.puts - puts) / (time.monotonic() - full_s) / rate
+            print(f"prepared after {time.monotonic() - began_s:.1f} s, at {share:.2f} of that rate", flush=True)
             await splitting
             print(f"done after {time.monotonic() - began_s:.1f} s", flush=True)
             print(f"while pruning: {await load.put_rate(STEADY_S) / rate:.2f} of that rate")
@@ -123,6 +159,13 @@ async def split(target: Flotta, rows: int) -> int:
 
 def shards_of(target: Flotta) -> list[dict[str, Any]]:
     return list(target.admin(f"/admin/tables/{TABLE}")["shards"])
+
+
+def rows_copied(target: Flotta) -> int:
+    """The mean of the three replicas."""
+    progress = " ".join(one["progress"] or "" for one in target.admin("/admin/ops")["operations"])
+    found = re.search(r"([\d,]+) rows read", progress)
+    return int(found[1].replace(",", "")) // 3 if found else 0
 
 
 async def history(plain: Flotta, with_files: Flotta) -> None:
@@ -185,13 +228,13 @@ def main(words: Sequence[str]) -> int:
     given = parser.parse_args(words)
     with tempfile.TemporaryDirectory(prefix="flotta-growth-") as name:
         nodes = 4 if given.what == "move" else 3
-        with flotta(Path(name) / "plain", nodes=nodes, coordinators=1, shards=1) as target:
+        with flotta(Path(name) / "plain", nodes=nodes, coordinators=1, shards=1, variables=MEMORY) as target:
             if given.what == "split":
                 return asyncio.run(split(target, given.rows))
             if given.what == "move":
                 asyncio.run(move(target, given.mib))
                 return 0
-            files = {"FLOTTA_STORAGE_HISTORY_DISK_BYTES": "4GiB"}
+            files = {**MEMORY, "FLOTTA_STORAGE_HISTORY_DISK_BYTES": "4GiB"}
             with flotta(Path(name) / "files", coordinators=1, shards=1, variables=files) as with_files:
                 asyncio.run(history(target, with_files))
     return 0
