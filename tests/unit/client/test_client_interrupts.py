@@ -2,12 +2,15 @@
 signal handler."""
 
 import asyncio
+import gc
 import itertools
 import os
 import signal
 import sys
 import threading
 import time
+import traceback
+import weakref
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
@@ -39,6 +42,12 @@ def contained(work):
     return next(work() for _ in range(1))
 
 
+def in_destructor(frame):
+    """Python ignores exceptions there. Any line can trigger the destructors of an earlier test's objects."""
+    stack = (one.f_code for one, _ in traceback.walk_stack(frame))
+    return any(code.co_name == "__del__" or code.co_filename == weakref.__file__ for code in stack)
+
+
 class EachLine:
     """Runs `action` at one line of the SDK in each round, until a round has met no line that was not tried.
 
@@ -67,8 +76,7 @@ class EachLine:
             sys.settrace(before)
 
     def _on_call(self, frame, event, _):
-        is_destructor = frame.f_code.co_name == "__del__" or "weakref" in frame.f_back.f_code.co_filename
-        return self._on_line if frame.f_code.co_filename.startswith(SDK) and not is_destructor else None
+        return self._on_line if frame.f_code.co_filename.startswith(SDK) and not in_destructor(frame) else None
 
     def _on_line(self, frame, event, _):
         place = (frame.f_code.co_filename, frame.f_lineno, frame.f_back.f_code.co_name, frame.f_back.f_lineno)
@@ -394,3 +402,18 @@ async def test_a_cancellation_keeps_its_message(gateway):
             call.cancel("by a scope")
             with pytest.raises(asyncio.CancelledError, match="by a scope"):
                 await call
+
+
+def test_no_exception_is_injected_below_a_finalizer(gateway):
+    async def abandon_a_client():
+        await AsyncClient(gateway.address).get("key")
+
+    lines = EachLine(interrupt)
+    gc.disable()
+    try:
+        asyncio.run(abandon_a_client())
+        with lines.armed():
+            assert gc.collect()
+    finally:
+        gc.enable()
+    assert lines.place is None
