@@ -115,7 +115,9 @@ class ReplicaManager:
         drop_unfinished(self._engine, self._records.state.replicas)
         known = set(self._host.groups())
         tombstones = self._host.tombstones()
-        for group, record in sorted(self._records.state.replicas.items()):
+        # Known groups come first: their histories must begin before an await lets them apply entries.
+        records = sorted(self._records.state.replicas.items(), key=lambda item: (item[0] not in known, item[0]))
+        for group, record in records:
             if group in known:
                 if record.survivor and record.replica in tombstones.get(group, []):
                     self._records.mark_recovered(group)
