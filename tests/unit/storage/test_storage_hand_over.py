@@ -7,9 +7,11 @@ from types import SimpleNamespace
 from typing import Any
 
 import flotta_native
+import pytest
 from flotta_consensus.api import Members, Rejected, RejectReason, RoleChange, replica_id
 from flotta_consensus.levels import LEVEL
 from flotta_storage.cluster.map_model import MapModel
+from flotta_storage.core.replica_decisions import MappedShard, MapView
 from flotta_storage.replicas.leader_duties import LeaderDuties
 from flotta_storage.replicas.replica_table import Replica, ReplicaTable
 from log_commands import decode_command
@@ -38,6 +40,12 @@ class Host:
         facts = {"role": flotta_native.ROLE_LEADER, "last_index": 9, "pending_snapshot": {}, "followers": {}}
         matched, active = {VOTERS[1]: 9, VOTERS[2]: 8}, {VOTERS[1]: True, VOTERS[2]: True}
         return [SimpleNamespace(group=group, matched=matched, recent_active=active, **facts) for group in groups]
+
+    async def status(self, group: int) -> Any:
+        return (await self.statuses([group]))[0]
+
+    def snapshot_steps(self, group: int) -> dict[int, int]:
+        return {}
 
     def transfer_leader(self, group: int, to_replica: int) -> None:
         self.transfers.append((group, to_replica))
@@ -85,3 +93,20 @@ async def test_a_shard_ahead_of_the_clocks_records_its_time_before_it_gets_anoth
     duties = LeaderDuties(parts_of(replicas, stamps), host, lambda: None, page)
     await duties.hand_over(0)
     assert host.proposed == [(10, 22_900)]
+
+
+@pytest.mark.parametrize(("nodes", "transfers"), [((1, 2, 3), []), ((2, 3), [(10, VOTERS[1])]), ((7,), [])])
+async def test_a_node_that_was_removed_from_the_map_gives_up_its_leaderships(nodes, transfers) -> None:
+    host: Any = Host()
+    host.starved_followers = dict
+    machine = SimpleNamespace(members=lambda: Members(VOTERS))
+    replica, replicas = Replica("shard-0", 10, VOTERS[0], machine), ReplicaTable()
+    replicas.add(replica)
+    parts = parts_of(replicas, SimpleNamespace(of=lambda replica: 0))
+    shard = MappedShard("shard-0", 10, False, 0, 1, members={VOTERS[1]: "node-2"})
+    parts.model.view = MapView("c", 1, {10: shard}, numbers={number: f"node-{number}" for number in nodes})
+    duties = LeaderDuties(parts, host, lambda: None, None)
+    duties.splitting.holds_members = lambda replica: False
+    if (intent := duties._intent(replica)) is not None:
+        await duties._move(replica, intent)
+    assert host.transfers == transfers

@@ -19,7 +19,7 @@ from typing import Final
 
 import flotta_native
 from flotta_cluster.requests.request_kinds import CLEAR_ENTRIES
-from flotta_consensus.api import Committed, Rejected, StateDamaged
+from flotta_consensus.api import Committed, Rejected, StateDamaged, node_of
 from flotta_consensus.core.spill import SPILLED_SILENCE_MS_MAX
 from flotta_consensus.groups import Groups
 from flotta_runtime.logging import get_logger
@@ -227,7 +227,12 @@ class LeaderDuties:
         shard = self._model.view.shards.get(replica.group)
         if shard is None:
             return None
-        members = replica.machine.members()
+        members, nodes = replica.machine.members(), self._model.view.numbers
+        if node_of(replica.replica) not in nodes:
+            # The node was removed before the map knew of this voter, and the coordinators ignore its reports.
+            others = [one for one in members.voters if node_of(one) in nodes]
+            if others:
+                return Intent(frozenset(), others[0])
         leader = next((one for one in members.voters if shard.members.get(one) == shard.target_leader), 0)
         settled = not shard.targets or shard.targets.keys() == set(members.voters)
         if settled and not members.learners and not members.outgoing and leader in (0, replica.replica):

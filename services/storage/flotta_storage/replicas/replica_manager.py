@@ -212,6 +212,7 @@ class ReplicaManager:
             if parent is None:
                 continue
             self._records.record_creation(records, 0)
+            self._unsettled.update(one.group for one in records)  # the child may have replaced this voter long ago
             try:
                 machines = await self._copies.finish(parent, records)
             except StateDamaged as damage:  # a later review makes them of the rows of the repaired parent
