@@ -101,6 +101,21 @@ def test_a_table_splits_once_a_shard_has_been_too_large_for_long_enough():
     assert world.next_of() == (reason,)
 
 
+def test_an_unfinished_count_chooses_the_factor_once_it_exceeds_the_limit():
+    """Under fast inserts no count finishes. The last one that did was of an empty shard, or of a parent."""
+    for has_older_count in (False, True):
+        world = Measured()
+        if has_older_count:
+            world.bytes = {}
+            world.view()
+            world.tick()
+        world.bytes, world.parts, world.partial = {0: 3 * GIB}, (1, 1 / 3, 1 / 5), True
+        assert [command.factor for command in world.later() if isinstance(command, GrowTable)] == [3]
+    hot = Measured(2)
+    hot.bytes, hot.reads, hot.busy, hot.partial = {0: 1_000}, {0: 500}, 0.8, True
+    assert hot.waits().endswith("its rows are still being counted")
+
+
 def test_a_hot_shard_splits_its_table_only_while_there_are_more_nodes_than_shards():
     few, enough, idle = Measured(2), Measured(3), Measured(2)
     for world in (few, enough, idle):
@@ -118,7 +133,6 @@ def test_a_hot_shard_splits_its_table_only_while_there_are_more_nodes_than_shard
             lambda world: setattr(world, "parts", TAG),
             "waits: .* no split would divide it: most of its data has one key",
         ),
-        (lambda world: setattr(world, "partial", True), "waits: .* its rows are still being counted"),
         (lambda world: world.used_gib.update(b=81), "blocked: .* a split would fill the disk of b beyond 85%"),
         (lambda world: world.observe("c", NodeStatus.SUSPECT), "waits: .* c must be ALIVE again"),
         (lambda world: setattr(world, "silent", "c"), "waits: .* no recent report about the disk of c"),

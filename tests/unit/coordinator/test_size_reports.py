@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+import asyncio
 from dataclasses import replace
 from math import exp, nan
 from types import SimpleNamespace
+from unittest import mock
 
 import pytest
 from flotta_cluster.errors import InvalidArgument
 from flotta_cluster.size_display import size_cells, size_json
 from flotta_coordinator.api.sizes_service import SizesService
-from flotta_coordinator.core.size_reports import MEAN_MS, STALE_MS, SizeReports
+from flotta_coordinator.core.size_reports import MEAN_MS, REPLICAS_AT_ONCE, STALE_MS, SizeReports
 from flotta_coordinator.core.state import ClusterState, PlacedReplica, Shard, ShardPhase, Table
 from flotta_coordinator.size_totals import TABLES_SHOWN, SizeMetrics, read_sizes
 from flotta_proto.flotta import sizes_pb2 as pb
@@ -80,6 +82,33 @@ def test_a_new_leaders_count_replaces_the_old_one_once_it_is_larger_or_finished(
         sizes.take(report(replica(count=count), node="b"), now_ms)
         seen.append(sizes.shard(ONE, now_ms).rows)
     assert seen == [50, 60, 61, 61]
+
+
+def test_a_returning_leaders_old_count_does_not_hide_the_growth_since():
+    sizes = SizeReports()
+    sizes.take(report(replica(count=rows(900, partial=True, age_ms=1_000)), node="b"), 0)
+    sizes.take(report(replica(count=rows(5, age_ms=60_000))), 1)
+    assert sizes.shard(ONE, 1).rows == 900
+
+
+@pytest.mark.parametrize("is_overtaken", [False, True])
+async def test_other_tasks_run_while_a_large_report_is_taken(is_overtaken):
+    sizes, groups = SizeReports(), range(1, 2 * REPLICAS_AT_ONCE + 2)
+    state = SimpleNamespace(nodes={"a": SimpleNamespace(store_id="s")}, map_version=0)
+    session = mock.AsyncMock(return_value=SimpleNamespace(sizes=sizes))
+    member = SimpleNamespace(ready_session=session, store=SimpleNamespace(state=lambda: state), clock=ManualClock())
+
+    def known():
+        return sum(sizes.replica(shard(group), "a", member.clock.monotonic_ms()) is not None for group in groups)
+
+    task = asyncio.create_task(
+        SizesService.Report.__wrapped__(SizesService(member), report(*map(replica, groups)), None)
+    )
+    await asyncio.sleep(0)
+    assert known() == REPLICAS_AT_ONCE
+    if is_overtaken:
+        sizes.take(pb.SizeReport(node_id="a", number=2), member.clock.monotonic_ms())
+    assert ((await task).accepted, known()) == ((False, 0) if is_overtaken else (True, len(groups)))
 
 
 def test_nothing_from_before_a_split_counts_after_it():

@@ -45,7 +45,8 @@ class Node:
         self.clock, self.replicas, self.led = ManualClock(), ReplicaTable(), set()
         self.coordinator, self.sent, self.failure = SizeReports(), [], None
         directory = SimpleNamespace(identity=SimpleNamespace(node_id="node-1", store_id="store"))
-        parts = SimpleNamespace(replicas=self.replicas, clock=self.clock, directory=directory, link=self)
+        model = SimpleNamespace(may_grow=lambda table_id: table_id == "t2")
+        parts = SimpleNamespace(replicas=self.replicas, clock=self.clock, directory=directory, link=self, model=model)
         self.reporter = SizeReporter(parts, self.led.__contains__, None)
         self.counter = self.reporter.counter
 
@@ -173,9 +174,14 @@ def test_a_count_is_abandoned(change):
     assert node.counted(1).rows == 3 * STEP_ROWS
 
 
-async def test_counting_takes_a_fiftieth_of_the_time():
+@pytest.mark.parametrize(("table", "files", "rest_s"), [("t1", 200, 0.147), ("t2", 120, 0.147), ("t2", 200, 0.027)])
+async def test_counting_takes_a_fiftieth_of_the_time_or_a_tenth_while_a_table_grows(table, files, rest_s):
     node, rests, step = Node(), [], Count.step
-    node.add(1, numbered(3 * STEP_ROWS))
+    node.add(1, numbered(3 * STEP_ROWS), table)
+    node.counter.disk_bytes[1] = 100
+    node.count()
+    node.put(1, numbered(STEP_ROWS // 2))
+    node.counter.disk_bytes[1] = files
     finished = asyncio.Event()
 
     def slow_step(count):
@@ -192,7 +198,7 @@ async def test_counting_takes_a_fiftieth_of_the_time():
         task = asyncio.create_task(node.counter.run())
         await finished.wait()
     task.cancel()
-    assert rests == [0.147] * 4
+    assert rests == [rest_s] * 4
 
 
 async def test_reports_list_only_changes_and_all_for_a_new_leader():

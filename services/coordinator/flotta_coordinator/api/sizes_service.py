@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 from math import inf
 
 from flotta_cluster.errors import InvalidArgument
 from flotta_proto.flotta import sizes_pb2 as pb
 from flotta_proto.flotta import sizes_pb2_grpc
 
-from flotta_coordinator.core.size_reports import SPLIT_FACTORS
+from flotta_coordinator.core.size_reports import REPLICAS_AT_ONCE, SPLIT_FACTORS
 from flotta_coordinator.member import Context, CoordinatorMember, at_leader, require_text
 from flotta_coordinator.size_totals import read_sizes
 
@@ -40,6 +41,9 @@ class SizesService(sizes_pb2_grpc.SizesServicer):
         if self._pruned_at != state.map_version:
             self._pruned_at = state.map_version
             sizes.keep_only(state.nodes, state.shards.values())
+        for start in range(REPLICAS_AT_ONCE, len(request.replicas), REPLICAS_AT_ONCE):
+            await asyncio.sleep(0)
+            accepted = accepted and sizes.take_replicas(request, start, self._member.clock.monotonic_ms())
         return pb.SizeReportResponse(accepted=accepted)
 
     @at_leader(reads=True)

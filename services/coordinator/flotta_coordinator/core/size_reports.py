@@ -20,6 +20,7 @@ from flotta_coordinator.core.state import Shard
 MEAN_MS: Final = 300_000
 STALE_MS: Final = 30_000  # the load of a node that has not reported for this long is unknown
 SPLIT_FACTORS: Final = (2, 3, 5)
+REPLICAS_AT_ONCE: Final = 500  # of a report; then heartbeats get a turn
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,7 +105,8 @@ class SizeReports:
         self._counts: dict[int, _RowCount] = {}  # by group; a count outlives the leadership of its node
 
     def take(self, report: SizeReport, now_ms: int) -> bool:
-        """False if the report builds on one that is not the last one here. Then nothing changes."""
+        """Take a report with its first `REPLICAS_AT_ONCE` replicas. False if it builds on one that is not the last one
+        here. Then nothing changes."""
         node = self._nodes.get(report.node_id)
         if report.base and (node is None or node.number != report.base):
             return False
@@ -114,11 +116,19 @@ class SizeReports:
         for group in report.removed_groups if report.base else node.replicas.keys() - listed:
             node.replicas.pop(group, None)
             self._unconfirm(group, node)
-        for replica in report.replicas:
-            self._take_replica(node, replica, now_ms)
         node.number = report.number
+        self.take_replicas(report, 0, now_ms)
         node.usage.CopyFrom(report.usage)
         node.busy.set(report.usage.busy, now_ms)
+        return True
+
+    def take_replicas(self, report: SizeReport, start: int, now_ms: int) -> bool:
+        """Take the next `REPLICAS_AT_ONCE` replicas of a report. False if a later report has come meanwhile."""
+        node = self._nodes.get(report.node_id)
+        if node is None or node.number != report.number:
+            return False
+        for replica in report.replicas[start : start + REPLICAS_AT_ONCE]:
+            self._take_replica(node, replica, now_ms)
         return True
 
     def keep_only(self, node_ids: Container[str], shards: Iterable[Shard]) -> None:
@@ -178,4 +188,4 @@ def _replaces(count: RowCount, shard_count: int, known: _RowCount | None, now_ms
         return True
     if count.partial:
         return count.bytes > known.size.bytes
-    return known.size.partial or count.age_ms < known.at(now_ms).age_ms
+    return count.age_ms < known.at(now_ms).age_ms or (known.size.partial and count.bytes >= known.size.bytes)

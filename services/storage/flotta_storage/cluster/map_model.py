@@ -57,6 +57,11 @@ class MapModel:
         record = self.map.tables.get(table_id)
         return record.name if record is not None else table_id
 
+    def may_grow(self, table_id: str) -> bool:
+        """Whether the table has the option `grow`."""
+        options = _options(self.map, table_id)
+        return options is not None and options.grow
+
     def home_of(self, key: bytes, table_id: str = DEFAULT_TABLE) -> str:
         """The shard of a key; empty if there is none."""
         table = self.map.table_by_id(table_id)
@@ -165,16 +170,20 @@ def _rules(found: ShardMap, table_ids: Iterable[str]) -> dict[str, TableRule]:
     for table_id in table_ids:
         record = found.tables.get(table_id)
         name = record.name if record is not None else DEFAULT_TABLE
-        options = found.options if table_id == DEFAULT_TABLE else None
-        if record is not None and record.HasField("options"):
-            options = record.options
-        if options is not None:
+        if (options := _options(found, table_id)) is not None:
             rules[table_id] = TableRule(
                 *(name, options.read_only, options.value_bytes_max, options.closed, options.restoring),
                 mirror_copy=options.mirror.copy,
                 moved=bool(options.moved_to),
             )
     return rules
+
+
+def _options(found: ShardMap, table_id: str) -> pb.TableOptions | None:
+    record = found.tables.get(table_id)
+    if record is not None and record.HasField("options"):
+        return record.options
+    return found.options if table_id == DEFAULT_TABLE else None
 
 
 def _replicas(refs: Iterable[pb.ReplicaRef]) -> Mapping[int, str]:

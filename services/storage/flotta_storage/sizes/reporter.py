@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections import Counter
 from collections.abc import Callable, Mapping
 from itertools import count
 from typing import Final, NamedTuple
@@ -63,9 +62,8 @@ class SizeReporter:
     ) -> None:
         self._parts = parts
         self._bytes_of_spaces = bytes_of_spaces
-        self.counter = RowCounter(parts.replicas, leads, parts.clock)
+        self.counter = RowCounter(parts.replicas, leads, parts.model.may_grow, parts.clock)
         self.usage: Callable[[], pb.NodeUsage] = pb.NodeUsage  # unknown, unless the owner sets a meter
-        self._disk_bytes = Counter[int | None]()  # by group
         self._totals: dict[Replica, tuple[int, int]] = {}  # reads and writes at `_measured_ms`
         self._measured_ms = parts.clock.monotonic_ms()
         self._accepted: dict[int, _Values] = {}  # by group, as of report `_base`
@@ -81,9 +79,9 @@ class SizeReporter:
             await asyncio.sleep(period_s * 0.2)
             if self._bytes_of_spaces is not None and turn % DISK_EVERY == 0:
                 spaces = await asyncio.to_thread(self._bytes_of_spaces)
-                self._disk_bytes.clear()
+                self.counter.disk_bytes.clear()
                 for space, size in spaces.items():
-                    self._disk_bytes[group_of_space(space)] += size
+                    self.counter.disk_bytes[group_of_space(space)] += size
             await self.report()
 
     async def report(self) -> None:
@@ -106,7 +104,7 @@ class SizeReporter:
                 rates = (reads - reads_before) / seconds, (writes - writes_before) / seconds
                 rows = self.counter.best(replica.group)
                 progress = (rows.rows, rows.is_finished, rows.is_exact) if rows else None
-                disk_bytes = self._disk_bytes[replica.group]
+                disk_bytes = self.counter.disk_bytes[replica.group]
                 values[replica.group] = _Values(state.shard_count, *rates, disk_bytes, rows, progress)
         return values
 

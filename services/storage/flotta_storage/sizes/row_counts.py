@@ -1,4 +1,5 @@
-"""Counts the rows of the shards that this node leads, in short steps that take about 2 % of the event loop.
+"""Counts the rows of the shards that this node leads, in short steps that take about 2 % of the event loop, or 10 %
+while an automatic split may depend on the result.
 
 RocksDB's own estimates include request ids and index rows, and miss small spaces. A count reads the live rows: a frozen
 view would pin files for many minutes. So a count is exact only if nothing was written meanwhile.
@@ -7,7 +8,7 @@ view would pin files for many minutes. So a count is exact only if nothing was w
 from __future__ import annotations
 
 import asyncio
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable
 from typing import Final
 
@@ -26,6 +27,8 @@ from flotta_storage.replicas.replica_table import Replica, ReplicaTable
 STEP_ROWS: Final = 256
 STEP_BYTES: Final = 256 << 10
 REST_PER_WORK: Final = 49
+URGENT_REST_PER_WORK: Final = 9
+URGENT_GROWTH: Final = 1.25  # of the files since the last count; overwrites alone do not make a count urgent
 REST_MS_MAX: Final = 5_000  # a step that seems to take longer was interrupted
 STEPS_AT_ONCE_MAX: Final = 32  # a simulated clock does not advance during steps
 SPLIT_FACTORS: Final = (2, 3, 5)
@@ -35,10 +38,10 @@ _CLASSES: Final = 30  # a multiple of each factor
 class Count:
     """One pass over the keys that a shard owns."""
 
-    def __init__(self, replica: Replica, state: ShardState, now_ms: int) -> None:
+    def __init__(self, replica: Replica, state: ShardState, now_ms: int, disk_bytes: int = 0) -> None:
         self.replica = replica
         self.state = state
-        self.began_ms = now_ms
+        self.began_ms, self.disk_bytes = now_ms, disk_bytes
         machine = replica.machine
         self._written, self._range_changes = machine.rows_written, machine.range_changes
         self.rows = 0
@@ -102,9 +105,13 @@ class RowCounter:
     """`run()` is its one task. New counts and longer ones take turns, so that neither a huge shard nor many small ones
     delay the others for long."""
 
-    def __init__(self, replicas: ReplicaTable, leads: Callable[[int], bool], clock: Clock) -> None:
+    def __init__(
+        self, replicas: ReplicaTable, leads: Callable[[int], bool], may_grow: Callable[[str], bool], clock: Clock
+    ) -> None:
         self._replicas = replicas
-        self._leads = leads
+        self._leads, self._may_grow = leads, may_grow
+        self.disk_bytes = Counter[int | None]()  # of the replicas' files, by group; the owner keeps it current
+        self._is_urgent = False
         self._clock = clock
         self._finished: dict[int, Count] = {}  # by group
         self._running: dict[int, Count] = {}
@@ -130,9 +137,12 @@ class RowCounter:
                 continue
             state = replica.state()
             if state is not None and not state.sealed and (last is None or last.is_outdated(now_ms)):
-                count = self._running[replica.group] = Count(replica, state, now_ms)
+                count = self._running[replica.group] = Count(replica, state, now_ms, self.disk_bytes[replica.group])
                 self._new.append(count)
                 self._has_work.set()
+        self._is_urgent = any(
+            self._has_grown(group) and self._may_grow(count.state.table) for group, count in self._running.items()
+        )
 
     async def run(self) -> None:
         while True:
@@ -145,7 +155,8 @@ class RowCounter:
             if not self._running:
                 self._has_work.clear()
             took_ms = max(1, self._clock.monotonic_ms() - began_ms)
-            await asyncio.sleep(min(took_ms * REST_PER_WORK, REST_MS_MAX) / 1000)
+            rest_per_work = URGENT_REST_PER_WORK if self._is_urgent else REST_PER_WORK
+            await asyncio.sleep(min(took_ms * rest_per_work, REST_MS_MAX) / 1000)
 
     def step(self) -> None:
         """Do one step of one count, if any is running."""
@@ -167,6 +178,10 @@ class RowCounter:
         else:
             self._running[group] = count
             self._long.append(count)
+
+    def _has_grown(self, group: int) -> bool:
+        last = self._finished.get(group)
+        return self.disk_bytes[group] > URGENT_GROWTH * (last.disk_bytes if last else 0)
 
     def _applies(self, count: Count) -> bool:
         """Whether the replica is still here, and owns the same keys."""

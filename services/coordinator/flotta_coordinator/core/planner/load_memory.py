@@ -32,6 +32,7 @@ class _Sample:
     """What is known about one shard since its last split or merge."""
 
     bytes: int = 0  # at least
+    is_counted: bool = False  # a count has finished
     parts: dict[int, float] = field(default_factory=dict)  # as in `StrainedShard`
     requests: dict[str, float] = field(default_factory=dict)  # a second, by node
     replica_weight: float = 1
@@ -88,7 +89,7 @@ class LoadMemory:
         self._weighted = any(load.replica_weight + load.leader_weight > 2 for load in self._loads.values())
         self._table_bytes = {
             table_id: sum(sample.bytes for sample in samples)
-            if all(sample.parts for sample in samples)
+            if all(sample.is_counted for sample in samples)
             else self._table_bytes.get(table_id, 0)
             for table_id, samples in by_table.items()
         }
@@ -97,7 +98,10 @@ class LoadMemory:
     def _weigh(self, shard: Shard, sample: _Sample, sizes: SizeReports, policy: Policy, now_ms: int) -> ShardLoad:
         if (size := sizes.shard(shard, now_ms)) is not None:
             sample.bytes = size.bytes
-            if not size.partial:  # the first keys of a shard say little about the others
+            sample.is_counted |= not size.partial
+            # The first keys of a shard say little about the others, unless they alone are too much. Under fast inserts
+            # a count never finishes, and the last one that did may be of an empty shard.
+            if not size.partial or size.bytes > policy.shard_bytes:
                 shares = (part / max(1, size.bytes) for part in size.largest_parts)
                 sample.parts = dict(zip(SPLIT_FACTORS, shares, strict=False))
         sample.requests, writes, reads, file_bytes = {}, 0.0, 0.0, 0
@@ -107,7 +111,7 @@ class LoadMemory:
                 writes, reads = max(writes, replica.writes), reads + replica.reads
                 file_bytes = max(file_bytes, replica.disk_bytes)
         size_bytes = sample.bytes
-        if not sample.parts:  # counting takes minutes after a split, or a restart of all nodes
+        if not sample.is_counted:  # counting takes minutes after a split, or a restart of all nodes
             size_bytes = max(size_bytes, self._table_bytes.get(shard.table, 0) // shard.shard_count or file_bytes)
         unit_bytes = min(WEIGHT_BYTES, policy.shard_bytes / WEIGHTS_PER_SHARD_MIN)
         sample.replica_weight = _steady(sample.replica_weight, 1 + size_bytes / unit_bytes + writes / WEIGHT_REQUESTS)
