@@ -47,6 +47,8 @@ async def by_call(bank: AsyncTable, transfer: Transfer) -> list[int]:
 async def customer(bank: AsyncTable, name: str, transfer: Any, book: Book) -> None:
     random = Random(name)
     for number in count():
+        while book.paused:  # noqa: ASYNC110
+            await asyncio.sleep(0.05)
         if book.stopping:
             return
         source, target = random.sample(NAMES, 2)

@@ -41,6 +41,7 @@ class Book:
     refused: set[str] = field(default_factory=set)  # names of those that were not done
     seen: list[tuple[int, dict[str, int]]] = field(default_factory=list)  # by snapshots: the last number, balances
     faults: dict[str, int] = field(default_factory=dict)
+    paused: bool = False
     stopping: bool = False
 
 

@@ -388,6 +388,18 @@ async def replicas_equal(cluster: ProcessCluster) -> dict[str, dict[str, tuple[i
     return found
 
 
+async def check_agrees(cluster: ProcessCluster) -> None:
+    """Once nothing is written: `flotta check` has compared all replicas, with their request ids and indexes."""
+
+    async def agrees() -> bool:
+        status, checked = await cluster.admin("GET", "/admin/check")
+        states = {shard["state"] for shard in checked["shards"]} if status == 200 else set()
+        assert "DIFFER" not in states, checked
+        return states == {"AGREE"}
+
+    await until(agrees, "the replicas of every shard agree")
+
+
 async def start_is_refused(cluster: ProcessCluster, name: str) -> str:
     """Why a member cannot start, as it wrote before it ended."""
     before = len(cluster.log(name))

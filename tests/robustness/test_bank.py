@@ -21,15 +21,15 @@ from bank_ledger import NAMES, SECONDS, START, TRANSFER, TRANSFERS, Book, Transf
 from bank_watcher import BankWatcher
 from flotta import AsyncClient
 from flotta.errors import FlottaError
-from process_cluster import QUICK_PLANS, ProcessCluster, operation_ends, running, until
+from process_cluster import QUICK_PLANS, ProcessCluster, check_agrees, operation_ends, running, until
 
 BY_TRANSACT, BY_CALL = (4, 8) if SECONDS else (2, 3)  # clients
 SETTINGS = {**QUICK_PLANS, "FLOTTA_STORAGE_FUNCTIONS": "bank_functions"}  # beside nursery.py, from which the nodes come
 FAULTS = ("kill", "pause", "hand over", "move", "empty", "split or merge")
 
 
-async def reshard(cluster: ProcessCluster, shards: int) -> None:
-    """Split or merge the bank's shards, and wait until that is done."""
+async def reshard(cluster: ProcessCluster, book: Book, shards: int) -> None:
+    """Split or merge the bank's shards, and compare the replicas, which needs a pause of the transfers."""
 
     async def accepted() -> tuple[int, Any] | None:
         answer = await cluster.admin("POST", "/admin/tables/bank/shards", {"num_shards": shards})
@@ -37,8 +37,9 @@ async def reshard(cluster: ProcessCluster, shards: int) -> None:
 
     operation = await operation_ends(cluster, await until(accepted, f"the change to {shards} shards begins"))
     assert operation["status"] == "DONE", operation
-    status, checked = await cluster.admin("GET", "/admin/check")
-    assert status == 200 and all(shard["state"] != "DIFFER" for shard in checked["shards"]), checked
+    book.paused = True
+    await check_agrees(cluster)
+    book.paused = False
 
 
 async def cause(cluster: ProcessCluster, fault: str, random: Random) -> bool:
@@ -86,13 +87,13 @@ async def disturb(cluster: ProcessCluster, book: Book) -> None:
             await asyncio.sleep(random.uniform(0.5, 2))
             continue
         if fault == "split or merge":
-            await reshard(cluster, 2)
+            await reshard(cluster, book, 2)
         else:
             await until(partial(cause, cluster, fault, random), f"the cluster accepts {fault!r}", 120)
         book.faults[fault] = 1
         await each_transfers(book, "t", "c")
     if not SECONDS:  # a campaign merges in its later rounds
-        await reshard(cluster, 1)
+        await reshard(cluster, book, 1)
     await each_transfers(book, "t", "c")
 
 
@@ -132,6 +133,8 @@ async def test_no_transfer_is_lost_done_twice_or_seen_half_done(tmp_path: Path) 
                     return False
 
             await until(readable, "the bank is open again")
+            if SECONDS:  # later rounds split without waiting for the end
+                await check_agrees(cluster)
             records = [entry async for entry in bank.scan(TRANSFER, timeout_ms=60_000)]
             done = {int(entry.key.rpartition(b":")[2]): entry.value.decode() for entry in records}
             balances = {entry.key.decode(): int(entry.value) async for entry in bank.scan("account:")}

@@ -17,7 +17,7 @@ import pytest
 from flotta_proto.flotta.txn_pb2 import CommitRequest, CommitResponse, Compare, GetStep, PutStep, Step, Txn
 from flotta_proto.flotta.txn_pb2_grpc import TransactionsStub
 from flotta_proto.kvdb.gateway_pb2 import RequestContext, Status
-from process_cluster import QUICK_PLANS, ProcessCluster, operation_ends, running, until
+from process_cluster import QUICK_PLANS, ProcessCluster, check_agrees, operation_ends, running, until
 
 pytestmark = [pytest.mark.slow(8), pytest.mark.timeout(300)]
 TABLE = "groups"
@@ -152,3 +152,4 @@ async def test_reads_are_of_one_moment_and_of_now_whatever_happens_to_the_shards
         async with disturbed(groups):
             await pause_leaders(cluster, groups)
             await reshape(cluster, groups, 3)  # by a split into 6, and merges
+        await check_agrees(cluster)
