@@ -4,12 +4,14 @@ import grpc
 import pytest
 from calm_cluster import small_cluster
 from cluster_sim import settings, world
+from flotta_cluster.health.findings import findings_of_notes
 from flotta_coordinator.api import split_switch, tables_service
 from flotta_embedded.testing.rpc import TOKEN
-from flotta_proto.flotta import cluster_pb2, kv_pb2, kv_tables_pb2
+from flotta_proto.flotta import cluster_pb2, kv_pb2, kv_tables_pb2, operator_pb2
 from flotta_proto.flotta import tables_pb2 as pb
 from flotta_proto.flotta.cluster_pb2_grpc import ClusterStub
 from flotta_proto.flotta.kv_tables_pb2_grpc import KvStub
+from flotta_proto.flotta.operator_pb2_grpc import OperatorStub
 from flotta_proto.flotta.tables_pb2_grpc import TablesStub
 from flotta_proto.kvdb import gateway_pb2 as kv
 from flotta_runtime.rpc.server import token_metadata
@@ -49,14 +51,18 @@ def fill(calm, name, keys):
     assert {result.put.status.code for result in results} == {kv.Status.OK}
 
 
-def ask(calm, method, request):
-    stub = ClusterStub(calm.channel(calm.world.coordinator_addresses[0]))
+def ask(calm, method, request, service=ClusterStub):
+    stub = service(calm.channel(calm.world.coordinator_addresses[0]))
     return calm.run(getattr(stub, method)(request, timeout=5, metadata=token_metadata(TOKEN)))
 
 
 def notes(calm, name):
-    found = ask(calm, "ListNotes", cluster_pb2.ListNotesRequest()).notes
-    return [f"{note.kind}: {note.text}" for note in found if note.subject == name]
+    """Only advice: the command lines of 0.3.0 would count these kinds as problems."""
+    listed = ask(calm, "ListNotes", cluster_pb2.ListNotesRequest())
+    assert not [note for note in listed.notes if note.subject == name]
+    return [
+        f"{one.kind}: {one.text}" for one in findings_of_notes(listed) if one.subject == name and not one.is_problem
+    ]
 
 
 def until(calm, is_reached, step_ms=1_000):
@@ -118,6 +124,42 @@ def test_a_drop_cancels_an_automatic_split_or_waits_for_its_end(calm, monkeypatc
     assert split().status.value == "RUNNING"
     calm.call(TablesStub, "Drop", pb.DropTableRequest(name="dropped"), timeout=30)
     assert (split().status.value, split().by) == (status, "the planner")
+
+
+def test_an_automatic_split_waits_quietly_for_a_backup_but_not_for_space_and_ends_with_the_option(calm, monkeypatch):
+    (node,) = calm.world.storages
+    monkeypatch.setattr(node.backend.copies, "spare_bytes", lambda: -1)
+    create(calm, "undone")
+    fill(calm, "undone", [b"order:%d" % number for number in range(150)])
+
+    def blocked():
+        return [note for note in ask(calm, "ListNotes", cluster_pb2.ListNotesRequest()).notes if "undone" in note.text]
+
+    until(calm, blocked)
+    (note,) = blocked()
+    assert note.kind == "operation-waits" and "has no disk space" in note.text
+    number = int(note.subject)
+    backup = ask(calm, "BeginCopy", operator_pb2.BeginCopyRequest(directory="/backup"), OperatorStub).job.number
+    monkeypatch.undo()
+
+    def job():
+        return ask(calm, "ListJobs", operator_pb2.ListJobsRequest(number=number), OperatorStub).jobs[0]
+
+    until(calm, lambda: job().waits_for.startswith("the replicas are ready, but"))
+    assert not blocked()
+    assert set_grow(calm, "undone", False).message.endswith(f"operation {number}, its automatic split, is cancelled")
+    ask(calm, "EndCopy", operator_pb2.EndCopyRequest(number=backup, outcome="done"), OperatorStub)
+    calm.wait(3_000)
+    assert (job().status, table(calm, "undone").num_shards) == ("CANCELLED", 3)
+
+
+def test_the_advice_of_a_node_is_no_problem_whatever_its_kind(calm):
+    (node,), texts = calm.world.storages, ["set something"]
+    node.backend.notices.add_advice("of-a-later-release", lambda: "".join(texts))
+    until(calm, lambda: notes(calm, node.name))
+    assert notes(calm, node.name) == [f"of-a-later-release: {node.name}: set something"]
+    texts.clear()
+    until(calm, lambda: not notes(calm, node.name))
 
 
 @pytest.mark.parametrize("older", ["coordinators are stopped, or run", "runs"])

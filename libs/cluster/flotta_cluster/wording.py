@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 NAMED_MAX = 5
+PLANNER = "the planner"  # the author of automatic splits
 _UNITS = ("bytes", "KiB", "MiB", "GiB", "TiB")
 
 

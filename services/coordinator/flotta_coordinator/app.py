@@ -39,6 +39,7 @@ from flotta_coordinator.api import (
     recovery_service,
     service,
     sizes_service,
+    split_switch,
     staged_tables_service,
     tables_service,
     wire,
@@ -47,7 +48,6 @@ from flotta_coordinator.api.watch import Watchers
 from flotta_coordinator.caretaker import Caretaker
 from flotta_coordinator.cluster_metrics import ClusterMetrics
 from flotta_coordinator.core.failure_detector import ReportedNotice
-from flotta_coordinator.core.operations.waiting import standing
 from flotta_coordinator.core.recovery.coordinator_transitions import is_founder
 from flotta_coordinator.findings_metrics import Facts, FindingsMetrics
 from flotta_coordinator.group import GROUP
@@ -291,7 +291,7 @@ class CoordinatorApp:
         """What `FindingsMetrics` judges: the map, and the notes that `flotta status` shows, too. Only the leader knows
         problems of nodes, and why operations wait."""
         state, session, now_ms = self.store.state(), self._leadership.session, self._clock.monotonic_ms()
-        standing_now = standing(state, self._caretaker.waits_for(state))
+        standing_now = split_switch.notes(self.member, state)
         notes = [finding_of_notice(one.kind, one.subject, one.text) for one in standing_now]
         notes += [finding_of_notice(one.kind, self.settings.node_id, one.text) for one in self.member.notices()]
         if session is not None:

@@ -54,6 +54,7 @@ class LeaderSession:
         self.levels: dict[str, int] = {}  # release levels of storage nodes, from their heartbeats
         self.releases: dict[str, str] = {}  # the release of each storage node, for people
         self.map_versions: dict[str, int] = {}  # the map version of each storage node, from its heartbeats
+        self.advice: dict[str, tuple[ReportedNotice, ...]] = {}  # of each storage node, from its heartbeats
         self.splits: dict[str, NodeReadiness] = {}  # by node: its replicas that prepare a split, from its heartbeats
         self.starts: dict[str, NodeStart] = {}  # the newest starts that storage nodes have shown to this leader
         self.copies: dict[str, tuple[str, int]] = {}  # by node: why a copy of its directory was refused, and when
@@ -80,6 +81,14 @@ class LeaderSession:
             *([ReportedNotice(NOT_FOUND, doubt)] if doubt else []),
             *([ReportedNotice(COPY_REFUSED, copy)] if is_recent else []),
         )
+
+    def nodes_by_advice(self, state: ClusterState) -> dict[ReportedNotice, list[str]]:
+        """The advice of the ALIVE nodes. Many usually have the same."""
+        nodes: dict[ReportedNotice, list[str]] = {}
+        for node_id in sorted(name for name, node in state.nodes.items() if node.status is NodeStatus.ALIVE):
+            for notice in self.advice.get(node_id, ()):
+                nodes.setdefault(notice, []).append(node_id)
+        return nodes
 
     def notices_of_others(self, now_ms: int) -> list[tuple[str, NodeNotice]]:
         """Problems that gateways and admin services report, each with the address of the process."""

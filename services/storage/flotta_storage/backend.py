@@ -117,6 +117,7 @@ class Backend:
             *(parts, host, self.duties, self.notices.now, self.watch.expect),
             map_version=lambda: self._earlier_writes.confirmed,
             splits=lambda: self.copies.reports(),
+            advice=self.notices.advice,
         )
         self.first_leaders = FirstLeaders(host, parts.replicas)
         catching_up = CatchingUp(host, parts.replicas, coming or {})

@@ -64,6 +64,16 @@ def test_moves_and_some_operations_are_reasons_to_wait() -> None:
     assert of_node(state_of(3), "node-1", states, jobs).reasons == ["operation 3 is running: of default"]
 
 
+@pytest.mark.parametrize(
+    ("by", "progress", "may_restart"),
+    [("the planner", "preparing the split", True), ("the planner", "", False), ("ann", "preparing the split", False)],
+)
+def test_an_automatic_split_delays_a_restart_only_after_its_switch(by: str, progress: str, may_restart: bool) -> None:
+    split = Job(number=3, kind="shard-count", status="RUNNING", by=by, progress=progress)
+    verdict = of_node(state_of(3), "node-1", {"node-2": {}, "node-3": {}}, [split])
+    assert (not verdict.reasons, bool(verdict.remarks)) == (may_restart, may_restart)
+
+
 def surveys(*names: str, voters: tuple[str, ...] = ("c1", "c2", "c3"), **applied: int) -> dict[str, RosterSurvey]:
     """The coordinators that answer. `applied`: the last applied index, if it is not 5."""
     return {

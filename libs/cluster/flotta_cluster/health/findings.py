@@ -1,8 +1,8 @@
 """What `flotta status` and the admin service report about a cluster: its problems, and facts worth knowing. Pure.
 
 Coordinators keep notes about what they cannot repair, and processes report notices about themselves. Each has a kind, a
-subject and a sentence. An unknown kind counts as a problem, so only a new kind without need for action has to be added
-here, to `HARMLESS_KINDS`.
+subject and a sentence. An unknown kind counts as a problem, also for the command lines of earlier releases. So a new
+kind that needs no action travels as *advice*, in fields of its own.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ import re
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
+from flotta_proto.flotta.cluster_pb2 import ListNotesResponse
 from flotta_proto.kvdb import coordinator_pb2 as pb
 
 from flotta_cluster.hashing import DEFAULT_TABLE, table_of
@@ -44,9 +45,10 @@ GROWTH_WAITS: Final = "growth-waits"
 """It will split later, or more shards would not help."""
 TABLE_LARGE: Final = "table-large"
 """A table without that option has large shards."""
-HARMLESS_KINDS: Final = frozenset(
+ADVICE_KINDS: Final = frozenset({GROWTH_WAITS, TABLE_LARGE})
+"""Kinds of the coordinators' notes that they list as advice."""
+HARMLESS_KINDS: Final = ADVICE_KINDS.union(
     {NODE_DRAINED, NODE_FLAPPING, RESTORE_RUNNING, CERTIFICATE_IS_SHORT, MIRROR_LEFT_OUT, PLAINTEXT_ACCEPTED}
-    | {GROWTH_WAITS, TABLE_LARGE}
 )
 """Kinds of notes and notices that require no action."""
 
@@ -63,6 +65,11 @@ class ClusterFinding(NamedTuple):
 def finding_of_notice(kind: str, subject: str, text: str) -> ClusterFinding:
     """A note of the coordinators, or a notice of a process, as a finding."""
     return ClusterFinding(kind, subject, text, kind not in HARMLESS_KINDS)
+
+
+def findings_of_notes(listed: ListNotesResponse) -> list[ClusterFinding]:
+    advice = (ClusterFinding(note.kind, note.subject, note.text, is_problem=False) for note in listed.advice)
+    return [*(finding_of_notice(note.kind, note.subject, note.text) for note in listed.notes), *advice]
 
 
 def judge(

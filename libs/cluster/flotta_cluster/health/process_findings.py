@@ -13,7 +13,14 @@ from typing import NamedTuple
 from flotta_proto.kvdb import coordinator_pb2 as pb
 
 from flotta_cluster.cluster_ids import intended_cluster, mixed_clusters_reason
-from flotta_cluster.health.findings import CERTIFICATE_ENDS, ClusterFinding, finding_of_notice, judge, no_leader_finding
+from flotta_cluster.health.findings import (
+    CERTIFICATE_ENDS,
+    ClusterFinding,
+    finding_of_notice,
+    findings_of_notes,
+    judge,
+    no_leader_finding,
+)
 from flotta_cluster.health.map_survey import MapSurvey
 from flotta_cluster.health.processes import (
     OTHER_SERVICE,
@@ -135,7 +142,7 @@ def add_notices(state: pb.ClusterState, answers: Sequence[CoordinatorAnswer]) ->
 def _notes(answers: Sequence[CoordinatorAnswer], gateways: Sequence[GatewayAnswer]) -> list[ClusterFinding]:
     """Problems that the coordinators have on record, and problems of gateways that are not on record yet."""
     told = next((answer.notes for answer in answers if answer.notes is not None), None)
-    notes = [] if told is None else [finding_of_notice(note.kind, note.subject, note.text) for note in told.notes]
+    notes = [] if told is None else findings_of_notes(told)
     texts = {note.text for note in notes}
     said = ((peer.address, health.problem) for peer, health in gateways if health.problem not in ("", *texts))
     return [*notes, *(finding_of_notice(CERTIFICATE_ENDS, address, text) for address, text in said)]

@@ -25,7 +25,7 @@ from flotta_cluster.errors import (
     Unavailable,
 )
 from flotta_cluster.grpc_errors import from_rpc_error
-from flotta_cluster.health.findings import ClusterFinding, finding_of_notice, judge
+from flotta_cluster.health.findings import ClusterFinding, findings_of_notes, judge
 from flotta_cluster.health.mirror_reports import reports_of_list, with_mirrors
 from flotta_cluster.shard_map import RECORDS_METADATA
 from flotta_cluster.table_options import create_call, set_options_call
@@ -182,7 +182,7 @@ class CoordinatorClient:
             told = await self._send(cluster_pb2_grpc.ClusterStub, lambda stub: stub.ListNotes, request)
         except PreconditionFailed:  # a coordinator of an earlier release has no notes
             told = cluster_pb2.ListNotesResponse()
-        found = judge(state, [finding_of_notice(note.kind, note.subject, note.text) for note in told.notes])
+        found = judge(state, findings_of_notes(told))
         return state, with_mirrors(found, reports_of_list(await self.mirrors(), state))
 
     async def probe(self) -> None:

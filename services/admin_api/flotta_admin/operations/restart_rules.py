@@ -12,7 +12,7 @@ from typing import Final
 
 from flotta_cluster.hashing import table_of
 from flotta_cluster.table_records import tables_of
-from flotta_cluster.wording import name_some
+from flotta_cluster.wording import PLANNER, name_some
 from flotta_proto.flotta import operator_pb2
 from flotta_proto.flotta.roster_pb2 import RosterSurvey
 from flotta_proto.kvdb import coordinator_pb2 as pb
@@ -78,8 +78,11 @@ def of_node(
         verdict.remarks.append(
             f"{name_some(alone)}: with fewer than three replicas, writes and STRONG reads wait while {node_id} is down"
         )
-    upsetting = (one for one in operations if one.status == "RUNNING" and one.kind in DELAYED_BY_RESTART)
-    verdict.reasons += [f"operation {one.number} is running: {one.text}" for one in upsetting]
+    for job in (job for job in operations if job.status == "RUNNING" and job.kind in DELAYED_BY_RESTART):
+        if job.progress and job.by == PLANNER:  # it may take hours, and nobody is waiting for it
+            verdict.remarks.append(f"operation {job.number}, an automatic split, repeats its copy on a restarted node")
+        else:
+            verdict.reasons.append(f"operation {job.number} is running: {job.text}")
     return verdict
 
 

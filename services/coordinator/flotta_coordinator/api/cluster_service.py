@@ -8,6 +8,8 @@ from dataclasses import replace
 
 from flotta_cluster.errors import NotFound
 from flotta_cluster.hashing import DEFAULT_TABLE
+from flotta_cluster.health.findings import ADVICE_KINDS
+from flotta_cluster.wording import name_some
 from flotta_proto.flotta import cluster_pb2 as pb
 from flotta_proto.flotta import cluster_pb2_grpc
 
@@ -15,7 +17,6 @@ from flotta_coordinator.address_probe import AddressProbe
 from flotta_coordinator.api import split_switch, wire
 from flotta_coordinator.core import checks, credentials, mirrors
 from flotta_coordinator.core.commands import node_commands, shard_commands
-from flotta_coordinator.core.operations.waiting import standing
 from flotta_coordinator.core.results import Applied, CommandRefused
 from flotta_coordinator.core.shard_transitions import shard_after_report
 from flotta_coordinator.core.state import ClusterState, Node
@@ -101,6 +102,7 @@ class ClusterService(cluster_pb2_grpc.ClusterServicer):
         session.levels[node.node_id] = request.level
         session.releases[node.node_id] = request.release[:RELEASE_CHARS_MAX]
         session.map_versions[node.node_id] = request.map_version
+        session.advice[node.node_id] = wire.notices(request.advice)
         if await self._member.leadership.heard(node.node_id, wire.notices(request.notices), wire.place(request)):
             self._address_probe.new_address()
         await self._take_reports(node, request.reports)
@@ -131,12 +133,14 @@ class ClusterService(cluster_pb2_grpc.ClusterServicer):
     @at_leader(reads=True)
     async def ListNotes(self, request: pb.ListNotesRequest, context: Context) -> pb.ListNotesResponse:
         state = await self._member.fresh(context)
-        splits = split_switch.preparations(self._member, state)
-        waits_for = split_switch.waits_for(splits) | self._member.caretaker.waits_for(state)
-        notes = [wire.message_of(pb.Note, note) for note in standing(state, waits_for)]
-        told = self._member.leadership.require().notices_of_others(self._member.clock.monotonic_ms())
+        notes = [wire.message_of(pb.Note, note) for note in split_switch.notes(self._member, state)]
+        session = self._member.leadership.require()
+        told = session.notices_of_others(self._member.clock.monotonic_ms())
         notes += [pb.Note(kind=notice.kind, subject=address, text=notice.text) for address, notice in told]
-        return pb.ListNotesResponse(notes=notes)
+        advice = [note for note in notes if note.kind in ADVICE_KINDS]
+        for notice, node_ids in session.nodes_by_advice(state).items():
+            advice.append(pb.Note(kind=notice.kind, subject=node_ids[0], text=f"{name_some(node_ids)}: {notice.text}"))
+        return pb.ListNotesResponse(notes=[note for note in notes if note.kind not in ADVICE_KINDS], advice=advice)
 
     async def CoordinatorStatus(
         self, request: pb.CoordinatorStatusRequest, context: Context

@@ -15,9 +15,11 @@ from flotta_coordinator.core.commands.operation_commands import SwitchSplit
 from flotta_coordinator.core.decision_wording import in_plain_words
 from flotta_coordinator.core.operations import split_readiness
 from flotta_coordinator.core.operations.split_readiness import CopyState, NodeReadiness, Preparation, ReplicaCopy
+from flotta_coordinator.core.operations.waiting import standing
 from flotta_coordinator.core.planner.explain import ShardExplanation
+from flotta_coordinator.core.planner.growth import AUTHOR
 from flotta_coordinator.core.results import CommandRejection
-from flotta_coordinator.core.state import ClusterState
+from flotta_coordinator.core.state import ClusterState, Note
 from flotta_coordinator.core.transitions import apply
 from flotta_coordinator.member import CoordinatorMember
 
@@ -44,7 +46,8 @@ def preparations(member: CoordinatorMember, state: ClusterState) -> dict[int, Pr
         result = apply(state, SwitchSplit(operation.number), 0) if preparation.is_ready else None
         if isinstance(result, CommandRejection):
             obstacle = in_plain_words(result.message.removeprefix("num_shards: "))
-            preparation = replace(preparation, is_ready=False, obstacle=f"the replicas are ready, but {obstacle}")
+            obstacle = f"the replicas are ready, but {obstacle}"
+            preparation = replace(preparation, is_ready=False, is_deferred=True, obstacle=obstacle)
         found[operation.number] = preparation
     return found
 
@@ -52,6 +55,16 @@ def preparations(member: CoordinatorMember, state: ClusterState) -> dict[int, Pr
 def waits_for(splits: Mapping[int, Preparation]) -> dict[int, str]:
     """Why operations are blocked, by their numbers."""
     return {number: found.obstacle for number, found in splits.items() if found.obstacle}
+
+
+def notes(member: CoordinatorMember, state: ClusterState) -> list[Note]:
+    """All notes for operators. An automatic split that only waits for its turn, as during a backup, is no problem."""
+    blocked = {
+        number: found
+        for number, found in preparations(member, state).items()
+        if not (found.is_deferred and state.operations[number].by == AUTHOR)
+    }
+    return standing(state, waits_for(blocked) | member.caretaker.waits_for(state))
 
 
 def with_preparation(member: CoordinatorMember, state: ClusterState, explanation: ShardExplanation) -> ShardExplanation:

@@ -19,8 +19,10 @@ from flotta_proto.flotta import tables_pb2_grpc
 
 from flotta_coordinator.api import wire
 from flotta_coordinator.core.commands import FIELDS_LEVEL, ClusterCommand, table_commands
+from flotta_coordinator.core.commands.operation_commands import CancelOperation
 from flotta_coordinator.core.mirror_promotions import LEVEL as PROMOTIONS_LEVEL
 from flotta_coordinator.core.mirror_rejoins import LEVEL as REJOINS_LEVEL
+from flotta_coordinator.core.planner.automatic_splits import running_split
 from flotta_coordinator.core.planner.placement import may_take_replicas
 from flotta_coordinator.core.results import Applied, Reply
 from flotta_coordinator.core.state import ClusterState, Node, NodeStatus, Shard, ShardPhase, Table
@@ -127,13 +129,23 @@ class TablesService(tables_pb2_grpc.TablesServicer):
             check_coordinators(self._member, OPTIONS_LEVEL, "options of tables")
             check_nodes(member, living_nodes(state), OPTIONS_LEVEL, "options of tables")
         done = reply_of(await member.pipeline.submit(command))
+        about_split = await self._cancel_automatic_split(table) if grow is False else ""
         await wait_for_nodes_to_follow(member, table.table_id, done, context)
         state = member.store.state()
         return pb.SetTableOptionsResponse(
             table=_messages(state, [state.tables.get(table.table_id, table)])[0],
             map_version=done.map_version,
-            message=done.message,
+            message=done.message + about_split,
         )
+
+    async def _cancel_automatic_split(self, table: Table) -> str:
+        """What became of the table's automatic split, as the end of a sentence; empty if none is running."""
+        split = running_split(self._member.store.state())
+        if split is None or split.subject != table.table_id:
+            return ""
+        if isinstance(await self._member.pipeline.submit(CancelOperation(split.number)), Applied):
+            return f"; operation {split.number}, its automatic split, is cancelled"
+        return f"; operation {split.number}, its automatic split into {split.target} shards, can no longer be cancelled"
 
     async def List(self, request: pb.ListTablesRequest, context: Context) -> pb.ListTablesResponse:
         state = await self._member.fresh(context)

@@ -125,12 +125,13 @@ class Heartbeats:
         on_version: Callable[[int], None],
         map_version: Callable[[], int],
         splits: Callable[[], Sequence[pb.SplitReadiness]] = tuple,
+        advice: Callable[[], Sequence[NodeNotice]] = tuple,
     ) -> None:
         self._parts = parts
         self._replicas, self._model, self._clock = parts.replicas, parts.model, parts.clock
         self._roles = groups
         self._duties = duties
-        self._notices = notices
+        self._notices, self._advice = notices, advice
         self._on_version = on_version
         self._map_version = map_version
         self._splits = splits
@@ -203,6 +204,7 @@ class Heartbeats:
             start_id=start.start_id,
             release=release(),
             splits=self._splits(),
+            advice=self._advice(),
         )
         try:
             answer = await self._parts.link.call(ClusterStub, lambda stub: stub.NodeHeartbeat, request)

@@ -18,9 +18,17 @@ class Notices:
     def __init__(self, node_id: str) -> None:
         self._node_id = node_id
         self._sources: dict[str, Problem] = {}
+        self._advice: dict[str, Problem] = {}
 
     def add(self, kind: str, problem: Problem) -> None:
         self._sources[kind] = problem
+
+    def add_advice(self, kind: str, advice: Problem) -> None:
+        """Advice never counts as a problem. The coordinators name the nodes that give it."""
+        self._advice[kind] = advice
+
+    def advice(self) -> list[NodeNotice]:
+        return [NodeNotice(kind=kind, text=text) for kind, advice in self._advice.items() if (text := advice())]
 
     def now(self) -> list[NodeNotice]:
         told = ((kind, problem()) for kind, problem in self._sources.items())

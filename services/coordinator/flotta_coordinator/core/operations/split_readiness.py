@@ -60,6 +60,7 @@ class Preparation:
     is_ready: bool
     progress: str  # a sentence
     obstacle: str  # a sentence about what an operator may have to fix; empty while the copy just takes its time
+    is_deferred: bool = False  # the replicas are ready, and the obstacle is other work of the cluster
 
 
 def preparation(state: ClusterState, operation: Operation, nodes: Mapping[str, NodeReadiness]) -> Preparation:

@@ -20,13 +20,18 @@ from flotta_coordinator.core.state import ClusterState, Operation, OperationStat
 from flotta_coordinator.core.transitions import apply
 
 
+def running_split(state: ClusterState) -> Operation | None:
+    """The automatic split that is in progress. The planner runs one at a time."""
+    running = (op for op in state.operations.values() if op.status is OperationStatus.RUNNING)
+    return next((op for op in running if op.by == AUTHOR), None)
+
+
 def blocking_split(state: ClusterState, command: ClusterCommand, result: Result) -> Operation | None:
     """The automatic split because of which the command was refused, if any. One that is being prepared is returned only
     if the command would be accepted without it, so a request that fails anyway cancels nothing."""
     if isinstance(result, Applied) or result.code is not RejectCode.FAILED_PRECONDITION:
         return None
-    running = (op for op in state.operations.values() if op.status is OperationStatus.RUNNING)
-    split = next((op for op in running if op.by == AUTHOR), None)
+    split = running_split(state)
     if split is None or not (isinstance(command, BeginCopy) or _table_id(state, command) == split.subject):
         return None
     if not split.is_preparing:

@@ -19,6 +19,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from flotta_cluster.health.findings import GROWTH_BLOCKED, GROWTH_WAITS, TABLE_LARGE
+from flotta_cluster.wording import PLANNER
 from flotta_runtime.config.sizes import size_text
 
 from flotta_coordinator.core.checks import SHARDS_IN_ALL_MAX
@@ -29,7 +30,7 @@ from flotta_coordinator.core.planner.plan_draft import PlanDraft
 from flotta_coordinator.core.planner.plan_view import Policy, ShardView
 from flotta_coordinator.core.wording import count, name_some, seconds
 
-AUTHOR: Final = "the planner"  # `Operation.by` of automatic splits
+AUTHOR: Final = PLANNER  # `Operation.by` of automatic splits
 EVEN: Final = 1.25  # a split is even if no part exceeds its share by more than this
 USEFUL: Final = 0.75  # an uneven split is still worth it if no part keeps more of the shard
 ADVICE_FACTOR: Final = 2  # tables without the option get advice at this many times `shard_bytes`
