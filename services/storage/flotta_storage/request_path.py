@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Sequence
 
+from flotta_cluster.health.findings import HISTORY_FILES_OFF
 from flotta_consensus.identity import Identity
 from flotta_native import PlainPuts
 from flotta_replica.function_threads import FunctionThreads
@@ -140,6 +141,8 @@ class RequestPath:
         self._watches = ShardWatches(shards, self._turns.soon, loop.call_later)
         self._history.start(supervisor)
         backend.notices.add("history-files", self._history.problem)
+        if not self._history.is_enabled:
+            backend.notices.add(HISTORY_FILES_OFF, self._watches.advice)
         host.on_role(self._watches.role_changed)
         host.on_plain(self.handler.plain_applied)
         host.take_puts(self._puts, self._links.hub)

@@ -14,6 +14,7 @@ from flotta_storage.history.directory import HistoryDirectory
 from flotta_storage.history.files import FileLimits, HistoryFiles
 from flotta_storage.history.upkeep import record_to_files
 from flotta_storage.merge import merge_source
+from flotta_storage.mirrors.term_log import term_payload
 from flotta_storage.settings import StorageSettings
 from flotta_storage.watches import file_reads, watch_requests
 from pydantic import ValidationError
@@ -232,6 +233,20 @@ def test_a_failed_write_costs_history_but_no_row(tmp_path: Path, monkeypatch) ->
     assert [os.strerror(errno.ENOSPC) in problem for problem in node.problems] == [True]
     node.write(b"d")
     assert told(node.read(3)).compacted and keys_of(node.read(4)) == [b"d"]
+
+
+def test_files_are_advised_while_an_archive_or_a_mirror_reads() -> None:
+    node = Node()
+    node.ask(1, follows_splits=True)
+    node.ask(1, strong=True)
+    assert not node.watches.advice(), "a watch, and an archive of an earlier release"
+    node.ask(1, strong=True, follows_splits=True)
+    assert "history_disk_bytes" in node.watches.advice()
+    node.clock.advance(watch_requests.ADVICE_MS)
+    assert not node.watches.advice()
+    node.apply(term_payload(1, 0))  # only a mirror's source has a term log
+    node.ask(1, follows_splits=True)
+    assert node.watches.advice()
 
 
 def test_many_replicas_share_few_descriptors(tmp_path: Path, monkeypatch) -> None:

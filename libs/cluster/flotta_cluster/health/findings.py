@@ -33,12 +33,14 @@ RESTORE_KINDS: Final = (RESTORE_RUNNING, RESTORE_INTERRUPTED)
 CERTIFICATE_ENDS: Final = "certificate-ends"
 CERTIFICATE_IS_SHORT: Final = "certificate-is-short"
 """The certificate ends within weeks, because it was made for a short time."""
+HISTORY_FILES_OFF: Final = "history-files-off"
+"""An archive or a mirror reads from a node whose change history is only in memory."""
 MIRROR_STOPPED: Final = "mirror-stopped"
 MIRROR_LEFT_OUT: Final = "mirror-left-out"
 """A table of the source is not mirrored, for example because a table here has its name."""
 PLAINTEXT_ACCEPTED: Final = "plaintext-accepted"
 """A process with TLS also accepts connections without it, as its `tls_mode` says."""
-HARMLESS_KINDS: Final = frozenset(
+HARMLESS_KINDS: Final = frozenset({HISTORY_FILES_OFF}) | frozenset(
     {NODE_DRAINED, NODE_FLAPPING, RESTORE_RUNNING, CERTIFICATE_IS_SHORT, MIRROR_LEFT_OUT, PLAINTEXT_ACCEPTED}
 )
 """Kinds of notes and notices that require no action."""

@@ -36,6 +36,7 @@ from flotta_proto.flotta.storage_pb2 import Operation, Reply, ShardChanges, Shar
 from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_replica.new_machine import FIRST_INDEX
 
+from flotta_storage.core.keys import TERMS_KEY
 from flotta_storage.core.noted_changes import HistorySplits
 from flotta_storage.core.shard_state import ShardState
 from flotta_storage.history.files import ReplicaFiles
@@ -54,6 +55,7 @@ STEP_BYTES_MAX: Final = 32 << 20  # of all answers to one frame, one turn's chan
 REST_MS: Final = 20  # while shards change fast: time until the next look whether they still do
 EARLY_MS: Final = 1_000  # how long before its deadline a request is answered, but at most a quarter of its time
 SEALED_MS: Final = 60_000
+ADVICE_MS: Final = 120_000  # longer than the archive's requests wait
 CHANGE_BYTES_MAX: Final = MESSAGE_BYTES_MAX - (64 << 10)  # leaves room for the rest of a message
 
 
@@ -85,6 +87,7 @@ class ShardWatches:
         self._rate = ChangeRate(self._groups.now_ms())
         self._counted: dict[int, int] = {}  # by group: up to which revision its changes are in the rate
         self._planned: set[int] = set()  # groups with a timer of `_hurry`
+        self._advises_until_ms = 0
         self._is_closed = False
 
     def __len__(self) -> int:
@@ -107,6 +110,15 @@ class ShardWatches:
             self._file_reads.fail(poll, STOPPING)
         for group in list(self._waiting):
             self._end(group, lambda request: replies.unavailable(request, STOPPING))
+
+    def advice(self) -> str:
+        """The notice of a node without history files; empty unless an archive or a mirror reads from it."""
+        if self._groups.now_ms() >= self._advises_until_ms:
+            return ""
+        return (
+            "change history is only in memory, so a restart of all nodes or a bulk load can leave a gap in the archive "
+            "or make mirrors copy everything again: set history_disk_bytes (preview) on all storage nodes"
+        )
 
     def role_changed(self, change: RoleChange) -> None:
         """Send gateways to the new leader, which has the changes first."""
@@ -148,6 +160,9 @@ class ShardWatches:
         elif request.changes.strong and (refusal := self._unless_leader(request, replica)):
             answer([refusal], 0)
         else:
+            # Readers without `follows_splits` are of a release that would report the advice as a problem.
+            if request.changes.follows_splits and (request.changes.strong or replica.machine.kept_row(TERMS_KEY)):
+                self._advises_until_ms = self._groups.now_ms() + ADVICE_MS
             if request.changes.at_once:  # a write that was answered may not be applied yet
                 self._groups.catch_up(replica.group)
             if request.changes.after <= replica.applied_revision() and not request.changes.strong:
