@@ -6,16 +6,20 @@ Both checkouts need their environments (`make build`), and the machine a C compi
 
 The nodes begin as the other release; one after the other is stopped and started again as this one. Every shard is led
 by each node in turn, and group time passes in small steps and in pauses longer than a request id answers. In between
-the shards split and merge. As soon as one node is of this release, a live copy follows all rows.
+the shards split and merge, first under the other release's coordinators. Under those of this release they split again,
+with an early copy on two nodes and none on the third. As soon as one node is of this release, a live copy follows all
+rows.
 
-At last all processes are of this release, and the cluster gains a table. Then `flotta check` compares what the replicas
-hold, and this script every row that they stored, those about request ids and times too.
+At last all processes are of this release: the shards split once more, and the cluster gains a table. `flotta check`
+compares the replicas after each split and merge, and this script every row that they stored in the end, those about
+request ids and times too.
 """
 
 from __future__ import annotations
 
 import argparse
 import asyncio
+import json
 import os
 import random
 import signal
@@ -143,6 +147,8 @@ class MixedCluster:
         await until(ended, f"{name} ends")
         self._upgraded.add(name)
         await self.processes.command("start", name)
+        if name != "gateway":  # its peers may restart once it has caught up
+            await self.operator.run("may-restart", f"{name[:-1]}{int(name[-1]) % 3 + 1}", "--wait", "--wait-max", "2m")
         print(f"{name} is of this release now", flush=True)
 
     async def pass_time(self, steps: int) -> None:
@@ -166,11 +172,21 @@ class MixedCluster:
         for shard, node in zip(shards, self._turns, strict=False):
             admin.post("admin", "shards", shard, "leader", text=node)
 
+    async def reshard(self, shards: int) -> None:
+        """Under load. The check needs a pause, because it compares replicas only at equal log positions."""
+        await self.operator.run("reshard", f"{shards}", "--wait", "--timeout", "2m")
+        self.processes.shard_count = shards
+        self.load.paused = True
+        await replicas_equal(self.processes)
+        states = [shard["state"] for shard in json.loads(await self.operator.run("check", "--json"))["shards"]]
+        self.load.paused = False
+        if states != ["AGREE"] * shards:
+            raise RuntimeError(f"`flotta check` found {states}")
+        copies = {node: self.processes.log(node).count("children copied") for node in NODES}
+        print(f"{shards} shards, whose replicas agree; splits by this release so far: {copies}", flush=True)
+
     async def gain_a_table(self) -> None:
         """Once every process is of this release."""
-        for name in EARLIER:
-            if name not in self._upgraded:
-                await self.upgrade(name)
         addresses = [self.processes.gateway_address(1), self.processes.gateway_address(2)]
         async with AsyncClient(*addresses, timeout_ms=60_000) as client:
             before = await client.count()
@@ -235,11 +251,18 @@ async def run(folder: Path, other: Path, clock: Clock) -> None:
             await cluster.upgrade("node-1")
             live = await client.table("default").live()
             await cluster.pass_time(20)
-            await cluster.operator.run("reshard", f"{2 * SHARDS}", "--wait", "--timeout", "2m")
+            await cluster.reshard(2 * SHARDS)
             await cluster.upgrade("node-2")
             await cluster.pass_time(20)
-            await cluster.operator.run("reshard", f"{SHARDS}", "--wait", "--timeout", "2m")
-            await cluster.pass_time(8)
+            await cluster.reshard(SHARDS)
+            for name in ("coordinator-2", "coordinator-3"):
+                await cluster.upgrade(name)
+            await cluster.reshard(2 * SHARDS)
+            await cluster.pass_time(4)
+            for name in ("node-3", "gateway"):
+                await cluster.upgrade(name)
+            await cluster.reshard(4 * SHARDS)
+            await cluster.pass_time(4)
             cluster.load.stopping = True
             await is_whole(live, client)
         await cluster.gain_a_table()
