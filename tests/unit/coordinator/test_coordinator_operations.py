@@ -324,7 +324,7 @@ def test_a_placement_by_hand_is_followed_and_cancelled_and_gives_way_to_another(
     world.do(CancelMove("shard-0"))
     world.run(2)
     ended = operation(world, dropped.number)
-    assert ended.status is OperationStatus.FAILED and "see `flotta decisions`" in ended.outcome
+    assert ended.status is OperationStatus.FAILED and "see `flotta why shard-0`" in ended.outcome
 
 
 def test_a_leadership_by_hand_is_followed_and_cancelled(world: World) -> None:

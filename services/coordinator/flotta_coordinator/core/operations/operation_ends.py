@@ -91,7 +91,7 @@ def _outcome(
     else:
         members = [member.node_id for member in shard.members]
         reached, text = sorted(members) == sorted(target.split(",")), f"{subject} is on {', '.join(members)}"
-    return reached, text if reached else f"{text}: see `flotta decisions`"
+    return reached, text if reached else f"{text}: see `flotta why {subject}`"
 
 
 def _reshard_outcome(
