@@ -45,6 +45,7 @@ class Measured(World):
         self.sizes = SizeReports()
         self.bytes = dict.fromkeys(range(shards), 3 * GIB)
         self.reads: dict[int, int] = {}
+        self.writes: dict[str, int] = {}  # by node
         self.parts, self.partial, self.busy = EVEN, False, 0.0
         self.used_gib: dict[str, int] = {}
         self.silent = ""
@@ -66,6 +67,7 @@ class Measured(World):
                 count = RowCount(bytes=size, largest_parts=parts, partial=self.partial, unchanged=True)
                 reads = self.reads.get(shard.shard_index, 0) * leads
                 about = {"group_id": shard.group_id, "shard_count": shard.shard_count}
+                about["writes_per_second"] = self.writes.get(node_id, 0)
                 report.replicas.append(ReplicaReport(**about, reads_per_second=reads, count=count if leads else None))
             self.sizes.take(report, self.now_ms)
         now_ms = self.now_ms
@@ -202,6 +204,12 @@ def test_a_repair_prefers_a_node_with_disk_space():
     world.observe("c", NodeStatus.DEAD)
     world.tick(60_000)
     assert world.later()[0].nodes == ("a", "b", "e")
+
+
+def test_a_replica_that_catches_up_does_not_make_its_shard_heavier():
+    world = Measured(1, grow=False)
+    world.bytes, world.writes = {}, {"a": 2_000, "b": 2_000, "c": 30_000}
+    assert world.view().loads.of("shard-0").replica_weight == 3
 
 
 def test_two_busy_shards_get_different_leaders():

@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 from dataclasses import dataclass, field
+from statistics import median_low
 from typing import Final
 
 from flotta_coordinator.core.planner.loads import LIGHT, Disk, Loads, ShardLoad, StrainedShard, StrainedTable
@@ -104,12 +105,13 @@ class LoadMemory:
             if not size.partial or size.bytes > policy.shard_bytes:
                 shares = (part / max(1, size.bytes) for part in size.largest_parts)
                 sample.parts = dict(zip(SPLIT_FACTORS, shares, strict=False))
-        sample.requests, writes, reads, file_bytes = {}, 0.0, 0.0, 0
+        sample.requests, write_rates, reads, file_bytes = {}, [], 0.0, 0
         for member in shard.members:
             if (replica := sizes.replica(shard, member.node_id, now_ms)) is not None:
                 sample.requests[member.node_id] = replica.reads + replica.writes
-                writes, reads = max(writes, replica.writes), reads + replica.reads
-                file_bytes = max(file_bytes, replica.disk_bytes)
+                write_rates.append(replica.writes)
+                reads, file_bytes = reads + replica.reads, max(file_bytes, replica.disk_bytes)
+        writes = median_low(write_rates or [0.0])  # a replica that catches up after a move applies many times more
         size_bytes = sample.bytes
         if not sample.is_counted:  # counting takes minutes after a split, or a restart of all nodes
             size_bytes = max(size_bytes, self._table_bytes.get(shard.table, 0) // shard.shard_count or file_bytes)
