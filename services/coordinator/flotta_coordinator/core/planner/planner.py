@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections import defaultdict
 
 from flotta_coordinator.core.commands import ClusterCommand
-from flotta_coordinator.core.commands.planner_commands import SetNotes
+from flotta_coordinator.core.commands.planner_commands import GiveUp, SetNotes
 from flotta_coordinator.core.planner.abandoned_moves import give_up
 from flotta_coordinator.core.planner.balance import (
     is_calm,
@@ -37,6 +37,8 @@ def plan(view: ClusterView, policy: Policy) -> tuple[ClusterCommand, ...]:
 
     # 1. Moves and hand-overs that cannot succeed, or are no longer needed, are given up.
     draft.commands += [command for shard in view.shards if (command := give_up(draft, shard)) is not None]
+    # The draft still counts the abandoned targets, so balancing waits for the next run.
+    draft.waiting = any(isinstance(command, GiveUp) and command.targets for command in draft.commands)
 
     # 2. Nodes that are being drained, or whose disk is nearly full or damages files, hand their leaderships over.
     for shard in list(draft.undecided(view.shards)):
