@@ -17,6 +17,7 @@ from flotta_embedded.testing import SimEngine
 from flotta_proto.flotta import sizes_pb2 as pb
 from flotta_proto.flotta import storage_pb2
 from flotta_replica.machine import Machine
+from flotta_runtime.process.disk_watch import DiskWatch
 from flotta_storage.clears.clear_command import clear_payload
 from flotta_storage.command_registry import new_registry
 from flotta_storage.core.commands import new_shard_rows
@@ -27,7 +28,7 @@ from flotta_storage.reads.plain_gets import PlainGets
 from flotta_storage.replicas.replica_table import Replica, ReplicaTable
 from flotta_storage.requests.connection import Connection
 from flotta_storage.sizes import row_counts
-from flotta_storage.sizes.reporter import SizeReporter
+from flotta_storage.sizes.reporter import SizeReporter, UsageMeter
 from flotta_storage.sizes.row_counts import STEP_BYTES, STEP_ROWS, Count
 from handler_setup import Setup, Silent, get, put
 from kv_writes import encode_payload, encode_write
@@ -199,6 +200,13 @@ async def test_counting_takes_a_fiftieth_of_the_time_or_a_tenth_while_a_table_gr
         await finished.wait()
     task.cancel()
     assert rests == [rest_s] * 4
+
+
+def test_a_disk_is_as_full_as_df_says(tmp_path):
+    blocks = SimpleNamespace(f_frsize=10, f_blocks=100, f_bfree=70, f_bavail=20)
+    with mock.patch("os.statvfs", return_value=blocks):
+        usage = UsageMeter(DiskWatch(tmp_path, 0, ManualClock()), ManualClock())()
+    assert (usage.disk_bytes, usage.disk_free_bytes) == (500, 200)
 
 
 async def test_reports_list_only_changes_and_all_for_a_new_leader():

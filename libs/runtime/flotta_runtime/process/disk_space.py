@@ -25,6 +25,7 @@ class DiskSpace:
     total_bytes: int
     reserve_max_bytes: int
     was_reserve: bool = False  # at the previous check
+    root_bytes: int = 0  # free, but reserved by the file system; `df` leaves it out of its percentage
 
     @property
     def reserve_bytes(self) -> int:
