@@ -140,6 +140,8 @@ class RequestPath:
         self._watches = ShardWatches(shards, self._turns.soon, loop.call_later)
         self._history.start(supervisor)
         backend.notices.add("history-files", self._history.problem)
+        if not self._history.is_enabled:
+            backend.notices.add_advice("history-files-off", self._watches.advice)
         host.on_role(self._watches.role_changed)
         host.on_plain(self.handler.plain_applied)
         host.take_puts(self._puts, self._links.hub)
