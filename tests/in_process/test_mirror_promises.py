@@ -45,8 +45,8 @@ class Sites:
     def __init__(self, rome: CalmCluster) -> None:
         self.rome = rome
 
-    def begin(self) -> None:
-        self.paris = CalmSite(self.rome, "default")
+    def begin(self, **sizes: int) -> None:
+        self.paris = CalmSite(self.rome, "default", **sizes)
         self.address = self.paris.world.gateways[0].address
         self.until(lambda: any(status.whole for status in self.statuses()))
 
@@ -72,9 +72,9 @@ class Sites:
         for key in KEYS:
             self.put(key, value)
 
-    def promote(self) -> None:
+    def promote(self, *, unsafe: bool = False) -> None:
         self.rome.wait(6_000)  # until the coordinators have a report
-        self.rome.run(self.paris.promote("default"))
+        self.rome.run(self.paris.promote("default", unsafe=unsafe))
         self.until(lambda: self.paris.is_promoted("default"))
 
     def cut(self) -> None:

@@ -2,17 +2,23 @@
 
 from __future__ import annotations
 
+import random
+
 import pytest
 from flotta_cluster.requests.request_kinds import SOURCE_SPLIT_ENTRIES
 from flotta_consensus.levels import LEVEL
 from flotta_coordinator.api import mirrors_service
+from flotta_gateway.mirrors.replication.shard_copier import ShardMirror
 from flotta_gateway.mirrors.replication.source_shard import SourceShard
 from flotta_gateway.mirrors.source import requests as source_requests
 from flotta_proto.flotta.operator_pb2 import SetShardCountRequest
 from flotta_proto.flotta.operator_pb2_grpc import OperatorStub
 from flotta_proto.kvdb import gateway_pb2 as kv
 from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
+from flotta_storage.history.files import FileLimits
 from flotta_storage.mirrors import mirror_requests
+from flotta_storage.split import split_leader
+from shard_sim.history_disk import SimDirectory
 from test_mirror_promises import KEYS, outcomes, sites, writes  # noqa: F401 - `sites` is a fixture
 from test_sources import order
 
@@ -21,6 +27,12 @@ pytestmark = pytest.mark.slow(1)
 
 def copy_of(sites):  # noqa: F811
     return sites.paris.world.map_rules.newest.default_table.mirror.copy
+
+
+def values(sites):  # noqa: F811
+    """Of `KEYS` at the mirror."""
+    requests = (kv.GetRequest(key=key) for key in KEYS)
+    return {sites.rome.call(KvGatewayStub, "Get", request, address=sites.address).kv.value for request in requests}
 
 
 def test_splits_cost_no_copy_and_keep_the_promises_of_a_mirror(sites, monkeypatch):  # noqa: F811
@@ -79,3 +91,76 @@ def test_an_earlier_release_costs_one_new_copy(sites, older, monkeypatch):  # no
     sites.put_all(b"after")
     sites.until_equal()
     assert copy_of(sites) == 2
+
+
+def test_a_node_of_an_earlier_release_without_a_replica_costs_a_new_copy_too(sites):  # noqa: F811
+    """A replica may move there, and that release cannot read the record of the split."""
+    sites.begin(nodes=2, replicas=1)
+    (spare,) = (node.node_num for node in sites.paris.world.storages if not node.table)
+    for node in sites.paris.world.storages:
+        node.handler._shards.levels = lambda numbers: SOURCE_SPLIT_ENTRIES.level - (spare in set(numbers))
+    sites.reshard(2)
+    sites.until_equal()
+    assert copy_of(sites) == 2
+
+
+@pytest.mark.parametrize("stage", ["preparing", "node down", "pruning"])
+def test_a_mirror_is_promoted_if_its_source_is_lost_during_a_split(sites, stage, monkeypatch):  # noqa: F811
+    """From the switch on, it also follows its source again."""
+    sites.put_all(b"before")
+    nodes = 3 if stage == "node down" else 1
+    sites.begin(nodes=nodes, replicas=nodes)
+    paris, last = sites.paris.world, sites.paris.world.storages[-1]
+    if stage == "preparing":
+        last.backend.copies.step_rows, last.backend.copies.step_pause_s = 1, 60
+    elif stage == "node down":
+        last.on_crash = None
+        last.crash(power=False, why="it stays away")
+    else:
+        monkeypatch.setattr(split_leader, "PRUNE_ROWS_MAX", 1)
+        monkeypatch.setattr(split_leader, "PRUNE_PAUSE_MS", 60_000)
+    sites.reshard(2)
+    sites.put_all(b"after")
+    if stage == "preparing":
+        sites.until(lambda: any(one.is_preparing for one in paris.map_rules.newest.operations.values()))
+    else:
+        sites.until(lambda: values(sites) == {b"after"})
+    sites.cut()
+    sites.promote(unsafe=True)
+    parent = paris.storages[0].table.of_shard("shard-0")
+    if stage == "preparing":
+        assert parent.state().shard_count == 1
+    else:
+        assert parent.open_split().released == (stage == "pruning")
+    assert values(sites) == {b"before" if stage == "preparing" else b"after"}
+    assert min(sites.put(key, address=sites.address) for key in KEYS) > mirror_requests.PROMOTION_GAP
+    if stage == "node down":
+        last.start()  # it makes its replica of the child only now, from a parent that has continued
+        sites.until(lambda: parent.open_split() is None)
+        sites.rome.wait(1_000)
+        assert len({node.table.of_shard("shard-1").mirror_progress() for node in paris.storages}) == 1
+
+
+def test_history_files_save_a_new_copy_after_a_split_and_a_restart_of_the_source(sites, monkeypatch):  # noqa: F811
+    for node in sites.rome.world.storages:
+        node.history_files = SimDirectory(random.Random(1)), FileLimits(1 << 30, 3_600_000, segment_bytes_max=300)
+    sites.restart()
+    sites.begin()
+    sites.cut()
+    sites.put_all(b"before")
+    sites.reshard(2)
+    sites.put_all(b"after")
+    sites.restart()
+    sites.forget_changes()
+    current, land = [], ShardMirror._land
+
+    async def record(self, turn):
+        await land(self, turn)
+        if not self._behind_ms:
+            current.append(self.lag_changes)
+
+    monkeypatch.setattr(ShardMirror, "_land", record)
+    sites.rome.world.world.network.heal()
+    sites.until_equal()
+    assert (copy_of(sites), values(sites)) == (1, {b"after"})
+    assert set(current) == {0}, "the end of a file is not the end of the lag"

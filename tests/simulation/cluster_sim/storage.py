@@ -41,6 +41,9 @@ from flotta_storage.cluster.map_model import MapModel
 from flotta_storage.command_registry import new_registry
 from flotta_storage.core.dedup import TIMED_PREFIX
 from flotta_storage.core.limits import Limits
+from flotta_storage.history.directory import Files
+from flotta_storage.history.files import FileLimits, HistoryFiles
+from flotta_storage.history.upkeep import record_to_files
 from flotta_storage.locks.lock_requests import Locks
 from flotta_storage.node_parts import NodeParts
 from flotta_storage.reads.plain_gets import PlainGets
@@ -128,6 +131,7 @@ class StorageProcess(ClusterNode):
         self.connections: Connections | None = None
         self.gets: PlainGets
         self.links: dict[int, tuple[End, GatewayLink]] = {}  # of gateways
+        self.history_files: tuple[Files, FileLimits] | None = None  # used from the next start on
         self.puts = PlainPuts()
 
     # -- what the simulation asks ---------------------------------------------------------------------------------
@@ -229,6 +233,14 @@ class StorageProcess(ClusterNode):
         asker = MembershipAsker(self.dial())
         self.steady = self._steady()
         self.stamps = stamps = self._stamps()
+        if self.history_files is not None:
+            files = HistoryFiles(
+                *self.history_files,
+                stamps.now_ms,
+                lambda read, done: loop.call_soon(lambda: done(read())),
+                lambda problem: self.world.transcript.note(self.name, problem),
+            )
+            record_to_files(replicas, files, lambda: model.map.cluster_id)
         budget = Budget(settings.operations_max, settings.operation_bytes_max)
         deadlines = Deadlines(settings.operation_timeout_ms, settings.operation_timeout_max_ms)
         hints = Hints(model, settings.node_id)

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import pytest
 from flotta_coordinator.api.mirrors_service import _is_late
-from flotta_coordinator.core.commands.mirror_commands import CopyMirror, PromoteMirror, SplitMirror
+from flotta_coordinator.core.commands.mirror_commands import CommitMirror, CopyMirror, PromoteMirror, SplitMirror
+from flotta_coordinator.core.commands.operation_commands import SwitchSplit
 from flotta_coordinator.core.operations.operations import running
-from flotta_coordinator.core.state import OperationKind
+from flotta_coordinator.core.state import OperationKind, Promotion
 from flotta_proto.flotta.mirror_pb2 import CopyMirrorRequest
 from test_coordinator_mirrors import now, shown
 from test_coordinator_splits import refused, world_of
@@ -32,6 +34,34 @@ def test_a_split_is_only_for_its_copy_and_not_during_an_unsafe_promotion():
     assert not world.submit(SplitMirror(table_id, 4, 1)).changed
     world.do(PromoteMirror("orders", True))
     assert refused(world, SplitMirror(table_id, 4, 2)).field == "table_id"
+
+
+@pytest.mark.parametrize("is_planned", [False, True])
+def test_a_promotion_cancels_a_split_that_is_being_prepared(is_planned):
+    world = world_of()
+    table_id = shown(world).table_id
+    if is_planned:
+        world.do(PromoteMirror("orders", False, True))
+    world.do(SplitMirror(table_id, 4, 1))
+    assert "wait for it" in refused(world, PromoteMirror("orders", True)).message, "as earlier releases apply it"
+    began = now(world).mirror.began
+    world.do(CommitMirror(table_id, began) if is_planned else PromoteMirror("orders", True, during_split=True))
+    assert (now(world).mirror.promotion, target(world, table_id)) == (Promotion.UNSAFE, None)
+    assert not any(shard.splits_to for shard in world.state.shards.values())
+
+
+def test_an_unsafe_promotion_begins_after_the_switch_but_not_during_a_merge():
+    promote = PromoteMirror("orders", True, during_split=True)
+    world = world_of()
+    table_id = shown(world).table_id
+    world.do(SplitMirror(table_id, 4, 1))
+    world.do(SwitchSplit(max(world.state.operations)))
+    world.do(promote)
+    assert (now(world).mirror.promotion, target(world, table_id)) == (Promotion.UNSAFE, "4")
+    for count in (1, 3):
+        world = world_of()
+        world.do(CopyMirror(shown(world).table_id, "", count, 0))
+        assert "wait for it" in refused(world, promote).message
 
 
 def test_a_gateway_with_an_old_map_causes_no_new_copy():

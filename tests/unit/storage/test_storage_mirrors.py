@@ -24,7 +24,7 @@ from flotta_storage.core.writes import Write
 from flotta_storage.expiry.expire_command import expire_payload
 from flotta_storage.mirrors.mirror_command import StepKind, begin_payload, mirror_payload
 from flotta_storage.mirrors.mirror_progress import MirrorProgress, decode_progress, encode_progress
-from flotta_storage.split.open_splits import Child
+from flotta_storage.split.open_splits import Child, OpenSplit, encode_open_split
 from flotta_storage.split.split_commands import Split, prune_payload, split_payload
 from kv_writes import encode_payload, encode_write
 from mirror_support import first_page, gone, row, step
@@ -160,7 +160,7 @@ def test_only_a_shard_to_which_no_client_wrote_becomes_a_mirrors() -> None:
 
 def test_other_shards_take_no_steps() -> None:
     began = (keys.MIRROR_KEY, encode_progress(MirrorProgress(), 1))
-    open_split = (keys.SPLIT_KEY, b"of another test")
+    open_split = (keys.SPLIT_KEY, encode_open_split(OpenSplit(1, BASE, NOW_MS, (1,), ())))
     for shard, expected in (
         (Shard(Stage.SOURCE, begun=False, also=[began]), StepKind.CHANGING),
         (Shard(Stage.TARGET, begun=False, also=[began]), StepKind.CHANGING),
@@ -301,8 +301,8 @@ def test_progress_comes_with_a_snapshot_and_survives_a_restart() -> None:
 def test_a_record_of_a_later_format_is_refused() -> None:
     found = encode_progress(MirrorProgress(1), 1)
     assert decode_progress(found, 1) == MirrorProgress(1)
-    with pytest.raises(ValueError, match="the progress of a mirror has format 3, this build reads up to 2"):
-        decode_progress(found.replace(b"\x01\x01", b"\x01\x03", 1), 1)
+    with pytest.raises(ValueError, match="the progress of a mirror has format 4, this build reads up to 3"):
+        decode_progress(found.replace(b"\x01\x01", b"\x01\x04", 1), 1)
 
 
 class Source:

@@ -164,8 +164,14 @@ class MirrorsService(mirror_pb2_grpc.MirrorsServicer):
         await self._check_whole(request, context)
         if not request.unsafe:
             self._check_source(request.name, await self._member.fresh(context))
-        cancellable = self._member.level() >= PROMOTIONS_LEVEL
-        return _answer(await self._submit(mirror_commands.PromoteMirror(request.name, request.unsafe, cancellable)))
+        level = self._member.level()
+        command = mirror_commands.PromoteMirror(
+            request.name,
+            request.unsafe,
+            cancellable=level >= PROMOTIONS_LEVEL,
+            during_split=request.unsafe and level >= SPLITS_LEVEL,
+        )
+        return _answer(await self._submit(command))
 
     @at_leader()
     async def Commit(self, request: pb.CommitMirrorRequest, context: Context) -> pb.MirrorResponse:

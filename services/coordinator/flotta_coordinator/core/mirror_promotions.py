@@ -5,6 +5,9 @@ planned promotion can be cancelled at any time before, and no shard is left with
 
 The invariant does not hold for a planned promotion without `MirrorRecord.began`, which was ordered while a coordinator
 had an earlier release. It cannot be cancelled.
+
+Gateways must end every shard, so none may appear that their maps lack. When a promotion becomes UNSAFE, a split that is
+being prepared is cancelled. The children of one that has switched are on the map, and gateways wait for them.
 """
 
 from __future__ import annotations
@@ -18,8 +21,10 @@ from flotta_coordinator.core import checks
 from flotta_coordinator.core.commands.mirror_commands import CancelMirror, CommitMirror, FinishMirror, PromoteMirror
 from flotta_coordinator.core.draft import Draft
 from flotta_coordinator.core.mirrors import check_shards_stay, found_mirror
+from flotta_coordinator.core.operations.operations import running
+from flotta_coordinator.core.operations.split_transitions import end_preparation
 from flotta_coordinator.core.results import Applied
-from flotta_coordinator.core.state import Promotion, Takeover
+from flotta_coordinator.core.state import OperationKind, OperationStatus, Promotion, Table, Takeover
 from flotta_coordinator.core.tables.table_transitions import check_free
 
 LEVEL: Final = 12  # first release level whose promotions can be cancelled
@@ -43,12 +48,28 @@ def promote_mirror(draft: Draft, command: PromoteMirror) -> Applied:
     promotion = Promotion.UNSAFE if command.unsafe else Promotion.PLANNED
     if promotion <= mirror.promotion:
         return draft.finish(f"{name} is already being promoted")
-    check_shards_stay(draft, table)
+    if not (command.during_split and (_cancel_preparation(draft, table) or _only_splits(draft, table))):
+        check_shards_stay(draft, table)
     began = mirror.began or (draft.base.map_version if command.cancellable else 0)
     draft.put_table(replace(table, mirror=replace(mirror, promotion=promotion, began=began)))
     how = "with the rows that it has" if command.unsafe else "once it has all changes of its source"
     draft.decide("mirror-promotion", table.table_id, f"an operator promotes {name}, {how}")
     return draft.finish(f"{name} is promoted {how}")
+
+
+def _cancel_preparation(draft: Draft, table: Table) -> bool:
+    """Returns whether a split was being prepared."""
+    operation = running(draft.base, (OperationKind.SHARD_COUNT,), table.table_id)
+    if operation is None or not operation.is_preparing:
+        return False
+    draft.end_operation(operation, OperationStatus.CANCELLED, f"{table.name} is being promoted")
+    end_preparation(draft, operation)
+    return True
+
+
+def _only_splits(draft: Draft, table: Table) -> bool:
+    operation = running(draft.base, (OperationKind.SHARD_COUNT,), table.table_id)
+    return operation is not None and int(operation.target) % operation.before == 0
 
 
 def commit_mirror(draft: Draft, command: CommitMirror) -> Applied:
@@ -58,6 +79,7 @@ def commit_mirror(draft: Draft, command: CommitMirror) -> Applied:
         raise checks.unmet("table_id", f"this promotion of {table.name} was cancelled")
     if mirror.promotion is Promotion.UNSAFE:
         return draft.finish(f"{table.name} is already being promoted with its current rows")
+    _cancel_preparation(draft, table)
     mirror = replace(mirror, promotion=Promotion.UNSAFE, source_moved_at=command.source_moved_at)
     draft.put_table(replace(table, mirror=mirror))
     draft.decide(

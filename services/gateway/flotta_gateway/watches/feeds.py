@@ -229,7 +229,8 @@ class Feed(Generic[W]):
             self._on_split(self, found.split, self._finish(reading))
         else:
             now_ms = self._clock.monotonic_ms()
-            has_more = len(value) > ANSWER_BYTES_MAX // 2  # perhaps: the node sends that much at once at most
+            # Nodes of earlier releases do not say that changes are left, but a long answer suggests it.
+            has_more = found.newest > found.upto or len(value) > ANSWER_BYTES_MAX // 2
             every_ms = FAST_EVERY_MS if self._rate.is_fast(now_ms) and not has_more else EVERY_MS
             every_ms = max(every_ms, len(self._watchers) // WATCHERS_PER_MS)
             self._send_after(request, request.sent_ms + every_ms - now_ms)

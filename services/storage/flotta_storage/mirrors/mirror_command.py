@@ -10,7 +10,8 @@ Invariants:
 - A step that carries the source's number of shards is taken only if this table has as many. After a merge, the shard is
   as at the beginning of its copy, but a page from before lacks the rows of the other shards.
 - No step is taken after the one that ends the mirror. Only `kv.reopen@1` undoes that, for a later copy.
-- A shard takes only rows that it owns.
+- A shard takes only rows that it owns. After a split, its steps report no other rows to watchers, and change nothing
+  that its children may still have to inherit.
 - All versions in a shard are lower than its next revision. So the writes that follow a promotion have greater versions.
 - Rows keep their versions and times. Only a creation or update time that is still to come in this shard becomes its
   present time, because the clocks of two clusters differ. The expiry time always stays.
@@ -23,6 +24,7 @@ from __future__ import annotations
 import enum
 import struct
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import compress
 from typing import Any, Final, NamedTuple
 
 from flotta_proto.flotta.mirror_pb2 import Step
@@ -34,16 +36,20 @@ from flotta_storage.clears.clear_command import FEW_BYTES, FEW_ROWS, delete_rang
 from flotta_storage.core import keys
 from flotta_storage.core.noted_changes import NotedChange
 from flotta_storage.core.rows import READ_AT_ONCE, encode_row, header_of
-from flotta_storage.core.shard_state import Stage, read_state
+from flotta_storage.core.shard_state import ShardState, Stage, read_state
 from flotta_storage.mirrors.mirror_progress import (
     NOTHING_COPIED,
     MirrorProgress,
     decode_progress,
+    encode_after_split,
     encode_at_split,
     encode_progress,
+    has_followed_split,
     of_message,
+    row_for_children,
     takes,
 )
+from flotta_storage.split.open_splits import decode_open_split, holds_shard
 
 MIRROR: Final = "kv.mirror"
 REOPEN: Final = "kv.reopen"
@@ -124,13 +130,21 @@ def record_split(overlay: Overlay, command: Command) -> StepOutcome:
     return StepOutcome(kind, command.revision)
 
 
+def must_wait(state: ShardState, split: bytes | None, progress: bytes | None) -> bool:
+    """Whether a split or a merge keeps the shard from following its source. `split` and `progress` are its rows."""
+    if state.stage is not Stage.SERVES:
+        return True
+    return holds_shard(split) and (progress is None or not has_followed_split(progress, state.shard_count))
+
+
 def _apply(overlay: Overlay, command: Command) -> StepKind:
     (epoch,), step = _EPOCH.unpack_from(command.args), Step.FromString(command.args[_EPOCH.size :])
     state = read_state(overlay)
     if state is None or state.sealed or state.epoch != epoch:
         return StepKind.SHARD_MOVED
     split, raw = overlay.multi_get([keys.SPLIT_KEY, keys.MIRROR_KEY])
-    if state.stage is not Stage.SERVES or split is not None:
+    is_held = holds_shard(split)
+    if must_wait(state, split, raw) or (is_held and (step.HasField("cleared") or step.HasField("split"))):
         return StepKind.CHANGING
     after = of_message(step.after)
     if raw is None:
@@ -144,15 +158,20 @@ def _apply(overlay: Overlay, command: Command) -> StepKind:
         return StepKind.TOO_NEW
     if state.shard_count > 1 and not all(state.own([row.key for row in step.rows])):
         return StepKind.FOREIGN
-    _write(overlay, command, step)
+    _write(overlay, command, step, None if split is None else state)
     if after.ended_ms:
         after = after._replace(ended_ms=command.now_ms)
-    overlay.put(keys.MIRROR_KEY, encode_progress(after, state.shard_count))
+    if split is not None and is_held:
+        revision = decode_open_split(split).revision
+        row = encode_after_split(after, state.shard_count, revision, row_for_children(raw, revision))
+    else:
+        row = encode_progress(after, state.shard_count)
+    overlay.put(keys.MIRROR_KEY, row)
     return StepKind.DONE
 
 
-def _write(overlay: Overlay, command: Command, step: Step) -> None:
-    """Delete the range of the step, and write its rows."""
+def _write(overlay: Overlay, command: Command, step: Step, unpruned: ShardState | None) -> None:
+    """Delete the range of the step, and write its rows. `unpruned`: the shard, if it may have rows of other shards."""
     rows = {keys.data_key(row.key): _stored(row, command.now_ms) for row in step.rows}
     there: dict[bytes, bytes] = {}
     cleared: tuple[bytes, bytes] | None = None
@@ -164,7 +183,7 @@ def _write(overlay: Overlay, command: Command, step: Step) -> None:
             delete_range(overlay, low, high)
             cleared = (step.cleared.start, step.cleared.end)
         else:
-            there = found
+            there = found if unpruned is None else _own_rows(unpruned, found)
             rows = dict.fromkeys(there) | rows
     changed = [
         (row_key, rows[row_key])
@@ -173,6 +192,10 @@ def _write(overlay: Overlay, command: Command, step: Step) -> None:
     ]
     if changed or cleared:
         overlay.note(NotedChange(command.revision, command.now_ms, changed, cleared))
+
+
+def _own_rows(state: ShardState, rows: Mapping[bytes, bytes]) -> dict[bytes, bytes]:
+    return dict(compress(rows.items(), state.own([row_key[len(keys.DATA_PREFIX) :] for row_key in rows])))
 
 
 def _earlier(

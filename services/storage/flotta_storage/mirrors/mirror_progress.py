@@ -5,7 +5,8 @@ the old progress says nothing. So it then counts as a shard of this copy into wh
 mirror has ended.
 
 The exception is a split that follows one of the source. The row then has format 2, and also the source's split. The
-children inherit it, so the shard and each child continue where their sources began after that split.
+children inherit it, so the shard and each child continue where their sources began after that split. The shard need not
+wait until all replicas have made the children: meanwhile its row has format 3, and also the row that they inherit.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from flotta_replica.codec import decode_value, encode_value
 
 FORMAT: Final = 1
 FORMAT_AT_SPLIT: Final = 2
+FORMAT_AFTER_SPLIT: Final = 3
 
 
 class MirrorProgress(NamedTuple):
@@ -61,12 +63,31 @@ def encode_at_split(progress: MirrorProgress, shard_count: int, split: ShardSpli
     return encode_value([FORMAT_AT_SPLIT, shard_count, *progress, source_split])
 
 
+def encode_after_split(progress: MirrorProgress, shard_count: int, split_revision: int, inherited: bytes) -> bytes:
+    """The row of a shard that has continued after its own split, whose children may still have to be made."""
+    return encode_value([FORMAT_AFTER_SPLIT, shard_count, *progress, [split_revision, inherited]])
+
+
+def row_for_children(row: bytes, split_revision: int) -> bytes:
+    """The row as it was when the shard split at this revision of its own."""
+    found, *_, last = decode_value(row)
+    return bytes(last[1]) if found == FORMAT_AFTER_SPLIT and last[0] == split_revision else row
+
+
+def has_followed_split(row: bytes, shard_count: int) -> bool:
+    """Whether the shard got this count by following a split of its source. Earlier releases write no such row."""
+    found, known_count, *_, last = decode_value(row)
+    return bool(shard_count == (last[0] if found == FORMAT_AT_SPLIT else known_count) and found != FORMAT)
+
+
 @lru_cache(maxsize=256)
 def decode_progress(row: bytes, shard_count: int, shard_index: int = 0) -> MirrorProgress:
     """The progress of a shard whose table has so many shards now. Only `revision` depends on `shard_index`."""
     found, known_count, *fields = decode_value(row)
-    if found not in (FORMAT, FORMAT_AT_SPLIT):
-        raise ValueError(f"the progress of a mirror has format {found}, this build reads up to {FORMAT_AT_SPLIT}")
+    if found not in (FORMAT, FORMAT_AT_SPLIT, FORMAT_AFTER_SPLIT):
+        raise ValueError(f"the progress of a mirror has format {found}, this build reads up to {FORMAT_AFTER_SPLIT}")
+    if found == FORMAT_AFTER_SPLIT:
+        fields.pop()
     split_count, revision, child_revision = fields.pop() if found == FORMAT_AT_SPLIT else (0, 0, 0)
     progress = MirrorProgress(*fields)
     if shard_count == split_count:

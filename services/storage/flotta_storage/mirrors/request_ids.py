@@ -23,9 +23,9 @@ from flotta_storage.core import keys
 from flotta_storage.core.dedup import OUTCOME_BYTES, SKEW_MS, WINDOW_MS, attempt_ms
 from flotta_storage.core.limits import Refusal
 from flotta_storage.core.rows import READ_AT_ONCE
-from flotta_storage.core.shard_state import ShardState, Stage, read_state
+from flotta_storage.core.shard_state import ShardState, read_state
 from flotta_storage.core.writes import WriteKind
-from flotta_storage.mirrors.mirror_command import StepKind
+from flotta_storage.mirrors.mirror_command import StepKind, must_wait
 from flotta_storage.mirrors.mirror_progress import decode_progress
 from flotta_storage.txns.txn_command import TxnKind
 from flotta_storage.txns.txn_steps import Why
@@ -97,7 +97,7 @@ def import_ids(overlay: Overlay, command: Command) -> StepKind:
     if state is None or state.sealed or state.epoch != epoch:
         return StepKind.SHARD_MOVED
     split, progress = overlay.multi_get([keys.SPLIT_KEY, keys.MIRROR_KEY])
-    if state.stage is not Stage.SERVES or split is not None:
+    if must_wait(state, split, progress):
         return StepKind.CHANGING
     if progress is None or decode_progress(progress, state.shard_count).ended_ms:
         return StepKind.ELSEWHERE

@@ -20,6 +20,7 @@ from flotta_replica.registry import Registry
 from flotta_storage.core.commands import new_shard_rows
 from flotta_storage.core.keys import MIRROR_KEY, SPLIT_KEY, TERMS_KEY
 from flotta_storage.core.replica_decisions import LocalReplica
+from flotta_storage.mirrors.mirror_progress import row_for_children
 from flotta_storage.replicas.replica_spaces import group_of_space, space_name, spaces_of
 from flotta_storage.split.early_copy import ChildPlan, EarlyCopy
 from flotta_storage.split.open_splits import OpenSplit, decode_open_split
@@ -42,9 +43,10 @@ def complete_children(
     open_split = None if raw is None else decode_open_split(raw)
     if open_split is None or open_split.cursor or not all(open_split.child_of(one.group) for one in records):
         return None
-    # A child inherits what its parent knew as a mirror or as a source. Neither row changes while the shard splits, so
-    # they are the same whenever the child is made.
-    inherited = [(key, row) for key in (MIRROR_KEY, TERMS_KEY) if (row := copy.parent.kept_row(key)) is not None]
+    # A child inherits what its parent knew at the split as a mirror or as a source, whenever the child is made.
+    progress, terms = copy.parent.kept_row(MIRROR_KEY), copy.parent.kept_row(TERMS_KEY)
+    inherited = [] if progress is None else [(MIRROR_KEY, row_for_children(progress, open_split.revision))]
+    inherited += [] if terms is None else [(TERMS_KEY, terms)]
     children = [copy.children[record.shard_index] for record in records]
     for child, record in zip(children, records, strict=True):
         child.write(new_shard_rows(record.shard_id, record.table, record.shard_index, record.shard_count) + inherited)

@@ -398,6 +398,6 @@ def _done(
     """`changes`: a serialised `ShardChanges`, which protobuf joins with the rest of the answer."""
     index, count = state.shard_index, state.shard_count
     rest = ShardChanges(upto=upto, shard_index=index, shard_count=count, compacted=compacted)
-    if request.changes.strong:
+    if request.changes.strong or newest > upto:
         rest.newest = newest or upto
     return replies.done(request, changes + rest.SerializeToString(), revision=upto)

@@ -79,6 +79,7 @@ class PromoteMirror(ClusterCommand):
     name: str
     unsafe: bool  # without the changes of the source that are not here yet
     cancellable: bool = codec.later(False)  # while it is planned
+    during_split: bool = codec.later(False)  # it need not wait for a split of the mirror
 
 
 @dataclass(frozen=True, slots=True)

@@ -298,7 +298,9 @@ class ShardMirror:
             await asyncio.sleep(SHORT_MS / 1000)
         elif (found.changes or self._source.swaps_logs) and waited_ms >= CHECK_AFTER_MS:
             await check_history(self._source, at)
-        is_last = found.ByteSize() < CHANGES_BYTES // 2 and split is None
+        self._newest = max(self._newest, found.newest)
+        # An answer from history files ends with its file, so it may be short although more changes follow.
+        is_last = found.ByteSize() < CHANGES_BYTES // 2 and split is None and found.newest <= found.upto
         if not is_last and self._newest <= found.upto:
             self._newest = await self._source.revision(may_have_split=True)
         self._newest, self._split = max(self._newest, found.upto), split
