@@ -632,9 +632,9 @@ class RpcServer:
         with UNIMPLEMENTED. With `tls` all connections need TLS. With `links`, links can connect to the same port.
         `plain` gets each unary call first. The error for a message that is too long names `value_bytes_max`, unless
         that is 0. ValueError names an invalid option."""
-    def start(self, listen: str) -> int:
+    def start(self, listen: str, *, shared: bool = False) -> int:
         """Listen on all addresses of `host:port`, or on `unix:/path`. Can be called several times. Returns the port, or
-        0 for a path."""
+        0 for a path. `shared`: other servers of this user that set it may listen on the same port."""
     def notify_fd(self) -> int:
         """An eventfd that is readable while `poll` has something."""
     def poll(

@@ -39,6 +39,7 @@ OF_THE_CHART: Final = (
     "mirror_spool_bytes_max",
     "node_id",
     "peers",
+    "shared_port",
     "tls_ca_file",
     "tls_cert_file",
     "tls_client_ca_file",

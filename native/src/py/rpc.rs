@@ -154,12 +154,13 @@ impl RpcServer {
         Ok(RpcServer { server, started: AtomicBool::new(false) })
     }
 
-    fn start(&self, py: Python<'_>, listen: &str) -> PyResult<u16> {
+    #[pyo3(signature = (listen, *, shared = false))]
+    fn start(&self, py: Python<'_>, listen: &str, shared: bool) -> PyResult<u16> {
         if self.server.is_draining() {
             return Err(PyRuntimeError::new_err("the server was drained"));
         }
         let bound = py.detach(|| {
-            let port = listener::listen(&self.server, listen)?;
+            let port = listener::listen(&self.server, listen, shared)?;
             if !self.started.swap(true, SeqCst) {
                 crate::io::handle().spawn(self.server.clone().pump());
             }

@@ -52,11 +52,12 @@ enum Bound {
 }
 
 /// Listen on those addresses of `host:port` that this machine has, or on `unix:/path`. Returns the bound port, or 0 for
-/// a path.
-pub fn listen(server: &Arc<Server>, address: &str) -> io::Result<u16> {
+/// a path. `shared`: other processes of this user may listen on the port too (`SO_REUSEPORT`), and the kernel gives each
+/// new connection to one of them.
+pub fn listen(server: &Arc<Server>, address: &str, shared: bool) -> io::Result<u16> {
     let (bound, port) = match address.strip_prefix("unix:") {
         Some(path) => (vec![bind_unix(Path::new(path))?], 0),
-        None => bind_tcp(address)?,
+        None => bind_tcp(address, shared)?,
     };
     let _entered = handle().enter();
     for socket in bound {
@@ -70,7 +71,7 @@ pub fn listen(server: &Arc<Server>, address: &str) -> io::Result<u16> {
     Ok(port)
 }
 
-fn bind_tcp(address: &str) -> io::Result<(Vec<Bound>, u16)> {
+fn bind_tcp(address: &str, shared: bool) -> io::Result<(Vec<Bound>, u16)> {
     let mut addresses: Vec<SocketAddr> = address.to_socket_addrs()?.collect();
     addresses.dedup();
     let first = addresses.first().ok_or_else(|| {
@@ -81,7 +82,7 @@ fn bind_tcp(address: &str) -> io::Result<(Vec<Bound>, u16)> {
     let mut tries = if first.port() == 0 { PORTS_TRIED } else { 1 };
     loop {
         tries -= 1;
-        match bind_each(&addresses) {
+        match bind_each(&addresses, shared) {
             Err(error) if error.kind() == io::ErrorKind::AddrInUse && tries > 0 => continue,
             done => return done,
         }
@@ -89,7 +90,7 @@ fn bind_tcp(address: &str) -> io::Result<(Vec<Bound>, u16)> {
 }
 
 /// Bind all addresses to one port. Those that this machine lacks are left out, unless it lacks them all.
-fn bind_each(addresses: &[SocketAddr]) -> io::Result<(Vec<Bound>, u16)> {
+fn bind_each(addresses: &[SocketAddr], shared: bool) -> io::Result<(Vec<Bound>, u16)> {
     let mut bound = Vec::new();
     let mut missing = None;
     let mut port = 0;
@@ -100,7 +101,7 @@ fn bind_each(addresses: &[SocketAddr]) -> io::Result<(Vec<Bound>, u16)> {
         if port != 0 {
             address.set_port(port);
         }
-        match bind_one(address, dual) {
+        match bind_one(address, dual, shared) {
             Ok(socket) => {
                 port = socket.local_addr()?.port();
                 bound.push(Bound::Tcp(socket));
@@ -118,10 +119,13 @@ fn bind_each(addresses: &[SocketAddr]) -> io::Result<(Vec<Bound>, u16)> {
     }
 }
 
-fn bind_one(address: SocketAddr, dual: bool) -> io::Result<std::net::TcpListener> {
+fn bind_one(address: SocketAddr, dual: bool, shared: bool) -> io::Result<std::net::TcpListener> {
     let socket = socket2::Socket::new(Domain::for_address(address), Type::STREAM, None)?;
     socket.set_nonblocking(true)?;
     socket.set_reuse_address(true)?;
+    if shared {
+        socket.set_reuse_port(true)?;
+    }
     if address.is_ipv6() {
         socket.set_only_v6(!dual)?;
     }
@@ -173,7 +177,7 @@ impl Drop for Listener {
 }
 
 /// Accept connections until the server drains, and then those that wait in the backlog: closing the socket would cut
-/// them.
+/// them, even on a shared port.
 async fn accept_all(server: Arc<Server>, listener: Listener) {
     let mut closing = server.listening.closing.subscribe();
     loop {
@@ -278,9 +282,10 @@ mod tests {
     fn an_address_that_the_machine_lacks_is_left_out() {
         let (here, missing) = ("127.0.0.1:0".parse().unwrap(), "[::2]:0".parse().unwrap());
         for addresses in [[here, missing], [missing, here]] {
-            let (bound, port) = bind_each(&addresses).unwrap();
+            let (bound, port) = bind_each(&addresses, false).unwrap();
             assert!(bound.len() == 1 && port > 0);
         }
-        assert!(bind_each(&[missing]).is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable));
+        let lacking = bind_each(&[missing], false);
+        assert!(lacking.is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable));
     }
 }

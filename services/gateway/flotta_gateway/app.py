@@ -179,6 +179,8 @@ class Gateway:
             http = status_server(self.metrics, self.core.readiness, self._settings.http_address(self.port), http_tls)
             self.http_port = await http.start()
             self._http = http
+            if self._settings.shared_port is not None:  # last, so that a failed start takes no connections from others
+                self._server.share(self._settings.shared_port)
             listen = self._server.listen
             plain_http = "" if http_tls else http.listen
             writes = "all keys, unless credentials forbid it"  # they are not known yet
@@ -187,6 +189,8 @@ class Gateway:
         except BaseException:
             for server in (self._server, *self._face_servers):
                 await server.stop(0)
+            if self._http is not None:
+                await self._http.stop()
             await self._supervisor.stop()
             await self._coordinators.close()
             self._native.shut_down()

@@ -35,6 +35,14 @@ class GatewaySettings(TracedSettings, SignedTokenSettings, MirrorSettings):
         description="host:port by which clients reach this gateway, shown by `flotta status`. Unset: the address in "
         "`listen`, or localhost if that is a wildcard.",
     )
+    shared_port: int | None = Field(
+        default=None,
+        ge=1,
+        le=65_535,
+        description="Preview. Second port of the client API, on the host of `listen`, that the gateways of one machine "
+        "share (SO_REUSEPORT). Linux gives each new connection to one of them. They must run as the same user, and "
+        "each needs its own `listen` and `advertise`.",
+    )
     coordinators: AddressList = COORDINATORS
     value_bytes_max: SizeBytes = Field(
         default=VALUE_BYTES_MAX,
@@ -228,6 +236,20 @@ class GatewaySettings(TracedSettings, SignedTokenSettings, MirrorSettings):
             raise ValueError(
                 f"tls_mode {self.tls_mode} needs transport native: a grpcio port cannot accept both TLS and plaintext"
             )
+        return self
+
+    @model_validator(mode="after")
+    def _shared_port_is_usable(self) -> Self:
+        if self.shared_port is None:
+            return self
+        if self.transport != "native":
+            raise ValueError("shared_port needs transport native")
+        for name, address in (("listen", self.listen), ("advertise", self.advertise)):
+            if address is not None and split_address(address)[1] == self.shared_port:
+                raise ValueError(
+                    f"shared_port {self.shared_port} is also the port of {name}: each gateway needs a port of its own, "
+                    "at which its health is checked"
+                )
         return self
 
     def advertised(self, port: int) -> str:

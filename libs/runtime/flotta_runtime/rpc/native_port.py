@@ -48,6 +48,11 @@ _LOOK_MS = 1_000
 _STOP_LOOK_MS = 10
 
 
+def _not_listening(listen: str, error: OSError, if_taken: str) -> StartupError:
+    hint = f"; {if_taken}" if "in use" in str(error) else ""
+    return StartupError(f"cannot listen on {listen} for gRPC: {error.strerror or error}{hint}")
+
+
 class NativePort:
     """`add` every method, then `start`. `limits` are those of `flotta_native.RpcServer`."""
 
@@ -116,12 +121,20 @@ class NativePort:
         except OSError as error:
             loop.remove_reader(server.notify_fd())
             self._server = None
-            hint = "; is another process using this port?" if "in use" in str(error) else ""
-            raise StartupError(f"cannot listen on {listen} for gRPC: {error.strerror or error}{hint}") from error
+            raise _not_listening(listen, error, "is another process using this port?") from error
         if self._metrics is not None:
             self._metrics.only(NativePortMetrics).add(server)
         self._looking = loop.call_later(_LOOK_MS / 1000, self._look)
         return port
+
+    def share(self, listen: str) -> None:
+        """After `start`, also listen on an address that other processes share. Raises StartupError."""
+        assert self._server is not None
+        try:
+            self._server.start(listen, shared=True)
+        except OSError as error:
+            hint = "all processes on this port must have it as their shared_port, and run as the same user"
+            raise _not_listening(listen, error, hint) from error
 
     async def stop(self, grace_ms: int) -> None:
         """Refuse new calls. Running calls may finish within `grace_ms`, then they are cut off. Lasting streams are cut

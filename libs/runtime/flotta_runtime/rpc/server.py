@@ -2,7 +2,7 @@
 
 Each handler is wrapped once, when its service is added: `handlers.py` checks the caller, counts the call and translates
 errors, and says which calls pass it by. (Interceptors would need one more coroutine each per call.) Every port also
-serves health v1 and reflection v1alpha and v1. Starting a second server on a port fails.
+serves health v1 and reflection v1alpha and v1. Starting a second server on a port fails, unless both `share` it.
 """
 
 from __future__ import annotations
@@ -315,6 +315,11 @@ class GrpcServer:
         self.port = await self._port.start(self.listen)
         self.listen = join_address(split_address(self.listen)[0], self.port)
         return self.port
+
+    def share(self, port: int) -> None:
+        """After `start`, also serve a port that other processes share, on the same host. Native transport only."""
+        assert not isinstance(self._port, GrpcioPort)
+        self._port.share(join_address(split_address(self.listen)[0], port))
 
     def unread_bytes(self) -> int:
         """Bytes of replies that clients have not read yet. grpcio does not report them, so there this is 0."""

@@ -1,0 +1,89 @@
+"""Several gateways serve one port, and each keeps a port of its own."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+
+import grpc.aio
+import pytest
+from fake_cluster import wait_until
+from flotta import AsyncClient
+from flotta_gateway.settings import GatewaySettings
+from flotta_proto.kvdb import gateway_pb2 as gw
+from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
+from flotta_runtime.config.settings_load import SettingsError, load_settings
+from flotta_runtime.errors import StartupError
+
+from scripts.free_ports import free_port
+
+OWN_CONNECTION = [("grpc.use_local_subchannel_pool", 1), ("grpc.enable_http_proxy", 0)]
+
+
+def puts_of(gateway):
+    labels = {"code": "OK", "operation": "PUT"}
+    return gateway.metrics.registry.get_sample_value("flotta_gateway_requests_total", labels) or 0
+
+
+async def put_on_a_new_connection(port):
+    async with grpc.aio.insecure_channel(f"127.0.0.1:{port}", options=OWN_CONNECTION) as channel:
+        assert (await KvGatewayStub(channel).Put(gw.PutRequest(key=b"k", value=b"v"))).status.code == gw.Status.OK
+
+
+async def test_connections_are_spread_and_the_port_outlives_a_gateway(cluster, start_gateway):
+    port = free_port()
+    first, _ = await start_gateway(cluster, shared_port=port)
+    second, own_port = await start_gateway(cluster, shared_port=port)
+    for _ in range(40):  # all go to one gateway once in 2**39 runs
+        await put_on_a_new_connection(port)
+    await wait_until(lambda: puts_of(first) + puts_of(second) == 40)
+    assert puts_of(first) and puts_of(second)
+    await first.stop()
+    for _ in range(10):
+        await put_on_a_new_connection(port)
+    assert (await own_port.Put(gw.PutRequest(key=b"k", value=b"v"))).status.code == gw.Status.OK
+
+
+async def test_a_client_keeps_writing_while_its_gateway_stops(cluster, start_gateway):
+    port, written, stop = free_port(), [], asyncio.Event()
+    first, _ = await start_gateway(cluster, shared_port=port)
+
+    async def write(client):
+        while not stop.is_set():
+            value = b"%d" % len(written)
+            await client.put(b"k", value)
+            written.append(value)
+
+    async with AsyncClient(f"127.0.0.1:{port}", timeout_ms=30_000) as client, asyncio.TaskGroup() as tasks:
+        tasks.create_task(write(client))
+        await wait_until(lambda: len(written) > 5)
+        second, _ = await start_gateway(cluster, shared_port=port)
+        await first.stop()
+        await wait_until(lambda: puts_of(second) > 5)
+        stop.set()
+    assert [operation.value for operation in cluster.shards.applied] == written
+
+
+async def test_a_port_is_shared_only_if_every_process_asks_for_it(cluster, start_gateway):
+    alone, _ = await start_gateway(cluster)
+    with pytest.raises(StartupError, match=rf"127\.0\.0\.1:{alone.port} .* must have it as their shared_port"):
+        await start_gateway(cluster, shared_port=alone.port)
+    port = free_port()
+    await start_gateway(cluster, shared_port=port)
+    with socket.socket() as other, pytest.raises(OSError, match="in use"):
+        other.bind(("127.0.0.1", port))
+
+
+@pytest.mark.parametrize(
+    ("flags", "words"),
+    [
+        ("--shared-port 7000", "shared_port 7000 is also the port of listen"),
+        ("--shared-port 7000 --listen 0.0.0.0:7001 --advertise db1:7000", "also the port of advertise"),
+        ("--shared-port 7100 --transport grpcio", "shared_port needs transport native"),
+        ("--shared-port 65536", "shared_port: .*65535"),
+        ("--shared-port 0", "shared_port: .* 1"),
+    ],
+)
+def test_unusable_settings_are_refused(flags, words):
+    with pytest.raises(SettingsError, match=words):
+        load_settings(GatewaySettings, flags.split(), {"KVDB_INTERNAL_GRPC_TOKEN": "t"})
