@@ -40,6 +40,7 @@ x-node-environment: &node-environment
   <<: *environment
   # The containers have no memory limit, so by default each node would take an eighth of the host's memory.
   FLOTTA_STORAGE_MEMORY_BYTES: ${FLOTTA_STORAGE_MEMORY_BYTES:-80MiB}
+  FLOTTA_STORAGE_MACHINE: docker-host  # a container's own host name would pass for a machine
 
 # Its command runs in every container every few seconds: it imports next to nothing.
 x-health: &health

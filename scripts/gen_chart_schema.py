@@ -36,6 +36,7 @@ OF_THE_CHART: Final = (
     "internal_token_also_file",
     "internal_token_file",
     "listen",
+    "machine",
     "mirror_spool_bytes_max",
     "node_id",
     "peers",

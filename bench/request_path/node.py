@@ -70,6 +70,8 @@ class NoPeers:
         wall_ms = SYSTEM_CLOCK.wall_ms()
         return (wall_ms, wall_ms)
 
+    def set_machines(self, machines: object, own_num: int) -> None: ...
+
 
 class Node:
     """A storage node with one voter for each shard."""

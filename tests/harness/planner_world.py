@@ -6,8 +6,9 @@ Each command is checked when it is applied, against rules that are written here 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, field, replace
+from itertools import combinations
 
 from flotta_coordinator.core.commands import ClusterCommand
 from flotta_coordinator.core.commands.coordinator_commands import FoundCluster
@@ -63,8 +64,8 @@ class World:
         result = self.submit(command)
         assert isinstance(result, Applied), f"{command}: {result}"
 
-    def join(self, node_id: str, zone: str = "") -> None:
-        self.do(HelloNode(node_id, f"{node_id}:1", zone, f"store-{node_id}", ""))
+    def join(self, node_id: str, zone: str = "", machine: str = "") -> None:
+        self.do(HelloNode(node_id, f"{node_id}:1", zone, f"store-{node_id}", "", machine=machine))
         self.observe(node_id, NodeStatus.ALIVE)
 
     def observe(self, node_id: str, status: NodeStatus) -> None:
@@ -231,10 +232,10 @@ class World:
             assert node.status is NodeStatus.ALIVE and node.placeable and not node.draining, command
         if command.purpose in (Purpose.ZONES, Purpose.BALANCE):
             assert len(self.alive([*old, *new])) == len(old) + len(new), f"not healthy: {command}"
-            assert self.shared_zones(new) <= self.shared_zones(old), f"zones are worse: {command}"
+            assert self.shared(new) <= self.shared(old), f"replicas share a zone or a machine needlessly: {command}"
             assert not shard.replicas_pinned, command
         if command.purpose is Purpose.ZONES:
-            assert self.shared_zones(new) < self.shared_zones(old), command
+            assert self.shared(new) < self.shared(old), command
 
     def _check_limits(self, before: int) -> None:
         assert self.in_flight() <= max(before, self.policy.moves_max), "too many moves in flight"
@@ -248,6 +249,12 @@ class World:
     def shared_zones(self, node_ids: Iterable[str]) -> int:
         zones = Counter(self.state.nodes[node_id].zone for node_id in node_ids)
         return sum(size * (size - 1) // 2 for size in zones.values())
+
+    def shared(self, node_ids: Collection[str]) -> tuple[int, int]:
+        """The pairs in one zone, and on one machine."""
+        pairs = combinations((self.state.nodes[node_id] for node_id in node_ids), 2)
+        on_one_machine = sum(a.zone == b.zone and a.machine == b.machine != "" for a, b in pairs)
+        return self.shared_zones(node_ids), on_one_machine
 
     def held(self) -> Counter[str]:
         held = Counter(dict.fromkeys(self.state.nodes, 0))

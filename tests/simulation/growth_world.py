@@ -64,6 +64,8 @@ class GrowthWorld(World):
         super().__init__(GROWTH)
         self.rng, self.echo = random.Random(seed), echo
         self.counts: Counter[str] = Counter()
+        self.hosts = random.Random(f"machines {seed}")
+        self.machines = self.hosts.choice(((), (), "a", "ab", "abc", "abcd"))
         self.sizes = SizeReports()
         self.tables: dict[str, ModelTable] = {}
         self.disks: dict[str, int] = {}
@@ -97,12 +99,21 @@ class GrowthWorld(World):
         placed = (shard for shard in shards if node_id in {one.node_id for one in shard.targets or shard.members})
         return sum(1 + 4 * self.size_of(shard) / GIB + self.requests_of(shard) / 2_000 for shard in placed)
 
+    def exchanges(self, shard: Shard) -> list[tuple[str, str]]:
+        others = [node_id for node_id in self.state.nodes if not shard.member_on(node_id)]
+        return [(member.node_id, coming) for member in shard.members for coming in others]
+
+    def gain(self, shard: Shard, leaving: str, coming: str) -> int:
+        """How many fewer pairs of replicas would share a machine after this move."""
+        members = {member.node_id for member in shard.members}
+        return self.shared(members)[1] - self.shared(members - {leaving} | {coming})[1]
+
     # --- what happens -------------------------------------------------------------------------------------------------
 
     def add_node(self) -> None:
         node_id = f"n{len(self.disks) + 1}"
         self.disks[node_id] = self.rng.choice((12, 30, 200, 200)) * GIB
-        self.join(node_id)
+        self.join(node_id, machine=self.hosts.choice(self.machines) if self.machines else "")
 
     def add_table(self) -> None:
         rng, name = self.rng, f"table{len(self.tables)}"
@@ -119,6 +130,8 @@ class GrowthWorld(World):
         for shard in list(self.state.shards.values()):
             if shard.phase is ShardPhase.CREATING:
                 self.report(shard.shard_id)
+                for leaving, coming in self.exchanges(shard):
+                    assert self.gain(shard, leaving, coming) <= 0, f"{shard.shard_id} shares a machine from the start"
 
     def disturb(self) -> None:
         rng, nodes = self.rng, self.state.nodes
@@ -225,6 +238,7 @@ class GrowthWorld(World):
             self._check_growth(command)
         elif isinstance(command, MoveShard):
             self._check_move(command)
+            self.counts["machines_separated"] += command.purpose is Purpose.ZONES
             if command.purpose is Purpose.BALANCE:
                 self._check_balancing(command)
         elif isinstance(command, HandOver):
@@ -279,10 +293,12 @@ class GrowthWorld(World):
                 self.counts[reasons[0]] += 1
             weight = 1 + 4 * size / GIB + self.requests_of(shard) / 2_000
             lightest = min(self.weight_on(member.node_id) for member in shard.members)
-            for node_id in (node_id for node_id in self.state.nodes if not shard.member_on(node_id)):
-                has_space = self.used(node_id) + 2 * size < 0.75 * self.disks[node_id]
-                is_lighter = 2 * (self.weight_on(node_id) + weight) < lightest
-                assert not (has_space and is_lighter), f"{node_id} stays light, and could take {shard.shard_id}"
+            for leaving, coming in self.exchanges(shard):
+                gain = self.gain(shard, leaving, coming)
+                if gain >= 0 and self.used(coming) + 2 * size < 0.75 * self.disks[coming]:
+                    assert not gain, f"replicas of {shard.shard_id} share a machine needlessly: {coming} could take one"
+                    is_lighter = 2 * (self.weight_on(coming) + weight) < lightest
+                    assert not is_lighter, f"{coming} stays light, and could take {shard.shard_id}"
 
 
 LASTING_REASONS = {
@@ -301,7 +317,7 @@ def run_growth(seed: int, echo: Callable[[str], None] | None = None) -> RunResul
     except AssertionError as error:
         violation = str(error)
     digest = hashlib.sha256("\n".join(world.sentences).encode()).hexdigest()
-    described = f"{world.tables}, disks {world.disks}"
+    described = f"{world.tables}, disks {world.disks}, machines {[node.machine for node in world.state.nodes.values()]}"
     return RunResult(
         seed, digest, dict(world.counts), violation, world.sentences[-12:], described, len(world.sentences)
     )
@@ -309,6 +325,7 @@ def run_growth(seed: int, echo: Callable[[str], None] | None = None) -> RunResul
 
 DEMANDED = (
     *("splits_by_size", "splits_by_load", "splits_by_2", "splits_by_3", "splits_cancelled", "weighted_moves"),
+    "machines_separated",
     *("weighted_hand_overs", "disks_relieved", "coordinators_changed", "nodes_died", *LASTING_REASONS.values()),
 )
 SIMULATOR = Simulator(

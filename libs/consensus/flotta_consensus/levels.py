@@ -38,7 +38,7 @@ LEVEL: Final = 17
 | 16 | `rejoin_mirror`, fields of `commit_mirror`, `set_table_options`, `init_shards`, `abandon_restore` | `kv.reopen` |
 | 17 | `grow_table`, the field `grow` of `create_table`, `set_table_options` and `restore_tables` | |
 | 17 | `switch_split`, the field `prepare` of `set_shard_count` | `kv.prune@2` |
-| 17 | `split_mirror` | `kv.mirror@2` |
+| 17 | `split_mirror`, the field `machine` of `hello_node` | `kv.mirror@2` |
 """
 
 NOT_HEARD: Final = -1

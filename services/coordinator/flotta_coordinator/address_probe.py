@@ -84,7 +84,7 @@ class AddressProbe:
             return
         try:
             if not place.is_of(node):
-                hello = HelloNode(node_id, place.address, place.zone, node.store_id, "")
+                hello = HelloNode(node_id, place.address, place.zone, node.store_id, "", machine=place.machine)
                 result = await self._pipeline.submit(hello)
                 if isinstance(result, CommandRejection):
                     self._log.warning("a node's new address was refused", node=node_id, reason=result.message)

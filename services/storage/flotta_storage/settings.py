@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import socket
 from pathlib import Path
 from typing import Annotated, Any, ClassVar, Self
 
+from flotta_cluster.machines import MACHINE_CHARS_MAX
 from flotta_cluster.requests.request_limits import VALUE_BYTES_MAX
 from flotta_replica.engine.rocks_options import MEMORY_BYTES_DEFAULT, MEMORY_BYTES_MIN
 from flotta_runtime.config.addresses import all_interfaces, join_address, split_address
@@ -49,6 +51,12 @@ def _check_history_disk(size_bytes: int) -> int:
     return size_bytes
 
 
+def _check_printable(text: str) -> str:
+    if not text.isprintable():
+        raise ValueError(f"must be printable text, not {text!r}")
+    return text
+
+
 MemoryBytes = Annotated[SizeBytes, AfterValidator(_check_memory)]
 HistoryDiskBytes = Annotated[int, Field(ge=0), SIZE, AfterValidator(_check_history_disk)]
 
@@ -91,6 +99,13 @@ class StorageSettings(TracedSettings):
         default="local",
         max_length=128,
         description="Rack or data centre of this node. Replicas of a shard are spread over zones.",
+    )
+    machine: Annotated[str, AfterValidator(_check_printable)] = Field(
+        default="",
+        max_length=MACHINE_CHARS_MAX,
+        description="Preview. Name of the machine that runs this node. Within a zone, replicas of a shard are spread "
+        "over machines. In a container, set it to the name of the host.",
+        json_schema_extra={"chosen": "the `hostname`"},
     )
     value_bytes_max: SizeBytes = Field(
         default=VALUE_BYTES_MAX,
@@ -187,7 +202,8 @@ class StorageSettings(TracedSettings):
     @classmethod
     def host_defaults(cls) -> dict[str, Any]:
         share_bytes = available_bytes() // _MEMORY_SHARE >> 20 << 20
-        return {"memory_bytes": min(max(share_bytes, MEMORY_BYTES_DEFAULT), _MEMORY_BYTES_DEFAULT_MAX)}
+        memory_bytes = min(max(share_bytes, MEMORY_BYTES_DEFAULT), _MEMORY_BYTES_DEFAULT_MAX)
+        return {"memory_bytes": memory_bytes, "machine": socket.gethostname()}
 
     @model_validator(mode="before")
     @classmethod

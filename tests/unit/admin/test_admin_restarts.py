@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from flotta_admin.operations.restart_rules import Verdict, neighbours, of_coordinator, of_gateway, of_node
+from flotta_admin.operations.restart_rules import Verdict, neighbours, of_coordinator, of_gateway, of_machine, of_node
 from flotta_proto.flotta.operator_pb2 import Job
 from flotta_proto.flotta.roster_pb2 import RosterSurvey
 from flotta_proto.kvdb import coordinator_pb2 as pb
@@ -20,6 +20,16 @@ def state_of(replicas: int, nodes: int = 3, **detail: object) -> pb.ClusterState
     made.MergeFrom(pb.ShardDetail(**detail))
     state.shards["shard-0"].CopyFrom(pb.ShardRecord(shard_id="shard-0", leader="node-1", detail=made))
     return state
+
+
+def test_a_machine_may_restart_if_its_nodes_are_a_minority_of_each_shard() -> None:
+    state, machine = state_of(5, nodes=5), ["node-1", "node-2"]
+    others = neighbours(state, *machine)
+    assert others.keys() == {"node-3", "node-4", "node-5"}
+    behind: dict[str, dict[str, str]] = {node_id: {} for node_id in others}
+    assert of_machine(state, machine, behind, []).reasons == []
+    behind["node-5"] = {"shard-0": "node-5 is catching up"}
+    assert of_machine(state, machine, behind, []).reasons == ["shard-0: node-5 is catching up"]
 
 
 def test_a_node_may_restart_if_the_others_are_up_to_date() -> None:

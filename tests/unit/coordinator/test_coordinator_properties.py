@@ -289,7 +289,7 @@ def test_placement_is_even_and_distinct(
     """KvDB's round robin, whether the nodes share one zone or have one each."""
     names = sorted(f"n{number}" for number in range(node_count))
     zones = {name: f"zone of {name}" if zone_each else "local" for name in names}
-    placed = place(names, num_shards, replication_factor, zones)
+    placed = place(names, num_shards, replication_factor, zones, {})
     copies = min(replication_factor, node_count)
     ring = [*names, *names]
     assert placed == [tuple(ring[shard % node_count :][:copies]) for shard in range(num_shards)]
@@ -299,7 +299,7 @@ def test_placement_is_even_and_distinct(
 def test_placement_uses_as_many_zones_as_there_are(where: list[str], num_shards: int, replication_factor: int) -> None:
     zones = {f"n{number}": zone for number, zone in enumerate(where)}
     sizes = Counter(where)
-    placed = place(sorted(zones), num_shards, replication_factor, zones)
+    placed = place(sorted(zones), num_shards, replication_factor, zones, {})
     assert len(placed) == num_shards
     for chosen in placed:
         assert len(set(chosen)) == len(chosen) == min(replication_factor, len(where))

@@ -118,6 +118,9 @@ def test_services_take_their_settings(tmp_path: Path, values: dict[str, Any], mo
             memory = found[kind, f"flotta-{name}"]["spec"]["template"]["spec"]["containers"][0]["resources"]["limits"]
             limit = int(memory["memory"].removesuffix("Mi")) << 20
             assert loaded.memory_bytes == limit // 2
+            variables = found[kind, f"flotta-{name}"]["spec"]["template"]["spec"]["containers"][0]["env"]
+            machine = {"name": "FLOTTA_STORAGE_MACHINE", "valueFrom": {"fieldRef": {"fieldPath": "spec.nodeName"}}}
+            assert machine in variables
             assert loaded.memory_bytes + loaded.operation_bytes_max + (300 << 20) < limit
             assert loaded.advertise == "flotta-storage-0.flotta-storage.data.svc:8001"
         if isinstance(loaded, CoordinatorSettings):

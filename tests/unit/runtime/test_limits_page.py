@@ -73,6 +73,7 @@ LIMITS = {
     "tables": f"{checks.TABLES_MAX:,}",
     "table name": f"{table_names.TABLE_NAME_CHARS_MAX} characters",
     "node id, zone": f"{checks.NODE_ID_CHARS_MAX} characters",
+    "machine": f"{checks.MACHINE_CHARS_MAX} characters",
     "credentials": f"{access_transitions.CREDENTIALS_MAX:,}",
     "nodes": f"{built_in_commands.MEMBERS_MAX}, each with a full copy",
     "writes per command": f"{size(command_txn.WRITTEN_BYTES_MAX)}, {command_txn.ROWS_MAX:,} rows",

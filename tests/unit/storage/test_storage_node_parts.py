@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
@@ -245,6 +246,14 @@ def test_memory_that_cannot_be_is_refused_with_the_limits(given: str, words: str
     with pytest.raises(SettingsError, match=words):
         settings("--memory-bytes", given)
     assert settings("--memory-bytes", "33MiB").memory_bytes == 33 << 20
+
+
+def test_the_machine_is_the_host_unless_it_is_named() -> None:
+    assert settings().machine == socket.gethostname()
+    assert settings("--machine", "db1").machine == "db1"
+    for name, words in (("x" * 254, "machine: .* at most 253"), ("a\nb", "machine: must be printable")):
+        with pytest.raises(SettingsError, match=words):
+            settings("--machine", name)
 
 
 @pytest.mark.parametrize(("available_mib", "default_mib"), [(256, 80), (16_001, 2_000), (1 << 20, 8_192)])

@@ -83,10 +83,12 @@ def joined(*parts: str | Text) -> Text:
 
 
 def node_table(nodes: tuple[NodeRow, ...]) -> Table:
-    made = table("node", "address", "zone", "status", "leads", "replicas", "release")
+    has_machines = len({node.machine for node in nodes} - {""}) > 1
+    made = table("node", "address", "zone", *["machine"] * has_machines, "status", "leads", "replicas", "release")
     for node in nodes:
         figures = (str(node.shards_led), str(node.replicas))
-        made.add_row(node.node_id, node.address, node.zone, coloured(node.status), *figures, node.release)
+        place = (node.address, node.zone, *[node.machine] * has_machines)
+        made.add_row(node.node_id, *place, coloured(node.status), *figures, node.release)
     return made
 
 

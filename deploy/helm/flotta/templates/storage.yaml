@@ -68,6 +68,10 @@ spec:
               exec flotta-storage --node-id "$(cat node-id)" --zone "${ZONE:-local}"
           env:
             {{- include "flotta.variables" . | nindent 12 }}
+            - name: FLOTTA_STORAGE_MACHINE
+              valueFrom:
+                fieldRef:
+                  fieldPath: spec.nodeName
             # Kubernetes gives pods this label from version 1.35.
             - name: ZONE
               valueFrom:

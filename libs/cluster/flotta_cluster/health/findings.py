@@ -92,6 +92,7 @@ def judge(
         *_leaderless(shards.without_leader),
         *standing,
         *_fewer_replicas(thin),
+        *(_majority_on(machine, shard_ids) for machine, shard_ids in shards.majority_on.items()),
     )
 
 
@@ -218,6 +219,14 @@ def _fewer_replicas(shards: Sequence[ThinShard]) -> Iterator[ClusterFinding]:
     example = f"; {least.shard_id} has {least.has}" if len(shards) > 1 else f": {least.has}"
     text = f"{many} fewer than {count(factor, 'replica')}{example}; see `flotta why {least.shard_id}`"
     yield ClusterFinding(REPLICAS_MISSING, least.shard_id, text)
+
+
+def _majority_on(machine: str, shards: Sequence[str]) -> ClusterFinding:
+    text = (
+        f"machine {machine} has most replicas of {count(len(shards), 'shard')} ({name_some(shards)}), so its failure "
+        f"would block their writes; add a machine, or see `flotta why {shards[0]}`"
+    )
+    return ClusterFinding("majority-on-one-machine", machine, text, is_problem=False)
 
 
 def _are(nodes: Sequence[str], status: str) -> str:

@@ -9,11 +9,13 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from functools import cache
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
 from flotta_proto.kvdb import coordinator_pb2 as pb
 
 from flotta_cluster.hashing import DEFAULT_TABLE, table_of
+from flotta_cluster.machines import shared_machines
 
 if TYPE_CHECKING:
     _Phase: TypeAlias = pb.ShardDetail.Phase.ValueType
@@ -61,6 +63,9 @@ class MapSurvey:
     thin: Sequence[ThinShard]
     is_empty: bool
     """Whether no shard has keys."""
+    majority_on: Mapping[str, Sequence[str]]
+    """By the name of a machine, the shards that have several replicas there, and a majority. Empty if the cluster has
+    only one machine."""
 
     def table_name(self, shard_id: str) -> str:
         """Empty if the map does not have the table."""
@@ -122,7 +127,25 @@ def survey(state: pb.ClusterState) -> MapSurvey:
         in_order(without_leader),
         [thin[shard_id] for shard_id in in_order(thin)],
         is_empty,
+        _majorities(state),
     )
+
+
+def _majorities(state: pb.ClusterState) -> dict[str, list[str]]:
+    machines = shared_machines(state.nodes.values())
+    if not machines or len({node.detail.machine for node in state.nodes.values()} - {""}) == 1:
+        return {}
+
+    @cache
+    def holder(replicas: tuple[str, ...]) -> str:
+        sizes = Counter(machines[name] for name in replicas if name in machines)
+        return next((machine.name for machine, size in sizes.items() if size > max(1, len(replicas) // 2)), "")
+
+    shards: dict[str, list[str]] = {}
+    for shard_id, shard in state.shards.items():
+        if shard.detail.phase != pb.ShardDetail.AWAITED and (name := holder(tuple(shard.replicas))):
+            shards.setdefault(name, []).append(shard_id)
+    return {name: in_order(shards[name]) for name in sorted(shards)}
 
 
 def in_order(shard_ids: Iterable[str]) -> list[str]:

@@ -32,6 +32,7 @@ class NodeRow:
     replicas: int
     notices: tuple[ProcessNotice, ...] = ()
     release: str = UNKNOWN
+    machine: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,6 +95,7 @@ def node_rows(nodes: Iterable[pb.NodeRecord], shards: MapSurvey) -> tuple[NodeRo
             shards.held.get(node.node_id, 0),
             tuple(ProcessNotice(notice.kind, notice.text) for notice in node.detail.notices),
             node.detail.release or UNKNOWN,
+            node.detail.machine,
         )
         for node in sorted(nodes, key=lambda node: node.node_id)
     )

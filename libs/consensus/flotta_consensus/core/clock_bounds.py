@@ -6,12 +6,16 @@ no harm beside a timely one.
 
 Estimates are kept as offsets from the local monotonic clock, so a jump of the own wall clock shows at once. An estimate
 counts for `window_ms` at most. After that a peer that has set its clock back is believed, and a silent one forgotten.
+
+Nodes on one machine read the same clock, so it has one vote. Otherwise a machine with most of the nodes would outvote
+the others.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Hashable, Mapping, Sequence
 from dataclasses import dataclass
+from statistics import median_low
 
 HEARD_MS = 10_000
 
@@ -37,6 +41,12 @@ class PeerClocks:
     def __init__(self, window_ms: int = HEARD_MS) -> None:
         self._period_ms = window_ms // 2
         self._estimates: dict[int, _Estimate] = {}
+        self._machines: Mapping[int, Hashable] = {}
+        self._own_machine: Hashable = None
+
+    def set_machines(self, machines: Mapping[int, Hashable], own_num: int) -> None:
+        """`machines`: by node number, those that run several nodes."""
+        self._machines, self._own_machine = machines, machines.get(own_num)
 
     def heard(self, node_num: int, peer_wall_ms: int, monotonic_ms: int) -> None:
         """Take the clock that came with a frame of this peer."""
@@ -50,12 +60,20 @@ class PeerClocks:
             known.newest_ms = max(known.newest_ms, offset_ms)
 
     def walls_ms(self, monotonic_ms: int) -> list[int]:
-        """The estimated present time on the clock of each peer that was heard lately."""
+        """The estimated present time on each other machine that was heard lately. If there is none, on each peer:
+        machines may have been given the same name."""
         period = monotonic_ms // self._period_ms
-        found = []
-        for known in self._estimates.values():
+        found = {}
+        for node_num, known in self._estimates.items():
             if period == known.period and known.before_ms is not None:
-                found.append(max(known.newest_ms, known.before_ms) + monotonic_ms)
+                found[node_num] = max(known.newest_ms, known.before_ms) + monotonic_ms
             elif period <= known.period + 1:
-                found.append(known.newest_ms + monotonic_ms)
-        return found
+                found[node_num] = known.newest_ms + monotonic_ms
+        return (self._machines and self._of_other_machines(found)) or list(found.values())
+
+    def _of_other_machines(self, walls_ms: Mapping[int, int]) -> list[int]:
+        by_machine: dict[Hashable, list[int]] = {}
+        for node_num, wall_ms in walls_ms.items():
+            by_machine.setdefault(self._machines.get(node_num, node_num), []).append(wall_ms)
+        by_machine.pop(self._own_machine, None)
+        return [median_low(of_nodes) for of_nodes in by_machine.values()]

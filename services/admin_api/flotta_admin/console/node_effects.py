@@ -1,6 +1,7 @@
 """Describes the effects of node commands, for their confirmation pages. Pure.
 
-A drain forecast applies the coordinators' placement rules: another zone first, then the node with the fewest replicas.
+A drain forecast applies the coordinators' placement rules: another zone first, then another machine, then the node with
+the fewest replicas.
 The actual moves differ only if the cluster changes in the meantime.
 """
 
@@ -127,7 +128,7 @@ def forecast_drain(
         )
         options = [name for name in takers if name not in staying]
         if options:
-            apart = {name: _in_zone(state, staying, name) for name in options}
+            apart = {name: _collisions(state, staying, name) for name in options}
             taker = min(options, key=lambda name: (apart[name], holds[name], name))
             found.replicas[taker] += 1
             holds[taker] += 1
@@ -155,10 +156,11 @@ def _can_change(state: pb.ClusterState, shard: pb.ShardRecord) -> bool:
     return not quorum.is_lost and not quorum.is_doubtful
 
 
-def _in_zone(state: pb.ClusterState, staying: Collection[str], name: str) -> int:
-    """How many of the nodes that stay share the zone of this node."""
-    zone = state.nodes[name].zone
-    return sum(other in state.nodes and state.nodes[other].zone == zone for other in staying)
+def _collisions(state: pb.ClusterState, staying: Collection[str], name: str) -> tuple[int, int]:
+    """How many of the nodes that stay share the zone of this node, and how many its machine."""
+    zone, machine = state.nodes[name].zone, state.nodes[name].detail.machine
+    in_zone = [state.nodes[other] for other in staying if other in state.nodes and state.nodes[other].zone == zone]
+    return len(in_zone), sum(other.detail.machine == machine for other in in_zone) if machine else 0
 
 
 def _moves(numbers: Counter[str], noun: str) -> str:

@@ -45,7 +45,7 @@ class MayRestart(Answer):
     """Whether a process can be restarted now, or should wait."""
 
     name: str = Field(description="The process, as the request names it.")
-    kind: str = Field(description="storage node, coordinator or gateway.")
+    kind: str = Field(description="storage node, coordinator, gateway or machine.")
     may_restart: bool = Field(description="Whether it can be restarted now. The remarks may still apply.")
     reasons: list[str] = Field(description="Why it should not be restarted now.")
     remarks: list[str] = Field(description="What any restart interrupts while the process is down.")

@@ -35,20 +35,24 @@ class Verdict:
     remarks: list[str] = field(default_factory=list)
 
 
-def neighbours(state: pb.ClusterState, node_id: str) -> dict[str, list[str]]:
-    """The shards that other nodes share with this node, by node."""
+def neighbours(state: pb.ClusterState, *node_ids: str) -> dict[str, list[str]]:
+    """The shards that other nodes share with these nodes, by node."""
     found: dict[str, list[str]] = {}
     for shard_id, shard in sorted(state.shards.items()):
         members = _nodes(shard.detail.members)
-        if node_id in members:
+        if any(node_id in members for node_id in node_ids):
             for other in members:
-                if other != node_id:
+                if other not in node_ids:
                     found.setdefault(other, []).append(shard_id)
     return found
 
 
 def of_node(
-    state: pb.ClusterState, node_id: str, behind: Mapping[str, Behind], operations: Iterable[operator_pb2.Job]
+    state: pb.ClusterState,
+    node_id: str,
+    behind: Mapping[str, Behind],
+    operations: Iterable[operator_pb2.Job],
+    no_quorum: str = "without this node it would have no quorum",
 ) -> Verdict:
     """The verdict for a storage node. `behind`: what the replicas on its neighbours lack. A neighbour whose replicas
     lack nothing has an empty entry; one without an entry counts as away."""
@@ -70,7 +74,7 @@ def of_node(
                 alone.append(shard_id)
                 continue
             lacking = [behind[one].get(shard_id, "") for one in others if one in behind]
-            why = next((one for one in lacking if one), "without this node it would have no quorum")
+            why = next((one for one in lacking if one), no_quorum)
         if why:
             sentences.setdefault(why, []).append(shard_id)
     verdict.reasons += [f"{name_some(shards)}: {why}" for why, shards in sentences.items()]
@@ -93,6 +97,19 @@ def _of_shard(shard: pb.ShardRecord, count: int, wanted: int) -> str:
     if not shard.leader:
         return "no leader is known"
     return f"it has {count} of {wanted} replicas" if count < wanted else ""
+
+
+def of_machine(
+    state: pb.ClusterState, node_ids: Collection[str], behind: Mapping[str, Behind], jobs: Collection[operator_pb2.Job]
+) -> Verdict:
+    """The verdict for all storage nodes of a machine at once. `behind` has only nodes of other machines."""
+    no_quorum = "without this machine it would have no quorum, so restart the nodes one at a time"
+    verdicts = [of_node(state, node_id, behind, jobs, no_quorum) for node_id in node_ids]
+    scope = f"this covers {name_some(list(node_ids))}; check a coordinator or gateway on this machine separately"
+    return Verdict(
+        list(dict.fromkeys(reason for verdict in verdicts for reason in verdict.reasons)),
+        [*dict.fromkeys(remark for verdict in verdicts for remark in verdict.remarks), scope],
+    )
 
 
 def of_coordinator(surveys: Mapping[str, RosterSurvey], node_id: str) -> Verdict:

@@ -21,20 +21,26 @@ from flotta_admin.operations import restart_rules as rules
 from flotta_admin.operations.coordinator_recovery import RecoveryCommands
 
 LAG_MAX: Final = 1_000  # entries that a replica of an earlier release may lack
+MACHINE: Final = "machine:"  # a prefix, because a node or coordinator may be named after its machine
 
 
 async def may_restart(
     coordinators: CoordinatorClient, orders: NodeCommands, recovery_commands: RecoveryCommands, name: str
 ) -> MayRestart:
-    """`name`: id of a storage node or a coordinator, or address of a gateway. What every restart of the process
-    interrupts is only a remark: the only gateway may be restarted, and so may a node of a table that is to have fewer
-    than three replicas."""
+    """`name`: id of a storage node or a coordinator, address of a gateway, or `machine:NAME`. What every restart of the
+    process interrupts is only a remark: the only gateway may be restarted, and so may a node of a table that is to have
+    fewer than three replicas."""
     state = await coordinators.state(all_tables=True)
-    if name in state.nodes:
-        neighbours = rules.neighbours(state, name)
+    machines = {node_id: MACHINE + node.detail.machine for node_id, node in state.nodes.items() if node.detail.machine}
+    on_machine = sorted(node_id for node_id, machine in machines.items() if machine == name)
+    if on_machine or name in state.nodes:
+        neighbours = rules.neighbours(state, *on_machine or [name])
         answers = await asyncio.gather(*(_behind(orders, state, *neighbour) for neighbour in neighbours.items()))
         behind = dict(zip(neighbours, answers, strict=True))
         running = await coordinators.operations(operator_pb2.ListJobsRequest())
+        if on_machine:
+            verdict = rules.of_machine(state, on_machine, behind, running.jobs)
+            return _answer(name.removeprefix(MACHINE), "machine", verdict)
         return _answer(name, "storage node", rules.of_node(state, name, behind, running.jobs))
     surveys = await recovery_commands.surveys()
     if name in {*surveys, *(voter for survey in surveys.values() for voter in survey.voters)}:
@@ -42,7 +48,7 @@ async def may_restart(
     gateways = [one.address for one in (await coordinators.gateways()).gateways]
     if name in gateways:
         return _answer(name, "gateway", rules.of_gateway(gateways, name))
-    known = ", ".join([*sorted(state.nodes), *sorted(surveys), *gateways][:12])
+    known = ", ".join([*sorted(state.nodes), *sorted(surveys), *gateways, *sorted(set(machines.values()))][:12])
     raise NotFound(f"there is no process {name[:128]!r}; choose one of {known}")
 
 

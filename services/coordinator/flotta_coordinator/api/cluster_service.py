@@ -36,6 +36,7 @@ def _check_heartbeat(request: pb.NodeHeartbeatRequest) -> None:
     try:
         checks.check_address("address", request.address)
         checks.check_zone("zone", request.zone)
+        checks.check_machine(request.machine)
     except CommandRefused as refused:
         refuse_bad_argument(refused.rejection)
 
@@ -101,7 +102,8 @@ class ClusterService(cluster_pb2_grpc.ClusterServicer):
         session.levels[node.node_id] = request.level
         session.releases[node.node_id] = request.release[:RELEASE_CHARS_MAX]
         session.map_versions[node.node_id] = request.map_version
-        if await self._member.leadership.heard(node.node_id, wire.notices(request.notices), wire.place(request)):
+        place = wire.place(request, self._member.level())
+        if await self._member.leadership.heard(node.node_id, wire.notices(request.notices), place):
             self._address_probe.new_address()
         await self._take_reports(node, request.reports)
         await split_switch.take_readiness(self._member, node.node_id, request.splits)

@@ -18,7 +18,7 @@ from flotta_coordinator.core.commands import copy_commands, shard_commands
 from flotta_coordinator.core.decision_wording import in_plain_words
 from flotta_coordinator.core.deltas import Delta
 from flotta_coordinator.core.failure_detector import ReportedNotice
-from flotta_coordinator.core.node_addresses import ClaimedAddress
+from flotta_coordinator.core.node_addresses import MACHINES_LEVEL, ClaimedAddress
 from flotta_coordinator.core.operations.operations import left
 from flotta_coordinator.core.planner.plan_memory import ReportedProgress
 from flotta_coordinator.core.results import CommandRejection, Result
@@ -84,6 +84,7 @@ def node_record(
             store_id=node.store_id,
             placeable=node.placeable,
             status_pinned=node.status_pinned,
+            machine=node.machine,
             notices=notice_messages(notices),
         ),
     )
@@ -254,9 +255,10 @@ def notice_messages(notices: Iterable[ReportedNotice]) -> list[pb.NodeNotice]:
     return [pb.NodeNotice(kind=notice.kind, text=notice.text) for notice in notices]
 
 
-def place(request: cluster_pb2.NodeHeartbeatRequest) -> ClaimedAddress | None:
-    """The address that the node reports; None if it reports none."""
-    return ClaimedAddress(request.address, request.zone) if request.address else None
+def place(request: cluster_pb2.NodeHeartbeatRequest, level: int) -> ClaimedAddress | None:
+    """The address that the node reports; None if it reports none. `level`: the lowest of the coordinators."""
+    machine = request.machine if level >= MACHINES_LEVEL else ""
+    return ClaimedAddress(request.address, request.zone, machine) if request.address else None
 
 
 def notices(found: Iterable[pb.NodeNotice]) -> tuple[ReportedNotice, ...]:

@@ -6,6 +6,7 @@ from __future__ import annotations
 import ipaddress
 import re
 
+from flotta_cluster.machines import MACHINE_CHARS_MAX
 from flotta_cluster.table_names import table_name_fault
 
 from flotta_coordinator.core.results import CommandRefused, RejectCode
@@ -82,11 +83,15 @@ def check_shards_in_all(others: int, wanted: int) -> None:
         raise unmet("num_shards", f"{text} {others + wanted}")
 
 
-def check_zone(field: str, value: str) -> None:
-    if len(value) > ZONE_CHARS_MAX:
-        raise invalid(field, f"must be at most {ZONE_CHARS_MAX} characters, not {len(value)}")
+def check_zone(field: str, value: str, chars_max: int = ZONE_CHARS_MAX) -> None:
+    if len(value) > chars_max:
+        raise invalid(field, f"must be at most {chars_max} characters, not {len(value)}")
     if not value.isprintable():
         raise invalid(field, f"must be printable text, not {shown(value)}")
+
+
+def check_machine(value: str) -> None:
+    check_zone("machine", value, MACHINE_CHARS_MAX)
 
 
 def check_address(field: str, value: str) -> None:

@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 
 from flotta_coordinator.core.state import Node
 
+MACHINES_LEVEL: Final = 17  # the first release level that records the machine of a node
 LOOK_AGAIN_MS: Final = 15_000  # pause between two probes of a node that answers
 RETRY_MS: Final = 1_000  # the same if it does not answer, or if its recorded address is another
 GRACE_MS: Final = 3_000  # an address that fails for longer is in doubt; the node may be about to open its port
@@ -23,14 +24,16 @@ _WILDCARDS: Final = ("0.0.0.0", "[::]")
 
 
 class ClaimedAddress(NamedTuple):
-    """The address and zone that a node reports."""
+    """The address, zone and machine that a node reports."""
 
     address: str
     zone: str
+    machine: str = ""
 
     def is_of(self, node: Node) -> bool:
         """Does the node's record have the same?"""
-        return (node.address, node.zone) == (self.address, self.zone or node.zone)
+        reported = (self.address, self.zone or node.zone, self.machine or node.machine)
+        return (node.address, node.zone, node.machine) == reported
 
 
 class PingAnswer(NamedTuple):

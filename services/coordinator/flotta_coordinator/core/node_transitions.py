@@ -40,6 +40,7 @@ def hello_node(draft: Draft, command: HelloNode) -> Applied:
     """Bind a data directory to a node id, for ever. A repeat gets the same number."""
     _check_node_fields(command.node_id, command.address, command.zone)
     checks.check_id("store_id", command.store_id, checks.STORE_ID_CHARS_MAX)
+    checks.check_machine(command.machine)
     _check_not_removed(draft, command.node_id)
     _check_membership(draft, command)
     known = draft.base.nodes.get(command.node_id)
@@ -54,7 +55,7 @@ def hello_node(draft: Draft, command: HelloNode) -> Applied:
         node = replace(node, store_id=command.store_id, node_num=number)
         had = "had been welcomed by coordinators that are lost: it" if unseen else f"said hello from {node.address} and"
         draft.decide("node-joined", node.node_id, f"{node.node_id} {had} is node number {number}")
-    draft.put_node(node)
+    draft.put_node(replace(node, machine=command.machine or node.machine))
     return draft.finish("welcome", node_num=node.node_num)
 
 

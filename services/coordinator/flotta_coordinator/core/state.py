@@ -61,7 +61,7 @@ class Purpose(enum.Enum):
     MISSING = "missing"  # there are fewer replicas than the replication factor
     SURPLUS = "surplus"  # there are more
     DRAIN = "drain"  # a node is emptied
-    ZONES = "zones"  # replicas are spread over zones
+    ZONES = "zones"  # replicas are spread over zones and machines
     BALANCE = "balance"  # nodes get equal shares
 
 
@@ -78,6 +78,7 @@ class Node:
     changed_ms: int = 0  # group time of the last change of any other field; the time that a node is DEAD counts from it
     draining: bool = False  # a drain, until an operator ends it: the node gets nothing new, and its replicas move away
     returns_ms: tuple[int, ...] = ()  # group times at which a heartbeat ended SUSPECT or DEAD, oldest first
+    machine: str = later("")  # nodes of a zone with the same one fail together; "": it has reported none
 
 
 @dataclass(frozen=True, slots=True)

@@ -3,7 +3,7 @@
 For each node, the cluster's time is the median of its own clock and of those of the peers that it has heard from
 lately; of two clocks, the earlier one. A leap ahead of the own clock counts only once it has lasted
 (`clock_filter.py`). So one clock that is far ahead does not get its time into a log, from which nothing could take it
-back. But a node that hears from no other one goes by its own clock.
+back. But a node that hears from no other one goes by its own clock. The nodes of one machine count as one clock.
 
 Stamps continue from a shard's group time if that is more than 2 s ahead of the cluster's time (`group_time.py`).
 Otherwise stamps are the cluster's time, and may be less than group time, which then waits for the clocks.
@@ -11,11 +11,13 @@ Otherwise stamps are the cluster's time, and may be less than group time, which 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Hashable, Mapping, Sequence
 from statistics import median_low
 from typing import Final, Protocol
 
+from flotta_cluster.machines import shared_machines
 from flotta_consensus.core.clock_bounds import out_of_bounds
+from flotta_proto.kvdb.coordinator_pb2 import NodeRecord
 from flotta_runtime.clock import Clock
 from flotta_runtime.logging import get_logger
 
@@ -39,6 +41,8 @@ class PeerWalls(Protocol):
     def walls_ms(self, monotonic_ms: int) -> Sequence[int]:
         """The present time by the clocks of all peers that were heard from lately."""
         ...
+
+    def set_machines(self, machines: Mapping[int, Hashable], own_num: int) -> None: ...
 
 
 class SteadyClock:
@@ -65,6 +69,11 @@ class Stamps:
         self._looked_ms = 0  # when the clocks were last compared, in monotonic time
         self._ahead_ms = 0  # how far this clock is ahead of most peers, while there is a problem
         self.problem = ""
+
+    def set_machines(self, nodes: Mapping[str, NodeRecord], own_num: int) -> None:
+        """Learn from the map which nodes share a clock."""
+        shared = shared_machines(nodes.values())
+        self._peers.set_machines({nodes[name].detail.node_num: machine for name, machine in shared.items()}, own_num)
 
     def notice(self) -> str:
         """`problem`, with the difference and what to do about it."""

@@ -198,6 +198,7 @@ class Heartbeats:
             notices=self._notices(),
             address=self._parts.address,
             zone=self._parts.settings.zone,
+            machine=self._parts.settings.machine,
             level=LEVEL,
             start_number=start.number,
             start_id=start.start_id,

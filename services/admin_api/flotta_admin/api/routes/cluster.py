@@ -70,7 +70,10 @@ def router(context: Context) -> APIRouter:
 
     @routes.get("/may-restart/{name}", tags=["cluster"], responses=UNKNOWN, summary="Check Restart Safety")
     async def may_restart(
-        name: Annotated[str, Path(description="ID of a storage node or a coordinator, or the address of a gateway.")],
+        name: Annotated[
+            str,
+            Path(description="Node or coordinator ID, gateway address, or machine:NAME (preview)."),
+        ],
     ) -> MayRestart:
         """Check whether a process is safe to restart now. Interruptions that any restart would cause are only remarks,
         so the only gateway may be restarted. The remaining storage nodes or coordinators are queried."""

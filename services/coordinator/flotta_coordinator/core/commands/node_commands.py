@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from flotta_coordinator.core.codec import later
 from flotta_coordinator.core.commands import ClusterCommand
 from flotta_coordinator.core.state import NodeStart
 
@@ -27,6 +28,7 @@ class HelloNode(ClusterCommand):
     store_id: str
     cluster_id: str  # empty before the data directory has joined a cluster, and from the leader
     node_num: int = 0  # the number that the data directory was given; 0: unknown
+    machine: str = later("")  # only from the leader; empty: the recorded one stays
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,10 +1,10 @@
 """Balancing: replicas further apart, and equal shares of data and load for all nodes.
 
-Each step improves one measure and worsens none before it, in this order: pairs of replicas in one zone, disks that are
-too full, spread of replicas over nodes, spread of leaderships. Replicas and leaderships have weights (`loads.py`), and
-move only between nodes that differ by more than that weight. So balancing ends, and nothing moves back and forth. No
-step fills a disk beyond `Policy.disk_percent_max`. Replicas move only while all members of their shard are ALIVE; a
-leadership needs only a quorum of them.
+Each step improves one measure and worsens none before it, in this order: pairs of replicas in one zone, pairs on one
+machine, disks that are too full, spread of replicas over nodes, spread of leaderships. Replicas and leaderships have
+weights (`loads.py`), and move only between nodes that differ by more than that weight. So balancing ends, and nothing
+moves back and forth. No step fills a disk beyond `Policy.disk_percent_max`. Replicas move only while all members of
+their shard are ALIVE; a leadership needs only a quorum of them.
 
 Balancing leaves nodes and leaders that an operator chose as they are, so the replica of a chosen leader stays, too. An
 order to rebalance, or another replication factor, ends the choice, among others. A replica that an operator moved while
@@ -46,12 +46,18 @@ def is_calm(draft: PlanDraft) -> bool:
 
 
 def spread_over_zones(draft: PlanDraft) -> None:
+    """Separate replicas that share a zone or a machine. Machines wait until all nodes report theirs: during an upgrade,
+    a node that reports none may well be on the same one."""
     zones = {draft.zone(node_id) for node_id in draft.settled}
+    machines = {draft.machine(node_id) for node_id in draft.settled}
+    knows_machines = all(draft.nodes[node_id].machine for node_id in draft.settled)
     for shard in _movable(draft):
         if not draft.may_move():
             return
         now = draft.collisions(shard.members)
-        if now == _collisions_min(len(shard.members), len(zones | {draft.zone(found) for found in shard.members})):
+        zones_min = _collisions_min(len(shard.members), len(zones.union(map(draft.zone, shard.members))))
+        machines_min = _collisions_min(len(shard.members), len(machines.union(map(draft.machine, shard.members))))
+        if now.zones == zones_min and (now.machines == machines_min or not knows_machines):
             continue
         steps = [
             (
@@ -66,19 +72,20 @@ def spread_over_zones(draft: PlanDraft) -> None:
             if coming not in shard.members and coming not in shard.avoid and draft.has_space(coming, shard, leaving)
         ]
         after, _, _, leaving, coming = min(steps, default=(now, False, 0, "", ""))
-        if after < now and draft.free(leaving) and draft.free(coming):
+        shared = "zone" if after.zones < now.zones else "machine" if after < now and knows_machines else ""
+        if shared and draft.free(leaving) and draft.free(coming):
             reason = (
-                f"{shard.shard_id} has replicas that share a zone: the one on {draft.where(leaving)} moves to "
+                f"{shard.shard_id} has replicas that share a {shared}: the one on {draft.where(leaving)} moves to "
                 f"{draft.where(coming)}"
             )
             draft.move(shard, _exchanged(shard, leaving, coming), Purpose.ZONES, reason)
 
 
 @functools.cache
-def _collisions_min(replicas: int, zones: int) -> int:
-    """How many pairs of replicas share a zone if the replicas are spread as evenly as possible."""
-    each, more = divmod(replicas, zones)
-    return zones * (each * (each - 1) // 2) + more * each
+def _collisions_min(replicas: int, domains: int) -> int:
+    """How many pairs of replicas share a zone, or a machine, if the replicas are spread as evenly as possible."""
+    each, more = divmod(replicas, domains)
+    return domains * (each * (each - 1) // 2) + more * each
 
 
 def _exchanged(shard: ShardView, leaving: str, coming: str) -> tuple[str, ...]:
@@ -166,7 +173,7 @@ def _next_step(draft: PlanDraft) -> tuple[ShardView, str, str] | None:
 
 
 def _taker(draft: PlanDraft, shard: ShardView, leaving: str, takers: list[str]) -> str | None:
-    """The first of these nodes that the replica could move to without filling a disk or making the zones worse."""
+    """The first of these nodes that the replica could move to without filling a disk or adding collisions."""
     now = draft.collisions(shard.members)
     for coming in takers:
         if coming in shard.members or coming in shard.avoid or not draft.has_space(coming, shard, leaving):

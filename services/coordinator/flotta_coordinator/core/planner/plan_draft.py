@@ -9,8 +9,9 @@ from __future__ import annotations
 
 import enum
 from collections import Counter
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Hashable, Iterable, Sequence
 from dataclasses import dataclass, replace
+from typing import NamedTuple
 
 from flotta_coordinator.core.commands import ClusterCommand
 from flotta_coordinator.core.commands.planner_commands import HandOver, MoveShard
@@ -33,6 +34,17 @@ class Chosen:
     why: NoNode | None = None
 
 
+class Collisions(NamedTuple):
+    """Pairs of replicas that fail together. Fewer are better, and zones count first."""
+
+    zones: int
+    machines: int
+
+
+def _pairs(domains: Iterable[Hashable]) -> int:
+    return sum(size * (size - 1) // 2 for size in Counter(domains).values())
+
+
 class PlanDraft:
     def __init__(self, view: ClusterView, policy: Policy) -> None:
         self.view = view
@@ -51,7 +63,7 @@ class PlanDraft:
         self.handing = 0
         self.waiting = False  # a repair is due, but has to wait for others
         self.commands: list[ClusterCommand] = []
-        self._collisions: dict[tuple[str, ...], int] = {}
+        self._collisions: dict[tuple[str, ...], Collisions] = {}
         for shard in view.shards:
             self._count(shard, 1)
 
@@ -120,8 +132,9 @@ class PlanDraft:
     # --- choosing -------------------------------------------------------------------------------------------------
 
     def choose(self, shard: ShardView, staying: Sequence[str], number: int) -> Chosen:
-        """Nodes for `number` new replicas: in other zones than the members that stay, then with disk space, then the
-        emptiest. If all the best nodes are busy, the replica waits for one of them, and does not go to a worse one."""
+        """Nodes for `number` new replicas: in other zones than the members that stay, then on other machines, then with
+        disk space, then the emptiest. If all the best nodes are busy, the replica waits for one of them, and does not
+        go to a worse one."""
         chosen: list[str] = []
         while len(chosen) < number:
             together = (*staying, *chosen)
@@ -145,12 +158,16 @@ class PlanDraft:
         node = self.nodes.get(node_id)
         return node.zone if node is not None else ""
 
-    def collisions(self, node_ids: tuple[str, ...]) -> int:
-        """How many pairs of these nodes share a zone. The fewer there are, the better the replicas are spread."""
+    def machine(self, node_id: str) -> Hashable:
+        """Equal for the nodes of one machine. A node that reports none counts as a machine of its own."""
+        node = self.nodes.get(node_id)
+        return (node.zone, node.machine) if node is not None and node.machine else node_id
+
+    def collisions(self, node_ids: tuple[str, ...]) -> Collisions:
         found = self._collisions.get(node_ids)
         if found is None:
-            sizes = Counter(self.zone(node_id) for node_id in node_ids)
-            found = self._collisions[node_ids] = sum(size * (size - 1) // 2 for size in sizes.values())
+            found = Collisions(_pairs(map(self.zone, node_ids)), _pairs(map(self.machine, node_ids)))
+            self._collisions[node_ids] = found
         return found
 
     def where(self, node_id: str) -> str:

@@ -280,6 +280,7 @@ def _node_view(node: Node, age_ms: int, policy: Policy, doubts: NodeDoubts) -> N
     return NodeView(
         node_id=node.node_id,
         zone=node.zone,
+        machine=node.machine,
         status=node.status,
         age_ms=age_ms,
         placeable=node.placeable,

@@ -51,6 +51,7 @@ class NodeView:
     draining: bool = False
     flaps: int = 0  # returns from SUSPECT or DEAD: the last one, and those within the flap window before it
     doubts: NodeDoubts = NONE  # reasons to give it nothing new
+    machine: str = ""  # empty: it has reported none
 
     @property
     def alive(self) -> bool:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from flotta_coordinator.core.planner.plan_draft import NoNode, PlanDraft
+from flotta_coordinator.core.planner.plan_draft import Collisions, NoNode, PlanDraft
 from flotta_coordinator.core.planner.plan_view import ShardView
 from flotta_coordinator.core.state import Purpose
 from flotta_coordinator.core.wording import count, seconds
@@ -87,12 +87,12 @@ def _reason(draft: PlanDraft, shard: ShardView, need: Need, coming: tuple[str, .
 
 def remove_surplus(draft: PlanDraft, shard: ShardView) -> None:
     """Remove replicas above the replication factor. Those on nodes that are not ALIVE go first, then those on draining
-    nodes, then those in the zone that has most. Among equals, followers go before the leader, and replicas on fuller
-    nodes before others."""
+    nodes, then those in the zone or on the machine that has most. Among equals, followers go before the leader, and
+    replicas on fuller nodes before others."""
     staying = list(shard.members)
     leaving: list[str] = []
 
-    def keeps(node_id: str) -> tuple[bool, bool, int, bool, int, int]:
+    def keeps(node_id: str) -> tuple[bool, bool, Collisions, bool, int, int]:
         node = draft.nodes.get(node_id)
         without = tuple(other for other in staying if other != node_id)
         return (

@@ -22,7 +22,7 @@ from flotta_coordinator.core.commands.copy_commands import CreateTablesForRestor
 from flotta_coordinator.core.commands.table_commands import CreateTable, DropTable, InitShards
 from flotta_coordinator.core.draft import Draft
 from flotta_coordinator.core.operations.operations import running
-from flotta_coordinator.core.planner.placement import awaited, candidates, place, shared_zones
+from flotta_coordinator.core.planner.placement import awaited, candidates, machines_matter, place, shared_zones
 from flotta_coordinator.core.results import Applied, CommandRefused, RejectCode
 from flotta_coordinator.core.state import (
     FORMER_NAMES_MAX,
@@ -280,13 +280,14 @@ def _create(draft: Draft, table: Table, node_ids: list[str], revision_base: int,
         else ""
     )
     zones = {node_id: draft.base.nodes[node_id].zone for node_id in node_ids}
-    order = "round robin over"
+    machines = {node_id: draft.base.nodes[node_id].machine for node_id in node_ids}
+    order = "spread over the machines of" if machines_matter(zones, machines) else "round robin over"
     if shared_zones(zones.values()):
         order = f"spread over the zones {', '.join(sorted(set(zones.values())))}, on"
     made = f"{table.num_shards} shards of {copies} replicas{capped}"
     named = "" if table.name == table.table_id else f"{table.name}: "
     draft.decide("table-created", table.table_id, f"{named}{made}, {order} {', '.join(node_ids)}")
-    for index, chosen in enumerate(place(node_ids, table.num_shards, table.replication_factor, zones)):
+    for index, chosen in enumerate(place(node_ids, table.num_shards, table.replication_factor, zones, machines)):
         first_voters = tuple(draft.new_replica(draft.node(node_id)) for node_id in chosen)
         shard = Shard(
             shard_id=shard_name(table.table_id, index),
