@@ -39,6 +39,12 @@ export FLOTTA_ADMIN=http://127.0.0.1:8089 FLOTTA_ADMIN_API_KEY_FILE=/etc/flotta/
 systemctl restart flotta-storage flotta-coordinator
 /opt/flotta/bin/flotta get --timeout 30s a
 /opt/flotta/bin/flotta backup first --wait --timeout 30s
+systemctl stop flotta-gateway
+systemctl start flotta-storage@8002 flotta-gateway@7001 flotta-gateway@7002
+for port in 7001 7002; do FLOTTA_GATEWAY=127.0.0.1:$port /opt/flotta/bin/flotta put --timeout 30s a shared; done
+systemctl stop flotta-gateway@7001
+/opt/flotta/bin/flotta get --timeout 30s a
+until /opt/flotta/bin/flotta may-restart "machine:$(uname -n)" | grep "covers .*$(uname -n)-8002"; do sleep 1; done
 ls /var/lib/flotta/backups
 """
 CHECK_UNIT = """[Unit]
@@ -80,7 +86,10 @@ def install(folder: Path) -> dict[Path, str]:
     (units / "check.service").write_text(CHECK_UNIT)
     user = folder / "user.conf"
     user.write_text("u flotta - - /var/lib/flotta\n")
+    hosts = folder / "hosts"
+    hosts.write_text(f"127.0.0.1 localhost flotta-{os.getpid()}\n")  # template units advertise the host name
     return {
+        hosts: "/etc/hosts",
         **{ROOT / name: f"/opt/sources/{name}" for name in SOURCES},
         Path(sysconfig.get_path("purelib")): "/opt/packages",
         Path(sys.base_prefix): "/opt/python",
@@ -120,4 +129,4 @@ def test_the_units_run_a_cluster(tmp_path: Path) -> None:
         end(container)
     printed = "\n".join(path.read_text() for path in (tmp_path / "log", *sorted(result.iterdir())))
     assert code == 0, printed
-    assert "\nb\n" in printed and printed.rstrip().endswith("first"), printed
+    assert "\nb\n" in printed and "\nshared\n" in printed and printed.rstrip().endswith("first"), printed

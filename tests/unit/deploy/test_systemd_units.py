@@ -19,6 +19,7 @@ ROOT = Path(__file__).resolve().parents[3]
 UNITS = ROOT / "deploy" / "systemd"
 PAGE = (ROOT / "docs" / "systemd.md").read_text("utf-8")
 SERVICES = ("coordinator", "storage", "gateway", "admin")
+TEMPLATES = ("storage@", "gateway@")
 EXPOSURE_MAX = 16
 """Tenths: what `systemd-analyze security` calls OK ends at 45."""
 
@@ -49,6 +50,9 @@ def test_the_page_installs_services_that_systemd_and_they_themselves_accept(tmp_
         for service in {" ".join(SERVICES)}; do
             /opt/flotta/bin/flotta-$service --config /etc/flotta/$service.toml --print-config
         done
+        for template in {" ".join(TEMPLATES)}; do
+            $(sed -n 's/%H/db1/g; s/%i/8002/g; s/^ExecStart=//p' flotta-$template.service) --print-config
+        done
     """
     command = ["unshare", "--mount", "bash", "-c", script]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=100, check=False)
@@ -57,6 +61,8 @@ def test_the_page_installs_services_that_systemd_and_they_themselves_accept(tmp_
         'node_id = "coordinator-1"  # /etc/flotta/coordinator.toml',
         "memory_bytes = 4294967296  # /etc/flotta/storage.toml",
         'advertise = "db1:7000"  # /etc/flotta/gateway.toml',
+        'node_id = "db1-8002"  # flag --node-id',
+        "shared_port = 7000  # /etc/flotta/gateway@.toml",
         'backup_dir = "/var/lib/flotta/backups"  # /etc/flotta/admin.toml',
     ):
         assert setting in done.stdout
@@ -64,7 +70,7 @@ def test_the_page_installs_services_that_systemd_and_they_themselves_accept(tmp_
 
 def test_the_units_differ_only_in_their_program_and_folder() -> None:
     own = ("Description=", "ExecStart=", "StateDirectory=", "InaccessiblePaths=")
-    units = [(UNITS / f"flotta-{name}.service").read_text().splitlines() for name in SERVICES]
+    units = [(UNITS / f"flotta-{name}.service").read_text().splitlines() for name in (*SERVICES, *TEMPLATES)]
     assert len({tuple(line for line in lines if not line.startswith(own)) for lines in units}) == 1
     assert not [path for path in UNITS.iterdir() if path.is_dir()]  # drop-ins
 
@@ -73,6 +79,8 @@ def test_each_service_may_write_where_its_settings_say() -> None:
     for name, setting in (("coordinator", "data_dir"), ("storage", "data_dir"), ("admin", "backup_dir")):
         (folder,) = re.findall(r"^StateDirectory=(.*)$", (UNITS / f"flotta-{name}.service").read_text(), re.MULTILINE)
         assert f'{setting} = "/var/lib/{folder}"' in (UNITS / f"{name}.toml").read_text()
+    template = (UNITS / "flotta-storage@.service").read_text()
+    assert " --data-dir /var/lib/flotta/node-%i\nStateDirectory=flotta/node-%i\n" in template
 
 
 @pytest.mark.slow(2)
