@@ -43,6 +43,8 @@ pub struct Host {
     pub(super) ticks: u64,
     /// Bytes in the outbox that the application has not polled yet.
     pub backlog_bytes: u64,
+    /// The entries of that output that are due to be applied.
+    pub backlog_entries: usize,
     pub failpoints: Failpoints,
 }
 
@@ -162,6 +164,7 @@ impl Host {
             incarnation,
             ticks: 0,
             backlog_bytes: 0,
+            backlog_entries: 0,
             failpoints,
         };
         for (id, replayed) in groups {

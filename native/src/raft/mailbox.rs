@@ -200,6 +200,10 @@ impl Mailbox {
         lock(&self.outbox).outbox.bytes()
     }
 
+    pub fn backlog_entries(&self) -> usize {
+        lock(&self.outbox).outbox.entries()
+    }
+
     /// After a simulated crash: the output that had left the host before.
     pub fn salvage(&self) -> Out {
         lock(&self.outbox).outbox.take_all(&self.clock)

@@ -40,6 +40,11 @@ impl Outbox {
         self.messages.bytes() + self.delayed.bytes() + self.portions.iter().map(Out::bytes).sum::<u64>()
     }
 
+    /// The number of entries that the next polls deliver; delayed ones do not count.
+    pub fn entries(&self) -> usize {
+        self.portions.iter().map(|portion| portion.applies.len()).sum()
+    }
+
     /// When delayed entries must leave.
     pub fn due_at(&self) -> Option<Instant> {
         self.delayed.due_at()
@@ -184,7 +189,7 @@ mod tests {
         more.apply(entry(1, 10));
         more.apply(entry(1, 11));
         outbox.put(&mut more, &clock);
-        assert_eq!(outbox.bytes(), 1000);
+        assert_eq!((outbox.bytes(), outbox.entries()), (1000, 10));
 
         let first = outbox.take(false, &clock);
         assert_eq!((indexes(&first), first.roles.len()), (vec![2, 3, 4], 0));

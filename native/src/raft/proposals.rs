@@ -31,6 +31,8 @@ pub struct PlainPut {
 /// If the outbox has more than this, the application cannot keep up. It then gets the puts, so that their clients wait
 /// for it.
 const BEHIND_BYTES: u64 = 8 << 20;
+/// The same in entries. Reads wait for all of them, and each can cost a disk read if a table exceeds the memory.
+const BEHIND_ENTRIES: usize = 1_000;
 
 /// A `Proposal` within its group.
 type Proposed = (u64, Bytes, Option<ClientCall>);
@@ -62,7 +64,7 @@ impl Host {
         for put in puts {
             by_group.entry(put.group).or_default().push(put);
         }
-        let is_behind = self.backlog_bytes > BEHIND_BYTES;
+        let is_behind = self.backlog_bytes > BEHIND_BYTES || self.backlog_entries > BEHIND_ENTRIES;
         for (id, puts) in by_group {
             let refused = match self.groups.get_mut(&id).filter(|_| !is_behind) {
                 Some(group) => propose_plain_to(group, puts, self.options.uncommitted_bytes_max as usize),

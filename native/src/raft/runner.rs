@@ -162,6 +162,7 @@ impl Runner {
         clock.set_us(now_us);
         host.send_commits_if_due(clock.now());
         host.backlog_bytes = self.mailbox.backlog_bytes();
+        host.backlog_entries = self.mailbox.backlog_entries();
         let driven = guarded(|| host.drive(&mut |out| self.mailbox.publish(out)));
         match &driven {
             Ok(_) => {
@@ -208,6 +209,7 @@ fn run(host: &mut Host, mailbox: &Mailbox, tick: Duration) -> Result<(), Fatal> 
     while let Some(commands) = mailbox.wait(host.commits_due_at().map_or(next_tick, |at| at.min(next_tick))) {
         let now = Instant::now();
         host.backlog_bytes = mailbox.backlog_bytes();
+        host.backlog_entries = mailbox.backlog_entries();
         let stalled = host.backlog_bytes > OUTBOX_BYTES_MAX;
         if now >= next_tick {
             next_tick = if now - next_tick > tick { now + tick } else { next_tick + tick };

@@ -34,6 +34,8 @@ STEP_ROWS: Final = 256
 URGENT_STEPS: Final = 8  # for each turn of the event loop, while keys wait for the copy
 SLICE_MS: Final = 4  # after steps of this duration, a copy rests if the event loop had other work between them
 REST_FACTOR: Final = 3  # so a copy takes a quarter of a busy event loop
+BURST_MS_MAX: Final = 50  # after a long turn of the event loop, several steps make up that quarter
+BURST_STEPS_MAX: Final = 64
 FLUSH_BYTES: Final = 4 << 20
 FLUSHED_FILES_MAX: Final = 20  # well below the number at which RocksDB delays writes, which would hold the GIL
 LARGE_CHILD_BYTES: Final = 32 << 20
@@ -65,6 +67,7 @@ class ChildCopies:
         self._no_room: set[int] = set()
         self._damaged: set[int] = set()
         self._gave_way_ms: dict[int, int] = {}  # by the first child's group, which is new for each operation
+        self._burst_ms = 0
         self._has_work, self._has_finished = asyncio.Event(), asyncio.Event()
         self._log = get_logger("storage.splits")
         self.step_rows, self.step_pause_s = STEP_ROWS, 0.0
@@ -208,19 +211,28 @@ class ChildCopies:
         while own_ms < SLICE_MS and copy.is_valid and copy.pending:
             step_ms = self._now_ms()
             try:
-                copy.step(self.step_rows)
+                for _ in range(BURST_STEPS_MAX):
+                    copy.step(self.step_rows)
+                    if not copy.pending or self._now_ms() - step_ms >= self._burst_ms:
+                        break
             except StateDamaged:  # the next review begins again, by then perhaps from a repaired replica
                 copy.stop()
                 self._damaged.add(group)
             own_ms += self._now_ms() - step_ms
-            await asyncio.sleep(self.step_pause_s)
+            await self._rest(int(self.step_pause_s * 1000))
         if not copy.pending:
             self._damaged.discard(group)
             self._has_finished.set()
         others_ms, replica = self._now_ms() - began_ms - own_ms, self._replicas.of_group(group)
         is_mirror = replica is not None and replica.mirror_progress() is not None and not replica.promoted_ms()
-        if others_ms and not is_mirror:  # a mirror stalls until it has split
-            await asyncio.sleep(max(0, REST_FACTOR * own_ms - others_ms) / 1000)
+        rest_ms = REST_FACTOR * own_ms - others_ms
+        if others_ms and rest_ms > 0 and not is_mirror:  # a mirror stalls until it has split
+            await self._rest(rest_ms)
+
+    async def _rest(self, rest_ms: int) -> None:
+        until_ms = self._now_ms() + rest_ms
+        await asyncio.sleep(rest_ms / 1000)
+        self._burst_ms = min(BURST_MS_MAX, (self._now_ms() - until_ms) // REST_FACTOR)
 
     async def _flush(self, copy: EarlyCopy) -> None:
         """Keep the last flush short, and wait while RocksDB's compactions are behind."""
