@@ -4,7 +4,7 @@ Each bug is a source patch under `planted/`, applied to a copy of the tree under
 Rust makes a new native module there, with a target folder that all patches share. Fails loudly if a patch no longer
 applies, if a bug is not found within its bound, or if a check that is not the tree's own fault fires without a bug.
 The first lines of a patch say what it breaks: `# what` and, if it needs more than the usual, `# seeds: n`. After
-`# mirrored`, only seeds with a second cluster count.
+`# mirrored`, only seeds with a second cluster count; after `# watched-splits`, only those with watches and reshards.
 """
 
 from __future__ import annotations
@@ -62,6 +62,7 @@ class Found:
 
     seeds: int
     how: str
+    seed: str = ""
 
 
 def read_patches(names: list[str], folder: Path | None = None) -> list[Patch]:
@@ -73,7 +74,7 @@ def read_patches(names: list[str], folder: Path | None = None) -> list[Patch]:
         if not head:
             raise SystemExit(f"{path.name} does not say in its first line what it breaks")
         limits = [int(line.removeprefix("seeds:")) for line in head if line.startswith("seeds:")]
-        flags = ("--mirrored",) if "mirrored" in head else ()
+        flags = tuple(f"--{flag}" for flag in ("mirrored", "watched-splits") if flag in head)
         patches.append(Patch(path, head[0], limits[0] if limits else SEEDS_MAX, flags))
     if not patches or (names and len(patches) != len(names)):
         raise SystemExit(f"there are no such patches: {names or PATCHES}")
@@ -158,8 +159,8 @@ class Garden:
         lines = [line for line in done.stdout.splitlines() if line.startswith("seed ")]
         if not lines or done.returncode not in (0, 1):
             raise SystemExit(f"the simulator did not run:\n{done.stdout[-2000:]}{done.stderr[-4000:]}")
-        verdict = lines[-1].partition(": ")[2]
-        return Found(0, "") if verdict.startswith("ok ") else Found(len(lines), verdict)
+        seed, _, verdict = lines[-1].removeprefix("seed ").partition(": ")
+        return Found(0, "") if verdict.startswith("ok ") else Found(len(lines), verdict, seed)
 
 
 def main() -> int:
@@ -200,9 +201,7 @@ def main() -> int:
         garden.weed(patch)
         took = f"{time.monotonic() - began:.0f} s"
         if found.seeds:
-            print(
-                f"{patch.path.stem}: found by seed number {found.seeds}, {base + found.seeds - 1} ({took})", flush=True
-            )
+            print(f"{patch.path.stem}: found by seed number {found.seeds}, {found.seed} ({took})", flush=True)
             print(f"    {patch.what}\n    {found.how[:200]}", flush=True)
         else:
             missed.append(patch.path.stem)

@@ -141,3 +141,9 @@ def draw_cluster(seed: int, *, run_ms: int = 18_000, plain: bool = False, alone:
         run_ms = min(run_ms, SITE_RUN_MS)
         profile = replace(profile, run_ms=run_ms, nodes=4, clients=3, bank=False, locks=False, watches=False)
     return profile
+
+
+def has_watched_splits(seed: int) -> bool:
+    """Whether the seed has watches and frequent reshards, and few other clients that take time."""
+    profile = draw_cluster(seed)
+    return profile.watches and profile.events.count("reshard") > 1 and not (profile.bank or profile.copies)
