@@ -157,6 +157,22 @@ def test_what_may_have_changed_sends_them_to_the_application(node: Node) -> None
     assert node.handed_on() == [put(9)]
 
 
+def test_puts_wait_for_an_application_that_is_a_thousand_entries_behind(node: Node) -> None:
+    """Reads wait for every acknowledged put, so they would time out behind a long backlog."""
+    node.open_lane()
+    node.send(*map(put, range(1, 1_101)))
+    answered = 0
+    while answered < 1_100:
+        answered += len(node.answered())
+    node.host.release(GROUP)  # as a read does
+    node.send(put(2_000))
+    assert node.handed_on() == [put(2_000)]
+    node.applied(1_101)
+    node.open_lane()
+    node.send(put(2_001))
+    assert [reply.call for reply in node.answered()] == [2_001]
+
+
 def test_each_request_is_counted_once_whoever_does_it(node: Node) -> None:
     """Puts that come back from the host were counted when they came by the link."""
     metrics, stamps = Metrics("storage"), cast(Any, SimpleNamespace(problem=""))
