@@ -75,6 +75,7 @@ def test_backups_and_moves_continue_and_the_switch_waits_for_them():
         ("an earlier release", Prepare.ALWAYS, True, ""),
         ("no heartbeat yet", Prepare.ALWAYS, False, ""),
         ("ready for a cancelled split", Prepare.ALWAYS, False, ""),
+        ("suspect", Prepare.ALWAYS, False, ""),
         ("down", Prepare.ALWAYS, True, ""),
         ("two are down", Prepare.ALWAYS, False, "most replicas of shard-0 do not respond"),
     ],
@@ -92,6 +93,8 @@ def test_the_table_switches_when_its_live_voters_are_ready(last, mode, is_ready,
     elif last == "ready for a cancelled split":
         nodes[node] = NodeReadiness(17, {shard.first_child_group - 1: ReplicaCopy(CopyState.READY)})
     for down in {"down": [node], "two are down": [node, others[0]]}.get(last, ()):
-        world.observe(down, NodeStatus.SUSPECT)
+        world.observe(down, NodeStatus.DEAD)
+    if last == "suspect":
+        world.observe(node, NodeStatus.SUSPECT)
     found = preparation(world.state, replace(world.state.operations[number], preparing=mode), nodes)
     assert (found.is_ready, bool(found.obstacle)) == (is_ready, bool(obstacle)) and obstacle in found.obstacle

@@ -1,7 +1,8 @@
 """When a prepared split may switch, and why it waits. Pure.
 
-Each replica reports its early copy in its node's heartbeats. The table switches when every voter on an ALIVE node is
-ready, and these voters are a quorum of each shard. A node of an earlier release makes no copy and counts as ready, so
+Each replica reports its early copy in its node's heartbeats. The table switches when every voter that is not DEAD is
+ready, and these voters are a quorum of each shard. A SUSPECT node is not ready: it is often only slow, and would have to
+finish its copy while the children run without it. A node of an earlier release makes no copy and counts as ready, so
 the keys of its children wait for their rows, as they do in that release.
 """
 
@@ -20,6 +21,7 @@ from flotta_coordinator.core.state import ClusterState, NodeStatus, Operation, P
 class CopyState(enum.IntEnum):
     """Numbers as in flotta.cluster.v1.SplitReadiness.State. The negative ones are not reported."""
 
+    SILENT = -3
     AWAY = -2
     OLD_RELEASE = -1
     COPYING = 0
@@ -31,7 +33,8 @@ class CopyState(enum.IntEnum):
 
 
 _WORDS: Final = {
-    CopyState.AWAY: "does not respond, so the split does not wait for it",
+    CopyState.SILENT: "does not respond; the split waits until it does, or its node is DEAD",
+    CopyState.AWAY: "is on a DEAD node, so the split does not wait for it",
     CopyState.OLD_RELEASE: "runs an earlier release, which copies the rows after the split",
     CopyState.COPYING: "is copying the rows of the new shards",
     CopyState.READY: "is ready",
@@ -94,8 +97,10 @@ def _copies(state: ClusterState, shard: Shard, nodes: Mapping[str, NodeReadiness
     found = {}
     for member in shard.members:
         node, said = state.nodes.get(member.node_id), nodes.get(member.node_id)
-        if node is None or node.status is not NodeStatus.ALIVE:
+        if node is None or node.status is NodeStatus.DEAD:
             found[member.node_id] = ReplicaCopy(CopyState.AWAY)
+        elif node.status is not NodeStatus.ALIVE:
+            found[member.node_id] = ReplicaCopy(CopyState.SILENT)
         elif said is not None and said.level < PREPARE_LEVEL:
             found[member.node_id] = ReplicaCopy(CopyState.OLD_RELEASE)
         else:
