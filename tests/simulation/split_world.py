@@ -218,6 +218,7 @@ class SplitWorld:
         faults = rng.choice((0, 2, 6))
         while True:
             self._pass_us(rng.choice((20, 300, 5_000, 60_000)))
+            is_finishing = any(not one.made for one in self.manager.state.replicas.values() if one.parent)
             parent, dice = self.replicas.of_group(PARENT), rng.random()
             if parent is None:
                 continue
@@ -226,6 +227,9 @@ class SplitWorld:
                 break
             may_prune = self.is_late or all(child.group in self.known_groups for child in self.children)
             upto = min(last if may_prune else self.prune_index - 1, at + rng.choice((1, 2, 8)))
+            if self.is_late and is_finishing and self.split_index <= at < self.prune_index:
+                self._apply(parent.machine, self.prune_index)  # the prune overtakes the copy
+                continue
             if faults and dice < (0.2 if self.live else 0.08 if parent.machine.follower else 0.01):
                 faults -= 1
                 snapshot = partial(self._snapshot, parent, upto)
