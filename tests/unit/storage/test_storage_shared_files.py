@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
 import errno
 
 import pytest
 from flotta_consensus.api import StateDamaged
+from flotta_storage.replicas import shared_files
 from flotta_storage.replicas.shared_files import SharedFiles
 
 
@@ -45,3 +47,14 @@ async def test_a_full_disk_or_damaged_rows_put_it_off_and_a_failing_disk_ends_it
     await SharedFiles(Engine(error=StateDamaged(errno.EIO, "Corruption in 000013.sst"))).once()
     with pytest.raises(OSError, match="bad block"):
         await SharedFiles(Engine(error=OSError(errno.EIO, "bad block"))).once()
+
+
+async def test_a_grown_replica_moves_long_before_space_is_reclaimed(monkeypatch) -> None:
+    monkeypatch.setattr(shared_files, "LOOK_S", 0)
+    engine = Engine("a")
+    task = asyncio.create_task(SharedFiles(engine).run())
+    async with asyncio.timeout(30):
+        while not engine.done:  # noqa: ASYNC110
+            await asyncio.sleep(0.001)
+    task.cancel()
+    assert engine.done == ["a"]
