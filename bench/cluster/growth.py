@@ -3,7 +3,8 @@
 split    Fills one shard, and splits it into four while 32 tasks put and get with the SDK's defaults. Reports the
          longest wait of a request, and the put rate while the split is prepared, compared with the rate before.
          Above 2 million rows, it saves time in two ways: the additional rows are written directly into the stopped
-         nodes' databases, and the tasks pause between requests until 2 million rows are left to copy.
+         nodes' databases, and the tasks pause for 100 ms between requests until 2 million rows are left to copy. Such a
+         table exceeds the memory, so the tasks pause for 10 ms at other times, which leaves the disk some capacity.
 history  The put rate with history files, compared with a cluster without, in alternating rounds.
 move     The time to move a shard to a fourth node beside 10 MB/s of writes, compared with an idle move.
 
@@ -41,7 +42,7 @@ TASKS = 32
 BATCH_BYTES = 128 << 10
 STEADY_S = 10
 FULL_LOAD_ROWS = 2_000_000
-LIGHT_PAUSE_S = 0.1
+LIGHT_PAUSE_S, DISK_PAUSE_S = 0.1, 0.01
 MEMORY = {"FLOTTA_STORAGE_MEMORY_BYTES": "1GiB"}  # the default of a machine with 8 GiB
 ROUNDS, ROUND_S = 9, 3
 MOVE_WRITE_BYTES_S = 10_000_000
@@ -75,7 +76,7 @@ def fill_offline(target: Flotta, numbers: range) -> None:
         with contextlib.closing(RocksEngine(folder)) as engine:
             first = data_key(key_of(0))
             ((space, row),) = [(one, row) for one in engine.spaces() if (row := engine.view(one).get(first))]
-            engine.move_out(space)  # as a running node does within ten minutes
+            engine.move_out(space)  # as a running node would
             header, values = row[:-VALUE_BYTES], random.Random(0)
             for at in range(0, len(numbers), 4096):
                 rows = [(data_key(key_of(n)), header + values.randbytes(VALUE_BYTES)) for n in numbers[at : at + 4096]]
@@ -134,6 +135,7 @@ async def split(target: Flotta, rows: int) -> int:
             await asyncio.to_thread(fill_offline, target, range(FULL_LOAD_ROWS, rows))
         await fill(table, min(rows, FULL_LOAD_ROWS), VALUE_BYTES)
         async with loaded(table, rows, readers=TASKS // 4) as load:
+            pause_s = load.pause_s = DISK_PAUSE_S if rows > FULL_LOAD_ROWS else 0.0
             await asyncio.sleep(STEADY_S)
             rate = await load.put_rate(STEADY_S)
             print(f"{rows:,} rows; before: {rate:,.0f} puts/s, longest wait {load.longest_s:.2f} s", flush=True)
@@ -144,7 +146,7 @@ async def split(target: Flotta, rows: int) -> int:
             load.pause_s = LIGHT_PAUSE_S
             while not splitting.done() and await asyncio.to_thread(rows_copied, target) < rows - FULL_LOAD_ROWS:
                 await asyncio.wait([splitting], timeout=1)
-            load.pause_s, puts, full_s = 0.0, load.puts, time.monotonic()
+            load.pause_s, puts, full_s = pause_s, load.puts, time.monotonic()
             print(f"full load after {full_s - began_s:.1f} s; longest wait {load.longest_s:.2f} s", flush=True)
             while not splitting.done() and len(await asyncio.to_thread(shards_of, target)) == 1:
                 await asyncio.wait([splitting], timeout=0.5)

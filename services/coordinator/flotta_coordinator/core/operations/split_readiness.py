@@ -1,8 +1,8 @@
 """When a prepared split may switch, and why it waits. Pure.
 
 Each replica reports its early copy in its node's heartbeats. The table switches when every voter that is not DEAD is
-ready, and these voters are a quorum of each shard. A SUSPECT node is not ready: it is often only slow, and would have to
-finish its copy while the children run without it. A node of an earlier release makes no copy and counts as ready, so
+ready, and these voters are a quorum of each shard. A SUSPECT node is not ready: it is often only slow, and the
+children would run without it until its copy is done. A node of an earlier release makes no copy and counts as ready, so
 the keys of its children wait for their rows, as they do in that release.
 """
 
