@@ -26,7 +26,7 @@ from flotta_storage.core.shard_state import read_state
 from flotta_storage.core.writes import write_payload
 from flotta_storage.expiry.expire_command import expire_payload
 from flotta_storage.merge import merge_source
-from flotta_storage.reads.row_reads import next_expiry_ms
+from flotta_storage.reads.row_reads import next_expiries_ms
 from flotta_storage.scans.scan_cursor import Cursor, end_of
 
 from bench.reporting.records import Result, Table, once
@@ -107,7 +107,7 @@ def request_ids(replica: Replica, rows: int) -> dict[str, Look]:
     replica.now_ms += dedup.WINDOW_MS
     replica.sweep()
     return {
-        "request ids: find the next one to expire": lambda: next_expiry_ms(replica.machine.view()),
+        "request ids: find the next one to expire": lambda: next_expiries_ms(replica.machine.view()),
         "request ids: ten writes that also remove expired ones": lambda: replica.write(
             [b"a%04d" % at for at in range(10)], ids=True
         ),
@@ -120,7 +120,7 @@ def expiries(replica: Replica, rows: int) -> dict[str, Look]:
     replica.now_ms += 2_000
     replica.sweep()
     return {
-        "TTLs: find the next row to expire": lambda: next_expiry_ms(replica.machine.view()),
+        "TTLs: find the next row to expire": lambda: next_expiries_ms(replica.machine.view()),
         "TTLs: remove expired rows": lambda: replica.apply([expire_payload(replica.now_ms)]),
     }
 

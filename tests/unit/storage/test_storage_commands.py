@@ -6,7 +6,7 @@ from flotta_storage.core import keys
 from flotta_storage.core.rows import header_of, value_of
 from flotta_storage.core.shard_state import read_state
 from flotta_storage.core.writes import Write, WriteKind, WriteResult
-from flotta_storage.reads.row_reads import Miss, next_expiry_ms, read_many
+from flotta_storage.reads.row_reads import Miss, next_expiries_ms, read_many
 from hypothesis import given
 from hypothesis import strategies as st
 from property_examples import examples
@@ -77,7 +77,7 @@ def test_strange_bytes_are_kept() -> None:
 def test_expired_is_absent_before_it_is_swept() -> None:
     shard = ShardModel()
     shard.write(Write(b"k", b"v", ttl_ms=100), at_ms=1000)
-    assert next_expiry_ms(shard.view) == 1100
+    assert next_expiries_ms(shard.view) == (1100, None)
     shard.expire(1099, rows_max=0)
     assert value(shard, b"k") == b"v"
     shard.expire(1100, rows_max=0)
@@ -89,7 +89,7 @@ def test_expired_is_absent_before_it_is_swept() -> None:
     row = shard.read(b"k")
     assert isinstance(row, bytes)
     assert header_of(row).create_ms == 1100
-    assert next_expiry_ms(shard.view) is None
+    assert next_expiries_ms(shard.view) == (None, None)
 
 
 def test_an_overwrite_drops_the_old_expiry() -> None:

@@ -8,7 +8,7 @@ from flotta_storage.core import keys
 from flotta_storage.core.dedup import SKEW_MS, WINDOW_MS, attempt_ms
 from flotta_storage.core.rows import header_of, value_of
 from flotta_storage.core.writes import Write, WriteKind, WriteResult
-from flotta_storage.reads.row_reads import Miss, next_expiry_ms
+from flotta_storage.reads.row_reads import Miss, next_expiries_ms
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from kv_writes import fingerprint
@@ -127,7 +127,7 @@ def test_a_timed_id_never_runs_twice(skew: int, waits: list[int]) -> None:
 def test_rows_out_of_the_window_are_removed(sweeps: str) -> None:
     shard = ShardModel()
     shard.write(*(once(b"k", b"v", b"r%d" % i) for i in range(5)), at_ms=T0)
-    assert next_expiry_ms(shard.view) == T0 + WINDOW_MS
+    assert next_expiries_ms(shard.view) == (None, T0 + WINDOW_MS)
     later = T0 + WINDOW_MS
     if sweeps == "expire":
         assert shard.expire(later - 1, 10).swept == 0

@@ -22,7 +22,7 @@ from flotta_storage.core.shard_state import read_state
 from flotta_storage.core.writes import write_payload
 from flotta_storage.expiry.expire_command import expire_payload
 from flotta_storage.merge import merge_source
-from flotta_storage.reads.row_reads import next_expiry_ms
+from flotta_storage.reads.row_reads import next_expiries_ms
 from flotta_storage.scans.scan_cursor import Cursor, end_of
 
 ROWS = 20_000
@@ -116,7 +116,7 @@ def test_request_ids_out_of_their_window_cost_what_is_removed(shard: Shard) -> N
     swept: list[int] = []
     assert shard.passed(lambda: swept.append(shard.sweep())) < ROWS * MARKS_PER_ROW
     assert swept == [ROWS - 2 * writes * TURN]
-    for look in (lambda: next_expiry_ms(shard.machine.view()), lambda: shard.write(range(10), ids=True), shard.sweep):
+    for look in (lambda: next_expiries_ms(shard.machine.view()), lambda: shard.write(range(10), ids=True), shard.sweep):
         look()
         assert shard.passed(look) < MARKS_PER_LOOK
 
@@ -126,7 +126,7 @@ def test_expired_rows_cost_what_is_removed(shard: Shard) -> None:
         shard.write(keys, ttl_ms=1_000)
     shard.now_ms += 2_000
     assert shard.passed(shard.sweep) < ROWS * MARKS_PER_ROW
-    for look in (lambda: next_expiry_ms(shard.machine.view()), shard.sweep):
+    for look in (lambda: next_expiries_ms(shard.machine.view()), shard.sweep):
         look()
         assert shard.passed(look) < MARKS_PER_LOOK
 

@@ -7,7 +7,7 @@ from flotta_runtime.saved_rows import SavedRow
 from flotta_storage.backups.restored_rows import LoadKind, LoadResult
 from flotta_storage.core.rows import header_of, value_of
 from flotta_storage.core.writes import Write, WriteKind
-from flotta_storage.reads.row_reads import Miss, next_expiry_ms
+from flotta_storage.reads.row_reads import Miss, next_expiries_ms
 from storage_support import ShardModel
 
 ROW = SavedRow(b"k", b"v", 70, 10, 20, 0)
@@ -20,7 +20,7 @@ def test_rows_keep_versions_times_and_expiry() -> None:
     row = shard.read(b"k")
     assert isinstance(row, bytes)
     assert (header_of(row), value_of(row)) == ((70, 10, 20, 0), b"v")
-    assert next_expiry_ms(shard.view) == 500
+    assert next_expiries_ms(shard.view) == (500, None)
     assert shard.read(b"e") is not Miss.ABSENT
     shard.expire(500)
     assert shard.read(b"e") is Miss.ABSENT

@@ -17,7 +17,7 @@ from flotta_storage.core.dedup import WINDOW_MS
 from flotta_storage.core.rows import header_of, value_of
 from flotta_storage.core.shard_state import read_state
 from flotta_storage.core.writes import Write, WriteKind
-from flotta_storage.reads.row_reads import Miss, next_expiry_ms, read_many
+from flotta_storage.reads.row_reads import Miss, next_expiries_ms, read_many
 from flotta_storage.split import open_splits
 from flotta_storage.split.open_splits import Child, OpenSplit, decode_open_split
 from flotta_storage.split.split_commands import Split, SplitKind
@@ -236,7 +236,7 @@ def test_nothing_is_swept_before_the_rows_of_the_children_are_pruned() -> None:
     assert shard.read(mine[0]) is Miss.ABSENT, "and what has expired is gone all the same"
     shard.write(once(mine[0], b"w", b"id-" + mine[0]), at_ms=long_after)
     child = child_model(shard, 1)
-    assert next_expiry_ms(child.view) == T0 + 10
+    assert next_expiries_ms(child.view)[0] == T0 + 10
     assert child.expire(long_after).swept == 2 * len(theirs)
     while not shard.prune(2).done:
         pass

@@ -49,13 +49,13 @@ def expire_payload(stamp_ms: int, rows_max: int = EXPIRE_ROWS_MAX, *, careful: b
     return (_encode_careful if careful else _encode)(stamp_ms, _ARGS.pack(rows_max))
 
 
-def sweep_payload(view: View, stamp_ms: int, *, know_clears: bool | None) -> bytes:
+def sweep_payload(view: View, stamp_ms: int, rows_max: int = EXPIRE_ROWS_MAX, *, know_clears: bool | None) -> bytes:
     """The entry that sweeps a shard. `know_clears`: whether the releases of all its replicas know `kv.clear`. None: a
     new node has yet to report its level; then nothing is swept, because a clear may be on its way through the log."""
     if know_clears:
-        return expire_payload(stamp_ms, careful=True)
+        return expire_payload(stamp_ms, rows_max, careful=True)
     may_sweep = know_clears is False and view.get(keys.CLEARED_KEY) is None
-    return expire_payload(stamp_ms, EXPIRE_ROWS_MAX if may_sweep else 0)
+    return expire_payload(stamp_ms, rows_max if may_sweep else 0)
 
 
 def apply_expiries(overlay: Overlay, commands: Sequence[Command]) -> list[Any]:

@@ -64,10 +64,8 @@ def _living(row: bytes, group_time_ms: int, wall_ms: int | None) -> bytes | Miss
     return row
 
 
-def next_expiry_ms(view: View, ids_wait_ms: int = 0) -> int | None:
-    """When the next `kv.expire` is due: once a row has expired, or a request id left its window `ids_wait_ms` ago."""
-    times = [
-        keys.split_expiry_key(row_key)[0] for row_key, _ in view.scan(keys.EXPIRY_PREFIX, keys.EXPIRY_END, limit=1)
-    ]
-    times += [next_out_of_window_ms(row_key) + ids_wait_ms for row_key, _ in view.scan(EXPIRY, EXPIRY_END, limit=1)]
-    return min(times, default=None)
+def next_expiries_ms(view: View) -> tuple[int | None, int | None]:
+    """When the first row expires, and when the first request id leaves its window; None: there is none."""
+    rows = [keys.split_expiry_key(key)[0] for key, _ in view.scan(keys.EXPIRY_PREFIX, keys.EXPIRY_END, limit=1)]
+    ids = [next_out_of_window_ms(key) for key, _ in view.scan(EXPIRY, EXPIRY_END, limit=1)]
+    return min(rows, default=None), min(ids, default=None)

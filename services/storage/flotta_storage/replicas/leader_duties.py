@@ -15,7 +15,6 @@ import asyncio
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from itertools import count
-from typing import Final
 
 import flotta_native
 from flotta_cluster.requests.request_kinds import CLEAR_ENTRIES
@@ -40,11 +39,11 @@ from flotta_storage.core.moves import (
 )
 from flotta_storage.core.replica_decisions import MappedShard
 from flotta_storage.core.unsafe_recovery import epoch_payload
-from flotta_storage.expiry.expire_command import sweep_payload
+from flotta_storage.expiry.expire_command import EXPIRE_ROWS_MAX, sweep_payload
+from flotta_storage.expiry.sweep_times import SweepTimes
 from flotta_storage.merge.merge_leader import AskPage, Merging
 from flotta_storage.mirrors.term_requests import due_term_payload
 from flotta_storage.node_parts import NodeParts
-from flotta_storage.reads.row_reads import next_expiry_ms
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.split.split_leader import Splitting
 
@@ -54,45 +53,6 @@ TIME_LOST_MS = 10_000  # group time that a shard ahead of the clocks may lose wi
 LOOK_AT_ALL_ROUNDS = 10
 TRANSFER_PAUSE_MS = 2_000  # a transfer may fail; it is repeated after this pause
 RECENT_MS = 1_000  # a replica is close to the log if it has what the last round saw, unless that is older than this
-SWEEP_EVERY_MS: Final = 2_000
-IDS_WAIT_MS: Final = 30_000  # writes remove old request ids first; sweeps remove what is left after this time
-
-
-class SweepTimes:
-    """When a shard has expired rows to sweep.
-
-    The rows are looked up only if the shard has applied something since the last lookup; otherwise an idle node would
-    spend most of its time on lookups. Under load some row is always due, and a sweep of one row costs as much as one of
-    hundreds. So expired rows lead to one sweep in two seconds at most, or to the next one after `duties_ms` if one was
-    not enough. Expired rows count as absent all the while. Entries that record group time sweep, too, at any moment.
-
-    Invariant: a remembered expiry time counts only until the shard applies the next entry, so no newer row is missed.
-    """
-
-    def __init__(self) -> None:
-        self._known: dict[int, tuple[int, int, int | None]] = {}  # group -> (replica, applied index, time)
-        self._rests: dict[int, int] = {}  # group -> no sweep before this time
-
-    def is_due(self, replica: Replica, stamp_ms: int, now_ms: int) -> bool:
-        """Whether to sweep the shard now: something has expired, and the last sweep is long enough ago. Never while a
-        split holds it: a sweep only frees space, and can wait. `now_ms` is monotonic."""
-        if replica.is_held_by_split() or now_ms < self._rests.get(replica.group, now_ms):
-            return False
-        index = replica.machine.applied_index()
-        known = self._known.get(replica.group)
-        if known is None or known[:2] != (replica.replica, index):
-            known = (replica.replica, index, next_expiry_ms(replica.machine.view(), IDS_WAIT_MS))
-            self._known[replica.group] = known
-        due_ms = known[2]
-        return due_ms is not None and due_ms <= stamp_ms
-
-    def swept(self, group: int, now_ms: int, *, more: bool) -> None:
-        """Note a sweep. `more`: some due rows may be left."""
-        self._rests[group] = now_ms if more else now_ms + SWEEP_EVERY_MS
-
-    def forget(self, group: int) -> None:
-        self._known.pop(group, None)
-        self._rests.pop(group, None)
 
 
 class LeaderDuties:
@@ -138,7 +98,7 @@ class LeaderDuties:
                 continue
             intent = self._intent(replica)
             loses = _may_lose_time(replica, stamp_ms, TIME_LOST_MS)
-            due = loses or self._is_sweep_due(replica, stamp_ms, now_ms)
+            rows = EXPIRE_ROWS_MAX if loses else self._rows_due(replica, stamp_ms, now_ms)
             if intent is None:
                 self._progress.pop(replica.group, None)
                 self._last_indexes.pop(replica.group, None)
@@ -148,16 +108,16 @@ class LeaderDuties:
             if term is not None:
                 self._busy.add(replica.group)
                 tasks.create_task(self._record_term(replica, term))
-            elif intent is not None or due or splits or merges or epoch:
+            elif intent is not None or rows or splits or merges or epoch:
                 self._busy.add(replica.group)
-                work = self._serve(replica, intent, stamp_ms if due else 0, epoch, splits=splits, merges=merges)
+                work = self._serve(replica, intent, (stamp_ms, rows), epoch, splits=splits, merges=merges)
                 tasks.create_task(work)
 
-    def _is_sweep_due(self, replica: Replica, stamp_ms: int, now_ms: int) -> bool:
+    def _rows_due(self, replica: Replica, stamp_ms: int, now_ms: int) -> int:
         try:
-            return self._sweep_times.is_due(replica, stamp_ms, now_ms)
+            return self._sweep_times.rows_due(replica, stamp_ms, now_ms)
         except StateDamaged:
-            return False  # the next leader sweeps
+            return 0  # the next leader sweeps
 
     def _to_look_at(self, number: int) -> list[Replica]:
         """The replicas to look at in this round. An idle node with a thousand replicas would spend most of its time on
@@ -178,14 +138,15 @@ class LeaderDuties:
         return found
 
     async def _serve(
-        self, replica: Replica, intent: Intent | None, expire_ms: int, epoch: int, *, splits: bool, merges: bool
+        self, replica: Replica, intent: Intent | None, sweep: tuple[int, int], epoch: int, *, splits: bool, merges: bool
     ) -> None:
+        stamp_ms, rows = sweep
         try:
             if epoch:
                 await self._host.propose(replica.group, epoch_payload(epoch), CHANGE_TIMEOUT_MS)
                 self._on_change()
-            if expire_ms:
-                await self._expire(replica, expire_ms)
+            if rows:
+                await self._expire(replica, stamp_ms, rows, EXPIRE_TIMEOUT_MS)
             if splits:
                 await self.splitting.work(replica)
             if merges:
@@ -314,21 +275,24 @@ class LeaderDuties:
     async def _record_times(self, led: Iterable[Replica], timeout_ms: int) -> None:
         """Log the group time of shards that are about to get another leader. A time that is ahead of the clocks reaches
         a new replica through the log alone."""
+        timeout_ms = min(timeout_ms, EXPIRE_TIMEOUT_MS)
         times_ms = [(replica, self._stamps.of(replica)) for replica in led]
         async with asyncio.TaskGroup() as tasks:
             for replica, stamp_ms in times_ms:
                 if _may_lose_time(replica, stamp_ms, 1):
-                    tasks.create_task(self._expire(replica, stamp_ms, min(timeout_ms, EXPIRE_TIMEOUT_MS)))
+                    tasks.create_task(self._expire(replica, stamp_ms, EXPIRE_ROWS_MAX, timeout_ms))
 
-    async def _expire(self, replica: Replica, stamp_ms: int, timeout_ms: int = EXPIRE_TIMEOUT_MS) -> None:
+    async def _expire(self, replica: Replica, stamp_ms: int, rows_max: int, timeout_ms: int) -> None:
         """Move group time on, and sweep a bounded number of rows."""
         level = replica.level(self._levels)
         know_clears = level >= CLEAR_ENTRIES.level if level >= 0 else None
-        payload = sweep_payload(replica.machine.view(), stamp_ms, know_clears=know_clears)
+        payload = sweep_payload(replica.machine.view(), stamp_ms, rows_max, know_clears=know_clears)
+        began_ms = self._clock.monotonic_ms()
         outcome = await self._host.propose(replica.group, payload, timeout_ms)
         if isinstance(outcome, Committed):
             self.swept += outcome.result.swept
-            self._sweep_times.swept(replica.group, self._clock.monotonic_ms(), more=outcome.result.more)
+            now_ms = self._clock.monotonic_ms()
+            self._sweep_times.swept(replica.group, now_ms, more=outcome.result.more, took_ms=now_ms - began_ms)
 
 
 def _view_of(

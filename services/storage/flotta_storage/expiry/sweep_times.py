@@ -1,0 +1,65 @@
+"""When a leader sweeps a shard, and how much. Expired rows and request ids count as absent until then. Pure.
+
+Under load some row is always due, and a sweep of one row costs as much as one of hundreds. So a shard has one sweep in
+two seconds at most, or one in each round while more is due.
+
+Ten minutes after a bulk load, millions of request ids expire at once, and requests wait for each sweep. So a sweep of
+ids alone is small, and is followed by a rest for all shards of the node, unless the ids pile up.
+
+Invariant: a remembered expiry time counts only until the shard applies the next entry, so no newer row is missed.
+"""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from flotta_storage.expiry.expire_command import EXPIRE_ROWS_MAX
+from flotta_storage.reads.row_reads import next_expiries_ms
+from flotta_storage.replicas.replica_table import Replica
+
+SWEEP_EVERY_MS: Final = 2_000
+IDS_WAIT_MS: Final = 30_000  # writes remove old request ids first; sweeps remove what is left after this time
+IDS_LATE_MS: Final = 600_000  # after this time they are swept like rows
+IDS_PER_SWEEP: Final = 1024
+IDS_REST_FACTOR: Final = 3  # so sweeps of ids get a quarter of the time
+
+
+class _Lookup(NamedTuple):
+    replica: int
+    applied_index: int
+    row_ms: int | None
+    id_ms: int | None
+
+
+class SweepTimes:
+    """`stamp_ms` is group time, and `now_ms` is monotonic."""
+
+    def __init__(self) -> None:
+        self._known: dict[int, _Lookup] = {}  # by group; an idle node would spend most of its time on lookups
+        self._rests: dict[int, int] = {}  # group -> no sweep before this time
+        self._ids_rest_ms: int | None = None  # no sweep of ids alone before this time
+
+    def rows_due(self, replica: Replica, stamp_ms: int, now_ms: int) -> int:
+        """The size of the sweep that is due; 0: none is. Never while a split holds the shard: a sweep only frees space,
+        and can wait."""
+        if replica.is_held_by_split() or now_ms < self._rests.get(replica.group, now_ms):
+            return 0
+        state, known = (replica.replica, replica.machine.applied_index()), self._known.get(replica.group)
+        if known is None or known[:2] != state:
+            known = self._known[replica.group] = _Lookup(*state, *next_expiries_ms(replica.machine.view()))
+        late_ms = -1 if known.id_ms is None else stamp_ms - known.id_ms
+        if late_ms >= IDS_LATE_MS or (known.row_ms is not None and known.row_ms <= stamp_ms):
+            return EXPIRE_ROWS_MAX
+        is_resting = self._ids_rest_ms is not None and now_ms < self._ids_rest_ms
+        return IDS_PER_SWEEP if late_ms >= IDS_WAIT_MS and not is_resting else 0
+
+    def swept(self, group: int, now_ms: int, *, more: bool, took_ms: int = 0) -> None:
+        """Note a sweep. `more`: some due rows may be left."""
+        self._rests[group] = now_ms if more else now_ms + SWEEP_EVERY_MS
+        if more:
+            until_ms = now_ms + min(SWEEP_EVERY_MS, IDS_REST_FACTOR * took_ms)
+            self._ids_rest_ms = max(until_ms, self._ids_rest_ms or until_ms)
+
+    def forget(self, group: int) -> None:
+        self._known.pop(group, None)
+        self._rests.pop(group, None)
