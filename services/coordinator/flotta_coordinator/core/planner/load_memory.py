@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 from dataclasses import dataclass, field
+from math import gcd
 from statistics import median_low
 from typing import Final
 
@@ -55,7 +56,7 @@ class LoadMemory:
         self._weighted = False
         self._strained: list[str] = []
         self._ended: set[int] = set()  # reshards that had ended at the last view
-        self._table_bytes: dict[str, int] = {}  # when all shards of the table were last counted
+        self._counted: dict[str, list[int]] = {}  # by table: the bytes of its shards when all were last counted
         self._transfers: dict[tuple[str, str, bool], tuple[int, int]] = {}  # node, shard, arrives -> bytes, until when
 
     def view(self, state: ClusterState, sizes: SizeReports, policy: Policy, now_ms: int) -> Loads:
@@ -82,18 +83,17 @@ class LoadMemory:
 
     def _sample(self, state: ClusterState, sizes: SizeReports, policy: Policy, now_ms: int) -> None:
         before, self._samples, self._loads = self._samples, {}, {}
-        by_table: dict[str, list[_Sample]] = defaultdict(list)
+        counted: dict[tuple[str, int], dict[int, int]] = defaultdict(dict)
         for shard in state.shards.values():
             sample = self._samples[_key(shard)] = before.get(_key(shard)) or _Sample()
-            by_table[shard.table].append(sample)
             self._loads[shard.shard_id] = self._weigh(shard, sample, sizes, policy, now_ms)
+            if sample.is_counted:
+                counted[shard.table, shard.shard_count][shard.shard_index] = sample.bytes
         self._weighted = any(load.replica_weight + load.leader_weight > 2 for load in self._loads.values())
-        self._table_bytes = {
-            table_id: sum(sample.bytes for sample in samples)
-            if all(sample.is_counted for sample in samples)
-            else self._table_bytes.get(table_id, 0)
-            for table_id, samples in by_table.items()
-        }
+        self._counted = {table_id: last for table_id, last in self._counted.items() if table_id in state.tables}
+        for (table_id, shard_count), by_index in counted.items():
+            if len(by_index) == shard_count:
+                self._counted[table_id] = [by_index[index] for index in range(shard_count)]
         self._find_strained(state, sizes, policy, now_ms)
 
     def _weigh(self, shard: Shard, sample: _Sample, sizes: SizeReports, policy: Policy, now_ms: int) -> ShardLoad:
@@ -114,7 +114,7 @@ class LoadMemory:
         writes = median_low(write_rates or [0.0])  # a replica that catches up after a move applies many times more
         size_bytes = sample.bytes
         if not sample.is_counted:  # counting takes minutes after a split, or a restart of all nodes
-            size_bytes = max(size_bytes, self._table_bytes.get(shard.table, 0) // shard.shard_count or file_bytes)
+            size_bytes = max(size_bytes, _inherited_bytes(shard, self._counted.get(shard.table, [0])) or file_bytes)
         unit_bytes = min(WEIGHT_BYTES, policy.shard_bytes / WEIGHTS_PER_SHARD_MIN)
         sample.replica_weight = _steady(sample.replica_weight, 1 + size_bytes / unit_bytes + writes / WEIGHT_REQUESTS)
         sample.leader_weight = _steady(sample.leader_weight, 1 + (reads + writes) / WEIGHT_REQUESTS)
@@ -180,6 +180,12 @@ class LoadMemory:
             for node_id in state.nodes
             if (load := sizes.node(node_id, now_ms)) is not None
         }
+
+
+def _inherited_bytes(shard: Shard, before: list[int]) -> int:
+    """The shard's part of the earlier shards that had its keys. These may have differed widely in size."""
+    step = gcd(len(before), shard.shard_count)
+    return sum(before[shard.shard_index % step :: step]) * step // shard.shard_count
 
 
 def _steady(before: float, now: float) -> float:
