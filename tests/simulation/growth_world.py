@@ -61,7 +61,7 @@ class ModelTable:
 
 class GrowthWorld(World):
     def __init__(self, seed: int, echo: Callable[[str], None] | None = None) -> None:
-        super().__init__(GROWTH)
+        super().__init__(replace(GROWTH, shards_max=6, shards_max_tags=6) if seed % 10 == 1 else GROWTH)
         self.rng, self.echo = random.Random(seed), echo
         self.counts: Counter[str] = Counter()
         self.hosts = random.Random(f"machines {seed}")
@@ -261,7 +261,8 @@ class GrowthWorld(World):
         for node_id in {member.node_id for shard in shards for member in shard.members}:
             assert self.alive([node_id]), f"a split without {node_id}: {command}"
             children = sum(self.size_of(shard) for shard in shards if shard.member_on(node_id)) * (1 - 1 / factor)
-            self._check_disk(node_id, self.used(node_id) + children, 85, command)
+            if children:  # empty shards may split even on a full disk
+                self._check_disk(node_id, self.used(node_id) + children, 85, command)
         self.counts.update(["splits", f"splits_by_{factor}", "splits_by_size" if is_large else "splits_by_load"])
 
     def _check_balancing(self, command: MoveShard) -> None:
