@@ -5,10 +5,11 @@ split    Fills one shard, and splits it into four while 32 tasks put and get wit
          Above 2 million rows, it saves time in two ways: the additional rows are written directly into the stopped
          nodes' databases, and the tasks pause for 100 ms between requests until 2 million rows are left to copy. Such a
          table exceeds the memory, so the tasks pause for 10 ms at other times, which leaves the disk some capacity.
+         `--wait` delays the load, so that the fill's request ids expire during the switch, ten minutes after the fill.
 history  The put rate with history files, compared with a cluster without, in alternating rounds.
 move     The time to move a shard to a fourth node beside 10 MB/s of writes, compared with an idle move.
 
-    python -m bench growth split [--rows 2000000]
+    python -m bench growth split [--rows 2000000] [--wait SECONDS]
     python -m bench growth history
     python -m bench growth move [--mib 2048]
 """
@@ -125,7 +126,7 @@ async def loaded(table: AsyncTable, rows: int, readers: int) -> AsyncIterator[Lo
         stop.set()
 
 
-async def split(target: Flotta, rows: int) -> int:
+async def split(target: Flotta, rows: int, wait_s: int) -> int:
     async with AsyncClient(target.address) as client:
         await client.create_table(TABLE)
         table = client.table(TABLE)
@@ -134,6 +135,7 @@ async def split(target: Flotta, rows: int) -> int:
             await asyncio.sleep(2)  # for the followers
             await asyncio.to_thread(fill_offline, target, range(FULL_LOAD_ROWS, rows))
         await fill(table, min(rows, FULL_LOAD_ROWS), VALUE_BYTES)
+        await asyncio.sleep(wait_s)
         async with loaded(table, rows, readers=TASKS // 4) as load:
             pause_s = load.pause_s = DISK_PAUSE_S if rows > FULL_LOAD_ROWS else 0.0
             await asyncio.sleep(STEADY_S)
@@ -226,13 +228,14 @@ def main(words: Sequence[str]) -> int:
     parser = command_parser(__name__, __doc__)
     parser.add_argument("what", choices=("split", "history", "move"))
     parser.add_argument("--rows", type=int, default=2_000_000)
+    parser.add_argument("--wait", type=int, default=0, metavar="SECONDS")
     parser.add_argument("--mib", type=int, default=2048)
     given = parser.parse_args(words)
     with tempfile.TemporaryDirectory(prefix="flotta-growth-") as name:
         nodes = 4 if given.what == "move" else 3
         with flotta(Path(name) / "plain", nodes=nodes, coordinators=1, shards=1, variables=MEMORY) as target:
             if given.what == "split":
-                return asyncio.run(split(target, given.rows))
+                return asyncio.run(split(target, given.rows, given.wait))
             if given.what == "move":
                 asyncio.run(move(target, given.mib))
                 return 0
