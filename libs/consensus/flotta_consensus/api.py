@@ -151,7 +151,8 @@ class StateMachine(Protocol):
 
     def snapshot(self) -> SnapshotSource: ...
 
-    def restore(self) -> SnapshotSink: ...
+    def restore(self, size_bytes: int = 0) -> SnapshotSink:
+        """`size_bytes`: the size of the snapshot, if it is known."""
 
     def destroy(self) -> None:
         """Delete the state permanently. The log has the replica's tombstone by then."""

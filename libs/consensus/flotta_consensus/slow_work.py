@@ -118,7 +118,7 @@ class SlowWork:
 
     async def _install(self, install: InstallSnapshot) -> None:
         self._failpoints.reach("consensus.before_install")
-        sink = install.machine.restore()
+        sink = install.machine.restore(install.manifest.size_bytes)
         loop, bulk = asyncio.get_running_loop(), self._threads.bulk
         await loop.run_in_executor(bulk, self._files.feed, install.manifest, sink)
         self._failpoints.reach("consensus.before_install_commit")

@@ -18,6 +18,7 @@ from flotta_consensus.durable_files import make_directory, sync_directory
 from flotta_consensus.snapshot_space import has_room
 
 SLICE_BYTES = 256 << 10
+SYNC_BYTES = 16 << 20
 _PART = ".part"
 
 
@@ -63,7 +64,7 @@ class SnapshotFiles:
                     size += len(chunk)
                     if not has_room(self.built_dir, len(chunk), size):
                         raise OSError(errno.ENOSPC, f"a snapshot of group {group} would fill the disk")
-                    write_all(file.fileno(), chunk)
+                    append(file.fileno(), chunk, size)
                     digest.update(chunk)
                 self._failpoints.reach("consensus.before_snapshot_sync")
                 os.fsync(file.fileno())
@@ -121,8 +122,10 @@ def _slices(path: Path) -> Iterator[bytes]:
         raise SnapshotDamaged(f"snapshot file {path} cannot be read: {error.strerror}") from error
 
 
-def write_all(descriptor: int, data: bytes) -> None:
-    """Write all of `data`, since `os.write` may write less."""
+def append(descriptor: int, data: bytes, size_after: int) -> None:
+    """Write all of `data`, and sync now and then: the log's syncs would wait behind one sync of gigabytes."""
     view = memoryview(data)
     while view:
         view = view[os.write(descriptor, view) :]
+    if size_after % SYNC_BYTES < len(data):
+        os.fsync(descriptor)

@@ -20,7 +20,7 @@ from flotta_consensus.api import Failpoints
 from flotta_consensus.core.effects import SendSnapshot
 from flotta_consensus.core.manifest import SnapshotManifest, incoming_name
 from flotta_consensus.durable_files import sync_directory
-from flotta_consensus.snapshot_files import write_all
+from flotta_consensus.snapshot_files import append
 from flotta_consensus.snapshot_space import has_room
 
 SLICE_BYTES = 512 << 10
@@ -129,7 +129,7 @@ class SnapshotReceiver:
             if len(chunk.data) > _SLICE_BYTES_MAX or size > header.total_bytes:
                 raise SnapshotRefused(f"the snapshot has more than the announced {header.total_bytes} bytes")
             digest.update(chunk.data)
-            await to_thread(write_all, descriptor, chunk.data)
+            await to_thread(append, descriptor, chunk.data, size)
             self.coming[header.group_id] = (size, header.total_bytes)
             self._groups[header.group_id] -= len(chunk.data)  # the file has taken this space
         if size != header.total_bytes or digest.digest() != header.sha256:

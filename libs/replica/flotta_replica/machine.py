@@ -389,7 +389,7 @@ class Machine:
             raise MachineError(f"machine {self.name} is empty and has no snapshot to give")
         return FrozenSnapshot(self._header, self.freeze())
 
-    def restore(self) -> MachineSink:
+    def restore(self, size_bytes: int = 0) -> MachineSink:
         """Begin to replace the state. An earlier sink that is not finished is aborted."""
         if not self._is_damaged:
             self._check_alive()
@@ -401,6 +401,7 @@ class Machine:
             self.name,
             generation,
             self._failpoints,
+            size_bytes=size_bytes,
             applied_index=self.applied_index,
             committed=self._switch,
         )

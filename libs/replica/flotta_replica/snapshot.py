@@ -30,6 +30,7 @@ ROW_KEY_BYTES_MAX = 1 << 20
 VALUE_BYTES_MAX = 64 << 20
 HEADER_BYTES_MAX = 1 << 20
 SLICE_ROWS = 512
+LARGE_BYTES = 64 << 20  # in a small space, such a state would soon be copied again, to files of its own
 
 _PREAMBLE = struct.Struct(">8sHI")
 _LENGTHS = struct.Struct(">II")
@@ -196,6 +197,7 @@ class MachineSink:
         generation: int,
         failpoints: Failpoints,
         *,
+        size_bytes: int,
         applied_index: Callable[[], int],
         committed: Callable[[int, Header], None],
     ) -> None:
@@ -208,7 +210,10 @@ class MachineSink:
         self._parser = SnapshotParser()
         self._damage: str | None = None
         self._open = True
-        engine.create(self._space)
+        if size_bytes >= LARGE_BYTES:
+            engine.create(self._space, small=False)
+        else:
+            engine.create(self._space)
         failpoints.reach("machine.restore_created")
 
     def write(self, chunk: bytes) -> None:

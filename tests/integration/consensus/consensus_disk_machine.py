@@ -115,7 +115,7 @@ class DiskMachine:
     def snapshot(self) -> DiskSource:
         return DiskSource(self.index, self.dump())
 
-    def restore(self) -> DiskSink:
+    def restore(self, size_bytes: int = 0) -> DiskSink:
         return DiskSink(self)
 
     def destroy(self) -> None:

@@ -212,7 +212,7 @@ class ListMachine:
     def snapshot(self) -> ListSource:
         return ListSource(self.index, list(self.rows))
 
-    def restore(self) -> ListSink:
+    def restore(self, size_bytes: int = 0) -> ListSink:
         return ListSink(self)
 
     def destroy(self) -> None:

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import contextlib
 import zlib
 from collections.abc import Callable
+from pathlib import Path
 
 import pytest
 from flotta_consensus.api import Members
 from flotta_embedded.testing import SimEngine
 from flotta_replica.codec import encode_value
+from flotta_replica.engine.rocks_engine import RocksEngine
+from flotta_replica.engine.small_engine import SmallEngine
 from flotta_replica.errors import MachineError
 from flotta_replica.machine import Machine
 from flotta_replica.registry import Registry
@@ -328,3 +332,17 @@ def test_a_destroy_that_died_between_two_drops_never_brings_the_older_state_back
     assert rows_of(reopened.view()) == rows_of(source.view())
     reopened.destroy()
     assert engine.spaces() == []
+
+
+@pytest.mark.parametrize(("size_bytes", "is_shared"), [(0, True), ((64 << 20) - 1, True), (64 << 20, False)])
+def test_a_large_snapshot_gets_files_of_its_own_at_once(tmp_path: Path, size_bytes: int, is_shared: bool) -> None:
+    source = filled()
+    with contextlib.closing(RocksEngine(tmp_path)) as engine:
+        machine = Machine.create_empty(SmallEngine(engine), "target", make_registry())
+        sink = machine.restore(size_bytes)
+        sink.write(stream(source))
+        sink.commit(source.applied_index(), source.applied_term(), source.members())
+    with contextlib.closing(RocksEngine(tmp_path)) as engine:
+        assert rows_of(Machine.open(SmallEngine(engine), "target", make_registry()).view()) == rows_of(source.view())
+        (space,) = engine.spaces()
+        assert engine.move_out(space) is is_shared

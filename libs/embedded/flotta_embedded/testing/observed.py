@@ -97,8 +97,8 @@ class ObservedMachine:
     def snapshot(self) -> SnapshotSource:
         return self.inner.snapshot()
 
-    def restore(self) -> SnapshotSink:
-        return self.inner.restore()
+    def restore(self, size_bytes: int = 0) -> SnapshotSink:
+        return self.inner.restore(size_bytes)
 
     def destroy(self) -> None:
         self.inner.destroy()

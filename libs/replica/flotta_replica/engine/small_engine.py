@@ -1,4 +1,4 @@
-"""An engine whose new spaces are all small, for machines that do not ask for small ones."""
+"""An engine whose new spaces are small by default."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class SmallEngine:
         self.close = engine.close
 
     def create(self, space: str, *, small: bool = True) -> None:
-        self._engine.create(space, small=True)
+        self._engine.create(space, small=small)
 
     def create_many(self, spaces: Sequence[str], *, small: bool = True) -> None:
         self._engine.create_many(spaces, small=True)
