@@ -23,7 +23,7 @@ from flotta_consensus.durable_files import sync_directory
 from flotta_consensus.snapshot_files import append
 from flotta_consensus.snapshot_space import has_room
 
-SLICE_BYTES = 512 << 10
+SLICE_BYTES = 3 << 20  # each takes several turns of the event loop, and a busy leader has long turns
 _SLICE_BYTES_MAX = 4 << 20
 NO_ROOM = "there is not enough disk space for it"
 
