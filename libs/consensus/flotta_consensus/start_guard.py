@@ -48,6 +48,7 @@ DOUBT_MS = 2_000  # least time between two questions to all peers
 CONFLICT_MS = 6_000  # time for the previous process to end
 LINK_MS = 5_000  # how long an open link shows that a peer's earlier start is alive, even if it does not answer
 LINGER_MS = 15_000  # time for all peers to notice that the previous process has ended
+SILENCES_MIN = 2  # unanswered questions in a row until a process counts as ended; one answer may get lost
 AT_ONCE = 32  # questions at a time
 
 
@@ -146,10 +147,14 @@ class StartGuard:
         them objects permanently, or still objects after the previous process had time to exit."""
         loop = asyncio.get_running_loop()
         give_up = loop.time() + CONFLICT_MS / 1000
-        while sentence := await self._former():
+        sentence = await self._former()
+        while sentence:
             if loop.time() >= give_up:
                 raise self.superseded(sentence)
-            await asyncio.sleep(AGAIN_MS / 1000)
+            for _ in range(SILENCES_MIN):
+                await asyncio.sleep(AGAIN_MS / 1000)
+                if sentence := await self._former():
+                    break
         asked, give_up = list(node_nums), loop.time() + LINGER_MS / 1000
         while problem := self._objection(await self._ask(asked, is_starting=True)):
             if problem.is_final or loop.time() >= give_up:
