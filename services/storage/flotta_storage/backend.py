@@ -9,6 +9,7 @@ interrupted. Invariant: requests are taken only while the host runs.
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Iterable, Mapping
 
 import flotta_native
@@ -31,6 +32,7 @@ from flotta_replica.registry import Registry
 from flotta_runtime.errors import StartupError
 from flotta_runtime.logging import get_logger
 from flotta_runtime.notice_kinds import CATCHING_UP, DISK_FAILING, ROWS_UNREADABLE
+from flotta_runtime.process.descriptors import database_files_max
 from flotta_runtime.process.disk_space import segment_bytes
 from flotta_runtime.process.disk_watch import DiskWatch
 from flotta_runtime.process.tasks import Supervisor
@@ -117,6 +119,7 @@ class Backend:
             *(parts, host, self.duties, self.notices.now, self.watch.expect),
             map_version=lambda: self._earlier_writes.confirmed,
             splits=lambda: self.copies.reports(),
+            advice=self.notices.advice,
         )
         self.first_leaders = FirstLeaders(host, parts.replicas)
         catching_up = CatchingUp(host, parts.replicas, coming or {})
@@ -173,6 +176,7 @@ class Backend:
     def _map_changed(self, following: ShardMap, delta: ShardMapDelta | None) -> None:
         self._parts.model.take(following, delta)
         self._parts.map_changed()
+        self._parts.stamps.set_machines(following.nodes, self._parts.directory.identity.node_num)
         view = self._parts.model.view
         addresses = {number: view.nodes[node_id] for number, node_id in view.numbers.items() if view.nodes[node_id]}
         # A shard may still need the vote of a node that is off the map (`hello.say_hello`), so its last address is
@@ -210,7 +214,7 @@ def open_backend(parts: NodeParts, transport: LinkTransport) -> Backend:
     identity = directory.identity
     try:
         disk = DiskWatch(directory.path, parts.settings.disk_reserve_bytes, parts.clock)
-        tuning = share_out(parts.settings.memory_bytes)
+        tuning = share_out(parts.settings.memory_bytes, files_max=database_files_max(), cores=os.cpu_count() or 1)
         engine = RocksEngine(str(directory.path / ENGINE_DIR), tuning=tuning, failpoints=parts.failpoints)
     except OSError as error:
         text = f"the rows in {directory.path / ENGINE_DIR} cannot be opened: {error.strerror}"

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import socket
 from pathlib import Path
 from typing import Annotated, Any, ClassVar, Self
 
+from flotta_cluster.machines import MACHINE_CHARS_MAX
 from flotta_cluster.requests.request_limits import VALUE_BYTES_MAX
 from flotta_replica.engine.rocks_options import MEMORY_BYTES_DEFAULT, MEMORY_BYTES_MIN
 from flotta_runtime.config.addresses import all_interfaces, join_address, split_address
@@ -28,6 +30,8 @@ from flotta_storage.watches.history import HISTORY_BYTES
 
 _PORT = 8001
 _HISTORY_DISK_BYTES_MIN = 1 << 20
+_MEMORY_SHARE = 8  # four nodes on a machine then take half of its memory
+_MEMORY_BYTES_DEFAULT_MAX = 8 << 30
 _WILDCARDS = ("0.0.0.0", "::", "")
 
 
@@ -45,6 +49,12 @@ def _check_history_disk(size_bytes: int) -> int:
             f"{size_text(size_bytes)} is too small; it must be 0, or at least {size_text(_HISTORY_DISK_BYTES_MIN)}"
         )
     return size_bytes
+
+
+def _check_printable(text: str) -> str:
+    if not text.isprintable():
+        raise ValueError(f"must be printable text, not {text!r}")
+    return text
 
 
 MemoryBytes = Annotated[SizeBytes, AfterValidator(_check_memory)]
@@ -75,8 +85,10 @@ class StorageSettings(TracedSettings):
     memory_bytes: MemoryBytes = Field(
         default=MEMORY_BYTES_DEFAULT,
         description="Memory for RocksDB: its cache, and rows that are not on disk yet. The process uses 100 to 300MiB "
-        "more, plus up to `operation_bytes_max`. On a dedicated server, set it to half of the memory: the operating "
-        "system caches files in the rest. Writes slow down with less than 512KiB per replica on the node.",
+        "more, plus up to `operation_bytes_max`. On a dedicated server, give its nodes half of the memory in total: "
+        "the operating system caches files in the rest. Writes slow down with less than 512KiB per replica on the "
+        "node. RocksDB's open files and compaction threads grow with it.",
+        json_schema_extra={"chosen": "an eighth of the memory of the machine or cgroup, from `80MiB` to `8GiB`"},
     )
     disk_reserve_bytes: SizeBytes = Field(
         default=512 << 20,
@@ -87,6 +99,13 @@ class StorageSettings(TracedSettings):
         default="local",
         max_length=128,
         description="Rack or data centre of this node. Replicas of a shard are spread over zones.",
+    )
+    machine: Annotated[str, AfterValidator(_check_printable)] = Field(
+        default="",
+        max_length=MACHINE_CHARS_MAX,
+        description="Preview. Name of the machine that runs this node. Within a zone, replicas of a shard are spread "
+        "over machines. In a container, set it to the name of the host.",
+        json_schema_extra={"chosen": "the `hostname`"},
     )
     value_bytes_max: SizeBytes = Field(
         default=VALUE_BYTES_MAX,
@@ -179,6 +198,12 @@ class StorageSettings(TracedSettings):
         "that it can apply more entries at once. A leader may wait as long before it applies puts that are answered "
         "already. EVENTUAL reads can be up to twice this much older. Writes and STRONG reads are not delayed.",
     )
+
+    @classmethod
+    def host_defaults(cls) -> dict[str, Any]:
+        share_bytes = available_bytes() // _MEMORY_SHARE >> 20 << 20
+        memory_bytes = min(max(share_bytes, MEMORY_BYTES_DEFAULT), _MEMORY_BYTES_DEFAULT_MAX)
+        return {"memory_bytes": memory_bytes, "machine": socket.gethostname()}
 
     @model_validator(mode="before")
     @classmethod

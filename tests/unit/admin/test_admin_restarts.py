@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from flotta_admin.operations.restart_rules import Verdict, neighbours, of_coordinator, of_gateway, of_node
+from flotta_admin.operations.restart_rules import Verdict, neighbours, of_coordinator, of_gateway, of_machine, of_node
 from flotta_proto.flotta.operator_pb2 import Job
 from flotta_proto.flotta.roster_pb2 import RosterSurvey
 from flotta_proto.kvdb import coordinator_pb2 as pb
@@ -20,6 +20,16 @@ def state_of(replicas: int, nodes: int = 3, **detail: object) -> pb.ClusterState
     made.MergeFrom(pb.ShardDetail(**detail))
     state.shards["shard-0"].CopyFrom(pb.ShardRecord(shard_id="shard-0", leader="node-1", detail=made))
     return state
+
+
+def test_a_machine_may_restart_if_its_nodes_are_a_minority_of_each_shard() -> None:
+    state, machine = state_of(5, nodes=5), ["node-1", "node-2"]
+    others = neighbours(state, *machine)
+    assert others.keys() == {"node-3", "node-4", "node-5"}
+    behind: dict[str, dict[str, str]] = {node_id: {} for node_id in others}
+    assert of_machine(state, machine, behind, []).reasons == []
+    behind["node-5"] = {"shard-0": "node-5 is catching up"}
+    assert of_machine(state, machine, behind, []).reasons == ["shard-0: node-5 is catching up"]
 
 
 def test_a_node_may_restart_if_the_others_are_up_to_date() -> None:
@@ -62,6 +72,16 @@ def test_moves_and_some_operations_are_reasons_to_wait() -> None:
         for kind, status in (("restore", "RUNNING"), ("backup", "RUNNING"), ("restore", "DONE"))
     ]
     assert of_node(state_of(3), "node-1", states, jobs).reasons == ["operation 3 is running: of default"]
+
+
+@pytest.mark.parametrize(
+    ("by", "progress", "may_restart"),
+    [("the planner", "preparing the split", True), ("the planner", "", False), ("ann", "preparing the split", False)],
+)
+def test_an_automatic_split_delays_a_restart_only_after_its_switch(by: str, progress: str, may_restart: bool) -> None:
+    split = Job(number=3, kind="shard-count", status="RUNNING", by=by, progress=progress)
+    verdict = of_node(state_of(3), "node-1", {"node-2": {}, "node-3": {}}, [split])
+    assert (not verdict.reasons, bool(verdict.remarks)) == (may_restart, may_restart)
 
 
 def surveys(*names: str, voters: tuple[str, ...] = ("c1", "c2", "c3"), **applied: int) -> dict[str, RosterSurvey]:

@@ -17,6 +17,7 @@ from flotta_embedded.testing import SimEngine
 from flotta_proto.flotta import sizes_pb2 as pb
 from flotta_proto.flotta import storage_pb2
 from flotta_replica.machine import Machine
+from flotta_runtime.process.disk_watch import DiskWatch
 from flotta_storage.clears.clear_command import clear_payload
 from flotta_storage.command_registry import new_registry
 from flotta_storage.core.commands import new_shard_rows
@@ -27,7 +28,7 @@ from flotta_storage.reads.plain_gets import PlainGets
 from flotta_storage.replicas.replica_table import Replica, ReplicaTable
 from flotta_storage.requests.connection import Connection
 from flotta_storage.sizes import row_counts
-from flotta_storage.sizes.reporter import SizeReporter
+from flotta_storage.sizes.reporter import SizeReporter, UsageMeter
 from flotta_storage.sizes.row_counts import STEP_BYTES, STEP_ROWS, Count
 from handler_setup import Setup, Silent, get, put
 from kv_writes import encode_payload, encode_write
@@ -45,7 +46,8 @@ class Node:
         self.clock, self.replicas, self.led = ManualClock(), ReplicaTable(), set()
         self.coordinator, self.sent, self.failure = SizeReports(), [], None
         directory = SimpleNamespace(identity=SimpleNamespace(node_id="node-1", store_id="store"))
-        parts = SimpleNamespace(replicas=self.replicas, clock=self.clock, directory=directory, link=self)
+        model = SimpleNamespace(may_grow=lambda table_id: table_id == "t2")
+        parts = SimpleNamespace(replicas=self.replicas, clock=self.clock, directory=directory, link=self, model=model)
         self.reporter = SizeReporter(parts, self.led.__contains__, None)
         self.counter = self.reporter.counter
 
@@ -173,9 +175,14 @@ def test_a_count_is_abandoned(change):
     assert node.counted(1).rows == 3 * STEP_ROWS
 
 
-async def test_counting_takes_a_fiftieth_of_the_time():
+@pytest.mark.parametrize(("table", "files", "rest_s"), [("t1", 200, 0.147), ("t2", 120, 0.147), ("t2", 200, 0.027)])
+async def test_counting_takes_a_fiftieth_of_the_time_or_a_tenth_while_a_table_grows(table, files, rest_s):
     node, rests, step = Node(), [], Count.step
-    node.add(1, numbered(3 * STEP_ROWS))
+    node.add(1, numbered(3 * STEP_ROWS), table)
+    node.counter.disk_bytes[1] = 100
+    node.count()
+    node.put(1, numbered(STEP_ROWS // 2))
+    node.counter.disk_bytes[1] = files
     finished = asyncio.Event()
 
     def slow_step(count):
@@ -192,7 +199,14 @@ async def test_counting_takes_a_fiftieth_of_the_time():
         task = asyncio.create_task(node.counter.run())
         await finished.wait()
     task.cancel()
-    assert rests == [0.147] * 4
+    assert rests == [rest_s] * 4
+
+
+def test_a_disk_is_as_full_as_df_says(tmp_path):
+    blocks = SimpleNamespace(f_frsize=10, f_blocks=100, f_bfree=70, f_bavail=20)
+    with mock.patch("os.statvfs", return_value=blocks):
+        usage = UsageMeter(DiskWatch(tmp_path, 0, ManualClock()), ManualClock())()
+    assert (usage.disk_bytes, usage.disk_free_bytes) == (500, 200)
 
 
 async def test_reports_list_only_changes_and_all_for_a_new_leader():

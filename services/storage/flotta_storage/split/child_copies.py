@@ -34,10 +34,13 @@ STEP_ROWS: Final = 256
 URGENT_STEPS: Final = 8  # for each turn of the event loop, while keys wait for the copy
 SLICE_MS: Final = 4  # after steps of this duration, a copy rests if the event loop had other work between them
 REST_FACTOR: Final = 3  # so a copy takes a quarter of a busy event loop
+BURST_MS_MAX: Final = 50  # after a long turn of the event loop, several steps make up that quarter
+BURST_STEPS_MAX: Final = 64
 FLUSH_BYTES: Final = 4 << 20
 FLUSHED_FILES_MAX: Final = 20  # well below the number at which RocksDB delays writes, which would hold the GIL
 LARGE_CHILD_BYTES: Final = 32 << 20
 CHECK_S: Final = 0.5
+NO_ROOM_MS: Final = 600_000  # after copies have filled the disk; dropping them frees room that would fill again
 
 Confirm = Callable[[Iterable[Replica]], Awaitable[Mapping[str, str]]]
 """Asks the leaders what these replicas lack. The result is by shard id, without those that lack nothing."""
@@ -63,6 +66,8 @@ class ChildCopies:
         self._ready: set[int] = set()
         self._no_room: set[int] = set()
         self._damaged: set[int] = set()
+        self._gave_way_ms: dict[int, int] = {}  # by the first child's group, which is new for each operation
+        self._burst_ms = 0
         self._has_work, self._has_finished = asyncio.Event(), asyncio.Event()
         self._log = get_logger("storage.splits")
         self.step_rows, self.step_pause_s = STEP_ROWS, 0.0
@@ -91,7 +96,10 @@ class ChildCopies:
     async def review(self, recorded: Container[int]) -> None:
         """Drop the copies that are invalid or no longer wanted, and begin new ones. `recorded`: the groups that have a
         replica here."""
-        is_full = self.spare_bytes() < 0
+        is_full, now_ms = self.spare_bytes() < 0, self._now_ms()
+        self._gave_way_ms = {group: at for group, at in self._gave_way_ms.items() if now_ms - at < NO_ROOM_MS}
+        if is_full:
+            self._gave_way_ms |= {min(copy.plan.groups.values()): now_ms for copy in self._copies.values()}
         await self.discard([group for group in self._copies if is_full or not self._is_wanted(group)])
         self._no_room &= self._model.preparing.keys()
         self._damaged &= self._model.preparing.keys()
@@ -101,7 +109,8 @@ class ChildCopies:
         sizes = await self._sizes() if due else {}
         for replica, plan in due:
             promised = sum(_bytes_left(group, copy.plan, sizes) for group, copy in self._copies.items())
-            if promised + _bytes_left(replica.group, plan, sizes) > self.spare_bytes():
+            gave_way = min(plan.groups.values()) in self._gave_way_ms
+            if gave_way or promised + _bytes_left(replica.group, plan, sizes) > self.spare_bytes():
                 self._no_room.add(replica.group)
             else:
                 self._no_room.discard(replica.group)
@@ -202,19 +211,28 @@ class ChildCopies:
         while own_ms < SLICE_MS and copy.is_valid and copy.pending:
             step_ms = self._now_ms()
             try:
-                copy.step(self.step_rows)
+                for _ in range(BURST_STEPS_MAX):
+                    copy.step(self.step_rows)
+                    if not copy.pending or self._now_ms() - step_ms >= self._burst_ms:
+                        break
             except StateDamaged:  # the next review begins again, by then perhaps from a repaired replica
                 copy.stop()
                 self._damaged.add(group)
             own_ms += self._now_ms() - step_ms
-            await asyncio.sleep(self.step_pause_s)
+            await self._rest(int(self.step_pause_s * 1000))
         if not copy.pending:
             self._damaged.discard(group)
             self._has_finished.set()
         others_ms, replica = self._now_ms() - began_ms - own_ms, self._replicas.of_group(group)
         is_mirror = replica is not None and replica.mirror_progress() is not None and not replica.promoted_ms()
-        if others_ms and not is_mirror:  # a mirror stalls until it has split
-            await asyncio.sleep(max(0, REST_FACTOR * own_ms - others_ms) / 1000)
+        rest_ms = REST_FACTOR * own_ms - others_ms
+        if others_ms and rest_ms > 0 and not is_mirror:  # a mirror stalls until it has split
+            await self._rest(rest_ms)
+
+    async def _rest(self, rest_ms: int) -> None:
+        until_ms = self._now_ms() + rest_ms
+        await asyncio.sleep(rest_ms / 1000)
+        self._burst_ms = min(BURST_MS_MAX, (self._now_ms() - until_ms) // REST_FACTOR)
 
     async def _flush(self, copy: EarlyCopy) -> None:
         """Keep the last flush short, and wait while RocksDB's compactions are behind."""

@@ -11,6 +11,8 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 from dataclasses import dataclass, field
+from math import gcd
+from statistics import median_low
 from typing import Final
 
 from flotta_coordinator.core.planner.loads import LIGHT, Disk, Loads, ShardLoad, StrainedShard, StrainedTable
@@ -32,6 +34,7 @@ class _Sample:
     """What is known about one shard since its last split or merge."""
 
     bytes: int = 0  # at least
+    is_counted: bool = False  # a count has finished
     parts: dict[int, float] = field(default_factory=dict)  # as in `StrainedShard`
     requests: dict[str, float] = field(default_factory=dict)  # a second, by node
     replica_weight: float = 1
@@ -53,7 +56,7 @@ class LoadMemory:
         self._weighted = False
         self._strained: list[str] = []
         self._ended: set[int] = set()  # reshards that had ended at the last view
-        self._table_bytes: dict[str, int] = {}  # when all shards of the table were last counted
+        self._counted: dict[str, list[int]] = {}  # by table: the bytes of its shards when all were last counted
         self._transfers: dict[tuple[str, str, bool], tuple[int, int]] = {}  # node, shard, arrives -> bytes, until when
 
     def view(self, state: ClusterState, sizes: SizeReports, policy: Policy, now_ms: int) -> Loads:
@@ -80,35 +83,38 @@ class LoadMemory:
 
     def _sample(self, state: ClusterState, sizes: SizeReports, policy: Policy, now_ms: int) -> None:
         before, self._samples, self._loads = self._samples, {}, {}
-        by_table: dict[str, list[_Sample]] = defaultdict(list)
+        counted: dict[tuple[str, int], dict[int, int]] = defaultdict(dict)
         for shard in state.shards.values():
             sample = self._samples[_key(shard)] = before.get(_key(shard)) or _Sample()
-            by_table[shard.table].append(sample)
             self._loads[shard.shard_id] = self._weigh(shard, sample, sizes, policy, now_ms)
+            if sample.is_counted:
+                counted[shard.table, shard.shard_count][shard.shard_index] = sample.bytes
         self._weighted = any(load.replica_weight + load.leader_weight > 2 for load in self._loads.values())
-        self._table_bytes = {
-            table_id: sum(sample.bytes for sample in samples)
-            if all(sample.parts for sample in samples)
-            else self._table_bytes.get(table_id, 0)
-            for table_id, samples in by_table.items()
-        }
+        self._counted = {table_id: last for table_id, last in self._counted.items() if table_id in state.tables}
+        for (table_id, shard_count), by_index in counted.items():
+            if len(by_index) == shard_count:
+                self._counted[table_id] = [by_index[index] for index in range(shard_count)]
         self._find_strained(state, sizes, policy, now_ms)
 
     def _weigh(self, shard: Shard, sample: _Sample, sizes: SizeReports, policy: Policy, now_ms: int) -> ShardLoad:
         if (size := sizes.shard(shard, now_ms)) is not None:
             sample.bytes = size.bytes
-            if not size.partial:  # the first keys of a shard say little about the others
+            sample.is_counted |= not size.partial
+            # The first keys of a shard say little about the others, unless they alone are too much. Under fast inserts
+            # a count never finishes, and the last one that did may be of an empty shard.
+            if not size.partial or size.bytes > policy.shard_bytes:
                 shares = (part / max(1, size.bytes) for part in size.largest_parts)
                 sample.parts = dict(zip(SPLIT_FACTORS, shares, strict=False))
-        sample.requests, writes, reads, file_bytes = {}, 0.0, 0.0, 0
+        sample.requests, write_rates, reads, file_bytes = {}, [], 0.0, 0
         for member in shard.members:
             if (replica := sizes.replica(shard, member.node_id, now_ms)) is not None:
                 sample.requests[member.node_id] = replica.reads + replica.writes
-                writes, reads = max(writes, replica.writes), reads + replica.reads
-                file_bytes = max(file_bytes, replica.disk_bytes)
+                write_rates.append(replica.writes)
+                reads, file_bytes = reads + replica.reads, max(file_bytes, replica.disk_bytes)
+        writes = median_low(write_rates or [0.0])  # a replica that catches up after a move applies many times more
         size_bytes = sample.bytes
-        if not sample.parts:  # counting takes minutes after a split, or a restart of all nodes
-            size_bytes = max(size_bytes, self._table_bytes.get(shard.table, 0) // shard.shard_count or file_bytes)
+        if not sample.is_counted:  # counting takes minutes after a split, or a restart of all nodes
+            size_bytes = max(size_bytes, _inherited_bytes(shard, self._counted.get(shard.table, [0])) or file_bytes)
         unit_bytes = min(WEIGHT_BYTES, policy.shard_bytes / WEIGHTS_PER_SHARD_MIN)
         sample.replica_weight = _steady(sample.replica_weight, 1 + size_bytes / unit_bytes + writes / WEIGHT_REQUESTS)
         sample.leader_weight = _steady(sample.leader_weight, 1 + (reads + writes) / WEIGHT_REQUESTS)
@@ -174,6 +180,12 @@ class LoadMemory:
             for node_id in state.nodes
             if (load := sizes.node(node_id, now_ms)) is not None
         }
+
+
+def _inherited_bytes(shard: Shard, before: list[int]) -> int:
+    """The shard's part of the earlier shards that had its keys. These may have differed widely in size."""
+    step = gcd(len(before), shard.shard_count)
+    return sum(before[shard.shard_index % step :: step]) * step // shard.shard_count
 
 
 def _steady(before: float, now: float) -> float:
