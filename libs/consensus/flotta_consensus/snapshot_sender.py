@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from contextlib import aclosing, asynccontextmanager
 from pathlib import Path
 
 import grpc
@@ -109,9 +109,10 @@ class SnapshotSender:
                 await call.write(header_of(offer, rows_bytes))
                 receipt = await call.read()
                 if isinstance(receipt, raft_pb2.SnapshotReceipt) and receipt.send_data:
-                    async for chunk in slices(path, size_bytes):
-                        await call.write(chunk)
-                        progress()
+                    async with aclosing(slices(path, size_bytes)) as chunks:
+                        async for chunk in chunks:
+                            await call.write(chunk)
+                            progress()
                     await call.done_writing()
                     receipt = await call.read()
             finally:

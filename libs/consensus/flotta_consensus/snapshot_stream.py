@@ -7,9 +7,11 @@ then the receiver has either no file, or a complete one that the next attempt ma
 
 from __future__ import annotations
 
+import asyncio
 import hashlib
 import os
 import uuid
+from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from pathlib import Path
 
@@ -24,6 +26,7 @@ from flotta_consensus.snapshot_files import append
 from flotta_consensus.snapshot_space import has_room
 
 SLICE_BYTES = 3 << 20  # each takes several turns of the event loop, and a busy leader has long turns
+_SLICES_AHEAD = 2
 _SLICE_BYTES_MAX = 4 << 20
 NO_ROOM = "there is not enough disk space for it"
 
@@ -49,18 +52,28 @@ def header_of(offer: SendSnapshot, rows_bytes: int) -> raft_pb2.SnapshotChunk:
     )
 
 
-async def slices(path: Path, size_bytes: int) -> AsyncIterator[raft_pb2.SnapshotChunk]:
-    """The content of a snapshot file. OSError if the file is missing or too short."""
+async def slices(path: Path, size_bytes: int) -> AsyncGenerator[raft_pb2.SnapshotChunk, None]:
+    """The content of a snapshot file. OSError if the file is missing or too short. The next slices are read while the
+    caller sends one, so that a slice takes as few turns of the event loop as possible."""
     descriptor = await to_thread(os.open, path, os.O_RDONLY | os.O_CLOEXEC)
+
+    def read(offset: int) -> raft_pb2.SnapshotChunk:
+        length = min(SLICE_BYTES, size_bytes - offset)
+        data = os.pread(descriptor, length, offset)
+        if len(data) < length:
+            raise OSError(f"{path} ends at {offset + len(data)} of {size_bytes} bytes")
+        return raft_pb2.SnapshotChunk(data=data)
+
+    reads: deque[asyncio.Future[raft_pb2.SnapshotChunk]] = deque()
     try:
-        offset = 0
-        while offset < size_bytes:
-            data = await to_thread(os.pread, descriptor, min(SLICE_BYTES, size_bytes - offset), offset)
-            if not data:
-                raise OSError(f"{path} ends at {offset} of {size_bytes} bytes")
-            offset += len(data)
-            yield raft_pb2.SnapshotChunk(data=data)
+        for offset in range(0, size_bytes, SLICE_BYTES):
+            reads.append(to_thread(read, offset))
+            if len(reads) > _SLICES_AHEAD:
+                yield await reads.popleft()
+        while reads:
+            yield await reads.popleft()
     finally:
+        await asyncio.gather(*reads, return_exceptions=True)
         os.close(descriptor)
 
 
