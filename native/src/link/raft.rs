@@ -215,7 +215,7 @@ impl RaftLinks {
         let host = lock(&self.attached).host.clone();
         let Some(host) = host else { return Err(NO_HOST.to_owned()) };
         lock(&self.clocks).insert(node_num, (wall_ms, monotonic_ms()));
-        host.send(Command::Step(frames)).map_err(|reason| format!("the Raft host ended: {reason}"))
+        host.run_or_send(Command::Step(frames)).map_err(|reason| format!("the Raft host ended: {reason}"))
     }
 
     /// The number of each node, its clock in the newest frame, and the monotonic time at which that came, in ms.

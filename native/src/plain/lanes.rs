@@ -236,7 +236,7 @@ impl FrameTaker for HostLanes {
         let sorted = self.lock().sort(link, body, self.now_us());
         // The process exits with its host, so no answer is needed.
         let rest = sorted.rest.clone();
-        let _ = sorted.send(|command| host.send(command));
+        let _ = sorted.send(|command| host.run_or_send(command));
         rest
     }
 

@@ -13,6 +13,7 @@ use super::options::{Options, OUTBOX_BYTES_MAX};
 use super::out::{Applied, Out, Reason};
 use super::outbox::Outbox;
 use super::proposals::{PlainPut, Proposal};
+use super::runner::{guarded, handle};
 use super::wire::Outbound;
 use crate::eventfd::EventFd;
 use crate::locks::lock;
@@ -53,8 +54,10 @@ struct Inbox {
     commands: Vec<Command>,
     bytes: u64,
     stop: bool,
-    /// The application has polled a crowded outbox, so rounds may continue.
+    /// Rounds may continue: the application has polled a crowded outbox, or the I/O thread has left work.
     resume: bool,
+    /// Set while the host's thread sleeps.
+    wakes_at: Option<Instant>,
 }
 
 /// The outbox, and whether the application knows that there is something to poll.
@@ -71,6 +74,8 @@ struct Held {
 const SPIN: Duration = Duration::from_micros(150);
 
 pub struct Mailbox {
+    /// The host while its thread runs. That thread holds the lock unless it is in `wait`.
+    pub(super) host: Mutex<Option<Host>>,
     inbox: Mutex<Inbox>,
     wake: Condvar,
     outbox: Mutex<Held>,
@@ -92,6 +97,7 @@ pub struct Mailbox {
 impl Mailbox {
     pub fn new(options: &Options, clock: Clock) -> io::Result<Mailbox> {
         Ok(Mailbox {
+            host: Mutex::default(),
             inbox: Mutex::default(),
             wake: Condvar::new(),
             outbox: Mutex::new(Held {
@@ -200,8 +206,10 @@ impl Mailbox {
         lock(&self.outbox).outbox.bytes()
     }
 
-    pub fn backlog_entries(&self) -> usize {
-        lock(&self.outbox).outbox.entries()
+    /// Let the host know how much the application has yet to poll.
+    pub(super) fn note_backlog(&self, host: &mut Host) {
+        let held = lock(&self.outbox);
+        (host.backlog_bytes, host.backlog_entries) = (held.outbox.bytes(), held.outbox.entries());
     }
 
     /// After a simulated crash: the output that had left the host before.
@@ -306,6 +314,39 @@ impl Mailbox {
         Ok(())
     }
 
+    /// Like `send`, but runs a light command on this thread if the host's thread sleeps (`inline`).
+    pub fn run_or_send(&self, command: Command) -> Result<(), Fatal> {
+        // Taking the host before looking at the inbox keeps the order of the commands.
+        let Ok(mut held) = self.host.try_lock() else { return self.send(command) };
+        let is_idle = {
+            let inbox = lock(&self.inbox);
+            inbox.wakes_at.is_some() && inbox.commands.is_empty()
+        };
+        let Some(host) =
+            held.as_mut().filter(|host| is_idle && self.reason().is_none() && host.is_light(&command))
+        else {
+            drop(held);
+            return self.send(command);
+        };
+        self.note_backlog(host);
+        let driven = guarded(|| {
+            handle(host, command)?;
+            host.drive_lightly(&mut |out| self.publish(out))
+        });
+        let is_done = driven.inspect_err(|reason| self.fail(reason.clone()))?;
+        self.publish(host.out());
+        host.delay_commits(|| self.clock.now());
+        let due_at = host.commits_due_at().into_iter().chain(self.tell_if_due()).min();
+        drop(held);
+        let mut inbox = lock(&self.inbox);
+        if !is_done || due_at.is_some_and(|due_at| inbox.wakes_at.is_none_or(|at| due_at < at)) {
+            inbox.resume = true;
+            drop(inbox);
+            self.wake.notify_one();
+        }
+        Ok(())
+    }
+
     fn refuse(&self, command: Command) {
         let mut out = Out::default();
         match command {
@@ -329,8 +370,7 @@ impl Mailbox {
         self.wake.notify_all();
     }
 
-    /// The next commands. The list is empty at `until`, or if a poll has made room in the outbox. None: the host must
-    /// stop.
+    /// The next commands. The list is empty at `until`, or if rounds may continue. None: the host must stop.
     pub fn wait(&self, until: Instant) -> Option<Vec<Command>> {
         let mut tell_at = self.tell_if_due();
         let mut inbox = lock(&self.inbox);
@@ -349,8 +389,10 @@ impl Mailbox {
                 inbox = lock(&self.inbox);
                 continue;
             }
-            let wait = tell_at.map_or(until, |at| at.min(until)) - now;
-            inbox = self.wake.wait_timeout(inbox, wait).unwrap_or_else(PoisonError::into_inner).0;
+            let wakes_at = tell_at.map_or(until, |at| at.min(until));
+            inbox.wakes_at = Some(wakes_at);
+            inbox = self.wake.wait_timeout(inbox, wakes_at - now).unwrap_or_else(PoisonError::into_inner).0;
+            inbox.wakes_at = None;
         }
     }
 }

@@ -1,6 +1,7 @@
 //! The Raft host: all replicas of a process, and the log that they share.
 //!
 //! - A request: `mailbox` → `runner` → `commands`, `proposals` or `reads` → `round` → `out`.
+//! - What the I/O thread runs itself: `inline`.
 //! - The log: `log`, `segment`, `frame`, `record`, and `recover` at the start.
 //! - How a follower learns of a commit: `commit_notices`.
 //! - How a replica that is far behind gets its entries: `spill` and `catch_up`.
@@ -18,6 +19,7 @@ pub mod frame;
 pub mod group;
 pub mod guard;
 pub mod host;
+pub mod inline;
 pub mod live_entries;
 pub mod log;
 pub mod log_tail;

@@ -193,7 +193,7 @@ impl Host {
     }
 }
 
-fn changes_membership(entry: &Entry) -> bool {
+pub(super) fn changes_membership(entry: &Entry) -> bool {
     entry.entry_type == EntryType::EntryConfChangeV2
 }
 

@@ -57,17 +57,16 @@ impl Runner {
         let (sender, receiver) = mpsc::channel();
         let (mailbox, tick) = (self.mailbox.clone(), self.tick);
         let run = move || {
-            let mut host = host;
-            let ended = guarded(|| run(&mut host, &mailbox, tick));
-            let reason = match ended {
-                Ok(()) => Fatal::Stopped,
-                Err(reason) => reason,
-            };
-            mailbox.publish(host.out());
+            *lock(&mailbox.host) = Some(host);
+            let reason = guarded(|| run(&mailbox, tick)).err().unwrap_or(Fatal::Stopped);
+            let mut host = lock(&mailbox.host).take();
+            if let Some(host) = &mut host {
+                mailbox.publish(host.out());
+            }
             let whole = reason == Fatal::Stopped;
             mailbox.fail(reason);
             // After an error the host must not be used.
-            let _ = sender.send(whole.then_some(host));
+            let _ = sender.send(host.filter(|_| whole));
         };
         let handle = std::thread::Builder::new()
             .name("flotta-raft".to_owned())
@@ -161,8 +160,7 @@ impl Runner {
         let clock = &self.mailbox.clock;
         clock.set_us(now_us);
         host.send_commits_if_due(clock.now());
-        host.backlog_bytes = self.mailbox.backlog_bytes();
-        host.backlog_entries = self.mailbox.backlog_entries();
+        self.mailbox.note_backlog(host);
         let driven = guarded(|| host.drive(&mut |out| self.mailbox.publish(out)));
         match &driven {
             Ok(_) => {
@@ -191,7 +189,7 @@ impl Drop for Runner {
     }
 }
 
-fn handle(host: &mut Host, command: Command) -> Result<(), Fatal> {
+pub(super) fn handle(host: &mut Host, command: Command) -> Result<(), Fatal> {
     match command {
         Command::Propose(proposals) => host.propose(proposals),
         Command::ProposePlain(puts) => host.propose_plain(puts),
@@ -203,13 +201,19 @@ fn handle(host: &mut Host, command: Command) -> Result<(), Fatal> {
     Ok(())
 }
 
-fn run(host: &mut Host, mailbox: &Mailbox, tick: Duration) -> Result<(), Fatal> {
+fn run(mailbox: &Mailbox, tick: Duration) -> Result<(), Fatal> {
     let mut next_tick = Instant::now() + tick;
+    let mut until = Instant::now();
     let publish = &mut |out: &mut Out| mailbox.publish(out);
-    while let Some(commands) = mailbox.wait(host.commits_due_at().map_or(next_tick, |at| at.min(next_tick))) {
+    loop {
+        let commands = mailbox.wait(until);
+        let mut held = lock(&mailbox.host);
+        // The I/O thread may have met an error, after which the host must not be used.
+        mailbox.reason().map_or(Ok(()), Err)?;
+        let host = held.as_mut().ok_or(Fatal::Stopped)?;
+        let Some(commands) = commands else { return host.close() };
         let now = Instant::now();
-        host.backlog_bytes = mailbox.backlog_bytes();
-        host.backlog_entries = mailbox.backlog_entries();
+        mailbox.note_backlog(host);
         let stalled = host.backlog_bytes > OUTBOX_BYTES_MAX;
         if now >= next_tick {
             next_tick = if now - next_tick > tick { now + tick } else { next_tick + tick };
@@ -225,6 +229,6 @@ fn run(host: &mut Host, mailbox: &Mailbox, tick: Duration) -> Result<(), Fatal> 
         host.drive(publish)?;
         publish(host.out());
         host.delay_commits(|| mailbox.clock.now());
+        until = host.commits_due_at().map_or(next_tick, |at| at.min(next_tick));
     }
-    host.close()
 }

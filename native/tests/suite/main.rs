@@ -5,6 +5,7 @@ mod collection;
 mod common;
 mod fuzz_corpus;
 mod guards;
+mod inline;
 mod mailbox;
 mod power_cut;
 mod recovery;
