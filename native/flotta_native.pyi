@@ -5,7 +5,7 @@ Most calls take and return many items at once, and release the GIL. Ids are unsi
 `node_num << 32 | sequence`, and is never used twice.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final, Literal, Self, final
 
 __all__ = [
@@ -66,6 +66,7 @@ __all__ = [
     "chain_objection",
     "key_hashes",
     "pack_round",
+    "read_rows",
     "run_simple_txn",
     "simple_txn_keys",
     "snappy_pack",
@@ -114,6 +115,19 @@ def snappy_unpack(packed: bytes, bytes_max: int) -> bytes:
 def pack_round(head: bytes, after: bytes, name: bytes, writes: Mapping[bytes, bytes | None], kept: bool) -> bytes:
     """`head`, then a serialised `flotta.database.v1.Round` without range deletes. `after`, `name` and `kept` are its
     fields of these names. `writes` has the value of each written row, and None for a deleted one."""
+
+def read_rows(
+    rows: object,
+    block: list[tuple[bytes, bytes]],
+    stop: bytes | None,
+    room: tuple[int, int],
+    clock: Callable[[], int],
+    began_ns: int,
+    long_ns: int,
+) -> tuple[int, int]:
+    """Step a RocksDB iterator forward at least once, and append its rows to `block`. It ends at a position whose row is
+    not appended: after a step of `long_ns`, at the iterator's end, at a key from `stop` on, or when the row does not
+    fit into `room` (rows, bytes). Returns the appended bytes, and when the last step began."""
 
 def take_rows(
     rows: Sequence[tuple[bytes, bytes]],

@@ -108,6 +108,7 @@ fn flotta_native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(snappy::snappy_unpack, module)?)?;
     module.add_function(wrap_pyfunction!(rounds::pack_round, module)?)?;
     module.add_function(wrap_pyfunction!(scan::take_rows, module)?)?;
+    module.add_function(wrap_pyfunction!(scan::read_rows, module)?)?;
     module.add_function(wrap_pyfunction!(scan::armada_rows, module)?)?;
     module.add_function(wrap_pyfunction!(changes::tell_writes, module)?)?;
     module.add_function(wrap_pyfunction!(tls::chain_objection, module)?)?;

@@ -1,11 +1,12 @@
 //! `take_rows`: the rows that fit into a piece of a scan. `armada_rows`: the rows that fit into a response to Armada's
-//! clients.
+//! clients. `read_rows`: the inner loop of an ascending scan.
 
 use crate::kv::armada::{pack, Chunk};
 use crate::kv::scan::{take, Room, Wanted};
 use pyo3::exceptions::PyValueError;
+use pyo3::intern;
 use pyo3::prelude::*;
-use pyo3::types::PyBytes;
+use pyo3::types::{PyBytes, PyList};
 
 /// The fields of `kv::scan::Taken`.
 type Taken<'py> = (Bound<'py, PyBytes>, usize, usize, usize, bool);
@@ -31,6 +32,41 @@ pub fn take_rows<'py>(
     let taken = take(slices, key_at, &owned, wanted, room)
         .ok_or_else(|| PyValueError::new_err("a stored row has another format"))?;
     Ok((PyBytes::new(py, &taken.block), taken.count, taken.bytes, taken.end, taken.overdue))
+}
+
+#[pyfunction]
+pub fn read_rows(
+    rows: &Bound<'_, PyAny>,
+    block: &Bound<'_, PyList>,
+    stop: Option<&[u8]>,
+    mut room: (usize, usize),
+    clock: &Bound<'_, PyAny>,
+    mut began_ns: u64,
+    long_ns: u64,
+) -> PyResult<(usize, u64)> {
+    let py = rows.py();
+    let (step, valid) = (rows.getattr(intern!(py, "next"))?, rows.getattr(intern!(py, "valid"))?);
+    let (key_of, value_of) = (rows.getattr(intern!(py, "key"))?, rows.getattr(intern!(py, "value"))?);
+    let bytes_before = room.1;
+    loop {
+        step.call0()?;
+        let now_ns: u64 = clock.call0()?.extract()?;
+        if room.0 == 0 || now_ns.saturating_sub(began_ns) >= long_ns || !valid.call0()?.is_truthy()? {
+            break;
+        }
+        let key = key_of.call0()?.cast_into::<PyBytes>()?;
+        if stop.is_some_and(|stop| key.as_bytes() >= stop) {
+            break;
+        }
+        let value = value_of.call0()?.cast_into::<PyBytes>()?;
+        began_ns = now_ns;
+        let Some(bytes_left) = room.1.checked_sub(key.as_bytes().len() + value.as_bytes().len()) else {
+            break;
+        };
+        block.append((key, value))?;
+        room = (room.0 - 1, bytes_left);
+    }
+    Ok((bytes_before - room.1, began_ns))
 }
 
 #[pyfunction]

@@ -17,6 +17,7 @@ from functools import partial
 from time import perf_counter_ns, thread_time_ns
 from typing import Final
 
+from flotta_native import read_rows
 from rocksdict import RdictIter
 
 from flotta_replica.api import KnownGaps, Row
@@ -43,7 +44,7 @@ def scan_up(
     edge: bytes | None = None  # the last row before the next gap
     sought: bytes | None  # where the last step began; None: at the last row
     sought = _past_up(has_row, low, high, gaps)
-    valid, key_of, value_of, step, clock = rows.valid, rows.key, rows.value, rows.next, perf_counter_ns
+    clock = perf_counter_ns
     cpu_ns, began_ns = thread_time_ns(), clock()
     rows.seek(sought)
     while True:
@@ -54,13 +55,13 @@ def scan_up(
                 long_ns = 2 * (now_ns - began_ns)
             now_ns = clock()
         began_ns, sought = now_ns, None
-        if not valid():
+        if not rows.valid():
             rows.status()
             return block, False
-        key = key_of()
+        key = rows.key()
         if high is not None and key >= high:
             return block, False
-        value = value_of()
+        value = rows.value()
         block.append((key, value))
         size += len(key) + len(value)
         if len(block) == rows_max or size > BLOCK_BYTES:
@@ -79,8 +80,11 @@ def scan_up(
             sought, ask = _past_up(has_row, key + _NEXT_KEY, high, gaps), True
             began_ns = clock()
             rows.seek(sought)
-        else:
-            step()
+        else:  # most rows need none of the above
+            stop = edge if edge is not None and edge > key else high
+            room = rows_max - len(block) - 1, BLOCK_BYTES - size
+            added, began_ns = read_rows(rows, block, stop, room, clock, began_ns, long_ns)
+            size += added
 
 
 def _learn_up(rows: RdictIter, low: bytes, sought: bytes, high: bytes | None, long: _LongStep, gaps: KnownGaps) -> bool:
