@@ -111,7 +111,7 @@ class TableInfo:
     mirror: bool = False
     """Whether the table mirrors a table in another cluster. Writes go to that source table."""
     grow: bool = False
-    """Whether the table splits by itself when its shards get large or busy (preview)."""
+    """Whether the table splits by itself when its shards get large or busy."""
 
 
 @dataclass(frozen=True, slots=True)

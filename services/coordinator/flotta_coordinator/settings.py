@@ -126,24 +126,24 @@ class CoordinatorSettings(GrpcSettings):
     )
     shard_bytes: SizeBytes = Field(
         default=2 << 30,
-        description="Preview. A table with the option `grow` splits when the keys and values of a shard exceed this "
+        description="A table with the option `grow` splits when the keys and values of a shard exceed this "
         "size. At twice this size, `flotta status` recommends the option for other tables.",
     )
     grow_busy_percent: int = Field(
         default=70,
         ge=1,
         le=100,
-        description="Preview. Such a table also splits when a shard causes half the requests of a node whose event "
+        description="Such a table also splits when a shard causes half the requests of a node whose event "
         "loop is this busy, while the table has fewer shards than the cluster has nodes.",
     )
     grow_after_ms: DurationMs = Field(
-        default=300_000, description="Preview. How long a shard must be too large or too busy, in ms, before a split."
+        default=300_000, description="How long a shard must be too large or too busy, in ms, before a split."
     )
     shards_max: int = Field(
-        default=64, ge=1, le=SHARDS_MAX, description="Preview. A table without tags grows to at most this many shards."
+        default=64, ge=1, le=SHARDS_MAX, description="A table without tags grows to at most this many shards."
     )
     shards_max_tags: int = Field(
-        default=1_024, ge=1, le=SHARDS_MAX, description="Preview. A table with tags grows to at most this many shards."
+        default=1_024, ge=1, le=SHARDS_MAX, description="A table with tags grows to at most this many shards."
     )
 
     @model_validator(mode="before")

@@ -134,13 +134,13 @@ class StorageSettings(TracedSettings):
     )
     history_disk_bytes: HistoryDiskBytes = Field(
         default=0,
-        description="Preview. Disk space for history files, from which watches, mirrors and the archive resume after "
+        description="Disk space for history files, from which watches, mirrors and the archive resume after "
         "a restart or a long interruption. They contain deleted and overwritten values. 0 turns them off, and deletes "
         "existing ones.",
     )
     history_age: LongDuration = Field(
         default=86_400_000,
-        description="Preview. How long history files keep a change, unless `history_disk_bytes` is reached first.",
+        description="How long history files keep a change, unless `history_disk_bytes` is reached first.",
     )
     functions: str = Field(
         default="",

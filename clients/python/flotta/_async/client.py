@@ -215,7 +215,7 @@ class AsyncClient(AsyncTable[bytes]):
         example, `{ann}:name` and `{ann}:age` are always in the same shard, so one transaction can change both. This
         option cannot be changed later.
 
-        With `grow` (preview), the table splits by itself when its shards get large or busy. It starts with 3 shards
+        With `grow`, the table splits by itself when its shards get large or busy. It starts with 3 shards
         instead of 1, so a transaction covers only one key or tag, and `put_many` and `delete_range` are not atomic.
 
         With `exist_ok`, an existing table is returned, which requires only read permission on it. Its shard and replica
@@ -244,7 +244,7 @@ class AsyncClient(AsyncTable[bytes]):
         raise PayloadTooLargeError; 0 removes the table's limit, leaving only the cluster's. Raises NoTableError if the
         table does not exist.
 
-        With `grow` (preview), the table splits by itself when its shards get large or busy. A table with one shard
+        With `grow`, the table splits by itself when its shards get large or busy. A table with one shard
         loses that shard's guarantees at its first split: see `create_table`. Mirrors and namespaces cannot grow.
         """
         from flotta._async import table_admin

@@ -108,7 +108,7 @@ class Table(KeyCalls[V]):
         Each change is delivered once, in order within its shard. If the connection drops, the watch waits indefinitely
         for a gateway and resumes where it left off. `timeout_ms` applies only to entering the watch.
 
-        The watch and its tokens continue when shards split (preview). Raises CompactedError, on entry or during
+        The watch and its tokens continue when shards split. Raises CompactedError, on entry or during
         iteration, if the cluster no longer has all the changes or shards have merged.
         """
         from flotta._core.watch_progress import WatchProgress

@@ -25,7 +25,7 @@ class Table(Answer):
     )
     tags: bool = Field(description="Whether the part of a key between { and }, if it has one, decides its shard.")
     mirror: bool = Field(description="Whether it follows a table in another cluster; only that table accepts writes.")
-    grow: bool = Field(description="Preview. Whether it splits by itself when its shards get large or busy.")
+    grow: bool = Field(description="Whether it splits by itself when its shards get large or busy.")
 
 
 class TableShard(Answer):
@@ -60,7 +60,7 @@ class CreateTableRequest(Request):
     )
     grow: StrictBool = Field(
         default=False,
-        description="Preview. Split the table when its shards get large or busy. It starts with 3 shards instead of 1.",
+        description="Split the table when its shards get large or busy. It starts with 3 shards instead of 1.",
     )
 
 
@@ -75,7 +75,7 @@ class TableOptionsRequest(Request):
         description="Maximum value size in bytes, up to 16777216 and capped by the storage nodes' limit; 0 uses "
         "their limit.",
     )
-    grow: StrictBool | None = Field(default=None, description="Preview. Split it when its shards get large or busy.")
+    grow: StrictBool | None = Field(default=None, description="Split it when its shards get large or busy.")
 
 
 class DroppedTable(Answer):

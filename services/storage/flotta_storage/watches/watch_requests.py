@@ -117,7 +117,7 @@ class ShardWatches:
             return ""
         return (
             "change history is only in memory, so a restart of all nodes or a bulk load can leave a gap in the archive "
-            "or make mirrors copy everything again: set history_disk_bytes (preview) on all storage nodes"
+            "or make mirrors copy everything again: set history_disk_bytes on all storage nodes"
         )
 
     def role_changed(self, change: RoleChange) -> None:

@@ -144,7 +144,7 @@ def shards(
 ) -> None:
     """List the shards with their leaders, replicas and sizes.
 
-    Sizes and rates are a preview. A gateway provides them, for the tables that you can read. `?` means unknown, and
+    A gateway provides sizes and rates, for the tables that you can read. `?` means unknown, and
     `+` that a count is unfinished.
 
     Examples:

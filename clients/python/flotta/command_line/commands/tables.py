@@ -50,7 +50,7 @@ def create(
     ] = None,
     tags: Annotated[bool, Option("--tags", help="Shard by hash tag: the part of a key between { and }.")] = False,
     grow: Annotated[
-        bool, Option("--grow", help="Preview: split automatically as it grows. Starts with 3 shards instead of 1.")
+        bool, Option("--grow", help="Split automatically as it grows. Starts with 3 shards instead of 1.")
     ] = False,
     gateway: Gateway = None,
     timeout: Timeout = "30s",
@@ -72,7 +72,7 @@ def create(
 def list_(gateway: Gateway = None, timeout: Timeout = "5s", json_: Json = False) -> None:
     """List the tables that you can read.
 
-    Sizes and rates are a preview. `?` means unknown, and `+` that a count is unfinished.
+    `?` means unknown, and `+` that a count is unfinished.
 
     Examples:
         flotta table list
@@ -124,7 +124,7 @@ def set_(
         Option("--value-bytes-max", min=0, metavar="N", help="Max value size; 0 uses the nodes' limit."),
     ] = None,
     grow: Annotated[
-        bool | None, Option("--grow/--no-grow", help="Preview: split automatically as it grows.", show_default=False)
+        bool | None, Option("--grow/--no-grow", help="Split automatically as it grows.", show_default=False)
     ] = None,
     yes: Annotated[
         bool, Option("--yes", "-y", help="Do not ask, even if the table has moved to another cluster.")

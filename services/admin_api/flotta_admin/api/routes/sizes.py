@@ -23,7 +23,7 @@ def router(context: Context) -> APIRouter:
 
     @routes.get("/admin/sizes", responses={**BAD_REQUEST, **UNKNOWN})
     async def read_sizes(table: OneTable = "") -> Sizes:
-        """Get the sizes and request rates of tables, and the disk and CPU use of storage nodes (preview)."""
+        """Get the sizes and request rates of tables, and the disk and CPU use of storage nodes."""
         state = await context.coordinators.state(all_tables=True)
         tables = [one for one in tables_by_name(state) if table in ("", one.name)]
         if table and not tables:

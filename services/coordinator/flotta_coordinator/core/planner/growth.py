@@ -82,7 +82,7 @@ def _advice(policy: Policy, table: StrainedTable) -> GrowthVerdict | None:
         return None
     text = (
         f"{table.name} has a shard larger than {size_text(limit)}, which is slow to move and repair: "
-        f"`flotta table set {shlex.quote(table.name)} --grow` lets the table split by itself (preview)"
+        f"`flotta table set {shlex.quote(table.name)} --grow` lets the table split by itself"
     )
     if table.num_shards == 1:
         text += "; do not use it if transactions or functions span arbitrary keys, which needs a single shard"
