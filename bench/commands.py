@@ -21,7 +21,7 @@ COMMANDS = {
     "load-tools": Command(
         "bench.load_tools.run", "KvDB's load tests with k6, ghz and vegeta (make k6-gateway-bench, …)"
     ),
-    "publish": Command("bench.reporting.publish", "write the newest results to bench/figures.md and the manual"),
+    "publish": Command("bench.reporting.publish", "write the newest results to the manual and the README"),
     "profile": Command("bench.request_path.profiles", "where a loaded cluster spends its CPU time (make profile)"),
     "request-path": Command("bench.request_path.stages", "CPU time of each stage of a request, in one process"),
     "links": Command("bench.request_path.links", "round trips over a native link and over a gRPC stream"),

@@ -1,6 +1,6 @@
 """Flotta versus etcd and Redis: same machine, same run. Each part can run alone.
 
-    python -m bench run                                     what `make bench` runs: everyday, core, requests, idle
+    python -m bench run                                     what `make bench` runs: the Performance page
     python -m bench run --full                              what `make bench-full` runs: all parts
     python -m bench run --only put --conc 50 --rounds 3     one change, measured quickly
     python -m bench run --parts failover --kills 5
@@ -8,6 +8,10 @@
 
 Records are under bench/results, the newest one of each part. A run with settings other than a part's own is saved as
 `quick.json`, which is no record.
+
+In the tables, `put x100 c=64 conn=8 h2load` means batches of 100 puts from 64 clients over 8 connections, sent by
+h2load instead of ghz. Rates and CPU times are per key, and latencies per request. `read` is a linearizable get, `swap`
+a compare-and-swap, and `hand_over` a lock handoff. `0.69 (0.66–0.71)` is the median of the rounds, with min and max.
 """
 
 from __future__ import annotations
@@ -15,34 +19,41 @@ from __future__ import annotations
 import argparse
 import sys
 import tempfile
+import time
+import traceback
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from pathlib import Path
 
 from bench.clients import everyday, locks, sdk, watches
-from bench.cluster import failover, idle, mirrors, startup
+from bench.cluster import failover, idle, mirrors, scale_out, startup
 from bench.commands import command_parser
 from bench.embedded import comparison
+from bench.reporting import headline
 from bench.reporting.charts import draw
-from bench.reporting.goals import goal_table
+from bench.reporting.goals import GOALS, goal_table
 from bench.reporting.records import EARLIER_NAMES, QUICK, RESULTS, Result, load_all, merged_facts, save
 from bench.request_path import links
 from bench.storage import deletions
-from bench.throughput import batches, core, regatta, request_costs, saturation, sweeps, transactions
+from bench.throughput import batches, core, kvdb, regatta, request_costs, saturation, sweeps, transactions
 
 PARTS: dict[str, Callable[[argparse.Namespace, Path], Result]] = {
     "everyday": everyday.run,
+    "gets": kvdb.gets,
+    "requests": request_costs.writes,
+    "sizes": kvdb.sizes,
+    "scale-out": scale_out.run,
+    "failover": failover.run,
     "core": core.run,
     "batches": batches.run,
     "idle": idle.run,
-    "requests": request_costs.run,
+    "other-requests": request_costs.others,
     "shards": sweeps.shards,
     "values": sweeps.values,
     "nodes": sweeps.nodes,
     "transports": sweeps.transports,
     "saturation": saturation.run,
     "startup": startup.run,
-    "failover": failover.run,
     "links": links.run,
     "deletions": deletions.run,
     "transactions": transactions.run,
@@ -53,7 +64,7 @@ PARTS: dict[str, Callable[[argparse.Namespace, Path], Result]] = {
     "watches": watches.run,
     "mirrors": mirrors.run,
 }
-BENCH = ("everyday", "core", "requests", "idle")
+BENCH = ("everyday", "gets", "requests", "sizes", "scale-out", "failover")
 
 
 def make_parser() -> argparse.ArgumentParser:
@@ -68,7 +79,7 @@ def make_parser() -> argparse.ArgumentParser:
     parser.add_argument("--seconds", type=float, default=2.5, help="how long each workload runs")
     parser.add_argument("--calls", type=int, default=0, help="calls of each workload, instead of --seconds")
     parser.add_argument("--transport", default="", help="transport of the gateway: native or grpcio; default: its own")
-    parser.add_argument("--kills", type=int, default=30, help="part failover: how many nodes to kill")
+    parser.add_argument("--kills", type=int, default=10, help="part failover: how many nodes to kill")
     parser.add_argument(
         "--startup-keys", type=int, default=1_000_000, help="part startup: how many keys the cluster has"
     )
@@ -114,23 +125,38 @@ def arguments(words: Sequence[str] | None = None) -> argparse.Namespace:
     return given
 
 
+def run_part(part: str, given: argparse.Namespace) -> Result:
+    """A part that fails returns only its error, so that the others still run and its earlier record is replaced."""
+    try:
+        with tempfile.TemporaryDirectory(prefix="flotta-bench-") as folder:
+            return PARTS[part](given, Path(folder))
+    except SystemExit as exited:
+        if not isinstance(exited.code, str):  # SIGTERM
+            raise
+        error = exited.code.removeprefix("error: ")
+        print(exited.code, file=sys.stderr)
+    except Exception as failure:
+        error = repr(failure)
+        traceback.print_exc()
+    return Result(part, [], {}, errors=[f"part {part} failed: {error}"])
+
+
 def main(words: Sequence[str]) -> int:
     given = arguments(words)
-    errors: list[str] = []
+    results: dict[str, Result] = {}
     for part in given.parts.split(","):
         print(f"part {part}", file=sys.stderr, flush=True)
-        with tempfile.TemporaryDirectory(prefix="flotta-bench-") as folder:
-            result = PARTS[part](given, Path(folder))
-        if given.quick:
-            result = replace(result, part=QUICK)
-        save(result, given.results)
-        errors += result.errors
-        print(f"\n{result.text()}")
-    if not given.quick:
-        results = load_all(given.results)
-        print(f"\n{goal_table(merged_facts([*results.values()])).text()}\n")
-        for path in draw(results, given.results):
-            print(f"chart: {path}")
+        began_s, result = time.monotonic(), run_part(part, given)
+        results[part] = result = save(replace(result, part=QUICK) if given.quick else result, given.results)
+        print(f"\n{result.text()}\n\npart {part} took {time.monotonic() - began_s:.0f} s", flush=True)
+        if result.tables and (chart := draw(result, given.results)):
+            print(f"chart: {chart}")
+    facts = merged_facts([*results.values()])
+    if not given.quick and (goals := [goal for goal in GOALS if goal.fact in facts]):
+        print(f"\n{goal_table(facts, goals).text()}")
+    if results.keys() & headline.PARTS:
+        print(f"\n{headline.headline_table(results if given.quick else load_all(given.results)).text()}")
+    errors = [error for result in results.values() for error in result.errors]
     print(f"\nrecords: {given.results}")
     for error in errors:
         print(f"error: {error}", file=sys.stderr)

@@ -26,6 +26,7 @@ SHARDS = 8
 WRITERS_PER_SHARD = 4
 WATCH_S = 2.0
 READY_S = 60.0
+HEADER = ["", "count", "p50 s", "p90 s", "p99 s", "max s"]
 
 
 def run(given: Namespace, folder: Path) -> Result:
@@ -34,12 +35,11 @@ def run(given: Namespace, folder: Path) -> Result:
         gaps = asyncio.run(_kill_and_watch(target, kills))
     worst = sorted(max(gap) for gap in gaps)
     single = sorted(value for gap in gaps for value in gap)
-    header = ["", "count", "p50 s", "p90 s", "p99 s", "max s"]
     rows = [_row("slowest shard of each killed node", worst), _row("every shard of the killed nodes", single)]
     note = "All kills, sorted, in s: " + ", ".join(f"{value:.2f}" for value in worst)
     title = f"Time without writes after kill -9 of a shard's leader; {SHARDS} shards, {kills} kills, under load"
     facts = {"fail-over p99 s": Spread(percentile(worst, 99), worst[0], worst[-1])}
-    return Result("failover", [Table(title, header, rows, note)], facts)
+    return Result("failover", [Table(title, HEADER, rows, note)], facts)
 
 
 def _row(name: str, ordered: list[float]) -> list[str]:

@@ -5,6 +5,8 @@ of its own. The nodes still share one disk, and there is no network between them
 callers have no quota. The callers are tasks of one SDK client, and their number grows with the nodes. Needs root.
 
     python -m bench scale-out
+
+`make bench` runs it with the defaults, as the part `scale-out`.
 """
 
 from __future__ import annotations
@@ -13,9 +15,10 @@ import asyncio
 import os
 import random
 import statistics
+import sys
 import tempfile
 import time
-from argparse import Namespace
+from argparse import ArgumentParser, Namespace
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -23,16 +26,21 @@ from pathlib import Path
 from flotta import AsyncClient
 
 from bench.commands import command_parser
-from bench.harness.cpu_quotas import cpu_quotas
+from bench.harness.cpu_quotas import cpu_quotas, find_quotas
 from bench.harness.machine import cpu_s, machine_busy_s
+from bench.harness.stats import spread
 from bench.harness.systems import Flotta, counter, flotta
+from bench.reporting.records import Result, Table
 
 KEYS = 100_000
 VALUE_BYTES = 256
 TIMEOUT_MS = 60_000
+NINE_BY_THREE = "puts with nine nodes ÷ with three"
+SMOKE = "--nodes 3 9 --percent 50 --callers 5 --warm-up 1 --rounds 1 --seconds 1"
+HEADER = ["nodes", "puts/s", "min to max", "ratio", "entries per sync", "node CPU, µs", "quota used", "machine busy"]
 NOTE = (
     "All nodes ran on one machine: a CPU quota for each stands in for several machines. They shared one disk, and had "
-    "no network between them.\nA rate is limited by the nodes only if they used their quota and the machine was not "
+    "no network between them. A rate is limited by the nodes only if they used their quota and the machine was not "
     "fully busy."
 )
 
@@ -97,7 +105,44 @@ def measure(size: int, options: Namespace) -> tuple[list[float], Counts, Counts]
             quotas.lift()  # so that the nodes stop in time
 
 
-def main(words: Sequence[str]) -> None:
+def compare(options: Namespace) -> Result:
+    rows, rates = [], dict[int, list[float]]()
+    for size in options.nodes:
+        rates[size], before, after = measure(size, options)
+        rate = statistics.median(rates[size])
+        if not rate:
+            raise SystemExit(f"error: {size} nodes acknowledged no put in most rounds; raise --percent or --seconds")
+        print(f"  {size} nodes: {rate:.0f} puts/s", file=sys.stderr, flush=True)
+        seconds, nodes_cpu_s = after.time_s - before.time_s, after.nodes_cpu_s - before.nodes_cpu_s
+        rows.append(
+            [
+                str(size),
+                f"{rate:,.0f}",
+                f"{min(rates[size]):,.0f} to {max(rates[size]):,.0f}",
+                f"{rate / statistics.median(rates[options.nodes[0]]):.2f}",
+                f"{(after.entries - before.entries) / (after.syncs - before.syncs):.1f}",
+                f"{1e6 * nodes_cpu_s / (after.puts - before.puts):.0f}",
+                f"{nodes_cpu_s / seconds / size / (options.percent / 100):.0%}",
+                f"{(after.machine_cpu_s - before.machine_cpu_s) / seconds / len(os.sched_getaffinity(0)):.0%}",
+            ]
+        )
+    facts = {}
+    if 3 in rates and 9 in rates:
+        facts[NINE_BY_THREE] = spread([rate / statistics.median(rates[3]) for rate in rates[9]])
+    title = f"{options.shards} shards, with {options.percent}% of a core and {options.callers} callers for each node"
+    return Result("scale-out", [Table(title, HEADER, rows, NOTE)], facts)
+
+
+def run(given: Namespace, folder: Path) -> Result:
+    try:
+        find_quotas()
+    except SystemExit as refusal:
+        reason = str(refusal).removeprefix("error: ")
+        return Result("scale-out", [Table("Scale-out", HEADER, [], f"Not measured: {reason}.")], {})
+    return compare(make_parser().parse_args(SMOKE.split() if given.smoke else []))
+
+
+def make_parser() -> ArgumentParser:
     parser = command_parser(__name__, __doc__)
     parser.add_argument("--nodes", type=int, nargs="+", default=[3, 6, 9], choices=range(3, 10), metavar="3..9")
     for flag, default, text in (
@@ -110,27 +155,14 @@ def main(words: Sequence[str]) -> None:
         ("--seconds", 6, "of a round"),
     ):
         parser.add_argument(flag, type=int, default=default, help=f"{text} (default: {default})")
+    return parser
+
+
+def main(words: Sequence[str]) -> None:
+    parser = make_parser()
     options = parser.parse_args(words)
     if min(options.percent, options.callers, options.shards, options.rounds, options.seconds, options.warm_up) < 1:
         parser.error("all numbers must be at least 1")
     if options.period_ms > 1_000 or options.percent * options.period_ms < 100:
         parser.error("the kernel needs a --period-ms of at most 1000, and at least 1 ms of quota in it")
-    print(f"{options.percent}% of a core and {options.callers} callers for each node, {options.shards} shards\n")
-    print("| nodes | puts/s | min to max | ratio | entries per sync | nodes' µs per put | quota used | machine busy |")
-    print("|---" * 8 + "|", flush=True)
-    medians = []
-    for size in options.nodes:
-        rates, before, after = measure(size, options)
-        medians.append(statistics.median(rates))
-        if not medians[-1]:
-            raise SystemExit(f"error: {size} nodes acknowledged no put in most rounds; raise --percent or --seconds")
-        seconds, nodes_cpu_s = after.time_s - before.time_s, after.nodes_cpu_s - before.nodes_cpu_s
-        cells = (
-            f"{size} | {medians[-1]:,.0f} | {min(rates):,.0f} to {max(rates):,.0f} | {medians[-1] / medians[0]:.2f}",
-            f"{(after.entries - before.entries) / (after.syncs - before.syncs):.1f}",
-            f"{1e6 * nodes_cpu_s / (after.puts - before.puts):.0f}",
-            f"{nodes_cpu_s / seconds / size / (options.percent / 100):.0%}",
-            f"{(after.machine_cpu_s - before.machine_cpu_s) / seconds / len(os.sched_getaffinity(0)):.0%}",
-        )
-        print(f"| {' | '.join(cells)} |", flush=True)
-    print(f"\n{NOTE}")
+    print(compare(options).text())

@@ -110,6 +110,9 @@ DIALECTS = {
         lambda key, value: {"key": key, "options": {"consistency": "STRONG"}},
         lambda key, value: _field(2, key) + _field(3, STRONG),
     ),
+    ("flotta", "delete"): Dialect(
+        GATEWAY, "kvdb.gateway.KvGateway.Delete", lambda key, value: {"key": key}, lambda key, value: _field(2, key)
+    ),
     ("etcd", "put"): Dialect(
         ETCD,
         "etcdserverpb.KV.Put",

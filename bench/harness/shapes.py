@@ -37,7 +37,7 @@ class Shape:
     the run."""
 
     fields: Callable[[pb.GetResponse], Fields]
-    needs: Literal["", "absent", "known"] = ""
+    needs: Literal["", "absent", "present", "known"] = ""
 
 
 def request_id() -> str:
@@ -53,6 +53,12 @@ def _with_id(**options: Any) -> Callable[[pb.GetResponse], Fields]:
 def _of_caller(**more: Any) -> Callable[[pb.GetResponse], Fields]:
     """A request of KvDB's clients."""
     return lambda _: {"ctx": {"request_id": request_id(), **CALLER}, **more}
+
+
+def _of_k6(_: pb.GetResponse) -> Fields:
+    """A put of KvDB's k6 script, whose request id has no timestamp that a leader can use."""
+    options = {"durability": "WAL_SYNC", "require_idempotency": True}
+    return {"ctx": {"request_id": secrets.token_hex(16), **CALLER}, "options": options}
 
 
 def _traced(**more: Any) -> Callable[[pb.GetResponse], Fields]:
@@ -73,7 +79,7 @@ SHAPES: dict[tuple[str, str], Shape] = {
     ("put", "id"): Shape(lambda _: {"ctx": {"request_id": request_id()}}),
     ("put", "KvDB"): Shape(_of_caller()),
     ("put", "KvDB traced"): Shape(_traced()),
-    ("put", "KvDB k6"): Shape(_of_caller(options={"durability": "WAL_SYNC", "require_idempotency": True})),
+    ("put", "KvDB k6"): Shape(_of_k6),
     ("put", "id ignored"): Shape(_with_id(require_idempotency=False)),
     ("put", "SDK"): Shape(_with_id()),
     ("put", "SDK ttl"): Shape(_with_id(ttl_ms=str(LIFE_SPAN_MS))),
@@ -82,6 +88,7 @@ SHAPES: dict[tuple[str, str], Shape] = {
         lambda known: _with_id(if_version_equals=str(known.kv.version))(known),
         "known",
     ),
+    ("delete", "SDK"): Shape(_with_id(), "present"),
     ("get", "id"): Shape(lambda _: {"ctx": {"request_id": request_id()}, "options": STRONG}),
     ("get", "KvDB"): Shape(_of_caller(options=STRONG)),
     ("get", "KvDB traced"): Shape(_traced(options=STRONG)),
@@ -107,6 +114,8 @@ def prepared(target: Target, work: Work) -> Work:
             )
         if shape.needs == "absent":
             _batches(target, [kv_pb2.BatchItem(delete=pb.DeleteRequest(key=key)) for key in keys])
+        elif shape.needs == "present":
+            _batches(target, [kv_pb2.BatchItem(put=pb.PutRequest(key=key, value=work.value)) for key in keys])
         else:
             looks = [kv_pb2.BatchItem(get=pb.GetRequest(key=key, head_only=True)) for key in keys]
             known = {key: found.get for key, found in zip(keys, _batches(target, looks), strict=True)}

@@ -2,48 +2,41 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from pathlib import Path
 
-from bench.harness.stats import Measure, Spread, spread
+from bench.clients.everyday import ROWS
+from bench.harness.stats import spread
 from bench.reporting.records import Result
 from bench.reporting.svg import Bars, Lines, chart
+from bench.reporting.tables import by_cell
 
+CHART = "performance.svg"
 SYSTEMS = {"flotta": "Flotta (3 nodes, 3 coordinators, 1 gateway)", "etcd": "etcd (3 members)"}
-CELLS = {
-    f"{operation} c={clients} conn={connections}": f"{label} c={clients}"
-    for operation, label in (("put", "Put"), ("get", "Get"))
-    for clients, connections in ((1, 1), (50, 8), (200, 8))
-}
+OPERATIONS = {"read": "get", "put": "put", "swap": "swap", "transact": "transaction", "scan": "scan"}
 LATENCY_FLOOR_MS = 0.01
 
 
-def draw(results: dict[str, Result], folder: Path) -> list[Path]:
-    found = []
-    if "core" in results:
-        found.append(_write(folder / "performance.svg", core_chart(results["core"])))
-    if "saturation" in results:
-        found.append(_write(folder / "saturation.svg", saturation_chart(results["saturation"])))
-    return found
+def draw(result: Result, folder: Path) -> Path | None:
+    """Write the chart of a part, if it has one."""
+    if result.part == "everyday":
+        return _write(folder / CHART, everyday_chart(result))
+    if result.part == "saturation":
+        return _write(folder / "saturation.svg", saturation_chart(result))
+    return None
 
 
-def core_chart(result: Result) -> str:
-    panels = [
-        _bars("operations per second", result.measures, "rate"),
-        _bars("CPU µs per operation, all server processes", result.measures, "cpu_us_total"),
-        _bars("p99, ms", result.measures, "p99_ms"),
-    ]
-    title = "Put and STRONG Get of 256-byte values, 10,000 random keys, ghz on the same machine"
-    cores = result.machine["cores"]
-    return chart(title, f"median of the rounds, whiskers: min and max; {cores} cores; {result.when[:10]}", panels)
-
-
-def _bars(title: str, measures: Sequence[Measure], figure: str) -> Bars:
-    def bar(system: str, cell: str) -> Spread | None:
-        values = [getattr(each, figure) for each in measures if (each.system, each.cell) == (system, cell)]
-        return spread(values) if values else None
-
-    return Bars(title, list(CELLS.values()), {label: [bar(name, c) for c in CELLS] for name, label in SYSTEMS.items()})
+def everyday_chart(result: Result) -> str:
+    cells, panels = by_cell(result.measures), []
+    for title, is_alone in (("one caller", True), ("many callers (number in brackets)", False)):
+        calls = {row.cell.operation: row.cell for row in ROWS if (row.cell.concurrency == 1) == is_alone}
+        labels = [label if is_alone else f"{label} ({calls[name].concurrency})" for name, label in OPERATIONS.items()]
+        series = {
+            label: [spread([measure.rate for measure in cells[calls[name].name][system]]) for name in OPERATIONS]
+            for system, label in SYSTEMS.items()
+        }
+        panels.append(Bars(title, labels, series))
+    note = f"median of the rounds, whiskers: min and max; {result.machine['cores']} cores; {result.when[:10]}"
+    return chart("Operations per second of one Python program", note, panels)
 
 
 def saturation_chart(result: Result) -> str:

@@ -1,4 +1,4 @@
-"""The goals that Flotta sets itself, with the measured results.
+"""The goals of single parts, with the measured results. `headline.py` has those of `make bench`.
 
 A ratio is Flotta's figure divided by the other system's in the same round; the median of the rounds counts. Flotta's
 figures include the way through a gateway, while etcd's load goes straight to its leader. With 50 and 200 clients, both
@@ -123,7 +123,7 @@ GOALS = [
 ]
 
 
-def goal_table(facts: Mapping[str, tuple[Spread, str]], goals: Sequence[Goal] = GOALS) -> Table:
+def goal_table(facts: Mapping[str, tuple[Spread, str]], goals: Sequence[Goal]) -> Table:
     """A row for each goal; it says so if the goal's part was never run."""
     rows = []
     for goal in goals:

@@ -1,8 +1,7 @@
 """The results of the benchmark's parts: tables for people, facts for the goals, and raw measures.
 
-Each part writes one JSON file under bench/results. The goals, the charts and bench/figures.md use the newest run of
-each part, so parts can run at different times. A fact is a median with its least and greatest value; all three are
-equal if it was measured once.
+Each part writes one JSON file under bench/results, so it can be run again alone. A fact is a median with its min and
+max; all three are equal if it was measured once.
 """
 
 from __future__ import annotations
@@ -49,7 +48,7 @@ class Table:
         """For pages of the manual."""
         lines = [f"| {' | '.join(self.header)} |", f"|{'---|' * len(self.header)}"]
         lines += [f"| {' | '.join(row)} |" for row in self.rows]
-        return "\n".join([f"**{self.title}**", "", *lines, *(["", self.note] if self.note else [])])
+        return "\n\n".join(filter(None, [self.title and f"**{self.title}**", "\n".join(lines), self.note]))
 
 
 @dataclass(frozen=True)

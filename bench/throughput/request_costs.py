@@ -1,7 +1,7 @@
 """The requests of real clients versus plain ones: the rate, and the CPU time of the gateway and the storage nodes.
 
-All keys are in one shard, because a namespace of Primatomic's clients has one. A second cluster checks the token of
-each call. Both clusters run in the same rounds.
+The part `requests` has the small writes, and `other-requests` has gets, traces and tokens. All keys are in one shard,
+because a namespace of Primatomic's clients has one. A second cluster, in the same rounds, checks tokens.
 """
 
 from __future__ import annotations
@@ -31,18 +31,23 @@ CPU_MOST = 1.5
 PLAIN = "flotta"
 TIMEOUT_S = 30
 # Client and request; then the system, the operation, and the shape of `bench/harness/shapes.py` that measure it.
-REQUESTS = [
+Request = tuple[str, str, str, str, str]
+WRITES: list[Request] = [
     ("any client", "plain put", PLAIN, "put", ""),
     ("KvDB", "put with id, tenant and principal", PLAIN, "put", "KvDB"),
-    ("KvDB", "put with id, tenant, principal and trace", PLAIN, "put", "KvDB traced"),
     ("KvDB", "k6 put with require_idempotency", PLAIN, "put", "KvDB k6"),
     ("SDK", "put", PLAIN, "put", "SDK"),
     ("SDK", "put with ttl_ms", PLAIN, "put", "SDK ttl"),
     ("SDK", "put with if_absent", PLAIN, "put", "SDK if_absent"),
     ("SDK", "put with if_version", PLAIN, "put", "SDK if_version"),
-    ("any client", "put with a token", WITH_TOKEN, "put", ""),
+    ("SDK", "delete", PLAIN, "delete", "SDK"),
     ("Armada", "Put", "armada", "put", ""),
     ("Primatomic", "PutKey", "primatomic", "put", ""),
+]
+OTHERS: list[Request] = [
+    WRITES[0],
+    ("KvDB", "put with id, tenant, principal and trace", PLAIN, "put", "KvDB traced"),
+    ("any client", "put with a token", WITH_TOKEN, "put", ""),
     ("any client", "plain get", PLAIN, "get", ""),
     ("KvDB", "get with id, tenant and principal", PLAIN, "get", "KvDB"),
     ("KvDB", "get with id, tenant, principal and trace", PLAIN, "get", "KvDB traced"),
@@ -82,7 +87,15 @@ class AsPrimatomic(Target):
             return [get(one, timeout=TIMEOUT_S).value for one in wanted]
 
 
-def run(given: Namespace, folder: Path) -> Result:
+def writes(given: Namespace, folder: Path) -> Result:
+    return _run("requests", WRITES, given, folder)
+
+
+def others(given: Namespace, folder: Path) -> Result:
+    return _run("other-requests", OTHERS, given, folder)
+
+
+def _run(part: str, requests: Sequence[Request], given: Namespace, folder: Path) -> Result:
     rounds, calls = (1, SMOKE_CALLS) if given.smoke else (given.rounds, given.calls or CALLS)
     options = {"shards": 1, "coordinators": given.coordinators, "transport": given.transport}
     with contextlib.ExitStack() as stack:
@@ -97,27 +110,28 @@ def run(given: Namespace, folder: Path) -> Result:
             "primatomic": AsPrimatomic(cluster),
         }
         cluster.pause()
-        closed = stack.enter_context(flotta(folder / "closed", **options))
-        closed.close_to_strangers()
-        closed.pause()
-        targets[WITH_TOKEN] = closed
+        if any(system == WITH_TOKEN for _, _, system, _, _ in requests):
+            closed = stack.enter_context(flotta(folder / "closed", **options))
+            closed.close_to_strangers()
+            closed.pause()
+            targets[WITH_TOKEN] = closed
         cells = {
-            name: (target, [cell_of(*one[3:]) for one in REQUESTS if one[2] == name])
+            name: (target, [cell_of(*one[3:]) for one in requests if one[2] == name])
             for name, target in targets.items()
         }
         measures = Bench(folder, Plan(rounds, given.seconds, calls)).run(cells)
-    return Result("requests", [cost_table(measures)], {}, measures, failures(measures))
+    return Result(part, [cost_table(requests, measures)], {}, measures, failures(measures))
 
 
 def cell_of(operation: str, shape: str) -> Cell:
     return Cell(operation, CLIENTS, CONNECTIONS, shape=shape)
 
 
-def cost_table(measures: Sequence[Measure]) -> Table:
-    """A row for each request, compared with the plain one of the same operation in the same round."""
+def cost_table(requests: Sequence[Request], measures: Sequence[Measure]) -> Table:
+    """A row for each request, compared with the plain get or put of the same round."""
     cells, rows = by_cell(measures), []
-    for client, label, system, operation, shape in REQUESTS:
-        plain = cells[cell_of(operation, "").name][PLAIN]
+    for client, label, system, operation, shape in requests:
+        plain = cells[cell_of("get" if operation == "get" else "put", "").name][PLAIN]
         found = cells[cell_of(operation, shape).name][system]
         rate, cpu = ratios(found, plain, "rate"), ratios(found, plain, "serving_cpu_us")
         rows.append(

@@ -106,7 +106,7 @@ def test_a_goal_is_met_at_its_exact_value(up: bool, value: float, verdict: str):
 
 def test_every_goal_has_a_row_even_if_not_measured():
     put = "put c=50 conn=8: rate flotta ÷ etcd"
-    rows = goal_table({put: (Spread(1.2, 1.1, 1.4), "2026-11-21T10:00:00")}).rows
+    rows = goal_table({put: (Spread(1.2, 1.1, 1.4), "2026-11-21T10:00:00")}, GOALS).rows
     assert len(rows) == len(GOALS) == 50
     assert rows[0] == [
         "Put, 50 clients, 8 connections: rate ÷ etcd's",
@@ -130,7 +130,7 @@ def test_runs_with_other_settings_are_no_records():
     assert arguments(["--only", "put"]).quick
     assert arguments(["--only", "put"]).parts == "core"
     assert arguments(["--smoke"]).quick
-    assert not arguments(["--parts", "failover", "--kills", "30"]).quick
+    assert not arguments(["--parts", "failover", "--kills", "10"]).quick
     assert arguments(["--parts", "failover", "--kills", "3"]).quick
     assert not arguments(["--full"]).quick
     with pytest.raises(SystemExit):

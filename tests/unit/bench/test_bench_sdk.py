@@ -16,7 +16,6 @@ from bench.clients.sdk_programs import OfSdk, OfThreads, by_threads
 from bench.clients.without_leader import place
 from bench.harness.programs import Program
 from bench.harness.stats import Measure
-from bench.reporting.summary_tables import COMPARED
 
 MEASURE = Measure("", "", 0, 64, 0, 100.0, 1.0, 2.0, 3.0, {"program": 50.0, "node-1": 70.0}, 0.0, 0.0, 0.0)
 
@@ -32,10 +31,9 @@ def test_each_goal_divides_the_rates_in_its_name() -> None:
     }
 
 
-def test_goals_have_different_names_and_the_manual_uses_only_these() -> None:
+def test_goals_have_different_names() -> None:
     names = [goal.what for goal in sdk.GOALS]
     assert len(set(names)) == len(names)
-    assert {name for (name,) in COMPARED.values()} <= set(names)
 
 
 def test_threads_share_the_keys_and_an_error_ends_the_run() -> None:

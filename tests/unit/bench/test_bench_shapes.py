@@ -18,17 +18,19 @@ from bench.harness.generators import Work
 from bench.harness.shapes import SHAPES, prepared
 from bench.harness.stats import Measure
 from bench.harness.systems import Target
-from bench.throughput.request_costs import PLAIN, REQUESTS, cell_of, cost_table
+from bench.throughput.request_costs import OTHERS, PLAIN, WRITES, cell_of, cost_table
 
 KEYS = [b"bench-a", b"bench-b", b"bench-c"]
-MESSAGES: dict[str, Any] = {"put": pb.PutRequest, "get": pb.GetRequest}
+MESSAGES: dict[str, Any] = {"put": pb.PutRequest, "get": pb.GetRequest, "delete": pb.DeleteRequest}
+REQUESTS = [*WRITES, *OTHERS[1:]]
 
 
 class Gateway(KvServicer):
-    """Answers with plausible states of the keys, and records the deleted ones."""
+    """Answers with plausible states of the keys, and records the deleted and written ones."""
 
     def __init__(self) -> None:
         self.deleted: list[bytes] = []
+        self.written: list[bytes] = []
         self.code = pb.Status.OK
 
     def Batch(self, request: kv_pb2.BatchRequest, context: Any) -> kv_pb2.BatchResponse:
@@ -37,6 +39,10 @@ class Gateway(KvServicer):
             if item.WhichOneof("operation") == "delete":
                 self.deleted.append(item.delete.key)
                 results.append(kv_pb2.BatchResult(delete=pb.DeleteResponse(status=status)))
+                continue
+            if item.WhichOneof("operation") == "put":
+                self.written.append(item.put.key)
+                results.append(kv_pb2.BatchResult(put=pb.PutResponse(status=status)))
                 continue
             version = 100 + KEYS.index(item.get.key)
             response = pb.GetResponse(status=status, kv=pb.KeyValue(version=version), revision=900, shard_count=8)
@@ -116,6 +122,7 @@ def test_conditions_hold_when_the_request_arrives(target: Target, gateway: Gatew
     assert not gateway.deleted
     assert all(request.options.if_not_exists for request in requests(target, "put", "SDK if_absent"))
     assert gateway.deleted == KEYS
+    assert [request.key for request in requests(target, "delete", "SDK")] == gateway.written == KEYS
     options = requests(target, "get", "SDK session")[0].options
     assert (options.session_revision, options.session_shard_count, options.read_mode) == (900, 8, pb.READ_YOUR_WRITES)
 
@@ -135,8 +142,8 @@ def test_each_request_is_compared_with_the_plain_one() -> None:
         )
         for _, _, system, operation, shape in REQUESTS
     ]
-    rows = cost_table(measures).rows
-    assert len({tuple(row[:2]) for row in rows}) == len(REQUESTS), "the manual finds a row by these"
+    rows = cost_table(REQUESTS, measures).rows
+    assert len({tuple(row[:2]) for row in rows}) == len(REQUESTS)
     verdicts = {
         (operation, shape, system): row[-1]
         for (_, _, system, operation, shape), row in zip(REQUESTS, rows, strict=True)

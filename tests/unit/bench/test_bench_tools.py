@@ -1,14 +1,12 @@
-"""The benchmark's charts, its page, the parsers of its profiles, and the growth in a soak."""
+"""The benchmark's charts, the parsers of its profiles, and the growth in a soak."""
 
 import xml.etree.ElementTree as ElementTree
-from dataclasses import replace
 
 import pytest
 
 from bench.harness.stats import Measure, Spread
-from bench.reporting.charts import core_chart, saturation_chart
-from bench.reporting.publish import BEGIN, CHARTS, END, PAGE, TITLES, replaced, section
-from bench.reporting.records import Result, Table, once
+from bench.reporting.charts import saturation_chart
+from bench.reporting.records import Result, once
 from bench.reporting.svg import Bars, Lines, chart, nice_ceiling
 from bench.request_path.links import Clock
 from bench.request_path.profiles import parse_perf, parse_stacks
@@ -58,44 +56,7 @@ def test_lines_stand_on_a_logarithmic_axis():
 def test_charts_are_made_of_what_was_measured():
     measures = [measure(s, c, r) for s, r in (("flotta", 10.0), ("etcd", 20.0)) for c in ("put c=1 conn=1", "put 40/s")]
     result = Result("core", [], {}, measures, when="2026-11-21T00:00:00", machine={"cores": 2})
-    assert "Put c=1" in texts(core_chart(result))
     assert saturation_chart(result).count("<circle") == 2
-
-
-def test_a_part_without_a_record_keeps_what_the_page_has_of_it():
-    table = Table("Speed", ["system"], [["flotta"]])
-    machine = {"cores": 2, "model": "m", "kernel": "k"}
-    fact = "put c=50 conn=8: rate flotta ÷ etcd"
-    core = Result("core", [table], {fact: once(1.5)}, when="2026-01-01T00:00:00", machine=machine)
-    soak = Result("soak", [replace(table, title="Flat")], {}, when="2026-02-01T00:00:00", machine=machine)
-    page = f"before\n\n{BEGIN}\n{END}\n\nafter\n"
-    both = replaced(page, {"core": core, "soak": soak})
-    assert replaced(both, {}) == both
-    other = {**machine, "model": "other"}
-    newer = replace(soak, tables=[replace(table, title="Growing")], when="2026-03-01T00:00:00", machine=other)
-    later = replaced(both, {"soak": newer})
-    old, new = "2026-02-01, on 2 cores (m, kernel k)", "2026-03-01, on 2 cores (other, kernel k)"
-    assert old in both and later == both.replace("Flat", "Growing").replace(old, new)
-    assert "| 1.50 | aim met | 2026-01-01 |" in later and "**Speed**" in later and later.endswith("after\n")
-    with pytest.raises(ValueError, match="lacks"):
-        replaced("no marks", {})
-
-
-def test_the_section_has_whole_parts_only():
-    machine = {"cores": 2, "model": "m", "kernel": "k"}
-    idle = Result("idle", [Table("Idle", ["a"], [["1"]])], {}, when="2026-11-21T00:00:00", machine=machine)
-    text = section({"idle": idle, "quick": replace(idle, part="quick", tables=[Table("Quick", ["a"], [])])})
-    assert "### Idle" in text
-    assert "Quick" not in text
-    assert section({}) == "Nothing measured yet."
-
-
-def test_the_page_itself_has_marks_known_sections_and_charts():
-    page = PAGE.read_text()
-    assert replaced(page, {}) == page
-    sections = {line.removeprefix("### ") for line in page.splitlines() if line.startswith("### ")}
-    assert sections and sections <= set(TITLES.values())
-    assert all(f"]({chart})" in page and (PAGE.parent / chart).is_file() for chart in CHARTS.values())
 
 
 def test_perf_reports_become_rows():
@@ -164,15 +125,3 @@ def test_a_link_is_not_done_while_a_frame_is_under_way(monkeypatch: pytest.Monke
     assert not clock.sends() and not clock.done.is_set()
     clock.answered()
     assert clock.done.is_set() and len(clock.trips_us) == 2
-
-
-def test_published_results_omit_diagnostics_but_keep_failures_and_notes():
-    machine = {"cores": 2, "model": "m", "kernel": "k"}
-    tables = [
-        Table("Ratios", ["workload", "rate ratio"], [["put", "1.5"]]),
-        Table("Minutes", ["minute", "keys/s"], [["1", "6999"]], "3 failed"),
-        Table("Growth", ["process", "growth per hour", "result"], [["a", "0", "flat"], ["b", "9", "GROWS"]]),
-    ]
-    text = section({"soak": Result("soak", tables, {}, when="2026-11-21T00:00:00", machine=machine)})
-    assert "3 failed" in text and "| b | 9 | GROWS |" in text
-    assert "Ratios" not in text and "6999" not in text and "flat" not in text

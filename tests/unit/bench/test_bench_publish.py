@@ -1,0 +1,147 @@
+"""From the results of the parts to the last table of `make bench`, the Performance page and the README."""
+
+from dataclasses import replace
+
+import pytest
+
+from bench import ROOT, suite
+from bench.clients.everyday import ROWS
+from bench.cluster import failover, scale_out
+from bench.harness.stats import Measure
+from bench.reporting.blocks import OF_SOAK, milliseconds, rounded
+from bench.reporting.headline import headline_table
+from bench.reporting.publish import MARKED, PAGES, publish
+from bench.reporting.records import Result, Table, load_all, once
+from bench.soak.minutes import HEADER
+from bench.throughput import kvdb, request_costs
+
+STAMP = {"when": "2026-01-02T03:04:05", "machine": {"cores": 2, "model": "m"}}
+
+
+def measure(system, cell, rate, servers_us):
+    return Measure(system, cell.name, 0, 100, 0, rate, 0.94, 12.5, 20, {"node-1": servers_us, "program": 999}, 0, 0, 0)
+
+
+def versus_etcd(part, cells):
+    """Flotta has twice etcd's rate, for 0.7 times its CPU time."""
+    measures = [measure("flotta", cell, 2468.0, 70.0) for cell in cells]
+    measures += [measure("etcd", cell, 1234.0, 100.0) for cell in cells]
+    return Result(part, [Table(part, ["workload"], [])], {}, measures, **STAMP)
+
+
+def scaled(size, options):
+    before = scale_out.Counts(0, 0, 0, 0, 0, 0)
+    return [900.0 + 200 * size], before, scale_out.Counts(10, 10_000, 30_000, 1_000, size, 1)
+
+
+@pytest.fixture
+def results(monkeypatch):
+    monkeypatch.setattr(scale_out, "measure", scaled)
+    writes = [
+        measure(system, request_costs.cell_of(operation, shape), 1000.0, 60.0 if operation == "delete" else 50.0)
+        for _, _, system, operation, shape in request_costs.WRITES
+    ]
+    kills = Table("", failover.HEADER, [["slowest", "10", "0.81", "0.89", "0.94", "0.95"]])
+    parts = [
+        versus_etcd("everyday", [row.cell for row in ROWS]),
+        versus_etcd("gets", kvdb.GETS),
+        versus_etcd("sizes", [*kvdb.SMALL, *kvdb.LARGE]),
+        Result("requests", [request_costs.cost_table(request_costs.WRITES, writes)], {}, writes, **STAMP),
+        replace(scale_out.compare(scale_out.make_parser().parse_args([])), **STAMP),
+        Result("failover", [kills], {}, **STAMP),
+        Result("soak", [Table("", HEADER, [[]] * 30)], dict.fromkeys(OF_SOAK, once(0.97)), **STAMP),
+    ]
+    return {result.part: result for result in parts}
+
+
+@pytest.fixture
+def root(tmp_path):
+    """A copy of the pages, with empty blocks."""
+    for folder in ("docs", "bench"):
+        (tmp_path / folder).mkdir()
+    for page in PAGES:
+        (tmp_path / page).write_text(MARKED.sub(r"\1EMPTY\3", (ROOT / page).read_text()))
+    return tmp_path
+
+
+def pages(root):
+    return "".join((root / page).read_text() for page in PAGES)
+
+
+def test_a_goal_needs_both_its_rate_and_its_cpu_time(results):
+    verdicts = {row[0]: row[-1] for row in headline_table(results).rows}
+    assert len(verdicts) == 13
+    assert verdicts["put, 1"] == verdicts["KvDB's get by ghz, 8 shards, 200"] == "met"
+    assert verdicts["read two keys and write both, 32"] == verdicts[scale_out.NINE_BY_THREE] == "NOT MET"
+    assert {row[-1] for row in headline_table({}).rows} == {"not measured"}
+
+
+def test_publishing_fills_every_block_and_draws_the_chart(results, root):
+    publish(results, root)
+    text = pages(root)
+    assert "EMPTY" not in text
+    for expected in (
+        "Measured on 2026-01-02, on 2 cores (m).",
+        "| scan of 100 rows, 8 | 2,500 | 2.00 | 0.9 / 13 | 0.9 / 13 | 70 | 0.70 |",
+        "| 9 | 2,700 | 2,700 to 2,700 | 1.80 | 30.0 | 900 | 100% |",
+        "| 10 | 0.81 | 0.95 |",
+        "| SDK | delete | 1.00 | 1.20 |",
+        "| put, 8 shards, 256 KiB, 50 | 2,500 |",
+        "| keys/s at the end ÷ in minute 2 | 0.97 |",
+        "writes 2,500 values per second",
+        "(../bench/performance.svg)",
+    ):
+        assert expected in text
+    assert (root / "bench" / "performance.svg").read_text().count(">2.47k<") == len(ROWS)
+    del results["soak"]
+    publish(results, root)
+    assert pages(root) == text
+
+
+def test_errors_of_a_run_are_published(results, root):
+    results["gets"] = replace(results["gets"], errors=["3 of 9 calls failed"])
+    results["soak"] = replace(results["soak"], errors=["node-1: open files grew"])
+    publish(results, root)
+    assert "3 of 9 calls failed" in pages(root) and "open files grew" in pages(root)
+    assert "No call failed" not in pages(root)
+
+
+def test_an_incomplete_run_and_one_from_two_machines_are_not_published(results, root):
+    before = pages(root)
+    with pytest.raises(SystemExit, match="different machines"):
+        publish({**results, "gets": replace(results["gets"], machine={"cores": 4, "model": "m"})}, root)
+    del results["failover"]
+    with pytest.raises(SystemExit, match="PARTS=gets,failover"):
+        publish({**results, "gets": Result("gets", [], {}, errors=["part gets failed"])}, root)
+    assert pages(root) == before
+
+
+def test_scale_out_without_cgroups_is_not_measured(results, root, monkeypatch):
+    def refuse():
+        raise SystemExit("error: no writable cgroup")
+
+    monkeypatch.setattr(scale_out, "find_quotas", refuse)
+    results["scale-out"] = replace(scale_out.run(suite.arguments([]), root), **STAMP)
+    assert "Not measured: no writable cgroup." in results["scale-out"].text()
+    assert headline_table(results).rows[-1][-1] == "not measured"
+    publish(results, root)
+    assert "Not measured: no writable cgroup." in pages(root)
+
+
+@pytest.mark.parametrize("failure", [SystemExit("error: no leader"), OSError("no leader")])
+def test_a_failed_part_fails_the_run_but_the_others_are_saved(results, tmp_path, monkeypatch, capsys, failure):
+    def fail(given, folder):
+        raise failure
+
+    monkeypatch.setitem(suite.PARTS, "everyday", fail)
+    monkeypatch.setitem(suite.PARTS, "gets", lambda given, folder: results["gets"])
+    assert suite.main(["--parts", "everyday,gets", "--results", str(tmp_path)]) == 1
+    saved, printed = load_all(tmp_path), capsys.readouterr()
+    assert saved["gets"].measures == results["gets"].measures and not saved["everyday"].tables
+    assert "error: part everyday failed" in printed.err
+    assert printed.out.count("not measured") == 11
+
+
+def test_figures_are_rounded_alike():
+    assert [rounded(value) for value in (7.4, 104, 999, 3050, 273_469)] == ["7", "100", "1,000", "3,100", "273,500"]
+    assert [milliseconds(value) for value in (0.04, 0.94, 9.94, 9.96, 193.6)] == ["< 0.1", "0.9", "9.9", "10", "190"]
