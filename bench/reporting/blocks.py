@@ -90,8 +90,8 @@ def _versus_etcd(workloads: Sequence[tuple[str, Result, Cell]]) -> str:
                 f"{cpu.middle:.2f}" if cpu else "–",
             ]
         )
-    header = ["operation, callers", "per second", "÷ etcd", "latency, ms", "etcd's, ms", "server CPU, µs", "÷ etcd"]
-    return Table("", header, rows).markdown()
+    header = ["per second", "rate ÷ etcd", "latency, ms", "etcd's latency", "server CPU, µs", "CPU ÷ etcd"]
+    return Table("", ["operation, callers", *header], rows).markdown()
 
 
 def _failover(table: Table) -> str:
