@@ -201,7 +201,7 @@ class StorageSettings(TracedSettings):
 
     @classmethod
     def host_defaults(cls) -> dict[str, Any]:
-        share_bytes = available_bytes() // _MEMORY_SHARE >> 20 << 20
+        share_bytes = available_bytes(unthrottled=True) // _MEMORY_SHARE >> 20 << 20
         memory_bytes = min(max(share_bytes, MEMORY_BYTES_DEFAULT), _MEMORY_BYTES_DEFAULT_MAX)
         return {"memory_bytes": memory_bytes, "machine": socket.gethostname()}
 

@@ -90,7 +90,7 @@ def test_kubernetes_knows_what_the_chart_makes(
 @pytest.mark.parametrize("values", [{}, EVERYTHING], ids=["nothing chosen", "everything chosen"])
 def test_services_take_their_settings(tmp_path: Path, values: dict[str, Any], monkeypatch: pytest.MonkeyPatch) -> None:
     """With the files that the containers have, and as much memory."""
-    monkeypatch.setattr("flotta_storage.settings.available_bytes", lambda: 1 << 32)
+    monkeypatch.setattr("flotta_storage.settings.available_bytes", lambda **_: 1 << 32)
     token = tmp_path / "token"
     token.write_text("of-this-test")
     authority = Authority(tmp_path)

@@ -22,6 +22,17 @@ def test_the_least_limit_of_all_groups_counts(tmp_path: Path) -> None:
     assert available_bytes(tmp_path, own) == 32 * MIB
 
 
+def test_the_throttling_limit_counts_on_request(tmp_path: Path) -> None:
+    own = tmp_path / "own"
+    own.write_text("0::/flotta.service\n")
+    (tmp_path / "flotta.service").mkdir()
+    (tmp_path / "flotta.service" / "memory.max").write_text(f"{48 * MIB}\n")
+    for high, expected_mib in (("max", 48), (64 * MIB, 48), (32 * MIB, 32)):
+        (tmp_path / "memory.high").write_text(f"{high}\n")
+        assert available_bytes(tmp_path, own, unthrottled=True) == expected_mib * MIB
+        assert available_bytes(tmp_path, own) == 48 * MIB
+
+
 def test_the_older_kind_of_groups_counts_too(tmp_path: Path) -> None:
     own = tmp_path / "own"
     own.write_text("9:cpu:/a\n8:memory:/docker/b\n")

@@ -260,6 +260,10 @@ def test_the_machine_is_the_host_unless_it_is_named() -> None:
 def test_a_node_takes_an_eighth_of_the_memory_unless_it_is_part_of_another_program(
     monkeypatch: pytest.MonkeyPatch, available_mib: int, default_mib: int
 ) -> None:
-    monkeypatch.setattr("flotta_storage.settings.available_bytes", lambda: available_mib << 20)
+    def available_bytes(*, unthrottled: bool = False) -> int:
+        return available_mib << 20 if unthrottled else 1 << 50
+
+    monkeypatch.setattr("flotta_storage.settings.available_bytes", available_bytes)
     assert settings().memory_bytes == default_mib << 20
+    assert settings("--memory-bytes", "1GiB").memory_bytes == 1 << 30, "a setting may exceed `memory.high`"
     assert StorageSettings(internal_token="t").memory_bytes == 80 << 20
