@@ -13,7 +13,7 @@ def state_of(replicas: int, nodes: int = 3, **detail: object) -> pb.ClusterState
     """One shard on the first nodes."""
     state = pb.ClusterState(partitioning=pb.PartitioningConfig(num_shards=1, replication_factor=replicas))
     for number in range(1, nodes + 1):
-        record = pb.NodeRecord(status=pb.ALIVE, detail=pb.NodeDetail(node_num=number, placeable=True))
+        record = pb.NodeRecord(status=pb.ALIVE, detail=pb.NodeDetail(node_num=number, placeable=True, machine="db"))
         state.nodes[f"node-{number}"].CopyFrom(record)
     members = [pb.ReplicaRef(node_id=f"node-{number}", replica_id=number << 32) for number in range(1, replicas + 1)]
     made = pb.ShardDetail(group_id=1, shard_count=1, phase=pb.ShardDetail.ACTIVE, members=members)
@@ -30,6 +30,16 @@ def test_a_machine_may_restart_if_its_nodes_are_a_minority_of_each_shard() -> No
     assert of_machine(state, machine, behind, []).reasons == []
     behind["node-5"] = {"shard-0": "node-5 is catching up"}
     assert of_machine(state, machine, behind, []).reasons == ["shard-0: node-5 is catching up"]
+
+
+def test_a_machine_may_not_restart_while_another_node_may_be_on_it() -> None:
+    state, behind = state_of(3, nodes=4), {"node-2": {}, "node-3": {}}
+    state.nodes["node-4"].detail.machine, state.nodes["node-4"].status = "", pb.DEAD
+    assert of_machine(state, ["node-1"], behind, []).reasons == []
+    state.nodes["node-2"].detail.machine = ""
+    assert of_machine(state, ["node-1"], behind, []).reasons == [
+        "the machine of node-2 is unknown: finish the upgrade, or check each node by its ID"
+    ]
 
 
 def test_a_node_may_restart_if_the_others_are_up_to_date() -> None:

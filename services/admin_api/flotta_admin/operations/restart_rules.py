@@ -105,9 +105,14 @@ def _of_shard(shard: pb.ShardRecord, count: int, wanted: int) -> str:
 def of_machine(
     state: pb.ClusterState, node_ids: Collection[str], behind: Mapping[str, Behind], jobs: Collection[operator_pb2.Job]
 ) -> Verdict:
-    """The verdict for all storage nodes of a machine at once. `behind` has only nodes of other machines."""
-    no_quorum = "without this machine it would have no quorum, so restart the nodes one at a time"
+    """The verdict for all storage nodes of a machine at once. `behind` has only the other nodes. One that has not
+    reported its machine may be on this one."""
+    no_quorum = "without this machine it would have no quorum; check and restart its nodes one at a time"
     verdicts = [of_node(state, node_id, behind, jobs, no_quorum) for node_id in node_ids]
+    unknown = sorted(name for name, node in state.nodes.items() if not node.detail.machine and node.status != pb.DEAD)
+    if unknown:
+        text = f"the machine of {name_some(unknown)} is unknown: finish the upgrade, or check each node by its ID"
+        verdicts.append(Verdict([text]))
     scope = f"this covers {name_some(list(node_ids))}; check a coordinator or gateway on this machine separately"
     return Verdict(
         list(dict.fromkeys(reason for verdict in verdicts for reason in verdict.reasons)),

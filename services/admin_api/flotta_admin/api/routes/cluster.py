@@ -68,7 +68,7 @@ def router(context: Context) -> APIRouter:
         This reads all rows of all replicas."""
         return await cluster_check.check(context.coordinators, context.orders)
 
-    @routes.get("/may-restart/{name}", tags=["cluster"], responses=UNKNOWN, summary="Check Restart Safety")
+    @routes.get("/may-restart/{name:path}", tags=["cluster"], responses=UNKNOWN, summary="Check Restart Safety")
     async def may_restart(
         name: Annotated[
             str,
