@@ -10,7 +10,7 @@ from flotta_cluster.health.findings import judge
 from flotta_consensus.core.clock_bounds import PeerClocks
 from flotta_coordinator.api import wire
 from flotta_coordinator.core import codec
-from flotta_coordinator.core.commands.node_commands import HelloNode
+from flotta_coordinator.core.commands.node_commands import DrainNode, HelloNode
 from flotta_coordinator.core.node_addresses import MACHINES_LEVEL
 from flotta_coordinator.core.planner.placement import place
 from flotta_coordinator.core.results import CommandRejection
@@ -100,6 +100,22 @@ def test_a_dead_node_is_replaced_on_its_own_machine_if_the_others_have_replicas(
     world.observe("n1", NodeStatus.DEAD)
     world.converge(200)
     assert (world.held()["n1"], world.held()["n2"], pairs_on_one_machine(world)) == (0, 6, 0)
+
+
+@pytest.mark.parametrize(("flaps", "is_awaited"), [(0, True), (1, True), (3, False)])
+def test_a_drain_waits_for_a_new_node_on_a_better_machine_unless_it_flaps(flaps, is_awaited):
+    world = world_of("abbcc")
+    world.converge(200)
+    world.join("n6", machine="a")
+    for _ in range(flaps):
+        world.observe("n6", NodeStatus.SUSPECT)
+        world.observe("n6", NodeStatus.ALIVE)
+    world.do(DrainNode("n1", draining=True))
+    most_pairs = 0
+    for _ in range(world.policy.settle_ms // 1_000 + 30):
+        world.run(1)
+        most_pairs = max(most_pairs, pairs_on_one_machine(world))
+    assert (world.held()["n1"], most_pairs) == (0, 0 if is_awaited else 6)
 
 
 def test_status_advises_a_third_machine_until_there_is_one():

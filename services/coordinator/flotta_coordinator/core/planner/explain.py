@@ -201,6 +201,6 @@ def _waits_for(view: ClusterView, policy: Policy, shard: ShardView, *, decided: 
     if need is None or not need.coming:
         return
     staying = tuple(node_id for node_id in shard.members if node_id not in need.leaving)
-    chosen = draft.choose(shard, staying, need.coming)
+    chosen = draft.choose(shard, staying, need.coming, need.purpose)
     if chosen.why in (NoNode.NONE, NoNode.UNSETTLED):
         yield f"it needs {count(need.coming, 'new replica')}, but {chosen.why.value}"

@@ -131,10 +131,10 @@ class PlanDraft:
 
     # --- choosing -------------------------------------------------------------------------------------------------
 
-    def choose(self, shard: ShardView, staying: Sequence[str], number: int) -> Chosen:
+    def choose(self, shard: ShardView, staying: Sequence[str], number: int, purpose: Purpose) -> Chosen:
         """Nodes for `number` new replicas: in other zones than the members that stay, then on other machines, then with
         disk space, then the emptiest. If all the best nodes are busy, the replica waits for one of them, and does not
-        go to a worse one."""
+        go to a worse one. A drain is not urgent, so it also waits for a better node to settle, unless that flaps."""
         chosen: list[str] = []
         while len(chosen) < number:
             together = (*staying, *chosen)
@@ -144,6 +144,12 @@ class PlanDraft:
                 return Chosen(tuple(chosen), NoNode.UNSETTLED if options else NoNode.NONE)
             apart = {found: (self.collisions((*together, found)), not self.has_space(found, shard)) for found in usable}
             best = min(apart.values())
+            if purpose is Purpose.DRAIN and any(
+                self.collisions((*together, found)) < best[0] and self.nodes[found].flaps <= 1
+                for found in options
+                if found not in shard.avoid
+            ):
+                return Chosen(tuple(chosen), NoNode.UNSETTLED)
             free = [found for found in usable if apart[found] == best and self.free(found)]
             if not free:
                 return Chosen(tuple(chosen), NoNode.TURN)

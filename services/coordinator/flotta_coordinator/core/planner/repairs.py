@@ -52,7 +52,7 @@ def place_replicas(draft: PlanDraft, shard: ShardView, need: Need) -> bool:
     """Add or replace replicas as far as the limits allow. Missing replicas wait until the limits allow all of them.
     False if the cluster lacks nodes for them."""
     staying = tuple(node_id for node_id in shard.members if node_id not in need.leaving)
-    chosen = draft.choose(shard, staying, need.coming)
+    chosen = draft.choose(shard, staying, need.coming, need.purpose)
     if chosen.why is NoNode.NONE and not chosen.nodes:
         return False
     adds = need.purpose is Purpose.MISSING
