@@ -22,7 +22,7 @@ from flotta_runtime.metrics import Metrics
 from flotta_runtime.notice_kinds import CERTIFICATE_ENDS, MIRROR_OPEN, MIRROR_STOPPED
 from flotta_runtime.own_cluster import OwnCluster
 from flotta_runtime.process.tasks import Supervisor
-from flotta_runtime.readiness import follow_readiness
+from flotta_runtime.readiness import CHECK_MS, follow_readiness
 from flotta_runtime.release import release
 from flotta_runtime.rpc.coordinator_list import CoordinatorList
 from flotta_runtime.rpc.server import (
@@ -167,8 +167,8 @@ class Gateway:
         )
 
     async def start(self) -> None:
-        """Bind all ports, and begin to follow the shard map. Raises StartupError if a port is in use, or if the
-        coordinators that answer belong to two clusters."""
+        """Bind this gateway's own ports, and begin to follow the shard map. Raises StartupError if a port is in use, or
+        if the coordinators that answer belong to two clusters."""
         await self._supervisor.start()
         self._supervisor.spawn("links", self._native.run())
         try:
@@ -179,8 +179,6 @@ class Gateway:
             http = status_server(self.metrics, self.core.readiness, self._settings.http_address(self.port), http_tls)
             self.http_port = await http.start()
             self._http = http
-            if self._settings.shared_port is not None:  # last, so that a failed start takes no connections from others
-                self._server.share(self._settings.shared_port)
             listen = self._server.listen
             plain_http = "" if http_tls else http.listen
             writes = "all keys, unless credentials forbid it"  # they are not known yet
@@ -207,6 +205,8 @@ class Gateway:
         self._supervisor.spawn("coordinators", self._coordinators.run())
         self._supervisor.spawn("figures", self._figures.run(), critical=False)
         self._supervisor.spawn("cluster", self._follow())
+        if self._settings.shared_port is not None:
+            self._supervisor.spawn("shared port", self._share(self._settings.shared_port))
         own_record = GatewayRecord(
             gateway_id=uuid4().hex,
             address=self._settings.advertised(self.port),
@@ -232,6 +232,16 @@ class Gateway:
         await self.own.decided()
         self.core.maps.belong_to(self.own.cluster_id, self.own.objection)
         self.core.follow_map()
+
+    async def _share(self, port: int) -> None:
+        """Join the shared port once this gateway has a shard map. Until then it would only fail the connections that it
+        takes from the others, for example while the coordinators are down. Raises StartupError."""
+        await self._credentials.known()
+        while not self.core.maps.answered:  # noqa: ASYNC110 - polled like the readiness
+            await asyncio.sleep(CHECK_MS / 1000)
+        if not self._stopped:
+            self._server.share(port)
+            get_logger("gateway").info("joined the shared port", port=port)
 
     async def _remark(self, listen: str) -> None:
         """Keep up to date what health checks say about this gateway. `flotta status` reads them."""

@@ -4,16 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import socket
+from pathlib import Path
 
 import grpc.aio
 import pytest
-from fake_cluster import wait_until
+from fake_cluster import FakeCoordinator, wait_until
 from flotta import AsyncClient
 from flotta_gateway.settings import GatewaySettings
 from flotta_proto.kvdb import gateway_pb2 as gw
 from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
 from flotta_runtime.config.settings_load import SettingsError, load_settings
-from flotta_runtime.errors import StartupError
+from flotta_runtime.process.tasks import TaskFailed
 
 from scripts.free_ports import free_port
 
@@ -30,10 +31,43 @@ async def put_on_a_new_connection(port):
         assert (await KvGatewayStub(channel).Put(gw.PutRequest(key=b"k", value=b"v"))).status.code == gw.Status.OK
 
 
-async def test_connections_are_spread_and_the_port_outlives_a_gateway(cluster, start_gateway):
+@pytest.fixture
+def join(cluster, start_gateway):
+    """Starts a gateway, and waits until it listens on the shared port."""
+
+    async def join(port):
+        before = listeners(port)
+        started = await start_gateway(cluster, shared_port=port)
+        await wait_until(lambda: listeners(port) > before)
+        return started
+
+    return join
+
+
+def listeners(port):
+    rows = [line.split() for line in Path("/proc/net/tcp").read_text().splitlines()]
+    return sum(row[1] == f"0100007F:{port:04X}" and row[3] == "0A" for row in rows)
+
+
+async def test_a_gateway_without_a_shard_map_takes_no_connections(cluster, start_gateway, join):
     port = free_port()
-    first, _ = await start_gateway(cluster, shared_port=port)
-    second, own_port = await start_gateway(cluster, shared_port=port)
+    await join(port)
+    late = await FakeCoordinator(cluster.state).start()
+    late.leads = late.watchable = False
+    try:
+        await start_gateway(cluster, shared_port=port, coordinators=(late.address,))
+        await wait_until(lambda: late.gets > 1)
+        assert listeners(port) == 1
+        late.leads = late.watchable = True
+        await wait_until(lambda: listeners(port) == 2)
+    finally:
+        await late.kill()
+
+
+async def test_connections_are_spread_and_the_port_outlives_a_gateway(join):
+    port = free_port()
+    first, _ = await join(port)
+    second, own_port = await join(port)
     for _ in range(40):  # all go to one gateway once in 2**39 runs
         await put_on_a_new_connection(port)
     await wait_until(lambda: puts_of(first) + puts_of(second) == 40)
@@ -44,9 +78,9 @@ async def test_connections_are_spread_and_the_port_outlives_a_gateway(cluster, s
     assert (await own_port.Put(gw.PutRequest(key=b"k", value=b"v"))).status.code == gw.Status.OK
 
 
-async def test_a_client_keeps_writing_while_its_gateway_stops(cluster, start_gateway):
+async def test_a_client_keeps_writing_while_its_gateway_stops(cluster, join):
     port, written, stop = free_port(), [], asyncio.Event()
-    first, _ = await start_gateway(cluster, shared_port=port)
+    first, _ = await join(port)
 
     async def write(client):
         while not stop.is_set():
@@ -57,19 +91,20 @@ async def test_a_client_keeps_writing_while_its_gateway_stops(cluster, start_gat
     async with AsyncClient(f"127.0.0.1:{port}", timeout_ms=30_000) as client, asyncio.TaskGroup() as tasks:
         tasks.create_task(write(client))
         await wait_until(lambda: len(written) > 5)
-        second, _ = await start_gateway(cluster, shared_port=port)
+        second, _ = await join(port)
         await first.stop()
         await wait_until(lambda: puts_of(second) > 5)
         stop.set()
     assert [operation.value for operation in cluster.shards.applied] == written
 
 
-async def test_a_port_is_shared_only_if_every_process_asks_for_it(cluster, start_gateway):
+async def test_a_port_is_shared_only_if_every_process_asks_for_it(cluster, start_gateway, join):
     alone, _ = await start_gateway(cluster)
-    with pytest.raises(StartupError, match=rf"127\.0\.0\.1:{alone.port} .* must have it as their shared_port"):
-        await start_gateway(cluster, shared_port=alone.port)
+    refused, _ = await start_gateway(cluster, shared_port=alone.port)
+    with pytest.raises(TaskFailed, match=rf"StartupError: .*:{alone.port} .* must have it as their shared_port"):
+        await refused.wait()
     port = free_port()
-    await start_gateway(cluster, shared_port=port)
+    await join(port)
     with socket.socket() as other, pytest.raises(OSError, match="in use"):
         other.bind(("127.0.0.1", port))
 
