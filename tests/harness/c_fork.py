@@ -22,8 +22,12 @@ def _idle_workers() -> list[str] | None:
     """The context switch counts of the other threads, or None if one of them is not asleep waiting for work."""
     switches = []
     for thread in set(threading.enumerate()) - {threading.current_thread()}:
-        status = Path(f"/proc/self/task/{thread.native_id}/status").read_text()
-        if "State:\tS" not in status or sys._current_frames()[thread.ident or 0].f_code.co_name != "_worker":
+        try:
+            status = Path(f"/proc/self/task/{thread.native_id}/status").read_text()
+        except (FileNotFoundError, ProcessLookupError):
+            return None  # the thread is ending
+        frame = sys._current_frames().get(thread.ident or 0)
+        if "State:\tS" not in status or frame is None or frame.f_code.co_name != "_worker":
             return None
         switches += [line for line in status.splitlines() if "ctxt_switches" in line]
     return switches

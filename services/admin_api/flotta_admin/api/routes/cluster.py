@@ -68,7 +68,9 @@ def router(context: Context) -> APIRouter:
         This reads all rows of all replicas."""
         return await cluster_check.check(context.coordinators, context.orders)
 
-    @routes.get("/may-restart/{name:path}", tags=["cluster"], responses=UNKNOWN, summary="Check Restart Safety")
+    # A machine's name can contain a slash. Other names keep their route, which is a label of the metrics.
+    @routes.get("/may-restart/{name:path}", include_in_schema=False)
+    @routes.get("/may-restart/{name}", tags=["cluster"], responses=UNKNOWN, summary="Check Restart Safety")
     async def may_restart(
         name: Annotated[
             str,
