@@ -180,7 +180,7 @@ class ScanWorld:
             call=request.call,
             code=Status.OK,
             shard_id=request.shard_id,
-            value=cursor.part.SerializeToString(),
+            value=cursor.serialised(),
         )
 
     async def page(self, timeout_ms: int = 10_000, **fields: Any) -> ScanResponse:

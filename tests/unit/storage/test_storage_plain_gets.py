@@ -169,9 +169,9 @@ def take_scans(link: Gets, requests: Sequence[pb.Operation], ahead: int = 0) -> 
     barrier = pb.ReadBarrier(group_id=100, index=link.setup.groups.machine.applied_index() + ahead)
     frame = pb.OperationFrame(operations=requests, barriers=[barrier])
     assert link.gets.take_scans(frame, link.connection) == bool(frame.operations)
-    replies = link.connection.take()
+    replies = pb.ReplyFrame.FromString(link.connection.take_serialised()).replies
     link.connection.sent()
-    return list(replies.replies if replies else ()), [request.call for request in frame.operations]
+    return list(replies), [request.call for request in frame.operations]
 
 
 def test_both_ways_give_the_same_scans() -> None:

@@ -43,7 +43,7 @@ def piece(view: DictView, count: int = 1, stop_after: int = 0, **fields: Any) ->
         steps += 1
         if steps == stop_after:
             cursor.stop()
-    return cursor.part
+    return pb.ScanPart.FromString(cursor.serialised())
 
 
 def everything(view: DictView, count: int, bounds: dict[str, bytes], reverse: bool, **fields: Any) -> list[bytes]:

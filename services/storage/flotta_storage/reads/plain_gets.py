@@ -84,11 +84,12 @@ class PlainGets:
             reply = one_step_reply(request, replica, self._stamp_ms)
             if reply is not None and self._budget.take_of_half(size):
                 replica.reads += 1
-                connection.answer([reply], size)
+                connection.answer_frames([reply], 1, size)
                 del requests[place - answered]
                 answered += 1
         if answered:
             self._observer.frame(answered)
+            self._observer.done(answered, 0)
         return bool(requests)
 
     def _replies(

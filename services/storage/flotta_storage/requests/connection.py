@@ -71,13 +71,13 @@ class Connection:
         self.unsent_bytes += size
         self._wake()
 
-    def answer_frames(self, frames: Sequence[bytes], requests: int) -> None:
-        """Take serialised replies to `requests`, which took nothing of the budget. Each frame has at most
+    def answer_frames(self, frames: Sequence[bytes], requests: int, taken: int = 0) -> None:
+        """Take serialised replies to `requests`, which took `taken` bytes of the budget. Each frame has at most
         `FRAME_BYTES`, or one reply."""
+        size = 0 if self._closed else sum(map(len, frames))
+        self._budget.answered(requests, taken, size)
         if self._closed:
             return
-        size = sum(map(len, frames))
-        self._budget.answered(requests, 0, size)
         self.answered += requests
         self._frames += frames
         self._frame_bytes += size

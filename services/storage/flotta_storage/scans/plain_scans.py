@@ -9,8 +9,9 @@ from __future__ import annotations
 
 from typing import Final
 
+from flotta_cluster.wire import field_head
 from flotta_consensus.api import StateDamaged
-from flotta_proto.flotta.storage_pb2 import LINEARIZABLE, Operation, Reply
+from flotta_proto.flotta.storage_pb2 import LINEARIZABLE, Operation, Reply, ReplyFrame
 
 from flotta_storage.clocks.stamps import StampSource
 from flotta_storage.replicas.replica_table import Replica
@@ -20,8 +21,9 @@ from flotta_storage.scans.scan_cursor import Cursor, check_scan
 FRAME_SCANS_MAX: Final = 8  # other requests wait for these steps; further scans of a frame take turns with them
 
 
-def one_step_reply(request: Operation, replica: Replica, stamp_ms: StampSource) -> Reply | None:
-    """The reply from a replica that has applied the barrier's entry; None: the request handler has to decide."""
+def one_step_reply(request: Operation, replica: Replica, stamp_ms: StampSource) -> bytes | None:
+    """A `ReplyFrame` from a replica that has applied the barrier's entry; None: the request handler has to decide.
+    It is assembled by hand, because protobuf would copy the rows three times."""
     machine, state, scan = replica.machine, replica.state(), request.scan
     if state is None or state.sealed or state.epoch != request.epoch or check_scan(scan) is not None:
         return None
@@ -34,4 +36,7 @@ def one_step_reply(request: Operation, replica: Replica, stamp_ms: StampSource) 
         return None
     part = cursor.part
     part.revision, part.guarantee = replica.applied_revision(), LINEARIZABLE
-    return replies.done(request, part.SerializeToString(), revision=part.revision, guarantee=LINEARIZABLE)
+    rows = cursor.serialised()
+    head = replies.done(request, revision=part.revision, guarantee=LINEARIZABLE).SerializeToString()
+    head += field_head(Reply.VALUE_FIELD_NUMBER, len(rows))
+    return b"".join((field_head(ReplyFrame.REPLIES_FIELD_NUMBER, len(head) + len(rows)), head, rows))

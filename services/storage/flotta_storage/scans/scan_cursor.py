@@ -48,7 +48,7 @@ def end_of(scan: ScanRange) -> bytes:
 
 
 class Cursor:
-    """A piece under way; `part` has the rows found so far."""
+    """A piece under way. `part` describes the rows found so far, which only `serialised` includes."""
 
     def __init__(
         self, view: View, state: ShardState, scan: ScanRange, group_time_ms: int, wall_ms: int | None = None
@@ -64,6 +64,7 @@ class Cursor:
         self.part = ScanPart(
             shard_id=state.shard_id, shard_index=state.shard_index, shard_count=state.shard_count, count=0
         )
+        self._blocks: list[bytes] = []
         self.ended = False
         self.overdue = False
 
@@ -83,7 +84,7 @@ class Cursor:
             scan.keys_only,
             scan.count_only,
         )
-        part.MergeFromString(block)
+        self._blocks.append(block)
         part.count += count
         self._bytes_left -= size
         if self.overdue:
@@ -96,6 +97,9 @@ class Cursor:
                 self._high = rows[-1][0]
             elif rows:
                 self._low = rows[-1][0] + b"\x00"
+
+    def serialised(self) -> bytes:
+        return b"".join((*self._blocks, self.part.SerializeToString()))
 
     def stop(self) -> None:
         """End the piece where it is, after at least one step."""

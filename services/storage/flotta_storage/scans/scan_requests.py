@@ -155,7 +155,7 @@ class ShardScanner:
         if not cursor.ended:
             return True
         part = cursor.part
-        reply = replies.done(scan.request, part.SerializeToString(), revision=part.revision, guarantee=part.guarantee)
+        reply = replies.done(scan.request, cursor.serialised(), revision=part.revision, guarantee=part.guarantee)
         self._answer(scan, reply)
         return False
 
