@@ -164,6 +164,7 @@ class Mirroring:
             if self._is_compared:
                 return
             for table_id in self._without_proof() if self._is_quiet else [DEFAULT_TABLE]:
+                self._splits.copy_requested(table_id)
                 with suppress(ServiceError):
                     request = mirror_pb2.CopyMirrorRequest(table_id=table_id)
                     await link.call(MirrorsStub, lambda stub: stub.Copy, request, timeout_ms=2_000)

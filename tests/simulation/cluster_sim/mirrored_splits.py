@@ -2,7 +2,8 @@
 
 Sometimes it splits twice while the mirror's gateways are paused. Each write creates a row. What must hold:
 
-- Unless a replica of the source has lost history, no row is copied again: neither by a new copy, nor by a single shard.
+- Unless a replica of the source has lost history, or wrong clocks have stopped the mirror, no row is copied again:
+  neither by a new copy, nor by a single shard.
 - A shard of the mirror that has reached a revision has every row of its keys up to that revision.
 - A write that was acknowledged through the mirror is found there.
 """
@@ -96,6 +97,11 @@ class SplitTable:
 
     def stop(self) -> None:
         self._stopped = True
+
+    def copy_requested(self, table_id: str) -> None:
+        """The operator requests a new copy of a mirror."""
+        if (mirror := _table(self._site)) is not None and mirror.table_id == table_id:
+            self._start = None
 
     async def _run(self) -> None:
         cluster = self._cluster
