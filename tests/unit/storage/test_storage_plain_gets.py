@@ -218,3 +218,12 @@ def test_scans_that_need_a_decision_or_more_steps_are_left_to_the_request_handle
         assert take_scans(link, scans_of(few)) == ([], [0])
     setup.budget.bytes = setup.budget.bytes_max // 2
     assert take_scans(link, scans_of(few)) == ([], [0]), "scans have half of the budget"
+
+
+def test_a_scan_for_a_closed_connection_returns_its_budget() -> None:
+    setup = Setup()
+    link = Gets(setup)
+    setup.run(put(b"key"))
+    link.connection.close()
+    assert take_scans(link, scans_of(pb.ScanRange(rows_max=2, bytes_max=1_000))) == ([], [])
+    assert (setup.budget.requests, setup.budget.bytes) == (0, 0)
