@@ -1,5 +1,5 @@
-"""What a Python program does most, with the SDK and with grpcio for etcd: the ratios of the rate, and of the CPU time
-of all server processes.
+"""Compares common operations of a Python program, with the SDK and with grpcio for etcd, by their rate and by the CPU
+time of all server processes.
 
 Both stores have one Raft group with three replicas.
 """

@@ -1,4 +1,4 @@
-"""The same program for Flotta's SDK and for etcd through grpcio: gets, puts, compare-and-swap, transactions and scans.
+"""One program, for Flotta's SDK and for etcd through grpcio: gets, puts, compare-and-swap, transactions and scans.
 
 `bench.harness.program_base` has their protocol.
 """

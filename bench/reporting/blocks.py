@@ -101,7 +101,7 @@ def _failover(table: Table) -> str:
 
 
 def _columns(table: Table, *names: str) -> str:
-    """These columns of the table, without the spreads."""
+    """The table with only the given columns, and without the spreads."""
     rows = [[row[table.header.index(name)].partition(" (")[0] for name in names] for row in table.rows]
     return Table("", [*names], rows).markdown()
 
