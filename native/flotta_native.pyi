@@ -612,6 +612,7 @@ class PlainPuts:
         *,
         epoch: int,
         applied: int,
+        unlocked: int,
         revision_base: int,
         group_ms: int,
         ids_until_ms: int,
@@ -624,6 +625,7 @@ class PlainPuts:
     ) -> None:
         """Take the shard's writes for one second. `epoch`, `revision_base` and `group_ms` (group time) are those of
         the state at index `applied`. `time_ms` is the cluster's time, and `stamp_ms` the clock stamp for an entry.
+        No entry up to the index `unlocked` still holds a lock; writes to keys that may be locked are left to Python.
 
         Merges may have brought request ids that the host has not seen. So puts whose id has a time up to `ids_until_ms`
         are undecided. Writes whose id has a time before `promoted_ms` are left to Python."""
@@ -906,7 +908,7 @@ class RaftHost:
     def propose_many(
         self,
         proposals: Sequence[tuple[int, int, bytes]],
-        plans: Sequence[tuple[int, int, int, int, int, int, bytes, Sequence[int]]] = ...,
+        plans: Sequence[tuple[int, int, int, int, int, int, bytes, Sequence[int], int]] = ...,
     ) -> None:
         """Propose (group, request_id, payload) for each. Request ids are not 0, and are never used again. ValueError if
         a payload is empty or longer than `entry_bytes_max`; then nothing is proposed.

@@ -198,6 +198,7 @@ class AnswerPlan(NamedTuple):
     time_ms: int  # the cluster's time, for answers to writes with request ids
     shard_id: bytes
     calls: Sequence[int]  # for each payload the number of its call on the link; 0: the host does not answer it
+    unlocked: int  # no entry up to this one, which is at most `applied`, still holds a lock on a key
 
 
 @dataclass(frozen=True, slots=True)

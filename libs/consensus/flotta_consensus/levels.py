@@ -16,7 +16,7 @@ from typing import Final
 
 from flotta_consensus.identity import DataDirectory
 
-LEVEL: Final = 17
+LEVEL: Final = 18
 """The level of this release. Each level added these commands:
 
 | level | coordinators | storage nodes |
@@ -39,6 +39,7 @@ LEVEL: Final = 17
 | 17 | `grow_table`, the field `grow` of `create_table`, `set_table_options` and `restore_tables` | |
 | 17 | `switch_split`, the field `prepare` of `set_shard_count` | `kv.prune@2` |
 | 17 | `split_mirror`, the field `machine` of `hello_node` | `kv.mirror@2` |
+| 18 | | `kv.prepare`, `kv.decide`, `kv.finish`, `kv.fence` |
 """
 
 NOT_HEARD: Final = -1

@@ -83,6 +83,7 @@ class Machine:
         self._is_damaged = False  # whether damaged rows are the reason
         self._prepared: PreparedEntry | None = None
         self._on_kept: Callable[[], None] | None = None
+        self._row_watchers: dict[bytes, Callable[[], None]] = {}
         self._recorder: Recorder | None = None
         self.term_starts: deque[int] = deque(maxlen=TERM_STARTS_MAX)
         """The first revisions of the latest Raft terms whose beginning was applied here. In memory only."""
@@ -195,6 +196,10 @@ class Machine:
         """Have `changed` called after each batch that wrote a kept row, and after each restore, in the machine's
         thread."""
         self._on_kept = changed
+
+    def watch_row(self, key: bytes, changed: Callable[[], None]) -> None:
+        """Like `watch_kept`, for one kept row that changes often. `watch_kept` then ignores this row."""
+        self._row_watchers[key] = changed
 
     def record(self, recorder: Recorder | None) -> None:
         """Report all changes to `recorder` from now on. None: stop reporting."""
@@ -351,9 +356,14 @@ class Machine:
             self._recorder.applied(overlay.notes)
         if self.follower is not None:
             self.follower.wrote(prepared.puts, prepared.deletes, overlay.cleared)
-        if prepared.kept and self._on_kept is not None:
-            self._on_kept()
+        if prepared.kept:
+            self._report_kept(prepared.kept)
         return execution.results
+
+    def _report_kept(self, changed: Iterable[bytes]) -> None:
+        for watcher in dict.fromkeys(self._row_watchers.get(key, self._on_kept) for key in changed):
+            if watcher is not None:
+                watcher()
 
     def flush(self) -> Callable[[], int]:
         index, durable = self._header.index, self._durable
@@ -427,8 +437,7 @@ class Machine:
         self._failpoints.reach("machine.restore_dropped")
         if self._recorder is not None:
             self._recorder.replaced()
-        if self._on_kept is not None:
-            self._on_kept()
+        self._report_kept((b"", *self._row_watchers))
 
     def destroy(self) -> None:
         """Drop all rows. May be repeated, also after a crash in the middle: `open` what is left, and destroy that."""

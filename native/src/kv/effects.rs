@@ -3,8 +3,13 @@
 use super::entry::{Write, FORMAT, NAME_AT};
 use crate::plain::message::{Fields, Value};
 
-/// Entries that change nothing of their shard but rows, and record no request ids.
-const PLAIN: [&[u8]; 3] = [b"kv.expire@1", b"kv.expire@2", b"kv.clear@1"];
+/// Entries that change nothing of their shard but rows, record no request ids, and lock no keys.
+const PLAIN: [&[u8]; 5] = [b"kv.expire@1", b"kv.expire@2", b"kv.clear@1", b"kv.finish@1", b"kv.fence@1"];
+
+/// Fields of `flotta.crossshard.v1.Decide` and `Prepare`.
+const DECIDE_KEY: u64 = 2;
+const DECIDE_REQUEST_ID: u64 = 5;
+const PREPARE_TXN: u64 = 4;
 
 /// The arguments of `kv.txn@1`: flags, epoch, length of the key, length of the request id, key, request id.
 const TXN_KEY_BYTES_AT: usize = 9;
@@ -13,23 +18,59 @@ const TXN_KEY_AT: usize = 13;
 /// The field of a `flotta.storage.v1.CallRound` with the calls that have request ids.
 const CALLS_DONE: u64 = 8;
 
-/// Whether an entry certainly changes nothing of its shard but rows and request ids. An unknown entry may change more,
-/// such as the epoch. Calls `note` with each key and request id that the entry may record.
+/// Whether an entry certainly changes nothing of its shard but rows, locks and request ids. An unknown entry may
+/// change more, such as the epoch. Calls `note` with each key and request id that the entry may record.
 pub fn leaves_shard(entry: &[u8], mut note: impl FnMut(&[u8], &[u8])) -> bool {
     let mut note = |key: &[u8], request_id: &[u8]| {
         if !request_id.is_empty() {
             note(key, request_id);
         }
     };
-    let named = || entry.get(NAME_AT..)?.split_at_checked(entry[NAME_AT - 1].into());
-    let left = match named().filter(|_| entry[0] == FORMAT) {
+    let left = match name_and_args(entry) {
         Some((b"kv.write@1", _)) => Write::of(entry).map(|write| note(write.key, write.request_id)),
         Some((b"kv.txn@1", args)) => txn_id(args).map(|(key, request_id)| note(key, request_id)),
         Some((b"kv.calls@1", args)) => note_calls(args, note),
+        Some((b"kv.prepare@1", _)) => Some(()),
+        Some((b"kv.decide@1", args)) => {
+            let (key, request_id) =
+                (bytes_of(args, DECIDE_KEY).last(), bytes_of(args, DECIDE_REQUEST_ID).last());
+            note(key.unwrap_or_default(), request_id.unwrap_or_default());
+            Some(())
+        }
         Some((name, _)) => PLAIN.contains(&name).then_some(()),
         None => None,
     };
     left.is_some()
+}
+
+/// Calls `note` with each key that the entry may lock, and with `None` for each range. The application has serialised
+/// the entry, so it is well formed.
+pub fn note_locks(entry: &[u8], mut note: impl FnMut(Option<&[u8]>)) {
+    const COMPARES: u64 = 1;
+    const STEPS: u64 = 2;
+    const KEY: u64 = 1;
+    const RANGE_END: u64 = 2;
+    let Some((b"kv.prepare@1", args)) = name_and_args(entry) else { return };
+    for txn in bytes_of(args, PREPARE_TXN) {
+        for compare in bytes_of(txn, COMPARES) {
+            note(bytes_of(compare, KEY).last().filter(|_| bytes_of(compare, RANGE_END).next().is_none()));
+        }
+        for step in bytes_of(txn, STEPS) {
+            let write = Fields(step).flatten().find_map(|(_, value)| value.bytes());
+            note(write.and_then(|write| bytes_of(write, KEY).last()));
+        }
+    }
+}
+
+fn name_and_args(entry: &[u8]) -> Option<(&[u8], &[u8])> {
+    entry.get(NAME_AT..)?.split_at_checked(entry[NAME_AT - 1].into()).filter(|_| entry[0] == FORMAT)
+}
+
+fn bytes_of(message: &[u8], number: u64) -> impl Iterator<Item = &[u8]> {
+    Fields(message)
+        .flatten()
+        .filter(move |(field, _)| *field == number)
+        .filter_map(|(_, value)| value.bytes())
 }
 
 fn txn_id(args: &[u8]) -> Option<(&[u8], &[u8])> {

@@ -32,6 +32,8 @@ pub struct Lane {
     pub epoch: u64,
     /// The last applied entry when the lane was opened.
     pub applied: u64,
+    /// No entry up to this one still holds a lock.
+    pub unlocked: u64,
     pub revision_base: u64,
     pub group_ms: u64,
     /// Request ids that came by a merge, or from the time when the table was a mirror, name no later time than this.
@@ -158,6 +160,7 @@ impl Lanes {
             Arc::new(Plan {
                 link,
                 applied: lane.applied,
+                unlocked: lane.unlocked,
                 group_ms: lane.group_ms,
                 revision_base: lane.revision_base,
                 time_ms: lane.time_ms + age_ms,
@@ -269,6 +272,7 @@ mod tests {
             group: 4,
             epoch: 7,
             applied: 20,
+            unlocked: 0,
             revision_base: 100,
             group_ms: 4_990,
             ids_until_ms: 0,

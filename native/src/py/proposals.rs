@@ -11,7 +11,7 @@ use std::sync::Arc;
 /// Group, request id, payload.
 pub type PyProposal<'py> = (u64, u64, Bound<'py, PyBytes>);
 /// The first request id, then the fields of `AnswerPlan` in `flotta_consensus/api.py`.
-pub type PyPlan<'py> = (u64, u64, u64, u64, u64, u64, Bound<'py, PyBytes>, Vec<u64>);
+pub type PyPlan<'py> = (u64, u64, u64, u64, u64, u64, Bound<'py, PyBytes>, Vec<u64>, u64);
 
 /// A plan is for several proposals, whose request ids follow each other. Some proposals have no plan. The plans are in
 /// the order of the proposals. ValueError if a request id is 0, or if the size of a payload is invalid.
@@ -43,9 +43,9 @@ pub fn entry(payload: &Bound<'_, PyBytes>, bytes_max: u64, name: impl FnOnce() -
 }
 
 fn asked(plan: PyPlan<'_>) -> impl Iterator<Item = (u64, ClientCall)> {
-    let (first, link, applied, group_ms, revision_base, time_ms, shard_id, calls) = plan;
+    let (first, link, applied, group_ms, revision_base, time_ms, shard_id, calls, unlocked) = plan;
     let shard_id = shard_id.as_bytes().to_vec();
-    let plan = Arc::new(Plan { link, applied, group_ms, revision_base, time_ms, shard_id });
+    let plan = Arc::new(Plan { link, applied, unlocked, group_ms, revision_base, time_ms, shard_id });
     let asked = (first..).zip(calls).filter(|(_, call)| *call != 0);
     asked.map(move |(request, call)| (request, ClientCall { plan: plan.clone(), call }))
 }

@@ -44,8 +44,8 @@ impl PlainPuts {
     }
 
     #[pyo3(signature = (
-        shard_id, group, *, epoch, applied, revision_base, group_ms, ids_until_ms, promoted_ms, takes_txns, time_ms,
-        stamp_ms, value_bytes_max, now_us=None
+        shard_id, group, *, epoch, applied, unlocked, revision_base, group_ms, ids_until_ms, promoted_ms, takes_txns,
+        time_ms, stamp_ms, value_bytes_max, now_us=None
     ))]
     #[allow(clippy::too_many_arguments)] // the keyword options of the contract
     fn open_lane(
@@ -54,6 +54,7 @@ impl PlainPuts {
         group: u64,
         epoch: u64,
         applied: u64,
+        unlocked: u64,
         revision_base: u64,
         group_ms: u64,
         ids_until_ms: u64,
@@ -69,6 +70,7 @@ impl PlainPuts {
             group,
             epoch,
             applied,
+            unlocked,
             revision_base,
             group_ms,
             ids_until_ms,

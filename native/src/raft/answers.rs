@@ -16,6 +16,8 @@ pub struct Plan {
     /// The last entry in the state that the proposer saw. The application has looked up the request ids of its own
     /// proposals there, and none was known. `LogTail::admit` checks those of other puts.
     pub applied: u64,
+    /// No entry up to this one, which is at most `applied`, still holds a lock on a key.
+    pub unlocked: u64,
     /// Group time in that state.
     pub group_ms: u64,
     /// The revision of an entry is its index plus this.
@@ -116,7 +118,15 @@ mod tests {
     #[test]
     fn a_put_that_is_not_committed_is_refused_under_its_number() {
         let (link, applied, group_ms, revision_base, time_ms) = (3, 7, 50, 1000, 200);
-        let plan = Plan { link, applied, group_ms, revision_base, time_ms, shard_id: b"s".to_vec() };
+        let plan = Plan {
+            link,
+            applied,
+            unlocked: applied,
+            group_ms,
+            revision_base,
+            time_ms,
+            shard_id: b"s".to_vec(),
+        };
         let answer = answer(&ClientCall { plan: Arc::new(plan), call: 300 }, 8, false);
         let lost = answer.lost();
         assert_eq!((lost.link, lost.is_request), (3, false));

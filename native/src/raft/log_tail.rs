@@ -6,7 +6,8 @@
 
 use super::answers::{answer, Answer, ClientCall, Plan};
 use super::recent_ids::RecentIds;
-use crate::kv::effects::leaves_shard;
+use super::recent_locks::RecentLocks;
+use crate::kv::effects::{leaves_shard, note_locks};
 use crate::kv::entry::{stamp_ms, Write};
 use crate::kv::ids::{attempt_ms, untimely};
 
@@ -23,6 +24,8 @@ pub struct LogTail {
     /// Group time, or an earlier time until a proposer has seen the shard after `changed`.
     now_ms: u64,
     ids: RecentIds,
+    /// Of the entries after `changed`.
+    locks: RecentLocks,
 }
 
 impl LogTail {
@@ -36,7 +39,7 @@ impl LogTail {
     /// Whether the result of a put is certain, if it becomes one of the next entries. The application has not looked up
     /// its request id. An admitted put must be appended, or this `LogTail` be replaced, since it has noted the id.
     pub fn admit(&mut self, payload: &[u8], plan: &Plan) -> bool {
-        if self.changed > plan.applied {
+        if !self.is_unhindered(payload, plan) {
             return false;
         }
         let Some(write) = Write::of(payload).filter(|write| !write.request_id.is_empty()) else {
@@ -57,7 +60,7 @@ impl LogTail {
 
     /// Like `admit`, for a write that is answered only after it is applied. False: the shard may have changed.
     pub fn admit_undecided(&mut self, payload: &[u8], plan: &Plan) -> bool {
-        if self.changed > plan.applied {
+        if !self.is_unhindered(payload, plan) {
             return false;
         }
         self.see(plan);
@@ -94,13 +97,22 @@ impl LogTail {
             return None;
         }
         self.now_ms = now_ms;
-        let applied = asked?.plan.applied;
+        note_locks(payload, |key| self.locks.note(self.last, key));
+        let applied = asked.filter(|asked| self.is_unhindered(payload, &asked.plan))?.plan.applied;
         // The application has looked up the id in the state up to `applied`.
         let is_known = !has_id || (is_new && self.ids.since().is_some_and(|since| since <= applied));
         let is_close = self.last <= applied + BEHIND_MAX;
         let is_timely = || Write::of(payload).is_some_and(|write| !untimely(write.request_id, now_ms));
         let asked = asked.filter(|_| is_known && is_close && is_timely())?;
         Some(answer(asked, self.last, has_id))
+    }
+
+    /// Whether the proposer has seen the shard as it is, and no key of the write can be locked. Entries up to `changed`
+    /// may have locked any key.
+    fn is_unhindered(&self, payload: &[u8], plan: &Plan) -> bool {
+        let is_free = |key| self.locks.is_free(key, plan.unlocked);
+        self.changed <= plan.applied.min(plan.unlocked)
+            && (is_free(None) || is_free(Write::of(payload).map(|write| write.key)))
     }
 
     /// Take the group time of a state after the shard's last change.
@@ -121,7 +133,15 @@ mod tests {
 
     fn asked(applied: u64) -> ClientCall {
         let (link, group_ms, revision_base, time_ms) = (3, NOW_MS, 1000, 200);
-        let plan = Plan { link, applied, group_ms, revision_base, time_ms, shard_id: b"s".to_vec() };
+        let plan = Plan {
+            link,
+            applied,
+            unlocked: applied,
+            group_ms,
+            revision_base,
+            time_ms,
+            shard_id: b"s".to_vec(),
+        };
         ClientCall { plan: Arc::new(plan), call: 300 }
     }
 
@@ -222,6 +242,21 @@ mod tests {
         assert!(!tail.admit_undecided(&id("a"), &asked(6).plan), "the shard may have changed");
         assert!(tail.admit_undecided(&id("b"), &plan));
         assert!(tail.admit(&id("a"), &plan) && !tail.admit(&id("b"), &plan));
+    }
+
+    #[test]
+    fn a_put_to_a_key_that_may_be_locked_is_left_to_the_application() {
+        let (locked, free) = (encode(&put(5, b"a", b"")), encode(&put(5, b"b", b"")));
+        let plan = |applied, unlocked| Plan { unlocked, ..Arc::into_inner(asked(applied).plan).unwrap() };
+        let mut tail = tail();
+        assert!(!tail.admit(&free, &plan(7, 6)), "a part of an earlier term is open");
+        tail.append(&[&named(b"kv.prepare@1")[..], b"\x22\x05\x0a\x03\x0a\x01a"].concat(), None);
+        assert!(tail.admit(&free, &plan(7, 7)) && !tail.admit(&locked, &plan(7, 7)));
+        assert!(!tail.admit_undecided(&locked, &plan(8, 7)));
+        let call = ClientCall { plan: Arc::new(plan(8, 7)), call: 1 };
+        assert!(tail.append(&locked, Some(&call)).is_none() && tail.append(&free, Some(&call)).is_some());
+        tail.append(&named(b"kv.finish@1"), None);
+        assert!(tail.admit(&locked, &plan(11, 11)));
     }
 
     #[test]

@@ -31,6 +31,7 @@ pub mod pending;
 pub mod proposals;
 pub mod reads;
 pub mod recent_ids;
+pub mod recent_locks;
 pub mod record;
 pub mod recover;
 pub mod round;

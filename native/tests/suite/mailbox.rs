@@ -156,7 +156,8 @@ fn who_waits_for_the_next_entry_gets_it_at_once_and_later_ones_are_delayed() {
 fn write(cluster: &mut Cluster, leader: u32, request: u64, applied: u64) {
     let payload = Write { epoch: 1, key: b"key", value: b"value", ..Write::default() }.entry();
     let (link, group_ms, revision_base, time_ms) = (5, 0, 0, 0);
-    let plan = Plan { link, applied, group_ms, revision_base, time_ms, shard_id: b"s".to_vec() };
+    let plan =
+        Plan { link, applied, unlocked: applied, group_ms, revision_base, time_ms, shard_id: b"s".to_vec() };
     let asked = ClientCall { plan: Arc::new(plan), call: request };
     cluster.host(leader).propose(vec![(GROUP, request, payload.into(), Some(asked))]);
 }

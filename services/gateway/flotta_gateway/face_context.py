@@ -8,6 +8,7 @@ function `face`, and a line in `faces/__init__.py`.
 
 from __future__ import annotations
 
+import random
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from typing import Any
@@ -44,6 +45,7 @@ class FaceContext:
     deadline_limits: DeadlineLimits
     settings: GatewaySettings
     metrics: Callable[[], Awaitable[bytes]] = no_metrics  # the text that Prometheus scrapes
+    jitter: Callable[[], float] = random.random
     gateways: Callable[[], Sequence[Gateway]] = list  # this gateway, then the others that it has discovered
 
     @property

@@ -122,6 +122,7 @@ class GatewayCore:
         gateway = FaceContext(
             *(self.dispatcher, self.coordinators, self.scanner, clock, self.watches, deadline_limits, settings),
             metrics=metrics,
+            jitter=jitter,
             gateways=self.other_gateways.known,
         )
         self.faces = open_faces(gateway)

@@ -58,7 +58,7 @@ class Permissions:
 
     def check(self, call: GatewayCall, table_id: str) -> None:
         """Raise PermissionDenied or Unauthenticated if a call may not be made on the table with this id."""
-        self._holder(call.presented).require(KINDS[call.kind].right, table_id, call.table)
+        self._holder(call.presented).require(_right_of(call), table_id, call.table)
 
     def may_write(self, call: GatewayCall, table_id: str) -> bool:
         return self._holder(call.presented).permission_on(table_id) >= Right.WRITE
@@ -100,7 +100,7 @@ class Permissions:
         """Count a request. Raises RateLimited while an exceeded limit has to be made up for."""
         holder = self._holder(call.presented)
         if holder.is_limited:
-            written = 0 if KINDS[call.kind].right is Right.READ else len(call.key) + len(node_request.value)
+            written = 0 if _right_of(call) is Right.READ else len(call.key) + len(node_request.value)
             self._spend(holder, table_id, now_ms, call.weight, written, _keys_of(call, node_request))
 
     def count_scanned(self, table_id: str, keys: int, now_ms: float) -> None:
@@ -183,9 +183,13 @@ class Permissions:
         return self.credentials.holder(presented)
 
 
+def _right_of(call: GatewayCall) -> Right:
+    return KINDS[call.kind].right if call.right is None else call.right
+
+
 def _keys_of(call: GatewayCall, node_request: Operation) -> int:
     """The number of keys that a request names."""
     if call.kind not in (TXN, READ_TXN):
-        return call.weight
+        return call.keys or call.weight
     txn = Txn.FromString(node_request.value)
     return len(txn.compares) + len(txn.success) + len(txn.failure)

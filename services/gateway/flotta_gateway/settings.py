@@ -61,6 +61,10 @@ class GatewaySettings(TracedSettings, SignedTokenSettings, MirrorSettings):
         default=1_500,
         description="Reads, and writes with a request id, are retried after this long without a response.",
     )
+    cross_shard_transactions: bool = Field(
+        default=False,
+        description="*Preview:* accept transactions whose keys are in several shards or tables.",
+    )
     requests_max: int = Field(
         default=20_000, ge=1, description="Open requests on this gateway; further ones are refused with RATE_LIMITED."
     )

@@ -13,6 +13,7 @@ from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
+from itertools import count
 from typing import Any, Final, Protocol
 
 from flotta_cluster.errors import InvalidArgument, KvCode, PreconditionFailed, Unavailable
@@ -22,6 +23,7 @@ from flotta_cluster.shard_map import Route, ShardMap
 from flotta_proto.flotta import storage_pb2 as pb
 from flotta_proto.flotta.txn_pb2 import Snapshot
 from flotta_runtime.clock import Clock
+from flotta_runtime.security.credentials import ALL_ALLOWED
 
 from flotta_gateway.core.scans import Residue, missing_residues
 from flotta_gateway.dispatch.call import GatewayCall
@@ -32,14 +34,15 @@ from flotta_gateway.scanner import Scanner, ShardCall
 PARTS_MAX: Final = 4096
 READ_EVERY_S: Final = SNAPSHOT_IDLE_MS / 4_000
 CLOSE_MS: Final = 1_000
+_NO_CUT: Final = "the shards of this table kept changing while the snapshot was opened: try again"
 _NOTHING: Final = pb.ScanRange(end=b"\0", rows_max=1, bytes_max=1, keys_only=True)
 
 
 class _OpenView(ShardCall):
     """Opens the view of one shard. The answer is the address of the node that keeps the view, and its reply."""
 
-    def __init__(self, table: str, index: int, deadline_ms: float, done: Callable[[Any], None]) -> None:
-        super().__init__(table, index, pb.Operation(kind=pb.OPEN_VIEW), deadline_ms, done, self._opened)
+    def __init__(self, table: str, index: int, cut: bool, deadline_ms: float, done: Callable[[Any], None]) -> None:
+        super().__init__(table, index, pb.Operation(kind=pb.OPEN_VIEW, cut=cut), deadline_ms, done, self._opened)
 
     def _opened(self, _key: bytes, reply: pb.Reply, _shard_count: int) -> tuple[str, pb.Reply]:
         return (self.link.address if self.link is not None else "", reply)
@@ -83,13 +86,40 @@ class TableSnapshots:
         RequestFailed is raised."""
         return (await self.open_at(table, deadline_ms))[0]
 
-    async def open_at(self, table: str, deadline_ms: float) -> tuple[Snapshot, dict[Residue, int]]:
+    async def open_cut(self, table: str, deadline_ms: float) -> Snapshot:
+        """Like `open`, but the views have each transaction across shards whole or not at all. Those transactions pause
+        until all views are open, and each shard then confirms that it has had none since its view."""
+        for pauses in count():
+            held: set[int] = set()
+            snapshot, _ = await self.open_at(table, deadline_ms, held)
+            routes = [(part, self._route(part)) for part in snapshot.parts if part.view in held]
+            make = [
+                partial(_ViewCall, route, pb.Operation(kind=pb.CONFIRM_VIEW, view=part.view), deadline_ms)
+                for part, route in routes
+                if route is not None
+            ]
+            answers = await answers_to(self._dispatcher, make, self._confirm, failures=True)
+            if len(answers) == len(routes) and not any(isinstance(answer, Failure) for answer in answers):
+                break
+            self._close(snapshot, deadline_ms)
+            await self._scanner.pause(pauses, deadline_ms, _NO_CUT)
+        return snapshot
+
+    def _confirm(self, calls: Sequence[GatewayCall]) -> None:
+        for call in calls:
+            call.presented = ALL_ALLOWED  # opening the views was checked, and counted as one request
+        self._dispatcher.submit_to_shards(calls)
+
+    async def open_at(
+        self, table: str, deadline_ms: float, held: set[int] | None = None
+    ) -> tuple[Snapshot, dict[Residue, int]]:
         """Like `open`, with the revision of each view. While a table splits, the map's number of shards leaves out the
-        children, so they are found by the keys that their parents no longer have."""
+        children, so they are found by the keys that their parents no longer have. `held` is given for a cut, and gets
+        the views that have to be confirmed."""
         wanted, asked = list(range(await self._scanner.shards(table, deadline_ms))), set[int]()
         snapshot, failures, revisions = Snapshot(), list[Failure](), dict[Residue, int]()
         while wanted and asked.isdisjoint(wanted):
-            make = [partial(_OpenView, table, index, deadline_ms) for index in wanted]
+            make = [partial(_OpenView, table, index, held is not None, deadline_ms) for index in wanted]
             names = {node.address: name for name, node in self._scanner.maps.current.nodes.items()}
             for answer in await answers_to(self._dispatcher, make, failures=True):
                 if isinstance(answer, Failure):
@@ -98,6 +128,8 @@ class TableSnapshots:
                 address, reply = answer
                 view = pb.ViewOpened.FromString(reply.value)
                 revisions[view.shard_index, view.shard_count] = view.revision
+                if held is not None and view.is_held:
+                    held.add(view.view)
                 snapshot.parts.add(
                     node_id=names.get(address, ""),
                     shard_id=reply.shard_id,

@@ -31,7 +31,7 @@ from flotta_replica.machine import Machine
 from flotta_replica.registry import Registry
 from flotta_runtime.errors import StartupError
 from flotta_runtime.logging import get_logger
-from flotta_runtime.notice_kinds import CATCHING_UP, DISK_FAILING, ROWS_UNREADABLE
+from flotta_runtime.notice_kinds import CATCHING_UP, DISK_FAILING, KEYS_BLOCKED, ROWS_UNREADABLE
 from flotta_runtime.process.descriptors import database_files_max
 from flotta_runtime.process.disk_space import segment_bytes
 from flotta_runtime.process.disk_watch import DiskWatch
@@ -44,6 +44,7 @@ from flotta_storage.cluster.heartbeat import Heartbeats
 from flotta_storage.cluster.notices import Notices
 from flotta_storage.command_registry import new_registry
 from flotta_storage.corruption.renewals import Renewals
+from flotta_storage.cross_shard.recovery import Recovery
 from flotta_storage.merge.source_pages import SourcePages
 from flotta_storage.metrics.engine_stats import EngineStats
 from flotta_storage.node_parts import NodeParts
@@ -133,6 +134,8 @@ class Backend:
             "cannot-catch-up",
             lambda: starved_notice(host.starved_followers(), parts.replicas, parts.model.view.numbers),
         )
+        self.recovery = Recovery(parts, host)
+        self.notices.add(KEYS_BLOCKED, self.recovery.notice)
         self.sizes = SizeReporter(parts, self._leads, figures.bytes_of_spaces if figures else None)
         host.on_role(self.heartbeats.role_changed)
         host.on_event(self._event)
@@ -155,6 +158,7 @@ class Backend:
         supervisor.spawn("early copies", self.copies.run())
         supervisor.spawn("first leaders", self.first_leaders.run())
         supervisor.spawn("leader duties", self.duties.run())
+        supervisor.spawn("transaction recovery", self.recovery.run())
         supervisor.spawn("heartbeats", self.heartbeats.run())
         supervisor.spawn("health", self.health.run())
         supervisor.spawn("compaction", self.compactor.run())

@@ -17,6 +17,7 @@ from flotta_storage.core.commands import apply_members, apply_writes
 from flotta_storage.core.unsafe_recovery import RECOVERY, RECOVERY_VERSION, apply_recoveries
 from flotta_storage.core.write_runs import apply_write_runs
 from flotta_storage.core.writes import WRITE, WRITE_VERSION
+from flotta_storage.cross_shard import home_commands, part_commands
 from flotta_storage.expiry.expire_command import EXPIRE, apply_careful_expiries, apply_expiries
 from flotta_storage.merge import merge_source, merge_target
 from flotta_storage.mirrors import mirror_command
@@ -59,7 +60,12 @@ def new_registry() -> Registry:
     registry.vector(merge_target.COPY, version=merge_target.VERSION)(one_by_one(merge_target.copy))
     registry.vector(merge_target.MERGE, version=merge_target.VERSION)(one_by_one(merge_target.merge))
     registry.vector(merge_target.CANCEL_MERGE, version=merge_target.VERSION)(one_by_one(merge_target.cancel_merge))
+    registry.vector(part_commands.PREPARE, version=part_commands.VERSION)(one_by_one(part_commands.prepare))
+    registry.vector(part_commands.FINISH, version=part_commands.VERSION)(one_by_one(part_commands.finish))
+    registry.vector(home_commands.DECIDE, version=part_commands.VERSION)(one_by_one(home_commands.decide))
+    registry.vector(home_commands.FENCE, version=part_commands.VERSION)(one_by_one(home_commands.fence))
     registry.bulk(apply_write_runs)
+    registry.keep_row(keys.LEDGER_KEY)
     registry.on_members(apply_members)
     for row_key in (keys.SHARD_KEY, keys.SPLIT_KEY, keys.HISTORY_KEY, keys.MERGE_KEY, keys.MIRROR_KEY, keys.TERMS_KEY):
         registry.keep_row(row_key)

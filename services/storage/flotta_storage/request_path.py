@@ -29,6 +29,7 @@ from flotta_storage.clears.clear_requests import Clears
 from flotta_storage.clocks.stamps import Stamps
 from flotta_storage.cluster.map_model import MapModel
 from flotta_storage.core.limits import Limits
+from flotta_storage.cross_shard.part_requests import PartRequests
 from flotta_storage.history.upkeep import HistoryUpkeep, record_to_files
 from flotta_storage.locks.lock_requests import Locks
 from flotta_storage.metrics.node_metrics import NodeMetrics
@@ -182,6 +183,7 @@ def request_parts(
     `RequestHandler` itself."""
     return {
         "transactions": Transactions(shards),
+        "parts": PartRequests(shards),
         "calls": calls,
         "clears": Clears(shards),
         "views": views,

@@ -6,6 +6,7 @@ that serves it (`flotta_storage/request_path.py`).
 
 from __future__ import annotations
 
+import enum
 from typing import Final, NamedTuple
 
 from flotta_proto.flotta import storage_pb2 as pb
@@ -29,11 +30,23 @@ TERM_ENTRIES: Final = LogEntries(14, "term logs")
 IMPORT_ENTRIES: Final = LogEntries(14, "the import of request ids")
 REOPEN_ENTRIES: Final = LogEntries(16, "tables that rejoin their source")
 SOURCE_SPLIT_ENTRIES: Final = LogEntries(17, "mirrors that follow splits")
+CROSS_SHARD_ENTRIES: Final = LogEntries(18, "transactions across shards")
+
+
+class AtLock(enum.Enum):
+    """What a request does at a key that a transaction across shards has locked. A test tries each kind."""
+
+    WAITS = "waits until its keys are unlocked; a read passes shared locks, and a plain EVENTUAL read passes all"
+    WAITS_FOR_ALL = "waits for all parts that are open when it arrives, whatever their keys"
+    CONFLICTS = "ends with a conflict, so that there are no deadlocks"
+    IS_REFUSED = "changes nothing while any part is open"
+    PASSES = "neither reads nor writes the present rows of keys that can be locked"
 
 
 class RequestKind(NamedTuple):
     part: str  # name of the part of the storage node that serves it
     right: Right  # the right that the caller needs on the table
+    at_lock: AtLock
     is_write: bool = False  # without a request id, never sent again once a node may have done it
     waits_for_turn: bool = False  # may wait at the node until the caller's deadline, not for one attempt only
     entries: LogEntries | None = None
@@ -41,22 +54,32 @@ class RequestKind(NamedTuple):
 
 KEYS: Final = "keys"
 KINDS: Final[dict[int, RequestKind]] = {
-    pb.GET: RequestKind(KEYS, Right.READ),
-    pb.PUT: RequestKind(KEYS, Right.WRITE, is_write=True),
-    pb.DELETE: RequestKind(KEYS, Right.WRITE, is_write=True),
-    pb.SCAN: RequestKind(KEYS, Right.READ),
-    pb.TXN: RequestKind("transactions", Right.WRITE, is_write=True, entries=TXN_ENTRIES),
-    pb.READ_TXN: RequestKind("transactions", Right.READ, entries=TXN_ENTRIES),
-    pb.CALL: RequestKind("calls", Right.WRITE, is_write=True, waits_for_turn=True, entries=CALL_ENTRIES),
-    pb.CALL_MANY: RequestKind("calls", Right.WRITE, is_write=True, waits_for_turn=True, entries=CALL_ENTRIES),
-    pb.CLEAR: RequestKind("clears", Right.WRITE, is_write=True, entries=CLEAR_ENTRIES),
-    pb.OPEN_VIEW: RequestKind("views", Right.READ),
-    pb.SCAN_VIEW: RequestKind("views", Right.READ),
-    pb.CLOSE_VIEW: RequestKind("views", Right.READ),
-    pb.LOCK: RequestKind("locks", Right.WRITE, entries=TXN_ENTRIES),  # not `is_write`: a repetition changes nothing
-    pb.CHANGES: RequestKind("watches", Right.READ, waits_for_turn=True),
-    pb.MIRROR: RequestKind("mirrors", Right.ADMIN, entries=MIRROR_ENTRIES),  # not `is_write`, as for LOCK
-    pb.TERMS: RequestKind("terms", Right.READ),
-    pb.EXPORT_IDS: RequestKind("request ids", Right.ADMIN),  # the records contain the results of others' requests
-    pb.IMPORT_IDS: RequestKind("request ids", Right.ADMIN, entries=IMPORT_ENTRIES),
+    pb.GET: RequestKind(KEYS, Right.READ, AtLock.WAITS),
+    pb.PUT: RequestKind(KEYS, Right.WRITE, AtLock.WAITS, is_write=True),
+    pb.DELETE: RequestKind(KEYS, Right.WRITE, AtLock.WAITS, is_write=True),
+    pb.SCAN: RequestKind(KEYS, Right.READ, AtLock.WAITS),
+    pb.TXN: RequestKind("transactions", Right.WRITE, AtLock.WAITS, is_write=True, entries=TXN_ENTRIES),
+    pb.READ_TXN: RequestKind("transactions", Right.READ, AtLock.WAITS, entries=TXN_ENTRIES),
+    pb.CALL: RequestKind("calls", Right.WRITE, AtLock.WAITS, is_write=True, waits_for_turn=True, entries=CALL_ENTRIES),
+    pb.CALL_MANY: RequestKind(
+        "calls", Right.WRITE, AtLock.WAITS, is_write=True, waits_for_turn=True, entries=CALL_ENTRIES
+    ),
+    pb.CLEAR: RequestKind("clears", Right.WRITE, AtLock.WAITS, is_write=True, entries=CLEAR_ENTRIES),
+    pb.OPEN_VIEW: RequestKind("views", Right.READ, AtLock.WAITS_FOR_ALL),
+    pb.SCAN_VIEW: RequestKind("views", Right.READ, AtLock.PASSES),
+    pb.CLOSE_VIEW: RequestKind("views", Right.READ, AtLock.PASSES),
+    # Not `is_write`: a repetition changes nothing. Transactions across shards are refused in namespaces.
+    pb.LOCK: RequestKind("locks", Right.WRITE, AtLock.PASSES, entries=TXN_ENTRIES),
+    pb.CHANGES: RequestKind("watches", Right.READ, AtLock.WAITS_FOR_ALL, waits_for_turn=True),
+    # Not `is_write`, as for LOCK.
+    pb.MIRROR: RequestKind("mirrors", Right.ADMIN, AtLock.IS_REFUSED, entries=MIRROR_ENTRIES),
+    pb.TERMS: RequestKind("terms", Right.READ, AtLock.PASSES),
+    # The records contain the results of others' requests.
+    pb.EXPORT_IDS: RequestKind("request ids", Right.ADMIN, AtLock.PASSES),
+    pb.IMPORT_IDS: RequestKind("request ids", Right.ADMIN, AtLock.PASSES, entries=IMPORT_ENTRIES),
+    # A part without writes needs only READ (`GatewayCall.right`). A repeated prepare or finish changes nothing.
+    pb.PREPARE: RequestKind("parts", Right.WRITE, AtLock.CONFLICTS, entries=CROSS_SHARD_ENTRIES),
+    pb.DECIDE: RequestKind("parts", Right.WRITE, AtLock.CONFLICTS, is_write=True, entries=CROSS_SHARD_ENTRIES),
+    pb.FINISH: RequestKind("parts", Right.WRITE, AtLock.PASSES, entries=CROSS_SHARD_ENTRIES),
+    pb.CONFIRM_VIEW: RequestKind("views", Right.READ, AtLock.IS_REFUSED),
 }

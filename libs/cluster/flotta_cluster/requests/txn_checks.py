@@ -64,6 +64,22 @@ def check_txn(txn: Txn, limits: RequestLimits) -> TxnEffects:
     return TxnEffects(writes, makes_rows)
 
 
+def check_part(txn: Txn, limits: RequestLimits) -> TxnEffects:
+    """Like `check_txn`, for one table's or one shard's part of a transaction across shards."""
+    effects = check_txn(txn, limits)
+    if txn.failure or txn.answer:
+        raise InvalidArgument("txn.failure and txn.answer must be empty in a transaction across shards")
+    for field, compare in _named("compares", txn.compares):
+        if compare.HasField("range_end") and compare.target != Compare.ROWS:
+            raise InvalidArgument(f"{field}.target must be ROWS for a range in a transaction across shards")
+    for field, step in _named("success", txn.success):
+        is_plain_delete = step.HasField("delete") and not step.delete.HasField("range_end")
+        if not (step.HasField("put") or is_plain_delete) or step.put.previous or step.delete.previous:
+            text = "must be a put or a delete of one key, without `previous`, in a transaction across shards"
+            raise InvalidArgument(f"{field} {text}")
+    return effects
+
+
 def check_label(kind: int, effects: TxnEffects) -> None:
     """Raise InvalidArgument for a transaction that writes under the kind READ_TXN, which needs only the permission to
     read."""

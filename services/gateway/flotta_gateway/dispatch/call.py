@@ -9,6 +9,7 @@ from typing import Any, Final, Protocol
 
 from flotta_cluster import retry
 from flotta_cluster.hashing import DEFAULT_TABLE, hashed_parts
+from flotta_cluster.permissions import Right
 from flotta_cluster.requests.request_checks import RequestLimits
 from flotta_cluster.retry import AttemptHistory, Failure
 from flotta_cluster.shard_map import Route, ShardMap
@@ -39,6 +40,8 @@ class GatewayCall:
     node_request: Operation | None = None  # None: the call is not submitted yet, or closed
     size = 0  # bytes of its key and value while it is open; 0 for calls to the shards of one request
     weight = 1  # how many requests of the client this call carries
+    keys = 0  # how many keys it names, if that does not follow from its kind and weight
+    right: Right | None = None  # the right that it needs, if that is not the one of its kind
     any_replica = False
     is_patient = False  # an attempt has all the time of the call, unless its connection breaks
     route: Route | None = None
@@ -81,6 +84,10 @@ class GatewayCall:
         if table is None:
             return None
         return table.route_by(key_hashes(hashed_parts(table.table_id, (self.key,)))[0])
+
+    def gives_up(self, current: ShardMap) -> bool:
+        """Whether a call without a route ends now, because no newer map can have one."""
+        return False
 
     def caller(self) -> Caller:
         return NOBODY

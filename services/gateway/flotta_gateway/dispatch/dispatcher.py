@@ -209,6 +209,9 @@ class Dispatcher:
                     return
             self._maps.refresh_soon()
             failure = no_node(call, route, self._maps, self.permissions)
+            if route is None and call.gives_up(self._maps.current):
+                self.refuse(call, retry.final_answer(call.history, failure).failure)
+                return
 
     def _attempt(
         self,
@@ -414,9 +417,10 @@ class Dispatcher:
 
     # Other ways in
 
-    def submit_to_shards(self, calls: Sequence[GatewayCall]) -> None:
+    def submit_to_shards(self, calls: Sequence[GatewayCall], *, each_counts: bool = False) -> None:
         """Take over the calls for the shards of one request, such as a scan. If there is no room for all of them, all
-        are refused. Each has its request for the storage node already."""
+        are refused. Each has its request for the storage node already. `each_counts`: against the limits of a
+        credential; otherwise only the first of each table does."""
         now_ms = self._clock.monotonic_ms()
         self._intake.begin_turn()
         if not self._intake.has_room(len(calls)):
@@ -428,7 +432,7 @@ class Dispatcher:
         for call in calls:
             route = call.route_in(self._maps.current)
             try:
-                self._intake.admit_to_shard(call, route, now_ms, spent)
+                self._intake.admit_to_shard(call, route, now_ms, {} if each_counts else spent)
             except ServiceError as error:
                 self._refuse_for(call, error)
                 continue

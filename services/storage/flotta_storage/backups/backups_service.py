@@ -1,8 +1,9 @@
 """flotta.storage.v1.Backups: reads the rows of a shard for a backup, and loads rows of a backup into a shard.
 
-Invariants: a dump begins after a read barrier, so it has every write that was acknowledged before the call. A load is
-one log entry, which is done whole or not at all, and never replaces a row. A repeated load brings back rows that were
-deleted meanwhile. Only a few dumps run at once, since the frozen view of each keeps old files on disk.
+Invariants: a dump begins after a read barrier, and after the parts of transactions across shards that are open then. So
+it has every write that was acknowledged before the call. A load is one log entry, which is done whole or not at all,
+and never replaces a row. A repeated load brings back rows that were deleted meanwhile. Only a few dumps run at once,
+since the frozen view of each keeps old files on disk.
 """
 
 from __future__ import annotations
@@ -40,6 +41,7 @@ from flotta_storage.requests.replies import NO_ROOM_RETRY_AFTER_MS, NOT_SERVING
 
 BARRIER_TIMEOUT_MS: Final = 3_000
 LOAD_TIMEOUT_MS: Final = 10_000
+LOCK_PAUSE_S: Final = 0.005
 DUMPS_MAX: Final = 8
 LOADS_MAX: Final = 16
 RETRY_AFTER_MS: Final = 200
@@ -66,6 +68,12 @@ class BackupsService(BackupsServicer):
                 raise Unavailable(
                     f"this replica cannot reach a quorum of {request.shard_id}", shard_id=request.shard_id
                 )
+            revision, until_ms = replica.applied_revision(), host.now_ms() + BARRIER_TIMEOUT_MS
+            while replica.ledger().oldest_until(revision):
+                await asyncio.sleep(LOCK_PAUSE_S)
+                if host.now_ms() >= until_ms or self._replicas.of_group(replica.group) is not replica:
+                    text = f"keys of {request.shard_id} are locked by a transaction across shards: see `flotta status`"
+                    raise Unavailable(text, shard_id=request.shard_id)
             async for part in dump(replica):
                 yield part
 

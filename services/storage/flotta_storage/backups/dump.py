@@ -60,6 +60,7 @@ def _head(replica: Replica) -> pb.DumpHead:
         applied_index=machine.applied_index(),
         revision=replica.applied_revision(),
         group_time_ms=machine.group_time_ms(),
+        cross_shard_revision=replica.ledger().last_revision,
     )
 
 

@@ -16,6 +16,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Sequence
+from functools import partial
 from typing import Final
 
 from flotta_consensus.api import StateDamaged
@@ -28,6 +29,7 @@ from flotta_storage.calls.function_runs import Offload, ProposedRound, Rounds
 from flotta_storage.calls.functions import Functions, Prepared
 from flotta_storage.calls.waiting_calls import CallOfMany, ManyAnswers, Outbox, WaitingCall
 from flotta_storage.core.limits import Refusal, check_conditions, check_key, check_writable
+from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests import replies
 from flotta_storage.requests.budget import OVERHEAD_BYTES
 from flotta_storage.requests.connection import Answer
@@ -36,6 +38,7 @@ from flotta_storage.requests.shard_access import ShardAccess
 ROUND_CALLS: Final = 256  # calls in one round, so that no round takes long
 WAITING_MAX: Final = 4_096  # waiting calls of a shard
 LOOK_EVERY_S: Final = 0.25
+LOCK_MARGIN_MS: Final = 200  # a call stops waiting for a lock this long before its deadline
 PAUSE_S: Final = 0.002  # before a single call runs again
 
 
@@ -112,7 +115,16 @@ class Calls:
         return len(self._waiting.get(shard_id, ())) + more > WAITING_MAX
 
     def _wait(self, shard_id: str, calls: Sequence[WaitingCall]) -> None:
-        calls = [call for call in calls if not self._is_repeat(shard_id, call)]
+        self._queue(shard_id, [call for call in calls if not self._is_repeat(shard_id, call)])
+
+    def _unlocked(self, shard_id: str, replica: Replica, call: WaitingCall, vote: int) -> None:
+        if vote:
+            call.answer(self._shards.locked(call.as_request(), replica, vote))
+            self._out.send()
+        else:
+            self._queue(shard_id, [call])
+
+    def _queue(self, shard_id: str, calls: Sequence[WaitingCall]) -> None:
         waiting = self._waiting.get(shard_id)
         if waiting is None and calls:
             waiting = self._waiting[shard_id] = deque()
@@ -212,6 +224,10 @@ class Calls:
             if len(logged.calls) > 1:
                 most = (len(logged.calls) + 1) // 2
                 waiting.extendleft(reversed(again))
+            elif logged.waits_for is not None and again:
+                done = partial(self._unlocked, shard_id, logged.replica, again[0])
+                until_ms = again[0].until_ms - LOCK_MARGIN_MS
+                self._shards.parking.until_unlocked(logged.replica, logged.waits_for, until_ms, done)
             else:
                 waiting.extend(again)
                 await asyncio.sleep(PAUSE_S)

@@ -32,6 +32,8 @@ from flotta_storage.core import dedup, keys
 from flotta_storage.core.noted_changes import NotedChange
 from flotta_storage.core.rows import READ_AT_ONCE, header_of
 from flotta_storage.core.shard_state import ShardState, Stage, read_state
+from flotta_storage.cross_shard.key_locks import Footprint, blocker
+from flotta_storage.cross_shard.ledger import read_ledger
 from flotta_storage.txns.txn_command import TxnKind, TxnOutcome, add_to_history, earlier_outcome, kept_outcome
 
 CALLS: Final = "kv.calls"
@@ -48,6 +50,7 @@ class RoundKind(enum.IntEnum):
     SHARD_MOVED = 2
     CHANGED = 3  # a row or range that the functions have read is different
     ANSWERED = 4  # some request ids were answered before, or are refused
+    LOCKED = 5  # a transaction across shards has locked a key
 
 
 @dataclass(slots=True)
@@ -97,6 +100,8 @@ def _apply(overlay: Overlay, command: Command, state: ShardState, calls: CallRou
             return RoundOutcome(RoundKind.ANSWERED, revision, earlier)
         if len(set(guards)) < len(guards):  # a call and its repeat, which no leader logs together
             return RoundOutcome(RoundKind.CHANGED, revision)
+    if (ledger := read_ledger(overlay)).parts and blocker(overlay, ledger, footprint_of_round(calls)):
+        return RoundOutcome(RoundKind.LOCKED, revision)
     before = _revision_of(overlay, calls.after) if calls.after else 0
     rows = CallRows(calls.read, calls.versions, calls.read_after, calls.put, calls.deleted)
     wanted = rows.keys
@@ -120,6 +125,11 @@ def _apply(overlay: Overlay, command: Command, state: ShardState, calls: CallRou
         touched = [keys.data_key(key) for key in (*calls.put, *calls.deleted)]
         add_to_history(overlay, revision, [*touched, *guards])
     return RoundOutcome(RoundKind.DONE, revision)
+
+
+def footprint_of_round(calls: CallRound) -> Footprint:
+    ranges = [(one.key, one.range_end) for one in calls.ranges]
+    return Footprint((*calls.read, *calls.read_after), (*calls.put, *calls.deleted), ranges)
 
 
 def _revision_of(overlay: Overlay, name: bytes) -> int:

@@ -24,10 +24,11 @@ from flotta_replica.state_reads import StateReads
 from flotta_runtime.logging import get_logger
 
 from flotta_storage.calls.call_txn import Round
-from flotta_storage.calls.calls_command import RoundKind, RoundOutcome, calls_payload, done_of
+from flotta_storage.calls.calls_command import RoundKind, RoundOutcome, calls_payload, done_of, footprint_of_round
 from flotta_storage.calls.functions import Functions, Ran
 from flotta_storage.calls.waiting_calls import Outbox, WaitingCall, each_id_once
 from flotta_storage.core.limits import check_writable
+from flotta_storage.cross_shard.key_locks import Footprint
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests import replies
 from flotta_storage.requests.shard_access import ShardAccess, request_limits
@@ -54,6 +55,7 @@ class ProposedRound:
         self.guarded = [call for call in calls if call.request_id]
         self.settled: asyncio.Future[list[WaitingCall]] = asyncio.get_running_loop().create_future()
         self.is_done = False
+        self.waits_for: Footprint | None = None  # if it has failed at a lock
 
     @property
     def has_failed(self) -> bool:
@@ -209,6 +211,8 @@ class Rounds:
         if result.kind is RoundKind.SHARD_MOVED:
             self._answer_moved(logged.calls)
             return []
+        if result.kind is RoundKind.LOCKED:
+            logged.waits_for = footprint_of_round(logged.joint.entry())
         group_ms = logged.replica.machine.group_time_ms()
         for place, earlier in result.earlier:
             call = logged.guarded[place]

@@ -21,6 +21,8 @@ from flotta_storage.core import keys
 from flotta_storage.core.noted_changes import NotedChange
 from flotta_storage.core.rows import header_of
 from flotta_storage.core.shard_state import Stage, read_state
+from flotta_storage.cross_shard.key_locks import Footprint, blocker
+from flotta_storage.cross_shard.ledger import read_ledger
 from flotta_storage.split.open_splits import holds_shard
 
 CLEAR: Final = "kv.clear"
@@ -37,6 +39,7 @@ class ClearKind(enum.IntEnum):
     DONE = 1
     SHARD_MOVED = 2
     CHANGING = 3  # the shard splits, or takes part in a merge
+    LOCKED = 4  # a transaction across shards has locked a key of the range
 
 
 class ClearOutcome(NamedTuple):
@@ -61,6 +64,8 @@ def _clear(overlay: Overlay, command: Command) -> ClearKind:
         return ClearKind.SHARD_MOVED
     if state.stage is not Stage.SERVES or holds_shard(overlay.get(keys.SPLIT_KEY)):
         return ClearKind.CHANGING
+    if blocker(overlay, read_ledger(overlay), Footprint(clears=[(start, end)])):
+        return ClearKind.LOCKED
     low, high = keys.data_bounds(start, end)
     few = few_rows(overlay, low, high, FEW_ROWS, FEW_BYTES)
     if few is None:

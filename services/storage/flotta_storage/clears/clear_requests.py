@@ -16,6 +16,7 @@ from flotta_proto.flotta.storage_pb2 import Cleared, Operation, Reply
 from flotta_storage.clears.clear_command import ClearKind, clear_payload
 from flotta_storage.core.limits import Refusal, check_writable
 from flotta_storage.core.shard_state import ShardState
+from flotta_storage.cross_shard.key_locks import Footprint
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests import replies
 from flotta_storage.requests.budget import OVERHEAD_BYTES
@@ -41,7 +42,7 @@ class Clears:
                 continue
             replica, state = found
             payload = clear_payload(self._shards.stamps.of(replica), state.epoch, request.scan.start, request.scan.end)
-            done = partial(self._done, request, state, answer)
+            done = partial(self._done, request, replica, state, answer)
             self._shards.groups.propose_many_with(replica.group, [payload], done, self._shards.deadlines.of(request))
 
     def _checked(self, request: Operation) -> Reply | tuple[Replica, ShardState]:
@@ -56,12 +57,18 @@ class Clears:
         refusal = check_writable(limits)
         return replies.refused(request, refusal) if refusal is not None else (replica, state)
 
-    def _done(self, request: Operation, state: ShardState, answer: Answer, outcomes: list[Outcome]) -> None:
+    def _done(
+        self, request: Operation, replica: Replica, state: ShardState, answer: Answer, outcomes: list[Outcome]
+    ) -> None:
         (outcome,) = outcomes
         if not isinstance(outcome, Committed):
             reply = replies.without_result(request, outcome, self._shards.hints)
         elif outcome.result.kind is ClearKind.SHARD_MOVED:
             reply = replies.moved(request, self._shards.hints)
+        elif outcome.result.kind is ClearKind.LOCKED:
+            wanted = Footprint(clears=[(request.scan.start, request.scan.end)])
+            self._shards.park(replica, request, OVERHEAD_BYTES, answer, wanted)
+            return
         else:
             is_changing = outcome.result.kind is ClearKind.CHANGING
             cleared = Cleared(shard_index=state.shard_index, shard_count=state.shard_count, changing=is_changing)

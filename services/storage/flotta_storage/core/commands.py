@@ -23,6 +23,8 @@ from flotta_storage.core.noted_changes import NotedChange
 from flotta_storage.core.rows import encode_row, header_of
 from flotta_storage.core.shard_state import Stage, after_conf, encode_state, new_shard_state, read_state
 from flotta_storage.core.writes import Write, WriteKind, WriteResult, decode_write
+from flotta_storage.cross_shard.key_locks import Footprint, blocker
+from flotta_storage.cross_shard.ledger import read_ledger
 
 _OK = WriteKind.OK
 
@@ -46,9 +48,12 @@ def apply_writes(overlay: Overlay, commands: Sequence[Command]) -> list[Any]:
     if guarded:
         run = dedup.new_run(overlay, len(guarded), commands[-1].now_ms)
     results: list[Any] = []
+    ledger = read_ledger(overlay)
     for command, write, row_key in zip(commands, writes, wanted, strict=True):
         if not state.admits(write.epoch, write.key):
             results.append(WriteResult(WriteKind.SHARD_MOVED, command.revision))
+        elif ledger.parts and blocker(overlay, ledger, Footprint(writes=(write.key,))):
+            results.append(_at_lock(run, table, command, write))
         elif run is not None and write.request_id:
             results.append(_change_once(overlay, run, table, command, write, row_key))
         else:
@@ -65,11 +70,19 @@ def _add_to_history(
 ) -> None:
     """Note the rows that writes may have changed, those of request ids included, for the target of a merge."""
     for command, write, result in zip(commands, writes, results, strict=True):
-        if result.duplicate or result.kind is WriteKind.SHARD_MOVED:
+        if result.duplicate or result.kind in (WriteKind.SHARD_MOVED, WriteKind.LOCKED):
             continue
         if result.kind is _OK or write.request_id:
             guard = dedup.dedup_row(table, write) if write.request_id else b""
             overlay.put(keys.change_key(command.revision), encode_value([keys.data_key(write.key), guard]))
+
+
+def _at_lock(run: DedupRun | None, table: bytes, command: Command, write: Write) -> WriteResult:
+    """A repeat gets its first outcome even while the key is locked."""
+    answered = None
+    if run is not None and write.request_id:
+        answered = dedup.earlier_result(run, dedup.dedup_row(table, write), command, write)
+    return answered or WriteResult(WriteKind.LOCKED, command.revision)
 
 
 def _change_once(

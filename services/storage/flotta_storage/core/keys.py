@@ -12,6 +12,7 @@ The state machine owns the prefixes `m` (its own state), `d` (data), `q` (reques
 - the name and the revision of the last `kv.calls` entry in `CALLS_KEY`
 - as a shard of a mirror, or of a promoted one, how far it has copied its source, in `MIRROR_KEY`
 - as the source of a mirror, its latest Raft terms in `TERMS_KEY`
+- for transactions across shards, its ledger in `LEDGER_KEY`, and rows for open parts, their locks, and decisions
 
 Invariant: each `d` row that expires has its `t` row. There are no other `t` rows, unless there is the row
 `CLEARED_KEY`: then some may be left of rows that were deleted with a whole range.
@@ -35,6 +36,12 @@ MIRROR_KEY = space_keys.table_prefix("flotta.mirror")
 TERMS_KEY = space_keys.table_prefix("flotta.terms")
 CHANGE_PREFIX = space_keys.table_prefix("flotta.touched")
 CHANGE_END = space_keys.prefix_end(CHANGE_PREFIX)
+LEDGER_KEY = space_keys.table_prefix("flotta.ledger")
+PART_PREFIX = space_keys.table_prefix("flotta.parts")
+LOCK_PREFIX = space_keys.table_prefix("flotta.locks")
+LOCK_END = space_keys.prefix_end(LOCK_PREFIX)
+RANGE_LOCK_PREFIX = space_keys.table_prefix("flotta.ranges")
+DECISION_PREFIX = space_keys.table_prefix("flotta.decisions")
 
 _TIME_BYTES = 8
 
@@ -61,6 +68,10 @@ def split_expiry_key(row_key: bytes) -> tuple[int, bytes]:
 def expiry_bounds(now_ms: int) -> tuple[bytes, bytes]:
     """The range of index rows that are due at `now_ms`, that instant included."""
     return EXPIRY_PREFIX, EXPIRY_PREFIX + (now_ms + 1).to_bytes(_TIME_BYTES, "big")
+
+
+def part_key(vote: int) -> bytes:
+    return PART_PREFIX + vote.to_bytes(8, "big")
 
 
 def change_key(revision: int) -> bytes:

@@ -18,6 +18,7 @@ class NotedChange(NamedTuple):
     time_ms: int  # group time
     rows: Sequence[tuple[bytes, bytes | None]]  # stored keys, and the stored rows; None: deleted
     cleared: tuple[bytes, bytes] | None = None  # the user's keys from start to end; an empty end: all from there on
+    decision: bytes = b""  # of a part of a transaction across shards: its serialised `Decision`
 
 
 class HistoryBegins(NamedTuple):

@@ -26,6 +26,7 @@ from flotta_storage.core.keys import SHARD_KEY
 
 FORMAT = 1
 FORMAT_STAGED = 2  # for all stages but SERVES; the stage comes before the table's name
+FORMAT_LEDGER = 3  # like FORMAT_STAGED; a node of an earlier release stops at it, instead of ignoring locks
 TABLE_BYTES_MAX = 255
 _HEADER = struct.Struct(">BQIIQB")
 
@@ -46,6 +47,7 @@ class ShardState:
     shard_count: int
     conf_index: int
     stage: Stage = Stage.SERVES
+    has_ledger: bool = False  # it has taken part in a transaction across shards
 
     @property
     def sealed(self) -> bool:
@@ -83,22 +85,23 @@ def new_shard_state(shard_id: str, table: str, shard_index: int, shard_count: in
 
 def encode_state(state: ShardState) -> bytes:
     table = state.table.encode()
-    staged = state.stage is not Stage.SERVES
-    found = FORMAT_STAGED if staged else FORMAT
+    staged = state.stage is not Stage.SERVES or state.has_ledger
+    found = FORMAT_LEDGER if state.has_ledger else FORMAT_STAGED if staged else FORMAT
     header = _HEADER.pack(found, state.epoch, state.shard_index, state.shard_count, state.conf_index, len(table))
     return b"".join((header, bytes((state.stage,)) if staged else b"", table, state.shard_id.encode()))
 
 
 @lru_cache(maxsize=1024)  # every batch looks at its shard's record, and it hardly ever changes
 def decode_state(row: bytes) -> ShardState:
-    if len(row) <= _HEADER.size or row[0] not in (FORMAT, FORMAT_STAGED):
-        raise ValueError(f"a shard record of {len(row)} bytes does not begin with format {FORMAT} or {FORMAT_STAGED}")
+    if len(row) <= _HEADER.size or not FORMAT <= row[0] <= FORMAT_LEDGER:
+        raise ValueError(f"a shard record of {len(row)} bytes does not begin with format {FORMAT} to {FORMAT_LEDGER}")
     found, epoch, shard_index, shard_count, conf_index, table_bytes = _HEADER.unpack_from(row)
-    table_at = _HEADER.size + (found == FORMAT_STAGED)
-    stage = Stage(row[_HEADER.size]) if found == FORMAT_STAGED else Stage.SERVES
+    table_at = _HEADER.size + (found != FORMAT)
+    stage = Stage.SERVES if found == FORMAT else Stage(row[_HEADER.size])
     id_at = table_at + table_bytes
     table = row[table_at:id_at].decode()
-    return ShardState(row[id_at:].decode(), table, epoch, shard_index, shard_count, conf_index, stage)
+    shard_id = row[id_at:].decode()
+    return ShardState(shard_id, table, epoch, shard_index, shard_count, conf_index, stage, found == FORMAT_LEDGER)
 
 
 def read_state(rows: View) -> ShardState | None:

@@ -1,8 +1,8 @@
 """A short cut for runs of `kv.write@1`, which are nearly everything that a shard applies.
 
 The native half applies a run at once if the shard takes no part in a merge, and all writes were routed by its present
-epoch. Conditions, times to live and request ids are no obstacle. All other runs are left to `commands.apply_writes`,
-which defines the right result.
+epoch to keys that are not locked. Conditions, times to live and request ids are no obstacle. All other runs are left to
+`commands.apply_writes`, which defines the right result.
 
 Invariant: state and results are those of `apply_writes`; a test compares both.
 """
@@ -22,6 +22,8 @@ from flotta_storage.core.dedup import WINDOW_MS
 from flotta_storage.core.rows import HEADER_BYTES
 from flotta_storage.core.shard_state import Stage, decode_state
 from flotta_storage.core.writes import WriteKind, WriteResult
+from flotta_storage.cross_shard.key_locks import Footprint, blocker
+from flotta_storage.cross_shard.ledger import decode_ledger
 
 SLICE_ROWS: Final = 64
 SHORT_ROW_BYTES: Final = 4 << 10
@@ -80,7 +82,12 @@ def apply_write_runs(
     run = WriteRun.of(payloads, state.table.encode(), state.epoch, now_ms)
     if run is None:
         return None
-    before = _rows_before(view, run.keys)
+    row_keys = run.keys
+    if state.has_ledger and (ledger := decode_ledger(kept[keys.LEDGER_KEY])).parts:
+        written = [key[len(keys.DATA_PREFIX) :] for key in row_keys if key.startswith(keys.DATA_PREFIX)]
+        if blocker(view, ledger, Footprint(writes=written)):
+            return None
+    before = _rows_before(view, row_keys)
     expired = None
     if run.expired_most and kept[keys.SPLIT_KEY] is None:
         expired = expired_rows(view, WINDOW_MS, run.now_ms, run.expired_most)

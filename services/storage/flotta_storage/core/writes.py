@@ -53,6 +53,7 @@ class WriteKind(enum.IntEnum):
     SHARD_MOVED = 5
     DEDUP_CONFLICT = 6  # another payload for the same key and request id
     DEDUP_UNTIMELY = 7  # the request id's own time is too far from the shard's for exactly-once to be certain
+    LOCKED = 8  # by a transaction across shards; the request id is not recorded
 
 
 @dataclass(slots=True)

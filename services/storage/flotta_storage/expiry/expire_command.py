@@ -22,6 +22,8 @@ from flotta_storage.core import dedup, keys
 from flotta_storage.core.noted_changes import NotedChange
 from flotta_storage.core.rows import headers_of
 from flotta_storage.core.shard_state import read_state
+from flotta_storage.cross_shard.key_locks import writers_of
+from flotta_storage.cross_shard.ledger import read_ledger
 from flotta_storage.split.open_splits import holds_shard
 
 EXPIRE: Final = "kv.expire"
@@ -77,6 +79,10 @@ def _sweep(overlay: Overlay, command: Command, *, is_cleared: bool = False) -> E
     low, high = keys.expiry_bounds(command.now_ms)
     due = [index_row for index_row, _ in overlay.scan(low, high, limit=rows_max + 1)]  # one more shows if some are left
     named = [(index_row, *keys.split_expiry_key(index_row)) for index_row in due[:rows_max]]
+    if named and read_ledger(overlay).parts:
+        # A locked row stays: watchers must not hear that a lease has expired while it is being renewed.
+        writers = writers_of(overlay, [key for _, _, key in named])
+        named = [one for one, writer in zip(named, writers, strict=True) if not writer]
     headers = headers_of(overlay, [keys.data_key(key) for _, _, key in named]) if is_cleared else None
     gone: list[bytes] = []
     for index_row, expire_ms, key in named:
@@ -88,9 +94,10 @@ def _sweep(overlay: Overlay, command: Command, *, is_cleared: bool = False) -> E
             gone.append(key)
     if gone:
         _note(overlay, command, gone)
-    swept = min(len(due), rows_max)
+    swept = len(named)
+    has_more = len(due) > rows_max and (swept > 0 or not rows_max)
     swept += sweep_dedup(overlay, dedup.WINDOW_MS, command.now_ms, rows_max - swept) if swept < rows_max else 0
-    return ExpireResult(swept, len(due) > rows_max or 0 < swept == rows_max, command.now_ms)
+    return ExpireResult(swept, has_more or 0 < swept == rows_max, command.now_ms)
 
 
 def _note(overlay: Overlay, command: Command, gone: Sequence[bytes]) -> None:

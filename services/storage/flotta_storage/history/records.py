@@ -22,7 +22,9 @@ from flotta_replica.codec import HEAD
 from flotta_storage.core.noted_changes import HistorySplits, NotedChange
 
 WRITES: Final = 1  # fields: the group time and the refused positions, `created_ms`, and the log entries
-NOTES: Final = 2  # fields for each change: `_NOTE`, the bounds of a deleted range if any, and a key and a row per row
+# Fields for each change: `_NOTE` followed by the decision if any, the bounds of a deleted range if any, and a key and a
+# row per row. Only releases that write decisions can open a shard that has one.
+NOTES: Final = 2
 SPLIT: Final = 3  # one field: `_SPLIT`
 
 HEADER: Final = struct.Struct("<IIBQQI")
@@ -72,8 +74,8 @@ def write_fields(run: WriteRunRecord) -> Sequence[bytes]:
 
 def note_fields(changes: Sequence[NotedChange]) -> Sequence[bytes]:
     fields: list[bytes] = []
-    for revision, time_ms, rows, cleared in changes:
-        fields.append(_NOTE.pack(revision, time_ms, len(rows), cleared is not None))
+    for revision, time_ms, rows, cleared, decision in changes:
+        fields.append(_NOTE.pack(revision, time_ms, len(rows), cleared is not None) + decision)
         fields += cleared or ()
         for key, row in rows:
             fields += (key, row or b"")  # a stored row is never empty, because it has a header
@@ -107,8 +109,8 @@ def decode(seed: int, header: bytes, body: bytes) -> Sequence[Record] | HistoryS
 def _decode_notes(fields: Sequence[bytes]) -> list[NoteRecord]:
     notes, rest = [], iter(fields)
     for head in rest:
-        revision, time_ms, row_count, has_range = _NOTE.unpack(head)
+        revision, time_ms, row_count, has_range = _NOTE.unpack_from(head)
         cleared = (next(rest), next(rest)) if has_range else None
         rows = [(next(rest), next(rest) or None) for _ in range(row_count)]
-        notes.append(NoteRecord(revision, 0, NotedChange(revision, time_ms, rows, cleared)))
+        notes.append(NoteRecord(revision, 0, NotedChange(revision, time_ms, rows, cleared, head[_NOTE.size :])))
     return notes

@@ -52,7 +52,7 @@ STEP_TIMEOUT_MS: Final = 10_000
 ROUND_MS: Final = 1_000
 PAGES_MAX: Final = 4  # pages that one target asks its sources for at the same time
 
-AskPage = Callable[[MergeSource], Awaitable[SourcePage | None]]
+AskPage = Callable[[MergeSource, bool], Awaitable[SourcePage | None]]
 
 
 class Merging:
@@ -67,6 +67,7 @@ class Merging:
         self._page = page
         self._on_change = on_change
         self._caught_up: dict[int, int] = {}  # by group: the merge that lacks only the newest changes
+        self._draining: set[int] = set()  # targets whose sources were nearly copied at the last look
         # By a source's group and token: how much earlier the times of its rows become.
         self._differences_ms: dict[tuple[int, int], int] = {}
         self._log = get_logger("storage.merges")
@@ -136,6 +137,7 @@ class Merging:
 
     async def _cancel_merge(self, replica: Replica, open_merge: OpenMerge) -> None:
         self._caught_up.pop(replica.group, None)
+        self._draining.discard(replica.group)
         payload = cancel_merge_payload(self._upkeep_stamp_ms(replica), open_merge.order)
         await self._propose(replica, payload, "merge cancelled")
 
@@ -150,11 +152,16 @@ class Merging:
             open_sources = [source for source in open_merge.sources if not source.whole]
             found = await asyncio.gather(*(self._one_page(replica, order, source, slots) for source in open_sources))
             open_merge = replica.open_merge()
+            if any(page is None or page.phase is CopyPhase.ROWS for page in found):
+                self._draining.discard(replica.group)
             if open_merge is None or any(page is None for page in found):
                 return  # a page is missing, or the merge is another one: the next round looks again
             pages = [page for page in found if page is not None]
             if all(page.phase is not CopyPhase.ROWS and not page.more for page in pages):
-                if self._caught_up.get(replica.group) != order:
+                # The sources drain while the merge can still be cancelled. Otherwise the keys of a sealed one might
+                # wait for the quorum of another table.
+                self._draining.add(replica.group)
+                if self._caught_up.get(replica.group) != order and not any(page.undrained for page in pages):
                     self._caught_up[replica.group] = order
                     self._on_change()
                 if not all(source.whole for source in open_merge.sources):
@@ -169,7 +176,7 @@ class Merging:
         not fit, or the merge had to be cancelled."""
         async with slots:
             asked_ms = self._stamp_ms(replica)
-            page = await self._page(source)
+            page = await self._page(source, replica.group in self._draining)
             if page is None:
                 return None
             if source.token not in (0, page.token):
@@ -199,6 +206,7 @@ class Merging:
         result = await self._propose(replica, merge_payload(self._upkeep_stamp_ms(replica), open_merge.order))
         if result is MergeKind.MERGED:
             self._caught_up.pop(replica.group, None)
+            self._draining.discard(replica.group)
             for source in open_merge.sources:
                 self._differences_ms.pop((source.group, source.token), None)
             self._log.info("shards merged", shard=replica.shard_id, shard_count=open_merge.shard_count)

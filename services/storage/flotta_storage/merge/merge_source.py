@@ -27,6 +27,7 @@ from flotta_replica.machine_header import read_header
 from flotta_storage.core import keys
 from flotta_storage.core.noted_changes import HistoryEnds
 from flotta_storage.core.shard_state import Stage, decode_state, encode_state, read_state
+from flotta_storage.cross_shard.ledger import read_ledger
 from flotta_storage.split.open_splits import SLICE_BYTES, SLICE_ROWS, row_kinds
 
 START_HISTORY: Final = "kv.follow"
@@ -60,6 +61,7 @@ class SourcePage:
     more: bool = False
     rows: tuple[tuple[bytes, bytes | None], ...] = ()
     time_ms: int = 0
+    undrained: bool = False  # the source cannot be sealed yet
 
 
 def _without_arguments(name: str) -> Callable[[int], bytes]:
@@ -90,9 +92,9 @@ def start_history(overlay: Overlay, command: Command) -> bool:
 
 
 def seal(overlay: Overlay, command: Command) -> bool:
-    """`kv.seal@1`. Returns whether the shard is sealed now."""
+    """`kv.seal@1`. Returns whether the shard is sealed now. It is not while it has open parts or decisions."""
     state = read_state(overlay)
-    if state is not None and state.stage is Stage.SOURCE:
+    if state is not None and state.stage is Stage.SOURCE and read_ledger(overlay).is_drained:
         overlay.put(keys.SHARD_KEY, encode_state(replace(state, stage=Stage.SEALED, epoch=state.epoch + 1)))
         overlay.note(HistoryEnds(command.revision))
         return True

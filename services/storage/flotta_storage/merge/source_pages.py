@@ -40,6 +40,7 @@ def page_response(replica: Replica | None, request: pb.FollowRequest, stamp_ms: 
         revision=page.revision,
         group_time_ms=page.group_time_ms,
         time_ms=stamp_ms(replica),
+        undrained=not replica.ledger().is_drained,
     )
 
 
@@ -48,8 +49,9 @@ class SourcePages:
         self._nodes = nodes
         self._model = model
 
-    async def page(self, source: MergeSource) -> SourcePage | None:
-        """The next page of a source; None if its leader is unknown or does not answer, or if there is none yet."""
+    async def page(self, source: MergeSource, drain: bool) -> SourcePage | None:
+        """The next page of a source; None if its leader is unknown or does not answer, or if there is none yet.
+        `drain`: the source is to take no new transactions across shards."""
         shard = self._model.shard(source.shard_id)
         address = self._model.address(shard.leader) if shard is not None and shard.group == source.group else ""
         request = pb.FollowRequest(
@@ -57,6 +59,7 @@ class SourcePages:
             token=source.token,
             phase=pb.FollowPhase.ValueType(source.phase),
             cursor=source.cursor,
+            drain=drain,
         )
         answer = await self._nodes.ask(address, lambda stub: stub.Follow, request, PAGE_TIMEOUT_MS)
         if answer is None or not answer.followed:
@@ -70,4 +73,5 @@ class SourcePages:
             answer.more,
             tuple((one.key, None if one.gone else one.row) for one in answer.rows),
             answer.time_ms,
+            answer.undrained,
         )

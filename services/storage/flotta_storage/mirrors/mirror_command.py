@@ -37,6 +37,7 @@ from flotta_storage.core import keys
 from flotta_storage.core.noted_changes import NotedChange
 from flotta_storage.core.rows import READ_AT_ONCE, encode_row, header_of
 from flotta_storage.core.shard_state import ShardState, Stage, read_state
+from flotta_storage.cross_shard.ledger import read_ledger
 from flotta_storage.mirrors.mirror_progress import (
     NOTHING_COPIED,
     MirrorProgress,
@@ -67,7 +68,7 @@ class StepKind(enum.IntEnum):
 
     DONE = 1
     SHARD_MOVED = 2
-    CHANGING = 3  # the shard splits, or takes part in a merge
+    CHANGING = 3  # the shard splits, takes part in a merge, or has an open part from before it rejoined its source
     ELSEWHERE = 4  # the shard is not at `before`, or its table has another number of shards
     TOO_NEW = 5  # a row's version is not below the shard's revision
     FOREIGN = 6  # a row belongs to another shard
@@ -108,7 +109,7 @@ def reopen(overlay: Overlay, command: Command) -> StepOutcome:
     if state is None or state.sealed or state.epoch != epoch:
         return StepOutcome(StepKind.SHARD_MOVED, command.revision)
     split, raw = overlay.multi_get([keys.SPLIT_KEY, keys.MIRROR_KEY])
-    if state.stage is not Stage.SERVES or split is not None:
+    if state.stage is not Stage.SERVES or split is not None or read_ledger(overlay).parts:
         return StepOutcome(StepKind.CHANGING, command.revision)
     if raw is not None and decode_progress(raw, state.shard_count).copy >= copy:
         return StepOutcome(StepKind.ELSEWHERE, command.revision)
@@ -145,6 +146,8 @@ def _apply(overlay: Overlay, command: Command) -> StepKind:
     split, raw = overlay.multi_get([keys.SPLIT_KEY, keys.MIRROR_KEY])
     is_held = holds_shard(split)
     if must_wait(state, split, raw) or (is_held and (step.HasField("cleared") or step.HasField("split"))):
+        return StepKind.CHANGING
+    if read_ledger(overlay).parts:
         return StepKind.CHANGING
     after = of_message(step.after)
     if raw is None:

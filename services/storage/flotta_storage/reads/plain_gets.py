@@ -15,6 +15,8 @@ from flotta_native import GetRun
 from flotta_proto.flotta.storage_pb2 import SCAN, OperationFrame
 
 from flotta_storage.clocks.stamps import StampSource
+from flotta_storage.core.keys import DATA_PREFIX
+from flotta_storage.cross_shard.key_locks import writers_of
 from flotta_storage.replicas.replica_table import Replica, ReplicaTable
 from flotta_storage.requests.budget import OVERHEAD_BYTES, Budget
 from flotta_storage.requests.connection import Connection, FrameObserver
@@ -100,6 +102,10 @@ class PlainGets:
         if state is None or state.sealed or state.epoch != epoch or self._budget.full:
             return None
         try:
+            if state.has_ledger and replica.ledger().parts:
+                user_keys = [key[len(DATA_PREFIX) :] for key in keys]
+                if any(writers_of(machine.view(), user_keys)):
+                    return None
             rows = machine.view().multi_get(keys)
         except StateDamaged:
             return None

@@ -7,17 +7,21 @@ Invariants:
   the expiry first.
 - A read of a session is answered from a state that has the session's revision. A shard that lacks the revision after a
   barrier never had it, and refuses the read.
+- Every read but a plain EVENTUAL one waits for the part that has locked its key exclusively, since that may have
+  committed. It ignores later parts, which were prepared after the read had arrived.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
 from flotta_consensus.api import Committed, Outcome, ReadOutcome, ReadReady, Rejected, StateDamaged, Unknown
 from flotta_proto.flotta.storage_pb2 import Operation, Reply
 
+from flotta_storage.cross_shard.key_locks import writers_of
 from flotta_storage.expiry.expire_command import expire_payload
 from flotta_storage.reads.guarantees import STRONG, Demand, ReadConsistency, demand
 from flotta_storage.reads.row_reads import Miss, read_many
@@ -41,6 +45,7 @@ class _Read:
     demand: Demand
     answer: Answer
     size: int
+    has_waited: bool = False  # for a lock
 
 
 def demand_of(request: Operation) -> Demand:
@@ -129,6 +134,7 @@ class TurnReads:
         wanted = [(read.request.key, read.request.epoch) for read in reads]
         try:
             _, rows = read_many(machine.view(), wanted, machine.group_time_ms(), wall_ms)
+            writers = writers_of(machine.view(), [key for key, _ in wanted]) if replica.ledger().parts else None
         except StateDamaged:
             if len(reads) > 1:  # probably only one of the rows is damaged
                 return [found for read in reads for found in self._read_slice(replica, [read], wall_ms)]
@@ -137,10 +143,15 @@ class TurnReads:
         revision = replica.applied_revision()
         overdue: list[_Read] = []
         answered: list[tuple[_Read, Reply]] = []
-        for read, row in zip(reads, rows, strict=True):
+        for place, (read, row) in enumerate(zip(reads, rows, strict=True)):
             guarantee = read.demand.guarantee
             if row is not Miss.MOVED and revision < read.demand.session_revision:
                 answered.append((read, replies.unreached(read.request, revision)))
+            elif writers and writers[place] and not read.has_waited and guarantee is not ReadConsistency.EVENTUAL:
+                done = partial(self._unlocked, replica, read, wall_ms)
+                self._shards.parking.until_finished(
+                    replica, writers[place], self._shards.wait_until_ms(read.request), done
+                )
             elif isinstance(row, bytes):
                 answered.append((read, replies.found(read.request, row, revision, guarantee)))
             elif row is Miss.OVERDUE:
@@ -151,6 +162,13 @@ class TurnReads:
                 answered.append((read, replies.absent(read.request, revision, guarantee)))
         _answer(answered)
         return overdue
+
+    def _unlocked(self, replica: Replica, read: _Read, wall_ms: int | None, vote: int) -> None:
+        if vote:
+            _answer([(read, self._shards.locked(read.request, replica, vote))])
+        else:
+            read.has_waited = True
+            self._read(replica, [read], wall_ms)
 
     def _expire(self, replica: Replica, reads: list[_Read], wall_ms: int) -> None:
         """Move group time past the expiry of these rows by an entry in the log, which only the leader can write, and

@@ -27,6 +27,7 @@ from flotta_replica.registry import Registry
 from flotta_runtime.errors import StartupError
 from flotta_runtime.logging import get_logger
 
+from flotta_storage.core.keys import LEDGER_KEY
 from flotta_storage.core.replica_decisions import (
     AskMembership,
     Complain,
@@ -300,6 +301,7 @@ class ReplicaManager:
         """Take requests for a replica, unless the newest map says that its shard was recovered without it."""
         self._rewritten.append(record.group)
         machine.watch_kept(partial(self._kept_changed, record.group))
+        machine.watch_row(LEDGER_KEY, partial(self._replicas.ledger_changed, record.group))
         replica = Replica(record.shard_id, record.group, record.replica, machine)
         shard = self._model.view.shards.get(record.group)
         if shard is not None and shard.given_up(record.replica):

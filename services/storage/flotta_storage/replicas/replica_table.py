@@ -12,8 +12,10 @@ from dataclasses import dataclass, field
 from flotta_replica.group_time import GroupTime
 from flotta_replica.machine import Machine
 
-from flotta_storage.core.keys import HISTORY_KEY, MERGE_KEY, MIRROR_KEY, SHARD_KEY, SPLIT_KEY
+from flotta_storage.core.keys import HISTORY_KEY, LEDGER_KEY, MERGE_KEY, MIRROR_KEY, SHARD_KEY, SPLIT_KEY
 from flotta_storage.core.shard_state import ShardState, Stage, decode_state
+from flotta_storage.cross_shard.holds import Holds
+from flotta_storage.cross_shard.ledger import Ledger, decode_ledger
 from flotta_storage.history.files import ReplicaFiles
 from flotta_storage.merge.merge_target import OpenMerge, decode_open_merge
 from flotta_storage.mirrors.mirror_progress import MirrorProgress, decode_progress
@@ -32,11 +34,21 @@ class Replica:
     machine: Machine
     time: GroupTime = field(default_factory=GroupTime)
     reads: int = 0  # gets, scan pages and read transactions served here, for size reports
+    holds: Holds = field(default_factory=Holds)
 
     def state(self) -> ShardState | None:
         """The shard's record as applied here; None while the replica is still empty."""
         raw = self.machine.kept_row(SHARD_KEY)
         return None if raw is None else decode_state(raw)
+
+    def ledger(self) -> Ledger:
+        """The shard's part in transactions across shards, as applied here."""
+        return decode_ledger(self.machine.kept_row(LEDGER_KEY))
+
+    def unlocked_index(self) -> int:
+        """A log index up to which no entry still holds a lock."""
+        parts = self.ledger().parts
+        return max(0, parts[0].vote - self.machine.revision_base - 1) if parts else self.machine.applied_index()
 
     def open_split(self) -> OpenSplit | None:
         """The rest of the work after a split or a cancelled merge, as applied here; None most of the time."""
@@ -90,6 +102,7 @@ class ReplicaTable:
         self._by_group: dict[int, Replica] = {}
         self._retired: dict[int, Replica] = {}  # by group
         self.on_removal: Callable[[], None] = lambda: None  # called before a replica is removed or retired
+        self.ledger_watchers: list[Callable[[Replica], None]] = []  # called when a ledger may have changed
 
     def begin_history(self, replica: Replica) -> None:
         """Record the changes of a replica, which need not be in this table yet."""
@@ -99,6 +112,12 @@ class ReplicaTable:
         self._retired.pop(replica.group, None)
         self._by_shard[replica.shard_id] = replica
         self._by_group[replica.group] = replica
+        self.ledger_changed(replica.group)
+
+    def ledger_changed(self, group: int) -> None:
+        replica = self._by_group.get(group)
+        for watcher in self.ledger_watchers if replica is not None else ():
+            watcher(self._by_group[group])
 
     def remove(self, group: int) -> None:
         """Forget a replica. This deletes no rows."""

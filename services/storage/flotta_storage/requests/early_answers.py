@@ -2,7 +2,8 @@
 
 These are puts without a condition that were routed by an epoch and came by a gateway's link untraced, since their
 outcome does not depend on the row that they replace. A put with a request id must also be new to the shard. The host
-knows the ids of entries that are not applied here yet; `plan_of` looks up all earlier ones.
+knows the ids of entries that are not applied here yet; `plan_of` looks up all earlier ones. The host also knows which
+keys may be locked.
 """
 
 from __future__ import annotations
@@ -42,7 +43,8 @@ def plan_of(link: int, replica: Replica, table: str, writes: Sequence[Operation]
         return None
     applied, revision = machine.applied_index(), replica.applied_revision()
     shard_id = replica.shard_id.encode()
-    return AnswerPlan(link, applied, machine.group_time_ms(), revision - applied, now_ms, shard_id, calls)
+    group_ms, unlocked = machine.group_time_ms(), replica.unlocked_index()
+    return AnswerPlan(link, applied, group_ms, revision - applied, now_ms, shard_id, calls, unlocked)
 
 
 def check_early_answer(outcome: AnsweredByHost, plan: AnswerPlan) -> None:

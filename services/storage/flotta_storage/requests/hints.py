@@ -32,6 +32,14 @@ class Hints:
         rule = self._model.rules.get(table)
         return of_node if rule is None else rule.within(of_node)
 
+    def shard_of(self, group: int) -> str:
+        shard = self._model.view.shards.get(group)
+        return "" if shard is None else shard.shard_id
+
+    def is_sealing(self, group: int) -> bool:
+        shard = self._model.view.shards.get(group)
+        return shard is not None and shard.sealing
+
     def leader(self, shard_id: str, leader_replica: int) -> str:
         """The address of the leader: the one that Raft names, or else the one on the map. `leader_replica` 0: Raft
         knows none."""

@@ -62,6 +62,7 @@ class Lanes:
             replica.group,
             epoch=epoch,
             applied=machine.applied_index(),
+            unlocked=replica.unlocked_index(),
             revision_base=machine.revision_base,
             group_ms=machine.group_time_ms(),
             ids_until_ms=max(ids_until_ms, promoted_ms),

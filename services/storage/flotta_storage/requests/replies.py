@@ -96,6 +96,12 @@ def unavailable(request: Operation, message: str) -> Reply:
     return _reply(request, Status.UNAVAILABLE, message)
 
 
+def locked(request: Operation, home: str = "") -> Reply:
+    """`home`: the shard that has yet to decide, if it is known."""
+    waits = f", which waits for {home}" if home else ""
+    return unavailable(request, f"a key in {request.shard_id} is locked by a transaction across shards{waits}")
+
+
 def failed(request: Operation, message: str) -> Reply:
     """An error of the node itself: the request may have been done."""
     return _reply(request, Status.INTERNAL, message)
@@ -207,6 +213,8 @@ def written(request: Operation, result: WriteResult, hints: Hints, now_ms: int, 
         return moved(request, hints)
     if result.kind is WriteKind.DEDUP_UNTIMELY:
         return untimely(request, group_ms)
+    if result.kind is WriteKind.LOCKED:
+        return locked(request)
     code, message = _WRITE_CODES[result.kind]
     version, revision, duplicate = result.version, result.revision, result.duplicate
     return _reply(request, code, message, version=version, revision=revision, duplicate=duplicate, time_ms=time_ms)

@@ -27,6 +27,7 @@ from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_storage.clocks.stamps import FrameStamps
 from flotta_storage.core.write_runs import WriteResults
 from flotta_storage.core.writes import WriteKind, WriteResult
+from flotta_storage.cross_shard.key_locks import Footprint
 from flotta_storage.reads.turn_reads import TurnReads
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests import replies
@@ -64,6 +65,7 @@ class RequestHandler:
         self._serving: tuple[TurnReads, ShardScanner] | None = None
         self._lanes: Lanes | None = None
         self.parts: Mapping[str, RequestPart] = {}
+        shards.resubmit = self._route
 
     def handle(
         self, requests: Sequence[Operation], answer: Answer, link: int = 0, barriers: Sequence[ReadBarrier] = ()
@@ -78,6 +80,11 @@ class RequestHandler:
             traced = self._tracer.around(requests, answer)
             if traced is not answer:
                 answer, link = traced, 0  # replies of the Raft host would not end the spans
+        self._route(requests, answer, link, barriers)
+
+    def _route(
+        self, requests: Sequence[Operation], answer: Answer, link: int = 0, barriers: Sequence[ReadBarrier] = ()
+    ) -> None:
         shards = self._shards
         if self._serving is None:
             answer([replies.unavailable(request, NOT_SERVING) for request in requests], 0)
@@ -170,20 +177,25 @@ class RequestHandler:
     ) -> None:
         """Reply to writes by the outcomes of their entries, but for those that the host has answered."""
         hints, group_ms = self._shards.hints, replica.machine.group_time_ms()
-        found, size = list[Reply](), proposal.size
+        found, answered, answered_size, parked_size = list[Reply](), 0, 0, 0
         for request, outcome in zip(proposal.requests, outcomes, strict=True):
             if isinstance(outcome, AnsweredByHost) and proposal.plan is not None:
                 check_early_answer(outcome, proposal.plan)
-                size -= len(request.key) + len(request.value) + OVERHEAD_BYTES
-            elif isinstance(outcome, Committed):
-                found.append(replies.written(request, outcome.result, hints, now_ms, group_ms))
-            else:
+                answered += 1
+                answered_size += len(request.key) + len(request.value) + OVERHEAD_BYTES
+            elif not isinstance(outcome, Committed):
                 found.append(replies.without_result(request, outcome, hints))
-        if answered := len(outcomes) - len(found):
-            self._shards.budget.answered(answered, proposal.size - size)
+            elif outcome.result.kind is WriteKind.LOCKED:
+                size = len(request.key) + len(request.value) + OVERHEAD_BYTES
+                parked_size += size
+                self._shards.park(replica, request, size, answer, Footprint(writes=(request.key,)))
+            else:
+                found.append(replies.written(request, outcome.result, hints, now_ms, group_ms))
+        if answered:
+            self._shards.budget.answered(answered, answered_size)
             self._observer.done(answered)
         if found:
-            answer(found, size)
+            answer(found, proposal.size - answered_size - parked_size)
 
     def plain_applied(self, revisions: Sequence[int], results: Sequence[WriteResult]) -> None:
         """Compare puts that the Raft host took and answered by itself with what they came to. RuntimeError if one
@@ -223,6 +235,7 @@ class RequestHandler:
     def detach(self) -> None:
         """Take nothing more. Writes and reads that are under way still get their answers; scans end."""
         self.close_lanes()
+        self._shards.parking.close()
         if self._serving is not None:
             self._serving[1].close()
         self._serving = None

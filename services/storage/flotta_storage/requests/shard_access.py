@@ -1,24 +1,28 @@
 """The checks before a shard takes a transaction, a call, a lock request, the deletion of a range, a step of a mirror or
-a new view, and before it reports its revision to a watch."""
+a new view, and before it reports its revision to a watch. Requests that meet a lock wait here."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
 from flotta_cluster.requests.request_checks import RequestLimits as RequestLimits
-from flotta_cluster.requests.request_kinds import KINDS
+from flotta_cluster.requests.request_kinds import CROSS_SHARD_ENTRIES, KINDS
 from flotta_cluster.requests.request_limits import VALUE_BYTES_MAX
-from flotta_consensus.api import ReadOutcome, ReadReady
+from flotta_consensus.api import ReadOutcome, ReadReady, StateDamaged
 from flotta_consensus.groups import Groups
 from flotta_proto.flotta.storage_pb2 import Operation, Reply
 
 from flotta_storage.clocks.stamps import Stamps
-from flotta_storage.core.limits import Limits
+from flotta_storage.core.limits import Limits, Refusal
 from flotta_storage.core.shard_state import ShardState
+from flotta_storage.cross_shard.key_locks import Footprint
+from flotta_storage.cross_shard.parking import Parking
+from flotta_storage.cross_shard.part_commands import stored_part
 from flotta_storage.replicas.replica_table import Levels, Replica, ReplicaTable
 from flotta_storage.requests import replies
 from flotta_storage.requests.budget import Budget
+from flotta_storage.requests.connection import Answer
 from flotta_storage.requests.deadlines import Deadlines
 from flotta_storage.requests.hints import Hints
 
@@ -36,12 +40,20 @@ class ShardAccess:
     deadlines: Deadlines
     levels: Levels
     groups: Groups = field(init=False)
+    parking: Parking = field(init=False)
+    resubmit: Callable[[Sequence[Operation], Answer], None] = field(init=False)  # set by `RequestHandler`
 
-    def admit(self, request: Operation, *, has_key: bool = True) -> Reply | tuple[Replica, ShardState, Limits]:
+    def __post_init__(self) -> None:
+        self.parking = Parking(self.replicas, lambda: self.groups.now_ms())
+
+    def admit(
+        self, request: Operation, *, has_key: bool = True, any_epoch: bool = False
+    ) -> Reply | tuple[Replica, ShardState, Limits]:
         """The shard, if it is led here, with the limits of its table; otherwise the reply that refuses the request.
 
         A shard takes no request while one of its replicas may run a release that does not know the entries which
-        the request writes. `has_key` False: whether the request belongs here does not depend on its key."""
+        the request writes. `has_key` False: whether the request belongs here does not depend on its key. `any_epoch`:
+        nor on its epoch, which the log checks."""
         replica = self.replicas.of_shard(request.shard_id)
         state = replica.state() if replica is not None else None
         if replica is None or state is None:
@@ -49,7 +61,7 @@ class ShardAccess:
         if has_key:
             is_here = state.admits(request.epoch, request.key)
         else:
-            is_here = not state.sealed and request.epoch in (0, state.epoch)
+            is_here = any_epoch or (not state.sealed and request.epoch in (0, state.epoch))
         if not is_here:
             return replies.moved(request, self.hints)
         role = self.groups.role(replica.group)
@@ -62,10 +74,41 @@ class ShardAccess:
             if refused is not None:
                 return refused
         entries = kind.entries
-        if entries is not None and replica.level(self.levels) < entries.level:
+        if entries is not None and (level := replica.level(self.levels)) < entries.level:
+            if entries is CROSS_SHARD_ENTRIES and level >= 0:
+                text = f"a node of {replica.shard_id} runs a release without {entries.name}: upgrade it first"
+                return replies.refused(request, Refusal("txn", text, unmet=True))
             text = f"a node of the shard runs a release that does not know {entries.name}, or has not reported one yet"
             return replies.unavailable(request, text)
         return replica, state, limits
+
+    def wait_until_ms(self, request: Operation) -> int:
+        """How long a request waits for locks, so that its sender still learns why it failed."""
+        return self.groups.now_ms() + self.deadlines.of(request) * 3 // 4
+
+    def park(self, replica: Replica, request: Operation, size: int, answer: Answer, wanted: Footprint) -> None:
+        """Start an admitted request again when no lock blocks it any more."""
+        end_ms = self.groups.now_ms() + self.deadlines.of(request)
+
+        def done(vote: int) -> None:
+            if vote:
+                answer([self.locked(request, replica, vote)], size)
+                return
+            self.budget.answered(1, size)
+            request.deadline_ms = max(1, end_ms - self.groups.now_ms())
+            self.resubmit([request], answer)
+
+        self.parking.until_unlocked(replica, wanted, self.wait_until_ms(request), done)
+
+    def locked(self, request: Operation, replica: Replica, vote: int) -> Reply:
+        """The reply to a request that has waited in vain for the part with this vote."""
+        if self.replicas.of_group(replica.group) is not replica:
+            return replies.moved(request, self.hints)
+        try:
+            part = stored_part(replica.machine.view(), vote) if replica.ledger().part_at(vote) else None
+        except StateDamaged:
+            return replies.unreadable(request, replica)
+        return replies.locked(request, "" if part is None else self.hints.shard_of(part.attempt.home_group))
 
     def after_barrier(self, request: Operation, replica: Replica, done: Callable[[ShardState | Reply], None]) -> None:
         """Call `done` after a read barrier, with the shard's record or with the reply that refuses the request."""

@@ -16,11 +16,13 @@ from typing import Any, Final
 import grpc.aio
 from flotta_cluster.errors import NotFound, Unavailable
 from flotta_consensus.api import Committed, ReadReady, StateDamaged
+from flotta_proto.flotta import cross_shard_pb2
 from flotta_proto.flotta import storage_pb2 as pb
 from flotta_proto.flotta.storage_pb2_grpc import ShardsServicer
 
 from flotta_storage.backend import Backend
 from flotta_storage.clocks.stamps import StampSource
+from flotta_storage.cross_shard.holds import RESHAPING
 from flotta_storage.expiry.expire_command import expire_payload
 from flotta_storage.merge.source_pages import page_response
 from flotta_storage.replicas.digest import digest
@@ -202,11 +204,23 @@ class ShardsService(ShardsServicer):
         behind = [pb.BehindReplica(shard_id=name, reason=reason) for name, reason in sorted(lacking.items())]
         return pb.CaughtUpResponse(behind=behind)
 
+    async def Resolve(
+        self, request: cross_shard_pb2.ResolveRequest, context: object
+    ) -> cross_shard_pb2.ResolveResponse:
+        return await self._open_backend().recovery.resolve(request)
+
+    async def OpenParts(
+        self, request: cross_shard_pb2.OpenPartsRequest, context: object
+    ) -> cross_shard_pb2.OpenPartsResponse:
+        return self._open_backend().recovery.open_parts(request)
+
     async def Follow(self, request: pb.FollowRequest, context: object) -> pb.FollowResponse:
         """A page of rows for the target of a merge, from this node's replica. It need not be the leader's: what a page
         says under a token stays true."""
-        self._open_backend()
+        host, replica = self._open_backend().host, self._replicas.of_group(request.group_id)
+        if request.drain and replica is not None:
+            replica.holds.begin(RESHAPING, host.now_ms())
         try:
-            return page_response(self._replicas.of_group(request.group_id), request, self._stamp_ms)
+            return page_response(replica, request, self._stamp_ms)
         except StateDamaged:
             return pb.FollowResponse()  # the rows are damaged here; another replica will lead

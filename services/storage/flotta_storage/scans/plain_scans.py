@@ -14,6 +14,7 @@ from flotta_consensus.api import StateDamaged
 from flotta_proto.flotta.storage_pb2 import LINEARIZABLE, Operation, Reply, ReplyFrame
 
 from flotta_storage.clocks.stamps import StampSource
+from flotta_storage.cross_shard.key_locks import first_unreadable
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests import replies
 from flotta_storage.scans.scan_cursor import Cursor, check_scan
@@ -30,9 +31,10 @@ def one_step_reply(request: Operation, replica: Replica, stamp_ms: StampSource) 
     cursor = Cursor(machine.view(), state, scan, machine.group_time_ms(), stamp_ms(replica))
     try:
         cursor.step()
+        locked = first_unreadable(machine.view(), replica.ledger(), scan.start, scan.end, reverse=scan.reverse)
     except StateDamaged:
         return None
-    if cursor.overdue or not cursor.ended:
+    if cursor.overdue or not cursor.ended or (locked is not None and cursor.has_passed(locked)):
         return None
     part = cursor.part
     part.revision, part.guarantee = replica.applied_revision(), LINEARIZABLE

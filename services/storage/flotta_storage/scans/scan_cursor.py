@@ -101,6 +101,16 @@ class Cursor:
     def serialised(self) -> bytes:
         return b"".join((*self._blocks, self.part.SerializeToString()))
 
+    def has_passed(self, key: bytes) -> bool:
+        """Whether an ended piece says something about this key of the scan's range."""
+        rest = self.part.rest
+        return not rest or (rest <= key if self._scan.reverse else key < rest)
+
+    def covered(self) -> tuple[bytes, bytes]:
+        """The range that an ended piece has read."""
+        scan, rest = self._scan, self.part.rest
+        return (rest or scan.start, scan.end) if scan.reverse else (scan.start, rest or scan.end)
+
     def stop(self) -> None:
         """End the piece where it is, after at least one step."""
         if not self.ended:

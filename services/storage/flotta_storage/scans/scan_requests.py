@@ -3,6 +3,8 @@
 Each request asks one shard for one piece of a scan. Invariants:
 - A STRONG piece comes from a state that was frozen after a read barrier, which began after the request had arrived. It
   has no row that had expired by then, by the clocks as this node knows them.
+- In that state, no key of the piece is locked exclusively. Session and bounded scans wait only for the parts that are
+  open when they first meet a lock, because a follower cannot keep new ones away.
 - Other requests wait for one step at most, besides those of `plain_scans.py`.
 - After half of the time that its sender waits, a piece ends with its next step, and has the rows found by then.
 - The numbers of frozen views and of waiting scans are bounded.
@@ -20,6 +22,7 @@ from flotta_consensus.api import Committed, Outcome, ReadOutcome, ReadReady, Rej
 from flotta_proto.flotta.storage_pb2 import ANY, Operation, Reply
 from flotta_replica.api import FrozenView
 
+from flotta_storage.cross_shard.key_locks import Footprint, first_unreadable
 from flotta_storage.expiry.expire_command import expire_payload
 from flotta_storage.reads.guarantees import STRONG, Demand, ReadConsistency
 from flotta_storage.reads.turn_reads import Later, demand_of
@@ -50,6 +53,8 @@ class _Scan:
     view: FrozenView | None = None
     cursor: Cursor | None = None
     kept: KeptView | None = None  # the view that a client has opened, if this reads one
+    locked: bytes | None = None  # the first key of the range that is locked in the view
+    has_waited: bool = False  # for a lock
 
 
 class ShardScanner:
@@ -154,6 +159,10 @@ class ShardScanner:
             cursor.stop()
         if not cursor.ended:
             return True
+        if scan.locked is not None and cursor.has_passed(scan.locked):
+            _release_view(scan)
+            self._wait(scan, Footprint(scans=[cursor.covered()]))
+            return False
         part = cursor.part
         reply = replies.done(scan.request, cursor.serialised(), revision=part.revision, guarantee=part.guarantee)
         self._answer(scan, reply)
@@ -179,10 +188,30 @@ class ShardScanner:
         if revision < scan.demand.session_revision:
             self._answer(scan, replies.unreached(request, revision))
             return None
+        guarantee, wanted, scan.locked = scan.demand.guarantee, request.scan, None
+        if guarantee is ReadConsistency.LINEARIZABLE or not (guarantee is ReadConsistency.EVENTUAL or scan.has_waited):
+            live, ledger = replica.machine.view(), replica.ledger()
+            scan.locked = first_unreadable(live, ledger, wanted.start, wanted.end, reverse=wanted.reverse)
         cursor = scan.cursor = Cursor(view, state, request.scan, replica.machine.group_time_ms(), scan.wall_ms)
         cursor.part.revision = revision
         cursor.part.guarantee = replies.GUARANTEES[scan.demand.guarantee]
         return cursor
+
+    def _wait(self, scan: _Scan, wanted: Footprint) -> None:
+        """Start again when the keys are unlocked."""
+
+        def done(vote: int) -> None:
+            if vote:
+                self._answer(scan, self._shards.locked(scan.request, scan.replica, vote))
+            else:
+                scan.has_waited = True
+                self._queue(scan)
+
+        until_ms = scan.stop_ms + self._shards.deadlines.of(scan.request) // 4
+        if scan.demand.guarantee is ReadConsistency.LINEARIZABLE:
+            self._shards.parking.until_unlocked(scan.replica, wanted, until_ms, done)
+        else:
+            self._shards.parking.until_settled(scan.replica, until_ms, done)
 
     def _expire(self, scan: _Scan) -> None:
         """Move group time past the expiry of the rows that were found, as for other reads (`reads/turn_reads.py`), and

@@ -23,6 +23,7 @@ from flotta_replica.codec import command_encoder, decode_value, encode_value
 from flotta_storage.core import keys
 from flotta_storage.core.noted_changes import HistorySplits
 from flotta_storage.core.shard_state import ShardState, Stage, decode_state, encode_state, read_state
+from flotta_storage.cross_shard.ledger import read_ledger
 from flotta_storage.split.open_splits import (
     Child,
     OpenSplit,
@@ -61,7 +62,7 @@ class SplitKind(enum.IntEnum):
 
     SPLIT = 1
     ALREADY = 2
-    NOT_NOW = 3  # the configuration has changed, an earlier split or a merge is open, or the shard is sealed
+    NOT_NOW = 3  # the configuration has changed, an earlier split, a merge or a part is open, or the shard is sealed
     MISFIT = 4  # the children are not what this shard splits into
 
 
@@ -97,7 +98,7 @@ def split_shard(overlay: Overlay, command: Command) -> SplitKind:
         return SplitKind.MISFIT
     if overlay.get(keys.SPLIT_KEY) is not None or state.conf_index != split.conf_index:
         return SplitKind.NOT_NOW
-    if state.stage is not Stage.SERVES or overlay.get(keys.HISTORY_KEY) is not None:
+    if state.stage is not Stage.SERVES or overlay.get(keys.HISTORY_KEY) is not None or read_ledger(overlay).parts:
         return SplitKind.NOT_NOW
     open_split = OpenSplit(split.shard_count, command.revision, command.now_ms, split.voters, split.children)
     overlay.put(keys.SPLIT_KEY, encode_open_split(open_split))

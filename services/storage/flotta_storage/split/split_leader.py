@@ -22,6 +22,7 @@ from flotta_runtime.logging import get_logger
 
 from flotta_storage.clocks.stamps import NO_STAMP, upkeep_stamp_ms
 from flotta_storage.core.moves import LeaderView
+from flotta_storage.cross_shard.holds import RESHAPING
 from flotta_storage.node_parts import NodeParts
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.split.early_copy import is_copying
@@ -144,6 +145,9 @@ class Splitting:
         role = self._groups.role(replica.group)
         if state is None or members.outgoing or role is None or replica.machine.applied_term() != role.term:
             return
+        replica.holds.begin(RESHAPING, self._groups.now_ms())
+        if replica.ledger().parts:
+            return  # they drain until the next round
         count = self._wanted_count(replica)
         wanted = [one for one in self._model.children(replica.shard_id) if one.awaited and one.shard_count == count]
         children = tuple(
@@ -161,6 +165,7 @@ class Splitting:
                 text = "the children on the map do not fit the shard"
                 self._log.error(text, shard=replica.shard_id, shard_count=count)
         elif outcome.result is SplitKind.SPLIT:
+            replica.holds.end(RESHAPING)
             self._copying_since_ms.pop(replica.group, None)
             self._log.info("shard split", shard=replica.shard_id, shard_count=count, index=outcome.index)
             self._on_change()

@@ -32,6 +32,8 @@ from flotta_replica.overlay import Layer
 from flotta_storage.core import dedup, keys
 from flotta_storage.core.noted_changes import NotedChange
 from flotta_storage.core.shard_state import ShardState, Stage, read_state
+from flotta_storage.cross_shard.key_locks import blocker, footprint_of
+from flotta_storage.cross_shard.ledger import read_ledger
 from flotta_storage.txns.txn_steps import (
     ANSWER_BYTES_MAX,
     KEPT_ANSWER_BYTES_MAX,
@@ -59,6 +61,7 @@ class TxnKind(enum.IntEnum):
     DEDUP_UNTIMELY = 4  # the request id's own time is too far from the shard's for exactly-once to be certain
     REFUSED = 5  # it cannot be done on these rows; `said` says why
     SPREAD = 6  # the shard does not own all of its keys
+    LOCKED = 7  # by a transaction across shards; the request id is not recorded
 
 
 @dataclass(slots=True)
@@ -115,6 +118,7 @@ def apply_txns(overlay: Overlay, commands: Sequence[Command]) -> list[Any]:
         overlay.multi_get(guarded)  # all at once; the gets below find them in the overlay
         run = dedup.new_run(overlay, len(guarded), commands[-1].now_ms)
     outcomes: list[Any] = []
+    ledger = read_ledger(overlay)
     for command, txn, guard in zip(commands, txns, guards, strict=True):
         if not state.admits(txn.epoch, txn.key):
             outcomes.append(TxnOutcome(TxnKind.SHARD_MOVED, command.revision))
@@ -125,6 +129,8 @@ def apply_txns(overlay: Overlay, commands: Sequence[Command]) -> list[Any]:
             answered = earlier_outcome(run, guard, txn.fingerprint, txn.request_id, command)
         if answered is None and not owns_all(state, txn.txn):
             answered = TxnOutcome(TxnKind.SPREAD, command.revision)
+        if answered is None and ledger.parts and blocker(overlay, ledger, footprint_of(txn.txn)):
+            answered = TxnOutcome(TxnKind.LOCKED, command.revision)
         if answered is not None:
             outcomes.append(answered)
             continue

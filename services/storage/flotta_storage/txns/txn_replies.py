@@ -24,6 +24,8 @@ def txn_reply(request: Operation, outcome: TxnOutcome, hints: Hints, now_ms: int
         return replies.moved(request, hints)
     if outcome.kind is TxnKind.DEDUP_UNTIMELY:
         return replies.untimely(request, group_ms)
+    if outcome.kind is TxnKind.LOCKED:
+        return replies.locked(request)
     reply = Reply(
         call=request.call,
         shard_id=request.shard_id,

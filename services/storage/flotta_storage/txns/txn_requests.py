@@ -21,13 +21,14 @@ from google.protobuf.message import DecodeError
 
 from flotta_storage.core import keys
 from flotta_storage.core.limits import Refusal, check_conditions, check_writable
+from flotta_storage.cross_shard.key_locks import Footprint, blocker, footprint_of
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests import replies
 from flotta_storage.requests.budget import Admitted
 from flotta_storage.requests.connection import Answer
 from flotta_storage.requests.shard_access import ShardAccess, request_limits
 from flotta_storage.txns.read_txns import Overdue, read_txn
-from flotta_storage.txns.txn_command import owns_all, txn_payload
+from flotta_storage.txns.txn_command import TxnKind, owns_all, txn_payload
 from flotta_storage.txns.txn_replies import SPREAD, txn_reply
 
 ANSWER_BYTES: Final = 16 << 10
@@ -103,14 +104,20 @@ class Transactions:
             answer([replies.moved(request, shards.hints) for request, _ in admitted], sum(size for _, size in admitted))
             return
         told, taken, told_bytes = list[Reply](), 0, 0
+        locked: list[tuple[Operation, int, Footprint]] = []
         overdue: list[Admitted] = []
         with closing(view):
             for request, size in admitted:
                 try:
                     if shards.budget.full:
                         reply = replies.rate_limited(request)
+                    elif (wanted := _if_locked(replica, request)) is not None:
+                        locked.append((request, size, wanted))
+                        continue
                     else:
                         reply = self._read_one(replica, view, request, now_ms)
+                except StateDamaged:
+                    reply = replies.unreadable(request, replica)
                 except Overdue:
                     overdue.append((request, size))
                     continue
@@ -121,6 +128,8 @@ class Transactions:
                     told, taken, told_bytes = [], 0, 0
         if told:
             answer(told, taken)
+        for request, size, wanted in locked:
+            shards.park(replica, request, size, answer, wanted)
         if overdue:
             self._propose(replica, overdue, answer, timeout_ms, now_ms)
 
@@ -129,10 +138,7 @@ class Transactions:
         if state is None or not state.admits(request.epoch, request.key):
             return replies.moved(request, shards.hints)
         wall_ms, revision = shards.stamps.of(replica, now_ms), replica.applied_revision()
-        try:
-            found = read_txn(view, state, Txn.FromString(request.value), revision, group_ms, wall_ms)
-        except StateDamaged:
-            return replies.unreadable(request, replica)
+        found = read_txn(view, state, Txn.FromString(request.value), revision, group_ms, wall_ms)
         return txn_reply(request, found, shards.hints, now_ms, group_ms)
 
     def _checked(self, request: Operation, no_puts: str) -> Reply | tuple[Replica, bool]:
@@ -171,11 +177,23 @@ class Transactions:
     def _done(
         self, proposed: Sequence[Admitted], answer: Answer, replica: Replica, now_ms: int, outcomes: list[Outcome]
     ) -> None:
-        group_ms = replica.machine.group_time_ms()
-        found = [
-            txn_reply(request, outcome.result, self._shards.hints, now_ms, group_ms)
-            if isinstance(outcome, Committed)
-            else replies.without_result(request, outcome, self._shards.hints)
-            for (request, _), outcome in zip(proposed, outcomes, strict=True)
-        ]
-        answer(found, sum(size for _, size in proposed))
+        shards, group_ms = self._shards, replica.machine.group_time_ms()
+        found, taken = list[Reply](), 0
+        for (request, size), outcome in zip(proposed, outcomes, strict=True):
+            if not isinstance(outcome, Committed):
+                found.append(replies.without_result(request, outcome, shards.hints))
+            elif outcome.result.kind is TxnKind.LOCKED:
+                shards.park(replica, request, size, answer, footprint_of(Txn.FromString(request.value)))
+                continue
+            else:
+                found.append(txn_reply(request, outcome.result, shards.hints, now_ms, group_ms))
+            taken += size
+        if found:
+            answer(found, taken)
+
+
+def _if_locked(replica: Replica, request: Operation) -> Footprint | None:
+    """The footprint of a transaction that has to wait for a lock."""
+    ledger = replica.ledger()
+    wanted = footprint_of(Txn.FromString(request.value)) if ledger.parts else None
+    return wanted if wanted is not None and blocker(replica.machine.view(), ledger, wanted) else None

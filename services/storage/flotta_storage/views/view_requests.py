@@ -5,6 +5,10 @@ before the request. The entry also moves group time to the present, so the view 
 shard has no group time before its first write. It gets the entry nevertheless, because a new leader may not have
 applied that write yet. The view stays on its node, even if another node leads the shard later.
 
+The view also waits for the parts of transactions across shards that are open then, since they may have committed. For a
+*cut*, the shard takes no new ones until the gateway has all views and confirms them. If no shard has had a part or a
+new epoch between its view and its confirmation, the views have each such transaction whole or not at all.
+
 Invariants: the number and the age of views are bounded, because each keeps deleted and replaced rows on disk. A view is
 closed only after its last reader.
 """
@@ -18,10 +22,11 @@ from typing import Final, Protocol
 
 from flotta_cluster.requests.request_limits import SNAPSHOT_IDLE_MS, VALUE_BYTES_MAX
 from flotta_consensus.api import Committed, Outcome
-from flotta_proto.flotta.storage_pb2 import CLOSE_VIEW, OPEN_VIEW, Operation, Reply, ViewOpened
+from flotta_proto.flotta.storage_pb2 import CLOSE_VIEW, CONFIRM_VIEW, OPEN_VIEW, Operation, Reply, ViewOpened
 
 from flotta_storage.clocks.stamps import NO_STAMP, upkeep_stamp_ms
 from flotta_storage.core.limits import Refusal
+from flotta_storage.core.shard_state import ShardState
 from flotta_storage.expiry.expire_command import expire_payload
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests import replies
@@ -65,6 +70,8 @@ class Views:
         for request in requests:
             if request.kind == OPEN_VIEW:
                 self._open_view(request, answer)
+            elif request.kind == CONFIRM_VIEW:
+                self._confirm(request, answer)
             elif request.kind == CLOSE_VIEW:
                 self._close_view(request.view)
                 answer([replies.done(request)], 0)
@@ -98,6 +105,10 @@ class Views:
             answer([replies.rate_limited(request)], 0)
         else:
             self._opening += 1
+            request.view = secrets.randbits(63) | 1
+            request.cut = request.cut and found[1].shard_count > 1  # a single view is always whole
+            if request.cut:
+                found[0].holds.begin(request.view, self._groups.now_ms())
             self._move_time(request, found[0], answer)
 
     def _move_time(self, request: Operation, replica: Replica, answer: Answer) -> None:
@@ -113,28 +124,62 @@ class Views:
         if isinstance(outcome, Committed) and stamp_ms == NO_STAMP and replica.machine.group_time_ms():
             self._move_time(request, replica, answer)  # the shard's first write came before the entry
             return
+        if isinstance(outcome, Committed):
+            done = partial(self._freeze, request, replica, answer)
+            self._shards.parking.until_settled(replica, self._shards.wait_until_ms(request), done)
+        else:
+            self._refuse(request, replica, answer, replies.without_result(request, outcome, self._shards.hints))
+
+    def _refuse(self, request: Operation, replica: Replica, answer: Answer, reply: Reply) -> None:
         self._opening -= 1
-        if not isinstance(outcome, Committed):
-            answer([replies.without_result(request, outcome, self._shards.hints)], OVERHEAD_BYTES)
-            return
+        replica.holds.end(request.view)
+        answer([reply], OVERHEAD_BYTES)
+
+    def _freeze(self, request: Operation, replica: Replica, answer: Answer, vote: int) -> None:
         state = replica.state()
-        if self._closed or state is None or state.sealed or (request.epoch and request.epoch != state.epoch):
-            answer([replies.moved(request, self._shards.hints)], OVERHEAD_BYTES)
+        if vote:
+            self._refuse(request, replica, answer, self._shards.locked(request, replica, vote))
             return
+        if self._closed or state is None or state.sealed or (request.epoch and request.epoch != state.epoch):
+            self._refuse(request, replica, answer, replies.moved(request, self._shards.hints))
+            return
+        self._opening -= 1
         now_ms, machine = self._groups.now_ms(), replica.machine
         revision = replica.applied_revision()
         view = KeptView(machine.freeze(), replica, state, machine.group_time_ms(), revision, now_ms, now_ms)
-        number = secrets.randbits(63) | 1
-        self._open[number] = view
+        self._open[request.view] = view
         self._schedule()
         opened = ViewOpened(
-            view=number, shard_index=state.shard_index, shard_count=state.shard_count, revision=revision
+            view=request.view,
+            shard_index=state.shard_index,
+            shard_count=state.shard_count,
+            revision=revision,
+            is_held=request.cut,
         )
         answer([replies.done(request, opened.SerializeToString(), revision=revision)], OVERHEAD_BYTES)
+
+    def _confirm(self, request: Operation, answer: Answer) -> None:
+        view = self._open.get(request.view)
+        if view is None or view.replica.shard_id != request.shard_id:
+            answer([replies.refused(request, Refusal("view", GONE, unmet=True))], 0)
+            return
+
+        def done(state: ShardState | Reply) -> None:
+            view.replica.holds.end(request.view)
+            ledger = view.replica.ledger()
+            is_same = isinstance(state, ShardState) and state.epoch == view.state.epoch
+            if is_same and not ledger.parts and ledger.last_revision <= view.revision:
+                answer([replies.done(request)], 0)
+            else:
+                text = f"{request.shard_id} has changed since its view, or cannot reach a quorum"
+                answer([replies.refused(request, Refusal("view", text, unmet=True))], 0)
+
+        self._shards.after_barrier(request, view.replica, done)
 
     def _close_view(self, number: int) -> None:
         view = self._open.pop(number, None)
         if view is not None:
+            view.replica.holds.end(number)
             view.close()
 
     def _schedule(self) -> None:

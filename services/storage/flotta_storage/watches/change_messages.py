@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from flotta_native import tell_writes
-from flotta_proto.flotta.storage_pb2 import ShardChanges
+from flotta_proto.flotta.storage_pb2 import ChangesWanted, ShardChanges
 from flotta_proto.flotta.watch_pb2 import Change, Range, Row
 
 from flotta_storage.core.keys import DATA_PREFIX
@@ -19,13 +19,13 @@ BYTES_MAX: Final = 4 << 20  # of keys and values in one answer
 PREFIX_BYTES: Final = len(DATA_PREFIX)
 
 
-def changes_after(records: Sequence[Record], after: int, state: ShardState, bytes_max: int) -> tuple[bytes, int]:
+def changes_after(records: Sequence[Record], after: int, state: ShardState, wanted: ChangesWanted) -> tuple[bytes, int]:
     """The first changes after a revision, as a serialised `ShardChanges`. They have at most `bytes_max` of keys and
     values, but there is at least one; empty: there is none. Also the revision of the last one, if others follow; 0:
-    these are all."""
+    these are all. Only `strong` requests get decisions, which name tables that a watcher may not be allowed to see."""
     shard = (state.shard_index, state.shard_count)
     found: list[bytes] = []
-    left, last = bytes_max, 0
+    left, last = min(wanted.bytes_max, BYTES_MAX), 0
     for record in records:
         if not isinstance(record, NoteRecord):
             _, _, first, now_ms, payloads, created_ms, refused = record
@@ -36,8 +36,9 @@ def changes_after(records: Sequence[Record], after: int, state: ShardState, byte
                 found.append(told)
                 last = revision
         else:
-            change = record.change
+            change = record.change if wanted.strong else record.change._replace(decision=b"")
             size = sum(len(key) - PREFIX_BYTES + len(value_of(row or b"")) for key, row in change.rows)
+            size += len(change.decision)
             is_full = size > left and bool(found)
             if not is_full:
                 found.append(ShardChanges(changes=(_noted(change, *shard),)).SerializeToString())
@@ -57,6 +58,7 @@ def _noted(change: NotedChange, index: int, count: int) -> Change:
         time_ms=change.time_ms,
         rows=[_row(key[PREFIX_BYTES:], row) for key, row in change.rows],
         cleared=cleared,
+        decision=change.decision,
     )
 
 

@@ -96,7 +96,7 @@ class FileReads:
             self.fail(poll, f"the history files of {poll.request.shard_id} cannot be read: {part.strerror}")
         elif poll in self.queue and isinstance(part, SegmentPart):
             wanted, former = poll.request.changes, replace(state, shard_count=part.shard_count)
-            changes, last = changes_after(part.records, poll.seen, former, min(wanted.bytes_max, BYTES_MAX))
+            changes, last = changes_after(part.records, poll.seen, former, wanted)
             if changes or part.split or part.shard_count != wanted.shard_count:
                 poll.page = FilePage(changes, last or part.upto, part.shard_count, None if last else part.split)
             else:  # readers take an answer without changes to mean that they have caught up

@@ -93,7 +93,7 @@ class History:
                 self._share.keep_sealed(self._group, final, note.revision)
             elif isinstance(note, NotedChange):
                 size = NOTE_BYTES + sum(ROW_BYTES + len(key) + len(row or b"") for key, row in note.rows)
-                size += sum(map(len, note.cleared or ()))
+                size += sum(map(len, note.cleared or ())) + len(note.decision)
                 self._records.append(NoteRecord(note.revision, size, note))
                 self._grow(size)
         self._share.notify(self._group)

@@ -46,7 +46,7 @@ from flotta_storage.requests import replies
 from flotta_storage.requests.connection import STOPPING, Answer
 from flotta_storage.requests.shard_access import ShardAccess
 from flotta_storage.views.view_requests import Timer
-from flotta_storage.watches.change_messages import BYTES_MAX, changes_after
+from flotta_storage.watches.change_messages import changes_after
 from flotta_storage.watches.file_reads import FileReads, Poll
 from flotta_storage.watches.history import History
 
@@ -141,14 +141,19 @@ class ShardWatches:
             answer([found], 0)
             return
 
-        def reply() -> None:
+        def reply(vote: int) -> None:
             replica, state = self._shard_of(request)
             if replica is None or state is None:
                 answer([replies.moved(request, self._shards.hints)], 0)
+            elif vote:
+                answer([self._shards.locked(request, replica, vote)], 0)
             else:
-                answer([_done(request, state, replica.applied_revision())], 0)
+                last = ShardChanges(cross_shard_revision=replica.ledger().last_revision).SerializeToString()
+                answer([_done(request, state, replica.applied_revision(), changes=last)], 0)
 
-        self._after_barrier(found[0], request, answer, reply)
+        # The revision covers all acknowledged writes, and a part that is open may belong to one.
+        settle = partial(self._shards.parking.until_settled, found[0], self._shards.wait_until_ms(request), reply)
+        self._after_barrier(found[0], request, answer, settle)
 
     def _begin(self, poll: Poll) -> None:
         request, answer = poll.request, poll.answer
@@ -263,7 +268,7 @@ class ShardWatches:
         if page is not None:
             changes, last = page.changes, 0 if split else min(page.upto, upto)
         else:
-            changes, last = changes_after(history.after(seen), seen, state, min(wanted.bytes_max, BYTES_MAX))
+            changes, last = changes_after(history.after(seen), seen, state, wanted)
         self._step_bytes += len(changes)
         if wanted.strong and len(changes) > CHANGE_BYTES_MAX:
             text = f"a change of {request.shard_id} has {len(changes)} bytes; the limit is {CHANGE_BYTES_MAX}"

@@ -16,6 +16,7 @@ from flotta_proto.flotta.kv_tables_pb2_grpc import add_KvServicer_to_server as a
 from flotta_runtime.rpc.server import service_of
 
 from flotta_gateway.face_context import Face, FaceContext
+from flotta_gateway.faces.flotta.cross_shard import CrossShardService
 from flotta_gateway.faces.flotta.functions import FunctionHandlers
 from flotta_gateway.faces.flotta.kv_handlers import KvHandlers, TableKvHandlers
 from flotta_gateway.faces.flotta.named_tables import FlottaTablesService
@@ -38,6 +39,7 @@ def face(gateway: FaceContext) -> Face:
             service_of(FlottaTablesService(gateway)),
             service_of(TableSizesService(gateway)),
             (txn_grpc.add_TransactionsServicer_to_server, transactions, "flotta.txn.v1.Transactions"),
+            service_of(CrossShardService(gateway)),
             service_of(SnapshotsService(gateway)),
             service_of(RangesService(gateway)),
             (txn_grpc.add_FunctionsServicer_to_server, functions, "flotta.txn.v1.Functions"),

@@ -1,5 +1,5 @@
 """`flotta.txn.v1.Snapshots`: scans of a table as it was when the snapshot was opened. Each shard is seen at a moment of
-its own.
+its own, but a transaction across shards is in it whole or not at all.
 
 A snapshot ends after an hour, after a minute without a read, and when a node that keeps a part of it stops.
 """
@@ -30,7 +30,7 @@ class SnapshotsService(SnapshotsServicer):
     async def Open(self, request: OpenRequest, context: Any) -> OpenResponse:
         table = checked(request.table or DEFAULT_TABLE)
         try:
-            snapshot = await self._snapshots.open(table, self._gateway.deadline_ms(context))
+            snapshot = await self._snapshots.open_cut(table, self._gateway.deadline_ms(context))
         except (ServiceError, RequestFailed) as error:
             return OpenResponse(status=status_after(error))
         return OpenResponse(status=Status(code=Status.OK), snapshot=snapshot)

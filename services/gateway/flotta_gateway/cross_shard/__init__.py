@@ -1,0 +1,1 @@
+"""Transactions across shards and tables: the gateway drives their two-phase commit."""

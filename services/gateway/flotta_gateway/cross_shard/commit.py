@@ -1,0 +1,284 @@
+"""The two-phase commit of one request: all shards but the home prepare, the home decides, and the others finish.
+
+The gateway keeps nothing that matters. If it stops at any step, the shards end the attempt by themselves
+(`flotta_storage/cross_shard/recovery.py`).
+
+Invariants:
+- Only the home says "committed" or "conflict". A failed prepare may have met the rows of this very request, committed
+  in an earlier attempt, so the home is asked even then.
+- Parts are aborted only before the decide is sent, or after a verdict of the home's log. Other refusals prove nothing.
+- A decide is repeated only at the Raft group that the parts name.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from functools import partial
+from typing import Any, Final
+
+from flotta_cluster.errors import KvCode, ServiceError
+from flotta_cluster.hashing import table_of
+from flotta_cluster.permissions import Right
+from flotta_cluster.requests.node_requests import add_trace
+from flotta_cluster.requests.request_checks import RequestLimits
+from flotta_cluster.retry import Failure, Fate, failure_of_error
+from flotta_cluster.shard_map import Route, ShardMap
+from flotta_proto.flotta import cross_shard_pb2 as pb
+from flotta_proto.flotta.cross_shard_pb2 import Verdict
+from flotta_proto.flotta.storage_pb2 import DECIDE, FINISH, PREPARE, READ_TXN, Operation, OperationKind, Reply
+from flotta_proto.flotta.txn_pb2 import CommitResponse, CrossShardRequest, CrossShardResponse
+from flotta_proto.kvdb.gateway_pb2 import RequestContext, Status
+from flotta_runtime.security.credentials import ALL_ALLOWED
+from google.protobuf.message import Message
+
+from flotta_gateway.cross_shard.parts import (
+    NoRoute,
+    Part,
+    check_request,
+    check_table,
+    divide,
+    fingerprint_of,
+    needs_no_locks,
+)
+from flotta_gateway.dispatch.call import GatewayCall
+from flotta_gateway.dispatch.node_call import NodeCall, RequestFailed, answers_to
+from flotta_gateway.face_context import FaceContext
+
+FINISH_MS: Final = 1_000  # after that, the shards ask the home
+FENCES_MAX: Final = 10_000
+_CHANGING: Final = "nothing was written: the shards of the transaction are being changed, or wait for another shard"
+
+
+class _PartCall(NodeCall):
+    """A request to the shard of a part. It never goes to a shard that has taken that one's keys."""
+
+    def __init__(
+        self, part: Part, request: Operation, context: RequestContext, deadline_ms: float, done: Callable[[Any], None]
+    ) -> None:
+        super().__init__(request, deadline_ms, done)
+        self.table, self.part = part.table, part
+        self.right = Right.WRITE if part.txn.success else Right.READ
+        self.keys = len(part.txn.compares) + len(part.txn.success)
+        self.node_request = request
+        add_trace(request, context)
+
+    def route_in(self, current: ShardMap) -> Route | None:
+        record = current.shards.get(self.part.route.shard_id)
+        if record is None or record.detail.group_id != self.part.group:
+            return None
+        table = current.table_by_id(record.detail.table)
+        return self.part.route if table is None else current.route_at(table, record.detail.shard_index)
+
+    def gives_up(self, current: ShardMap) -> bool:
+        return self.route_in(current) is None
+
+
+class CrossShardCommits:
+    """Commits requests. It remembers the fence of each home, which saves a round of asking."""
+
+    def __init__(self, gateway: FaceContext) -> None:
+        self._gateway = gateway
+        self._limits = RequestLimits(value_bytes_max=gateway.settings.value_bytes_max)
+        self._fences: dict[int, int] = {}  # by group
+
+    async def commit(self, request: CrossShardRequest, deadline_ms: float) -> CrossShardResponse:
+        """Raises a ServiceError or RequestFailed. Only TIMEOUT and INTERNAL leave the outcome open."""
+        check_request(request, self._limits)
+        commit = _Commit(self._gateway, self._fences, request, deadline_ms)
+        try:
+            return await commit.run()
+        except (RequestFailed, ServiceError) as error:
+            if not commit.in_doubt:
+                raise
+            failure = error.failure if isinstance(error, RequestFailed) else failure_of_error(error)
+            text = f"the transaction may have committed: {failure.message}"
+            raise RequestFailed(Failure(Fate.LOST, KvCode.TIMEOUT, text, shard_id=failure.shard_id)) from error
+
+
+class _Commit:
+    def __init__(
+        self, gateway: FaceContext, fences: dict[int, int], request: CrossShardRequest, deadline_ms: float
+    ) -> None:
+        self._gateway, self._fences, self._request, self._deadline_ms = gateway, fences, request, deadline_ms
+        self._request_id = ""  # a request without writes can do no harm twice
+        if any(table.txn.success for table in request.tables):
+            own_id = f"flotta:{gateway.clock.wall_ms()}:g{self._random().hex()}"
+            self._request_id = request.ctx.request_id or own_id
+        self._time_ms = 0
+        self.in_doubt = False  # an attempt may have committed
+
+    def _random(self) -> bytes:
+        return b"".join(int(self._gateway.jitter() * (1 << 32)).to_bytes(4, "big") for _ in range(2))
+
+    async def run(self) -> CrossShardResponse:
+        gateway = self._gateway
+        for table in self._request.tables:
+            await gateway.scanner.shards(table.name, self._deadline_ms)
+        stale = -1
+        while True:
+            stale += 1
+            current = gateway.scanner.maps.current
+            self._check_tables(current)
+            try:
+                parts = divide(self._request, current)
+            except NoRoute as lacking:
+                await gateway.scanner.pause(stale, self._deadline_ms, str(lacking))
+                continue
+            work = self._confirm(parts) if needs_no_locks(self._request) else self._attempt(parts, current.version)
+            verdict = await work
+            if verdict.kind != Verdict.STALE:
+                return self._response(verdict, parts)
+            if verdict.HasField("refusal"):
+                raise RequestFailed(_failure_of(verdict.refusal))
+            if stale or not verdict.fence or verdict.is_held:  # a raised fence alone needs no pause
+                await gateway.scanner.pause(min(stale // 4, 3), self._deadline_ms, _CHANGING)
+
+    def _check_tables(self, current: ShardMap) -> None:
+        """Before each attempt, so that a refused transaction locks nothing."""
+        caller = self._gateway.permissions.caller()
+        for table in self._request.tables:
+            routes, writes = current.table(table.name), bool(table.txn.success)
+            if routes is None:
+                raise self._gateway.permissions.missing_table(caller, table.name)
+            caller.require(Right.WRITE if writes else Right.READ, routes.table_id, table.name)
+            check_table(table.name, routes, writes=writes)
+
+    def _response(self, verdict: Verdict, parts: Sequence[Part]) -> CrossShardResponse:
+        routes = {part.table: part.route for part in parts}
+        response = CrossShardResponse(status=Status(code=Status.OK), time_ms=self._time_ms)
+        response.succeeded = verdict.kind == Verdict.COMMITTED
+        for route in (routes[table.name] for table in self._request.tables):
+            response.tables.add(table_id=table_of(route.shard_id), shard_count=route.shard_count)
+        return response
+
+    async def _confirm(self, parts: Sequence[Part]) -> Verdict:
+        """Have each shard compare behind a read barrier, without a log entry."""
+        answers, _ = await self._ask(READ_TXN, [(part, part.txn) for part in parts])
+        for answer in answers:
+            if isinstance(answer, Reply) and not CommitResponse.FromString(answer.value).succeeded:
+                return Verdict(kind=Verdict.CONFLICT)
+        for part, answer in zip(parts, answers, strict=True):
+            if isinstance(answer, Failure):
+                # The request was checked, so its keys are what is wrong: the shard has split.
+                if answer.code is KvCode.INVALID_ARGUMENT or self._is_gone(part):
+                    return Verdict(kind=Verdict.STALE)
+                raise RequestFailed(_not_written(answer))
+        return Verdict(kind=Verdict.COMMITTED)
+
+    async def _attempt(self, parts: Sequence[Part], map_version: int) -> Verdict:
+        home, *others = parts
+        attempt_id = self._gateway.clock.wall_ms().to_bytes(8, "big") + self._random()
+        fence = self._fences.get(home.group, 0)
+        attempt = pb.Attempt(id=attempt_id, home_group=home.group, fence=fence, map_version=map_version)
+        finish: pb.Finish | None = pb.Finish(attempt_id=attempt_id)  # None: only the home knows how the parts end
+        try:
+            verdicts = await self._prepare(attempt, others)
+            if stale := [verdict for verdict in verdicts if verdict.kind == Verdict.STALE]:
+                return max(stale, key=lambda verdict: verdict.HasField("refusal"))
+            others = [part for part, verdict in zip(others, verdicts, strict=True) if verdict.HasField("vote")]
+            has_conflict = len(others) < len(verdicts)
+            if has_conflict and not self._request_id:
+                return Verdict(kind=Verdict.CONFLICT)
+            decide = pb.Decide(
+                attempt=attempt,
+                key=home.key,
+                epoch=home.route.epoch,
+                txn=home.txn,
+                request_id=self._request_id.encode(),
+                fingerprint=fingerprint_of(self._request),
+                votes=[verdict.vote for verdict in verdicts if verdict.HasField("vote")],
+                has_conflict=has_conflict,
+            )
+            finish = None
+            (answer,), was_sent = await self._ask(DECIDE, [(home, decide)])
+            if isinstance(answer, Failure):
+                finish = None if was_sent else pb.Finish(attempt_id=attempt_id)
+                return self._undecided(home, answer)
+            verdict = self._decided(home, answer)
+            finish = pb.Finish(attempt_id=attempt_id, decision=verdict.decision if verdict.decision.votes else None)
+            return verdict
+        finally:
+            if finish is not None:
+                self._finish(others, finish)
+
+    async def _prepare(self, attempt: pb.Attempt, parts: Sequence[Part]) -> list[Verdict]:
+        asked = [
+            (one, pb.Prepare(attempt=attempt, group=one.group, epoch=one.route.epoch, txn=one.txn)) for one in parts
+        ]
+        verdicts = []
+        for part, answer in zip(parts, (await self._ask(PREPARE, asked))[0], strict=True):
+            if isinstance(answer, Reply):
+                verdicts.append(Verdict.FromString(answer.value))
+            elif self._is_gone(part):
+                verdicts.append(Verdict(kind=Verdict.STALE))
+            else:
+                raise RequestFailed(_not_written(answer))
+        return verdicts
+
+    def _decided(self, home: Part, reply: Reply) -> Verdict:
+        verdict = Verdict.FromString(reply.value)
+        if len(self._fences) >= FENCES_MAX:
+            self._fences.clear()
+        self._fences[home.group], self._time_ms = verdict.fence, reply.time_ms
+        return verdict
+
+    def _undecided(self, home: Part, failure: Failure) -> Verdict:
+        """The decide has no verdict. If its shard has merged, the request id has moved with the keys."""
+        self.in_doubt |= bool(self._request_id) and failure.code in (KvCode.TIMEOUT, KvCode.INTERNAL)
+        if self._is_gone(home):
+            return Verdict(kind=Verdict.STALE)
+        raise RequestFailed(failure if self.in_doubt else _not_written(failure))
+
+    def _is_gone(self, part: Part) -> bool:
+        record = self._gateway.scanner.maps.current.shards.get(part.route.shard_id)
+        return record is None or record.detail.group_id != part.group
+
+    async def _ask(
+        self, kind: OperationKind.ValueType, asked: Sequence[tuple[Part, Message]]
+    ) -> tuple[list[Reply | Failure], bool]:
+        """The answers, and whether any request may have left this gateway."""
+        dispatcher, made = self._gateway.dispatcher, list[GatewayCall]()
+
+        def submit(calls: Sequence[GatewayCall]) -> None:
+            made.extend(calls)
+            dispatcher.submit_to_shards(calls, each_counts=True)
+
+        request_id = self._request_id if kind == DECIDE else ""
+        make = [
+            partial(
+                _PartCall,
+                part,
+                Operation(kind=kind, key=part.key, value=message.SerializeToString(), request_id=request_id),
+                self._request.ctx,
+                self._deadline_ms,
+            )
+            for part, message in asked
+        ]
+        answers = await answers_to(dispatcher, make, submit, failures=True)
+        return answers, any(call.route is not None for call in made)
+
+    def _finish(self, parts: Sequence[Part], finish: pb.Finish) -> None:
+        """Nobody waits for the answers. It needs no permission, because the locks must go in any case."""
+        value, until_ms = finish.SerializeToString(), self._gateway.clock.monotonic_ms() + FINISH_MS
+        calls = []
+        for part in parts:
+            call = _PartCall(part, Operation(kind=FINISH, value=value), self._request.ctx, until_ms, lambda _: None)
+            call.presented = ALL_ALLOWED
+            calls.append(call)
+        if calls:
+            self._gateway.dispatcher.submit_to_shards(calls)
+
+
+def _not_written(failure: Failure) -> Failure:
+    """A step that cannot commit anything has failed."""
+    if failure.code is KvCode.INVALID_ARGUMENT and failure.message.startswith("kind is"):
+        text = f"storage node {failure.address} runs a release without transactions across shards: upgrade it first"
+        return replace(failure, code=KvCode.PRECONDITION_FAILED, message=text)
+    if failure.code in (KvCode.TIMEOUT, KvCode.INTERNAL):
+        return replace(failure, code=KvCode.UNAVAILABLE, message=f"nothing was written: {failure.message}")
+    return failure
+
+
+def _failure_of(status: Status) -> Failure:
+    return Failure(Fate.REPLIED, KvCode(status.code), status.message, retry_after_ms=status.retry_after_ms)

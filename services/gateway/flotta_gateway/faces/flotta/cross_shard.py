@@ -1,0 +1,35 @@
+"""`flotta.txn.v1.CrossShard`: transactions over keys of any shards and tables."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from flotta_cluster.errors import InvalidArgument, ServiceError
+from flotta_proto.flotta.txn_pb2 import CrossShardRequest, CrossShardResponse
+from flotta_proto.flotta.txn_pb2_grpc import CrossShardServicer
+
+from flotta_gateway.cross_shard.commit import CrossShardCommits
+from flotta_gateway.dispatch.node_call import RequestFailed, status_after
+from flotta_gateway.face_context import FaceContext
+
+DISABLED: Final = (
+    "the keys of a transaction must be in one shard, because this gateway has `cross_shard_transactions` turned off"
+)
+
+
+class CrossShardService(CrossShardServicer):
+    def __init__(self, gateway: FaceContext) -> None:
+        self._gateway = gateway
+        self._commits = CrossShardCommits(gateway)
+
+    async def Commit(self, request: CrossShardRequest, context: Any) -> CrossShardResponse:
+        try:
+            if not self._gateway.settings.cross_shard_transactions:
+                raise InvalidArgument(DISABLED)
+            self._gateway.scanner.admit((request.ctx.tenant_id, request.ctx.principal))
+            return await self._commits.commit(request, self._gateway.deadline_ms(context))
+        except ServiceError as error:
+            return CrossShardResponse(status=status_after(error))
+        except RequestFailed as error:
+            untimely, time_ms = error.failure.untimely, error.failure.time_ms
+            return CrossShardResponse(status=status_after(error), untimely=untimely, time_ms=time_ms if untimely else 0)

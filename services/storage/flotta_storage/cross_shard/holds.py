@@ -1,0 +1,29 @@
+"""Holds: a leader takes no new attempts for a moment, so that its open parts drain before a split, a seal or a cut.
+
+Holds live in memory and serve progress only. The entries and checks that need a drained shard look at its ledger.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import Final
+
+HOLD_MS: Final = 1_000
+RESHAPING: Final = 0  # the holder for splits and merges; a cut holds under the number of its view
+
+
+@dataclass(slots=True, eq=False)
+class Holds:
+    is_stuck: bool = False  # a part has been open for long, so a hold would only stop others in vain
+    _until_ms: dict[int, int] = field(default_factory=dict)
+
+    def begin(self, holder: int, now_ms: int) -> None:
+        """Begin or renew a hold."""
+        self._until_ms = {other: until_ms for other, until_ms in self._until_ms.items() if until_ms > now_ms}
+        self._until_ms[holder] = now_ms + HOLD_MS
+
+    def end(self, holder: int) -> None:
+        self._until_ms.pop(holder, None)
+
+    def is_held(self, now_ms: int) -> bool:
+        return not self.is_stuck and any(until_ms > now_ms for until_ms in self._until_ms.values())

@@ -1,0 +1,118 @@
+"""The commands `kv.decide@1` and `kv.fence@1` of the home, the shard that decides a transaction. Pure.
+
+A decide that commits is the moment of the whole transaction: all that it has read is either compared in this entry, or
+has been locked since its compare.
+
+Invariants:
+- Every verdict is final for its attempt, because the gateway aborts the other parts after it. COMMITTED and CONFLICT
+  are recorded under the request id. After STALE, the epoch or the fence has passed that of the attempt.
+- A decision stays until all its parts are finished. It does not expire, and does not move to the child of a split.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from flotta_proto.flotta.cross_shard_pb2 import Decide, Decision, Fence, Verdict
+from flotta_proto.flotta.txn_pb2 import CommitResponse
+from flotta_replica.api import Command, Overlay
+from flotta_replica.codec import command_encoder
+from flotta_replica.dedup import row_key
+
+from flotta_storage.core import dedup, keys
+from flotta_storage.core.shard_state import ShardState, read_state
+from flotta_storage.cross_shard.key_locks import blocker, footprint_of
+from flotta_storage.cross_shard.ledger import Ledger, read_ledger, write_ledger
+from flotta_storage.cross_shard.part_commands import VERSION, Changes, changes_of, store, vote_of
+from flotta_storage.txns.txn_command import TxnKind, TxnOutcome, earlier_outcome, kept_outcome, owns_all
+
+DECIDE: Final = "kv.decide"
+FENCE: Final = "kv.fence"
+
+decide_payload: Final = command_encoder(DECIDE, VERSION)
+fence_payload: Final = command_encoder(FENCE, VERSION)
+
+
+def decide(overlay: Overlay, command: Command) -> Verdict | TxnOutcome:
+    """`kv.decide@1`. A `TxnOutcome` says why the request is refused."""
+    asked, state, ledger = Decide.FromString(command.args), read_state(overlay), read_ledger(overlay)
+    # First, because a split may have changed the epoch and taken the request id away since the attempt committed.
+    if (known := overlay.get(keys.DECISION_PREFIX + asked.attempt.id)) is not None:
+        return _committed(Decision.FromString(known), ledger)
+    if state is None or state.sealed or state.epoch > asked.epoch:
+        return Verdict(kind=Verdict.STALE, fence=ledger.fence)
+    guard = row_key(state.table.encode(), asked.key, asked.request_id) if asked.request_id else b""
+    run = dedup.new_run(overlay, 1, command.now_ms)
+    if guard and (earlier := earlier_outcome(run, guard, asked.fingerprint, asked.request_id, command)) is not None:
+        return _verdict_of(earlier, ledger)
+    is_current = state.epoch == asked.epoch and ledger.fence == asked.attempt.fence and owns_all(state, asked.txn)
+    if asked.is_declined or not is_current:
+        fenced = ledger._replace(fence=max(ledger.fence, asked.attempt.fence + 1))
+        write_ledger(overlay, state, fenced)
+        return Verdict(kind=Verdict.STALE, fence=fenced.fence)
+    found: Changes | Verdict | TxnOutcome = Verdict(kind=Verdict.CONFLICT)
+    if not asked.has_conflict and not blocker(overlay, ledger, footprint_of(asked.txn)):
+        found = changes_of(overlay, command, asked.txn)
+    if isinstance(found, list):
+        verdict = _commit(overlay, command, state, ledger, asked, found, guard)
+        outcome = _outcome(command, CommitResponse(succeeded=True, version=verdict.version))
+    else:
+        outcome = found if isinstance(found, TxnOutcome) else _outcome(command, CommitResponse())
+        store(overlay, command, state, [], b"", guard)
+    if guard:
+        run.record(guard, asked.fingerprint, kept_outcome(outcome), command.now_ms)
+    return verdict if isinstance(found, list) else _verdict_of(outcome, ledger)
+
+
+def _commit(
+    overlay: Overlay, command: Command, state: ShardState, ledger: Ledger, asked: Decide, changes: Changes, guard: bytes
+) -> Verdict:
+    home = vote_of(state, asked.attempt.home_group, command.revision, changes)
+    decision = Decision(attempt=asked.attempt, home=home, votes=asked.votes, time_ms=command.now_ms)
+    row = decision.SerializeToString()
+    store(overlay, command, state, changes, row if asked.votes else b"", guard)
+    # For a part without rows, a commit and an abort are the same.
+    is_needed = any(vote.has_rows for vote in asked.votes)
+    if is_needed:
+        overlay.put(keys.DECISION_PREFIX + asked.attempt.id, row)
+    if asked.votes:
+        after = ledger._replace(decisions=ledger.decisions + is_needed, last_revision=command.revision)
+        write_ledger(overlay, state, after)
+    return _committed(decision, ledger)
+
+
+def _committed(decision: Decision, ledger: Ledger) -> Verdict:
+    version = decision.home.revision if decision.home.has_rows else 0
+    return Verdict(kind=Verdict.COMMITTED, decision=decision, version=version, fence=ledger.fence)
+
+
+def _outcome(command: Command, response: CommitResponse) -> TxnOutcome:
+    return TxnOutcome(TxnKind.DONE, command.revision, response.SerializeToString())
+
+
+def _verdict_of(outcome: TxnOutcome, ledger: Ledger) -> Verdict | TxnOutcome:
+    """The answer from the record of a request id. It has no decision, so the parts of this attempt abort."""
+    if outcome.kind is not TxnKind.DONE:
+        return outcome
+    response = CommitResponse.FromString(outcome.said)
+    kind = Verdict.COMMITTED if response.succeeded else Verdict.CONFLICT
+    return Verdict(kind=kind, version=response.version, fence=ledger.fence)
+
+
+def fence(overlay: Overlay, command: Command) -> list[Decision]:
+    """`kv.fence@1`. Returns the decisions of the attempts that have one."""
+    asked, state, before = Fence.FromString(command.args), read_state(overlay), read_ledger(overlay)
+    ledger, decisions = before, []
+    for attempt in asked.attempts:
+        row = overlay.get(keys.DECISION_PREFIX + attempt.id)
+        if row is None:
+            ledger = ledger._replace(fence=max(ledger.fence, attempt.fence + 1))
+        else:
+            decisions.append(Decision.FromString(row))
+    row_keys = [keys.DECISION_PREFIX + attempt_id for attempt_id in dict.fromkeys(asked.forget)]
+    stored = [key for key, row in zip(row_keys, overlay.multi_get(row_keys), strict=True) if row is not None]
+    overlay.write((), stored)
+    ledger = ledger._replace(decisions=ledger.decisions - len(stored))
+    if state is not None and ledger != before:
+        write_ledger(overlay, state, ledger)
+    return decisions

@@ -1,0 +1,152 @@
+"""The commands `kv.prepare@1` and `kv.finish@1`: a shard's part of a transaction that another shard decides. Pure.
+
+Invariants:
+- From its prepare to its finish, nothing that a part has read or will write changes, or is seen to change.
+- A part commits only if the decision lists its vote. A late duplicate of a prepare has another revision, and is
+  discarded.
+- A finish cannot fail, whatever the epoch is.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from flotta_proto.flotta.cross_shard_pb2 import Finish, Part, Prepare, Verdict, Vote
+from flotta_proto.flotta.txn_pb2 import Txn
+from flotta_replica.api import Command, Overlay, View
+from flotta_replica.codec import command_encoder
+from flotta_replica.overlay import Layer
+
+from flotta_storage.core import keys
+from flotta_storage.core.noted_changes import NotedChange
+from flotta_storage.core.rows import header_of, headers_of
+from flotta_storage.core.shard_state import ShardState, Stage, read_state
+from flotta_storage.cross_shard.key_locks import Footprint, blocker, footprint_of, lock, unlock
+from flotta_storage.cross_shard.ledger import OpenPart, read_ledger, write_ledger
+from flotta_storage.txns.txn_command import TxnKind, TxnOutcome, add_to_history, owns_all, run_steps
+from flotta_storage.txns.txn_steps import KEPT_ANSWER_BYTES_MAX, Passing, TxnRows
+
+PREPARE: Final = "kv.prepare"
+FINISH: Final = "kv.finish"
+VERSION: Final = 1
+PARTS_MAX: Final = 1_000  # open ones of a shard
+PARTS_BYTES_MAX: Final = 64 << 20
+
+prepare_payload: Final = command_encoder(PREPARE, VERSION)
+finish_payload: Final = command_encoder(FINISH, VERSION)
+
+Changes = list[tuple[bytes, bytes | None]]
+"""Stored keys, and their new rows; None: deleted."""
+
+
+def prepare(overlay: Overlay, command: Command) -> Verdict | TxnOutcome:
+    """`kv.prepare@1`. A `TxnOutcome` says why the part cannot be done on these rows."""
+    asked, state, ledger = Prepare.FromString(command.args), read_state(overlay), read_ledger(overlay)
+    if (known := ledger.part_of(asked.attempt.id)) is not None:
+        return Verdict(kind=Verdict.PREPARED, vote=stored_part(overlay, known.vote).vote)
+    if state is None or state.sealed or state.epoch != asked.epoch or not owns_all(state, asked.txn):
+        return Verdict(kind=Verdict.STALE)
+    if len(ledger.parts) >= PARTS_MAX or sum(part.size for part in ledger.parts) >= PARTS_BYTES_MAX:
+        return Verdict(kind=Verdict.STALE, is_held=True)
+    changes = changes_of(overlay, command, asked.txn)
+    if not isinstance(changes, list):
+        return changes
+    held = _with_expiring_rows(overlay, footprint_of(asked.txn), command.now_ms)
+    if blocker(overlay, ledger, held):
+        return Verdict(kind=Verdict.CONFLICT)
+    vote = vote_of(state, asked.group, command.revision, changes)
+    row = Part(
+        attempt=asked.attempt,
+        vote=vote,
+        locked=sorted((*held.writes, *held.reads)),
+        keys=[row_key[len(keys.DATA_PREFIX) :] for row_key, _ in changes],
+        rows=[stored or b"" for _, stored in changes],
+    ).SerializeToString()
+    overlay.put(keys.part_key(command.revision), row)
+    lock(overlay, command.revision, held)
+    opened = OpenPart(command.revision, asked.attempt.id, len(row), bool(held.scans))
+    write_ledger(overlay, state, ledger._replace(last_revision=command.revision, parts=(*ledger.parts, opened)))
+    return Verdict(kind=Verdict.PREPARED, vote=vote)
+
+
+def finish(overlay: Overlay, command: Command) -> None:
+    """`kv.finish@1`."""
+    asked, state, ledger = Finish.FromString(command.args), read_state(overlay), read_ledger(overlay)
+    opened = ledger.part_of(asked.attempt_id)
+    if state is None or opened is None:
+        return
+    part = stored_part(overlay, opened.vote)
+    if part.vote in asked.decision.votes:
+        changes = [(keys.data_key(key), row or None) for key, row in zip(part.keys, part.rows, strict=True)]
+        store(overlay, command, state, changes, asked.decision.SerializeToString())
+    unlock(overlay, opened.vote, part.locked, has_ranges=opened.has_ranges)
+    overlay.delete(keys.part_key(opened.vote))
+    others = tuple(other for other in ledger.parts if other is not opened)
+    write_ledger(overlay, state, ledger._replace(last_revision=command.revision, parts=others))
+
+
+def stored_part(view: View, vote: int) -> Part:
+    """The part of the ledger with this vote."""
+    row = view.get(keys.part_key(vote))
+    if row is None:
+        raise ValueError(f"the ledger lists a part at revision {vote}, but its row is missing")
+    return Part.FromString(row)
+
+
+def vote_of(state: ShardState, group: int, revision: int, changes: Changes) -> Vote:
+    return Vote(
+        shard_id=state.shard_id,
+        group=group,
+        shard_index=state.shard_index,
+        shard_count=state.shard_count,
+        revision=revision,
+        has_rows=bool(changes),
+    )
+
+
+def changes_of(overlay: Overlay, command: Command, txn: Txn) -> Changes | Verdict | TxnOutcome:
+    """The rows that a shard's part would write now, or why it cannot. Nothing is written."""
+    layer = Layer(Passing(overlay))
+    rows = TxnRows(layer, command, KEPT_ANSWER_BYTES_MAX)
+    outcome, succeeded = run_steps(rows, txn, command.revision)
+    if outcome.kind is not TxnKind.DONE:
+        return outcome
+    if not succeeded:
+        return Verdict(kind=Verdict.CONFLICT)
+    written = layer.written()
+    return [(key, written[key]) for key in rows.changed if written[key] is not None or not layer.was_absent(key)]
+
+
+def store(
+    overlay: Overlay, command: Command, state: ShardState, changes: Changes, decision: bytes, guard: bytes = b""
+) -> None:
+    """Write the rows of a committed part. `guard`: the row of a request id that the same entry records."""
+    before = headers_of(overlay, [row_key for row_key, _ in changes])
+    for row_key, row in changes:
+        key, replaced = row_key[len(keys.DATA_PREFIX) :], before[row_key]
+        if replaced is not None and replaced.expire_ms:
+            overlay.delete(keys.expiry_key(replaced.expire_ms, key))
+        if row is None:
+            overlay.delete(row_key)
+            continue
+        overlay.put(row_key, row)
+        if expire_ms := header_of(row).expire_ms:
+            overlay.put(keys.expiry_key(expire_ms, key), b"")
+    if changes:
+        overlay.note(NotedChange(command.revision, command.now_ms, changes, None, decision))
+    if state.stage is Stage.SOURCE:
+        add_to_history(overlay, command.revision, [*before, guard])
+
+
+def _with_expiring_rows(overlay: Overlay, wanted: Footprint, now_ms: int) -> Footprint:
+    """Rows with a TTL are locked exclusively even if they are only read, so that nobody sees them expire before the
+    transaction is decided. The compares have held, so the ranges are short."""
+    headers = headers_of(overlay, map(keys.data_key, wanted.reads))
+    for start, end in wanted.scans:
+        headers.update((row_key, header_of(row)) for row_key, row in overlay.pass_over(*keys.data_bounds(start, end)))
+    expiring = {
+        row_key[len(keys.DATA_PREFIX) :]
+        for row_key, header in headers.items()
+        if header is not None and header.expire_ms > now_ms
+    }
+    return Footprint({*wanted.reads} - expiring, {*wanted.writes} | expiring, wanted.scans)

@@ -1,0 +1,153 @@
+"""Prepares, decides and finishes, from the request to the reply.
+
+Invariant: only the log gives a verdict on a decide, because the request may repeat one that has committed. A leader
+that cannot take a decide logs it as declined.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+from typing import Final, NamedTuple
+
+from flotta_cluster.errors import InvalidArgument, PayloadTooLarge
+from flotta_cluster.requests.txn_checks import check_part, writes_rows
+from flotta_consensus.api import Committed, Outcome
+from flotta_proto.flotta.cross_shard_pb2 import Decide, Finish, Prepare, Verdict
+from flotta_proto.flotta.storage_pb2 import DECIDE, FINISH, PREPARE, Operation, Reply
+from flotta_proto.flotta.txn_pb2 import Txn
+from flotta_proto.kvdb.gateway_pb2 import Status
+from flotta_replica.dedup import FINGERPRINT_BYTES, REQUEST_ID_BYTES_MAX
+from google.protobuf.message import DecodeError
+
+from flotta_storage.clocks.stamps import upkeep_stamp_ms
+from flotta_storage.core.dedup import attempt_ms
+from flotta_storage.core.limits import Limits, Refusal, check_key, check_writable
+from flotta_storage.cross_shard.home_commands import decide_payload
+from flotta_storage.cross_shard.key_locks import footprint_of
+from flotta_storage.cross_shard.ledger import ATTEMPT_ID_BYTES
+from flotta_storage.cross_shard.part_commands import finish_payload, prepare_payload
+from flotta_storage.replicas.replica_table import Replica
+from flotta_storage.requests import replies
+from flotta_storage.requests.budget import OVERHEAD_BYTES
+from flotta_storage.requests.connection import Answer
+from flotta_storage.requests.shard_access import ShardAccess, request_limits
+from flotta_storage.txns.txn_command import TxnOutcome
+from flotta_storage.txns.txn_replies import txn_reply
+
+_MESSAGES: Final[dict[int, type[Prepare | Decide | Finish]]] = {PREPARE: Prepare, DECIDE: Decide, FINISH: Finish}
+
+
+class _Entry(NamedTuple):
+    request: Operation
+    payload: bytes
+    declined: Verdict | None = None  # what to add to a STALE verdict
+
+    @property
+    def size(self) -> int:
+        return len(self.payload) + OVERHEAD_BYTES
+
+
+class PartRequests:
+    def __init__(self, shards: ShardAccess) -> None:
+        self._shards = shards
+
+    def take(self, requests: Sequence[Operation], answer: Answer, no_puts: str) -> None:
+        """Propose the entries of each shard together, in the order in which they came."""
+        shards, at_once = self._shards, list[Reply]()
+        by_shard: dict[Replica, list[_Entry]] = {}
+        for request in requests:
+            found = shards.admit(request, has_key=False, any_epoch=True)
+            if isinstance(found, Reply):
+                at_once.append(found)
+                continue
+            replica, _, limits = found
+            entry = self._entry(request, replica, limits, no_puts)
+            if isinstance(entry, Reply):
+                at_once.append(entry)
+            elif shards.budget.take(entry.size):
+                by_shard.setdefault(replica, []).append(entry)
+            else:
+                at_once.append(replies.rate_limited(request))
+        if at_once:
+            answer(at_once, 0)
+        for replica, entries in by_shard.items():
+            timeout_ms = max(shards.deadlines.bucket(entry.request) for entry in entries)
+            done = partial(self._done, replica, entries, answer)
+            shards.groups.propose_many_with(replica.group, [entry.payload for entry in entries], done, timeout_ms)
+
+    def _entry(self, request: Operation, replica: Replica, limits: Limits, no_puts: str) -> _Entry | Reply:
+        try:
+            asked = _MESSAGES[request.kind].FromString(request.value)
+        except DecodeError:
+            return replies.refused(request, Refusal("value", "the part of the transaction is malformed"))
+        asked.DiscardUnknownFields()
+        stamps = self._shards.stamps
+        if isinstance(asked, Finish):
+            return _Entry(request, finish_payload(upkeep_stamp_ms(stamps.of, replica), asked.SerializeToString()))
+        if refusal := _malformed(asked):
+            return replies.refused(request, refusal)
+        declined = self._declined(request, replica, limits, asked.txn, no_puts)
+        if isinstance(asked, Decide):
+            if asked.attempt.home_group != replica.group:  # the home has merged, and a later shard has its name
+                return replies.moved(request, self._shards.hints)
+            asked.is_declined = declined is not None
+            stamp_ms = stamps.of(replica) if asked.request_id else upkeep_stamp_ms(stamps.of, replica)
+            return _Entry(request, decide_payload(stamp_ms, asked.SerializeToString()), declined)
+        if asked.group != replica.group:
+            declined = Verdict(kind=Verdict.STALE)
+        elif declined is None and self._shards.parking.is_claimed(replica, footprint_of(asked.txn)):
+            declined = Verdict(kind=Verdict.CONFLICT)
+        if declined is not None:
+            return replies.done(request, declined.SerializeToString())
+        stamp_ms = stamps.of(replica) if writes_rows(asked.txn) else upkeep_stamp_ms(stamps.of, replica)
+        return _Entry(request, prepare_payload(stamp_ms, asked.SerializeToString()))
+
+    def _declined(self, request: Operation, replica: Replica, limits: Limits, txn: Txn, no_puts: str) -> Verdict | None:
+        """Why the shard takes no part in the attempt."""
+        try:
+            effects = check_part(txn, request_limits(limits))
+        except (InvalidArgument, PayloadTooLarge) as error:
+            refusal: Refusal | None = Refusal("txn", error.message, too_large=isinstance(error, PayloadTooLarge))
+        else:
+            refusal = check_writable(limits) if effects.writes or limits.restoring or limits.mirrored else None
+            if refusal is None and no_puts and effects.makes_rows:
+                return _refusal(replies.no_room(request, no_puts))
+        if refusal is not None:
+            return _refusal(replies.refused(request, refusal))
+        is_held = replica.holds.is_held(self._shards.groups.now_ms()) or self._shards.hints.is_sealing(replica.group)
+        return Verdict(kind=Verdict.STALE, is_held=True) if is_held else None
+
+    def _done(self, replica: Replica, entries: Sequence[_Entry], answer: Answer, outcomes: list[Outcome]) -> None:
+        hints, now_ms, found = self._shards.hints, self._shards.stamps.now_ms(), []
+        for (request, _, declined), outcome in zip(entries, outcomes, strict=True):
+            if not isinstance(outcome, Committed):
+                found.append(replies.without_result(request, outcome, hints))
+            elif isinstance(result := outcome.result, TxnOutcome):
+                found.append(txn_reply(request, result, hints, now_ms, replica.machine.group_time_ms()))
+            else:
+                value = b"" if result is None else result.SerializeToString()
+                if declined is not None and result.kind == Verdict.STALE:
+                    value += declined.SerializeToString()
+                found.append(replies.done(request, value, time_ms=now_ms))
+        answer(found, sum(entry.size for entry in entries))
+
+
+def _refusal(reply: Reply) -> Verdict:
+    status = Status(code=reply.code, message=reply.message, retry_after_ms=reply.retry_after_ms)
+    return Verdict(kind=Verdict.STALE, refusal=status)
+
+
+def _malformed(asked: Prepare | Decide) -> Refusal | None:
+    """Fields with which the entry could not be applied."""
+    if len(asked.attempt.id) != ATTEMPT_ID_BYTES or asked.attempt.fence >= 1 << 63:
+        return Refusal("attempt", f"attempt needs an id of {ATTEMPT_ID_BYTES} bytes, and a fence of at most 63 bits")
+    if isinstance(asked, Prepare):
+        return None
+    if not asked.request_id:
+        writes = writes_rows(asked.txn) or any(vote.has_rows for vote in asked.votes)
+        return Refusal("request_id", "a transaction that writes needs a request id") if writes else None
+    is_timed = len(asked.request_id) <= REQUEST_ID_BYTES_MAX and attempt_ms(asked.request_id) is not None
+    if not is_timed or len(asked.fingerprint) != FINGERPRINT_BYTES:
+        return Refusal("request_id", "request_id must have the form flotta:<milliseconds>:<anything>")
+    return check_key(asked.key) if asked.key else None
