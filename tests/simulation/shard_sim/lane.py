@@ -65,6 +65,7 @@ class Lane:
             group,
             epoch=state.epoch,
             applied=applied,
+            unlocked=applied,
             revision_base=self._bases[group],
             group_ms=machine.group_time_ms(),
             ids_until_ms=self._brought_ids.until_ms(group, state.epoch, machine),
