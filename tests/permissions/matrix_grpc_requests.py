@@ -8,7 +8,7 @@ from typing import Any
 
 from flotta_cluster.namespace_rows import HELD_BOUNDS
 from flotta_cluster.namespaces import LOCK_NAMESPACE
-from flotta_proto.flotta import locks_pb2, storage_pb2, txn_pb2
+from flotta_proto.flotta import cross_shard_pb2, locks_pb2, storage_pb2, txn_pb2
 from flotta_runtime.armada_rows import Packer
 from matrix_cluster import IDLE_STEPS, NAMESPACE, NOT_HERE, OPEN_TABLE, ROW, SECRET, TABLE, VALUE, MatrixCluster
 from matrix_table import Row
@@ -51,6 +51,8 @@ async def grpc_request(cluster: MatrixCluster, row: Row, caller: str) -> GrpcReq
         request = await _armada(cluster, method, kind)
     elif service.startswith(("kvdb", "flotta.kv")):
         request = await _keys(cluster, service, method, kind)
+    elif service.endswith("CrossShard"):
+        request = await _cross_shard(cluster, *kind, only_reads=bool(variant))
     else:
         request = await _flotta(cluster, method, kind, variant)
     return request if isinstance(request, GrpcRequest) else GrpcRequest([request])
@@ -83,6 +85,14 @@ async def _txn(cluster: MatrixCluster, branch: str, step: str) -> Fields:
     return {"compares": [compare], branch: [{"get": {"key": ABSENT}}, {step: fields}]}
 
 
+async def _cross_shard(cluster: MatrixCluster, branch: str, step: str, *, only_reads: bool) -> Fields:
+    """The deciding table is open, so a refusal is about the other one."""
+    txn = await _txn(cluster, branch, step)
+    del txn[branch][0 : 2 if only_reads else 1]
+    deciding = {"success": [{"put": {"key": cluster.unique().encode(), "value": VALUE}}]}
+    return {"tables": [{"name": OPEN_TABLE, "txn": deciding}, {"name": TABLE, "txn": txn}]}
+
+
 def _invocation(cluster: MatrixCluster) -> Fields:
     return {"function": "label", "arguments": [{"data": cluster.unique().encode()}, {"number": 1}]}
 
@@ -113,7 +123,12 @@ async def _operation(cluster: MatrixCluster, name: str, *step: str) -> tuple[str
             table, fields = NAMESPACE_TABLE, {"key": ROW, "value": create.SerializeToString()}
         case "MIRROR":
             table = await cluster.protect((await cluster.new_mirror())[0])
-    if name in ("SCAN_VIEW", "CLOSE_VIEW"):
+        case "PREPARE" | "DECIDE":  # of an epoch that is over, so that nothing stays locked
+            group = cluster.state.shards[cluster.shard(table)].group_id
+            message = cross_shard_pb2.Prepare if name == "PREPARE" else cross_shard_pb2.Decide
+            asked = message(attempt={"id": bytes(16), "home_group": group}, txn={"compares": [{"key": ROW}]})
+            fields = {"value": asked.SerializeToString()}
+    if name in ("SCAN_VIEW", "CONFIRM_VIEW", "CLOSE_VIEW"):
         fields["view"] = storage_pb2.ViewOpened.FromString((await cluster.execute(table, kind="OPEN_VIEW")).value).view
     return table, {"kind": name, **fields}
 

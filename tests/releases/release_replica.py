@@ -17,6 +17,7 @@ from flotta_embedded.testing import SimEngine
 from flotta_replica.engine.rocks_engine import RocksEngine
 from flotta_replica.machine import Machine
 from flotta_storage.command_registry import new_registry
+from google.protobuf.message import Message
 from machine_names import machines
 
 NAME = "shard"
@@ -148,6 +149,8 @@ def _entry(index: int, logged: Logged) -> LogEntry:
 
 def plain(result: Any) -> Any:
     """A command's result without the names of its types and fields."""
+    if isinstance(result, Message):
+        return result.SerializeToString(deterministic=True)
     if is_dataclass(result):
         return [plain(getattr(result, field.name)) for field in fields(result)]
     if isinstance(result, list | tuple):

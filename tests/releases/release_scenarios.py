@@ -10,9 +10,11 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from random import Random
+from typing import Any
 
 import release_wire as wire
 from flotta_cluster.requests.row_digest import digest_of_rows
+from flotta_proto.flotta import cross_shard_pb2 as cross
 from flotta_proto.flotta.calls_pb2 import CallRound
 from flotta_proto.flotta.mirror_pb2 import Progress, RequestIds
 from flotta_proto.flotta.mirror_pb2 import Step as MirrorStep
@@ -22,7 +24,7 @@ from flotta_proto.flotta.watch_pb2 import Range
 from flotta_proto.flotta.watch_pb2 import Row as Change
 from flotta_replica.codec import decode_value
 from release_log import RecordedLog
-from release_replica import Row, Start
+from release_replica import Row, Start, plain
 from release_shards import Clients, Clock, Shard, busy, late_repeats, next_page, start_of
 
 VOTERS = (4_294_967_297, 8_589_934_593, 12_884_901_889)
@@ -57,6 +59,7 @@ def one_shard(random: Random, folder: Path) -> Recorded:
         _load(shard, clients)
     _clear(shard, clients)
     busy(shard, clients, 200, 30_000)
+    _across_shards(shard, clients)
     yield "one-shard", shard.finish()
 
 
@@ -104,6 +107,31 @@ def _call(shard: Shard, clients: Clients, count: int) -> None:
         for request in {number // 2, number // 3} if random.random() < 0.5 else ():
             entry.done.add(key=b"k", request_id=b"call-%d" % request, fingerprint=bytes(16), answer=b"told")
         shard.do(wire.calls(stamp_ms, entry.SerializeToString()))
+
+
+def _across_shards(shard: Shard, clients: Clients) -> None:
+    """The shard prepares and decides, while writes and sweeps meet its locks. Some parts and decisions stay open."""
+    random, epoch = shard.random, shard.record.epoch
+
+    def do(name: str, message: Any) -> None:
+        shard.do(wire.command(name, shard.stamp(), message.SerializeToString()), clients.write(shard))
+
+    for number in range(12):
+        attempt = cross.Attempt(id=b"%016d" % number, home_group=7, fence=number // 8)
+        put = PutStep(key=clients.key(shard), value=b"across", ttl_ms=random.choice((0, 50)))
+        txn = Txn(compares=[Compare(key=b"absent", target=Compare.VERSION)], success=[Step(put=put)])
+        if number % 2:
+            votes, request_id = [cross.Vote(group=8, revision=5, has_rows=True)], b"flotta:%d:x" % shard.clock.now_ms
+            decide = cross.Decide(attempt=attempt, key=put.key, epoch=epoch, txn=txn, votes=votes)
+            decide.request_id, decide.fingerprint = request_id, bytes(16)
+            do("kv.decide", decide)
+            do("kv.fence", cross.Fence(attempts=[attempt], forget=[b"%016d" % (number - 4)]))
+            continue
+        prepare = cross.Prepare(attempt=attempt, group=7, epoch=epoch, txn=txn).SerializeToString()
+        vote = cross.Verdict.FromString(plain(shard.do(wire.command("kv.prepare", shard.stamp(), prepare))[0])).vote
+        shard.do(wire.write(shard.stamp(), wire.Write(put.key, b"locked")), wire.expire(shard.stamp() + 100, 50))
+        if number < 10:
+            do("kv.finish", cross.Finish(attempt_id=attempt.id, decision=cross.Decision(votes=[vote] * (number % 4))))
 
 
 def _clear(shard: Shard, clients: Clients) -> None:

@@ -41,7 +41,7 @@ def test_proposals_of_a_turn_cross_in_one_call_and_answer_after_apply() -> None:
 
 def test_what_the_host_has_answered_is_told_apart() -> None:
     bench, outcomes = Bench(), list[Outcome]()
-    plan = AnswerPlan(3, 1, 0, 0, 9, b"shard", [7, 0])
+    plan = AnswerPlan(3, 1, 0, 0, 9, b"shard", [7, 0], 1)
     bench.driver.propose_many(bench.group, [b"a", b"b"], outcomes.extend, 1_000, plan)
     bench.driver.turn(0)
     ((_, plans),) = bench.host.called("propose_many")

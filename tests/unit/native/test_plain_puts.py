@@ -74,7 +74,7 @@ class Node:
         last = self.host.status()[0].last_index
         times = {"group_ms": GROUP_MS, "time_ms": GROUP_MS + 3, "stamp_ms": GROUP_MS + 5, "ids_until_ms": ids_until_ms}
         state: Any = {"epoch": 1, "applied": last, "revision_base": 100, "promoted_ms": promoted_ms, **times}
-        self.puts.open_lane("s", GROUP, takes_txns=takes_txns, value_bytes_max=64, **state)
+        self.puts.open_lane("s", GROUP, unlocked=last, takes_txns=takes_txns, value_bytes_max=64, **state)
 
     def send(self, *operations: Operation) -> None:
         frame = OperationFrame(operations=operations).SerializeToString()

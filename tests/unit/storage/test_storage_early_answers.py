@@ -36,7 +36,7 @@ def test_plain_puts_of_a_link_are_answered_by_the_host_and_by_nobody_else() -> N
         request.call, request.shard_id = call, "shard-0"
     setup.handler.handle(requests, setup.into(found), link=3)
     (plan,) = setup.groups.plans
-    assert plan == AnswerPlan(3, 1, 0, 0, setup.stamps.now_ms(), b"shard-0", [1, 0, 3, 4, 0, 6])
+    assert plan == AnswerPlan(3, 1, 0, 0, setup.stamps.now_ms(), b"shard-0", [1, 0, 3, 4, 0, 6], 1)
     assert [reply.call for reply in found] == [2, 5]
     assert (setup.observer.told, setup.budget.requests, setup.budget.bytes) == (4, 0, 0)
     setup.handler.handle([requests[2], requests[0]], setup.into(found), link=3)
@@ -136,7 +136,7 @@ def test_a_lane_is_open_for_shards_with_writes_until_something_may_be_otherwise(
     times = {"group_ms": now_ms, "time_ms": now_ms, "stamp_ms": now_ms}
     expected = {"group": 100, "epoch": 1, "applied": 4, "revision_base": 0, "value_bytes_max": 64, **times}
     expected["ids_until_ms"] = now_ms + SKEW_MS  # one is recorded
-    expected |= {"promoted_ms": 0, "takes_txns": True}
+    expected |= {"promoted_ms": 0, "takes_txns": True, "unlocked": 4}
     assert lanes.open == {"shard-0": expected}
     lanes.open.clear()
     setup.level = TXN_ENTRIES.level - 1

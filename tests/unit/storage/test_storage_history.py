@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 from flotta_consensus.api import EntryKind, EntryRun, LogEntry, Members
 from flotta_embedded.testing import SimEngine
-from flotta_proto.flotta.storage_pb2 import ShardChanges
+from flotta_proto.flotta.storage_pb2 import ChangesWanted, ShardChanges
 from flotta_proto.flotta.watch_pb2 import Change
 from flotta_replica.machine import Machine
 from flotta_replica.registry import raise_revisions
@@ -84,7 +84,7 @@ class Shard:
         return self.told_part(after, bytes_max)[0]
 
     def told_part(self, after: int, bytes_max: int) -> tuple[list[Change], int]:
-        told, last = changes_after(self.history.after(after), after, self.state(), bytes_max)
+        told, last = changes_after(self.history.after(after), after, self.state(), ChangesWanted(bytes_max=bytes_max))
         return list(ShardChanges.FromString(told).changes), last
 
     def rows(self) -> dict[bytes, Row]:

@@ -40,7 +40,7 @@ async def test_a_copy_that_begins_anew_moves_times_by_what_the_shards_are_apart_
         moves.append(by_ms)
         return page
 
-    async def page(source: MergeSource) -> SourcePage:
+    async def page(source: MergeSource, drain: bool) -> SourcePage:
         return next(pages)
 
     async def propose(group: int, payload: bytes, timeout_ms: int) -> Any:

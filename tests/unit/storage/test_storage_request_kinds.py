@@ -2,7 +2,7 @@
 
 import pytest
 from flotta_cluster.permissions import Right
-from flotta_cluster.requests.request_kinds import KEYS, KINDS, RequestKind
+from flotta_cluster.requests.request_kinds import KEYS, KINDS, AtLock, RequestKind
 from flotta_proto.flotta import storage_pb2 as pb
 from flotta_proto.kvdb.gateway_pb2 import Status
 from handler_setup import Setup
@@ -28,7 +28,7 @@ def test_a_new_kind_is_one_row_and_one_part(monkeypatch):
     setup = Setup()
     (refused,) = setup.run(pb.Operation(kind=TOY))
     assert (refused.code, refused.message) == (Status.INVALID_ARGUMENT, "kind is 99, which this release does not know")
-    monkeypatch.setitem(KINDS, TOY, RequestKind("toys", Right.READ))
+    monkeypatch.setitem(KINDS, TOY, RequestKind("toys", Right.READ, AtLock.PASSES))
     setup.handler.parts["toys"] = Toys()
     found, toy = setup.run(pb.Operation(kind=pb.GET, key=b"k"), pb.Operation(kind=TOY))
     assert (found.code, toy.code, toy.value) == (Status.NOT_FOUND, Status.OK, b"toy")

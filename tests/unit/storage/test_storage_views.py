@@ -34,6 +34,8 @@ def test_a_snapshot_that_meets_the_first_write_of_its_shard_moves_time_to_the_pr
         budget=SimpleNamespace(take=lambda size: True),
         stamps=SimpleNamespace(of=lambda replica: NOW_MS),
         deadlines=SimpleNamespace(of=lambda request: None),
+        parking=SimpleNamespace(until_settled=lambda replica, until_ms, done: done(0)),
+        wait_until_ms=lambda request: 0,
     )
     scans: Any = None
     views = Views(shards, scans, lambda delay_s, callback: None)

@@ -18,7 +18,7 @@ MembershipChange = tuple[Literal["voter", "learner", "remove"], int]
 """The new status of a replica, and its id."""
 
 
-HostPlan = tuple[int, int, int, int, int, int, bytes, Sequence[int]]
+HostPlan = tuple[int, int, int, int, int, int, bytes, Sequence[int], int]
 """The number of the first proposal that an `AnswerPlan` is for, then the fields of that plan."""
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass, field
 from hashlib import blake2b
 from typing import Final
@@ -17,6 +18,8 @@ from flotta_proto.flotta.txn_pb2 import Compare, CrossShardRequest, Txn
 SHARDS_MAX: Final = 64
 BYTES_MAX: Final = 4 << 20  # so that all parts are prepared well before a shard asks the home
 FINGERPRINT_BYTES: Final = 16
+# A shard refuses such an id once it may have forgotten it, so a very late decide cannot commit a second time.
+_TIMED_ID: Final = re.compile(r"flotta:[0-9]{1,16}:")
 
 
 class NoRoute(Exception):
@@ -36,6 +39,8 @@ def check_request(request: CrossShardRequest, limits: RequestLimits) -> None:
     """Raises InvalidArgument or PayloadTooLarge. Gives the table `default` its name, and drops unknown fields."""
     request.DiscardUnknownFields()
     check_context(request.ctx)
+    if request.ctx.request_id and not _TIMED_ID.match(request.ctx.request_id):
+        raise InvalidArgument("ctx.request_id must have the form flotta:<milliseconds>:<anything>")
     if not 0 < len(request.tables) <= SHARDS_MAX:
         raise InvalidArgument(f"tables has {len(request.tables)} entries; it must have 1 to {SHARDS_MAX}")
     count = sum(len(table.txn.compares) + len(table.txn.success) for table in request.tables)

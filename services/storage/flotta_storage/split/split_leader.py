@@ -145,7 +145,7 @@ class Splitting:
         role = self._groups.role(replica.group)
         if state is None or members.outgoing or role is None or replica.machine.applied_term() != role.term:
             return
-        replica.holds.begin(RESHAPING, self._groups.now_ms())
+        replica.holds.begin(RESHAPING, self._clock.monotonic_ms())
         if replica.ledger().parts:
             return  # they drain until the next round
         count = self._wanted_count(replica)

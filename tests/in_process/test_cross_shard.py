@@ -1,0 +1,262 @@
+"""Transactions across shards: what each kind of request does at a lock, and what happens when a gateway goes away."""
+
+import itertools
+
+import pytest
+from calm_cluster import small_cluster
+from flotta_cluster.hashing import shard_index
+from flotta_cluster.requests.request_kinds import KINDS, AtLock
+from flotta_cluster.requests.row_digest import digest_of_rows
+from flotta_cluster.values import value_of
+from flotta_proto.flotta import cross_shard_pb2 as cross
+from flotta_proto.flotta import storage_pb2 as pb
+from flotta_proto.flotta import tables_pb2, txn_pb2
+from flotta_proto.flotta.cross_shard_pb2 import Verdict
+from flotta_proto.flotta.tables_pb2_grpc import TablesStub
+from flotta_proto.flotta.txn_pb2 import Compare, CrossShardRequest, Txn
+from flotta_proto.flotta.txn_pb2_grpc import CrossShardStub
+from flotta_proto.kvdb.gateway_pb2 import EVENTUAL, READ_YOUR_WRITES, Status
+from flotta_storage.cross_shard.holds import RESHAPING
+
+NUMBERS = itertools.count()
+RANGE = Txn(compares=[Compare(key=b"a", range_end=b"b", target=Compare.ROWS, value=digest_of_rows([]))])
+NOBODY = 1 << 40  # a home that never answers, on a map that never comes
+
+
+def new_key(index=1):
+    return next(key for number in NUMBERS if shard_index(key := b"k%06d" % number, 2) == index)
+
+
+def puts(*keys, value=b"2", **fields):
+    return Txn(success=[{"put": {"key": key, "value": value, **fields}} for key in keys])
+
+
+class Node:
+    """The only storage node, as a gateway sees it."""
+
+    def __init__(self, cluster):
+        self.cluster, self.process = cluster, cluster.world.storages[0]
+        self._connection = self.process.connections.open(lambda: None)
+        self._replies = {}
+
+    def replica(self, index=1):
+        return self.process.table.of_shard(f"shard-{index}")
+
+    def send(self, kind, index=1, message=None, **fields):
+        if message is not None:
+            fields["value"] = message.SerializeToString()
+        epoch = self.replica(index).state().epoch
+        request = pb.Operation(call=next(NUMBERS), kind=kind, shard_id=f"shard-{index}", epoch=epoch, **fields)
+        self.process.loop.call_soon(self.process.handler.handle, [request], self._connection.answer)
+        return request.call
+
+    def reply(self, call, after_ms=60):
+        self.cluster.wait(after_ms)
+        while (frame := self._connection.take()) is not None:
+            self._replies.update((reply.call, reply) for reply in frame.replies)
+            self._connection.sent()
+        return self._replies.get(call)
+
+    def ask(self, kind, index=1, message=None, **fields):
+        return self.reply(self.send(kind, index, message, **fields))
+
+    def attempt(self, *, has_home=False):
+        home = self.replica(0)
+        attempt = cross.Attempt(id=b"%016d" % next(NUMBERS), home_group=NOBODY, map_version=NOBODY)
+        if has_home:
+            attempt.home_group, attempt.fence = home.group, home.ledger().fence
+        return attempt
+
+    def prepare_of(self, attempt, txn):
+        return cross.Prepare(attempt=attempt, group=self.replica().group, epoch=self.replica().state().epoch, txn=txn)
+
+    def prepare(self, attempt, txn):
+        return Verdict.FromString(self.ask(pb.PREPARE, 1, self.prepare_of(attempt, txn)).value)
+
+    def decide_of(self, attempt, key, *votes, index=0):
+        request_id = b"flotta:%d:%s" % (self.cluster.world.world.wall_ms, attempt.id)
+        fields = {"key": key, "txn": puts(key), "request_id": request_id, "fingerprint": bytes(16), "votes": votes}
+        return cross.Decide(attempt=attempt, epoch=self.replica(index).state().epoch, **fields)
+
+    def decide(self, decide):
+        return Verdict.FromString(self.ask(pb.DECIDE, 0, decide).value)
+
+    def finish(self, attempt, *votes):
+        assert self.ask(pb.FINISH, 1, cross.Finish(attempt_id=attempt.id, decision={"votes": votes})).code == Status.OK
+
+
+@pytest.fixture(scope="module")
+def node():
+    with small_cluster(shards=2) as cluster:
+        node = Node(cluster)
+        yield node
+        cluster.wait(2_500)
+        assert node.replica(0).ledger().is_drained and node.replica(1).ledger().is_drained
+        assert node.process.handler._shards.budget.requests == 0
+
+
+def request_at(node, kind, key):
+    """The fields of a request of this kind about the key."""
+    scan = {"start": key, "end": key + b"\0", "rows_max": 9, "bytes_max": 999}
+    call = {"function": "transfer", "arguments": [value_of(one) for one in (key, new_key(), 1, new_key())]}
+    if kind in (pb.SCAN_VIEW, pb.CLOSE_VIEW, pb.CONFIRM_VIEW):
+        return {"scan": scan, "view": pb.ViewOpened.FromString(node.ask(pb.OPEN_VIEW).value).view}
+    at_home = cross.Attempt(id=bytes(16), home_group=node.replica().group, fence=node.replica().ledger().fence)
+    return {
+        pb.SCAN: {"scan": scan},
+        pb.CLEAR: {"scan": scan},
+        pb.TXN: {"key": key, "message": Txn(success=[{"add": {"key": key, "number": 1}}])},
+        pb.READ_TXN: {"key": key, "message": Txn(success=[{"get": {"key": key}}])},
+        pb.CALL: {"key": key, "message": txn_pb2.Invocation(**call)},
+        pb.CALL_MANY: {"key": key, "message": txn_pb2.CallManyRequest(calls=[{"call": call, "key": key}])},
+        pb.PREPARE: {"message": node.prepare_of(node.attempt(), puts(key))},
+        pb.DECIDE: {"message": node.decide_of(at_home, key, index=1)},
+        pb.FINISH: {"message": cross.Finish(attempt_id=bytes(16))},
+    }.get(kind, {"key": key})
+
+
+@pytest.mark.parametrize("name", [pb.OperationKind.Name(kind) for kind in KINDS])
+def test_each_kind_does_at_a_locked_key_what_it_declares(node, name):
+    kind, key, attempt = pb.OperationKind.Value(name), new_key(), node.attempt()
+    at_lock = KINDS[kind].at_lock
+    node.ask(pb.PUT, key=key, value=b"1")
+    fields = request_at(node, kind, key)
+    vote = node.prepare(attempt, puts(key)).vote
+    call = node.send(kind, **fields)
+    early = node.reply(call, 200)
+    assert node.ask(pb.GET, key=key, consistency=EVENTUAL).value == b"1"
+    node.finish(attempt, vote)
+    if at_lock in (AtLock.WAITS, AtLock.WAITS_FOR_ALL):
+        assert early is None
+        assert node.reply(call).code == Status.OK
+    elif at_lock is AtLock.CONFLICTS:
+        assert Verdict.FromString(early.value).kind == Verdict.CONFLICT
+    else:
+        assert early is not None and (at_lock is AtLock.PASSES or early.code != Status.OK)
+    after = {pb.PUT: b"", pb.DELETE: b"", pb.CLEAR: b"", pb.TXN: b"3", pb.CALL: b"1", pb.CALL_MANY: b"1"}
+    assert node.ask(pb.GET, key=key).value == after.get(kind, b"2")
+
+
+def test_shared_locks_block_only_writes(node):
+    key, first, second = new_key(), node.attempt(), node.attempt()
+    absent = Txn(compares=[Compare(key=key, target=Compare.VERSION)])
+    assert node.prepare(first, absent).kind == node.prepare(second, absent).kind == Verdict.PREPARED
+    assert node.ask(pb.GET, key=key).code == Status.NOT_FOUND
+    put = node.send(pb.PUT, key=key, value=b"1", request_id="once")
+    node.finish(first)
+    assert node.reply(put) is None
+    assert node.prepare(node.attempt(), absent).kind == Verdict.CONFLICT, "the waiting put must not starve"
+    node.finish(second)
+    assert (node.reply(put).code, node.reply(put).duplicate) == (Status.OK, False)
+
+
+def test_reads_of_a_session_wait_and_a_wait_ends_before_the_deadline(node):
+    key, attempt = new_key(), node.attempt(has_home=True)
+    vote = node.prepare(attempt, puts(key)).vote
+    get = node.send(pb.GET, key=key, read_mode=READ_YOUR_WRITES, session_revision=vote.revision, deadline_ms=400)
+    refused = node.reply(get, 390)
+    assert refused.code == Status.UNAVAILABLE and refused.message.endswith("which waits for shard-0")
+    node.finish(attempt)
+
+
+def test_a_row_that_was_read_is_not_seen_to_expire_while_it_is_locked(node):
+    key, attempt = new_key(), node.attempt()
+    version = node.ask(pb.PUT, key=key, value=b"lease", ttl_ms=300).version
+    read = Txn(compares=[Compare(key=key, target=Compare.VERSION, version=version)])
+    assert node.prepare(attempt, read).kind == Verdict.PREPARED
+    get = node.send(pb.GET, key=key)
+    assert node.reply(get, 3_000) is None
+    assert node.replica().machine.view().get(b"d" + key) is not None, "sweeps pass it"
+    node.finish(attempt)
+    assert node.reply(get).code == Status.NOT_FOUND
+
+
+@pytest.mark.parametrize("is_decided", [True, False])
+def test_shards_end_what_a_gateway_has_left_and_no_late_message_changes_it(node, is_decided):
+    home_key, key, attempt = new_key(0), new_key(), node.attempt(has_home=True)
+    decide = node.decide_of(attempt, home_key, node.prepare(attempt, puts(key)).vote)
+    if is_decided:
+        assert node.decide(decide).kind == Verdict.COMMITTED
+    node.cluster.wait(1_300)
+    expected = b"2" if is_decided else b""
+    assert node.ask(pb.GET, key=key).value == expected
+    assert node.decide(decide).kind == (Verdict.COMMITTED if is_decided else Verdict.STALE)
+    assert node.ask(pb.GET, 0, key=home_key).value == expected
+    node.ask(pb.PUT, key=key, value=b"later")
+    assert node.prepare(attempt, puts(key)).kind == Verdict.PREPARED
+    node.cluster.wait(1_300)
+    assert node.ask(pb.GET, key=key).value == b"later"
+
+
+def test_a_decide_that_is_declined_can_never_commit(node):
+    decide = node.decide_of(node.attempt(has_home=True), new_key(0))
+    node.replica(0).holds.begin(RESHAPING, node.process.now_ms)
+    assert node.decide(decide).is_held
+    node.replica(0).holds.end(RESHAPING)
+    assert node.decide(decide).kind == Verdict.STALE
+
+
+def test_blocked_keys_are_reported(node):
+    key, attempt = new_key(), node.attempt()
+    node.prepare(attempt, puts(key))
+    node.cluster.wait(5_300)
+    (notice,) = [one.text for one in node.process.backend.notices.now() if one.kind == "keys-blocked"]
+    assert f"keys of table default in shard-1, such as '{key.decode()}', are locked" in notice
+    node.finish(attempt)
+    assert node.process.backend.recovery.notice() == ""
+
+
+def commit(node, *tables, **context):
+    request = CrossShardRequest(tables=[{"name": name, "txn": txn} for name, txn in tables], ctx=context)
+    return node.cluster.call(CrossShardStub, "Commit", request)
+
+
+def test_a_repeat_gets_the_first_answer_and_writes_nothing(node):
+    keys, request_id = (new_key(0), new_key()), f"flotta:{node.cluster.world.world.wall_ms}:repeat"
+    txn = puts(*keys)
+    txn.compares.extend(Compare(key=key, target=Compare.VERSION) for key in keys)
+    assert commit(node, ("", txn), request_id=request_id).succeeded
+    node.ask(pb.DELETE, key=keys[1])
+    assert commit(node, ("", txn), request_id=request_id).succeeded
+    assert node.ask(pb.GET, key=keys[1]).code == Status.NOT_FOUND
+    refused = commit(node, ("", txn))
+    assert (refused.status.code, refused.succeeded) == (Status.OK, False)
+
+
+def test_a_scanned_range_is_compared_beside_keys_of_other_tables(node):
+    create = tables_pb2.CreateTableRequest(name="one", num_shards=1, replication_factor=1)
+    node.cluster.call(TablesStub, "Create", create)
+    assert commit(node, ("", puts(new_key())), ("one", RANGE)).succeeded
+    assert commit(node, ("", puts(new_key())), ("one", puts(b"ab"))).succeeded
+    assert not commit(node, ("", puts(new_key())), ("one", RANGE)).succeeded
+
+
+@pytest.mark.parametrize(
+    ("other", "code", "text"),
+    [
+        (("missing", puts(b"k")), Status.NO_TABLE, "missing"),
+        (("ns/app", puts(b"k")), Status.INVALID_ARGUMENT, "table"),
+        (("default", puts(b"k")), Status.INVALID_ARGUMENT, "default twice"),
+        (("one", Txn(success=[{"add": {"key": b"k"}}])), Status.INVALID_ARGUMENT, "a put or a delete of one key"),
+        (("one", puts(*[b"k"] * 10_000)), Status.INVALID_ARGUMENT, "the limit is 10000"),
+        (("one", puts(*[b"k"] * 5, value=bytes(900_000))), Status.PAYLOAD_TOO_LARGE, "4194304"),
+    ],
+)
+def test_bad_input_is_refused_before_anything_is_logged(node, other, code, text):
+    before = [node.replica(index).ledger().last_revision for index in (0, 1)]
+    status = commit(node, ("", puts(new_key(0), new_key())), other).status
+    assert status.code == code and text in status.message
+    assert [node.replica(index).ledger().last_revision for index in (0, 1)] == before
+
+
+def test_a_scan_of_several_shards_and_a_request_id_without_a_time_are_refused(node):
+    assert "only within one shard" in commit(node, ("", RANGE)).status.message
+    status = commit(node, ("", puts(new_key(0), new_key())), request_id="mine").status
+    assert status.code == Status.INVALID_ARGUMENT and "flotta:<milliseconds>" in status.message
+    assert not node.replica().ledger().parts
+
+
+def test_a_half_upgraded_shard_is_named(node, monkeypatch):
+    monkeypatch.setattr(node.process.handler._shards, "levels", lambda nodes: 17)
+    status = commit(node, ("", puts(new_key(0), new_key()))).status
+    assert status.code == Status.PRECONDITION_FAILED and "a node of shard-1 runs a release without" in status.message
