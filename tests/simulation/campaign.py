@@ -119,6 +119,7 @@ CLUSTER = Simulator(
         "splits_mirrored": "splits that a mirror followed",
         "promotions_planned": "planned promotions",
         "promotions_unsafe": "unsafe promotions",
+        "cross_shard_commits": "commits across shards",
     },
     (
         *_COMMONLY_TOLD, "views_looked_at", "decisions", "cancel_ordered", "rebalance_ordered", "lead_ordered",
@@ -127,6 +128,8 @@ CLUSTER = Simulator(
         "drills", "drill_splits", "rejoins_confirmed",
         "mirrors_copied_anew", "copies_interrupted", "mirror_reads", "mirror_answers_lost", "mirrors_behind",
         "sources_restored", "sources_restored_and_written", "sources_restored_without_history", "moved_ids_retried",
+        "cross_shard_conflicts", "cross_shard_retries_answered", "cross_shard_snapshots", "cross_shard_reshards",
+        "cross_shard_checked", "commits_interrupted",
     ),
 )  # fmt: skip
 SPLIT = Simulator(

@@ -4,7 +4,8 @@ Each bug is a source patch under `planted/`, applied to a copy of the tree under
 Rust makes a new native module there, with a target folder that all patches share. Fails loudly if a patch no longer
 applies, if a bug is not found within its bound, or if a check that is not the tree's own fault fires without a bug.
 The first lines of a patch say what it breaks: `# what` and, if it needs more than the usual, `# seeds: n`. After
-`# mirrored`, only seeds with a second cluster count; after `# watched-splits`, only those with watches and reshards.
+`# mirrored`, only seeds with a second cluster count; after `# watched-splits`, only those with watches and reshards;
+after `# cross-shard`, only those with transactions across shards.
 """
 
 from __future__ import annotations
@@ -74,7 +75,7 @@ def read_patches(names: list[str], folder: Path | None = None) -> list[Patch]:
         if not head:
             raise SystemExit(f"{path.name} does not say in its first line what it breaks")
         limits = [int(line.removeprefix("seeds:")) for line in head if line.startswith("seeds:")]
-        flags = tuple(f"--{flag}" for flag in ("mirrored", "watched-splits") if flag in head)
+        flags = tuple(f"--{flag}" for flag in ("mirrored", "watched-splits", "cross-shard") if flag in head)
         patches.append(Patch(path, head[0], limits[0] if limits else SEEDS_MAX, flags))
     if not patches or (names and len(patches) != len(names)):
         raise SystemExit(f"there are no such patches: {names or PATCHES}")

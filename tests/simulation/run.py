@@ -17,7 +17,7 @@ from pathlib import Path
 
 sys.path.append(str(Path(__file__).parents[1] / "harness"))
 from campaign import ARCHIVE, CLUSTER, LOCKS, SDK, SHARDS, SPLIT, Simulator, fresh_seeds, read_corpus, run_campaign
-from cluster_sim.profile import draw_site, has_watched_splits
+from cluster_sim.profile import draw_site, has_cross_shard, has_watched_splits
 from growth_world import SIMULATOR as GROWTH
 
 SEED_SPACE = 1 << 40
@@ -54,6 +54,7 @@ def main() -> int:
     parser.add_argument("--growth", action="store_true", help="the planner over tables that fill up")
     parser.add_argument("--mirrored", action="store_true", help="only seeds with a second cluster, with --cluster")
     parser.add_argument("--watched-splits", action="store_true", help="only seeds with watches and frequent reshards")
+    parser.add_argument("--cross-shard", action="store_true", help="only seeds with transactions across shards")
     options = parser.parse_args()
     gc.freeze()  # the modules live to the end
     gc.set_threshold(50_000, 20, 20)
@@ -64,7 +65,8 @@ def main() -> int:
     base = options.base if options.base is not None else int(time.time() * 1_000) % SEED_SPACE
     corpus = [] if options.no_corpus else [seed for seed, _ in read_corpus(simulator.corpus)]
     print(f"{len(corpus)} seeds of the corpus, then {options.seeds} from {base} on", flush=True)
-    is_wanted = draw_site if options.mirrored else has_watched_splits if options.watched_splits else None
+    filters = {"mirrored": draw_site, "watched_splits": has_watched_splits, "cross_shard": has_cross_shard}
+    is_wanted = next((wanted for flag, wanted in filters.items() if getattr(options, flag)), None)
     fresh = fresh_seeds(options.seeds, base, is_wanted=is_wanted)
     seeds = [*corpus, *fresh]
     failures_max = 1 if options.first_failure else 5

@@ -24,7 +24,9 @@ EVENTS = (
 )  # fmt: skip
 
 SITE_RUN_MS = 10_000
+MILD_RUN_MS = 10_000
 SITES = 0.1  # of all seeds have a second cluster
+CROSS_SHARD = 0.12  # of the others have transactions across shards
 COPIES = ("clone", "older", "staging", "blackout")
 
 
@@ -51,6 +53,7 @@ class ClusterProfile:
     clocks: ClockProfile
     tables: bool = False  # somebody makes and drops tables
     bank: bool = False  # somebody transfers money
+    cross_shard: bool = False  # somebody commits transactions across shards
     locks: bool = False  # programs need the same lock
     watches: bool = False  # somebody watches the rows
     copies: tuple[str, ...] = ()  # of data directories, that operators start
@@ -61,6 +64,7 @@ class ClusterProfile:
 
     def describe(self) -> str:
         clients = ", tables" * self.tables + ", bank" * self.bank + ", locks" * self.locks + ", watches" * self.watches
+        clients += ", transactions across shards" * self.cross_shard
         clients += f", copies {','.join(self.copies)}" if self.copies else ""
         clients += f", mirrored by a cluster with {self.site} coordinators" if self.site else ""
         weather, faults = self.network, ",".join(self.faults.enabled() + self.clocks.enabled())
@@ -140,7 +144,27 @@ def draw_cluster(seed: int, *, run_ms: int = 18_000, plain: bool = False, alone:
     if site:
         run_ms = min(run_ms, SITE_RUN_MS)
         profile = replace(profile, run_ms=run_ms, nodes=4, clients=3, bank=False, locks=False, watches=False)
+    elif not (plain or alone) and stream(seed, "cluster/lists/wanted").random() < CROSS_SHARD:
+        profile = _with_cross_shard(profile)
     return profile
+
+
+def _with_cross_shard(profile: ClusterProfile) -> ClusterProfile:
+    """With few other clients, and a second gateway that goes on while the first is interrupted."""
+    # A destroyed node could take the quorum of a table that never had a leader.
+    events = tuple(event for event in profile.events if event != "destroy")
+    profile = replace(profile, cross_shard=True, gateways=2, events=events, shards=1, clients=2, copies=())
+    profile = replace(profile, tables=False, bank=False, locks=False, watches=False)
+    if stream(profile.seed, "cluster/mild").random() < 0.4:
+        return profile
+    # A commit needs several shards at once. Under all faults, too few succeed to meet each other.
+    network = replace(profile.network, partition=0.0, clog=0.0, loss=profile.network.loss / 8)
+    faults = FaultProfile(crash_every_ms=4_000, pause_every_ms=4_000, pause_mean_ms=800, down_mean_ms=500)
+    return replace(profile, network=network, faults=faults, run_ms=min(profile.run_ms, MILD_RUN_MS))
+
+
+def has_cross_shard(seed: int) -> bool:
+    return draw_cluster(seed).cross_shard
 
 
 def has_watched_splits(seed: int) -> bool:

@@ -26,6 +26,8 @@ def unsettled(cluster: Cluster, *, idle: bool) -> str:
         return f"coordinators differ: {[None if other is None else other.sequence for other in others]}"
     if state.default_table is None:
         return "the shards were never created"
+    if cluster.cross_shard.busy:
+        return cluster.cross_shard.busy
     mirroring = () if cluster.mirroring is None else (cluster.mirroring,)
     if not all(client.idle for client in (cluster.tables, cluster.bank, cluster.locks, *mirroring)):
         return "a table is still there"

@@ -42,6 +42,7 @@ from cluster_sim.clears import few_rows_are_many
 from cluster_sim.clients import Client, Keys
 from cluster_sim.coordinator import CoordinatorNode
 from cluster_sim.copies import Copies
+from cluster_sim.cross_shard import CrossShardClients
 from cluster_sim.gateway import GatewayProcess
 from cluster_sim.history import Effects, check_keys, check_order, check_outcomes, replay
 from cluster_sim.locks import LockClients
@@ -117,6 +118,7 @@ class Cluster:
         self.scans = ScanClient(self, outsider, profile.clients + 1, self.keys)
         self.tables = TableClient(self, outsider)
         self.bank = BankClient(self, outsider)
+        self.cross_shard = CrossShardClients(self, outsider)
         self.locks = LockClients(self, outsider)
         self.copies = Copies(self, outsider)
         self.watches = WatchClients(self, outsider)
@@ -159,6 +161,7 @@ class Cluster:
         self.nemesis.stop()
         self.tables.stop()
         self.bank.stop()
+        self.cross_shard.stop()
         self.locks.stop()
         if self.mirroring is not None:
             self.mirroring.stop_faults()

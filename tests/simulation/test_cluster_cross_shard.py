@@ -1,0 +1,57 @@
+"""Transactions across shards in a simulated cluster, and that their checker finds the classic anomalies."""
+
+from __future__ import annotations
+
+import pytest
+from cluster_sim.serial_order import Request, check_serial_order, check_whole
+from flotta_embedded.testing.checkers import SafetyViolation
+
+X, Y = ("left", b"x"), ("right", b"y")
+
+
+def request(tag, reads, writes=(), span=(1, 9), succeeded=True):
+    return Request(tag, lists(reads), tuple(writes), *span, succeeded)
+
+
+def lists(letters):
+    return {key: tuple(tags) for key, tags in letters.items()}
+
+
+BOTH = request("a", {X: "", Y: ""}, [X, Y])
+ANOMALIES = {
+    "write skew": ([request("a", {X: "", Y: ""}, [X]), request("b", {X: "", Y: ""}, [Y])], "a", "b", "cycle"),
+    "fractured read": ([BOTH, request("r", {X: "a", Y: ""})], "a", "a", "cycle"),
+    "fractured gets": (
+        [BOTH, request("r", {X: "a"}, span=(2, 3)), request("s", {Y: ""}, span=(4, 5))],
+        "a",
+        "a",
+        "cycle",
+    ),
+    "lost update": ([request("a", {X: ""}, [X]), request("b", {X: ""}, [X])], "b", "", "a has committed"),
+    "stale read": ([request("a", {X: ""}, [X], (1, 2)), request("r", {X: ""}, span=(3, 4))], "a", "", "cycle"),
+    "aborted read": ([request("a", {X: ""}, [X], succeeded=None), request("r", {X: "a"})], "", "", "r read"),
+    "half done": ([request("a", {X: "", Y: ""}, [X, Y], succeeded=None)], "a", "", "only in"),
+    "refused but done": ([request("a", {X: ""}, [X], succeeded=False)], "a", "", "was refused"),
+    "done twice": ([BOTH], "aa", "a", "twice"),
+}
+
+
+@pytest.mark.parametrize("name", ANOMALIES)
+def test_the_checker_finds(name):
+    requests, x, y, message = ANOMALIES[name]
+    with pytest.raises(SafetyViolation, match=message):
+        check_serial_order(requests, lists({X: x, Y: y}))
+
+
+def test_a_request_without_an_answer_may_commit_late_or_never():
+    late = request("a", {X: "", Y: ""}, [X, Y], (1, 0), succeeded=None)
+    never = request("b", {X: ""}, [X], (2, 0), succeeded=None)
+    reads = [request("r", {X: ""}, span=(3, 4)), request("s", {Y: "a"}, span=(5, 6))]
+    assert check_serial_order([late, never, *reads], lists({X: "a", Y: "a"})) == 3
+
+
+def test_a_snapshot_has_all_of_a_transaction_or_nothing():
+    check_whole([BOTH], lists({X: "a", Y: "a"}))
+    check_whole([BOTH], lists({X: "a"}))
+    with pytest.raises(SafetyViolation, match="half of a"):
+        check_whole([BOTH], lists({X: "a", Y: ""}))
