@@ -1,13 +1,14 @@
 """Sends the requests that a shard runs as one transaction: commits, counters, `put_many`, range deletions, and calls
 of functions that are registered on the storage nodes.
 
-All keys and ranges of a transaction must be in one shard. The cluster refuses any other transaction.
+All keys and ranges of a transaction must be in one shard. The cluster refuses any other transaction; `transact` then
+continues in `cross_shard`.
 """
 
 from __future__ import annotations
 
 import copy
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any, cast
 
@@ -60,12 +61,14 @@ async def answer_to(calls: AsyncCalls, txn: pb.Txn, attempts: Attempts) -> pb.Co
 async def until_known(
     calls: AsyncCalls,
     method: Method,
-    request: pb.CommitRequest | pb.CallRequest,
+    request: pb.CommitRequest | pb.CrossShardRequest | pb.CallRequest,
     attempts: Attempts,
     *,
     writes: bool,
+    proves_nothing: Callable[[Any], bool] | None = None,
 ) -> Any:
-    """Send a request until its outcome is known, as far as time and `flotta._core.retries` allow."""
+    """Send a request until its outcome is known, as far as time and `flotta._core.retries` allow. `proves_nothing`
+    recognizes further responses that leave an earlier attempt in doubt."""
     ids = calls.ids
     if writes and ids is not None:
         request.ctx.request_id = ids.new()
@@ -76,6 +79,8 @@ async def until_known(
         response = await calls.past_overload(send, attempts)
     if attempts.in_doubt and writes:
         raise_in_doubt(response)
+        if proves_nothing is not None and proves_nothing(response):
+            raise OutcomeUnknownError(f"an earlier attempt may have been carried out; {response.status.message}")
     attempts.in_doubt = False  # the next request of the same call is another one
     return response
 

@@ -11,9 +11,11 @@ import os
 import re
 from collections.abc import Iterator
 
-from flotta_proto.flotta.txn_pb2 import CallResponse, CommitResponse
+from flotta_proto.flotta.txn_pb2 import CallResponse, CommitResponse, CrossShardResponse
 from flotta_proto.kvdb import gateway_pb2 as pb
 from flotta_runtime.clock import SYSTEM_CLOCK, Clock
+
+WriteResponse = pb.PutResponse | pb.DeleteResponse | CommitResponse | CrossShardResponse | CallResponse
 
 APART_MS = 60_000  # shards accept ids that are less than this ahead of their own time, or nine minutes behind it
 REMEMBERED_MS = 480_000
@@ -49,7 +51,7 @@ class WriteIds:
             read_for, parts = self._random = now, iter(os.urandom(12 * 32).hex(" ", 12).split())
         return f"flotta:{now_ms}:{kind}{part}"
 
-    def heard(self, response: pb.PutResponse | pb.DeleteResponse | CommitResponse | CallResponse) -> None:
+    def heard(self, response: WriteResponse) -> None:
         """Learn the cluster's time from a response. After a shard has refused an id for its time, the time of that
         shard counts, until the cluster's time is near it."""
         time_ms, known = response.time_ms, self._known

@@ -24,13 +24,13 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 
-from flotta_proto.flotta.txn_pb2 import CallRequest, CallResponse, CommitRequest, CommitResponse
+from flotta_proto.flotta.txn_pb2 import CallRequest, CallResponse, CommitRequest, CrossShardRequest
 from flotta_proto.kvdb import gateway_pb2 as pb
 
 from flotta import errors
 from flotta._core.attempts import Attempts
 from flotta._core.messages import ERRORS, Request
-from flotta._core.request_ids import REMEMBERED_MS, TIMED, WriteIds
+from flotta._core.request_ids import REMEMBERED_MS, TIMED, WriteIds, WriteResponse
 
 _PROVE_NOTHING = (
     *(errors.UnavailableError, errors.NoTableError, errors.PermissionDeniedError),
@@ -54,8 +54,8 @@ def is_forgotten(requests: Iterable[Request], age_ms: int) -> bool:
 
 def renewed_id(
     ids: WriteIds,
-    request: pb.PutRequest | pb.DeleteRequest | CommitRequest | CallRequest,
-    response: pb.PutResponse | pb.DeleteResponse | CommitResponse | CallResponse,
+    request: pb.PutRequest | pb.DeleteRequest | CommitRequest | CrossShardRequest | CallRequest,
+    response: WriteResponse,
     attempts: Attempts,
 ) -> bool:
     """Learn the cluster's time from a response. True if a shard refused the write only for the time in its request id,
@@ -67,7 +67,7 @@ def renewed_id(
     return True
 
 
-def raise_in_doubt(response: pb.PutResponse | pb.DeleteResponse | CommitResponse | CallResponse) -> None:
+def raise_in_doubt(response: WriteResponse) -> None:
     """After an attempt in doubt: raise OutcomeUnknownError unless the response settles the outcome of the write."""
     if isinstance(response, CallResponse) and response.decided:
         return

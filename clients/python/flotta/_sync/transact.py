@@ -18,8 +18,8 @@ import threading
 import time
 from collections.abc import Callable, Container, Iterable
 from contextlib import nullcontext
-from dataclasses import replace
-from typing import Any, Generic, TypeVar
+from dataclasses import dataclass, field, replace
+from typing import Any, Generic, TypeVar, overload
 
 from flotta_cluster.ranges import bounds_of
 from flotta_cluster.requests.row_digest import digest_of_rows
@@ -31,7 +31,7 @@ from flotta._core.attempts import Attempts
 from flotta._core.interruptions import is_interruption
 from flotta._core.messages import entry_in, get_request, raise_unless_ok, scan_request, sizes
 from flotta._core.retries import nothing_written
-from flotta._sync import transactions
+from flotta._sync import cross_shard, transactions
 from flotta._sync.calls import Calls
 from flotta._sync.primitives import Event, cancellations, current_caller, returned_by
 from flotta._sync.scans import Pager, Scan
@@ -44,8 +44,10 @@ from flotta.errors import (
     UnavailableError,
 )
 from flotta.models import Consistency, Data, Duration, Entry, Get, V
+from flotta.values import Codec, values_of
 
 R = TypeVar("R")
+T = TypeVar("T")
 CONFLICTS_AT_ONCE = 3  # conflicts after which a function runs again without a pause
 _NOT_WRITTEN = "nothing was written"
 _IN_DOUBT = "what the function wrote may have been committed"
@@ -123,21 +125,80 @@ class Turn:
                 self._queues.pop(self.place, None)
 
 
+@dataclass(slots=True)
+class _Accesses:
+    """What one run of the function has read and written in one table."""
+
+    read: dict[bytes, Entry | None] = field(default_factory=dict)
+    ranges: list[pb.Compare] = field(default_factory=list)
+    written: dict[bytes, pb.Step] = field(default_factory=dict)
+
+    def txn(self, *, write: bool) -> pb.Txn:
+        txn = pb.Txn(success=self.written.values() if write else ())
+        for key, entry in self.read.items():
+            txn.compares.add(key=key, target=_VERSION, version=entry.version if entry is not None else 0)
+        txn.compares.extend(self.ranges)
+        return txn
+
+
+class _RunState:
+    """One run of the function. The views of a transaction for each of its tables share it."""
+
+    def __init__(self) -> None:
+        self.passed_on: Entry | None = None  # the key of the turn after the commit
+        self.lock = threading.RLock()  # for all below; never held during a request
+        self.tables: dict[str, _Accesses] = {}
+        self.closed_by = ""  # once this is set, the reads and writes above no longer change
+        self.committed: bool | FlottaError | None = None  # None: no commit has begun; False: there was a conflict
+
+    def written_in(self, place: Place | None) -> dict[bytes, pb.Step]:
+        """The writes to the table of `place`."""
+        return self.tables[place[0]].written if place is not None and place[0] in self.tables else {}
+
+    def contended(self, before: _RunState) -> list[Place]:
+        """Keys that this run has read and written, and that probably caused its conflict. With several reads, that
+        shows only by comparison with those of the run `before`."""
+        is_one_read = sum(len(table.read) for table in self.tables.values()) == 1
+        places = []
+        for name, table in self.tables.items():
+            earlier = before.tables[name].read if name in before.tables else {}
+            for key, entry in table.read.items():
+                if key in table.written and (is_one_read or earlier.get(key, entry) != entry):
+                    places.append((name, key))
+        return places
+
+
 class Transaction(Generic[V]):
     """The transaction that `transact` passes to its function. Writes are buffered until the function returns."""
 
-    def __init__(self, calls: Calls, attempts: Attempts, turn: Turn) -> None:
+    def __init__(self, calls: Calls, attempts: Attempts, turn: Turn, state: _RunState) -> None:
         self._calls = calls.of_table(calls.table)  # reads stay bytes, so that a change to a value changes no later read
         self._encode, self._values = calls.encode, calls.values
         self._turn = turn
-        self._passed_on: Entry | None = None  # the key of the turn after the commit
         self._attempts = attempts
-        self._lock = threading.RLock()  # for all below; never held during a request
-        self._read: dict[bytes, Entry | None] = {}
-        self._ranges: list[pb.Compare] = []
-        self._written: dict[bytes, pb.Step] = {}
-        self._closed_by = ""  # once this is set, the reads and writes above no longer change
-        self._committed: bool | FlottaError | None = None  # None: no commit has begun; False: there was a conflict
+        self._state, self._lock = state, state.lock
+        mine = state.tables.setdefault(calls.table, _Accesses())
+        self._read, self._ranges, self._written = mine.read, mine.ranges, mine.written
+
+    @overload
+    def table(self, name: str) -> Transaction[bytes]: ...
+
+    @overload
+    def table(self, name: str, values: type[T]) -> Transaction[T]: ...
+
+    @overload
+    def table(self, name: str, values: Codec[T]) -> Transaction[T]: ...
+
+    @overload
+    def table(self, name: str, values: Any) -> Transaction[Any]: ...
+
+    def table(self, name: str, values: Any = bytes) -> Transaction[Any]:
+        """*Preview:* return a view of this transaction that reads and writes the table called `name`. All views commit
+        together, which needs the gateway setting `cross_shard_transactions`. `values` is as in `Client.table`."""
+        calls = self._calls.of_table(arguments.table(name), values_of(values))
+        with self._lock:
+            self._check_open()
+            return Transaction(calls, self._attempts, self._turn, self._state)
 
     def get(self, key: Data) -> Entry[V] | None:
         """Return the entry for `key`, or None. An entry written by this transaction has version 0."""
@@ -177,12 +238,6 @@ class Transaction(Generic[V]):
                 with self._lock:
                     self._check_open()
                     self._read.setdefault(key, entry)
-
-    def _contended(self, before: dict[bytes, Entry | None]) -> list[bytes]:
-        """Keys that this run has read and written, and that probably caused its conflict. With several reads, that
-        shows only by comparison with those of the run `before`."""
-        keys = [key for key in self._read if key in self._written]
-        return [key for key in keys if len(self._read) == 1 or before.get(key, self._read[key]) != self._read[key]]
 
     def _decoded(self, entry: Entry) -> Entry[Any]:
         return entry if self._values is None else replace(entry, value=self._values.decode(entry.key, entry.value))
@@ -243,16 +298,16 @@ class Transaction(Generic[V]):
         with self._lock:
             self._check_open()
             if write:
-                self._closed_by, self._committed = "its commit", OutcomeUnknownError(_IN_DOUBT)
-        return self._commit() if write else self._send(self._txn(write=False))
+                self._state.closed_by, self._state.committed = "its commit", OutcomeUnknownError(_IN_DOUBT)
+        return self._commit() if write else self._send(self._txns(write=False))
 
     def _check_open(self) -> None:
         """InvalidArgumentError if the transaction has ended. It stays open while the caller holds the lock."""
-        if self._closed_by:
-            outcome = "what the function wrote was committed before" if self._committed is True else _NOT_WRITTEN
-            if isinstance(self._committed, FlottaError):
+        if self._state.closed_by:
+            outcome = "what the function wrote was committed before" if self._state.committed is True else _NOT_WRITTEN
+            if isinstance(self._state.committed, FlottaError):
                 outcome = _IN_DOUBT
-            raise InvalidArgumentError(f"a transaction was used after {self._closed_by}; {outcome}")
+            raise InvalidArgumentError(f"a transaction was used after {self._state.closed_by}; {outcome}")
 
     def _new_attempts(self) -> Attempts:
         """For one request. Requests run concurrently, so they share only the deadline."""
@@ -266,35 +321,35 @@ class Transaction(Generic[V]):
             return arguments.finished(returned_by(function, self), self)
         finally:
             with self._lock:
-                self._closed_by = self._closed_by or "its function had returned"
+                self._state.closed_by = self._state.closed_by or "its function had returned"
 
     def _confirm_result(self) -> bool:
         """Commit, unless the function has. False: there was a conflict."""
-        if self._committed is None:
+        if self._state.committed is None:
             return self._commit()
-        if isinstance(self._committed, FlottaError):
-            raise self._committed
-        return self._committed
+        if isinstance(self._state.committed, FlottaError):
+            raise self._state.committed
+        return self._state.committed
 
     def _confirm_error(self, error: Exception) -> bool:
         """Whether the function raised `error` on current data, and not on stale rows or rows of different moments. If
         that cannot be checked, the failure of the check is raised."""
-        if self._committed is not None:
-            return self._committed is not False
+        if self._state.committed is not None:
+            return self._state.committed is not False
         try:
-            txn = self._txn(write=False)
-            return not txn.compares or self._check_reads(txn, error)
+            txns = self._txns(write=False)
+            return not txns or self._check_reads(txns, error)
         except FlottaError as failure:
             failure.add_note(f"{_NOT_WRITTEN}; the function raised {type(error).__name__}, perhaps on outdated rows")
             raise failure from error
 
-    def _check_reads(self, txn: pb.Txn, error: Exception) -> bool:
+    def _check_reads(self, txns: dict[str, pb.Txn], error: Exception) -> bool:
         attempts = self._new_attempts()
         with nothing_written():
             try:
-                response = transactions.answer_to(self._calls, txn, attempts)
+                response = cross_shard.answer_to(self._calls, txns, attempts)
             except UnavailableError as unreached:
-                if self._ranges or len(self._read) > 1:
+                if _size_of(txns) > 1 or any(table.ranges for table in self._state.tables.values()):
                     raise
                 # No gateway is left to ask, and a single get shows one moment.
                 unknown = "it is unknown whether other clients changed what the function read"
@@ -306,39 +361,45 @@ class Transaction(Generic[V]):
     def _commit(self) -> bool:
         """Write everything if all that was read is still the same. Returns whether it was."""
         try:
-            txn = self._txn(write=True)
-            self._committed = OutcomeUnknownError(_IN_DOUBT)  # stays if the commit is interrupted
-            self._committed = succeeded = self._send(txn)
+            txns = self._txns(write=True)
+            self._state.committed = OutcomeUnknownError(_IN_DOUBT)  # stays if the commit is interrupted
+            self._state.committed = succeeded = self._send(txns)
         except FlottaError as error:
-            self._committed = error
+            self._state.committed = error
             raise
         return succeeded
 
-    def _txn(self, *, write: bool) -> pb.Txn:
+    def _txns(self, *, write: bool) -> dict[str, pb.Txn]:
+        """The compares and steps of each table that has any."""
         with self._lock:
-            txn = pb.Txn(success=self._written.values() if write else ())
-            for key, entry in self._read.items():
-                txn.compares.add(key=key, target=_VERSION, version=entry.version if entry is not None else 0)
-            txn.compares.extend(self._ranges)
-        count = len(txn.compares) + len(txn.success)
-        if count > STEPS_MAX:
+            txns = {name: table.txn(write=write) for name, table in self._state.tables.items()}
+        if (count := _size_of(txns)) > STEPS_MAX:
             raise InvalidArgumentError(
                 f"the function reads and writes {count} keys and ranges; the limit is {STEPS_MAX}"
             )
-        return txn
+        return {name: txn for name, txn in txns.items() if txn.compares or txn.success}
 
-    def _send(self, txn: pb.Txn) -> bool:
-        if not txn.compares and not txn.success:
+    def _send(self, txns: dict[str, pb.Txn]) -> bool:
+        if not txns:
             return True
-        step = self._written.get(self._turn.place[1]) if self._turn.place is not None and txn.success else None
-        passes_on = step is not None and step.HasField("put") and len(txn.compares) + len(txn.success) < STEPS_MAX
-        if step is not None and passes_on:
-            txn.success.add(get=pb.GetStep(key=step.put.key, keys_only=True))
-        with nullcontext() if txn.success else nothing_written():
-            response = transactions.commit(self._calls, txn, self._new_attempts())
-        if step is not None and passes_on and response.succeeded and response.results[-1].rows:
-            self._passed_on = replace(entry_in(response.results[-1].rows[0], None), value=step.put.value)
+        writes, place = any(txn.success for txn in txns.values()), self._turn.place
+        put: pb.PutStep | None = None  # of the key that is passed on
+        if writes and place is not None and _size_of(txns) < STEPS_MAX:
+            step = self._state.written_in(place).get(place[1])
+            if step is not None and step.HasField("put"):
+                put = step.put
+                txns[place[0]].success.add(get=pb.GetStep(key=put.key, keys_only=True))
+        with nullcontext() if writes else nothing_written():
+            response = cross_shard.answer_to(self._calls, txns, self._new_attempts())
+            raise_unless_ok(response.status)
+        results = response.results if isinstance(response, pb.CommitResponse) else ()
+        if put is not None and response.succeeded and results and results[-1].rows:
+            self._state.passed_on = replace(entry_in(results[-1].rows[0], None), value=put.value)
         return response.succeeded
+
+
+def _size_of(txns: dict[str, pb.Txn]) -> int:
+    return sum(len(txn.compares) + len(txn.success) for txn in txns.values())
 
 
 def _is_within(key: bytes, low: bytes, high: bytes) -> bool:
@@ -354,12 +415,12 @@ def transact(calls: Calls, function: Callable[[Transaction[Any]], R], timeout_ms
     arguments.function(function)
     attempts = calls.attempts(timeout_ms)
     handled, turn = sys.exception(), Turn(calls.cluster.queues, function)
-    transaction: Transaction[Any] = Transaction(calls, attempts, turn)
-    conflicts = 0
+    state, conflicts = _RunState(), 0
     try:
         while True:
-            before, cancellations_before = transaction._read, cancellations()
-            transaction = Transaction(calls, attempts, turn) if conflicts else transaction
+            before, cancellations_before = state, cancellations()
+            state = _RunState() if conflicts else state
+            transaction: Transaction[Any] = Transaction(calls, attempts, turn, state)
             try:
                 result = transaction._run(function)
             except _CLUSTER_FAILURES:
@@ -374,10 +435,10 @@ def transact(calls: Calls, function: Callable[[Transaction[Any]], R], timeout_ms
             conflicts += 1
             if conflicts > CONFLICTS_AT_ONCE and not calls.cluster.rest(attempts):
                 raise UnavailableError(f"nothing was done: others changed what was read, {conflicts} times in a row")
-            for key in transaction._contended(before)[:1]:
-                turn.take((calls.table, key), attempts.deadline_s, only_if_queued=False)
+            for place in state.contended(before)[:1]:
+                turn.take(place, attempts.deadline_s, only_if_queued=False)
     finally:
-        turn.leave(transaction._passed_on, transaction._written)
+        turn.leave(state.passed_on, state.written_in(turn.place))
 
 
 def update(

@@ -1,0 +1,115 @@
+"""Sends the commit of a `transact` call: to one shard if its keys allow that, and otherwise across shards.
+
+Invariant: a commit changes its way only after a refusal that proves that nothing was written. The two methods do not
+recognize each other's request ids, so it could otherwise be applied twice.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from functools import partial
+
+from flotta_cluster.hashing import table_key_hash, table_of
+from flotta_proto.flotta import txn_pb2 as pb
+from flotta_proto.kvdb.gateway_pb2 import Status
+
+from flotta._async.calls import AsyncCalls
+from flotta._async.transactions import COMMIT, until_known
+from flotta._core.attempts import Attempts
+from flotta._core.messages import raise_unless_ok
+from flotta.errors import FlottaError, InvalidArgumentError, OutcomeUnknownError, PreconditionFailedError
+from flotta.transport.methods import service
+from flotta.transport.status import Code, RpcError
+
+_COMMIT_ACROSS = service(pb, "CrossShard", "transactions across shards")["Commit"]
+_SETTING = "cross_shard_transactions"  # a gateway that has it turned off names it in its refusal
+LAYOUTS_MAX = 1_000
+
+
+async def answer_to(
+    calls: AsyncCalls, txns: Mapping[str, pb.Txn], attempts: Attempts
+) -> pb.CommitResponse | pb.CrossShardResponse:
+    """The answer to a transaction, given by table. A refusal may be returned or raised. Get steps run only if the
+    transaction is in one shard."""
+    if len(txns) > 1:
+        return await _across_shards(calls, txns, attempts)
+    ((table, txn),) = txns.items()
+    layouts = calls.cluster.layouts
+    if (layout := layouts.get(table)) is not None and _spans_shards(txn, *layout):
+        try:
+            return await _across_shards(calls, txns, attempts)
+        except (InvalidArgumentError, PreconditionFailedError):
+            layouts.pop(table, None)  # the keys may be in one shard by now, where fewer limits apply
+    request, is_spread = pb.CommitRequest(table=table, txn=txn), partial(_is_refused_as_spread, txn)
+    response: pb.CommitResponse = await until_known(
+        calls, COMMIT, request, attempts, writes=bool(txn.success), proves_nothing=is_spread
+    )
+    if not is_spread(response):
+        return response
+    try:
+        return await _across_shards(calls, txns, attempts)
+    except InvalidArgumentError as refusal:
+        cause = refusal.__cause__
+        if _SETTING not in str(refusal) and not (isinstance(cause, RpcError) and cause.code is Code.UNIMPLEMENTED):
+            raise
+        error = InvalidArgumentError(response.status.message, shard_id=response.status.shard_id)
+        error.add_note(str(refusal))
+        raise error from None
+
+
+async def _across_shards(calls: AsyncCalls, txns: Mapping[str, pb.Txn], attempts: Attempts) -> pb.CrossShardResponse:
+    """The answer with the status OK. Any other is raised."""
+    tables = [pb.CrossShardRequest.Table(name=name, txn=_part_of(txn)) for name, txn in txns.items()]
+    tables.sort(key=lambda table: (not _begins_with_written_key(table.txn), not table.txn.success))
+    request, writes = pb.CrossShardRequest(tables=tables), bool(tables[0].txn.success)
+    try:
+        response: pb.CrossShardResponse = await until_known(
+            calls, _COMMIT_ACROSS, request, attempts, writes=writes, proves_nothing=_is_not_ok
+        )
+    except FlottaError as error:
+        if attempts.in_doubt and not isinstance(error, OutcomeUnknownError):
+            raise OutcomeUnknownError(f"an earlier attempt may have been carried out; {error}") from error
+        raise
+    raise_unless_ok(response.status)
+    layouts = calls.cluster.layouts
+    if len(layouts) >= LAYOUTS_MAX:
+        layouts.clear()
+    for table, placed in zip(tables, response.tables, strict=True):
+        layouts[table.name] = placed.table_id, placed.shard_count
+    return response
+
+
+def _part_of(txn: pb.Txn) -> pb.Txn:
+    """Without get steps, and with the compares of written keys first. The shard of the first key decides, and logs an
+    entry in any case."""
+    steps = [step for step in txn.success if not step.HasField("get")]
+    written = set(map(_key_of, steps))
+    return pb.Txn(compares=sorted(txn.compares, key=lambda compare: compare.key not in written), success=steps)
+
+
+def _begins_with_written_key(txn: pb.Txn) -> bool:
+    return not txn.compares or txn.compares[0].key in map(_key_of, txn.success)
+
+
+def _key_of(step: pb.Step) -> bytes:
+    return step.put.key or step.delete.key or step.get.key
+
+
+def _spans_shards(txn: pb.Txn, table_id: str, shard_count: int) -> bool:
+    if shard_count <= 1:
+        return False
+    keys = {*(compare.key for compare in txn.compares), *map(_key_of, txn.success)}
+    shards = (table_key_hash(table_id, key) % shard_count for key in keys)
+    first = next(shards)
+    return any(shard != first for shard in shards)
+
+
+def _is_refused_as_spread(txn: pb.Txn, response: pb.CommitResponse) -> bool:
+    status = response.status
+    return status.code == Status.INVALID_ARGUMENT and _spans_shards(
+        txn, table_of(status.shard_id), response.shard_count
+    )
+
+
+def _is_not_ok(response: pb.CrossShardResponse) -> bool:
+    return response.status.code != Status.OK

@@ -1,0 +1,166 @@
+"""`transact` over keys of several shards and tables, against a real cluster."""
+
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+
+import pytest
+from flotta import Client, InvalidArgumentError, NoTableError, OutcomeUnknownError
+from flotta_gateway.app import start as start_gateway
+from flotta_gateway.settings import GatewaySettings
+from whole_cluster import ANY, running_in_thread
+
+ONE_SHARD, ACROSS = "Transactions", "CrossShard"
+
+
+@dataclass
+class Order:
+    total: int
+    paid: bool
+
+
+@pytest.fixture(scope="module")
+def served(tmp_path_factory):
+    options = {"nodes": 1, "backup_dir": None, "of_gateway": {"cross_shard_transactions": True}}
+    with running_in_thread(tmp_path_factory.mktemp("cluster"), **options) as (loop, cluster):
+        loop.run(cluster.create(4, 1))
+        loop.run(cluster.client.create_table("orders"))
+        yield loop, cluster
+
+
+@pytest.fixture
+def client(served):
+    """The keys a, b, c and d are in four shards; e is in that of a."""
+    with Client(f"127.0.0.1:{served[1].gateway.port}", timeout_ms=30_000) as client:
+        client.put_many(dict.fromkeys("abcde", "100"))
+        yield client
+
+
+def commits_of(client, monkeypatch, *, lose_first_answer_of=""):
+    """Records the service and the message of each commit. A lost answer makes the client send its request again."""
+    cluster, sent = client._calls.cluster, []
+    exchange = cluster.exchange
+
+    def recording(method, message, attempts, *others, **options):
+        if method.path.endswith("/Commit"):
+            service = method.path.split("/")[1].rpartition(".")[2]
+            sent.append((service, message))
+            if service == lose_first_answer_of:
+                exchange(method, message, attempts, *others, **options)
+                attempts.in_doubt = True
+        return exchange(method, message, attempts, *others, **options)
+
+    monkeypatch.setattr(cluster, "exchange", recording)
+    return sent
+
+
+def transfer(source, target):
+    def move(t):
+        first, second = t.get_many([source, target])
+        t.put(source, str(int(first.value) - 1))
+        t.put(target, str(int(second.value) + 1))
+
+    return move
+
+
+def balances(reader, keys="abcd"):
+    return [int(entry.value) for entry in reader.get_many(list(keys))]
+
+
+def test_two_tables_change_together(client):
+    def pay(t):
+        balance = t.get("a")
+        t.put("a", str(int(balance.value) - 30))
+        t.table("orders", Order).put("7", Order(total=30, paid=True))
+        assert [entry.value for entry in t.table("orders").scan("7")] == [b'{"total":30,"paid":true}']
+        return t.table("orders")
+
+    view = client.transact(pay)
+    assert (balances(client, "a"), client.table("orders", Order).get("7").value) == ([70], Order(30, True))
+    with pytest.raises(InvalidArgumentError, match="was committed before"):
+        view.delete("7")
+
+
+def test_only_keys_of_several_shards_go_across_and_a_written_key_decides(client, monkeypatch):
+    sent = commits_of(client, monkeypatch)
+    for keys in ("ab", "cd", "ae"):
+        client.transact(transfer(*keys))
+    assert [service for service, _ in sent] == [ONE_SHARD, ACROSS, ACROSS, ONE_SHARD]
+    assert sent[0][1].ctx.request_id != sent[1][1].ctx.request_id
+    assert balances(client, "abcde") == [98, 101, 99, 101, 101]
+
+    client.table("orders").transact(lambda t: (t.get("none"), t.table("default").get("a"), pay_in(t.table("default"))))
+    first = sent[-1][1].tables[0]
+    assert (first.name, first.txn.compares[0].key) == ("default", b"b")
+
+
+def pay_in(t):
+    t.put("b", str(int(t.get("b").value) + 1))
+
+
+def test_concurrent_transfers_keep_their_sum(client):
+    def work(keys):
+        sums = set()
+        for _ in range(5):
+            client.transact(transfer(*keys))
+            sums.add(sum(client.transact(balances)))
+        return sums
+
+    with ThreadPoolExecutor(4) as pool:
+        assert list(pool.map(work, ["ab", "bc", "ca", "ad"])) == [{400}] * 4
+    assert balances(client) == [95, 100, 100, 105]
+
+
+def test_an_error_on_outdated_rows_of_another_table_reruns_the_function(client):
+    orders, valid = client.table("orders"), []
+    orders.put("state", "old")
+
+    def fail(t):
+        t.get("a")
+        state = t.table("orders").get("state").value
+        if state == b"old":
+            orders.put("state", "new")
+        valid.append(t.commit(write=False))
+        t.delete("a")
+        raise ValueError(state)
+
+    with pytest.raises(ValueError, match="new"):
+        client.transact(fail)
+    assert (valid, balances(client, "a")) == ([False, True], [100])
+
+
+def test_a_missing_table_changes_nothing(client):
+    with pytest.raises(NoTableError, match="nowhere"):
+        client.transact(lambda t: (t.delete("a"), t.table("nowhere").put("k", "v")))
+    assert balances(client, "a") == [100]
+
+
+def test_a_repeated_commit_is_applied_once(client, monkeypatch):
+    commits_of(client, monkeypatch, lose_first_answer_of=ACROSS)
+    client.transact(transfer("a", "b"))
+    assert balances(client, "ab") == [99, 101]
+
+
+@pytest.mark.parametrize(("service", "table"), [(ONE_SHARD, "default"), (ACROSS, "nowhere")])
+def test_a_refusal_after_a_lost_answer_proves_nothing(client, monkeypatch, service, table):
+    sent = commits_of(client, monkeypatch, lose_first_answer_of=service)
+    with pytest.raises(OutcomeUnknownError):
+        client.transact(lambda t: (t.delete("a"), t.table(table).delete("b")))
+    assert [name for name, _ in sent] == [service]
+
+
+def test_a_gateway_with_the_setting_off_refuses(served, client):
+    loop, cluster = served
+    client.transact(transfer("a", "b"))
+    settings = GatewaySettings(listen=ANY, http_listen=ANY, coordinators=(cluster.coordinator,), **cluster.shared)
+    gateway = loop.run(start_gateway(settings))
+    try:
+        with Client(f"127.0.0.1:{gateway.port}", timeout_ms=30_000) as other:
+            other._calls.cluster.layouts.update(client._calls.cluster.layouts)  # as after a change of gateways
+            with pytest.raises(InvalidArgumentError, match=r"must be in one shard.*with tags") as refused:
+                other.transact(transfer("a", "b"))
+            assert "cross_shard_transactions" in refused.value.__notes__[0]
+            with pytest.raises(InvalidArgumentError, match="cross_shard_transactions"):
+                other.transact(lambda t: (t.delete("a"), t.table("orders").delete("7")))
+    finally:
+        loop.run(gateway.stop())
+    assert balances(client, "ab") == [99, 101]
