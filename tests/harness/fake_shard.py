@@ -89,6 +89,7 @@ class _Connection:
         self._send = send
         self.rest = rest
         self.queues: dict[Any, Any] = {}
+        self.layouts: dict[str, tuple[str, int]] = {}
 
     def here(self) -> _Connection:
         return self

@@ -22,6 +22,7 @@ class Cluster:
     def __init__(self) -> None:
         self.deadlines_s: list[float] = []
         self.queues = {}
+        self.layouts = {}
 
     def here(self) -> Cluster:
         return self
