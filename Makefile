@@ -22,7 +22,7 @@ COLLECT := $(PYTHON) -m pytest --collect-only --quiet --quiet
 	logs wipe-data setup build build-release built wheels proto sync-client clean test-system lint test-native \
 	test-python test-python-system compile-tests container-engine compose-test installing kvdb-sequences \
 	mixed-releases sim sim-cluster sim-locks sim-embedded sim-planted sim-cluster-planted sim-locks-planted bank \
-	bank-mirrored bank-embedded self-care overload fuzz bench-tools bench bench-full soak profile k6-gateway-bench \
+	bank-cross-shard bank-mirrored bank-embedded self-care overload fuzz bench-tools bench bench-full soak profile k6-gateway-bench \
 	k6-admin-bench ghz-gateway-bench vegeta-admin-bench docs site console-pictures release help sim-archive \
 	sim-archive-planted sim-sdk sim-sdk-planted test-frameworks kubernetes-test alerts-test growth \
 	sim-split sim-split-planted sim-growth sim-growth-planted
@@ -191,6 +191,9 @@ sim-archive-planted: build ## plant bugs for the archive simulator
 
 bank: build ## check bank transfers while nodes are killed, paused and wiped; MINUTES=5
 	BANK_SECONDS=$$(($(or $(MINUTES),5) * 60)) $(PYTHON) -m pytest -q -s tests/robustness/test_bank.py
+
+bank-cross-shard: build ## check transfers between shards and tables under kills, pauses, splits, merges and backups; MINUTES=5
+	BANK_SECONDS=$$(($(or $(MINUTES),5) * 60)) $(PYTHON) -m pytest -q -s tests/robustness/cross_shard_bank.py
 
 bank-mirrored: build ## check bank transfers at two mirrored sites that fail, are partitioned and swap roles; MINUTES=10 SEED=7
 	BANK_SECONDS=$$(($(or $(MINUTES),10) * 60)) BANK_SEED=$(or $(SEED),7) $(PYTHON) -m pytest -q -s tests/robustness/test_mirrored_bank.py

@@ -93,6 +93,7 @@ class DevCluster:
         """Leaves out the port for Armada's clients if another program uses it."""
         settings = self._settings
         given = {"listen": f"{HOST}:{settings.gateway_port}", "http_listen": ANY_PORT, **shared}
+        given["cross_shard_transactions"] = settings.cross_shard_transactions
         if _is_free(settings.regatta_port):
             try:
                 return await start_gateway(GatewaySettings(**given, regatta_listen=f"{HOST}:{settings.regatta_port}"))

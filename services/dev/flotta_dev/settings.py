@@ -50,6 +50,11 @@ class DevSettings(TlsSettings, SignedTokenSettings):
         description="Maximum run time of such a function, in ms.",
         json_schema_extra=env("FLOTTA_STORAGE_FUNCTION_MS"),
     )
+    cross_shard_transactions: bool = Field(
+        default=False,
+        description="*Preview:* accept transactions whose keys are in several shards or tables.",
+        json_schema_extra=env("FLOTTA_GATEWAY_CROSS_SHARD_TRANSACTIONS"),
+    )
     archive: ArchiveName = Field(
         default=None,
         description="Name of a folder below `backups` in the data directory, in which all changes are archived, as "

@@ -139,7 +139,9 @@ def test_a_put_is_answered_by_its_link_and_one_whose_link_has_ended_costs_nothin
     def put(request: int) -> None:
         last = host.status()[0].last_index
         payload = write_payload(5, b"key", b"value", False, 1, 0, 0, False, "")
-        host.propose_many([(GROUP, request, payload)], [(request, pair.served, last, 0, 100, 0, b"shard-0", [70])])
+        host.propose_many(
+            [(GROUP, request, payload)], [(request, pair.served, last, 0, 100, 0, b"shard-0", [70], last)]
+        )
 
     applied(1)  # the leader's own entry
     put(8)

@@ -256,7 +256,7 @@ class _Commit:
             for part, message in asked
         ]
         answers = await answers_to(dispatcher, make, submit, failures=True)
-        return answers, any(call.route is not None for call in made)
+        return answers, any(call.route is not None or call.history.attempts for call in made)
 
     def _finish(self, parts: Sequence[Part], finish: pb.Finish) -> None:
         """Nobody waits for the answers. It needs no permission, because the locks must go in any case."""

@@ -8,7 +8,8 @@ Invariants:
 - A read of a session is answered from a state that has the session's revision. A shard that lacks the revision after a
   barrier never had it, and refuses the read.
 - Every read but a plain EVENTUAL one waits for the part that has locked its key exclusively, since that may have
-  committed. It ignores later parts, which were prepared after the read had arrived.
+  committed. It ignores later parts, which were prepared after the read had arrived, unless it finds no row: that may
+  have expired since such a part has read it.
 """
 
 from __future__ import annotations
@@ -45,7 +46,7 @@ class _Read:
     demand: Demand
     answer: Answer
     size: int
-    has_waited: bool = False  # for a lock
+    waits_until_ms: int = 0  # for locks; 0: it has met none
 
 
 def demand_of(request: Operation) -> Demand:
@@ -147,11 +148,10 @@ class TurnReads:
             guarantee = read.demand.guarantee
             if row is not Miss.MOVED and revision < read.demand.session_revision:
                 answered.append((read, replies.unreached(read.request, revision)))
-            elif writers and writers[place] and not read.has_waited and guarantee is not ReadConsistency.EVENTUAL:
+            elif writers and writers[place] and _must_wait(read, row):
+                read.waits_until_ms = read.waits_until_ms or self._shards.wait_until_ms(read.request)
                 done = partial(self._unlocked, replica, read, wall_ms)
-                self._shards.parking.until_finished(
-                    replica, writers[place], self._shards.wait_until_ms(read.request), done
-                )
+                self._shards.parking.until_finished(replica, writers[place], read.waits_until_ms, done)
             elif isinstance(row, bytes):
                 answered.append((read, replies.found(read.request, row, revision, guarantee)))
             elif row is Miss.OVERDUE:
@@ -167,7 +167,6 @@ class TurnReads:
         if vote:
             _answer([(read, self._shards.locked(read.request, replica, vote))])
         else:
-            read.has_waited = True
             self._read(replica, [read], wall_ms)
 
     def _expire(self, replica: Replica, reads: list[_Read], wall_ms: int) -> None:
@@ -186,6 +185,13 @@ class TurnReads:
 
     def _refuse(self, reads: list[_Read], outcome: Rejected | Unknown) -> None:
         _answer([(read, replies.without_result(read.request, outcome, self._shards.hints)) for read in reads])
+
+
+def _must_wait(read: _Read, row: bytes | Miss) -> bool:
+    """For a key that is locked exclusively."""
+    if read.demand.guarantee is ReadConsistency.EVENTUAL or row is Miss.MOVED:
+        return False
+    return not read.waits_until_ms or not isinstance(row, bytes)
 
 
 def _answer(answered: Sequence[tuple[_Read, Reply]]) -> None:
