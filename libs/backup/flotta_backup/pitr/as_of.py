@@ -2,7 +2,9 @@
 
 1. Prove that the archive has every change before that time (`plan.py`). Nothing is written before that.
 2. Keep the newest of these changes for each key (`newest_rows.py`).
-3. Write the rows of the full backup with these changes, one shard after the other. If a shard has split since, its rows
+3. Add the later changes that transactions across shards need to be whole (`bounds.py`). If the archive lacks one, begin
+   again with a slightly earlier time.
+4. Write the rows of the full backup with these changes, one shard after the other. If a shard has split since, its rows
    are divided by the hashes of their keys.
 
 If a file turns out to be damaged, all this is repeated without it: an older full backup or a second archiver's file may
@@ -14,30 +16,43 @@ Everything here blocks; the work is a generator, so that it can be cancelled bet
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Generator, Iterator, Mapping
+from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing
 from pathlib import Path
 from shutil import disk_usage
 from typing import Any, Final
 
 from flotta_cluster.errors import PreconditionFailed, Unavailable
+from flotta_cluster.wording import name_some
 from flotta_proto.flotta.archive_pb2 import ShardBlock, Span, Summary
 from flotta_proto.flotta.storage_pb2 import ShardChanges
+from flotta_proto.flotta.watch_pb2 import Change
 
 from flotta_backup.format import files
 from flotta_backup.format.manifest import Manifest, SavedTable, ShardFile, encode, file_of
 from flotta_backup.format.names import ShardKey
 from flotta_backup.format.summary import key_of
 from flotta_backup.pitr import reading
+from flotta_backup.pitr.bounds import Bounds
 from flotta_backup.pitr.coverage import ChainStart, Segment
 from flotta_backup.pitr.newest_rows import Chunk, NewestRows, by_shard
-from flotta_backup.pitr.plan import Plan, PlannedTable, Wanted, make_plan
+from flotta_backup.pitr.plan import PARTIAL_HINT, NotYet, Plan, PlannedTable, Wanted, make_plan
 from flotta_backup.pitr.reading import ArchiveReader, FileCorrupt
+from flotta_backup.pitr.restore_points import RestorePoint
+from flotta_backup.pitr.timeline import CLOCKS_DIFFER_MS, NEVER
 from flotta_backup.stores.store import Store
 
 STEP_BYTES: Final = 4 << 20
 HELD_BYTES_MAX: Final = 128 << 20  # changes in memory, of all shards
 OPEN_FILES_MAX: Final = 256  # a shard with more parts is read several times
+NEAR_MS: Final = (
+    10_000  # how much later the changes of a transaction are first sought, and how much earlier a restore ends
+)
+UNDECIDED_MAX: Final = 100_000  # transactions after the time in memory; with more, no later changes are sought
+ENDS_EARLIER: Final = "the archive ends within a transaction across shards"
+
+Choose = Callable[[ShardKey, Sequence[Change]], Sequence[Change]]
+"""Gets the next changes of a shard, and returns those to restore."""
 
 
 class BackupAsOf:
@@ -74,17 +89,15 @@ class BackupAsOf:
                 yield from self._check_full_backups(plan)
 
     def _write(self, plan: Plan) -> Generator[None, None, None]:
-        shards = {
-            _key(start): _GrowingShard(start, self._growing, self._last_key(table, start), self._wanted.until_ms)
-            for table in plan.tables
-            for start in table.starts
-        }
         if self._rows_max is None:
             _check_free_space(
                 self._growing, sum(start.shard.file_bytes for table in plan.tables for start in table.starts)
             )
-        self.shards, self.written = len(shards), 0
-        yield from self._sort(list(shards.values()))
+        shards = yield from self._read_whole(plan)
+        late_ms = max(cursor.time_ms for shard in shards.values() for cursor in shard.cursors)
+        if late_ms >= self._wanted.until_ms:
+            late = RestorePoint(late_ms, self._wanted.named.zone)
+            self.lacking += f"; some changes up to {late} are included, so that transactions across shards are whole"
         tables = []
         for table in plan.tables:
             saved: list[ShardFile] = []
@@ -93,6 +106,93 @@ class BackupAsOf:
                 self.written += 1
             tables.append(table.listed.with_shards(sorted(saved, key=lambda shard: shard.shard_index)))
         self.document = encode(manifest_of(plan, self._wanted, tables))
+
+    def _read_whole(self, plan: Plan) -> Generator[None, None, dict[ShardKey, _GrowingShard]]:
+        """Read the changes up to the wanted time, or the nearest earlier one with whole transactions."""
+        wanted, until_ms, back_ms = self._wanted, self._wanted.until_ms, 0
+        while True:
+            shards, halves = yield from self._read(plan, until_ms)
+            if not halves:
+                if until_ms < wanted.until_ms:
+                    moment = RestorePoint(until_ms, wanted.named.zone)
+                    self.lacking += f"; {ENDS_EARLIER}, so changes from {moment} on may be missing"
+                return shards
+            for shard in shards.values():
+                shard.newest.remove()
+            until_ms = min(until_ms, *(time_ms for time_ms, _ in halves)) - back_ms
+            back_ms = 2 * back_ms + CLOCKS_DIFFER_MS
+            if until_ms < wanted.named.ms - NEAR_MS:
+                break
+        if wanted.partial:
+            shards, halves = yield from self._read(plan, wanted.until_ms)
+        named = name_some([f"{key.shard_id} at {RestorePoint(ms, wanted.named.zone)}" for ms, key in sorted(halves)])
+        text = f"the archive may lack these parts of transactions across shards: {named}"
+        if not wanted.partial:
+            raise PreconditionFailed(f"{text}; choose an earlier time; {PARTIAL_HINT}")
+        self.lacking += f"; PARTIAL: {text}"
+        return shards
+
+    def _read(
+        self, plan: Plan, until_ms: int
+    ) -> Generator[None, None, tuple[dict[ShardKey, _GrowingShard], set[tuple[int, ShardKey]]]]:
+        """Also returns the time and the shard of each part of a transaction that may be missing."""
+        starts = {_key(start): start for table in plan.tables for start in table.starts}
+        segments = [segment for start in starts.values() for segment in start.segments]
+        bounds = Bounds(
+            {key: start.shard.revision for key, start in starts.items()},
+            {part: (one.key, one.checked) for one in segments for part in one.key.parts(one.split_count)},
+        )
+        shards = {
+            _key(start): _GrowingShard(start, self._growing, self._last_key(table, start), until_ms, bounds)
+            for table in plan.tables
+            for start in table.starts
+        }
+        self.shards, self.written = len(shards), 0
+        yield from self._sort(list(shards.values()))
+        # Near a dump, its transactions may have changes after the time, and none that was read.
+        is_near = any(start.shard.group_time_ms > until_ms - NEAR_MS for start in starts.values())
+        is_raised = any(bounds.upto[one.key] > one.taken for shard in shards.values() for one in shard.cursors)
+        if until_ms < NEVER and (bounds.awaited or bounds.straddled or is_raised or is_near):
+            yield from self._add_later(list(shards.values()), starts, bounds, until_ms)
+        halves = {(time_ms, key) for time_ms, keys in bounds.awaited.values() for key in keys}
+        for key in bounds.straddled:
+            start = starts[key]
+            if start.complete_ms <= start.full.ended_ms and not start.sealed:  # parts may be open since the dump
+                if self._wanted.waits:
+                    for shard in shards.values():
+                        shard.newest.remove()
+                    raise NotYet(f"the archive has no changes of {key.shard_id} after its full backup so far")
+                halves.add((start.shard.group_time_ms, key))
+        return shards, halves
+
+    def _add_later(
+        self, shards: list[_GrowingShard], starts: Mapping[ShardKey, ChainStart], bounds: Bounds, until_ms: int
+    ) -> Generator[None, None, None]:
+        """Read on until the bounds no longer rise, and then once more to take what they have chosen."""
+
+        def offer(key: ShardKey, changes: Sequence[Change]) -> Sequence[Change]:
+            bounds.offer(key, changes)
+            return ()
+
+        ends = {segment.key: segment.upto for start in starts.values() for segment in start.segments}
+        first = [shard.cursors for shard in shards]
+        taken = seen = {cursor.key: cursor.taken for cursors in first for cursor in cursors}
+        ahead_ms = NEAR_MS
+        while seen != ends and bounds.undecided < UNDECIDED_MAX:
+            for shard in shards:
+                shard.cursors = shard.cursors_for(seen, ends, until_ms + ahead_ms, offer)
+            yield from self._sort(shards)
+            seen = {cursor.key: cursor.taken for shard in shards for cursor in shard.cursors}
+            bounds.close()
+            unseen = {key for _, keys in bounds.awaited.values() for key in keys}
+            unseen |= {key for key in bounds.straddled if starts[key].full.ended_ms >= until_ms + ahead_ms - NEAR_MS}
+            if not any(seen[key] < ends[key] and (key in unseen or seen[key] < bounds.upto[key]) for key in ends):
+                break
+            ahead_ms += min(ahead_ms, 6 * NEAR_MS)
+        last = {key: min(seen[key], bounds.last(key)) for key in ends}
+        for shard, cursors in zip(shards, first, strict=True):
+            shard.cursors = cursors + shard.cursors_for(taken, last, NEVER, bounds.chosen)
+        yield from self._sort(shards)
 
     def _check_full_backups(self, plan: Plan) -> Generator[None, None, None]:
         """Finds all damaged files of rows at once, since each would cost another attempt."""
@@ -160,11 +260,19 @@ def manifest_of(plan: Plan, wanted: Wanted, tables: list[SavedTable]) -> Manifes
 
 class _Cursor:
     """Takes the changes of a segment before `until_ms`, once its `parent` has all of its own. Without the keys after
-    `last`, unless it is None."""
+    `last`, unless it is None. `taken`: the revision up to which all changes were before that time."""
 
     def __init__(
-        self, segment: Segment, parent: _Cursor | None, newest: NewestRows, last: bytes | None, until_ms: int
+        self,
+        segment: Segment,
+        parent: _Cursor | None,
+        newest: NewestRows,
+        last: bytes | None,
+        until_ms: int,
+        choose: Choose,
     ) -> None:
+        self._choose = choose
+        self.taken = segment.after
         self.key = segment.key
         self._parent = parent
         self._newest = newest
@@ -202,7 +310,15 @@ class _Cursor:
                 wanted = [row for row in change.rows if row.key <= self._last]
                 del change.rows[:]
                 change.rows.extend(wanted)
-        time_ms = self._newest.add(self.key, changes, self.revision, self._until_ms)
+        new: Sequence[Change] = changes
+        self.taken = block.upto
+        if block.after < self.revision or block.last_ms >= self._until_ms or block.upto > self._upto:
+            new = [
+                one for one in changes if self.revision < one.revision <= self._upto and one.time_ms < self._until_ms
+            ]
+            if block.last_ms >= self._until_ms:
+                self.taken = new[-1].revision if new else self.revision
+        time_ms = self._newest.add(self.key, self._choose(self.key, new), self.revision, self._until_ms)
         self.revision, self.time_ms = block.upto, max(self.time_ms, time_ms)
         if block.last_ms >= self._until_ms:
             self._upto = self.revision
@@ -212,15 +328,27 @@ class _Cursor:
 class _GrowingShard:
     """A shard of a full backup, and the changes of its keys that its `cursors` have taken so far."""
 
-    def __init__(self, start: ChainStart, growing: Path, last: bytes | None, until_ms: int) -> None:
+    def __init__(self, start: ChainStart, growing: Path, last: bytes | None, until_ms: int, bounds: Bounds) -> None:
+        def include(key: ShardKey, changes: Sequence[Change]) -> Sequence[Change]:
+            bounds.include(key, changes)
+            return changes
+
         self._start = start
         self._last = last
         self.newest = NewestRows(_key(start).table_id, growing / f"{start.shard.file}.changes")
-        self.cursors: list[_Cursor] = []
+        self.cursors = self.cursors_for({}, {}, until_ms, include)
+
+    def cursors_for(
+        self, after: Mapping[ShardKey, int], upto: Mapping[ShardKey, int], until_ms: int, choose: Choose
+    ) -> list[_Cursor]:
+        """`after` and `upto` replace those of the segments."""
+        cursors: list[_Cursor] = []
         parents: dict[ShardKey, _Cursor] = {}
-        for segment in start.segments:
-            self.cursors.append(_Cursor(segment, parents.get(segment.key), self.newest, last, until_ms))
-            parents.update(dict.fromkeys(segment.key.parts(segment.split_count), self.cursors[-1]))
+        for whole in self._start.segments:
+            segment = whole._replace(after=after.get(whole.key, whole.after), upto=upto.get(whole.key, whole.upto))
+            cursors.append(_Cursor(segment, parents.get(segment.key), self.newest, self._last, until_ms, choose))
+            parents.update(dict.fromkeys(segment.key.parts(segment.split_count), cursors[-1]))
+        return cursors
 
     def write(self, store: Store, growing: Path, count: int, made: list[ShardFile]) -> Generator[None, None, None]:
         """Write the rows of the full backup with all changes, as those of a table with `count` shards, and add the

@@ -15,7 +15,7 @@ from typing import Final
 
 from flotta_backup.format import files
 from flotta_backup.format.manifest import PARTIAL
-from flotta_backup.pitr.as_of import BackupAsOf
+from flotta_backup.pitr.as_of import ENDS_EARLIER, BackupAsOf
 from flotta_backup.pitr.choice import ChosenBackup, archive_name, archive_of
 from flotta_backup.pitr.plan import NotYet
 from flotta_backup.pitr.restore_points import RestorePoint
@@ -47,7 +47,8 @@ class RestoreAsOf:
         is_fresh = self._chosen.wanted is not None
         lacking = await self._make_backup(operation)
         named = self._chosen.wanted.named if self._chosen.wanted else RestorePoint(self._chosen.manifest.ended_ms)
-        about = f", {'as of' if 'PARTIAL' in lacking else 'with all changes before'} {named}{lacking}"
+        has_all = "PARTIAL" not in lacking and ENDS_EARLIER not in lacking
+        about = f", {'with all changes before' if has_all else 'as of'} {named}{lacking}"
         self._restore = await asyncio.to_thread(self._make_restore, about, is_fresh)
         return await self._restore.run(client, operation)
 

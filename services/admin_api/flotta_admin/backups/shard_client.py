@@ -25,9 +25,11 @@ from flotta_cluster.errors import (
 from flotta_cluster.grpc_errors import from_rpc_error
 from flotta_cluster.table_records import is_dropping
 from flotta_proto.flotta import storage_pb2 as pb
-from flotta_proto.flotta.storage_pb2_grpc import BackupsStub
+from flotta_proto.flotta.storage_pb2_grpc import BackupsStub, ShardsStub
 from flotta_proto.kvdb import coordinator_pb2
+from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_runtime.rpc.server import Channels, Dial
+from flotta_runtime.security.method_access import CHECKS_CREDENTIALS
 
 from flotta_admin.cluster.coordinator import CoordinatorClient
 
@@ -131,6 +133,28 @@ class ShardClient:
             return (await call).written
 
         return await self._with_retries(shard_id, once, _IdleTimer(patience_s), replicas=False)
+
+    async def changes(self, shard_id: str, wanted: pb.ChangesWanted) -> pb.ShardChanges:
+        """The leader's answer to one request for changes."""
+        deadline_ms = int(LOAD_TIMEOUT_S * 1000)
+        request = pb.Operation(call=1, kind=pb.CHANGES, shard_id=shard_id, deadline_ms=deadline_ms, changes=wanted)
+
+        async def once(address: str) -> pb.ShardChanges:
+            link = self._channels[address]
+            frames = iter([pb.OperationFrame(operations=[request])])
+            metadata = (*link.metadata, CHECKS_CREDENTIALS)
+            call = ShardsStub(link.grpc).Execute(frames, metadata=metadata, timeout=CHUNK_TIMEOUT_S)
+            try:
+                async for frame in call:
+                    for reply in frame.replies:
+                        if reply.code != Status.OK:
+                            raise Unavailable(reply.message)
+                        return pb.ShardChanges.FromString(reply.value)
+            finally:
+                call.cancel()
+            raise Unavailable("the node closed the stream")
+
+        return await self._with_retries(shard_id, once, _IdleTimer(), replicas=False)
 
     async def _with_retries(
         self, shard_id: str, once: Callable[[str], Awaitable[T]], patience: _IdleTimer, *, replicas: bool

@@ -18,7 +18,7 @@ from flotta_backup.format.saved_permissions import credentials_of, options_of
 from flotta_backup.stores.store import NewFile, Store, reason
 from flotta_cluster.errors import ServiceError, Unavailable
 from flotta_cluster.table_records import chosen_tables, shards_of, tables_of
-from flotta_proto.flotta.storage_pb2 import DumpHead
+from flotta_proto.flotta.storage_pb2 import ChangesWanted, DumpHead
 from flotta_proto.kvdb.coordinator_pb2 import ShardRecord, TableRecord
 from flotta_runtime.clock import Clock
 
@@ -45,6 +45,7 @@ class FullBackup:
         self._clock = clock
         self._on_head = on_head
         self._slots = asyncio.Semaphore(SHARDS_AT_ONCE)
+        self._has_transactions = False  # across shards
         self.left_out: dict[str, str] = {}
         self.resharding: set[str] = set()
 
@@ -70,6 +71,8 @@ class FullBackup:
         async with asyncio.TaskGroup() as tasks:
             for table in tables:
                 tasks.create_task(save(table))
+        if self._has_transactions:
+            await self._await_parts(saved)
         now = await self._coordinators.state(all_tables=True)
         access = (await self._coordinators.dated_credentials()).state
         there = {table.table_id for table in tables_of(now)}
@@ -100,6 +103,15 @@ class FullBackup:
         await run_to_completion(asyncio.to_thread(self._complete, name, manifest))
         return manifest
 
+    async def _await_parts(self, saved: dict[str, list[ShardFile]]) -> None:
+        """Restores rely on this: a transaction across shards that is in a dump has finished when the backup ends."""
+        for table_id, shards in saved.items():
+            try:
+                for shard in shards:
+                    await self._client.changes(shard.shard_id, ChangesWanted())
+            except ServiceError as error:
+                self.left_out[table_id] = error.message
+
     async def _save_table(self, name: FullBackupName, shards: Collection[ShardRecord]) -> list[ShardFile]:
         async with asyncio.TaskGroup() as tasks:
             saving = [tasks.create_task(self._save(name, shard)) for shard in shards]
@@ -118,6 +130,7 @@ class FullBackup:
                 sha256 = await run_to_completion(asyncio.to_thread(file.finish))
             finally:
                 file.close()
+        self._has_transactions |= head.cross_shard_revision > 0
         return saved_shard(shard, head, end, file.file_bytes, sha256)
 
     def _complete(self, name: FullBackupName, manifest: Manifest) -> None:
