@@ -1,20 +1,22 @@
 """A backup saves each shard as of one index of its log, into a directory that appears only once it is complete.
 
-Each shard is consistent in itself; shards are saved at different moments. The map is read before and after: the shards
-of a table and the keys that they own must be the same, or the backup fails. A table that is created or dropped
-meanwhile is not in the backup. One that is dropped and created again makes it fail.
+Each shard is consistent in itself; shards are saved at different moments, but transactions across shards are whole
+(`whole_transactions.py`). The map is read before and after: the shards of a table and the keys that they own must be
+the same, or the backup fails. A table that is created or dropped meanwhile is not in the backup. One that is dropped
+and created again makes it fail.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
 from flotta_backup.format import files
 from flotta_backup.format.armada import Packing
 from flotta_backup.format.manifest import Manifest, SavedTable, ShardFile, encode, file_of
+from flotta_backup.format.names import ShardKey
 from flotta_backup.format.saved_permissions import credentials_of, options_of
 from flotta_cluster.errors import PreconditionFailed, ServiceError, Unavailable
 from flotta_cluster.hashing import DEFAULT_TABLE
@@ -28,11 +30,13 @@ from flotta_admin.backups import old_backups
 from flotta_admin.backups.restore import reason
 from flotta_admin.backups.retention import OldBackup, outdated
 from flotta_admin.backups.shard_client import ShardClient, ShardGone
+from flotta_admin.backups.whole_transactions import WholeTransactions
 from flotta_admin.cluster.coordinator import CoordinatorClient
 from flotta_admin.operations.operation import RunningOperation, in_steps, run_to_completion
 from flotta_admin.settings import SHORT_KEEP_MS
 
 SHARDS_AT_ONCE: Final = 4
+DUMPS_MAX: Final = 4  # of a shard whose changes are lost
 
 
 class Backup:
@@ -99,19 +103,19 @@ class Backup:
         wanted = {table.table_id: shards_of(state, table.table_id) for table in tables}
         operation.steps = sum(map(len, wanted.values()))
         growing = await run_to_completion(asyncio.to_thread(files.begin, self._directory))
-        slots = asyncio.Semaphore(SHARDS_AT_ONCE)
-        async with asyncio.TaskGroup() as tasks:
-            saving = {
-                table_id: [tasks.create_task(_save(client, slots, operation, growing, shard)) for shard in shards]
-                for table_id, shards in wanted.items()
-            }
+        records = {
+            ShardKey(table_id, shard.detail.shard_index, shard.detail.shard_count): shard
+            for table_id, shards in wanted.items()
+            for shard in shards
+        }
+        by_id = {file.shard_id: file for file in await _save_shards(client, operation, growing, records)}
         now, access = await self._coordinators.state(all_tables=True), await self._coordinators.credentials()
         there = {table.table_id for table in tables_of(now)}
         names_now = {table.name for table in tables_of(now)}
         made, dropped = [], []
         for table in tables:
             table_id = table.table_id
-            saved = [file for task in saving[table_id] if (file := task.result()) is not None]
+            saved = [by_id[shard.shard_id] for shard in wanted[table_id] if shard.shard_id in by_id]
             if table_id not in there and table.name in names_now:
                 raise Unavailable(
                     f"{table.name} was dropped and created again during the backup; start the backup again"
@@ -219,13 +223,44 @@ def owners_of(state: coordinator_pb2.ClusterState, table_id: str) -> dict[str, t
     }
 
 
+async def _save_shards(
+    client: ShardClient,
+    operation: RunningOperation,
+    growing: Path,
+    shards: Mapping[ShardKey, coordinator_pb2.ShardRecord],
+) -> Collection[ShardFile]:
+    """The files of those shards that still exist."""
+    slots, saved = asyncio.Semaphore(SHARDS_AT_ONCE), dict[ShardKey, ShardFile]()
+    lost, has_transactions = dict.fromkeys(shards, ""), False
+    for _ in range(DUMPS_MAX):
+        operation.done = len(shards) - len(lost)
+        async with asyncio.TaskGroup() as tasks:
+            saving = {key: tasks.create_task(_save(client, slots, operation, growing, shards[key])) for key in lost}
+        for key, task in saving.items():
+            saved.pop(key, None)
+            if (dumped := task.result()) is not None:
+                saved[key], head = dumped
+                has_transactions |= head.cross_shard_revision > 0
+        if not has_transactions:
+            return saved.values()
+        whole = WholeTransactions(client, growing, saved)
+        await whole.add_changes()
+        if not (lost := whole.lost):
+            return whole.saved.values()
+        for key in lost:
+            await asyncio.to_thread((growing / saved[key].file).unlink)
+    key, why = next(iter(lost.items()))
+    text = f"transactions across shards need the changes of {key.shard_id} since it was saved, but {why}"
+    raise Unavailable(f"{text}; raise history_disk_bytes on the storage nodes, and start the backup again")
+
+
 async def _save(
     client: ShardClient,
     slots: asyncio.Semaphore,
     operation: RunningOperation,
     growing: Path,
     shard: coordinator_pb2.ShardRecord,
-) -> ShardFile | None:
+) -> tuple[ShardFile, DumpHead] | None:
     """Save one shard; None if it does not exist any more."""
     async with slots:
         file = await asyncio.to_thread(files.RowFile, growing / file_of(shard.shard_id))
@@ -242,7 +277,7 @@ async def _save(
         finally:
             file.close()
     operation.done += 1
-    return saved_shard(shard, head, end, file.file_bytes, sha256)
+    return saved_shard(shard, head, end, file.file_bytes, sha256), head
 
 
 def saved_shard(

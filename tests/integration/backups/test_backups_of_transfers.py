@@ -1,0 +1,89 @@
+"""Backups and archives of a real cluster have each transaction across shards whole or not at all."""
+
+import asyncio
+from random import Random
+
+import pytest
+from flotta_admin.backups.archiver import backup_schedule, follower, rounds
+from flotta_admin.backups.shard_client import ShardClient
+from flotta_backup.format import files
+from flotta_backup.pitr.as_of import BackupAsOf
+from flotta_backup.pitr.plan import Wanted
+from flotta_backup.pitr.reading import ArchiveReader
+from flotta_backup.pitr.restore_points import RestorePoint
+from flotta_backup.stores.store import FolderStore
+from flotta_proto.flotta.storage_pb2 import ShardChanges
+from test_archives import ARCHIVING, archived
+from whole_cluster import running
+
+ACCOUNTS = list("abcd")  # in four shards
+
+
+def total(path):
+    rows = [row for shard in files.read_manifest(path).shards for some in files.read_rows(path, shard) for row in some]
+    return sum(int(row.value) for row in rows)
+
+
+def total_at(archive, time_ms):
+    path, moment = archive.with_name(f"at-{time_ms}"), RestorePoint(time_ms)
+    making = BackupAsOf(ArchiveReader(FolderStore(archive)), files.begin(path), Wanted(moment, moment))
+    list(making.steps())
+    files.complete(path, making.document)
+    return total(path)
+
+
+@pytest.mark.slow(4)
+async def test_transfers_keep_their_sum(tmp_path, monkeypatch):
+    monkeypatch.setattr(rounds, "EVERY_S", 0.3)
+    monkeypatch.setattr(backup_schedule, "PAUSE_MS", 50)
+    monkeypatch.setattr(follower, "EVERY_MS", 200)
+    monkeypatch.setattr(follower, "SLACK_MS", 1_000)
+    options = {"nodes": 1, "backup_dir": tmp_path / "b", "of_gateway": {"cross_shard_transactions": True}}
+    async with running(tmp_path / "c", **options) as cluster:
+        await cluster.create(4, 1)
+        await cluster.client.put_many(dict.fromkeys(ACCOUNTS, "100"))
+        random, alone, times_ms, dumped = Random(1), asyncio.Lock(), [], []
+        dump, changes = ShardClient.dump, ShardClient.changes
+
+        async def transfer(t):
+            """Changes three accounts, only reads the fourth, and deletes a key that is not there."""
+            amount = random.randrange(1, 1000)
+            entries = await t.get_many(keys := random.sample(ACCOUNTS, 4))
+            for key, entry, added in zip(keys, entries, (amount, 2 * amount, -3 * amount), strict=False):
+                t.put(key, str(int(entry.value) + added))
+            t.delete(f"absent {amount}")
+
+        async def dump_after_a_transfer(client, shard_id, *others):
+            async with alone:
+                await cluster.client.transact(transfer)
+                dumped.append(shard_id)
+                return await dump(client, shard_id, *others)
+
+        async def changes_after_a_transfer(client, shard_id, wanted):
+            if not wanted.HasField("after"):
+                await cluster.client.transact(transfer)
+            elif shard_id == "shard-1" and dumped.count(shard_id) == 1:
+                return ShardChanges(compacted="they are too old")
+            return await changes(client, shard_id, wanted)
+
+        monkeypatch.setattr(ShardClient, "dump", dump_after_a_transfer)
+        monkeypatch.setattr(ShardClient, "changes", changes_after_a_transfer)
+        ended = await cluster.ended(await cluster.order("/admin/backups", directory="one"))
+        assert ended["status"] == "DONE", ended
+        assert total(tmp_path / "b" / "one") == 400
+        assert len(dumped) == 5 and len(list((tmp_path / "b" / "one").iterdir())) == 5
+
+        await cluster.stop_admin()
+        cluster.of_admin = ARCHIVING
+        await cluster.start_admin()
+        await archived(cluster)
+        for _ in range(3):
+            await cluster.client.transact(transfer)
+            times_ms += [entry.update_time_ms for entry in await cluster.client.get_many(ACCOUNTS)]
+        await archived(cluster)
+    archive = tmp_path / "b" / "archive"
+    dumped_ms = max(
+        one.group_time_ms for full in ArchiveReader(FolderStore(archive)).survey().fulls.values() for one in full.shards
+    )
+    for time_ms in {max(dumped_ms, time_ms) + 1 for time_ms in [0, *times_ms]}:
+        assert total_at(archive, time_ms) == 400
