@@ -37,6 +37,8 @@ orders.put("7", {"total": 1})  # type: ignore[arg-type]
 
 async def with_tasks(client: AsyncClient) -> None:
     assert_type(await client.table("orders", Order).pop("7"), Entry[Order] | None)
+
+
 assert_type(client.transact(lambda t: t.table("orders", Order).get("7")), Entry[Order] | None)
 assert_type(client.transact(lambda t: t.table("own", OrderCodec()).scan()), list[Entry[Order]])
 assert_type(orders.transact(lambda t: t.table("plain").get("k")), Entry[bytes] | None)

@@ -44,7 +44,7 @@ from flotta_storage.cluster.heartbeat import Heartbeats
 from flotta_storage.cluster.notices import Notices
 from flotta_storage.command_registry import new_registry
 from flotta_storage.corruption.renewals import Renewals
-from flotta_storage.cross_shard.recovery import Recovery
+from flotta_storage.cross_shard.recovery import PartRecovery
 from flotta_storage.merge.source_pages import SourcePages
 from flotta_storage.metrics.engine_stats import EngineStats
 from flotta_storage.node_parts import NodeParts
@@ -134,7 +134,7 @@ class Backend:
             "cannot-catch-up",
             lambda: starved_notice(host.starved_followers(), parts.replicas, parts.model.view.numbers),
         )
-        self.recovery = Recovery(parts, host)
+        self.recovery = PartRecovery(parts, host)
         self.notices.add(KEYS_BLOCKED, self.recovery.notice)
         self.sizes = SizeReporter(parts, self._leads, figures.bytes_of_spaces if figures else None)
         host.on_role(self.heartbeats.role_changed)

@@ -34,7 +34,7 @@ from google.protobuf.message import Message
 
 from flotta_gateway.cross_shard.parts import (
     NoRoute,
-    Part,
+    ShardPart,
     check_request,
     check_table,
     divide,
@@ -54,7 +54,12 @@ class _PartCall(NodeCall):
     """A request to the shard of a part. It never goes to a shard that has taken that one's keys."""
 
     def __init__(
-        self, part: Part, request: Operation, context: RequestContext, deadline_ms: float, done: Callable[[Any], None]
+        self,
+        part: ShardPart,
+        request: Operation,
+        context: RequestContext,
+        deadline_ms: float,
+        done: Callable[[Any], None],
     ) -> None:
         super().__init__(request, deadline_ms, done)
         self.table, self.part = part.table, part
@@ -144,7 +149,7 @@ class _Commit:
             caller.require(Right.WRITE if writes else Right.READ, routes.table_id, table.name)
             check_table(table.name, routes, writes=writes)
 
-    def _response(self, verdict: Verdict, parts: Sequence[Part]) -> CrossShardResponse:
+    def _response(self, verdict: Verdict, parts: Sequence[ShardPart]) -> CrossShardResponse:
         routes = {part.table: part.route for part in parts}
         response = CrossShardResponse(status=Status(code=Status.OK), time_ms=self._time_ms)
         response.succeeded = verdict.kind == Verdict.COMMITTED
@@ -152,7 +157,7 @@ class _Commit:
             response.tables.add(table_id=table_of(route.shard_id), shard_count=route.shard_count)
         return response
 
-    async def _confirm(self, parts: Sequence[Part]) -> Verdict:
+    async def _confirm(self, parts: Sequence[ShardPart]) -> Verdict:
         """Have each shard compare behind a read barrier, without a log entry."""
         answers, _ = await self._ask(READ_TXN, [(part, part.txn) for part in parts])
         for answer in answers:
@@ -166,7 +171,7 @@ class _Commit:
                 raise RequestFailed(_not_written(answer))
         return Verdict(kind=Verdict.COMMITTED)
 
-    async def _attempt(self, parts: Sequence[Part], map_version: int) -> Verdict:
+    async def _attempt(self, parts: Sequence[ShardPart], map_version: int) -> Verdict:
         home, *others = parts
         attempt_id = self._gateway.clock.wall_ms().to_bytes(8, "big") + self._random()
         fence = self._fences.get(home.group, 0)
@@ -202,7 +207,7 @@ class _Commit:
             if finish is not None:
                 self._finish(others, finish)
 
-    async def _prepare(self, attempt: pb.Attempt, parts: Sequence[Part]) -> list[Verdict]:
+    async def _prepare(self, attempt: pb.Attempt, parts: Sequence[ShardPart]) -> list[Verdict]:
         asked = [
             (one, pb.Prepare(attempt=attempt, group=one.group, epoch=one.route.epoch, txn=one.txn)) for one in parts
         ]
@@ -216,26 +221,26 @@ class _Commit:
                 raise RequestFailed(_not_written(answer))
         return verdicts
 
-    def _decided(self, home: Part, reply: Reply) -> Verdict:
+    def _decided(self, home: ShardPart, reply: Reply) -> Verdict:
         verdict = Verdict.FromString(reply.value)
         if len(self._fences) >= FENCES_MAX:
             self._fences.clear()
         self._fences[home.group], self._time_ms = verdict.fence, reply.time_ms
         return verdict
 
-    def _undecided(self, home: Part, failure: Failure) -> Verdict:
+    def _undecided(self, home: ShardPart, failure: Failure) -> Verdict:
         """The decide has no verdict. If its shard has merged, the request id has moved with the keys."""
         self.in_doubt |= bool(self._request_id) and failure.code in (KvCode.TIMEOUT, KvCode.INTERNAL)
         if self._is_gone(home):
             return Verdict(kind=Verdict.STALE)
         raise RequestFailed(failure if self.in_doubt else _not_written(failure))
 
-    def _is_gone(self, part: Part) -> bool:
+    def _is_gone(self, part: ShardPart) -> bool:
         record = self._gateway.scanner.maps.current.shards.get(part.route.shard_id)
         return record is None or record.detail.group_id != part.group
 
     async def _ask(
-        self, kind: OperationKind.ValueType, asked: Sequence[tuple[Part, Message]]
+        self, kind: OperationKind.ValueType, asked: Sequence[tuple[ShardPart, Message]]
     ) -> tuple[list[Reply | Failure], bool]:
         """The answers, and whether any request may have left this gateway."""
         dispatcher, made = self._gateway.dispatcher, list[GatewayCall]()
@@ -258,7 +263,7 @@ class _Commit:
         answers = await answers_to(dispatcher, make, submit, failures=True)
         return answers, any(call.route is not None or call.history.attempts for call in made)
 
-    def _finish(self, parts: Sequence[Part], finish: pb.Finish) -> None:
+    def _finish(self, parts: Sequence[ShardPart], finish: pb.Finish) -> None:
         """Nobody waits for the answers. It needs no permission, because the locks must go in any case."""
         value, until_ms = finish.SerializeToString(), self._gateway.clock.monotonic_ms() + FINISH_MS
         calls = []

@@ -27,7 +27,7 @@ class NoRoute(Exception):
 
 
 @dataclass(slots=True)
-class Part:
+class ShardPart:
     table: str
     key: bytes  # its first key
     route: Route
@@ -88,16 +88,16 @@ def needs_no_locks(request: CrossShardRequest) -> bool:
     )
 
 
-def divide(request: CrossShardRequest, current: ShardMap) -> list[Part]:
+def divide(request: CrossShardRequest, current: ShardMap) -> list[ShardPart]:
     """The parts by this map. The first is that of the home, and its key is the same by every map."""
-    parts: dict[str, Part] = {}
+    parts: dict[str, ShardPart] = {}
 
     def part_of(name: str, routes: TableRoutes, key: bytes) -> Txn:
         route = routes.route_of(key)
         if route is None:
             raise NoRoute(f"a shard of table {name} is not in the shard map")
         if route.shard_id not in parts:
-            parts[route.shard_id] = Part(name, key, route, current.shards[route.shard_id].detail.group_id)
+            parts[route.shard_id] = ShardPart(name, key, route, current.shards[route.shard_id].detail.group_id)
         return parts[route.shard_id].txn
 
     for table in request.tables:

@@ -18,11 +18,11 @@ from flotta_replica.api import Command, Overlay
 from flotta_replica.codec import command_encoder, decode_value, encode_value
 
 from flotta_storage.core import keys
+from flotta_storage.core.key_locks import Footprint, blocker
+from flotta_storage.core.ledger import read_ledger
 from flotta_storage.core.noted_changes import NotedChange
 from flotta_storage.core.rows import header_of
 from flotta_storage.core.shard_state import Stage, read_state
-from flotta_storage.cross_shard.key_locks import Footprint, blocker
-from flotta_storage.cross_shard.ledger import read_ledger
 from flotta_storage.split.open_splits import holds_shard
 
 CLEAR: Final = "kv.clear"

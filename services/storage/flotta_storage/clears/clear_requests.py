@@ -14,9 +14,9 @@ from flotta_consensus.api import Committed, Outcome
 from flotta_proto.flotta.storage_pb2 import Cleared, Operation, Reply
 
 from flotta_storage.clears.clear_command import ClearKind, clear_payload
+from flotta_storage.core.key_locks import Footprint
 from flotta_storage.core.limits import Refusal, check_writable
 from flotta_storage.core.shard_state import ShardState
-from flotta_storage.cross_shard.key_locks import Footprint
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests import replies
 from flotta_storage.requests.budget import OVERHEAD_BYTES

@@ -13,7 +13,7 @@ RESHAPING: Final = 0  # the holder for splits and merges; a cut holds under the 
 
 
 @dataclass(slots=True, eq=False)
-class Holds:
+class LeaderHolds:
     is_stuck: bool = False  # a part has been open for long, so a hold would only stop others in vain
     _until_ms: dict[int, int] = field(default_factory=dict)
 

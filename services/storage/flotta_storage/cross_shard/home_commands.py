@@ -20,9 +20,9 @@ from flotta_replica.codec import command_encoder
 from flotta_replica.dedup import row_key
 
 from flotta_storage.core import dedup, keys
+from flotta_storage.core.key_locks import blocker, footprint_of
+from flotta_storage.core.ledger import Ledger, read_ledger, write_ledger
 from flotta_storage.core.shard_state import ShardState, read_state
-from flotta_storage.cross_shard.key_locks import blocker, footprint_of
-from flotta_storage.cross_shard.ledger import Ledger, read_ledger, write_ledger
 from flotta_storage.cross_shard.part_commands import VERSION, Changes, changes_of, store, vote_of
 from flotta_storage.txns.txn_command import TxnKind, TxnOutcome, earlier_outcome, kept_outcome, owns_all
 

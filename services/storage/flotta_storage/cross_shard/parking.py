@@ -13,7 +13,7 @@ from typing import Final
 
 from flotta_consensus.api import StateDamaged
 
-from flotta_storage.cross_shard.key_locks import Footprint, blocker
+from flotta_storage.core.key_locks import Footprint, blocker
 from flotta_storage.replicas.replica_table import Replica, ReplicaTable
 
 WAITERS_MAX: Final = 1_000  # of one shard

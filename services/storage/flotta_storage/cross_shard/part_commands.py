@@ -18,11 +18,11 @@ from flotta_replica.codec import command_encoder
 from flotta_replica.overlay import Layer
 
 from flotta_storage.core import keys
+from flotta_storage.core.key_locks import Footprint, blocker, footprint_of, lock, unlock
+from flotta_storage.core.ledger import OpenPart, read_ledger, write_ledger
 from flotta_storage.core.noted_changes import NotedChange
 from flotta_storage.core.rows import header_of, headers_of
 from flotta_storage.core.shard_state import ShardState, Stage, read_state
-from flotta_storage.cross_shard.key_locks import Footprint, blocker, footprint_of, lock, unlock
-from flotta_storage.cross_shard.ledger import OpenPart, read_ledger, write_ledger
 from flotta_storage.txns.txn_command import TxnKind, TxnOutcome, add_to_history, owns_all, run_steps
 from flotta_storage.txns.txn_steps import KEPT_ANSWER_BYTES_MAX, Passing, TxnRows
 

@@ -49,7 +49,7 @@ class _Watched:
     is_forgetting: bool = False
 
 
-class Recovery:
+class PartRecovery:
     """`run()` is its one task."""
 
     def __init__(self, parts: NodeParts, groups: Groups) -> None:

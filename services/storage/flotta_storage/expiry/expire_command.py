@@ -19,11 +19,11 @@ from flotta_replica.codec import command_encoder
 from flotta_replica.dedup import sweep as sweep_dedup
 
 from flotta_storage.core import dedup, keys
+from flotta_storage.core.key_locks import writers_of
+from flotta_storage.core.ledger import read_ledger
 from flotta_storage.core.noted_changes import NotedChange
 from flotta_storage.core.rows import headers_of
 from flotta_storage.core.shard_state import read_state
-from flotta_storage.cross_shard.key_locks import writers_of
-from flotta_storage.cross_shard.ledger import read_ledger
 from flotta_storage.split.open_splits import holds_shard
 
 EXPIRE: Final = "kv.expire"

@@ -25,9 +25,9 @@ from flotta_replica.codec import command_encoder, decode_value
 from flotta_replica.machine_header import read_header
 
 from flotta_storage.core import keys
+from flotta_storage.core.ledger import read_ledger
 from flotta_storage.core.noted_changes import HistoryEnds
 from flotta_storage.core.shard_state import Stage, decode_state, encode_state, read_state
-from flotta_storage.cross_shard.ledger import read_ledger
 from flotta_storage.split.open_splits import SLICE_BYTES, SLICE_ROWS, row_kinds
 
 START_HISTORY: Final = "kv.follow"

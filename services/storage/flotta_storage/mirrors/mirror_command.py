@@ -34,10 +34,10 @@ from flotta_replica.codec import command_encoder
 
 from flotta_storage.clears.clear_command import FEW_BYTES, FEW_ROWS, delete_range, few_rows
 from flotta_storage.core import keys
+from flotta_storage.core.ledger import read_ledger
 from flotta_storage.core.noted_changes import NotedChange
 from flotta_storage.core.rows import READ_AT_ONCE, encode_row, header_of
 from flotta_storage.core.shard_state import ShardState, Stage, read_state
-from flotta_storage.cross_shard.ledger import read_ledger
 from flotta_storage.mirrors.mirror_progress import (
     NOTHING_COPIED,
     MirrorProgress,

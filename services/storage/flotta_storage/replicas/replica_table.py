@@ -13,9 +13,9 @@ from flotta_replica.group_time import GroupTime
 from flotta_replica.machine import Machine
 
 from flotta_storage.core.keys import HISTORY_KEY, LEDGER_KEY, MERGE_KEY, MIRROR_KEY, SHARD_KEY, SPLIT_KEY
+from flotta_storage.core.ledger import Ledger, decode_ledger
 from flotta_storage.core.shard_state import ShardState, Stage, decode_state
-from flotta_storage.cross_shard.holds import Holds
-from flotta_storage.cross_shard.ledger import Ledger, decode_ledger
+from flotta_storage.cross_shard.holds import LeaderHolds
 from flotta_storage.history.files import ReplicaFiles
 from flotta_storage.merge.merge_target import OpenMerge, decode_open_merge
 from flotta_storage.mirrors.mirror_progress import MirrorProgress, decode_progress
@@ -34,7 +34,7 @@ class Replica:
     machine: Machine
     time: GroupTime = field(default_factory=GroupTime)
     reads: int = 0  # gets, scan pages and read transactions served here, for size reports
-    holds: Holds = field(default_factory=Holds)
+    holds: LeaderHolds = field(default_factory=LeaderHolds)
 
     def state(self) -> ShardState | None:
         """The shard's record as applied here; None while the replica is still empty."""

@@ -25,9 +25,9 @@ from flotta_proto.flotta.storage_pb2 import TXN, Operation, OperationFrame, Read
 from flotta_proto.kvdb.gateway_pb2 import Status
 
 from flotta_storage.clocks.stamps import FrameStamps
+from flotta_storage.core.key_locks import Footprint
 from flotta_storage.core.write_runs import WriteResults
 from flotta_storage.core.writes import WriteKind, WriteResult
-from flotta_storage.cross_shard.key_locks import Footprint
 from flotta_storage.reads.turn_reads import TurnReads
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests import replies

@@ -14,9 +14,9 @@ from flotta_consensus.groups import Groups
 from flotta_proto.flotta.storage_pb2 import Operation, Reply
 
 from flotta_storage.clocks.stamps import Stamps
+from flotta_storage.core.key_locks import Footprint
 from flotta_storage.core.limits import Limits, Refusal
 from flotta_storage.core.shard_state import ShardState
-from flotta_storage.cross_shard.key_locks import Footprint
 from flotta_storage.cross_shard.parking import Parking
 from flotta_storage.cross_shard.part_commands import stored_part
 from flotta_storage.replicas.replica_table import Levels, Replica, ReplicaTable

@@ -22,7 +22,7 @@ from flotta_consensus.api import Committed, Outcome, ReadOutcome, ReadReady, Rej
 from flotta_proto.flotta.storage_pb2 import ANY, Operation, Reply
 from flotta_replica.api import FrozenView
 
-from flotta_storage.cross_shard.key_locks import Footprint, first_unreadable
+from flotta_storage.core.key_locks import Footprint, first_unreadable
 from flotta_storage.expiry.expire_command import expire_payload
 from flotta_storage.reads.guarantees import STRONG, Demand, ReadConsistency
 from flotta_storage.reads.turn_reads import Later, demand_of

@@ -21,9 +21,9 @@ from flotta_replica.api import Command, Overlay
 from flotta_replica.codec import command_encoder, decode_value, encode_value
 
 from flotta_storage.core import keys
+from flotta_storage.core.ledger import read_ledger
 from flotta_storage.core.noted_changes import HistorySplits
 from flotta_storage.core.shard_state import ShardState, Stage, decode_state, encode_state, read_state
-from flotta_storage.cross_shard.ledger import read_ledger
 from flotta_storage.split.open_splits import (
     Child,
     OpenSplit,

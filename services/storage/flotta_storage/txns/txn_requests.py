@@ -20,8 +20,8 @@ from flotta_replica.api import FrozenView
 from google.protobuf.message import DecodeError
 
 from flotta_storage.core import keys
+from flotta_storage.core.key_locks import Footprint, blocker, footprint_of
 from flotta_storage.core.limits import Refusal, check_conditions, check_writable
-from flotta_storage.cross_shard.key_locks import Footprint, blocker, footprint_of
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests import replies
 from flotta_storage.requests.budget import Admitted

@@ -1,4 +1,4 @@
-"""The locks of open parts, and what they block. Pure.
+"""The locks of transactions across shards (`cross_shard/`), and what they block. Pure.
 
 A locked key has a row with the mode and the votes of its holders. A part's ranges are in one row of their own, and are
 always shared. A shared lock blocks writes; an exclusive one blocks reads, too.
@@ -18,7 +18,7 @@ from flotta_replica.api import Overlay, View
 from flotta_replica.codec import decode_value, encode_value
 
 from flotta_storage.core import keys
-from flotta_storage.cross_shard.ledger import Ledger
+from flotta_storage.core.ledger import Ledger
 
 Range = tuple[bytes, bytes]
 """The keys from the first to before the second; an empty second: all from there on."""

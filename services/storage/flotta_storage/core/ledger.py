@@ -1,5 +1,6 @@
-"""The ledger: a small replicated row with a shard's open parts and its fence. Every replica keeps it in memory, so a
-shard without open parts pays one test for each batch of requests. Pure.
+"""The ledger: a small replicated row with a shard's fence, and its open parts of transactions across shards
+(`cross_shard/`). Every replica keeps it in memory, so a shard without open parts pays one test for each batch of
+requests. Pure.
 
 Invariants: the parts are in the order of their votes, and each has a row under `PART_PREFIX`. `decisions` counts the
 rows under `DECISION_PREFIX`. The fence never falls.
