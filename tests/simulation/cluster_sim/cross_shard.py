@@ -35,11 +35,11 @@ if TYPE_CHECKING:
     from cluster_sim.world import Cluster
 
 TABLES = ("left", "right")
-NAMES = (b"a", b"b", b"c", b"d")
+NAMES = (b"a", b"b", b"c")
 KEYS = tuple((table, name) for table in TABLES for name in NAMES)
 LOOPS = 6
 ATTEMPTS_MAX = 4
-TIMEOUTS_S = (0.3, 1.5, 1.5, 5.0)
+TIMEOUTS_S = (0.2, 0.5, 1.5, 5.0)
 IN_DOUBT = (CODES.TIMEOUT, CODES.INTERNAL)
 CONFLICTS = (CODES.VERSION_MISMATCH, CODES.ALREADY_EXISTS)
 
@@ -58,9 +58,9 @@ class CrossShardClients:
         self._stopped = False
         self._events = count(1)
         self._requests: list[Request] = []
-        self._commit_us = 0  # how long the last commit took
-        self._think_s = self._rng.choice((0.04, 0.12))
-        self._interruptions = self._rng.choice((0.0, 0.1, 0.3))  # of commits with several writes
+        self._commit_us = 10_000  # how long the last commit took
+        self._think_s = self._rng.choice((0.03, 0.08))
+        self._interruptions = self._rng.choice((0.1, 0.3))  # of commits with several keys
         if cluster.profile.cross_shard:
             cluster.spawn(outsider, self._run())
 
@@ -113,14 +113,17 @@ class CrossShardClients:
             keys = rng.sample(KEYS, rng.choice((1, 2, 2, 2, 3, 4)))
             # An eventual read passes locks, so the commit that follows it meets them.
             rows = await self._read(keys, rng.choice((kv.STRONG, kv.EVENTUAL)))
-            if rows is not None:
-                await self._write(rows, tuple(key for key in keys if len(keys) == 1 or rng.random() < 0.6))
+            if rows is not None:  # mostly the first key is written, which makes its shard the home
+                writes = tuple(key for key in keys if rng.random() < (0.85 if key == keys[0] else 0.5))
+                await self._write(rows, writes if len(keys) > 1 else tuple(keys))
 
     async def _read(self, keys: Sequence[Key], consistency: Any) -> Rows | None:
+        timeout = self._rng.choice(TIMEOUTS_S[:3])
+
         async def get(key: Key) -> kv.KeyValue | None:
             request = kv.GetRequest(key=key[1], options=kv.ReadOptions(consistency=consistency))
             began = next(self._events)
-            answer = await self._ask(KvStub, "Get", kv_tables_pb2.GetRequest(table=key[0], get=request), 1.5)
+            answer = await self._ask(KvStub, "Get", kv_tables_pb2.GetRequest(table=key[0], get=request), timeout)
             if answer is None or answer.status.code not in (CODES.OK, CODES.NOT_FOUND):
                 return None
             row: kv.KeyValue = answer.kv
@@ -169,7 +172,7 @@ class CrossShardClients:
         for _ in range(ATTEMPTS_MAX):
             gateway, sent_us = rng.choice(self._cluster.gateways), self._cluster.world.scheduler.now_us
             timeout = rng.choice(TIMEOUTS_S)
-            if len(writes) > 1 and rng.random() < self._interruptions:
+            if writes and len(rows) > 1 and rng.random() < self._interruptions:
                 self._interrupt(gateway)
                 timeout = max(TIMEOUTS_S)
             elif rng.random() < 0.2:  # the deadline passes in the middle of the commit
@@ -195,8 +198,17 @@ class CrossShardClients:
         self._cluster.world.transcript.note("cross", f"{request.tag} {way} {[*rows]} {writes}: {request.succeeded}")
 
     def _interrupt(self, gateway: GatewayProcess) -> None:
-        """Kill the gateway during the next commit, or pause it until shards have asked the home."""
+        """Pause or kill the gateway once a shard has prepared, or decided. After a long pause, shards have asked the
+        home."""
         rng, scheduler, incarnation = self._rng, self._cluster.world.scheduler, gateway.incarnation
+
+        field = rng.choice(("parts", "decisions"))
+
+        def progress() -> set[tuple[int, Any]]:
+            replicas = (replica for node in self._cluster.storages if node.alive for replica in node.table)
+            return {(one.group, found) for one in replicas if (found := getattr(one.ledger(), field))}
+
+        before, until_us = progress(), scheduler.now_us + 100 * US_PER_MS
 
         def resume() -> None:
             if gateway.incarnation == incarnation:
@@ -205,14 +217,18 @@ class CrossShardClients:
         def strike() -> None:
             if self._stopped or not gateway.alive or gateway.paused or gateway.incarnation != incarnation:
                 return
+            if progress() <= before:
+                if scheduler.now_us < until_us:
+                    scheduler.after(US_PER_MS // 2, strike)
+                return
             self._count("commits_interrupted")
-            if rng.random() < 0.3:
+            if rng.random() < 0.05:
                 gateway.crash(power=False, why="in a commit")
             else:
                 gateway.pause()
-                scheduler.after(rng.randrange(1_000, 2_500) * US_PER_MS, resume)
+                scheduler.after(rng.choice((50, 100, 200, 200, 300, 1_400)) * US_PER_MS, resume)
 
-        scheduler.after(int(rng.random() * self._commit_us) + 1, strike)
+        strike()
 
     async def _order(self, method: str, request: Any) -> None:
         """Until it is done."""

@@ -158,9 +158,10 @@ def _with_cross_shard(profile: ClusterProfile) -> ClusterProfile:
     if stream(profile.seed, "cluster/mild").random() < 0.4:
         return profile
     # A commit needs several shards at once. Under all faults, too few succeed to meet each other.
-    network = replace(profile.network, partition=0.0, clog=0.0, loss=profile.network.loss / 8)
+    network = NetworkProfile(delay_mean_us=min(profile.network.delay_mean_us, 4_000), loss=profile.network.loss / 16)
     faults = FaultProfile(crash_every_ms=4_000, pause_every_ms=4_000, pause_mean_ms=800, down_mean_ms=500)
-    return replace(profile, network=network, faults=faults, run_ms=min(profile.run_ms, MILD_RUN_MS))
+    run_ms = min(profile.run_ms, MILD_RUN_MS)
+    return replace(profile, network=network, faults=faults, run_ms=run_ms, event_every_ms=3_000)
 
 
 def has_cross_shard(seed: int) -> bool:
