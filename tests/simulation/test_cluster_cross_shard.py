@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
+from cluster_sim.profile import draw_cluster
 from cluster_sim.serial_order import Request, check_serial_order, check_whole
+from cluster_sim.world import run_cluster
 from flotta_embedded.testing.checkers import SafetyViolation
 
 X, Y = ("left", b"x"), ("right", b"y")
@@ -34,6 +38,15 @@ ANOMALIES = {
     "refused but done": ([request("a", {X: ""}, [X], succeeded=False)], "a", "", "was refused"),
     "done twice": ([BOTH], "aa", "a", "twice"),
 }
+
+
+@pytest.mark.slow(3)
+def test_transactions_across_shards_survive_interrupted_gateways():
+    result = run_cluster(replace(draw_cluster(1016), run_ms=5_000))
+    assert not result.violation
+    assert all(
+        result.counts.get(name) for name in ("cross_shard_commits", "cross_shard_checked", "commits_interrupted")
+    )
 
 
 @pytest.mark.parametrize("name", ANOMALIES)

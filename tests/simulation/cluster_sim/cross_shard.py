@@ -170,7 +170,7 @@ class CrossShardClients:
         call = _call_of(way, request, rows, f"flotta:{self._cluster.world.wall_ms}:cross-{began}")
         in_doubt = False
         for _ in range(ATTEMPTS_MAX):
-            gateway, sent_us = rng.choice(self._cluster.gateways), self._cluster.world.scheduler.now_us
+            gateway, sent_us = self._gateway(), self._cluster.world.scheduler.now_us
             timeout = rng.choice(TIMEOUTS_S)
             if writes and len(rows) > 1 and rng.random() < self._interruptions:
                 self._interrupt(gateway)
@@ -197,6 +197,11 @@ class CrossShardClients:
             request.succeeded = False
         self._cluster.world.transcript.note("cross", f"{request.tag} {way} {[*rows]} {writes}: {request.succeeded}")
 
+    def _gateway(self) -> GatewayProcess:
+        """One that answers, if there is one. Otherwise all loops would wait for it, and none would meet its locks."""
+        gateways = self._cluster.gateways
+        return self._rng.choice([one for one in gateways if one.alive and not one.paused] or gateways)
+
     def _interrupt(self, gateway: GatewayProcess) -> None:
         """Pause or kill the gateway once a shard has prepared, or decided. After a long pause, shards have asked the
         home."""
@@ -215,7 +220,8 @@ class CrossShardClients:
                 gateway.resume()
 
         def strike() -> None:
-            if self._stopped or not gateway.alive or gateway.paused or gateway.incarnation != incarnation:
+            are_up = all(one.alive and not one.paused for one in self._cluster.gateways)
+            if self._stopped or not are_up or gateway.incarnation != incarnation:
                 return
             if progress() <= before:
                 if scheduler.now_us < until_us:
@@ -250,7 +256,7 @@ class CrossShardClients:
             return None
 
     async def _call(self, stub: Any, method: str, request: Any, timeout: float, at: GatewayProcess | None) -> Any:
-        address = (at or self._rng.choice(self._cluster.gateways)).address
+        address = (at or self._gateway()).address
         channel: Any = SimChannel(self._cluster.wires, self._outsider, address, None)
         return await getattr(stub(channel), method)(request, timeout=timeout)
 
