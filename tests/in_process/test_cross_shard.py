@@ -8,15 +8,22 @@ from flotta_cluster.hashing import shard_index
 from flotta_cluster.requests.request_kinds import KINDS, AtLock
 from flotta_cluster.requests.row_digest import digest_of_rows
 from flotta_cluster.values import value_of
+from flotta_consensus.api import Unknown
+from flotta_embedded.testing.rpc import TOKEN
 from flotta_proto.flotta import cross_shard_pb2 as cross
+from flotta_proto.flotta import operator_pb2, tables_pb2, txn_pb2
 from flotta_proto.flotta import storage_pb2 as pb
-from flotta_proto.flotta import tables_pb2, txn_pb2
 from flotta_proto.flotta.cross_shard_pb2 import Verdict
+from flotta_proto.flotta.operator_pb2_grpc import OperatorStub
 from flotta_proto.flotta.tables_pb2_grpc import TablesStub
 from flotta_proto.flotta.txn_pb2 import Compare, CrossShardRequest, Txn
-from flotta_proto.flotta.txn_pb2_grpc import CrossShardStub
-from flotta_proto.kvdb.gateway_pb2 import EVENTUAL, READ_YOUR_WRITES, Status
+from flotta_proto.flotta.txn_pb2_grpc import CrossShardStub, SnapshotsStub
+from flotta_proto.kvdb.gateway_pb2 import EVENTUAL, READ_YOUR_WRITES, GetRequest, Status
+from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
+from flotta_runtime.security.method_access import token_metadata
 from flotta_storage.cross_shard.holds import RESHAPING
+from flotta_storage.cross_shard.part_requests import PartRequests
+from flotta_storage.merge.merge_source import seal_payload
 
 NUMBERS = itertools.count()
 RANGE = Txn(compares=[Compare(key=b"a", range_end=b"b", target=Compare.ROWS, value=digest_of_rows([]))])
@@ -254,6 +261,53 @@ def test_a_scan_of_several_shards_and_a_request_id_without_a_time_are_refused(no
     status = commit(node, ("", puts(new_key(0), new_key())), request_id="mine").status
     assert status.code == Status.INVALID_ARGUMENT and "flotta:<milliseconds>" in status.message
     assert not node.replica().ledger().parts
+
+
+def test_a_gateway_in_doubt_leaves_the_parts_to_the_home(node, monkeypatch):
+    def lose_verdicts(parts, replica, entries, answer, outcomes):
+        pairs = zip(entries, outcomes, strict=True)
+        done(parts, replica, entries, answer, [Unknown("") if e.request.kind == pb.DECIDE else one for e, one in pairs])
+
+    done, home_key, key = PartRequests._done, new_key(0), new_key()
+    monkeypatch.setattr(PartRequests, "_done", lose_verdicts)
+    request = CrossShardRequest(tables=[{"txn": puts(home_key, key)}])
+    assert node.cluster.call(CrossShardStub, "Commit", request, timeout=0.4).status.code == Status.TIMEOUT
+    node.cluster.wait(1_300)
+    assert (node.ask(pb.GET, 0, key=home_key).value, node.ask(pb.GET, key=key).value) == (b"2", b"2")
+
+
+def test_a_snapshot_is_opened_again_if_a_transaction_came_between_its_views(node, monkeypatch):
+    """The hold of shard-0 ends while the view of shard-1 waits for a part. Then a transaction commits in both."""
+    monkeypatch.setattr("flotta_storage.cross_shard.holds.HOLD_MS", 0)
+    home_key, key, attempt = new_key(0), new_key(), node.attempt(has_home=True)
+    decide = node.decide_of(attempt, home_key, node.prepare(attempt, puts(key)).vote)
+    opening = node.cluster.begin(SnapshotsStub(node.cluster.channel()).Open(txn_pb2.OpenRequest(), timeout=5))
+    node.cluster.wait(100)
+    node.finish(attempt, *node.decide(decide).decision.votes)
+    node.cluster.wait(300)
+    scan = txn_pb2.ScanRequest(snapshot=opening.result().snapshot, scan={"start": home_key})
+    assert [row.key for row in node.cluster.call(SnapshotsStub, "Scan", scan).entries] == [home_key, key]
+
+
+@pytest.mark.parametrize("num_shards", [4, 1])
+def test_a_split_and_a_merge_wait_for_an_open_part(num_shards):
+    with small_cluster(shards=2) as cluster:
+        node = Node(cluster)
+        keys, attempt = [new_key() for _ in range(6)], node.attempt()
+        vote = node.prepare(attempt, puts(*keys)).vote
+        operator = OperatorStub(cluster.channel(cluster.world.coordinators[0].address, TOKEN))
+        request = operator_pb2.SetShardCountRequest(table="default", num_shards=num_shards)
+        assert cluster.run(operator.SetShardCount(request, timeout=5, metadata=token_metadata(TOKEN))).success
+        cluster.wait(8_000)
+        if num_shards == 1:
+            assert not node.process.model.shard("shard-1").sealing, "the merge can still be cancelled"
+            node.process.loop.create_task(node.process.backend.host.propose(vote.group, seal_payload(0), 500))
+            cluster.wait(100)
+        assert (node.replica().state().shard_count, node.replica().state().sealed) == (2, False)
+        node.finish(attempt, vote)
+        cluster.wait(10_000)
+        assert len(cluster.world.map_rules.newest.shards) == num_shards
+        assert [cluster.call(KvGatewayStub, "Get", GetRequest(key=key)).kv.value for key in keys] == [b"2"] * 6
 
 
 def test_a_half_upgraded_shard_is_named(node, monkeypatch):
