@@ -69,7 +69,7 @@ class CrossShardClients:
         self._stopped = True
 
     async def _run(self) -> None:
-        self.busy = "transactions across shards go on"
+        self.busy = "transactions across shards are running"
         while self._cluster.map_rules.newest.default_table is None:  # noqa: ASYNC110 - nobody signals it
             await asyncio.sleep(0.2)
         for table in TABLES:
@@ -249,7 +249,7 @@ class CrossShardClients:
             await asyncio.sleep(0.3)
 
     async def _ask(self, stub: Any, method: str, request: Any, timeout: float, at: GatewayProcess | None = None) -> Any:
-        """The answer; None if nobody knows."""
+        """The answer; None if the call failed."""
         try:
             return await self._call(stub, method, request, timeout, at)
         except grpc.aio.AioRpcError:

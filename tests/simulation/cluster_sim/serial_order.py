@@ -1,7 +1,7 @@
 """Is a history of reads and appends strictly serializable? Pure.
 
 Every value is a list of tags, and a write appends its own unique tag to the list that it has read. So the final lists
-tell the order of each key's writes, and the outcome of every request that was never answered. The history is strictly
+show the order of each key's writes, and the outcome of every request that was never answered. The history is strictly
 serializable if its graph of write-write, write-read, read-write and real-time dependencies has no cycle.
 """
 
@@ -29,7 +29,7 @@ class Request:
     writes: tuple[Key, ...]
     began: int
     ended: int = 0
-    succeeded: bool | None = None  # None: nobody knows
+    succeeded: bool | None = None  # None: unknown
 
 
 def check_serial_order(requests: Sequence[Request], final: Lists) -> int:
@@ -38,7 +38,7 @@ def check_serial_order(requests: Sequence[Request], final: Lists) -> int:
     writes = {(key, request.tag) for request in done for key in request.writes}
     for key, tags in final.items():
         if len(set(tags)) < len(tags) or any((key, tag) not in writes for tag in tags):
-            raise SafetyViolation(f"{key} has a tag twice, or one that nobody wrote there: {tags}")
+            raise SafetyViolation(f"{key} has a tag twice, or one that no request wrote there: {tags}")
     edges = {(before, after): why for before, after, why in _edges(done, final) if before != after}
     graph = TopologicalSorter[str]()
     for before, after in edges:

@@ -264,7 +264,7 @@ class _Commit:
         return answers, any(call.route is not None or call.history.attempts for call in made)
 
     def _finish(self, parts: Sequence[ShardPart], finish: pb.Finish) -> None:
-        """Nobody waits for the answers. It needs no permission, because the locks must go in any case."""
+        """The answers are not awaited. No permission is needed, because the locks must be released in any case."""
         value, until_ms = finish.SerializeToString(), self._gateway.clock.monotonic_ms() + FINISH_MS
         calls = []
         for part in parts:
