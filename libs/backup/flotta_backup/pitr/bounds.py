@@ -65,7 +65,7 @@ class Bounds:
 
     def last(self, shard: ShardKey) -> int:
         """No later change is restored."""
-        return max([self.upto[shard], *self.singles.get(shard, ())])
+        return int(max([self.upto[shard], *self.singles.get(shard, ())]))
 
     def chosen(self, shard: ShardKey, changes: Iterable[Change]) -> list[Change]:
         """Those of the offered changes that are restored."""
