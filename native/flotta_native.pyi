@@ -189,7 +189,7 @@ class WriteRun:
     one by one. This is only for a shard that serves requests and whose history has no readers."""
 
     @staticmethod
-    def of(entries: Sequence[bytes], table: bytes, epoch: int, now_ms: int) -> WriteRun | None:
+    def of(entries: Sequence[bytes], table: bytes, epoch: int, now_ms: int, has_timed_ids: bool) -> WriteRun | None:
         """`now_ms`: the group time before the entries. None if one is another command, has another epoch, or is
         invalid."""
     @property
@@ -198,6 +198,9 @@ class WriteRun:
     @property
     def keys(self) -> list[bytes]:
         """The stored keys of the rows that `fold` needs: users' rows and those of request ids."""
+    @property
+    def indexed_at(self) -> int:
+        """The keys from this position on are those of indexed request ids."""
     @property
     def expired_most(self) -> int:
         """How many keys of outdated request ids `fold` needs, the oldest first."""

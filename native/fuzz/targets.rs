@@ -65,7 +65,7 @@ struct Shard {
 impl Shard {
     /// What each entry came to, if it was not simply done. `None`, and nothing has changed, if they are not folded.
     fn apply(&mut self, entries: &[&[u8]]) -> Option<Vec<Option<(Outcome, bool)>>> {
-        let (run, keys) = Run::of(entries.iter().copied(), b"default", 1, self.now_ms)?;
+        let (run, keys) = Run::of(entries.iter().copied(), b"default", 1, self.now_ms, true)?;
         let keys: Vec<&[u8]> = keys.iter().map(Vec::as_slice).collect();
         let before: Vec<Option<&[u8]>> =
             keys.iter().map(|key| self.rows.get(*key).map(Vec::as_slice)).collect();

@@ -6,7 +6,7 @@ from flotta_cluster.hashing import hashed_parts, key_hash
 from flotta_replica import dedup
 from flotta_replica.api import View
 from flotta_replica.machine import Machine
-from flotta_storage.core import keys
+from flotta_storage.core import keys, timed_ids
 from flotta_storage.core.rows import header_of
 from flotta_storage.split.open_splits import OpenSplit
 
@@ -21,6 +21,8 @@ def child_rows(view: View, table: str, open_split: OpenSplit) -> dict[int, dict[
             index_rows = [keys.expiry_key(expire_ms, key)] if expire_ms else []
         elif row_key.startswith(dedup.ROWS):
             key, index_rows = dedup.split_row_key(row_key)[1], [dedup.index_of(row_key, row)]
+        elif row_key.startswith(timed_ids.TIMED_ROWS):
+            key, index_rows = dedup.split_row_key(timed_ids.indexed_key(row_key))[1], []
         else:
             continue
         (part,) = hashed_parts(table, [key])

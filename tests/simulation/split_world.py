@@ -34,6 +34,7 @@ from flotta_storage.command_registry import new_registry
 from flotta_storage.core import keys
 from flotta_storage.core.commands import new_shard_rows
 from flotta_storage.core.replica_decisions import AskMembership, MembershipAnswer
+from flotta_storage.core.shard_state import read_state
 from flotta_storage.core.writes import write_payload
 from flotta_storage.expiry.expire_command import expire_payload
 from flotta_storage.replicas.records import NodeRecords
@@ -77,6 +78,7 @@ class SplitWorld:
         at_split = self._reference(self.split_index)
         self.open_split = decode_open_split(at_split.kept_row(keys.SPLIT_KEY) or b"")
         self.expected = child_rows(at_split.view(), self.table, self.open_split)
+        self.has_timed_ids = read_state(at_split.view()).has_timed_ids
         self.known_groups: set[int] = set()
         self.live: dict[int, list[tuple[bytes, bytes]]] = {}  # the rows of each child after its own entry
         self.processes: list[Process] = []
@@ -90,6 +92,8 @@ class SplitWorld:
             now_ms += rng.choice((0, 0, 1, 50, 30_000))
             epoch = rng.choice((1, 1, 1, 0)) if index < self.split_index else 0
             dice, key, request_id = rng.random(), rng.choice(KEYS), rng.choice(("", f"r{rng.randrange(4)}"))
+            if request_id in ("r0", "r1"):
+                request_id = f"flotta:{now_ms - now_ms % 15_000}:{request_id}"  # some are late
             if index == self.split_index:
                 payload = split_payload(now_ms, Split(self.count, 1, (VOTER,), tuple(self.children)))
             elif index == self.prune_index or (index > self.prune_index and dice > 0.6):
@@ -97,7 +101,7 @@ class SplitWorld:
             elif dice < 0.05:
                 payload = clear_payload(now_ms, 1 + (index > self.split_index), *sorted(rng.sample(KEYS, 2)))
             elif dice < 0.14:
-                payload = expire_payload(now_ms, rng.choice((1, 4, 100)), careful=True)
+                payload = expire_payload(now_ms, rng.choice((1, 4, 100)), careful=True, timed_ids=index % 3 == 0)
             elif dice < 0.26:
                 payload = write_payload(now_ms, key, b"", True, epoch, 0, 0, False, request_id)
             else:
@@ -205,6 +209,8 @@ class SplitWorld:
             raise SafetyViolation(f"{child.shard_id} differs from its parent's rows at the split in {wrong[:4]}")
         if (machine.revision_base, machine.group_time_ms()) != (self.split_index, self.open_split.group_time_ms):
             raise SafetyViolation(f"{child.shard_id} does not begin at the split entry")
+        if read_state(machine.view()).has_timed_ids != self.has_timed_ids:
+            raise SafetyViolation(f"{child.shard_id} does not store request ids as its parent did at the split")
         self.transcript.count("children_checked")
         puts = [write_payload(0, key, b"the child's", False, 0, 0, 0, False, "") for key in KEYS]
         machine.apply_many([LogEntry(index, 1, EntryKind.NORMAL, put) for index, put in enumerate(puts, 2)])

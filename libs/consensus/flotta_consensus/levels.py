@@ -16,7 +16,7 @@ from typing import Final
 
 from flotta_consensus.identity import DataDirectory
 
-LEVEL: Final = 18
+LEVEL: Final = 19
 """The level of this release. Each level added these commands:
 
 | level | coordinators | storage nodes |
@@ -40,6 +40,7 @@ LEVEL: Final = 18
 | 17 | `switch_split`, the field `prepare` of `set_shard_count` | `kv.prune@2` |
 | 17 | `split_mirror`, the field `machine` of `hello_node` | `kv.mirror@2` |
 | 18 | | `kv.prepare`, `kv.decide`, `kv.finish`, `kv.fence` |
+| 19 | | `kv.expire@3` |
 """
 
 NOT_HEARD: Final = -1

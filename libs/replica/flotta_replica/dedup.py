@@ -207,6 +207,11 @@ def expired_rows(view: LiveView, window_ms: int, now_ms: int, limit: int) -> lis
     return view.due(EXPIRY, _expired_before(window_ms, now_ms), EXPIRY_END, limit)
 
 
+def has_rows(view: LiveView) -> bool:
+    """Whether the live state has any row. As cheap as `expired_rows`."""
+    return bool(view.due(EXPIRY, EXPIRY_END, EXPIRY_END, 1))
+
+
 def _expired_before(window_ms: int, now_ms: int) -> bytes:
     """All index keys below this one are outdated at `now_ms`."""
     return EXPIRY + _TIME.pack(max(0, now_ms - window_ms + 1))

@@ -53,6 +53,16 @@ pub enum Refused {
     Not(Kind),
 }
 
+/// The outcome of a write whose request id has this answer, if the answer is still valid.
+pub fn repeated(answer: Option<&Answer>, write: &Write<'_>, now_ms: u64) -> Option<Refused> {
+    let answer = answer.filter(|answer| !out_of_window(answer.recorded_ms, now_ms))?;
+    Some(if answer.fingerprint == write.fingerprint {
+        Refused::Duplicate(answer.outcome)
+    } else {
+        Refused::Not(Kind::DedupConflict)
+    })
+}
+
 /// The answers of a run by place: first those to its own request ids, then older ones that are only removed.
 pub struct Ids<'a> {
     tails: Vec<&'a [u8]>,
@@ -106,16 +116,8 @@ impl<'a> Ids<'a> {
 
     /// The outcome of a write with a known or untimely request id. `None`: execute the write, and `record` its outcome.
     pub fn earlier(&self, place: usize, write: &Write<'_>, now_ms: u64) -> Option<Refused> {
-        match &self.answers[place] {
-            Some(answer) if !out_of_window(answer.recorded_ms, now_ms) => {
-                Some(if answer.fingerprint == write.fingerprint {
-                    Refused::Duplicate(answer.outcome)
-                } else {
-                    Refused::Not(Kind::DedupConflict)
-                })
-            }
-            _ => untimely(write.request_id, now_ms).then_some(Refused::Not(Kind::DedupUntimely)),
-        }
+        repeated(self.answers[place].as_ref(), write, now_ms)
+            .or_else(|| untimely(write.request_id, now_ms).then_some(Refused::Not(Kind::DedupUntimely)))
     }
 
     pub fn record(&mut self, place: usize, answer: Answer) {

@@ -1,7 +1,7 @@
 //! The loops over all keys of a large batch, without Python.
 //!
-//! - Writes: `writes` applies a run of them. `entry` reads their log entries, `rows` changes users' rows, `ids`
-//!   answers repeated requests, and `stored` has the formats of the stored rows.
+//! - Writes: `writes` applies a run of them. `entry` reads their log entries, `rows` changes users' rows, `ids` and
+//!   `timed_ids` answer repeated requests, and `stored` has the formats of the stored rows.
 //! - Other entries: `effects` computes what an entry may change, `calls` has the rows of calls, and `txn` runs simple
 //!   transactions.
 //! - Scans: `scan` makes the messages of clients, and `armada` those of Armada's clients.
@@ -16,5 +16,6 @@ pub mod ids;
 pub mod rows;
 pub mod scan;
 pub mod stored;
+pub mod timed_ids;
 pub mod txn;
 pub mod writes;

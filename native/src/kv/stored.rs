@@ -1,5 +1,6 @@
 //! The formats of some of a shard's stored rows: users' rows, the index of rows that expire, the answers to request
-//! ids, and their index by time. `core/rows.py`, `core/keys.py` and `flotta_replica/dedup.py` have the same formats.
+//! ids, and their index by time. `core/rows.py`, `core/keys.py`, `core/dedup.py` and `flotta_replica/dedup.py` have the
+//! same formats.
 //!
 //! A row of a format that is unknown here is `None`. Python knows more, such as that of answers to transactions.
 
@@ -8,6 +9,7 @@ use super::entry::{number, FINGERPRINT_BYTES};
 const DATA: &[u8] = b"d";
 const EXPIRY: &[u8] = b"t";
 const IDS: &[u8] = b"qr";
+const TIMED_IDS: &[u8] = b"qt";
 const IDS_BY_TIME: &[u8] = b"qx";
 const TAIL_AT: usize = IDS_BY_TIME.len() + 8;
 
@@ -140,6 +142,10 @@ pub fn id_tail(id_key: &[u8]) -> Option<&[u8]> {
 
 pub fn id_of_tail(tail: &[u8]) -> Vec<u8> {
     [IDS, tail].concat()
+}
+
+pub fn timed_id_key(attempt_ms: u64, tail: &[u8]) -> Vec<u8> {
+    [TIMED_IDS, &attempt_ms.to_be_bytes(), tail].concat()
 }
 
 pub fn id_by_time_key(recorded_ms: u64, tail: &[u8]) -> Vec<u8> {

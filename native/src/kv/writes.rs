@@ -7,9 +7,10 @@
 //! left to Python. The result depends on no clock and on no order of a hash map.
 
 use super::entry::Write;
-use super::ids::{expired_most, Ids, Refused};
+use super::ids::{attempt_ms, expired_most, Ids, Refused};
 use super::rows::Rows;
-use super::stored::{data_key, id_key, Answer, Changes, Kind, Outcome};
+use super::stored::{data_key, id_key, id_tail, timed_id_key, Answer, Changes, Kind, Outcome};
+use super::timed_ids::TimedIds;
 use std::collections::HashMap;
 
 /// The position of a write's row among the rows of the run, and of its request id among the request ids.
@@ -22,14 +23,17 @@ struct Place {
 #[derive(Debug, PartialEq, Eq)]
 pub struct Run {
     places: Vec<Place>,
+    timed: Vec<Option<usize>>, // for each request id, its position among those that may be stored by their time
     rows: usize,
+    /// The position of the first key of an indexed request id.
+    pub indexed_at: usize,
     guarded: usize, // how many writes have a request id
     before_ms: u64,
     /// Group time after the run.
     pub now_ms: u64,
 }
 
-/// The stored keys that a run needs: those of its rows, then those of its request ids, each once.
+/// The stored keys that a run needs, each once: those of its rows, of its timed request ids, and of its indexed ones.
 pub type Keys = Vec<Vec<u8>>;
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -43,18 +47,20 @@ pub struct Folded {
 }
 
 impl Run {
-    /// `now_ms`: the group time before the run. `epoch`, `table`: those of the shard.
+    /// `now_ms`: the group time before the run. `epoch`, `table`, `has_timed_ids`: those of the shard.
     pub fn of<'a>(
         entries: impl ExactSizeIterator<Item = &'a [u8]>,
         table: &[u8],
         epoch: u64,
         now_ms: u64,
+        has_timed_ids: bool,
     ) -> Option<(Self, Keys)> {
         let mut row_places: HashMap<&[u8], usize> = HashMap::with_capacity(entries.len());
         let mut id_places: HashMap<(usize, &[u8]), usize> = HashMap::new();
-        let (mut keys, mut ids) = (Keys::with_capacity(entries.len()), Keys::new());
-        let places = Vec::with_capacity(entries.len());
-        let mut run = Run { places, rows: 0, guarded: 0, before_ms: now_ms, now_ms };
+        let (mut keys, mut timed_keys, mut ids) =
+            (Keys::with_capacity(entries.len()), Keys::new(), Keys::new());
+        let (places, timed) = (Vec::with_capacity(entries.len()), Vec::new());
+        let mut run = Run { places, timed, rows: 0, indexed_at: 0, guarded: 0, before_ms: now_ms, now_ms };
         for entry in entries {
             let write = Write::of(entry)?;
             if write.epoch != epoch || epoch == 0 {
@@ -68,12 +74,20 @@ impl Run {
             let id = (!write.request_id.is_empty())
                 .then(|| *id_places.entry((row, write.request_id)).or_insert(ids.len()));
             if id == Some(ids.len()) {
-                ids.push(id_key(table, write.key, write.request_id)?);
+                let key = id_key(table, write.key, write.request_id)?;
+                let first_ms = attempt_ms(write.request_id).filter(|_| has_timed_ids);
+                run.timed.push(first_ms.map(|_| timed_keys.len()));
+                if let Some(first_ms) = first_ms {
+                    timed_keys.push(timed_id_key(first_ms, id_tail(&key)?));
+                }
+                ids.push(key);
             }
             run.guarded += usize::from(id.is_some());
             run.places.push(Place { row, id });
         }
         run.rows = keys.len();
+        keys.append(&mut timed_keys);
+        run.indexed_at = keys.len();
         keys.append(&mut ids);
         Some((run, keys))
     }
@@ -93,10 +107,11 @@ impl Run {
         expired: Option<&[&'a [u8]]>,
         first_revision: u64,
     ) -> Option<Folded> {
-        let (rows, answers) = before.split_at_checked(self.rows)?;
-        let (row_keys, id_keys) = keys.split_at_checked(self.rows)?;
-        let mut rows = Rows::new(rows)?;
-        let mut ids = Ids::new(id_keys, answers, expired, self.now_ms)?;
+        let (timed_at, indexed_at) = (self.rows, self.indexed_at);
+        let row_keys = keys.get(..timed_at)?;
+        let mut rows = Rows::new(before.get(..timed_at)?)?;
+        let mut timed = TimedIds::new(keys.get(timed_at..indexed_at)?, before.get(timed_at..indexed_at)?)?;
+        let mut ids = Ids::new(keys.get(indexed_at..)?, before.get(indexed_at..)?, expired, self.now_ms)?;
         let mut now_ms = self.before_ms;
         let mut others = Vec::new();
         let mut created_ms = Vec::with_capacity(entries.len());
@@ -104,7 +119,10 @@ impl Run {
             let write = Write::of(entry)?;
             let revision = first_revision.checked_add(position as u64)?;
             now_ms = now_ms.max(write.stamp_ms);
-            let refused = place.id.and_then(|id| ids.earlier(id, &write, now_ms));
+            let timed_id = place.id.and_then(|id| self.timed[id]);
+            let refused = timed_id
+                .and_then(|id| timed.earlier(id, &write, now_ms))
+                .or_else(|| place.id.and_then(|id| ids.earlier(id, &write, now_ms)));
             let (outcome, duplicate) = match refused {
                 Some(Refused::Duplicate(outcome)) => (outcome, true),
                 Some(Refused::Not(kind)) => (Outcome { kind, revision, version: 0 }, false),
@@ -112,7 +130,10 @@ impl Run {
             };
             if let (Some(id), None) = (place.id, &refused) {
                 let fingerprint = write.fingerprint.try_into().ok()?;
-                ids.record(id, Answer { recorded_ms: now_ms, fingerprint, outcome });
+                let answer = Answer { recorded_ms: now_ms, fingerprint, outcome };
+                if !timed_id.is_some_and(|id| timed.record(id, &write, answer)) {
+                    ids.record(id, answer);
+                }
             }
             if duplicate || outcome.kind != Kind::Ok {
                 others.push((position, outcome, duplicate));
@@ -123,6 +144,7 @@ impl Run {
         }
         let mut changes = Changes::default();
         rows.changes(row_keys, entries, &mut changes)?;
+        timed.changes(&mut changes);
         ids.changes(&mut changes);
         Some(Folded { changes, others, created_ms })
     }
@@ -138,7 +160,7 @@ mod tests {
     fn fold(writes: &[Write<'_>], now_ms: u64, before: impl Fn(&[u8]) -> Option<Vec<u8>>) -> Option<Folded> {
         let entries: Vec<Vec<u8>> = writes.iter().map(encode).collect();
         let entries: Vec<&[u8]> = entries.iter().map(Vec::as_slice).collect();
-        let (run, keys) = Run::of(entries.iter().copied(), b"default", 7, now_ms)?;
+        let (run, keys) = Run::of(entries.iter().copied(), b"default", 7, now_ms, true)?;
         let keys: Vec<&[u8]> = keys.iter().map(Vec::as_slice).collect();
         let before: Vec<Option<Vec<u8>>> = keys.iter().map(|key| before(key)).collect();
         let before: Vec<Option<&[u8]>> = before.iter().map(Option::as_deref).collect();
@@ -182,7 +204,7 @@ mod tests {
         }
         let unknown = encode(&Write { epoch: 0, ..put(20, b"b", b"1") });
         assert!(
-            Run::of([&unknown[..]].into_iter(), b"default", 0, 0).is_none(),
+            Run::of([&unknown[..]].into_iter(), b"default", 0, 0, true).is_none(),
             "ownership has to be looked at"
         );
     }

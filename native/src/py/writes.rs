@@ -29,8 +29,15 @@ fn slices<'a>(rows: &'a [Bound<'_, PyBytes>]) -> Vec<&'a [u8]> {
 #[pymethods]
 impl WriteRun {
     #[staticmethod]
-    fn of(entries: Vec<Bound<'_, PyBytes>>, table: &[u8], epoch: u64, now_ms: u64) -> Option<Self> {
-        let (run, keys) = Run::of(entries.iter().map(|entry| entry.as_bytes()), table, epoch, now_ms)?;
+    fn of(
+        entries: Vec<Bound<'_, PyBytes>>,
+        table: &[u8],
+        epoch: u64,
+        now_ms: u64,
+        has_timed_ids: bool,
+    ) -> Option<Self> {
+        let (run, keys) =
+            Run::of(entries.iter().map(|entry| entry.as_bytes()), table, epoch, now_ms, has_timed_ids)?;
         let py = entries.first()?.py();
         let keys = keys.iter().map(|key| PyBytes::new(py, key).unbind()).collect();
         Some(WriteRun { entries: entries.into_iter().map(Bound::unbind).collect(), keys, run })
@@ -39,6 +46,11 @@ impl WriteRun {
     #[getter]
     fn now_ms(&self) -> u64 {
         self.run.now_ms
+    }
+
+    #[getter]
+    fn indexed_at(&self) -> usize {
+        self.run.indexed_at
     }
 
     #[getter]

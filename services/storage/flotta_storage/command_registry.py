@@ -18,7 +18,12 @@ from flotta_storage.core.unsafe_recovery import RECOVERY, RECOVERY_VERSION, appl
 from flotta_storage.core.write_runs import apply_write_runs
 from flotta_storage.core.writes import WRITE, WRITE_VERSION
 from flotta_storage.cross_shard import home_commands, part_commands
-from flotta_storage.expiry.expire_command import EXPIRE, apply_careful_expiries, apply_expiries
+from flotta_storage.expiry.expire_command import (
+    EXPIRE,
+    apply_careful_expiries,
+    apply_expiries,
+    apply_expiries_with_timed_ids,
+)
 from flotta_storage.merge import merge_source, merge_target
 from flotta_storage.mirrors import mirror_command
 from flotta_storage.mirrors.request_ids import IMPORT, IMPORT_VERSION, import_ids
@@ -40,6 +45,7 @@ def new_registry() -> Registry:
     registry.vector(WRITE, version=WRITE_VERSION)(apply_writes)
     registry.vector(EXPIRE, version=1)(apply_expiries)
     registry.vector(EXPIRE, version=2)(apply_careful_expiries)
+    registry.vector(EXPIRE, version=3)(apply_expiries_with_timed_ids)
     registry.vector(CLEAR, version=CLEAR_VERSION)(apply_clears)
     registry.vector(mirror_command.MIRROR, version=1)(mirror_command.apply_steps)
     registry.vector(mirror_command.MIRROR, version=2)(one_by_one(mirror_command.record_split))

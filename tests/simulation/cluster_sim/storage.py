@@ -40,8 +40,8 @@ from flotta_storage.clocks.stamps import Stamps, SteadyClock
 from flotta_storage.cluster.hello import NodeRefused, ask_all, say_hello
 from flotta_storage.cluster.map_model import MapModel
 from flotta_storage.command_registry import new_registry
-from flotta_storage.core.dedup import TIMED_PREFIX
 from flotta_storage.core.limits import Limits
+from flotta_storage.core.timed_ids import TIMED_PREFIX
 from flotta_storage.history.directory import Files
 from flotta_storage.history.files import FileLimits, HistoryFiles
 from flotta_storage.history.upkeep import record_to_files

@@ -31,6 +31,7 @@ from flotta_replica.keys import prefix_end
 from flotta_storage.core import keys as shard_keys
 from flotta_storage.core.rows import header_of, value_of
 from flotta_storage.core.shard_state import read_state
+from flotta_storage.core.timed_ids import TIMED_ROWS, TIMED_ROWS_END, indexed_key
 from shard_sim.model import ShardModel
 from shard_sim.world import STATE_FAILPOINTS, RunResult, check_time_goes_on, idle_time_ms
 from sim.history import History, Operation, Verdict
@@ -329,6 +330,8 @@ class Cluster:
             if found != expected:
                 raise SafetyViolation(f"{told}: rows {found}, by the log {expected}")
             known = {split_row_key(row)[1:] for row, _ in machine.view().scan(DEDUP_ROWS, DEDUP_ROWS_END)}
+            timed = machine.view().scan(TIMED_ROWS, TIMED_ROWS_END)
+            known |= {split_row_key(indexed_key(row))[1:] for row, _ in timed}
             forgotten = model.remembered() - known
             if forgotten:
                 raise SafetyViolation(f"{told}: requests {sorted(forgotten)[:4]} are forgotten")

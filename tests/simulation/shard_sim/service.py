@@ -190,7 +190,7 @@ class ShardService:
                 machine.view(), [(key, epoch)], machine.group_time_ms(), wall_ms if may_wait else None
             )
             if found is Miss.OVERDUE:
-                payload = expire_payload(wall_ms, careful=wall_ms % 2 == 0)
+                payload = expire_payload(wall_ms, careful=wall_ms % 2 == 0, timed_ids=wall_ms % 5 == 0)
                 self._propose(group, machine, payload, timeout_ms, lambda reply: after_time(machine, reply))
                 return
             index = machine.applied_index()

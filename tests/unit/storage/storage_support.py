@@ -78,6 +78,8 @@ class ShardModel:
 
     def take(self, overlay: Layer) -> None:
         puts, deletes = overlay.writes()
+        for low, high in overlay.cleared:
+            self.rows = {key: row for key, row in self.rows.items() if not low <= key < high}
         self.rows.update(puts)
         for key in deletes:
             self.rows.pop(key, None)

@@ -5,8 +5,9 @@ from typing import Any
 
 import pytest
 from flotta_storage.core import keys
-from flotta_storage.core.dedup import SKEW_MS, WINDOW_MS, attempt_ms
+from flotta_storage.core.dedup import SKEW_MS, WINDOW_MS
 from flotta_storage.core.rows import header_of, value_of
+from flotta_storage.core.timed_ids import attempt_ms
 from flotta_storage.core.writes import Write, WriteKind, WriteResult
 from flotta_storage.reads.row_reads import Miss, next_expiries_ms
 from hypothesis import given, settings

@@ -85,7 +85,7 @@ async def test_a_shard_ahead_of_the_clocks_records_its_time_before_it_gets_anoth
     replicas = ReplicaTable()
     for group, recorded_ms in ((10, 21_500), (11, 22_900)):
         machine: Any = SimpleNamespace(
-            members=lambda: Members(VOTERS), group_time_ms=lambda ms=recorded_ms: ms, view=lambda: None
+            members=lambda: Members(VOTERS), group_time_ms=lambda ms=recorded_ms: ms, view=lambda: None, kept_row={}.get
         )
         replica = Replica(f"shard-{group}", group, VOTERS[0], machine)
         replica.time.is_ahead = True

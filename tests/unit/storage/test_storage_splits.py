@@ -269,8 +269,8 @@ def rows_by_kind() -> Iterator[open_splits.RowKind]:
 
 
 def test_the_kinds_of_rows_are_apart_and_in_order() -> None:
-    data, dedup = rows_by_kind()
-    assert data.low < data.high <= dedup.low < dedup.high
+    data, dedup, timed = rows_by_kind()
+    assert data.low < data.high <= dedup.low < dedup.high <= timed.low < timed.high
 
 
 @pytest.mark.parametrize("rows_max", [0, 1025])

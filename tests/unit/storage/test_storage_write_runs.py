@@ -19,9 +19,10 @@ from flotta_storage.core.commands import apply_members, apply_writes
 from flotta_storage.core.dedup import SKEW_MS, WINDOW_MS, dedup_row
 from flotta_storage.core.rows import encode_row
 from flotta_storage.core.shard_state import Stage, encode_state, new_shard_state
+from flotta_storage.core.timed_ids import PROMPT_MS
 from flotta_storage.core.write_runs import SHORT_ROW_BYTES, SLICE_ROWS, WriteResults, apply_write_runs
 from flotta_storage.core.writes import WRITE, Write, WriteKind, WriteResult
-from flotta_storage.expiry.expire_command import EXPIRE, apply_expiries, expire_payload
+from flotta_storage.expiry.expire_command import EXPIRE, apply_expiries, apply_expiries_with_timed_ids, expire_payload
 from flotta_storage.split.open_splits import OpenSplit, encode_open_split
 from hypothesis import given
 from hypothesis import strategies as st
@@ -43,6 +44,7 @@ def slow_registry() -> Registry:
     registry = Registry()
     registry.vector(WRITE)(apply_writes)
     registry.vector(EXPIRE)(apply_expiries)
+    registry.vector(EXPIRE, version=3)(apply_expiries_with_timed_ids)
     registry.on_members(apply_members)
     for row_key in (keys.SHARD_KEY, keys.SPLIT_KEY, keys.HISTORY_KEY, keys.MERGE_KEY):
         registry.keep_row(row_key)
@@ -55,8 +57,8 @@ def payload_of(write: Write, stamp_ms: int) -> bytes:
     return encode_payload(stamp_ms, encode_write(write))
 
 
-def machine_of(registry: Registry, *, splits: bool) -> Machine:
-    rows = commands.new_shard_rows("shard-0", "default", 0, 1)
+def machine_of(registry: Registry, *, splits: bool, timed_ids: bool) -> Machine:
+    rows = commands.new_shard_rows("shard-0", "default", 0, 1, has_timed_ids=timed_ids)
     if splits:
         rows.append((keys.SPLIT_KEY, encode_open_split(OpenSplit(2, 1, 1, (1,), ()))))
     return Machine.create(SimEngine(), "m", registry, members=MEMBERS, revision_base=REVISION_BASE, rows=rows)
@@ -70,6 +72,7 @@ def contents(machine: Machine) -> tuple[list[tuple[bytes, bytes]], int, int, int
 def writes(rng: Random, now_ms: int, revision: int) -> Write:
     """Of few keys and few ids, so that they meet again."""
     timed = rng.choice([T0, now_ms, now_ms, now_ms - WINDOW_MS + SKEW_MS, now_ms + SKEW_MS + 1])
+    edge = now_ms - PROMPT_MS - rng.choice([0, 1])
     plain_ids = [b"", b"", b"1", b"2", b"3", b"4"]
     return Write(
         rng.choice([b"a", b"b", b"", b"abc"]),
@@ -79,7 +82,7 @@ def writes(rng: Random, now_ms: int, revision: int) -> Write:
         ttl_ms=rng.choice(TIMES_TO_LIVE_MS),
         if_version_equals=rng.choice([0] * 8 + [revision - 1, revision - 2]),
         if_not_exists=rng.choice([False, False, False, True]),
-        request_id=rng.choice([*plain_ids, *plain_ids, b"flotta:%d:x" % timed, *ODD_IDS]),
+        request_id=rng.choice([*plain_ids, *plain_ids, *[b"flotta:%d:x" % at for at in (timed, edge)] * 4, *ODD_IDS]),
     )
 
 
@@ -96,7 +99,7 @@ def logs(rng: Random) -> list[LogEntry]:
         kind = rng.choice(kinds)
         entry = LogEntry(index, 1, EntryKind.EMPTY, b"")
         if kind == "expire":
-            payload = expire_payload(now_ms, rng.choice([0, 1, 3, 100]))
+            payload = expire_payload(now_ms, rng.choice([0, 1, 3, 100]), timed_ids=rng.random() < 0.5)
             entry = LogEntry(index, 1, EntryKind.NORMAL, payload)
         elif kind == "conf":
             members = Members(rng.choice([(1, 2, 3)] * 4 + [(1, 2)]), learners=(4,))  # (1, 2): another epoch
@@ -117,7 +120,8 @@ def logs(rng: Random) -> list[LogEntry]:
 @given(generated(logs), st.booleans(), st.randoms(use_true_random=True))
 @examples(120)
 def test_the_short_cut_comes_to_what_the_commands_come_to(entries: list[LogEntry], splits: bool, rng: Random) -> None:
-    slow, quick = machine_of(slow_registry(), splits=splits), machine_of(new_registry(), splits=splits)
+    timed_ids = rng.random() < 0.5
+    slow, quick = (machine_of(one, splits=splits, timed_ids=timed_ids) for one in (slow_registry(), new_registry()))
     expected = [result for entry in entries for result in slow.apply_many([entry])]
     results: list[Any] = []
     while len(results) < len(entries):
@@ -192,13 +196,13 @@ def test_a_shard_without_a_record_is_left_to_the_commands() -> None:
 
 def test_entries_that_are_cut_short_are_nobodys_writes() -> None:
     (whole,) = payloads_of(Write(b"key", request_id=b"once"))
-    assert WriteRun.of([whole], b"default", 1, 0) is not None
+    assert WriteRun.of([whole], b"default", 1, 0, False) is not None
     for end in range(len(whole)):
-        assert WriteRun.of([whole[:end]], b"default", 1, 0) is None
+        assert WriteRun.of([whole[:end]], b"default", 1, 0, False) is None
 
 
 def test_rows_must_be_as_many_as_keys() -> None:
-    run = WriteRun.of(payloads_of(Write(b"a")), b"default", 1, 0)
+    run = WriteRun.of(payloads_of(Write(b"a")), b"default", 1, 0, False)
     assert run is not None
     with pytest.raises(ValueError, match="for each of the keys"):
         run.fold([], None, 1)

@@ -77,8 +77,8 @@ def share_out(memory_bytes: int, *, files_max: int = 0, cores: int = 0) -> Rocks
 
     Write buffers get three fifths: if a space has less than two arena blocks, every few writes cause a tiny flush. With
     much memory they stop growing at the largest size that is ever filled, because the Raft log has a replica flushed
-    after 16 MiB or 50,000 entries, and all replicas after 256 MiB. Small writes with request ids fill nearly three
-    times their size in the log, since each adds two rows and later two tombstones. A buffer that is flushed earlier
+    after 16 MiB or 50,000 entries, and all replicas after 256 MiB. Small writes with request ids fill up to three
+    times their size in the log, since each may add two rows and later two tombstones. A buffer that is flushed earlier
     makes more files, and so more compactions. The cache gets the rest.
 
     RocksDB may exceed the given size for moments. It does not stop writes for that, because a stopped write would hold

@@ -89,8 +89,7 @@ def _apply(overlay: Overlay, command: Command, state: ShardState, calls: CallRou
     guards = [row_key(table, done.key, done.request_id) for done in calls.done]
     run = None
     if guards:
-        overlay.multi_get(guards)  # all at once; the gets below find them in the overlay
-        run = dedup.new_run(overlay, len(guards), now_ms)
+        run = dedup.ShardIds(overlay, state, guards, now_ms)
         told = (
             earlier_outcome(run, guard, done.fingerprint, done.request_id, command)
             for guard, done in zip(guards, calls.done, strict=True)

@@ -11,6 +11,7 @@ split is open.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Any
 
 from flotta_consensus.api import Members
@@ -29,9 +30,12 @@ from flotta_storage.core.writes import Write, WriteKind, WriteResult, decode_wri
 _OK = WriteKind.OK
 
 
-def new_shard_rows(shard_id: str, table: str, shard_index: int, shard_count: int) -> list[tuple[bytes, bytes]]:
+def new_shard_rows(
+    shard_id: str, table: str, shard_index: int, shard_count: int, *, has_timed_ids: bool = False
+) -> list[tuple[bytes, bytes]]:
     """The rows that every first voter of a shard begins with."""
-    return [(keys.SHARD_KEY, encode_state(new_shard_state(shard_id, table, shard_index, shard_count)))]
+    state = replace(new_shard_state(shard_id, table, shard_index, shard_count), has_timed_ids=has_timed_ids)
+    return [(keys.SHARD_KEY, encode_state(state))]
 
 
 def apply_writes(overlay: Overlay, commands: Sequence[Command]) -> list[Any]:
@@ -43,10 +47,8 @@ def apply_writes(overlay: Overlay, commands: Sequence[Command]) -> list[Any]:
     table = state.table.encode()
     wanted = [keys.DATA_PREFIX + write.key for write in writes]
     guarded = [dedup.dedup_row(table, write) for write in writes if write.request_id]
-    overlay.multi_get(wanted + guarded)  # all rows of the run at once; the gets below find them in the overlay
-    run = None
-    if guarded:
-        run = dedup.new_run(overlay, len(guarded), commands[-1].now_ms)
+    overlay.multi_get(wanted)  # all rows of the run at once; the gets below find them in the overlay
+    run = dedup.ShardIds(overlay, state, guarded, commands[-1].now_ms) if guarded else None
     results: list[Any] = []
     ledger = read_ledger(overlay)
     for command, write, row_key in zip(commands, writes, wanted, strict=True):

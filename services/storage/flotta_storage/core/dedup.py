@@ -13,17 +13,41 @@ T + WINDOW_MS.
 from __future__ import annotations
 
 import struct
+from collections.abc import Sequence
 from typing import Final
 
-from flotta_replica.api import Command, Overlay
-from flotta_replica.dedup import CONFLICT, EXPIRY, FRESH, DedupRun, row_key
+from flotta_replica.api import Command, Overlay, View
+from flotta_replica.dedup import (
+    CONFLICT,
+    EXPIRY,
+    EXPIRY_END,
+    FRESH,
+    DedupRun,
+    Seen,
+    encode_record,
+    recorded_ms,
+    row_key,
+)
+from flotta_replica.dedup import sweep as sweep_indexed
 
 from flotta_storage.core import keys
+from flotta_storage.core.shard_state import ShardState
+from flotta_storage.core.timed_ids import (
+    PROMPT_MS,
+    TIMED_ROWS,
+    TIMED_ROWS_END,
+    attempt_ms,
+    latest_record_ms,
+    timed_bound,
+    timed_key,
+)
 from flotta_storage.core.writes import Write, WriteKind, WriteResult
 
 WINDOW_MS: Final = 600_000
 SKEW_MS: Final = 60_000
-TIMED_PREFIX: Final = b"flotta:"
+SWEEP_STEP_MS: Final = 30_000
+"""Timed rows expire in steps of this length, because each range tombstone slows down reads until it is compacted."""
+SINGLE_DELETES_MAX: Final = 64  # so that quiet shards, which share a column family, make no range tombstones
 
 _OUTCOME = struct.Struct(">BQQ")
 OUTCOME_BYTES: Final = _OUTCOME.size
@@ -33,29 +57,59 @@ def dedup_row(table: bytes, write: Write) -> bytes:
     return row_key(table, write.key, write.request_id)
 
 
-def attempt_ms(request_id: bytes) -> int | None:
-    """The time of the first attempt, if the id names one."""
-    if not request_id.startswith(TIMED_PREFIX):
-        return None
-    digits, separator, _ = request_id[len(TIMED_PREFIX) :].partition(b":")
-    return int(digits) if separator and 0 < len(digits) <= 16 and digits.isdigit() else None
-
-
 def began_before(request_id: str, time_ms: int) -> bool:
     """Whether the id names a time before this one."""
     first_ms = attempt_ms(request_id.encode()) if time_ms else None
     return first_ms is not None and first_ms < time_ms
 
 
-def next_out_of_window_ms(index_key: bytes) -> int:
-    """When the record of a request id may be removed, by the key of its index row."""
-    return int.from_bytes(index_key[len(EXPIRY) : len(EXPIRY) + 8], "big") + WINDOW_MS
+def next_out_of_window_ms(view: View) -> int | None:
+    """When the first record of a request id leaves its window; None: there is none."""
+    times = [recorded_ms(key) for key, _ in view.scan(EXPIRY, EXPIRY_END, limit=1)]
+    times += [latest_record_ms(key) for key, _ in view.scan(TIMED_ROWS, TIMED_ROWS_END, limit=1)]
+    return min(times) + WINDOW_MS if times else None
 
 
-def new_run(overlay: Overlay, commands: int, last_ms: int) -> DedupRun:
-    """The run sweeps outdated records, but not while a split is open."""
-    is_splitting = overlay.get(keys.SPLIT_KEY) is not None
-    return DedupRun(overlay, WINDOW_MS, last_ms=last_ms, commands=commands, sweeping=not is_splitting)
+def records_of(view: View, rows: Sequence[bytes]) -> list[bytes | None]:
+    """The record for each indexed key, in whichever form it is stored."""
+    timed = [timed_key(row) or row for row in rows]
+    found = view.multi_get([*rows, *timed])
+    return [one or other for one, other in zip(found[len(rows) :], found, strict=False)]
+
+
+class ShardIds(DedupRun):
+    """Deduplicates consecutive commands of a shard. `rows`: the indexed key of each command's request id; they are read
+    at once. Indexed records sweep outdated ones, but not while a split is open."""
+
+    def __init__(self, overlay: Overlay, state: ShardState, rows: Sequence[bytes], last_ms: int) -> None:
+        is_splitting = overlay.get(keys.SPLIT_KEY) is not None
+        super().__init__(overlay, WINDOW_MS, last_ms=last_ms, commands=len(rows), sweeping=not is_splitting)
+        self._timed = {row: timed for row in rows if state.has_timed_ids and (timed := timed_key(row))}
+        overlay.multi_get([*rows, *self._timed.values()])
+
+    def lookup(self, row: bytes, fingerprint: bytes, now_ms: int) -> Seen:
+        timed = self._timed.get(row)
+        seen = FRESH if timed is None else super().lookup(timed, fingerprint, now_ms)
+        return super().lookup(row, fingerprint, now_ms) if seen is FRESH else seen
+
+    def record(self, row: bytes, fingerprint: bytes, outcome: bytes, now_ms: int) -> None:
+        timed = self._timed.get(row)
+        if timed is not None and now_ms <= latest_record_ms(timed):
+            self._overlay.put(timed, encode_record(now_ms, fingerprint, outcome))
+        else:
+            super().record(row, fingerprint, outcome, now_ms)
+
+
+def sweep(overlay: Overlay, now_ms: int, rows_max: int) -> int:
+    """Remove up to `rows_max` outdated indexed records, and return how many. Also remove outdated timed ones."""
+    swept = sweep_indexed(overlay, WINDOW_MS, now_ms, rows_max)
+    high = timed_bound((now_ms - WINDOW_MS - PROMPT_MS) // SWEEP_STEP_MS * SWEEP_STEP_MS)
+    first = [key for key, _ in overlay.scan(TIMED_ROWS, high, limit=SINGLE_DELETES_MAX + 1)]
+    if len(first) > SINGLE_DELETES_MAX:
+        overlay.clear(first[0], high)
+    else:
+        overlay.write((), first)
+    return swept
 
 
 def earlier_result(run: DedupRun, row: bytes, command: Command, write: Write) -> WriteResult | None:

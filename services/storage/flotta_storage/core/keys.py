@@ -3,7 +3,7 @@
 The state machine owns the prefixes `m` (its own state), `d` (data), `q` (request ids), `t` (expiry index) and `n`
 (named records). A shard has these rows:
 - users' rows under `d`, and an empty row under `t` for each key that expires
-- the outcomes of writes with request ids under `q`, with an index by time
+- the outcomes of writes with request ids under `q`, ordered or indexed by time
 - its own record in `SHARD_KEY`
 - after a split or a cancelled merge, what remains to be done, in `SPLIT_KEY`
 - as the source of a merge, the revision at which its history began in `HISTORY_KEY`, and the notes of the history under

@@ -15,7 +15,7 @@ from typing import Final, overload
 
 from flotta_native import WriteRun
 from flotta_replica.api import BulkResult, LiveView
-from flotta_replica.dedup import expired_rows
+from flotta_replica.dedup import expired_rows, has_rows
 
 from flotta_storage.core import keys
 from flotta_storage.core.dedup import WINDOW_MS
@@ -79,7 +79,7 @@ def apply_write_runs(
     state = decode_state(raw_state)
     if state.stage is not Stage.SERVES:
         return None
-    run = WriteRun.of(payloads, state.table.encode(), state.epoch, now_ms)
+    run = WriteRun.of(payloads, state.table.encode(), state.epoch, now_ms, state.has_timed_ids)
     if run is None:
         return None
     row_keys = run.keys
@@ -87,10 +87,12 @@ def apply_write_runs(
         written = [key[len(keys.DATA_PREFIX) :] for key in row_keys if key.startswith(keys.DATA_PREFIX)]
         if blocker(view, ledger, Footprint(writes=written)):
             return None
-    before = _rows_before(view, row_keys)
+    has_indexed_ids = run.expired_most > 0 and (not state.has_timed_ids or has_rows(view))
+    before = _rows_before(view, row_keys if has_indexed_ids else row_keys[: run.indexed_at])
+    before += [None] * (len(row_keys) - len(before))
     expired = None
-    if run.expired_most and kept[keys.SPLIT_KEY] is None:
-        expired = expired_rows(view, WINDOW_MS, run.now_ms, run.expired_most)
+    if kept[keys.SPLIT_KEY] is None:
+        expired = expired_rows(view, WINDOW_MS, run.now_ms, run.expired_most) if has_indexed_ids else []
     folded = run.fold(before, expired, revision)
     if folded is None:
         return None

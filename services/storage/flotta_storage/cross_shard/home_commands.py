@@ -42,7 +42,7 @@ def decide(overlay: Overlay, command: Command) -> Verdict | TxnOutcome:
     if state is None or state.sealed or state.epoch > asked.epoch:
         return Verdict(kind=Verdict.STALE, fence=ledger.fence)
     guard = row_key(state.table.encode(), asked.key, asked.request_id) if asked.request_id else b""
-    run = dedup.new_run(overlay, 1, command.now_ms)
+    run = dedup.ShardIds(overlay, state, [guard] if guard else [], command.now_ms)
     if guard and (earlier := earlier_outcome(run, guard, asked.fingerprint, asked.request_id, command)) is not None:
         return _verdict_of(earlier, ledger)
     is_current = state.epoch == asked.epoch and ledger.fence == asked.attempt.fence and owns_all(state, asked.txn)

@@ -21,10 +21,10 @@ from flotta_replica.dedup import FINGERPRINT_BYTES, REQUEST_ID_BYTES_MAX
 from google.protobuf.message import DecodeError
 
 from flotta_storage.clocks.stamps import upkeep_stamp_ms
-from flotta_storage.core.dedup import attempt_ms
 from flotta_storage.core.key_locks import footprint_of
 from flotta_storage.core.ledger import ATTEMPT_ID_BYTES
 from flotta_storage.core.limits import Limits, Refusal, check_key, check_writable
+from flotta_storage.core.timed_ids import attempt_ms
 from flotta_storage.cross_shard.home_commands import decide_payload
 from flotta_storage.cross_shard.part_commands import finish_payload, prepare_payload
 from flotta_storage.replicas.replica_table import Replica

@@ -6,49 +6,56 @@ as they were at the split (`open_splits.py`).
 Version 1 trusts the expiry index, and deletes each row that an index row names. But a `kv.clear` leaves index rows
 behind, and their keys may have new rows by now. So in a shard that was cleared, version 2 reads each row first. Leaders
 sweep with version 1 only while the release of a replica does not know version 2.
+
+Version 3 also makes the shard store request ids by their time from then on (`core/timed_ids.py`).
 """
 
 from __future__ import annotations
 
 import struct
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Any, Final, NamedTuple
 
 from flotta_replica.api import Command, Overlay, View
 from flotta_replica.codec import command_encoder
-from flotta_replica.dedup import sweep as sweep_dedup
 
 from flotta_storage.core import dedup, keys
 from flotta_storage.core.key_locks import writers_of
 from flotta_storage.core.ledger import read_ledger
 from flotta_storage.core.noted_changes import NotedChange
 from flotta_storage.core.rows import headers_of
-from flotta_storage.core.shard_state import read_state
+from flotta_storage.core.shard_state import encode_state, read_state
 from flotta_storage.split.open_splits import holds_shard
 
 EXPIRE: Final = "kv.expire"
 EXPIRE_ROWS_MAX: Final = 4096
+TIMED_IDS_LEVEL: Final = 19
 
 _ARGS = struct.Struct(">I")
 _encode = command_encoder(EXPIRE, 1)
 _encode_careful = command_encoder(EXPIRE, 2)
+_encode_timed_ids = command_encoder(EXPIRE, 3)
 
 
 class ExpireResult(NamedTuple):
-    """`swept`: number of removed entries of the expiry index, and of removed records of request ids. `more`: another
-    sweep may remove more now. `now_ms`: the group time."""
+    """`swept`: number of removed entries of the expiry index, and of removed indexed request ids. `more`: another sweep
+    may remove more now. `now_ms`: the group time."""
 
     swept: int
     more: bool
     now_ms: int
 
 
-def expire_payload(stamp_ms: int, rows_max: int = EXPIRE_ROWS_MAX, *, careful: bool = False) -> bytes:
+def expire_payload(
+    stamp_ms: int, rows_max: int = EXPIRE_ROWS_MAX, *, careful: bool = False, timed_ids: bool = False
+) -> bytes:
     """A log entry that moves group time to its stamp, and sweeps at most `rows_max` due rows; 0: only the time
     moves."""
     if not 0 <= rows_max <= EXPIRE_ROWS_MAX:
         raise ValueError(f"rows_max {rows_max} must be between 0 and {EXPIRE_ROWS_MAX}")
-    return (_encode_careful if careful else _encode)(stamp_ms, _ARGS.pack(rows_max))
+    encode = _encode_timed_ids if timed_ids else _encode_careful if careful else _encode
+    return encode(stamp_ms, _ARGS.pack(rows_max))
 
 
 def sweep_payload(view: View, stamp_ms: int, rows_max: int = EXPIRE_ROWS_MAX, *, know_clears: bool | None) -> bytes:
@@ -68,6 +75,14 @@ def apply_expiries(overlay: Overlay, commands: Sequence[Command]) -> list[Any]:
 def apply_careful_expiries(overlay: Overlay, commands: Sequence[Command]) -> list[Any]:
     """A run of `kv.expire@2`."""
     return [_sweep(overlay, command, is_cleared=overlay.get(keys.CLEARED_KEY) is not None) for command in commands]
+
+
+def apply_expiries_with_timed_ids(overlay: Overlay, commands: Sequence[Command]) -> list[Any]:
+    """A run of `kv.expire@3`. The shard's record stays while a split holds it, because each child inherits it."""
+    state = read_state(overlay)
+    if state is not None and not state.has_timed_ids and not holds_shard(overlay.get(keys.SPLIT_KEY)):
+        overlay.put(keys.SHARD_KEY, encode_state(replace(state, has_timed_ids=True)))
+    return apply_careful_expiries(overlay, commands)
 
 
 def _sweep(overlay: Overlay, command: Command, *, is_cleared: bool = False) -> ExpireResult:
@@ -96,7 +111,7 @@ def _sweep(overlay: Overlay, command: Command, *, is_cleared: bool = False) -> E
         _note(overlay, command, gone)
     swept = len(named)
     has_more = len(due) > rows_max and (swept > 0 or not rows_max)
-    swept += sweep_dedup(overlay, dedup.WINDOW_MS, command.now_ms, rows_max - swept) if swept < rows_max else 0
+    swept += dedup.sweep(overlay, command.now_ms, rows_max - swept) if swept < rows_max else 0
     return ExpireResult(swept, has_more or 0 < swept == rows_max, command.now_ms)
 
 

@@ -11,8 +11,10 @@ Invariant: a remembered expiry time counts only until the shard applies the next
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final, NamedTuple
 
+from flotta_storage.core.dedup import WINDOW_MS
 from flotta_storage.expiry.expire_command import EXPIRE_ROWS_MAX
 from flotta_storage.reads.row_reads import next_expiries_ms
 from flotta_storage.replicas.replica_table import Replica
@@ -20,6 +22,7 @@ from flotta_storage.replicas.replica_table import Replica
 SWEEP_EVERY_MS: Final = 2_000
 IDS_WAIT_MS: Final = 30_000  # writes remove old request ids first; sweeps remove what is left after this time
 IDS_LATE_MS: Final = 600_000  # after this time they are swept like rows
+IDS_SWITCH_MS: Final = 5_000  # a shard switches to timed ids once it has had request ids for this long
 IDS_PER_SWEEP: Final = 1024
 IDS_REST_FACTOR: Final = 3  # so sweeps of ids get a quarter of the time
 
@@ -32,9 +35,11 @@ class _Lookup(NamedTuple):
 
 
 class SweepTimes:
-    """`stamp_ms` is group time, and `now_ms` is monotonic."""
+    """`stamp_ms` is group time, and `now_ms` is monotonic. `may_switch`: whether a sweep would make a shard store
+    request ids by their time."""
 
-    def __init__(self) -> None:
+    def __init__(self, may_switch: Callable[[Replica], bool]) -> None:
+        self._may_switch = may_switch
         self._known: dict[int, _Lookup] = {}  # by group; an idle node would spend most of its time on lookups
         self._rests: dict[int, int] = {}  # group -> no sweep before this time
         self._ids_rest_ms: int | None = None  # no sweep of ids alone before this time
@@ -50,6 +55,8 @@ class SweepTimes:
         late_ms = -1 if known.id_ms is None else stamp_ms - known.id_ms
         if late_ms >= IDS_LATE_MS or (known.row_ms is not None and known.row_ms <= stamp_ms):
             return EXPIRE_ROWS_MAX
+        if known.id_ms is not None and late_ms >= IDS_SWITCH_MS - WINDOW_MS and self._may_switch(replica):
+            return IDS_PER_SWEEP
         is_resting = self._ids_rest_ms is not None and now_ms < self._ids_rest_ms
         return IDS_PER_SWEEP if late_ms >= IDS_WAIT_MS and not is_resting else 0
 

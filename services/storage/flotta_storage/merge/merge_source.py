@@ -10,6 +10,7 @@ Invariants:
 - A sealed shard is never opened again.
 - A page comes from one state, and is the last one only if that state is sealed.
 - Expired rows that are swept are not noted, because the copies expire, too.
+- Pages have request ids under their indexed keys only, because the target may not know timed ones.
 """
 
 from __future__ import annotations
@@ -25,10 +26,12 @@ from flotta_replica.codec import command_encoder, decode_value
 from flotta_replica.machine_header import read_header
 
 from flotta_storage.core import keys
+from flotta_storage.core.dedup import records_of
 from flotta_storage.core.ledger import read_ledger
 from flotta_storage.core.noted_changes import HistoryEnds
 from flotta_storage.core.shard_state import Stage, decode_state, encode_state, read_state
-from flotta_storage.split.open_splits import SLICE_BYTES, SLICE_ROWS, row_kinds
+from flotta_storage.core.timed_ids import indexed_key
+from flotta_storage.split.open_splits import DEDUP, SLICE_BYTES, SLICE_ROWS, TIMED_IDS, row_kinds
 
 START_HISTORY: Final = "kv.follow"
 SEAL: Final = "kv.seal"
@@ -149,7 +152,8 @@ def _rows(view: View, page: SourcePage) -> SourcePage:
                 break
             rows.append((row_key, row))
         if rows:
-            return replace(page, rows=tuple(rows), cursor=(rows[-1][0] or b"") + b"\x00", more=True)
+            told = [(indexed_key(key), row) for key, row in rows] if kind is TIMED_IDS else rows
+            return replace(page, rows=tuple(told), cursor=rows[-1][0] + b"\x00", more=True)
     return replace(page, phase=CopyPhase.CHANGES, cursor=b"", more=True)
 
 
@@ -160,7 +164,7 @@ def _changes(view: View, page: SourcePage, *, sealed: bool) -> SourcePage:
     low = keys.CHANGE_PREFIX + (page.cursor + b"\x00" if page.cursor else b"")
     for row_key, change in view.scan(low, keys.CHANGE_END, limit=SLICE_ROWS):
         fresh = [key for key in decode_value(change) if key and key not in rows]
-        found = view.multi_get(fresh)
+        found = [records_of(view, [key])[0] if key.startswith(DEDUP.low) else view.get(key) for key in fresh]
         size += sum(len(key) + len(row or b"") for key, row in zip(fresh, found, strict=True))
         if changes and size > SLICE_BYTES:
             more = True

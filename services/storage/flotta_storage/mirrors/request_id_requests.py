@@ -53,8 +53,9 @@ class RequestIdTransfers:
             answer([state], size)
             return
         machine, now_ms = replica.machine, self._shards.stamps.of(replica)
+        applied, group_ms = machine.applied_index(), machine.group_time_ms()
         try:
-            page = export_page(machine.view(), state, request.value, machine.group_time_ms(), now_ms)
+            page = export_page(machine.view(), state, request.value, applied, group_ms, now_ms)
         except StateDamaged:
             answer([replies.unreadable(request, replica)], size)
         else:

@@ -11,7 +11,7 @@ Invariants:
 from __future__ import annotations
 
 import struct
-from typing import Final
+from typing import Final, NamedTuple
 
 from flotta_cluster.requests.request_limits import KEY_BYTES_MAX, REQUEST_ID_BYTES_MAX
 from flotta_proto.flotta.mirror_pb2 import RequestIds, RequestRecord
@@ -19,11 +19,12 @@ from flotta_replica import dedup
 from flotta_replica.api import Command, Overlay, View
 from flotta_replica.codec import command_encoder
 
-from flotta_storage.core import keys
-from flotta_storage.core.dedup import OUTCOME_BYTES, SKEW_MS, WINDOW_MS, attempt_ms
+from flotta_storage.core import keys, timed_ids
+from flotta_storage.core.dedup import OUTCOME_BYTES, SKEW_MS, WINDOW_MS
 from flotta_storage.core.limits import Refusal
 from flotta_storage.core.rows import READ_AT_ONCE
 from flotta_storage.core.shard_state import ShardState, read_state
+from flotta_storage.core.timed_ids import attempt_ms
 from flotta_storage.core.writes import WriteKind
 from flotta_storage.mirrors.mirror_command import StepKind, must_wait
 from flotta_storage.mirrors.mirror_progress import decode_progress
@@ -33,17 +34,63 @@ from flotta_storage.txns.txn_steps import Why
 IMPORT: Final = "kv.import_ids"
 IMPORT_VERSION: Final = 1
 PAGE_RECORDS: Final = 1_024
+PAGE_READS: Final = 4_096
 PAGE_BYTES: Final = 1 << 20  # the last record may exceed it
 
+_BOTH: Final = 0xFF  # no cursor of the index alone begins with it
+_CURSORS = struct.Struct(
+    ">BQQQI"
+)  # _BOTH, the numbers of a `_TimedCursor`, and the length of its key; both keys follow
 _EPOCH = struct.Struct(">Q")
 _TXN_HEADER_BYTES: Final = 9  # the kind and revision in a transaction's outcome
 _REJECTED: Final = (WriteKind.NOT_FOUND, WriteKind.ALREADY_EXISTS, WriteKind.VERSION_MISMATCH)
 _encode = command_encoder(IMPORT, IMPORT_VERSION)
 
 
-def export_page(view: View, state: ShardState, cursor: bytes, group_ms: int, now_ms: int) -> RequestIds:
-    """The next records in the order of their times. `cursor`: `next` of the previous page, or empty."""
+def export_page(view: View, state: ShardState, cursor: bytes, applied: int, group_ms: int, now_ms: int) -> RequestIds:
+    """The next records. `cursor`: `next` of the previous page, or empty. A page without `more` completes the records
+    that the shard has now, and its `next` leads to all later ones."""
     page = RequestIds(time_ms=max(group_ms, now_ms), shard_index=state.shard_index, shard_count=state.shard_count)
+    timed = _TimedCursor(0)
+    if len(cursor) >= _CURSORS.size and cursor[0] == _BOTH:
+        _, since_ms, overtaken_ms, overtaken_index, key_bytes = _CURSORS.unpack_from(cursor)
+        both = cursor[_CURSORS.size :]
+        timed, cursor = _TimedCursor(since_ms, both[:key_bytes], overtaken_ms, overtaken_index), both[key_bytes:]
+    _add_indexed(page, view, cursor, group_ms)
+    if state.has_timed_ids:
+        since_ms, key, overtaken_ms, overtaken_index = _add_timed(page, view, timed, applied, group_ms)
+        page.next = _CURSORS.pack(_BOTH, since_ms, overtaken_ms, overtaken_index, len(key)) + key + page.next
+    return page
+
+
+class _TimedCursor(NamedTuple):
+    """A pass over the timed rows. They are not in the order of recording, so new ones may land behind the pass."""
+
+    since_ms: int  # earlier passes had all records from before this time
+    key: bytes = b""
+    overtaken_ms: int = 0  # from this time on, new records may have landed below `key`; 0: none can yet
+    overtaken_index: int = 0  # the shard's applied index at that time
+
+
+def _add_timed(page: RequestIds, view: View, cursor: _TimedCursor, applied: int, group_ms: int) -> _TimedCursor:
+    since_ms = max(cursor.since_ms, group_ms - WINDOW_MS)
+    start = max(cursor.key, timed_ids.timed_bound(since_ms - timed_ids.PROMPT_MS))
+    size = sum(len(record.key) + len(record.outcome) for record in page.records)
+    for read, (key, row) in enumerate(view.scan(start, timed_ids.TIMED_ROWS_END)):
+        if len(page.records) >= PAGE_RECORDS or size >= PAGE_BYTES or read == PAGE_READS:
+            page.more = True
+            if not cursor.overtaken_ms and timed_ids.latest_record_ms(key) >= group_ms:
+                return _TimedCursor(since_ms, key, group_ms, applied)
+            return cursor._replace(key=key)
+        if dedup.decode_record(row)[0] >= since_ms:
+            size += _add(page, timed_ids.indexed_key(key), row)
+    if cursor.overtaken_ms and cursor.overtaken_index != applied:
+        page.more = True
+        return _TimedCursor(cursor.overtaken_ms)
+    return _TimedCursor(group_ms)
+
+
+def _add_indexed(page: RequestIds, view: View, cursor: bytes, group_ms: int) -> None:
     page.next = _cursor_at(group_ms)  # group time never goes back, so later records are not before it
     start = dedup.EXPIRY + max(cursor, _cursor_at(max(0, group_ms - WINDOW_MS)))
     index = [key for key, _ in view.scan(start, dedup.EXPIRY_END, limit=PAGE_RECORDS + 1)]
@@ -52,15 +99,17 @@ def export_page(view: View, state: ShardState, cursor: bytes, group_ms: int, now
         row_key = dedup.row_of_expiry_key(index[position])
         position += 1
         if (row := view.get(row_key)) is not None:
-            _, key, request_id = dedup.split_row_key(row_key)
-            at_ms, fingerprint, outcome = dedup.decode_record(row)
-            page.records.add(
-                key=key, request_id=request_id, recorded_ms=at_ms, fingerprint=fingerprint, outcome=outcome
-            )
-            size += len(row_key) + len(row)
+            size += _add(page, row_key, row)
     if position < len(index):
         page.next, page.more = index[position][len(dedup.EXPIRY) :], True
-    return page
+
+
+def _add(page: RequestIds, row_key: bytes, row: bytes) -> int:
+    """Add a record, and return its size."""
+    _, key, request_id = dedup.split_row_key(row_key)
+    at_ms, fingerprint, outcome = dedup.decode_record(row)
+    page.records.add(key=key, request_id=request_id, recorded_ms=at_ms, fingerprint=fingerprint, outcome=outcome)
+    return len(row_key) + len(row)
 
 
 def _cursor_at(time_ms: int) -> bytes:

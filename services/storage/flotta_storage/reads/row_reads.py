@@ -10,7 +10,6 @@ import enum
 from collections.abc import Sequence
 
 from flotta_replica.api import View
-from flotta_replica.dedup import EXPIRY, EXPIRY_END
 
 from flotta_storage.core import keys
 from flotta_storage.core.dedup import next_out_of_window_ms
@@ -67,5 +66,4 @@ def _living(row: bytes, group_time_ms: int, wall_ms: int | None) -> bytes | Miss
 def next_expiries_ms(view: View) -> tuple[int | None, int | None]:
     """When the first row expires, and when the first request id leaves its window; None: there is none."""
     rows = [keys.split_expiry_key(key)[0] for key, _ in view.scan(keys.EXPIRY_PREFIX, keys.EXPIRY_END, limit=1)]
-    ids = [next_out_of_window_ms(key) for key, _ in view.scan(EXPIRY, EXPIRY_END, limit=1)]
-    return min(rows, default=None), min(ids, default=None)
+    return min(rows, default=None), next_out_of_window_ms(view)

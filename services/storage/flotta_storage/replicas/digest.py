@@ -20,7 +20,7 @@ from flotta_replica.keys import prefix_end
 from flotta_storage.core import keys
 from flotta_storage.core.rows import header_of
 from flotta_storage.replicas.replica_table import Replica
-from flotta_storage.split.open_splits import DATA, DEDUP, Row, some_rows
+from flotta_storage.split.open_splits import DATA, DEDUP, TIMED_IDS, Row, some_rows
 
 SLICE_ROWS: Final = 256
 
@@ -48,13 +48,15 @@ async def digest(replica: Replica) -> ReplicaDigest:
                     live = [row for row, ours in zip(live, owned, strict=True) if ours]
                 hashed.update(_encoded(live))
                 count += len(live)
-            found = _KeySet()
-            async for rows in _slices(view, kind.index_prefix, prefix_end(kind.index_prefix) or b""):
+            found, prefix = _KeySet(), kind.index_prefix or b""
+            async for rows in _slices(view, prefix, prefix_end(prefix) or b""):
                 found.add([key for key, _ in rows])
                 indexes.update(_encoded(rows))
             may_have_more = kind is DATA and view.get(keys.CLEARED_KEY) is not None
             if found.checksum != expected.checksum and not (may_have_more and found.size > expected.size):
                 wrong_index = name
+        async for rows in _slices(view, TIMED_IDS.low, TIMED_IDS.high):
+            indexes.update(_encoded(rows))
     finally:
         view.close()
     return ReplicaDigest(

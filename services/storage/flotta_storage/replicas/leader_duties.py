@@ -39,7 +39,7 @@ from flotta_storage.core.moves import (
 )
 from flotta_storage.core.replica_decisions import MappedShard
 from flotta_storage.core.unsafe_recovery import epoch_payload
-from flotta_storage.expiry.expire_command import EXPIRE_ROWS_MAX, sweep_payload
+from flotta_storage.expiry.expire_command import EXPIRE_ROWS_MAX, TIMED_IDS_LEVEL, expire_payload, sweep_payload
 from flotta_storage.expiry.sweep_times import SweepTimes
 from flotta_storage.merge.merge_leader import AskPage, Merging
 from flotta_storage.mirrors.term_requests import due_term_payload
@@ -70,7 +70,7 @@ class LeaderDuties:
         self._busy: set[int] = set()
         self._seen: dict[int, tuple[int, MappedShard | None]] = {}  # by group: applied index, and record on the map
         self._last_indexes: dict[int, tuple[int, int]] = {}  # by group: when a move saw which last index
-        self._sweep_times = SweepTimes()
+        self._sweep_times = SweepTimes(self._may_switch_ids)
         self._progress: dict[int, LearnerProgress] = {}
         self.splitting = Splitting(parts, host, self.leader_view, on_change)
         self.merging = Merging(parts, host, page, on_change)
@@ -118,6 +118,14 @@ class LeaderDuties:
             return self._sweep_times.rows_due(replica, stamp_ms, now_ms)
         except StateDamaged:
             return 0  # the next leader sweeps
+
+    def _may_switch_ids(self, replica: Replica) -> bool:
+        """Whether the shard is ready to store request ids by their time. It waits for other nodes that are known to be
+        older, too, because the planner may still move a replica there."""
+        state = replica.state()
+        if state is None or state.has_timed_ids or replica.level(self._levels) < TIMED_IDS_LEVEL:
+            return False
+        return not any(0 <= self._levels((node,)) < TIMED_IDS_LEVEL for node in self._model.view.numbers)
 
     def _to_look_at(self, number: int) -> list[Replica]:
         """The replicas to look at in this round. An idle node with a thousand replicas would spend most of its time on
@@ -286,7 +294,10 @@ class LeaderDuties:
         """Move group time on, and sweep a bounded number of rows."""
         level = replica.level(self._levels)
         know_clears = level >= CLEAR_ENTRIES.level if level >= 0 else None
-        payload = sweep_payload(replica.machine.view(), stamp_ms, rows_max, know_clears=know_clears)
+        if self._may_switch_ids(replica):
+            payload = expire_payload(stamp_ms, rows_max, timed_ids=True)
+        else:
+            payload = sweep_payload(replica.machine.view(), stamp_ms, rows_max, know_clears=know_clears)
         began_ms = self._clock.monotonic_ms()
         outcome = await self._host.propose(replica.group, payload, timeout_ms)
         if isinstance(outcome, Committed):

@@ -14,6 +14,7 @@ from flotta_consensus.api import AnsweredByHost, AnswerPlan, StateDamaged
 from flotta_proto.flotta.storage_pb2 import PUT, Operation
 from flotta_replica.dedup import row_key
 
+from flotta_storage.core.dedup import records_of
 from flotta_storage.core.writes import WriteKind, WriteResult
 from flotta_storage.replicas.replica_table import Replica
 
@@ -33,7 +34,7 @@ def plan_of(link: int, replica: Replica, table: str, writes: Sequence[Operation]
     machine = replica.machine
     if guarded:
         try:
-            rows = machine.view().multi_get([row for _, row in guarded])
+            rows = records_of(machine.view(), [row for _, row in guarded])
         except StateDamaged:
             return None  # applying the writes may find the damage again
         for (place, _), row in zip(guarded, rows, strict=True):

@@ -28,9 +28,10 @@ from flotta_proto.flotta.storage_pb2 import (
 from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_replica.dedup import row_key
 
-from flotta_storage.core.dedup import attempt_ms, began_before
+from flotta_storage.core.dedup import began_before, records_of
 from flotta_storage.core.limits import Refusal
 from flotta_storage.core.rows import header_of, value_of
+from flotta_storage.core.timed_ids import attempt_ms
 from flotta_storage.core.writes import WriteKind, WriteResult
 from flotta_storage.reads.guarantees import ReadConsistency
 from flotta_storage.replicas.replica_table import Replica
@@ -191,7 +192,7 @@ def _is_recorded(replica: Replica, key: bytes, request_id: str) -> bool:
     if state is None or len(key) > KEY_BYTES_MAX or len(raw_id) > REQUEST_ID_BYTES_MAX:
         return False
     try:
-        return replica.machine.view().get(row_key(state.table.encode(), key, raw_id)) is not None
+        return any(records_of(replica.machine.view(), [row_key(state.table.encode(), key, raw_id)]))
     except StateDamaged:
         return False  # refusing the write is always safe
 

@@ -109,7 +109,8 @@ class EarlyCopy:
                 self._has_stale_rows = True
             rows = [row for row in puts if low <= row[0] < high]
             gone = [(key, key) for key in deletes if low <= key < high]
-            gone += [(kind.row_of_index(key), key) for key in deletes if key.startswith(kind.index_prefix)]
+            if kind.index_prefix is not None:
+                gone += [(kind.row_of_index(key), key) for key in deletes if key.startswith(kind.index_prefix)]
             if pending:
                 rows = [row for row in rows if row[0] not in pending]
                 gone = [pair for pair in gone if pair[0] not in pending]

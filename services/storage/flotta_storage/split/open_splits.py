@@ -26,7 +26,7 @@ from flotta_replica.api import View
 from flotta_replica.codec import decode_value, encode_value
 from flotta_replica.keys import prefix_end
 
-from flotta_storage.core import keys
+from flotta_storage.core import keys, timed_ids
 from flotta_storage.core.rows import header_of
 
 FORMAT: Final = 1
@@ -101,7 +101,7 @@ class RowKind(NamedTuple):
     high: bytes
     key_of: Callable[[bytes], bytes]
     beside: Callable[[bytes, bytes], bytes | None]  # (key, row) -> key of its index row
-    index_prefix: bytes
+    index_prefix: bytes | None  # None: they have no index
     row_of_index: Callable[[bytes], bytes]  # key of an index row -> key of its row
 
 
@@ -111,6 +111,10 @@ def _key_of_data(row_key: bytes) -> bytes:
 
 def _key_of_dedup(row_key: bytes) -> bytes:
     return dedup.split_row_key(row_key)[1]
+
+
+def _key_of_timed_id(row_key: bytes) -> bytes:
+    return _key_of_dedup(timed_ids.indexed_key(row_key))
 
 
 def _expiry_of(row_key: bytes, row: bytes) -> bytes | None:
@@ -126,11 +130,14 @@ DATA: Final = RowKind(keys.DATA_PREFIX, keys.DATA_END, _key_of_data, _expiry_of,
 DEDUP: Final = RowKind(
     dedup.ROWS, prefix_end(dedup.ROWS) or b"", _key_of_dedup, dedup.index_of, dedup.EXPIRY, dedup.row_of_expiry_key
 )
+TIMED_IDS: Final = RowKind(
+    timed_ids.TIMED_ROWS, timed_ids.TIMED_ROWS_END, _key_of_timed_id, lambda key, row: None, None, lambda key: key
+)
 
 
 def row_kinds() -> tuple[RowKind, ...]:
     """The kinds of rows that a child gets of its keys, in the order of the rows."""
-    return DATA, DEDUP
+    return DATA, DEDUP, TIMED_IDS
 
 
 def some_rows(view: View, low: bytes, high: bytes, rows_max: int) -> tuple[list[Row], bool]:

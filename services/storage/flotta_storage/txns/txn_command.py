@@ -113,10 +113,8 @@ def apply_txns(overlay: Overlay, commands: Sequence[Command]) -> list[Any]:
     table = state.table.encode()
     txns = [decode_txn(command.args) for command in commands]
     guards = [row_key(table, txn.key, txn.request_id) if txn.request_id else b"" for txn in txns]
-    run = None
-    if guarded := list(filter(None, guards)):
-        overlay.multi_get(guarded)  # all at once; the gets below find them in the overlay
-        run = dedup.new_run(overlay, len(guarded), commands[-1].now_ms)
+    guarded = list(filter(None, guards))
+    run = dedup.ShardIds(overlay, state, guarded, commands[-1].now_ms) if guarded else None
     outcomes: list[Any] = []
     ledger = read_ledger(overlay)
     for command, txn, guard in zip(commands, txns, guards, strict=True):
