@@ -118,7 +118,13 @@ class Nemesis:
             down_ms = 100
         if self._stopped or node.rng.random() < 0.6:
             node.repair_disk()
-        self._world.scheduler.after(int(down_ms * US_PER_MS) + 1, node.start)
+        incarnation = node.incarnation
+
+        def start() -> None:
+            if node.incarnation == incarnation:  # a later one may have to stay down
+                node.start()
+
+        self._world.scheduler.after(int(down_ms * US_PER_MS) + 1, start)
 
     def _crash_one(self) -> None:
         node = self._leader_or_any()
