@@ -27,6 +27,7 @@ KINDS = {
     wire.EXPIRY: "times of expiry",
     wire.ONCE: "request ids",
     wire.ONCE_INDEX: "times of request ids",
+    b"qt": "request ids by time",
     wire.CHANGES: "notes of changes",
     wire.TABLES: "the shard's records",
 }

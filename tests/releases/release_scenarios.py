@@ -391,5 +391,29 @@ def _row(shard: Shard, name: bytes) -> Change:
     )
 
 
-SCENARIOS: dict[int, Callable[[Random, Path], Recorded]] = {1: one_shard, 2: one_split, 3: merge, 4: mirror}
+def timed_ids(random: Random, folder: Path) -> Recorded:
+    """A shard switches to request ids by time. Few and many of them expire, beside indexed ones."""
+    clock = Clock()
+    shard = Shard(random, clock, start_of(0, 1, VOTERS, 50_000), folder / "timed")
+    clients = Clients(random, 100)
+    for round_, minutes in enumerate((0, 0.2, 5, 5.5, 1, 11, 11)):
+        busy(shard, clients, 60, 300)
+        ids = [
+            b"flotta:%d:%d" % (clock.now_ms - late_ms, late_ms)
+            for late_ms in range(0, 14_000, 100 + 900 * (round_ % 2))
+        ]
+        puts = [wire.Write(b"timed", b"v", request_id=request_id) for request_id in ids]
+        shard.do(*(wire.write(shard.stamp(), put) for put in puts))
+        clock.minutes(minutes)
+        shard.do(wire.expire(shard.stamp(), version=3), *(wire.write(shard.stamp(), put) for put in puts[::5]))
+    yield "timed-ids", shard.finish()
+
+
+SCENARIOS: dict[int, Callable[[Random, Path], Recorded]] = {
+    1: one_shard,
+    2: one_split,
+    3: merge,
+    4: mirror,
+    5: timed_ids,
+}
 """By seed."""
