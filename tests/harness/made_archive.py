@@ -138,7 +138,13 @@ class MadeArchive:
         self.map_version = 3
         self._upto_ms = 0
 
-    def save(self, begun_ms: int, ended_ms: int, tables: list[MadeTable] | None = None) -> Path:
+    def save(
+        self,
+        begun_ms: int,
+        ended_ms: int,
+        tables: list[MadeTable] | None = None,
+        transactions: dict[str, bool] | None = None,
+    ) -> Path:
         """A full backup of the tables as they are now."""
         directory = self.folder / str(FullBackupName(begun_ms - begun_ms % 1000, self.run))
         growing, made = files.begin(directory), []
@@ -146,7 +152,9 @@ class MadeArchive:
             shards = [_save_shard(growing, table, index) for index in range(len(table.rows))]
             made.append(SavedTable.model_validate({**table.catalog(), "shards": [one.model_dump() for one in shards]}))
         facts = {"map_version": self.map_version, "begun_ms": begun_ms, "ended_ms": ended_ms}
-        manifest = Manifest(cluster_id=self.cluster_id, **facts, tables=made, has_rights=True)
+        manifest = Manifest(
+            cluster_id=self.cluster_id, **facts, tables=made, has_rights=True, transactions=transactions
+        )
         files.complete(directory, encode(manifest))
         return directory
 

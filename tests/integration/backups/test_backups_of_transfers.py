@@ -82,8 +82,8 @@ async def test_transfers_keep_their_sum(tmp_path, monkeypatch):
             times_ms += [entry.update_time_ms for entry in await cluster.client.get_many(ACCOUNTS)]
         await archived(cluster)
     archive = tmp_path / "b" / "archive"
-    dumped_ms = max(
-        one.group_time_ms for full in ArchiveReader(FolderStore(archive)).survey().fulls.values() for one in full.shards
-    )
+    (full,) = ArchiveReader(FolderStore(archive)).survey().fulls.values()
+    assert full.transactions == {"default": True}
+    dumped_ms = max(one.group_time_ms for one in full.shards)
     for time_ms in {max(dumped_ms, time_ms) + 1 for time_ms in [0, *times_ms]}:
         assert total_at(archive, time_ms) == 400

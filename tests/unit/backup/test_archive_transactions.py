@@ -1,12 +1,15 @@
 """Restores have each transaction across shards whole or not at all."""
 
+import tracemalloc
 from itertools import count
 from random import Random
 
 import pytest
 from flotta_backup.format.names import ShardKey
+from flotta_backup.pitr import open_transactions
 from flotta_backup.pitr.bounds import Bounds
 from flotta_backup.pitr.plan import NotYet
+from flotta_backup.pitr.restore_points import RestorePoint
 from flotta_cluster.errors import PreconditionFailed
 from flotta_cluster.hashing import table_key_hash
 from flotta_proto.flotta.cross_shard_pb2 import Decision, Vote
@@ -49,12 +52,12 @@ def random_logs(random):
     return logs, now, made
 
 
-def check_rule(kind, seed):
+def check_rule(kind, seed, folder):
     random = Random(seed)
     logs, ends, made = random_logs(random)
     first = {key: random.randint(0, ends[key]) for key in SHARDS}
     dumps = {key: random.randint(0, first[key]) * (seed % 2) for key in SHARDS}
-    bounds, got = kind(dumps, {}), set()
+    bounds, got = kind(dumps, {}, folder / "transactions"), set()
     later = {key: [one for one in logs[key] if one.revision > first[key]] for key in SHARDS}
     for key in SHARDS:
         bounds.include(key, [one for one in logs[key] if dumps[key] < one.revision <= first[key]])
@@ -63,6 +66,8 @@ def check_rule(kind, seed):
     for key in SHARDS:
         got |= {(key, one.revision) for one in logs[key] if one.revision <= first[key]}
         got |= {(key, one.revision) for one in bounds.chosen(key, later[key])}
+    halves = list(bounds.halves())
+    bounds.remove()
     # The least set of transactions that has those within the first bounds, and all that precede one of its members.
     inside = [
         (votes, changes)
@@ -77,18 +82,20 @@ def check_rule(kind, seed):
                 if one not in inside and any(key in votes and at <= votes[key].revision for key, at in one[1].items())
             ]
     assert got == {change for _, changes in inside for change in changes.items()}
-    assert not bounds.awaited
+    assert not halves
 
 
-def test_the_rule_chooses_the_least_set_of_whole_transactions():
+def test_the_rule_chooses_the_least_set_of_whole_transactions(tmp_path):
     for seed in range(400):
-        check_rule(Bounds, seed)
+        check_rule(Bounds, seed, tmp_path)
 
 
 class RaisesOnce(Bounds):
     def close(self):
-        self._offered = {attempt: one for attempt, one in self._offered.items() if self._is_in(*one)}
-        super().close()
+        self._open.mark_admitted()
+        self._open.mark_within(self.upto)
+        for decision, shards in self._open.take_due():
+            self._admit(Decision.FromString(decision), shards)
 
 
 class RaisesNothing(Bounds):
@@ -107,21 +114,61 @@ class RaisesToFinishes(Bounds):
 
 
 @pytest.mark.parametrize("kind", [RaisesOnce, RaisesNothing, OverlooksDumps, RaisesToFinishes])
-def test_planted_bugs_are_found(kind):
+def test_planted_bugs_are_found(kind, tmp_path):
     with pytest.raises(AssertionError):
         for seed in range(400):
-            check_rule(kind, seed)
+            check_rule(kind, seed, tmp_path)
+
+
+def test_the_rule_keeps_transactions_out_of_memory(tmp_path, monkeypatch):
+    """One shard is read far ahead of the other, and half of its changes lie above the first bound."""
+    monkeypatch.setattr(open_transactions, "CACHE_BYTES", 16 << 10)
+    home, other = SHARDS[:2]
+    decisions = [
+        Decision(attempt={"id": b"%016d" % at}, home=vote_of(home, at), votes=[vote_of(other, 2 * at)], time_ms=at)
+        for at in range(1, 2_001)
+    ]
+    decides = [Change(revision=one.time_ms, decision=one.SerializeToString()) for one in decisions]
+    finishes = [Change(revision=2 * one.revision + 1, decision=one.decision) for one in decides]
+    bounds = Bounds({home: 0, other: 0}, {}, tmp_path / "transactions")
+    tracemalloc.start()
+    try:
+        bounds.include(home, decides[:1_000])
+        bounds.offer(home, decides[1_000:])
+        held_bytes = tracemalloc.get_traced_memory()[0]
+    finally:
+        tracemalloc.stop()
+    assert held_bytes < 100_000 < (tmp_path / "transactions").stat().st_size
+    bounds.offer(other, finishes[1:])
+    bounds.close()
+    assert bounds.chosen(other, finishes[1:]) == finishes[1:1_000]
+    assert list(bounds.halves()) == [(1, other)]
+    bounds.remove()
+
+
+def test_a_vote_before_a_merge_is_in_the_dump_although_the_shard_has_split_again(tmp_path):
+    home, merged, child = ShardKey("t1", 0, 1), ShardKey("t2", 0, 1), ShardKey("t2", 1, 2)
+    bounds = Bounds({home: 0, merged: 50}, dict.fromkeys(merged.parts(2), (merged, 60)), tmp_path / "transactions")
+    decision = Decision(attempt={"id": b"1"}, home=vote_of(home, 1), votes=[vote_of(child, 20)])
+    bounds.include(home, [Change(revision=1, decision=decision.SerializeToString())])
+    assert not list(bounds.halves())
+    bounds.remove()
 
 
 class Story:
-    """Two tables, and transactions that write one key in each; `orders` is the home."""
+    """Two tables, and transactions that write one key in each; `orders` is the home. `saved`: the names of
+    those with a first full backup."""
 
-    def __init__(self, folder):
+    def __init__(self, folder, saved=("orders", "stock")):
         self.orders, self.stock = MadeTable("orders", "t10001"), MadeTable("stock", "t10002")
         self.archive = MadeArchive(folder / "archive", [self.orders, self.stock])
         self.archive.end_round(T0 - 1)
-        self.archive.save(T0, T0 + 1)
+        self.archive.save(T0, T0 + 1, [getattr(self, name) for name in saved], {})
         self._numbers = count()
+
+    def save(self, begun_ms, ended_ms, *tables, stock_answers=True):
+        transactions = {self.orders.table_id: True, self.stock.table_id: stock_answers}
+        self.archive.save(T0 + begun_ms, T0 + ended_ms, list(tables) or None, transactions)
 
     def decide(self, now_ms, key):
         """Returns a function that finishes the transaction at a time."""
@@ -165,30 +212,72 @@ def test_a_later_finish_is_added_with_what_precedes_its_vote(tmp_path, splits, f
     assert story.keys(20_001, story.stock) == [b""]
 
 
-def test_a_transaction_in_one_dump_is_completed(tmp_path):
-    story = Story(tmp_path)
+@pytest.mark.parametrize("saved", [("stock",), ("orders", "stock")])
+@pytest.mark.parametrize("finish_ms", [20_500, 55_000])
+def test_a_transaction_in_one_dump_is_completed(tmp_path, saved, finish_ms):
+    story = Story(tmp_path, saved)
     finish = story.decide(T0 + 20_000, b"t")
-    story.archive.save(T0 + 20_001, T0 + 20_600)
-    finish(T0 + 20_500)
-    story.archive.end_round(T0 + 22_000)
+    story.save(20_001, finish_ms + 100, story.orders)
+    finish(T0 + finish_ms)
+    story.archive.end_round(T0 + 60_000)
     assert story.keys(20_100) == [b"t", b"t"]
 
 
-def test_a_part_that_may_be_open_in_a_dump_needs_the_changes_until_the_backup_ended(tmp_path):
-    story = Story(tmp_path)
-    story.orders.put(T0 + 30_000, b"a", b"1")
-    story.archive.end_round(T0 + 30_001)
-    finish = story.decide(T0 + 31_000, b"t")
-    story.stock.put(T0 + 31_001, b"b", b"1")
-    story.archive.save(T0 + 31_002, T0 + 33_000, [story.stock])
-    story.archive.end_round(T0 + 32_000)
+def test_a_dump_needs_the_changes_until_its_backup_ended(tmp_path):
+    story = Story(tmp_path, ["stock"])
+    finish = story.decide(T0 + 20_000, b"t")
+    story.save(20_001, 55_100, story.orders)
+    story.archive.end_round(T0 + 50_000)
     with pytest.raises(NotYet):
-        story.keys(31_500, waits=True)
-    with pytest.raises(PreconditionFailed, match="may lack these parts"):
-        story.keys(31_500)
-    finish(T0 + 32_500)
-    story.archive.end_round(T0 + 34_000)
-    assert story.keys(31_500) == [b"at", b"bt"]
+        story.keys(30_000, waits=True)
+    for until_ms in (30_000, None):
+        with pytest.raises(PreconditionFailed, match=r"may lack their parts in .*t10002-0: the archive has") as refusal:
+            story.keys(until_ms)
+        assert "you can restore" not in refusal.value.message
+    assert story.keys(30_000, partial=True) == [b"t", b""]
+    assert "PARTIAL: transactions across shards in the full backup" in story.remarks
+    assert story.keys(30_000, story.orders) == [b"t"]
+    finish(T0 + 55_000)
+    story.archive.end_round(T0 + 56_000)
+    assert story.keys(30_000) == story.keys(None) == [b"t", b"t"]
+
+
+def test_a_table_that_did_not_answer_a_full_backup_needs_a_later_one(tmp_path):
+    story = Story(tmp_path, ["stock"])
+    finish = story.decide(T0 + 20_000, b"t")
+    story.save(20_001, 21_000, story.orders, stock_answers=False)
+    story.archive.end_round(T0 + 50_000)
+    with pytest.raises(PreconditionFailed, match="stock did not answer that backup"):
+        story.keys(30_000, waits=True)
+    finish(T0 + 80_000)
+    story.save(90_000, 91_000, story.stock)
+    story.archive.end_round(T0 + 95_000)
+    assert story.keys(30_000) == [b"t", b"t"]
+
+
+def test_an_older_full_backup_shows_which_transactions_are_half_done(tmp_path):
+    story = Story(tmp_path)
+    story.decide(T0 + 19_000, b"s")(T0 + 19_001)
+    story.decide(T0 + 20_000, b"t")
+    story.save(20_001, 55_100)
+    story.archive.end_round(T0 + 21_000)
+    assert story.keys(None) == [b"s", b"s"]
+    story.archive.end_round(T0 + 50_000)
+    for until_ms in (40_000, None):
+        with pytest.raises(PreconditionFailed, match="lacks these parts of transactions across shards: t10002-0 at"):
+            story.keys(until_ms)
+        assert story.keys(until_ms, partial=True) == [b"st", b"s"]
+        assert f"t10002-0 at {RestorePoint(T0 + 20_000)}" in story.remarks
+
+
+def test_a_full_backup_of_an_earlier_release_proves_nothing(tmp_path):
+    story = Story(tmp_path)
+    story.stock.put(T0 + 11_000, b"a", b"1")
+    story.archive.save(T0 + 12_000, T0 + 12_001)
+    story.decide(T0 + 20_000, b"t")(T0 + 20_001)
+    story.archive.end_round(T0 + 30_000)
+    assert story.keys(15_000) == [b"", b"a"] and not story.remarks
+    assert story.keys(25_000) == [b"t", b"at"] and "may have half a transaction" in story.remarks
 
 
 def test_a_missing_finish_moves_the_time_back_or_is_refused(tmp_path):
@@ -203,5 +292,5 @@ def test_a_missing_finish_moves_the_time_back_or_is_refused(tmp_path):
     with pytest.raises(PreconditionFailed, match="parts of transactions across shards: t10002-0 at"):
         story.keys(39_000)
     assert story.keys(39_000, partial=True) == [b"st", b"s"]
-    assert "PARTIAL: the archive may lack these parts" in story.remarks
+    assert "PARTIAL: the archive lacks these parts" in story.remarks
     assert story.keys(39_000, story.orders) == [b"st"]

@@ -12,7 +12,8 @@ The options of a table contain its rights, unless everybody may do everything wi
 this option do not restore the table.
 
 Earlier releases refuse every key that they do not know, and `flotta check` every other file. So the credentials are
-the first of two values of the key `has_rights`: those releases read only the last.
+the first of two values of the key `has_rights`: those releases read only the last. `transactions` is
+there too, since the releases that read the first value ignore its other keys.
 """
 
 from __future__ import annotations
@@ -97,6 +98,7 @@ class SavedCredential(TypedDict):
 
 
 _check_credentials: Final = TypeAdapter[Any](dict[str, SavedCredential] | None).validate_python
+_check_transactions: Final = TypeAdapter[Any](dict[str, bool] | None).validate_python
 
 
 class Manifest(_Part):
@@ -111,6 +113,9 @@ class Manifest(_Part):
     """False for backups of earlier releases or of Armada, which do not say who may use a table."""
     credentials: Annotated[Any, AfterValidator(_check_credentials), Field(exclude=True)] = None
     """A `SavedCredential` by name, from `saved_rights.credentials_of`; None: the backup does not say."""
+    transactions: Annotated[dict[str, bool] | None, Field(exclude=True)] = None
+    """Of a full backup in an archive: the tables, saved or not, that may have a part of a transaction across shards
+    which is in a dump. True: all those parts have finished by `ended_ms`. None: the backup does not say."""
 
     @property
     def shards(self) -> list[ShardFile]:
@@ -169,18 +174,25 @@ def file_of(shard_id: str) -> str:
 
 
 def encode(manifest: Manifest) -> bytes:
-    return document(_content(manifest), has_rights=manifest.has_rights, credentials=manifest.credentials)
+    beside = {"credentials": manifest.credentials, "transactions": manifest.transactions}
+    return document(_content(manifest), has_rights=manifest.has_rights, **beside)
 
 
-def document(content: dict[str, Any], *, has_rights: bool = False, credentials: object = None) -> bytes:
+def document(
+    content: dict[str, Any], *, has_rights: bool = False, credentials: object = None, transactions: object = None
+) -> bytes:
     """The document with its format and its checksum. `has_rights` is outside of the content, where earlier releases
     ignore it."""
     made = {"flotta_backup": content["format"], "sha256": _checksum(content), "content": content}
-    if has_rights or credentials is not None:
+    beside = {"sha256": _checksum(credentials), "credentials": credentials}
+    if transactions is not None:
+        beside |= {"transactions_sha256": _checksum(transactions), "transactions": transactions}
+    has_beside = credentials is not None or transactions is not None
+    if has_rights or has_beside:
         made["has_rights"] = True
     text = json.dumps(made, indent=1)
-    if credentials is not None:
-        first = json.dumps({"sha256": _checksum(credentials), "credentials": credentials})
+    if has_beside:
+        first = json.dumps(beside)
         text = text.replace('\n "has_rights": ', f'\n "has_rights": {first},\n "has_rights": ')
     return text.encode() + b"\n"
 
@@ -198,14 +210,18 @@ def decode(document: bytes) -> Manifest:
     content, has_rights = found.get("content"), found.get("has_rights", False)
     if found.keys() - {"flotta_backup", "sha256", "content", "has_rights"} or type(has_rights) not in (bool, dict):
         raise ValueError(f"{MANIFEST_FILE} has parts that this release does not know")
-    credentials = has_rights.get("credentials") if isinstance(has_rights, dict) else None
-    if found.get("sha256") != _checksum(content) or (
-        isinstance(has_rights, dict) and has_rights.get("sha256") != _checksum(credentials)
+    beside = has_rights if isinstance(has_rights, dict) else {}
+    credentials, transactions = beside.get("credentials"), beside.get("transactions")
+    if (
+        found.get("sha256") != _checksum(content)
+        or (isinstance(has_rights, dict) and beside.get("sha256") != _checksum(credentials))
+        or beside.get("transactions_sha256", _checksum(None)) != _checksum(transactions)
     ):
         raise ValueError(f"{MANIFEST_FILE} does not match its checksum")
     try:
         rights = {"has_rights": bool(has_rights), "credentials": _check_credentials(credentials)}
-        return _manifest(found["flotta_backup"], content).model_copy(update=rights)
+        facts = {**rights, "transactions": _check_transactions(transactions)}
+        return _manifest(found["flotta_backup"], content).model_copy(update=facts)
     except ValidationError as error:
         first = error.errors()[0]
         where = ".".join(str(part) for part in first["loc"])

@@ -2,8 +2,8 @@
 
 1. Prove that the archive has every change before that time (`plan.py`). Nothing is written before that.
 2. Keep the newest of these changes for each key (`newest_rows.py`).
-3. Add the later changes that transactions across shards need to be whole (`bounds.py`). If the archive lacks one, begin
-   again with a slightly earlier time.
+3. Add the later changes that transactions across shards need to be whole (`bounds.py`, `settling.py`). If the archive
+   lacks one, begin again with a slightly earlier time.
 4. Write the rows of the full backup with these changes, one shard after the other. If a shard has split since, its rows
    are divided by the hashes of their keys.
 
@@ -18,12 +18,12 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing
+from heapq import nsmallest
 from pathlib import Path
 from shutil import disk_usage
 from typing import Any, Final
 
 from flotta_cluster.errors import PreconditionFailed, Unavailable
-from flotta_cluster.wording import name_some
 from flotta_proto.flotta.archive_pb2 import ShardBlock, Span, Summary
 from flotta_proto.flotta.storage_pb2 import ShardChanges
 from flotta_proto.flotta.watch_pb2 import Change
@@ -36,7 +36,7 @@ from flotta_backup.pitr import reading
 from flotta_backup.pitr.bounds import Bounds
 from flotta_backup.pitr.coverage import ChainStart, Segment
 from flotta_backup.pitr.newest_rows import Chunk, NewestRows, by_shard
-from flotta_backup.pitr.plan import PARTIAL_HINT, NotYet, Plan, PlannedTable, Wanted, make_plan
+from flotta_backup.pitr.plan import NEAR_MS, PARTIAL_HINT, Plan, PlannedTable, Wanted, make_plan
 from flotta_backup.pitr.reading import ArchiveReader, FileCorrupt
 from flotta_backup.pitr.restore_points import RestorePoint
 from flotta_backup.pitr.timeline import CLOCKS_DIFFER_MS, NEVER
@@ -45,10 +45,8 @@ from flotta_backup.stores.store import Store
 STEP_BYTES: Final = 4 << 20
 HELD_BYTES_MAX: Final = 128 << 20  # changes in memory, of all shards
 OPEN_FILES_MAX: Final = 256  # a shard with more parts is read several times
-NEAR_MS: Final = (
-    10_000  # how much later the changes of a transaction are first sought, and how much earlier a restore ends
-)
-UNDECIDED_MAX: Final = 100_000  # transactions after the time in memory; with more, no later changes are sought
+AHEAD_MS: Final = 10_000  # how much later the changes of a transaction are first sought
+HALVES_MAX: Final = 20  # that an outcome names
 ENDS_EARLIER: Final = "the archive ends within a transaction across shards"
 
 Choose = Callable[[ShardKey, Sequence[Change]], Sequence[Change]]
@@ -67,6 +65,7 @@ class BackupAsOf:
         self._growing = growing
         self._wanted = wanted
         self._rows_max = rows_max
+        self._has_transactions = False  # across shards
         self.document = b""
         self.lacking = ""
         self.damaged: Mapping[str, str] = {}
@@ -90,14 +89,14 @@ class BackupAsOf:
 
     def _write(self, plan: Plan) -> Generator[None, None, None]:
         if self._rows_max is None:
-            _check_free_space(
-                self._growing, sum(start.shard.file_bytes for table in plan.tables for start in table.starts)
-            )
+            _check_free_space(self._growing, sum(start.shard.file_bytes for start in plan.starts))
         shards = yield from self._read_whole(plan)
         late_ms = max(cursor.time_ms for shard in shards.values() for cursor in shard.cursors)
         if late_ms >= self._wanted.until_ms:
             late = RestorePoint(late_ms, self._wanted.named.zone)
             self.lacking += f"; some changes up to {late} are included, so that transactions across shards are whole"
+        if self._has_transactions and any(start.full.transactions is None for start in plan.starts):
+            self.lacking += "; an earlier release made the full backup, so it may have half a transaction across shards"
         tables = []
         for table in plan.tables:
             saved: list[ShardFile] = []
@@ -119,14 +118,15 @@ class BackupAsOf:
                 return shards
             for shard in shards.values():
                 shard.newest.remove()
-            until_ms = min(until_ms, *(time_ms for time_ms, _ in halves)) - back_ms
+            until_ms = min(until_ms, halves[0][0]) - back_ms
             back_ms = 2 * back_ms + CLOCKS_DIFFER_MS
             if until_ms < wanted.named.ms - NEAR_MS:
                 break
         if wanted.partial:
             shards, halves = yield from self._read(plan, wanted.until_ms)
-        named = name_some([f"{key.shard_id} at {RestorePoint(ms, wanted.named.zone)}" for ms, key in sorted(halves)])
-        text = f"the archive may lack these parts of transactions across shards: {named}"
+        named = [f"{key.shard_id} at {RestorePoint(ms, wanted.named.zone)}" for ms, key in halves[:HALVES_MAX]]
+        more = ", and later ones" if halves[HALVES_MAX:] else ""
+        text = f"the archive lacks these parts of transactions across shards: {', '.join(named)}{more}"
         if not wanted.partial:
             raise PreconditionFailed(f"{text}; choose an earlier time; {PARTIAL_HINT}")
         self.lacking += f"; PARTIAL: {text}"
@@ -134,13 +134,13 @@ class BackupAsOf:
 
     def _read(
         self, plan: Plan, until_ms: int
-    ) -> Generator[None, None, tuple[dict[ShardKey, _GrowingShard], set[tuple[int, ShardKey]]]]:
-        """Also returns the time and the shard of each part of a transaction that may be missing."""
-        starts = {_key(start): start for table in plan.tables for start in table.starts}
-        segments = [segment for start in starts.values() for segment in start.segments]
+    ) -> Generator[None, None, tuple[dict[ShardKey, _GrowingShard], list[tuple[int, ShardKey]]]]:
+        """Also returns the time and the shard of the first parts of transactions that are missing."""
+        segments = [segment for start in plan.starts for segment in start.segments]
         bounds = Bounds(
-            {key: start.shard.revision for key, start in starts.items()},
+            {_key(start): start.shard.revision for start in plan.starts},
             {part: (one.key, one.checked) for one in segments for part in one.key.parts(one.split_count)},
+            self._growing / "transactions",
         )
         shards = {
             _key(start): _GrowingShard(start, self._growing, self._last_key(table, start), until_ms, bounds)
@@ -148,25 +148,18 @@ class BackupAsOf:
             for start in table.starts
         }
         self.shards, self.written = len(shards), 0
-        yield from self._sort(list(shards.values()))
-        # Near a dump, its transactions may have changes after the time, and none that was read.
-        is_near = any(start.shard.group_time_ms > until_ms - NEAR_MS for start in starts.values())
-        is_raised = any(bounds.upto[one.key] > one.taken for shard in shards.values() for one in shard.cursors)
-        if until_ms < NEVER and (bounds.awaited or bounds.straddled or is_raised or is_near):
-            yield from self._add_later(list(shards.values()), starts, bounds, until_ms)
-        halves = {(time_ms, key) for time_ms, keys in bounds.awaited.values() for key in keys}
-        for key in bounds.straddled:
-            start = starts[key]
-            if start.complete_ms <= start.full.ended_ms and not start.sealed:  # parts may be open since the dump
-                if self._wanted.waits:
-                    for shard in shards.values():
-                        shard.newest.remove()
-                    raise NotYet(f"the archive has no changes of {key.shard_id} after its full backup so far")
-                halves.add((start.shard.group_time_ms, key))
-        return shards, halves
+        try:
+            yield from self._sort(list(shards.values()))
+            is_raised = any(bounds.upto[one.key] > one.taken for shard in shards.values() for one in shard.cursors)
+            if until_ms < NEVER and (any(bounds.halves()) or is_raised or plan.settled_ms + AHEAD_MS > until_ms):
+                yield from self._add_later(list(shards.values()), plan, bounds, until_ms)
+            self._has_transactions = bounds.has_transactions
+            return shards, nsmallest(HALVES_MAX + 1, bounds.halves())
+        finally:
+            bounds.remove()
 
     def _add_later(
-        self, shards: list[_GrowingShard], starts: Mapping[ShardKey, ChainStart], bounds: Bounds, until_ms: int
+        self, shards: list[_GrowingShard], plan: Plan, bounds: Bounds, until_ms: int
     ) -> Generator[None, None, None]:
         """Read on until the bounds no longer rise, and then once more to take what they have chosen."""
 
@@ -174,21 +167,20 @@ class BackupAsOf:
             bounds.offer(key, changes)
             return ()
 
-        ends = {segment.key: segment.upto for start in starts.values() for segment in start.segments}
+        ends = {segment.key: segment.upto for start in plan.starts for segment in start.segments}
         first = [shard.cursors for shard in shards]
         taken = seen = {cursor.key: cursor.taken for cursors in first for cursor in cursors}
-        ahead_ms = NEAR_MS
-        while seen != ends and bounds.undecided < UNDECIDED_MAX:
+        ahead_ms = AHEAD_MS + max(0, plan.settled_ms - until_ms)
+        while seen != ends:
             for shard in shards:
                 shard.cursors = shard.cursors_for(seen, ends, until_ms + ahead_ms, offer)
             yield from self._sort(shards)
             seen = {cursor.key: cursor.taken for shard in shards for cursor in shard.cursors}
             bounds.close()
-            unseen = {key for _, keys in bounds.awaited.values() for key in keys}
-            unseen |= {key for key in bounds.straddled if starts[key].full.ended_ms >= until_ms + ahead_ms - NEAR_MS}
+            unseen = {key for _, key in bounds.halves()}
             if not any(seen[key] < ends[key] and (key in unseen or seen[key] < bounds.upto[key]) for key in ends):
                 break
-            ahead_ms += min(ahead_ms, 6 * NEAR_MS)
+            ahead_ms += min(ahead_ms, 6 * AHEAD_MS)
         last = {key: min(seen[key], bounds.last(key)) for key in ends}
         for shard, cursors in zip(shards, first, strict=True):
             shard.cursors = cursors + shard.cursors_for(taken, last, NEVER, bounds.chosen)
@@ -196,7 +188,7 @@ class BackupAsOf:
 
     def _check_full_backups(self, plan: Plan) -> Generator[None, None, None]:
         """Finds all damaged files of rows at once, since each would cost another attempt."""
-        for start in (start for table in plan.tables for start in table.starts):
+        for start in plan.starts:
             try:
                 for _ in reading.full_rows(self._store, start.folder, start.shard):
                     yield

@@ -1,4 +1,4 @@
-"""Decides how far each shard is restored, so that every transaction across shards is there whole or not at all. Pure.
+"""Decides how far each shard is restored, so that every transaction across shards is there whole or not at all.
 
 A shard's *bound* is the revision up to which it is restored. A transaction is *in* if one of its changes lies within a
 bound. It then raises the bounds of its shards to its votes, which may bring in others. Its changes above the bounds are
@@ -11,37 +11,32 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 from math import gcd
+from pathlib import Path
 
 from flotta_cluster.hashing import shard_name
 from flotta_proto.flotta.cross_shard_pb2 import Decision, Vote
 from flotta_proto.flotta.watch_pb2 import Change
 
 from flotta_backup.format.names import ShardKey
+from flotta_backup.pitr.open_transactions import OpenTransactions
 
 
 class Bounds:
     """`dumps`: the revision of each dumped shard; other tables do not count. `splits`: the parent of each shard that
     arose later, and the revision of the split. Call `include` for the changes within the first bounds, `offer` for
-    later ones, and then `close`.
+    later ones, and then `close`. `path`: for a temporary file; call `remove()` at the end.
 
-    `awaited`: the transactions that are in, each with its time and the shards whose change has not been seen.
-    `straddled`: dumps that one of them voted before; the caller must offer the changes of parts that were open then."""
+    `has_transactions`: whether any is in."""
 
-    def __init__(self, dumps: Mapping[ShardKey, int], splits: Mapping[ShardKey, tuple[ShardKey, int]]) -> None:
+    def __init__(
+        self, dumps: Mapping[ShardKey, int], splits: Mapping[ShardKey, tuple[ShardKey, int]], path: Path
+    ) -> None:
         self._dumps = dumps
         self._splits = splits
         self._tables = {shard_name(key.table_id, 0).rpartition("-")[0]: key.table_id for key in dumps}
-        self._offered: dict[bytes, tuple[Decision, dict[ShardKey, int]]] = {}
-        self._straddling: set[bytes] = set()  # transactions that are in, and may have more changes than were awaited
+        self._open = OpenTransactions(path)
         self.upto = {**dumps, **{key: revision for key, (_, revision) in splits.items()}}
-        self.singles: dict[ShardKey, set[int]] = {}
-        self.awaited: dict[bytes, tuple[int, set[ShardKey]]] = {}
-        self.straddled: set[ShardKey] = set()
-
-    @property
-    def undecided(self) -> int:
-        """How many offered transactions are not in."""
-        return len(self._offered)
+        self.has_transactions = False
 
     def include(self, shard: ShardKey, changes: Iterable[Change]) -> None:
         for change in changes:
@@ -52,48 +47,56 @@ class Bounds:
         for change in changes:
             if change.decision:
                 decision = Decision.FromString(change.decision)
-                self._offered.setdefault(decision.attempt.id, (decision, {}))[1][shard] = change.revision
+                is_in = self._may_be_dumped(decision)
+                self._open.offer(shard, change.revision, decision.attempt.id, change.decision, is_due=is_in)
 
     def close(self) -> None:
         """Raise the bounds until nothing moves. More changes may be offered afterwards."""
-        while found := [attempt for attempt, one in self._offered.items() if self._is_in(*one)]:
-            for attempt in found:
-                decision, revisions = self._offered.pop(attempt)
-                self._admit(decision, revisions)
-                for shard, revision in revisions.items():
-                    self.singles.setdefault(shard, set()).add(revision)
+        raised = dict(self.upto)
+        self._open.mark_admitted()
+        while self._open.mark_within(raised):
+            before = dict(self.upto)
+            for decision, shards in self._open.take_due():
+                self._admit(Decision.FromString(decision), shards)
+            raised = {shard: revision for shard, revision in self.upto.items() if revision > before[shard]}
+
+    def halves(self) -> Iterator[tuple[int, ShardKey]]:
+        """The time and the shard of each change that a transaction which is in still lacks."""
+        return self._open.halves()
 
     def last(self, shard: ShardKey) -> int:
         """No later change is restored."""
-        return int(max([self.upto[shard], *self.singles.get(shard, ())]))
+        return max(self.upto[shard], self._open.last_single(shard))
 
     def chosen(self, shard: ShardKey, changes: Iterable[Change]) -> list[Change]:
         """Those of the offered changes that are restored."""
-        upto, singles = self.upto[shard], self.singles.get(shard, ())
-        return [change for change in changes if change.revision <= upto or change.revision in singles]
+        upto = self.upto[shard]
+        return [
+            change
+            for change in changes
+            if change.revision <= upto or (change.decision and self._open.is_single(shard, change.revision))
+        ]
 
-    def _is_in(self, decision: Decision, revisions: Mapping[ShardKey, int]) -> bool:
-        return (
-            decision.attempt.id in self.awaited
-            or any(revision <= self.upto[shard] for shard, revision in revisions.items())
-            or any(vote.has_rows and self._is_dumped(shard, vote) for shard, vote in self._votes(decision))
-        )
+    def remove(self) -> None:
+        self._open.remove()
+
+    def _may_be_dumped(self, decision: Decision) -> bool:
+        return any(vote.has_rows and self._is_dumped(shard, vote) for shard, vote in self._votes(decision))
 
     def _admit(self, decision: Decision, seen: Iterable[ShardKey]) -> None:
-        attempt = decision.attempt.id
-        if attempt not in self.awaited and attempt not in self._straddling:
-            self.awaited[attempt] = decision.time_ms, set()
-            for shard, vote in self._votes(decision):
-                if not self._is_dumped(shard, vote):
-                    self._raise(shard, vote.revision)
-                    self.awaited[attempt][1].update([shard] if vote.has_rows else [])
-                elif vote.has_rows and vote != decision.home and shard in self._dumps:
-                    self._straddling.add(attempt)
-                    self.straddled.add(shard)
-        if attempt in self.awaited:
-            self.awaited[attempt][1].difference_update(seen)
-            if not self.awaited[attempt][1]:
-                del self.awaited[attempt]
+        self.has_transactions = True
+        unseen = self._open.unseen(decision.attempt.id)
+        if unseen is None:
+            later = [(shard, vote) for shard, vote in self._votes(decision) if not self._is_dumped(shard, vote)]
+            unseen = {shard for shard, vote in later if vote.has_rows}
+            for shard, vote in later:
+                self._raise(shard, vote.revision)
+        unseen.difference_update(seen)
+        # A part that voted before a dump may have been open in it. Its change must not admit the transaction anew.
+        if unseen or self._may_be_dumped(decision):
+            self._open.admit(decision.attempt.id, decision.time_ms, unseen)
+        else:
+            self._open.forget(decision.attempt.id)
 
     def _raise(self, shard: ShardKey, revision: int) -> None:
         if shard in self.upto:
@@ -108,8 +111,8 @@ class Bounds:
 
     def _is_dumped(self, shard: ShardKey, vote: Vote) -> bool:
         """Whether the vote precedes the dump of its keys. Revisions keep growing when shards split or merge."""
-        if shard in self.upto:
-            return vote.revision <= self._dumps.get(shard, 0)
+        if shard in self._dumps:
+            return vote.revision <= self._dumps[shard]
         return all(
             vote.revision <= revision
             for key, revision in self._dumps.items()

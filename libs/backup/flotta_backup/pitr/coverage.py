@@ -67,6 +67,10 @@ class ChainStart:
     claimed_ms: int
 
     @property
+    def table_id(self) -> str:
+        return self.segments[0].key.table_id
+
+    @property
     def upto(self) -> int:
         return self.segments[0].upto
 

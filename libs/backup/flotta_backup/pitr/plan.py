@@ -4,7 +4,7 @@ Pure."""
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
 from flotta_cluster.errors import PreconditionFailed
@@ -13,11 +13,13 @@ from flotta_cluster.wording import duration, name_some
 from flotta_backup.format.catalog import ListedTable
 from flotta_backup.pitr.coverage import LATE_MS, ChainStart, Coverage
 from flotta_backup.pitr.restore_points import RestorePoint
+from flotta_backup.pitr.settling import Settling, settlings
 from flotta_backup.pitr.timeline import NEVER, TablesAt
 
 PARTIAL_HINT: Final = "--partial restores what is there"
 WAIT_MS_MAX: Final = 30_000
 """An archive that works is behind by less, so a restore waits for it."""
+NEAR_MS: Final = 10_000  # how much earlier a restore may end, so that transactions across shards are whole
 UNLISTED_MS: Final = 60_000  # a working archive stores a catalog long before a full backup is this old
 
 
@@ -57,13 +59,19 @@ class PlannedTable:
 
 @dataclass(slots=True)
 class Plan:
-    """`remarks`: what the restored tables lack, or cannot be proven to have."""
+    """`remarks`: what the restored tables lack, or cannot be proven to have. `settled_ms`: transactions across
+    shards that are in the dumps have no changes from then on."""
 
     cluster_id: str
     map_version: int
     credentials: Any
     tables: list[PlannedTable] = field(default_factory=list)
     remarks: list[str] = field(default_factory=list)
+    settled_ms: int = 0
+
+    @property
+    def starts(self) -> list[ChainStart]:
+        return [start for table in self.tables for start in table.starts]
 
 
 def tables_at(coverage: Coverage, until_ms: int) -> tuple[list[ListedTable], TablesAt]:
@@ -102,12 +110,53 @@ def make_plan(coverage: Coverage, wanted: Wanted) -> Plan:
             faults.append(fault)
         if starts:
             plan.tables.append(PlannedTable(_protected(coverage, table, state, wanted), starts))
+    faults += _settle(coverage, wanted, plan)
     if faults and (not wanted.partial or not plan.tables or all(isinstance(one, NotYet) for one in faults)):
         raise _refusal(coverage, wanted, faults, plan)
     if not plan.tables:
         raise PreconditionFailed("; ".join([f"no table can be restored to {wanted.named}", *plan.remarks]))
     plan.remarks += [f"PARTIAL: {fault.message}" for fault in faults] + _remarks(coverage, wanted, plan, state)
     return plan
+
+
+def _settle(coverage: Coverage, wanted: Wanted, plan: Plan) -> list[PreconditionFailed]:
+    """Prefers older full backups to those whose transactions may end after the restored time. Returns an error if the
+    archive may lack a part of a transaction that is in the dumps."""
+    avoided: set[str] = set()
+    while True:
+        needs = list(settlings(coverage, plan.starts))
+        late = {one.folder for one in needs if one.until_ms > wanted.until_ms or not one.is_archived}
+        if late <= avoided:
+            break
+        avoided |= late
+        plan.tables = [_avoiding(coverage, table, wanted, avoided) for table in plan.tables]
+    plan.settled_ms = max((one.until_ms for one in needs), default=0)
+    lacking = [one for one in needs if not one.is_archived]
+    return [_unsettled(coverage, wanted, plan, lacking)] if lacking else []
+
+
+def _avoiding(coverage: Coverage, table: PlannedTable, wanted: Wanted, folders: Collection[str]) -> PlannedTable:
+    """The table from other full backups, if they reach the time, or nearly the same newest state."""
+    if not any(start.folder in folders for start in table.starts):
+        return table
+    table_id = table.listed.table_id
+    end_ms = coverage.complete_ms(table_id, table.starts)
+    for until_ms in (end_ms, end_ms - NEAR_MS) if wanted.moment is None else (wanted.until_ms,):
+        if starts := _proven_starts(coverage, table_id, until_ms, folders):
+            return replace(table, starts=starts)
+    return table
+
+
+def _unsettled(coverage: Coverage, wanted: Wanted, plan: Plan, lacking: Sequence[Settling]) -> PreconditionFailed:
+    folder, start, until_ms = max(lacking, key=lambda one: one.until_ms)
+    name = next(table.listed.name for table in plan.tables if table.listed.table_id == start.table_id)
+    shards = name_some(sorted({one.start.shard.shard_id for one in lacking}))
+    text = f"transactions across shards in the full backup {folder} may lack their parts in {shards}"
+    if until_ms == NEVER:
+        return PreconditionFailed(f"{text}: {name} did not answer that backup, and no later one has reached it")
+    has, needs = (RestorePoint(time_ms, wanted.named.zone) for time_ms in (start.complete_ms, until_ms))
+    kind = NotYet if wanted.waits and coverage.round_ms < until_ms + WAIT_MS_MAX else PreconditionFailed
+    return kind(f"{text}: the archive has the changes of {name} up to {has}, but they are needed up to {needs}")
 
 
 def _is_too_young(coverage: Coverage, table_id: str, end_ms: int) -> bool:
@@ -121,14 +170,8 @@ def starts_of(
 ) -> tuple[list[ChainStart], PreconditionFailed | None]:
     """The best starts of a table, and the error that says why they are not enough."""
     table_id, until_ms = table.table_id, wanted.until_ms
-    # Of two chains that prove the time, the earlier one was current then. Within a chain, the newest start is quickest.
-    proven = [
-        [min(usable, key=lambda start: (start.period[1], -start.shard.revision)) for usable in shards]
-        for layout in coverage.layouts(table_id)
-        if all(shards := [[one for one in starts if one.period[0] < until_ms <= one.period[1]] for starts in layout])
-    ]
-    if proven:
-        return min(proven, key=lambda starts: (min(start.period[1] for start in starts), -len(starts))), None
+    if proven := _proven_starts(coverage, table_id, until_ms):
+        return proven, None
     starts = coverage.newest(table_id, until_ms)
     if wanted.moment is None and starts and not coverage.has_lost(table_id):
         return starts, None
@@ -147,6 +190,21 @@ def starts_of(
     why = "the archive has no later changes of it" if is_last and from_ms else why
     works = ("", "; the nearest time that works is ", "; the nearest times that work are ")[len(nearest)]
     return starts, PreconditionFailed(f"{text}: {why}{works}{' and '.join(nearest)}")
+
+
+def _proven_starts(coverage: Coverage, table_id: str, until_ms: int, avoided: Collection[str] = ()) -> list[ChainStart]:
+    """Empty if the full backups outside the `avoided` folders do not reach the time."""
+
+    def is_usable(start: ChainStart) -> bool:
+        return start.period[0] < until_ms <= start.period[1] and start.folder not in avoided
+
+    # Of two chains that prove the time, the earlier one was current then. Within a chain, the newest start is quickest.
+    proven = [
+        [min(usable, key=lambda start: (start.period[1], -start.shard.revision)) for usable in shards]
+        for layout in coverage.layouts(table_id)
+        if all(shards := [list(filter(is_usable, starts)) for starts in layout])
+    ]
+    return min(proven, key=lambda starts: (min(start.period[1] for start in starts), -len(starts)), default=[])
 
 
 def catalog_fault(coverage: Coverage, wanted: Wanted) -> PreconditionFailed | None:
@@ -172,7 +230,10 @@ def _refusal(
         return faults[-1]
     others = [one.listed.name for one in plan.tables if starts_of(coverage, one.listed, wanted)[1] is None]
     parts = [lasting[0].message, *([f"{len(lasting) - 1} more cannot be restored either"] if len(lasting) > 1 else [])]
-    parts += [f"you can restore {name_some(others)}"] if others and not catalog_fault(coverage, wanted) else []
+    starts = [start for one in plan.tables if one.listed.name in others for start in one.starts]
+    are_whole = all(one.is_archived for one in settlings(coverage, starts))
+    if others and are_whole and not catalog_fault(coverage, wanted):
+        parts.append(f"you can restore {name_some(others)}")
     return PreconditionFailed("; ".join([*parts, *([PARTIAL_HINT] if plan.tables else [])]))
 
 

@@ -48,7 +48,7 @@ class WholeTransactions:
         first, second = await self._revisions(), await self._revisions()
         if self.lost:
             return
-        bounds = Bounds({key: file.revision for key, file in self.saved.items()}, {})
+        bounds = Bounds({key: file.revision for key, file in self.saved.items()}, {}, self._growing / "transactions")
         newest = {
             key: NewestRows(key.table_id, self._growing / f"{file.file}.changes")
             for key, file in self.saved.items()
@@ -62,17 +62,18 @@ class WholeTransactions:
                     bounds.offer(key, changes[len(within) :])
                     await self._keep(key, rows, within)
                 await run_to_completion(asyncio.to_thread(rows.write_run))
-            bounds.close()
+            await run_to_completion(asyncio.to_thread(bounds.close))
             for key, rows in newest.items():
                 async for changes in self._changes(key, first[key].upto, bounds.last(key)):
                     await self._keep(key, rows, bounds.chosen(key, changes))
             if self.lost:
                 return
-            if bounds.awaited:
+            if any(bounds.halves()):
                 raise Unavailable("a shard did not report its part of a transaction; start the backup again")
             for key, rows in newest.items():
                 await in_steps(self._rewrite(key, rows, max(first[key].upto, bounds.last(key))))
         finally:
+            bounds.remove()
             for rows in newest.values():
                 rows.remove()
 

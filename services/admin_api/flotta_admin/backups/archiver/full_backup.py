@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 from collections.abc import Callable, Collection
+from itertools import groupby
 from typing import Final
 
 from flotta_backup.format.files import FIRST_LINE
@@ -17,17 +18,19 @@ from flotta_backup.format.names import FullBackupName
 from flotta_backup.format.saved_permissions import credentials_of, options_of
 from flotta_backup.stores.store import NewFile, Store, reason
 from flotta_cluster.errors import ServiceError, Unavailable
-from flotta_cluster.table_records import chosen_tables, shards_of, tables_of
+from flotta_cluster.hashing import table_of
+from flotta_cluster.table_records import chosen_tables, is_dropping, shards_of, tables_of
 from flotta_proto.flotta.storage_pb2 import ChangesWanted, DumpHead
 from flotta_proto.kvdb.coordinator_pb2 import ShardRecord, TableRecord
 from flotta_runtime.clock import Clock
 
 from flotta_admin.backups.backup import owners_of, saved_shard
-from flotta_admin.backups.shard_client import ShardClient
+from flotta_admin.backups.shard_client import ShardClient, ShardGone
 from flotta_admin.cluster.coordinator import CoordinatorClient
 from flotta_admin.operations.operation import run_to_completion
 
 SHARDS_AT_ONCE: Final = 2
+TABLES_AT_ONCE: Final = 16  # that are asked about their open parts
 
 OnHead = Callable[[DumpHead], None]
 """Called with the revision at which a shard is read, before its rows are read."""
@@ -71,8 +74,7 @@ class FullBackup:
         async with asyncio.TaskGroup() as tasks:
             for table in tables:
                 tasks.create_task(save(table))
-        if self._has_transactions:
-            await self._await_parts(saved)
+        transactions = await self._await_parts(saved) if self._has_transactions else {}
         now = await self._coordinators.state(all_tables=True)
         access = (await self._coordinators.dated_credentials()).state
         there = {table.table_id for table in tables_of(now)}
@@ -99,18 +101,42 @@ class FullBackup:
             tables=made,
             has_rights=True,
             credentials=credentials_of(access, self._clock.wall_ms()),
+            transactions=transactions,
         )
         await run_to_completion(asyncio.to_thread(self._complete, name, manifest))
         return manifest
 
-    async def _await_parts(self, saved: dict[str, list[ShardFile]]) -> None:
-        """Restores rely on this: a transaction across shards that is in a dump has finished when the backup ends."""
-        for table_id, shards in saved.items():
+    async def _await_parts(self, saved: Collection[str]) -> dict[str, bool]:
+        """Waits for the open parts of all tables, since a transaction in a dump may have one in any of them. Returns
+        `Manifest.transactions`."""
+        transactions, slots = dict[str, bool](), asyncio.Semaphore(TABLES_AT_ONCE)
+
+        async def wait_for(table_id: str, shard_ids: list[str]) -> None:
             try:
-                for shard in shards:
-                    await self._client.changes(shard.shard_id, ChangesWanted())
+                async with slots:
+                    found = [await self._await_shard(shard_id) for shard_id in shard_ids]
             except ServiceError as error:
-                self.left_out[table_id] = error.message
+                transactions[table_id] = False
+                if table_id in saved:
+                    self.left_out[table_id] = error.message
+            else:
+                if any(found):
+                    transactions[table_id] = True
+
+        shard_ids = sorted((await self._coordinators.state(all_tables=True)).shards, key=table_of)
+        async with asyncio.TaskGroup() as tasks:
+            for table_id, some in groupby(shard_ids, table_of):
+                tasks.create_task(wait_for(table_id, list(some)))
+        return transactions
+
+    async def _await_shard(self, shard_id: str) -> bool:
+        """Returns whether it may have taken part in a transaction."""
+        try:
+            return (await self._client.changes(shard_id, ChangesWanted())).cross_shard_revision > 0
+        except ShardGone:
+            if is_dropping(await self._coordinators.state(all_tables=True), shard_id):
+                raise
+            return True  # a shard ends only without open parts
 
     async def _save_table(self, name: FullBackupName, shards: Collection[ShardRecord]) -> list[ShardFile]:
         async with asyncio.TaskGroup() as tasks:
