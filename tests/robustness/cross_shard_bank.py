@@ -1,81 +1,105 @@
 """Transfers between accounts in two tables of several shards, while gateways and nodes are killed and paused, and
-shards split, merge and move. Every audit and every backup has the same sum, and each transfer is done once.
+shards split, merge and move. Every audit, backup and point-in-time restore has the same sum, each transfer is done
+once, and the history of all requests is strictly serializable.
 
 This is a campaign for `make bank-cross-shard`. In `make test`, the cluster simulator covers the same faults.
 """
 
 import asyncio
+import math
 import os
+import re
 import signal
+import time
 from collections import Counter
+from contextlib import contextmanager
+from functools import partial
 from random import Random
 
 import pytest
+from appending_bank import ACCOUNTS, START, TABLES, Account, BankHistory, add_to_balances, check_sum, reads_of
+from bank_copies import back_up, check_restores, rows_of
 from bank_customers import fault_rounds
 from bank_ledger import SECONDS
 from flotta import AsyncClient
 from flotta.errors import OutcomeUnknownError, RateLimitedError, UnavailableError
-from flotta_backup.format import files
-from process_cluster import QUICK_PLANS, operation_ends, running, until
+from process_cluster import QUICK_PLANS, running, until
 
-TABLES = ("checking", "savings")
-ACCOUNTS = [(table, f"account:{number}") for table in TABLES for number in range(20)]
-START = 1_000
-CUSTOMERS = 6
+COUNTERS = [(TABLES[number % 2], b"count:%d" % number) for number in range(6)]  # one for each customer
+RESTORES = int(os.environ.get("BANK_RESTORES", min(20, max(2, math.ceil(SECONDS / 90)))))
 FAULTS = ("kill node", "pause node", "kill gateway", "pause gateway", "move", "reshard")
 NOT_DONE = (UnavailableError, RateLimitedError)
+SETTINGS = {
+    **QUICK_PLANS,
+    "FLOTTA_GATEWAY_CROSS_SHARD_TRANSACTIONS": "true",
+    "FLOTTA_STORAGE_HISTORY_DISK_BYTES": "256MiB",
+    "FLOTTA_COORDINATOR_DISK_PERCENT_MAX": "95",  # whatever else fills this machine's disk
+    "FLOTTA_ADMIN_ARCHIVE": "archive",
+}
 
 
-async def customer(client, number, counts, stop):
-    """Each transfer also increments the customer's counter."""
-    random, name = Random(number), f"count:{number}"
+class BankCounts(Counter):
+    def fail(self, what, why):
+        """Reasons that differ only in numbers count as one."""
+        self[f"failed {what}: {re.sub(r'[0-9]+', 'N', str(why)):.300}"] += 1
 
-    async def transfer(t):
-        amount = random.randrange(1, 9)
-        for (table, key), change in zip(random.sample(ACCOUNTS, 2), (-amount, amount), strict=True):
-            t.table(table).put(key, str(int((await t.table(table).get(key)).value) + change))
-        done = await t.get(name)
-        t.put(name, str(int(done.value if done else 0) + 1))
-
-    while not stop.is_set():
+    @contextmanager
+    def attempt(self, what):
+        """Counts a request, or why it has failed."""
         try:
-            await client.table(TABLES[number % 2]).transact(transfer)
-            counts["done", number] += 1
-        except OutcomeUnknownError:
-            counts["unknown", number] += 1
-        except NOT_DONE:
-            counts["refused", number] += 1
-        await asyncio.sleep(random.uniform(0, 0.1))  # or an audit of all accounts would never find them unchanged
-
-
-async def total(t):
-    found = [await t.table(table).get_many([key for of, key in ACCOUNTS if of == table]) for table in TABLES]
-    return sum(int(entry.value) for entries in found for entry in entries)
-
-
-async def auditor(client, counts, stop):
-    while not stop.is_set():
-        try:
-            assert await client.transact(total) == START * len(ACCOUNTS)
-            counts["audits"] += 1
-        except NOT_DONE:
-            counts["audits refused"] += 1
-        await asyncio.sleep(0.2)
-
-
-async def back_up(cluster, folder, counts, stop):
-    """A backup fails if shards split or merge meanwhile; one that succeeds must be whole."""
-    while not stop.is_set():
-        name = f"backup-{counts['backups'] + counts['backups failed']}"
-        answer = await cluster.admin("POST", "/admin/backups", {"directory": name, "tables": list(TABLES)})
-        if answer[0] < 300 and (await operation_ends(cluster, answer))["status"] == "DONE":
-            shards = files.read_manifest(folder / name).shards
-            rows = [row for shard in shards for some in files.read_rows(folder / name, shard) for row in some]
-            assert sum(int(row.value) for row in rows if row.key.startswith(b"account:")) == START * len(ACCOUNTS)
-            counts["backups"] += 1
+            yield
+        except (*NOT_DONE, OutcomeUnknownError) as error:
+            self.fail(what, f"{type(error).__name__}: {error}")
         else:
-            counts["backups failed"] += 1
-        await asyncio.sleep(1)
+            self[what] += 1
+
+
+async def transfer(client, history, amounts):
+    request = history.begin(writes=True)
+    try:
+        await client.transact(partial(add_to_balances, request=request, amounts=amounts))
+    except NOT_DONE:
+        request.succeeded = False
+        raise
+    history.succeed(request)
+
+
+async def get(client, history, place):
+    request = history.begin(writes=False)
+    request.reads = reads_of({place: Account.of((await client.table(place[0]).get(place[1])).value)})
+    history.succeed(request)
+
+
+async def customer(client, history, counter, counts, stop):
+    """Each transfer also increments the customer's counter. A plain get of an account follows it."""
+    random = Random(counter[1])
+    while not stop.is_set():
+        amount, (source, target) = random.randrange(1, 9), random.sample(ACCOUNTS, 2)
+        with counts.attempt("transfers"):
+            await transfer(client, history, {source: -amount, target: amount, counter: 1})
+        with counts.attempt("gets"):
+            await get(client, history, random.choice((source, target)))
+        await asyncio.sleep(random.uniform(0, 0.1))
+
+
+async def audit(client, history):
+    async def read_all(t):
+        found = [await t.table(table).get_many([key for of, key in ACCOUNTS if of == table]) for table in TABLES]
+        return dict(zip(ACCOUNTS, (Account.of(entry.value) for some in found for entry in some), strict=True))
+
+    request = history.begin(writes=False)
+    accounts = await client.transact(read_all)
+    check_sum(accounts)
+    request.reads = reads_of(accounts)
+    history.succeed(request)
+
+
+async def auditor(client, history, counts, stop):
+    """An audit takes no locks, so it may run out of time without ever finding all accounts unchanged."""
+    while not stop.is_set():
+        with counts.attempt("audits"):
+            await audit(client, history)
+        await asyncio.sleep(0.2)
 
 
 async def cause(cluster, fault, random):
@@ -102,43 +126,59 @@ async def cause(cluster, fault, random):
     return (await cluster.admin("POST", path, body))[0] < 300
 
 
-@pytest.mark.timeout(SECONDS + 300)
+async def open_bank(cluster, client):
+    for table in TABLES:
+        await client.create_table(table, shards=2)
+        balances = {**dict.fromkeys(ACCOUNTS, START), **dict.fromkeys(COUNTERS, 0)}
+        await client.table(table).put_many({key: str(Account(n)) for (of, key), n in balances.items() if of == table})
+
+    async def is_restorable():
+        status, found = await cluster.admin("GET", "/admin/archive/tables")
+        return status == 200 and {one["name"] for one in found["tables"] if not one["problem"]} >= {*TABLES}
+
+    await until(is_restorable, "the archive has the tables")
+
+
+async def last_rows(client, history, counts):
+    """A last transfer over all rows waits for the open ones, and those of unknown outcome cannot commit after it."""
+
+    async def is_closed():
+        with counts.attempt("last transfers"):
+            await transfer(client, history, dict.fromkeys([*ACCOUNTS, *COUNTERS], 0))
+            await audit(client, history)
+        return counts["last transfers"]
+
+    await until(is_closed, "the bank is closed")
+    return await rows_of(client)
+
+
+@pytest.mark.timeout(SECONDS + 420)
 async def test_the_sum_stays_and_each_transfer_is_done_once(tmp_path):
-    backups, counts, stop, random = tmp_path / "backups", Counter(), asyncio.Event(), Random(7)
+    backups, history, counts = tmp_path / "backups", BankHistory(), BankCounts()
+    stop, random = asyncio.Event(), Random(int(os.environ.get("BANK_SEED", "7")))
     backups.mkdir()
-    settings = {
-        **QUICK_PLANS,
-        "FLOTTA_GATEWAY_CROSS_SHARD_TRANSACTIONS": "true",
-        "FLOTTA_ADMIN_BACKUP_DIR": str(backups),
-    }
-    async with (
-        running(tmp_path, nodes=4, shards=1, gateways=2, settings=settings) as cluster,
-        AsyncClient(cluster.gateway_address(1), cluster.gateway_address(2), timeout_ms=10_000) as client,
-    ):
-        for table in TABLES:
-            await client.create_table(table, shards=2)
-            await client.table(table).put_many({key: str(START) for of, key in ACCOUNTS if of == table})
-        async with asyncio.TaskGroup() as tasks:
-            for number in range(CUSTOMERS):
-                tasks.create_task(customer(client, number, counts, stop))
-            tasks.create_task(auditor(client, counts, stop))
-            tasks.create_task(back_up(cluster, backups, counts, stop))
-            for fault in fault_rounds(FAULTS, random):
-                counts[fault if await cause(cluster, fault, random) else "faults refused"] += 1
-                await asyncio.sleep(random.uniform(1, 4))
-            stop.set()
-
-        async def is_whole():
-            try:
-                return await client.transact(total) == START * len(ACCOUNTS)
-            except NOT_DONE:
-                return False
-
-        await until(is_whole, "an audit finds the first sum")
-        for number in range(CUSTOMERS):
-            stored = int((await client.table(TABLES[number % 2]).get(f"count:{number}")).value)
-            done, unknown, refused = (counts.pop((outcome, number), 0) for outcome in ("done", "unknown", "refused"))
-            assert 0 < done <= stored <= done + unknown
-            counts.update({"transfers": stored, "of unknown outcome": unknown, "transfers refused": refused})
-    print(dict(counts))
-    assert counts["audits"] and counts["backups"]
+    settings = {**SETTINGS, "FLOTTA_ADMIN_BACKUP_DIR": str(backups)}
+    try:
+        async with (
+            running(tmp_path, nodes=4, shards=1, gateways=2, settings=settings) as cluster,
+            AsyncClient(cluster.gateway_address(1), cluster.gateway_address(2), timeout_ms=10_000) as client,
+        ):
+            await open_bank(cluster, client)
+            began_s = time.time()
+            async with asyncio.TaskGroup() as tasks:
+                for counter in COUNTERS:
+                    tasks.create_task(customer(client, history, counter, counts, stop))
+                tasks.create_task(auditor(client, history, counts, stop))
+                tasks.create_task(back_up(cluster, backups, history, counts, stop))
+                for fault in fault_rounds(FAULTS, random):
+                    counts[fault if await cause(cluster, fault, random) else f"refused {fault}"] += 1
+                    await asyncio.sleep(random.uniform(1, 4))
+                stop.set()
+            rows = await last_rows(client, history, counts)
+            counts["requests in serial order"] = await asyncio.to_thread(history.check_order, rows)
+            await check_restores(cluster, client, history, counts, began_s, RESTORES, random)
+    finally:
+        print(*(f"{number:8} {what}" for what, number in sorted(counts.items())), sep="\n")
+    history.check_planted_anomalies(rows)
+    assert all(Account.of(rows[counter]).balance for counter in COUNTERS)
+    assert counts["audits"] and counts["backups"] and not counts["unexplained failures"]
