@@ -25,7 +25,7 @@ COLLECT := $(PYTHON) -m pytest --collect-only --quiet --quiet
 	bank-cross-shard bank-mirrored bank-embedded self-care overload fuzz bench-tools bench bench-full soak profile k6-gateway-bench \
 	k6-admin-bench ghz-gateway-bench vegeta-admin-bench docs site console-pictures release help sim-archive \
 	sim-archive-planted sim-sdk sim-sdk-planted test-frameworks kubernetes-test alerts-test growth \
-	sim-split sim-split-planted sim-growth sim-growth-planted
+	sim-split sim-split-planted sim-growth sim-growth-planted sim-commits sim-commits-planted
 
 ##@ Every day
 
@@ -209,6 +209,12 @@ sim-growth: build ## simulate the planner with growing tables; SEEDS=n or SEED=k
 
 sim-growth-planted: build ## plant bugs for the growth simulator
 	$(PYTHON) tests/simulation/planted.py --growth
+
+sim-commits: build ## simulate transactions across shards, without Raft; SEEDS=n or SEED=k
+	$(PYTHON) tests/simulation/run.py --commits $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),50))
+
+sim-commits-planted: build ## plant bugs for the simulator of transactions across shards
+	$(PYTHON) tests/simulation/planted.py --commits
 
 growth: build ## fill a table until it has split twice and spread to six nodes, beside a bank, a watch, a mirror and an archive
 	$(PYTHON) -m pytest -q -s tests/robustness/growing_day.py

@@ -18,6 +18,7 @@ from pathlib import Path
 from archive_world import run_archive
 from cluster_sim.profile import ClusterProfile, draw_cluster
 from cluster_sim.world import run_cluster
+from commit_sim.world import run_commits
 from lock_world import run_locks
 from sdk_sim.world import run_sdk
 from shard_sim.catch_up import CatchUpWorld, is_catch_up
@@ -129,7 +130,7 @@ CLUSTER = Simulator(
         "mirrors_copied_anew", "copies_interrupted", "mirror_reads", "mirror_answers_lost", "mirrors_behind",
         "sources_restored", "sources_restored_and_written", "sources_restored_without_history", "moved_ids_retried",
         "cross_shard_conflicts", "cross_shard_retries_answered", "cross_shard_snapshots", "cross_shard_reshards",
-        "cross_shard_checked", "commits_interrupted",
+        "cross_shard_checked", "cross_shard_ranges", "cross_shard_removals", "commits_interrupted",
     ),
 )  # fmt: skip
 SPLIT = Simulator(
@@ -146,6 +147,29 @@ SPLIT = Simulator(
         "full_disks": "full disks",
     },
     (),
+)
+COMMITS = Simulator(
+    "sim-commits",
+    HERE / "commit_corpus.txt",
+    run_commits,
+    {
+        "cross_shard_commits": "commits across shards",
+        "cross_shard_conflicts": "conflicts",
+        "cross_shard_retries_answered": "answers after doubt",
+        "cross_shard_ranges": "ranges compared",
+        "cross_shard_removals": "deletes and expiries",
+        "cross_shard_snapshots": "snapshots",
+        "plain_commits": "plain writes",
+        "homes_asked": "homes asked",
+        "gateways_killed": "gateways killed",
+        "lost_messages": "lost messages",
+        "late_messages": "late messages",
+        "repeated_messages": "repeated messages",
+        "shards_split": "splits",
+        "shards_merged": "merges",
+        "shards_moved": "moves",
+    },
+    ("cross_shard_checked",),
 )
 LOCKS = Simulator(
     "sim-locks",

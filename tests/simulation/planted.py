@@ -30,6 +30,7 @@ SDK_PATCHES = HERE / "planted_sdk"
 ARCHIVE_PATCHES = HERE / "planted_archive"
 SPLIT_PATCHES = HERE / "planted_split"
 GROWTH_PATCHES = HERE / "planted_growth"
+COMMIT_PATCHES = HERE / "planted_commits"
 PARTS = ("libs", "services", "clients/python", "native", "tests/harness", "tests/simulation")
 PACKAGES = (
     "libs/proto", "libs/cluster", "libs/consensus", "libs/replica", "libs/embedded", "libs/runtime", "libs/backup",
@@ -175,6 +176,7 @@ def main() -> int:
     parser.add_argument("--archive", action="store_true", help="the bugs for the simulator of archives")
     parser.add_argument("--split", action="store_true", help="the bugs for the simulator of splits")
     parser.add_argument("--growth", action="store_true", help="the bugs for the simulator of growing tables")
+    parser.add_argument("--commits", action="store_true", help="the bugs for the simulator of commits across shards")
     options = parser.parse_args()
     base = options.base if options.base is not None else int(time.time() * 1_000) % (1 << 40)
     folder, flags = (CLUSTER_PATCHES, ["--cluster"]) if options.cluster else (PATCHES, [])
@@ -188,6 +190,8 @@ def main() -> int:
         folder, flags = SPLIT_PATCHES, ["--split"]
     if options.growth:
         folder, flags = GROWTH_PATCHES, ["--growth"]
+    if options.commits:
+        folder, flags = COMMIT_PATCHES, ["--commits"]
     patches = sorted(read_patches(options.names, folder), key=lambda patch: patch.native)
     garden = Garden(options.folder.resolve())
     print(f"copying the tree; seeds from {base} on", flush=True)

@@ -2,7 +2,7 @@
 `make sim-cluster` (here `--cluster`) does the same with whole clusters, `make sim-locks` (`--locks`) with the SDK's
 lock client, `make sim-sdk` (`--sdk`) with its transport, `make sim-archive` (`--archive`) with the archiver, and
 `make sim-split` (`--split`) with one node's early copy. `make sim-growth` (`--growth`) runs the planner over tables
-that fill up.
+that fill up, and `make sim-commits` (`--commits`) transactions across shards without Raft.
 
 A replay runs the seed twice, the second time in silence, and fails if the two transcripts differ; `--once` does not.
 """
@@ -16,7 +16,19 @@ import time
 from pathlib import Path
 
 sys.path.append(str(Path(__file__).parents[1] / "harness"))
-from campaign import ARCHIVE, CLUSTER, LOCKS, SDK, SHARDS, SPLIT, Simulator, fresh_seeds, read_corpus, run_campaign
+from campaign import (
+    ARCHIVE,
+    CLUSTER,
+    COMMITS,
+    LOCKS,
+    SDK,
+    SHARDS,
+    SPLIT,
+    Simulator,
+    fresh_seeds,
+    read_corpus,
+    run_campaign,
+)
 from cluster_sim.profile import draw_site, has_cross_shard, has_watched_splits
 from growth_world import SIMULATOR as GROWTH
 
@@ -52,6 +64,7 @@ def main() -> int:
     parser.add_argument("--archive", action="store_true", help="archivers and restores of a cluster")
     parser.add_argument("--split", action="store_true", help="one node whose shard splits")
     parser.add_argument("--growth", action="store_true", help="the planner over tables that fill up")
+    parser.add_argument("--commits", action="store_true", help="transactions across shards, without Raft")
     parser.add_argument("--mirrored", action="store_true", help="only seeds with a second cluster, with --cluster")
     parser.add_argument("--watched-splits", action="store_true", help="only seeds with watches and frequent reshards")
     parser.add_argument("--cross-shard", action="store_true", help="only seeds with transactions across shards")
@@ -59,6 +72,7 @@ def main() -> int:
     gc.freeze()  # the modules live to the end
     gc.set_threshold(50_000, 20, 20)
     simulators = {"cluster": CLUSTER, "locks": LOCKS, "sdk": SDK, "archive": ARCHIVE, "split": SPLIT, "growth": GROWTH}
+    simulators["commits"] = COMMITS
     simulator = next((simulator for flag, simulator in simulators.items() if getattr(options, flag)), SHARDS)
     if options.seed is not None:
         return replay(simulator, options.seed, quiet=options.quiet, once=options.once)

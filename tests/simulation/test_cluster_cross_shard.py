@@ -6,19 +6,30 @@ from dataclasses import replace
 
 import pytest
 from cluster_sim.profile import draw_cluster
-from cluster_sim.serial_order import Request, check_serial_order, check_whole
+from cluster_sim.serial_order import Request, check_serial_order
 from cluster_sim.world import run_cluster
 from flotta_embedded.testing.checkers import SafetyViolation
 
 X, Y = ("left", b"x"), ("right", b"y")
 
 
-def request(tag, reads, writes=(), span=(1, 9), succeeded=True):
-    return Request(tag, lists(reads), tuple(writes), *span, succeeded)
+def request(tag, reads, writes=(), span=(1, 9), succeeded=True, **kinds):
+    return Request(tag, lists(reads), tuple(writes), *span, succeeded, **kinds)
 
 
 def lists(letters):
     return {key: tuple(tags) for key, tags in letters.items()}
+
+
+def changes(x, y):
+    """From the values of each key, such as "a ab - c"; a dash is a delete."""
+    return {key: [tuple(value.strip("-")) for value in values.split()] for key, values in ((X, x), (Y, y))}
+
+
+def lives_of_x(*others):
+    """`a` creates x and y, and `b` deletes x while it appends to y."""
+    second = request("b", {X: "a", Y: "a"}, [X, Y], (4, 5), deletes=(X,))
+    return [request("a", {X: "", Y: ""}, [X, Y], (2, 3)), second, *others]
 
 
 BOTH = request("a", {X: "", Y: ""}, [X, Y])
@@ -36,7 +47,16 @@ ANOMALIES = {
     "aborted read": ([request("a", {X: ""}, [X], succeeded=None), request("r", {X: "a"})], "", "", "r read"),
     "half done": ([request("a", {X: "", Y: ""}, [X, Y], succeeded=None)], "a", "", "only in"),
     "refused but done": ([request("a", {X: ""}, [X], succeeded=False)], "a", "", "was refused"),
-    "done twice": ([BOTH], "aa", "a", "twice"),
+    "done twice": ([BOTH], "a aa", "a", "twice"),
+    "absent in between": (lives_of_x(request("r", {X: "", Y: "a"})), "a -", "a ab", "found .* absent"),
+    "lost delete": (lives_of_x(), "a", "a ab", "b has committed"),
+    "lost row": ([BOTH], "a -", "a", "has lost"),
+    "swept while renewed": (
+        [request("a", {X: ""}, [X], expiring=(X,)), request("b", {X: "a"}, [X])],
+        "a - ab",
+        "",
+        "changes from",
+    ),
 }
 
 
@@ -53,18 +73,22 @@ def test_transactions_across_shards_survive_interrupted_gateways():
 def test_the_checker_finds(name):
     requests, x, y, message = ANOMALIES[name]
     with pytest.raises(SafetyViolation, match=message):
-        check_serial_order(requests, lists({X: x, Y: y}))
+        check_serial_order(requests, changes(x, y))
 
 
 def test_a_request_without_an_answer_may_commit_late_or_never():
     late = request("a", {X: "", Y: ""}, [X, Y], (1, 0), succeeded=None)
     never = request("b", {X: ""}, [X], (2, 0), succeeded=None)
     reads = [request("r", {X: ""}, span=(3, 4)), request("s", {Y: "a"}, span=(5, 6))]
-    assert check_serial_order([late, never, *reads], lists({X: "a", Y: "a"})) == 3
+    assert check_serial_order([late, never, *reads], changes("a", "a")) == 3
+
+
+@pytest.mark.parametrize("y", ["", "ab"])
+def test_a_read_may_have_seen_any_absence_of_a_key(y):
+    assert check_serial_order(lives_of_x(request("r", {X: "", Y: y})), changes("a -", "a ab")) == 3
 
 
 def test_a_snapshot_has_all_of_a_transaction_or_nothing():
-    check_whole([BOTH], lists({X: "a", Y: "a"}))
-    check_whole([BOTH], lists({X: "a"}))
+    check_serial_order([BOTH], changes("a", "a"), [lists({X: "a", Y: "a"}), lists({X: "a"}), lists({X: "", Y: ""})])
     with pytest.raises(SafetyViolation, match="half of a"):
-        check_whole([BOTH], lists({X: "a", Y: ""}))
+        check_serial_order([BOTH], changes("a", "a"), [lists({X: "a", Y: ""})])

@@ -71,6 +71,7 @@ from shard_sim.store import digest_of
 from cluster_sim import splits
 from cluster_sim.functions import FUNCTIONS, at_once
 from cluster_sim.links import GatewayLink
+from cluster_sim.stored_changes import ReportingReplicas
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine, Mapping, Sequence
@@ -236,7 +237,8 @@ class StorageProcess(ClusterNode):
         settings, clock, turns = self.settings, self.clock, Turns()
         directory = SimDirectory(self)
         self.model = model = MapModel(directory.identity.cluster_id)
-        self.table = replicas = ReplicaTable()
+        is_followed = self.cluster.profile.cross_shard
+        self.table = replicas = ReportingReplicas(self.cluster.cross_shard.changes) if is_followed else ReplicaTable()
         self.peers = PeerClocks()
         link = CoordinatorLink(settings.coordinators, self.dial())
         asker = MembershipAsker(self.dial())

@@ -1,0 +1,236 @@
+"""Clients that commit transactions across the shards of two tables, beside plain requests, scans and snapshots.
+
+They append to lists, delete them and give them TTLs, and `serial_order.py` checks the outcome. Each simulator has a
+subclass that knows the way to its gateways.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Sequence
+from itertools import count
+from random import Random
+from typing import Any
+
+from flotta_cluster.requests.row_digest import digest_of_rows
+from flotta_embedded.testing.checkers import SafetyViolation
+from flotta_embedded.testing.transcript import Transcript
+from flotta_proto.flotta import kv_tables_pb2
+from flotta_proto.flotta import txn_pb2 as pb
+from flotta_proto.flotta.kv_tables_pb2_grpc import KvStub
+from flotta_proto.flotta.txn_pb2_grpc import CrossShardStub, SnapshotsStub, TransactionsStub
+from flotta_proto.kvdb import gateway_pb2 as kv
+
+from cluster_sim.serial_order import Key, Lists, Request, check_serial_order
+from cluster_sim.stored_changes import StoredChanges
+
+# Both tables have tags. The last two keys of each share theirs, and so are a range within one shard.
+NAMES = {"left": (b"la", b"lb", b"{l}1", b"{l}2"), "right": (b"ra", b"rb", b"{r}1", b"{r}2")}
+KEYS = tuple((table, name) for table, names in NAMES.items() for name in names)
+ATTEMPTS_MAX = 4
+IN_DOUBT = (kv.Status.TIMEOUT, kv.Status.INTERNAL)
+CONFLICTS = (kv.Status.VERSION_MISMATCH, kv.Status.ALREADY_EXISTS, kv.Status.NOT_FOUND)
+STRONG, EVENTUAL = kv.ReadOptions(consistency=kv.STRONG), kv.ReadOptions(consistency=kv.EVENTUAL)
+
+Rows = dict[Key, kv.KeyValue]
+Call = tuple[Any, str, Any]
+"""The stub, the method and the message."""
+
+
+class ListClients(ABC):
+    timeouts_s: Sequence[float] = (0.2, 0.5, 1.5, 5.0)
+    ttls_ms: Sequence[int] = (100, 400, 1_500)
+    fresh_reads: Sequence[kv.ReadOptions] = (STRONG,)  # these must see all that was acknowledged
+
+    def __init__(self, rng: Random, transcript: Transcript, wall_ms: Callable[[], int]) -> None:
+        self.changes = StoredChanges(KEYS)
+        self._rng, self._transcript, self._wall_ms = rng, transcript, wall_ms
+        self._count = transcript.count
+        self._stopped = False
+        self._events = count(1)
+        self._requests: list[Request] = []
+        self._in_doubt: list[tuple[Request, str, Call]] = []
+        self._snapshots: list[Lists] = []
+        self._keys = rng.choice((KEYS, KEYS[:4], rng.sample(KEYS, 4), rng.sample(KEYS, 3), rng.sample(KEYS, 2)))
+        # Shares of all requests, or of all writes.
+        self._scans, self._gets, self._read_only = (rng.choice((0.03, 0.1, 0.4)) for _ in range(3))
+        self._deletes, self._expiring = rng.choice((0, 0.1, 0.5)), rng.choice((0, 0.1, 0.7))
+
+    @abstractmethod
+    async def _ask(self, call: Call, timeout_s: float) -> Any:
+        """The answer of some gateway; None if the call failed."""
+
+    async def _send(self, call: Call, request: Request) -> Any:
+        """One attempt of a request that may write."""
+        return await self._ask(call, self._rng.choice(self.timeouts_s))
+
+    def stop(self) -> None:
+        """No new request begins."""
+        self._stopped = True
+
+    async def loop(self, think_s: float) -> None:
+        rng = self._rng
+        while not self._stopped:
+            await asyncio.sleep(rng.random() * think_s)
+            if rng.random() < self._scans:
+                await self._scan(rng.choice(self._keys)[0], is_snapshot=rng.random() < 0.7)
+            elif rng.random() < self._gets:
+                for key in rng.choices(self._keys, k=3):
+                    await self._read([key], rng.choice(self.fresh_reads))
+            else:
+                await self._transact()
+
+    async def resolve_doubts(self) -> None:
+        """Repeat each request with an unknown outcome until it is answered."""
+        while self._in_doubt:
+            await self._commit(*self._in_doubt.pop(), in_doubt=True)
+
+    async def read_all(self) -> None:
+        while await self._read(KEYS, STRONG) is None:  # noqa: ASYNC110 - each time is another attempt
+            await asyncio.sleep(0.2)
+
+    def check(self) -> None:
+        """Once no part is open any more."""
+        changes = self.changes.in_order()
+        self._count("cross_shard_checked", check_serial_order(self._requests, changes, self._snapshots))
+        self._count("cross_shard_removals", sum(values.count(()) for values in changes.values()))
+
+    async def _transact(self) -> None:
+        rng = self._rng
+        keys = rng.sample(self._keys, min(len(self._keys), rng.choice((1, 2, 2, 2, 3, 4))))
+        scanned = rng.choice(keys)[0] if len(keys) > 1 and rng.random() < 0.2 else ""
+        keys += [(scanned, name) for name in NAMES.get(scanned, ())[2:] if (scanned, name) not in keys]
+        # A guess stands for a read of long ago. An eventual read passes locks, so the commit that follows meets them.
+        guessed = {keys[-1]: kv.KeyValue()} if rng.random() < self._deletes else {}
+        rows = await self._read([key for key in keys if key not in guessed], rng.choice((STRONG, EVENTUAL)))
+        if rows is None:
+            return
+        rows |= guessed
+        # Mostly the first key is written, which makes its shard the home.
+        writes = tuple(key for key in keys if rng.random() < (0.85 if key == keys[0] else 0.5))
+        writes = tuple(keys) if len(keys) == 1 else () if rng.random() < self._read_only else writes
+        began = next(self._events)
+        request = Request(f"t{began}", _lists(rows), writes, began)
+        request.deletes = tuple(key for key in writes if rows[key].version and rng.random() < self._deletes)
+        request.expiring = tuple(key for key in writes if rng.random() < self._expiring)
+        way = "cross_shard" if len(rows) > 1 else rng.choice(("cross_shard", "one_shard", "plain", "plain"))
+        txns = _txns_of(request, rows, scanned, rng.choice(self.ttls_ms))
+        self._requests.append(request)
+        await self._commit(request, way, _call_of(way, txns, f"flotta:{self._wall_ms()}:cross-{began}"))
+        self._count("cross_shard_ranges", bool(scanned and request.succeeded))
+
+    async def _read(self, keys: Sequence[Key], options: kv.ReadOptions) -> Rows | None:
+        timeout_s = self._rng.choice(self.timeouts_s[:3])
+
+        async def get(key: Key) -> kv.KeyValue | None:
+            request = kv_tables_pb2.GetRequest(table=key[0], get=kv.GetRequest(key=key[1], options=options))
+            began = next(self._events)
+            answer = await self._ask((KvStub, "Get", request), timeout_s)
+            if answer is None or answer.status.code not in (kv.Status.OK, kv.Status.NOT_FOUND):
+                return None
+            row: kv.KeyValue = answer.kv
+            if options is not EVENTUAL:
+                self._saw({key: row}, began)
+            return row
+
+        found = await asyncio.gather(*map(get, keys))
+        rows = {key: row for key, row in zip(keys, found, strict=True) if row is not None}
+        return rows if len(rows) == len(keys) else None
+
+    def _saw(self, rows: Rows, began: int) -> None:
+        """Each row was read at a moment of its own."""
+        for key, tags in _lists(rows).items():
+            ended = next(self._events)
+            self._requests.append(Request(f"r{ended}", {key: tags}, (), began, ended, succeeded=True))
+            self._transcript.note("cross", f"r{ended} since {began}: {key} ends in {tags[-1:]}")
+
+    async def _scan(self, table: str, *, is_snapshot: bool) -> None:
+        began, timeout_s = next(self._events), self.timeouts_s[2]
+        if is_snapshot:
+            opened = await self._ask((SnapshotsStub, "Open", pb.OpenRequest(table=table)), 2 * timeout_s)
+            if opened is None or opened.status.code != kv.Status.OK:
+                return
+            snapshot = opened.snapshot
+            page = await self._ask((SnapshotsStub, "Scan", pb.ScanRequest(snapshot=snapshot, scan={})), timeout_s)
+            await self._ask((SnapshotsStub, "Close", pb.CloseRequest(snapshot=snapshot)), timeout_s)
+        else:
+            page = await self._ask((KvStub, "Scan", kv_tables_pb2.ScanRequest(table=table, scan={})), timeout_s)
+        if page is None or page.status.code != kv.Status.OK:
+            return
+        rows = {(table, row.key): row for row in page.entries}
+        if not page.next_page_token:
+            rows = {(table, name): kv.KeyValue() for name in NAMES[table]} | rows
+        self._transcript.note("cross", f"{'a snapshot' if is_snapshot else 'a scan'} since {began}")
+        self._saw(rows, began)
+        if is_snapshot:
+            self._snapshots.append(_lists(rows))
+            self._count("cross_shard_snapshots")
+
+    async def _commit(self, request: Request, way: str, call: Call, *, in_doubt: bool = False) -> None:
+        """All attempts have one request id."""
+        rng = self._rng
+        for _ in range(ATTEMPTS_MAX):
+            answer = await self._send(call, request)
+            if answer is None or answer.status.code not in (kv.Status.OK, *CONFLICTS):
+                in_doubt |= answer is None or answer.status.code in IN_DOUBT
+                await asyncio.sleep(rng.random() * self.timeouts_s[0] / 2)
+                continue
+            succeeded = answer.status.code == kv.Status.OK and (way == "plain" or answer.succeeded)
+            if request.succeeded is None:
+                request.succeeded, request.ended = succeeded, next(self._events)
+                self._count(f"{way}_{'commits' if succeeded else 'conflicts'}")
+                self._count("cross_shard_retries_answered", in_doubt)
+            elif request.succeeded != succeeded:
+                raise SafetyViolation(f"{request.tag} was answered {request.succeeded}, and its repeat {succeeded}")
+            if not request.writes or rng.random() < 0.85:  # otherwise it comes again, as if the answer were lost
+                break
+        if request.succeeded is None and in_doubt:
+            self._in_doubt.append((request, way, call))
+        elif request.succeeded is None:
+            request.succeeded = False
+        read = {key[1]: tags[-1:] for key, tags in request.reads.items()}
+        text = f"read {read}, wrote {request.writes}, deleted {request.deletes}: {request.succeeded}"
+        self._transcript.note("cross", f"{request.tag} {way} {text}")
+
+
+def _lists(rows: Rows) -> Lists:
+    return {key: tuple(row.value.decode().split()) for key, row in rows.items()}
+
+
+def _txns_of(request: Request, rows: Rows, scanned: str, ttl_ms: int) -> dict[str, pb.Txn]:
+    """By table. `scanned`: the table whose range is compared as a whole, instead of its keys."""
+    txns, in_range = dict[str, pb.Txn](), NAMES.get(scanned, ())[2:]
+    for key, row in rows.items():
+        table, name = key
+        txn = txns.setdefault(table, pb.Txn())
+        if name not in in_range:
+            txn.compares.add(key=name, target=pb.Compare.VERSION, version=row.version)
+        if key in request.deletes:
+            txn.success.add(delete=pb.DeleteStep(key=name))
+        elif key in request.writes:
+            value = b"%s %s" % (row.value, request.tag.encode())
+            txn.success.add(put=pb.PutStep(key=name, value=value, ttl_ms=ttl_ms * (key in request.expiring)))
+    if scanned:
+        digest = digest_of_rows((name, version) for name in in_range if (version := rows[scanned, name].version))
+        txns[scanned].compares.add(key=in_range[0], range_end=in_range[-1] + b"z", target=pb.Compare.ROWS, value=digest)
+    return txns
+
+
+def _call_of(way: str, txns: dict[str, pb.Txn], request_id: str) -> Call:
+    context = kv.RequestContext(request_id=request_id)
+    if way == "cross_shard":
+        tables = [pb.CrossShardRequest.Table(name=table, txn=txn) for table, txn in txns.items()]
+        return CrossShardStub, "Commit", pb.CrossShardRequest(tables=tables, ctx=context)
+    ((table, txn),) = txns.items()
+    if way == "one_shard":
+        return TransactionsStub, "Commit", pb.CommitRequest(table=table, txn=txn, ctx=context)
+    version, step = txn.compares[0].version, txn.success[0]
+    options = kv.WriteOptions(
+        require_idempotency=True, ttl_ms=step.put.ttl_ms, if_version_equals=version, if_not_exists=not version
+    )
+    if step.HasField("delete"):
+        delete = kv.DeleteRequest(ctx=context, key=step.delete.key, options=options)
+        return KvStub, "Delete", kv_tables_pb2.DeleteRequest(table=table, delete=delete)
+    put = kv.PutRequest(ctx=context, key=step.put.key, value=step.put.value, options=options)
+    return KvStub, "Put", kv_tables_pb2.PutRequest(table=table, put=put)

@@ -1,0 +1,1 @@
+"""The simulator of commits across shards: real gateways and request paths of nodes, without Raft and coordinators."""

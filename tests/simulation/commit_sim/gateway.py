@@ -1,0 +1,105 @@
+"""A gateway: the real faces and dispatcher. Each request to a node, and each reply, is a message of its own."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, Any
+
+from flotta_cluster.shard_map import ShardMap
+from flotta_gateway.core.deadlines import DeadlineLimits
+from flotta_gateway.dispatch.call import GatewayCall
+from flotta_gateway.dispatch.dispatcher import Dispatcher
+from flotta_gateway.dispatch.plain_requests import open_router
+from flotta_gateway.face_context import FaceContext
+from flotta_gateway.faces.flotta.cross_shard import CrossShardService
+from flotta_gateway.faces.flotta.kv_handlers import TableKvHandlers
+from flotta_gateway.faces.flotta.snapshots import SnapshotsService
+from flotta_gateway.faces.flotta.txns import TransactionHandlers
+from flotta_gateway.scanner import Scanner
+from flotta_gateway.settings import GatewaySettings
+from flotta_gateway.storage_link import Attempt
+from flotta_proto.flotta.kv_tables_pb2_grpc import KvStub
+from flotta_proto.flotta.storage_pb2 import DECIDE, FINISH, Operation, OperationKind, Reply
+from flotta_proto.flotta.txn_pb2_grpc import CrossShardStub, SnapshotsStub, TransactionsStub
+
+if TYPE_CHECKING:
+    from commit_sim.world import CommitWorld
+
+
+class CommitGateway:
+    """Also the `Maps` and the `StorageLinks` of its dispatcher."""
+
+    answered = True
+
+    def __init__(self, world: CommitWorld, settings: GatewaySettings, current: ShardMap) -> None:
+        self.world, self.current = world, current
+        self.is_dead = False  # then it sends nothing, and its clients get no answer
+        self._links = {address: _MessageLink(self, address) for address in world.nodes}
+        self.dispatcher = Dispatcher(self, self, world.uncounted, world, world.rng.random, settings)
+        scanner = Scanner(self.dispatcher, self, world, open_router(settings))
+        limits = DeadlineLimits(settings.deadline_default_ms, settings.deadline_max_ms)
+        context = FaceContext(self.dispatcher, None, scanner, world, None, limits, settings, jitter=world.rng.random)
+        self._services = {
+            KvStub: TableKvHandlers(context),
+            TransactionsStub: TransactionHandlers(context),
+            CrossShardStub: CrossShardService(context),
+            SnapshotsStub: SnapshotsService(context),
+        }
+
+    @property
+    def asked_ms(self) -> int:
+        return self.world.monotonic_ms()
+
+    def refresh_soon(self) -> None:
+        """Maps come by themselves."""
+
+    def take_map(self, following: ShardMap) -> None:
+        if following.version > self.current.version:
+            self.current = following
+            self.dispatcher.map_changed()
+
+    def link_to(self, address: str) -> _MessageLink:
+        return self._links[address]
+
+    async def serve(self, stub: Any, method: str, request: Any, timeout_s: float) -> Any:
+        context = SimpleNamespace(time_remaining=lambda: timeout_s)
+        answer = await getattr(self._services[stub], method)(request, context)
+        return None if self.is_dead else answer
+
+
+class _MessageLink:
+    """Implements `AttemptLink`."""
+
+    is_up, requests_open = True, 0
+
+    def __init__(self, gateway: CommitGateway, address: str) -> None:
+        self.address, self._gateway, self._world = address, gateway, gateway.world
+
+    def submit(self, attempts: Sequence[Attempt[GatewayCall]]) -> None:
+        for attempt in attempts:
+            self._world.before_message(self._gateway, attempt.owner.kind)
+            if not self._gateway.is_dead:
+                self._world.delays.send(partial(self._arrive, attempt), is_fragile=attempt.owner.kind == FINISH)
+
+    def has_sent(self, attempt: Attempt[GatewayCall]) -> bool:
+        return True
+
+    def forget(self, attempt: Attempt[GatewayCall]) -> bool:
+        attempt.dropped = True
+        return True
+
+    def _arrive(self, attempt: Attempt[GatewayCall]) -> None:
+        request = Operation.FromString(attempt.payload)
+        text = f"{OperationKind.Name(request.kind)} {attempt.number} {request.key!r} {request.request_id[-6:]}"
+        self._world.transcript.note(request.shard_id, text)
+        self._world.nodes[self.address].handler.handle([request], partial(self._answer, attempt))
+
+    def _answer(self, attempt: Attempt[GatewayCall], replies: Sequence[Reply], size: int) -> None:
+        self._world.delays.send(partial(self._reply, attempt, replies[0]), is_fragile=attempt.owner.kind == DECIDE)
+
+    def _reply(self, attempt: Attempt[GatewayCall], reply: Reply) -> None:
+        if not attempt.dropped:
+            attempt.dropped = True
+            self._gateway.dispatcher.replied(self.address, [(attempt, reply)])
