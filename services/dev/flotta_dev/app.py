@@ -102,6 +102,37 @@ class DevCluster:
                     raise
         return await start_gateway(GatewaySettings(**given))
 
+    def _storage_settings(self, directory: Path, shared: dict[str, Any]) -> StorageSettings:
+        settings = self._settings
+        return StorageSettings(
+            node_id=NODE_ID,
+            listen=ANY_PORT,
+            http_listen=ANY_PORT,
+            coordinators=(self.coordinator_address,),
+            data_dir=directory / NODE_ID,
+            memory_bytes=settings.memory_bytes,
+            functions=settings.functions,
+            function_ms=settings.function_ms,
+            zone=ZONE,
+            **shared,
+            tick_ms=TICK_MS,
+            election_ticks=ELECTION_TICKS,
+        )
+
+    def _admin_settings(self, directory: Path, api_key: SecretStr, shared: dict[str, Any]) -> AdminSettings:
+        settings = self._settings
+        return AdminSettings(
+            listen=f"{HOST}:{settings.admin_port}",
+            coordinators=(self.coordinator_address,),
+            api_key=api_key,
+            backup_dir=directory / BACKUPS,
+            archive=settings.archive,
+            archive_full_every=settings.archive_full_every,
+            archive_keep=settings.archive_keep,
+            archive_confirm_keep=settings.archive_confirm_keep,
+            **shared,
+        )
+
     async def _start_all(
         self, directory: Path, token: SecretStr, api_key: SecretStr, stack: contextlib.AsyncExitStack
     ) -> None:
@@ -127,22 +158,7 @@ class DevCluster:
         link = channel(self.coordinator_address, token.get_secret_value(), tls=settings.tls())
         stack.push_async_callback(link.close)
         await wait_until_reached(link, settings.ready_timeout_ms)
-        storage = await start_storage(
-            StorageSettings(
-                node_id=NODE_ID,
-                listen=ANY_PORT,
-                http_listen=ANY_PORT,
-                coordinators=coordinators,
-                data_dir=directory / NODE_ID,
-                memory_bytes=settings.memory_bytes,
-                functions=settings.functions,
-                function_ms=settings.function_ms,
-                zone=ZONE,
-                **shared,
-                tick_ms=TICK_MS,
-                election_ticks=ELECTION_TICKS,
-            )
-        )
+        storage = await start_storage(self._storage_settings(directory, shared))
         self._running.append(storage)
         self.storage_address = storage.address
         signed = {
@@ -157,20 +173,7 @@ class DevCluster:
             if gateway.other_ports
             else f"port {settings.regatta_port} is taken: clients of Armada and Regatta are not served"
         )
-        admin = await start_admin(
-            AdminSettings(
-                listen=f"{HOST}:{settings.admin_port}",
-                coordinators=coordinators,
-                api_key=api_key,
-                backup_dir=directory / BACKUPS,
-                archive=settings.archive,
-                archive_full_every=settings.archive_full_every,
-                archive_keep=settings.archive_keep,
-                archive_confirm_keep=settings.archive_confirm_keep,
-                **signed,
-                **shared,
-            )
-        )
+        admin = await start_admin(self._admin_settings(directory, api_key, signed | shared))
         self._running.append(admin)
         self.admin_url = f"{'https' if settings.tls_cert_file else 'http'}://{HOST}:{admin.port}"
         state = await bootstrap(link, NODE_ID, self.storage_address, ZONE, settings.shards, settings.ready_timeout_ms)

@@ -40,6 +40,14 @@ from flotta_gateway.storage_link import StorageLinkOptions
 from flotta_gateway.watches.watch_service import Watches
 
 
+def _link_options(settings: GatewaySettings) -> StorageLinkOptions:
+    return StorageLinkOptions(
+        requests_max=settings.node_operations_max,
+        bytes_max=settings.node_bytes_max,
+        connect_timeout_ms=settings.connect_timeout_ms,
+    )
+
+
 class GatewayCore:
     """`hello` makes the greeting to storage nodes, from the id of the cluster. `dial_source` connects to the source of
     mirrors. Tasks belong to `supervisor`."""
@@ -72,15 +80,10 @@ class GatewayCore:
             refresh_ms_min=settings.map_refresh_min_ms,
             jitter=jitter,
         )
-        options = StorageLinkOptions(
-            requests_max=settings.node_operations_max,
-            bytes_max=settings.node_bytes_max,
-            connect_timeout_ms=settings.connect_timeout_ms,
-        )
         permissions = Permissions(self.credentials)
         self.plain = PlainRequests(router or open_router(settings), permissions)
         self.credentials.on_change = self.plain.permissions_changed
-        self.links = LinkPool(supervisor, options, links, hello, jitter, self.plain.router)
+        self.links = LinkPool(supervisor, _link_options(settings), links, hello, jitter, self.plain.router)
         self.dispatcher = Dispatcher(
             self.maps,
             self.links,
@@ -104,20 +107,7 @@ class GatewayCore:
         self.other_gateways = OtherGateways(self.coordinators, clock)
         self.mirrors: Mirrors | None = None  # None: this gateway has no `mirror_source`
         if settings.mirror_source:
-            self.mirrors = Mirrors(
-                settings,
-                open_source(settings, dial_source or dialer(None, None), clock),
-                self.dispatcher,
-                self.maps,
-                self.coordinators,
-                self.other_gateways.newest,
-                clock,
-                jitter,
-                lambda name, work: supervisor.spawn(name, work, critical=False),
-            )
-            forward = partial(supervisor.spawn, "forwarded write", critical=False)
-            follows = None if settings.mirror_source_kind == ARMADA else partial(still_follows, self.dispatcher, clock)
-            self.dispatcher.source = SourceLink(self.mirrors, self.dispatcher, clock, forward, follows)
+            self._open_mirrors(settings, dial_source or dialer(None, None), clock, jitter)
         deadline_limits = DeadlineLimits(settings.deadline_default_ms, settings.deadline_max_ms)
         gateway = FaceContext(
             *(self.dispatcher, self.coordinators, self.scanner, clock, self.watches, deadline_limits, settings),
@@ -126,6 +116,22 @@ class GatewayCore:
             gateways=self.other_gateways.known,
         )
         self.faces = open_faces(gateway)
+
+    def _open_mirrors(self, settings: GatewaySettings, dial: Dial, clock: Clock, jitter: Callable[[], float]) -> None:
+        self.mirrors = Mirrors(
+            settings,
+            open_source(settings, dial, clock),
+            self.dispatcher,
+            self.maps,
+            self.coordinators,
+            self.other_gateways.newest,
+            clock,
+            jitter,
+            lambda name, work: self._supervisor.spawn(name, work, critical=False),
+        )
+        forward = partial(self._supervisor.spawn, "forwarded write", critical=False)
+        follows = None if settings.mirror_source_kind == ARMADA else partial(still_follows, self.dispatcher, clock)
+        self.dispatcher.source = SourceLink(self.mirrors, self.dispatcher, clock, forward, follows)
 
     def follow_map(self) -> None:
         """Begin to follow the shard map. Requests go to storage nodes only after this gateway knows the credentials of

@@ -128,17 +128,21 @@ class Backend:
         self.manager = ReplicaManager(parts, engine, registry, records, host, self.first_leaders, self.copies)
         self.compactor = Compactor(parts.replicas)
         self.health = HealthMonitor(host, parts.replicas, parts.stamps, catching_up)
+        self.recovery = PartRecovery(parts, host)
+        self._add_replica_notices()
+        self.sizes = SizeReporter(parts, self._leads, figures.bytes_of_spaces if figures else None)
+        host.on_role(self.heartbeats.role_changed)
+        host.on_event(self._event)
+
+    def _add_replica_notices(self) -> None:
+        parts, host = self._parts, self.host
         self.notices.add("replicas-without-leader", self.health.without_leader)
         self.notices.add(CATCHING_UP, lambda: self.health.notice)
         self.notices.add(
             "cannot-catch-up",
             lambda: starved_notice(host.starved_followers(), parts.replicas, parts.model.view.numbers),
         )
-        self.recovery = PartRecovery(parts, host)
         self.notices.add(KEYS_BLOCKED, self.recovery.notice)
-        self.sizes = SizeReporter(parts, self._leads, figures.bytes_of_spaces if figures else None)
-        host.on_role(self.heartbeats.role_changed)
-        host.on_event(self._event)
 
     def address_of(self, node_num: int) -> str | None:
         """The address on the newest map, or else the last one that this node knew."""

@@ -29,6 +29,7 @@ from flotta_storage.calls.functions import Functions, Ran
 from flotta_storage.calls.waiting_calls import Outbox, WaitingCall, each_id_once
 from flotta_storage.core.key_locks import Footprint
 from flotta_storage.core.limits import check_writable
+from flotta_storage.core.shard_state import ShardState
 from flotta_storage.replicas.replica_table import Replica
 from flotta_storage.requests import replies
 from flotta_storage.requests.shard_access import ShardAccess, request_limits
@@ -91,13 +92,7 @@ class Rounds:
             for call in calls:
                 call.answer(replies.not_leader(call.as_request(), self._shards.hints, role))
             return None, []
-        epoch = state.epoch if not state.sealed else -1
-        self._answer_moved([call for call in calls if call.epoch != epoch and not state.admits(call.epoch, call.key)])
-        if replica.mirror_progress() is not None:
-            for call in calls:
-                refused = replies.refused_by_mirror(call.as_request(), call.request_id, replica, role.term)
-                if refused is not None:
-                    call.answer(refused)
+        self._refuse_misplaced(calls, replica, state, role.term)
         known = before.guarded if before is not None else ()
         turn, repeats = each_id_once([call for call in calls if not call.is_answered], known)
         if not turn or self._functions is None:
@@ -138,7 +133,21 @@ class Rounds:
                 call.answer(replies.refused(call.as_request(), refusal))
             return None, left
         logged = ProposedRound(replica, joint, [call for call, _ in done], [found for _, found in done], now_ms)
-        entry = joint.entry()
+        self._propose(logged, done, stamp_ms)
+        return logged, left
+
+    def _refuse_misplaced(self, calls: Sequence[WaitingCall], replica: Replica, state: ShardState, term: int) -> None:
+        """Answer the calls whose keys have moved, and those that a mirror does not take."""
+        epoch = state.epoch if not state.sealed else -1
+        self._answer_moved([call for call in calls if call.epoch != epoch and not state.admits(call.epoch, call.key)])
+        if replica.mirror_progress() is not None:
+            for call in calls:
+                refused = replies.refused_by_mirror(call.as_request(), call.request_id, replica, term)
+                if refused is not None:
+                    call.answer(refused)
+
+    def _propose(self, logged: ProposedRound, done: Sequence[tuple[WaitingCall, Ran]], stamp_ms: int) -> None:
+        replica, entry = logged.replica, logged.joint.entry()
         entry.done.extend(
             done_of(call.key, call.request_id, call.value(), found.told()) for call, found in done if call.request_id
         )
@@ -146,7 +155,6 @@ class Rounds:
         timeout_ms = max(1, max(call.until_ms for call in logged.calls) - self._shards.groups.now_ms())
         payload = calls_payload(stamp_ms, entry)
         self._shards.groups.propose_many_with(replica.group, [payload], partial(self._settle, logged), timeout_ms)
-        return logged, left
 
     def end_late(self, waiting: Iterable[Sequence[WaitingCall]]) -> None:
         """Answer the waiting and running calls whose deadline has passed, even if a function before them still runs."""
