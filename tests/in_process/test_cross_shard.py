@@ -266,7 +266,7 @@ def test_a_scan_of_several_shards_and_a_request_id_without_a_time_are_refused(no
 def test_a_gateway_in_doubt_leaves_the_parts_to_the_home(node, monkeypatch):
     def lose_verdicts(parts, replica, entries, answer, outcomes):
         pairs = zip(entries, outcomes, strict=True)
-        done(parts, replica, entries, answer, [Unknown("") if e.request.kind == pb.DECIDE else one for e, one in pairs])
+        done(parts, replica, entries, answer, [Unknown("") if e.request.request_id else one for e, one in pairs])
 
     done, home_key, key = PartRequests._done, new_key(0), new_key()
     monkeypatch.setattr(PartRequests, "_done", lose_verdicts)
@@ -308,9 +308,3 @@ def test_a_split_and_a_merge_wait_for_an_open_part(num_shards):
         cluster.wait(10_000)
         assert len(cluster.world.map_rules.newest.shards) == num_shards
         assert [cluster.call(KvGatewayStub, "Get", GetRequest(key=key)).kv.value for key in keys] == [b"2"] * 6
-
-
-def test_a_half_upgraded_shard_is_named(node, monkeypatch):
-    monkeypatch.setattr(node.process.handler._shards, "levels", lambda nodes: 17)
-    status = commit(node, ("", puts(new_key(0), new_key()))).status
-    assert status.code == Status.PRECONDITION_FAILED and "a node of shard-1 runs a release without" in status.message

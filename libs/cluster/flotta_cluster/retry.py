@@ -33,6 +33,9 @@ ATTEMPTS_MAX = 64
 # The backoff that is returned to clients after UNAVAILABLE, NOT_LEADER and SHARD_MOVED, unless the node has named one.
 RETRY_AFTER_MS = 100
 PAUSE_MS_MIN = 2  # a pause leaves at least this time for the next attempt
+# A node waits at a lock for most of the time that is left. With less than this, its reply could miss the deadline, and
+# the client would get TIMEOUT instead of the reason.
+LOCKED_MS_MIN = 800
 
 _CERTAINLY_NOT = frozenset({KvCode.UNAVAILABLE, KvCode.NOT_LEADER, KvCode.SHARD_MOVED})
 # A repeated write may also get these: after the first attempt, the load, its table or the client's access may change.
@@ -71,6 +74,7 @@ class Failure:
     shard_count: int = 0  # the modulus by which the key's shard was found
     decided: bool = False  # the shard logged this answer under the request id, so it holds for every attempt
     mirrored: bool = False  # the table follows one of another cluster, which takes the writes
+    locked: bool = False  # a transaction across shards has locked a key
 
 
 def failure_of_reply(reply: Reply, address: str, shard_count: int) -> Failure:
@@ -96,6 +100,7 @@ def failure_of_reply(reply: Reply, address: str, shard_count: int) -> Failure:
         shard_count,
         reply.decided,
         reply.mirrored,
+        reply.locked,
     )
 
 
@@ -169,7 +174,7 @@ def decide(
         in_doubt=history.in_doubt or doubtful,
         tried=(*history.tried, failure.address),
     )
-    ended = history.attempts >= attempts_max
+    ended = history.attempts >= attempts_max or (failure.locked and remaining_ms < LOCKED_MS_MIN)
     if deduplicated and history.in_doubt and failure.code == KvCode.RATE_LIMITED:
         return final_answer(history, failure) if ended else _wait_out(history, failure, remaining_ms, jitter)
     lost = failure.code == KvCode.TIMEOUT

@@ -212,6 +212,7 @@ class Gateway:
             address=self._settings.advertised(self.port),
             regatta_url=self._settings.regatta_url(*self.other_ports),
             release=release(),
+            cross_shard_transactions=self._settings.cross_shard_transactions,
         )
         following = self.core.other_gateways.follow(own_record, self._notices, self.core.mirrors)
         self._supervisor.spawn("other gateways", following, critical=False)  # no request depends on it

@@ -13,7 +13,8 @@ never causes a request to be refused.
 
 from __future__ import annotations
 
-from typing import Final
+from collections.abc import Sequence
+from typing import Final, NamedTuple
 
 from flotta_cluster.errors import NoTable, RateLimited, ServiceError, Unavailable
 from flotta_cluster.permissions import ALL_TABLES, ANONYMOUS, Right
@@ -26,6 +27,15 @@ from flotta_gateway.core.key_budget import KeyBudget
 from flotta_gateway.dispatch.call import GatewayCall, Presented
 
 AHEAD_MS: Final = 1_000  # a credential may use this much of its limit at once
+
+
+class Usage(NamedTuple):
+    """The amounts that one request counts against the limits for one table."""
+
+    table_id: str
+    requests: int
+    size: int  # written bytes
+    keys: int
 
 
 class Permissions:
@@ -72,7 +82,7 @@ class Permissions:
         """Like `check_reader`, and count one request. Raises RateLimited as `spend` does."""
         self.check_reader(presented, table_id, table)
         if self.are_enforced and (holder := self._holder(presented)).is_limited:
-            self._spend(holder, table_id, now_ms, 1, 0, 1)
+            self._spend(holder, [Usage(table_id, 1, 0, 1)], now_ms)
 
     def is_unlimited(self, call: GatewayCall) -> bool:
         """Whether the credential of a call has no limits, and is valid for all services."""
@@ -99,9 +109,14 @@ class Permissions:
     def spend(self, call: GatewayCall, node_request: Operation, table_id: str, now_ms: float) -> None:
         """Count a request. Raises RateLimited while an exceeded limit has to be made up for."""
         holder = self._holder(call.presented)
-        if holder.is_limited:
+        if holder.is_limited and call.is_counted:
             written = 0 if _right_of(call) is Right.READ else len(call.key) + len(node_request.value)
-            self._spend(holder, table_id, now_ms, call.weight, written, _keys_of(call, node_request))
+            self._spend(holder, [Usage(table_id, call.weight, written, _keys_of(call, node_request))], now_ms)
+
+    def spend_together(self, usages: Sequence[Usage], now_ms: float) -> None:
+        """Like `spend`, for a request of the present task about several tables. All are counted, or none."""
+        if self.are_enforced and (holder := self.caller()).is_limited:
+            self._spend(holder, usages, now_ms)
 
     def count_scanned(self, table_id: str, keys: int, now_ms: float) -> None:
         """Count the keys that a scan has found."""
@@ -127,22 +142,20 @@ class Permissions:
         budget.per_second = limit
         return budget
 
-    def _spend(
-        self, holder: KnownCredential, table_id: str, now_ms: float, requests: int, size: int, keys: int
-    ) -> None:
-        scope = table_id if table_id in holder.limits else ALL_TABLES
-        limits = holder.limits.get(scope)
-        if limits is None:
-            return
-        spent = (("requests", limits.rate, requests), ("bytes", limits.bytes, size), ("keys", limits.keys, keys))
-        for unit, limit, amount in spent:
+    def _spend(self, holder: KnownCredential, usages: Sequence[Usage], now_ms: float) -> None:
+        spent = []
+        for table_id, requests, size, keys in usages:
+            scope = table_id if table_id in holder.limits else ALL_TABLES
+            if (limits := holder.limits.get(scope)) is not None:
+                units = ("requests", limits.rate, requests), ("bytes", limits.bytes, size), ("keys", limits.keys, keys)
+                spent += [(scope, unit, limit, amount) for unit, limit, amount in units if limit and amount]
+        for scope, unit, limit, _ in spent:
             wait_ms = self._repaid_ms.get((holder.name, scope, unit), 0.0) - now_ms - AHEAD_MS
-            if limit and amount and wait_ms > 0:
+            if wait_ms > 0:
                 text = f"credential {holder.name} is over its limit of {limit} {unit}/s for {wait_ms / 1000:.1f} s more"
                 raise RateLimited(text, retry_after_ms=int(wait_ms) + 1)
-        for unit, limit, amount in spent:
-            if limit and amount:
-                self._charge(holder, scope, unit, limit, amount, now_ms)
+        for scope, unit, limit, amount in spent:
+            self._charge(holder, scope, unit, limit, amount, now_ms)
 
     def _charge(self, holder: KnownCredential, scope: str, unit: str, limit: int, amount: int, now_ms: float) -> None:
         key = (holder.name, scope, unit)
@@ -190,6 +203,6 @@ def _right_of(call: GatewayCall) -> Right:
 def _keys_of(call: GatewayCall, node_request: Operation) -> int:
     """The number of keys that a request names."""
     if call.kind not in (TXN, READ_TXN):
-        return call.keys or call.weight
+        return call.weight
     txn = Txn.FromString(node_request.value)
     return len(txn.compares) + len(txn.success) + len(txn.failure)

@@ -1,11 +1,12 @@
 """`transact` over keys of several shards and tables, against a real cluster."""
 
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import pytest
 from flotta import Client, InvalidArgumentError, NoTableError, OutcomeUnknownError
 from flotta_gateway.app import start as start_gateway
+from flotta_gateway.faces.flotta import face as flotta_face
 from flotta_gateway.settings import GatewaySettings
 from whole_cluster import ANY, running_in_thread
 
@@ -128,6 +129,10 @@ def test_an_error_on_outdated_rows_of_another_table_reruns_the_function(client):
     assert (valid, balances(client, "a")) == ([False, True], [100])
 
 
+def test_the_empty_name_is_the_table_default(client):
+    assert client.transact(lambda t: (t.put("a", "1"), t.table("").get("a").value))[1] == b"1"
+
+
 def test_a_missing_table_changes_nothing(client):
     with pytest.raises(NoTableError, match="nowhere"):
         client.transact(lambda t: (t.delete("a"), t.table("nowhere").put("k", "v")))
@@ -148,8 +153,17 @@ def test_a_refusal_after_a_lost_answer_proves_nothing(client, monkeypatch, servi
     assert [name for name, _ in sent] == [service]
 
 
-def test_a_gateway_with_the_setting_off_refuses(served, client):
+@pytest.mark.parametrize(
+    "reason", ["`cross_shard_transactions` turned off", "does not support transactions across shards; upgrade it"]
+)
+def test_a_gateway_with_the_setting_off_or_of_an_earlier_release_refuses(served, client, monkeypatch, reason):
+    def earlier_face(context):
+        face = flotta_face(context)
+        return replace(face, services=[one for one in face.services if not one[2].endswith(ACROSS)])
+
     loop, cluster = served
+    if "upgrade" in reason:
+        monkeypatch.setattr("flotta_gateway.faces.flotta.face", earlier_face)
     client.transact(transfer("a", "b"))
     settings = GatewaySettings(listen=ANY, http_listen=ANY, coordinators=(cluster.coordinator,), **cluster.shared)
     gateway = loop.run(start_gateway(settings))
@@ -158,8 +172,8 @@ def test_a_gateway_with_the_setting_off_refuses(served, client):
             other._calls.cluster.layouts.update(client._calls.cluster.layouts)  # as after a change of gateways
             with pytest.raises(InvalidArgumentError, match=r"must be in one shard.*with tags") as refused:
                 other.transact(transfer("a", "b"))
-            assert "cross_shard_transactions" in refused.value.__notes__[0]
-            with pytest.raises(InvalidArgumentError, match="cross_shard_transactions"):
+            assert reason in refused.value.__notes__[0]
+            with pytest.raises(InvalidArgumentError, match=reason):
                 other.transact(lambda t: (t.delete("a"), t.table("orders").delete("7")))
     finally:
         loop.run(gateway.stop())

@@ -20,6 +20,7 @@ from contextlib import nullcontext
 from dataclasses import dataclass, field, replace
 from typing import Any, Generic, TypeVar, overload
 
+from flotta_cluster.hashing import DEFAULT_TABLE
 from flotta_cluster.ranges import bounds_of
 from flotta_cluster.requests.row_digest import digest_of_rows
 from flotta_cluster.requests.txn_checks import STEPS_MAX
@@ -126,7 +127,7 @@ class AsyncTurn:
 
 @dataclass(slots=True)
 class _Accesses:
-    """What one run of the function has read and written in one table."""
+    """The reads and writes of one run of the function in one table."""
 
     read: dict[bytes, Entry | None] = field(default_factory=dict)
     ranges: list[pb.Compare] = field(default_factory=list)
@@ -176,7 +177,7 @@ class AsyncTransaction(Generic[V]):
         self._turn = turn
         self._attempts = attempts
         self._state, self._lock = state, state.lock
-        mine = state.tables.setdefault(calls.table, _Accesses())
+        mine = state.tables.setdefault(calls.table or DEFAULT_TABLE, _Accesses())
         self._read, self._ranges, self._written = mine.read, mine.ranges, mine.written
 
     @overload
@@ -229,7 +230,7 @@ class AsyncTransaction(Generic[V]):
 
     async def _take_turn(self, key: bytes) -> None:
         """Wait if transactions of this process queue at the key, and take over what the last one has committed."""
-        turn, place = self._turn, (self._calls.table, key)
+        turn, place = self._turn, (self._calls.table or DEFAULT_TABLE, key)
         await turn.take(place, self._attempts.deadline_s, only_if_queued=True)
         if turn.place == place:
             entry, turn.queue.entry = turn.queue.entry, None

@@ -30,8 +30,8 @@ LAYOUTS_MAX = 1_000
 def answer_to(
     calls: Calls, txns: Mapping[str, pb.Txn], attempts: Attempts
 ) -> pb.CommitResponse | pb.CrossShardResponse:
-    """The answer to a transaction, given by table. A refusal may be returned or raised. Get steps run only if the
-    transaction is in one shard."""
+    """Commit a transaction, given by table. A refusal may be returned or raised. Get steps run only if the transaction
+    is in one shard."""
     if len(txns) > 1:
         return _across_shards(calls, txns, attempts)
     ((table, txn),) = txns.items()
@@ -59,7 +59,7 @@ def answer_to(
 
 
 def _across_shards(calls: Calls, txns: Mapping[str, pb.Txn], attempts: Attempts) -> pb.CrossShardResponse:
-    """The answer with the status OK. Any other is raised."""
+    """Commit across shards, and return the response. Raises an error unless its status is OK."""
     tables = [pb.CrossShardRequest.Table(name=name, txn=_part_of(txn)) for name, txn in txns.items()]
     tables.sort(key=lambda table: (not _begins_with_written_key(table.txn), not table.txn.success))
     request, writes = pb.CrossShardRequest(tables=tables), bool(tables[0].txn.success)
@@ -81,7 +81,7 @@ def _across_shards(calls: Calls, txns: Mapping[str, pb.Txn], attempts: Attempts)
 
 
 def _part_of(txn: pb.Txn) -> pb.Txn:
-    """Without get steps, and with the compares of written keys first. The shard of the first key decides, and logs an
+    """Drop the get steps, and put the compares of written keys first. The shard of the first key decides, and logs an
     entry in any case."""
     steps = [step for step in txn.success if not step.HasField("get")]
     written = set(map(_key_of, steps))

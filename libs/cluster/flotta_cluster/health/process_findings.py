@@ -111,6 +111,7 @@ def findings_of(
         *_of_coordinators(told.answers, state, advice, is_served=is_served),
         *(notes if state is None else judge(state, notes, shards, {one.subject for one in probed})),
         *probed,
+        *_outdated_admins(told.answers),
         *_remarks(named, others, told.answers),
     )
 
@@ -188,6 +189,18 @@ def _of_coordinators(
         yield from (finding_of_notice(notice.kind, address, notice.text) for notice in answer.notices)
     if state is not None and all(answer.nodes is None for answer in answers):
         yield ClusterFinding("nodes-unheard", "", "no coordinator returned the nodes' warnings")
+
+
+def _outdated_admins(answers: Sequence[CoordinatorAnswer]) -> Iterator[ClusterFinding]:
+    """Admin services whose backups can have half of a transaction across shards, while a gateway accepts those."""
+    lists = [answer.gateways for answer in answers if answer.gateways is not None]
+    if any(gateway.cross_shard_transactions for listed in lists for gateway in listed.gateways):
+        for address in sorted({one.address for listed in lists for one in listed.admins if not one.whole_backups}):
+            text = (
+                f"admin service {address} runs a release whose backups and restores can contain half of a transaction "
+                "across shards: upgrade it, and then take a new backup"
+            )
+            yield ClusterFinding("admin-outdated", address, text)
 
 
 def _remarks(

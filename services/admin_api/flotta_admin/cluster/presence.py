@@ -33,7 +33,7 @@ class AdminPresence:
 
     def __init__(self, coordinators: CoordinatorClient, listen: str, notices: Callable[[], Mapping[str, str]]) -> None:
         self._coordinators = coordinators
-        self._mine = AdminService(admin_id=uuid4().hex, address=named(listen), release=release())
+        self._mine = AdminService(admin_id=uuid4().hex, address=named(listen), release=release(), whole_backups=True)
         self._notices = notices
         self._log = get_logger("admin.presence")
 

@@ -8,6 +8,7 @@ Invariants:
   in an earlier attempt, so the home is asked even then.
 - Parts are aborted only before the decide is sent, or after a verdict of the home's log. Other refusals prove nothing.
 - A decide is repeated only at the Raft group that the parts name.
+- Parts are prepared only for a home that has logged a decide before, so all its replicas can log `kv.fence`.
 """
 
 from __future__ import annotations
@@ -44,14 +45,18 @@ from flotta_gateway.cross_shard.parts import (
 from flotta_gateway.dispatch.call import GatewayCall
 from flotta_gateway.dispatch.node_call import NodeCall, RequestFailed, answers_to
 from flotta_gateway.face_context import FaceContext
+from flotta_gateway.permissions import Usage
 
 FINISH_MS: Final = 1_000  # after that, the shards ask the home
 FENCES_MAX: Final = 10_000
+_REFUSALS: Final = (KvCode.INVALID_ARGUMENT, KvCode.PRECONDITION_FAILED)  # a retry of the decide would get the same
 _CHANGING: Final = "nothing was written: the shards of the transaction are being changed, or wait for another shard"
 
 
 class _PartCall(NodeCall):
     """A request to the shard of a part. It never goes to a shard that has taken that one's keys."""
+
+    is_counted = False  # the whole transaction has been
 
     def __init__(
         self,
@@ -64,7 +69,6 @@ class _PartCall(NodeCall):
         super().__init__(request, deadline_ms, done)
         self.table, self.part = part.table, part
         self.right = Right.WRITE if part.txn.success else Right.READ
-        self.keys = len(part.txn.compares) + len(part.txn.success)
         self.node_request = request
         add_trace(request, context)
 
@@ -88,7 +92,7 @@ class CrossShardCommits:
         self._fences: dict[int, int] = {}  # by group
 
     async def commit(self, request: CrossShardRequest, deadline_ms: float) -> CrossShardResponse:
-        """Raises a ServiceError or RequestFailed. Only TIMEOUT and INTERNAL leave the outcome open."""
+        """Commit, or raise a ServiceError or RequestFailed. Only TIMEOUT and INTERNAL leave the outcome open."""
         check_request(request, self._limits)
         commit = _Commit(self._gateway, self._fences, request, deadline_ms)
         try:
@@ -124,7 +128,9 @@ class _Commit:
         while True:
             stale += 1
             current = gateway.scanner.maps.current
-            self._check_tables(current)
+            table_ids = self._check_tables(current)
+            if not stale:
+                self._count(table_ids)
             try:
                 parts = divide(self._request, current)
             except NoRoute as lacking:
@@ -139,15 +145,26 @@ class _Commit:
             if stale or not verdict.fence or verdict.is_held:  # a raised fence alone needs no pause
                 await gateway.scanner.pause(min(stale // 4, 3), self._deadline_ms, _CHANGING)
 
-    def _check_tables(self, current: ShardMap) -> None:
-        """Before each attempt, so that a refused transaction locks nothing."""
-        caller = self._gateway.permissions.caller()
+    def _check_tables(self, current: ShardMap) -> list[str]:
+        """Return the ids of the tables. Runs before each attempt, so that a refused transaction locks nothing."""
+        caller, table_ids = self._gateway.permissions.caller(), []
         for table in self._request.tables:
             routes, writes = current.table(table.name), bool(table.txn.success)
             if routes is None:
                 raise self._gateway.permissions.missing_table(caller, table.name)
             caller.require(Right.WRITE if writes else Right.READ, routes.table_id, table.name)
             check_table(table.name, routes, writes=writes)
+            table_ids.append(routes.table_id)
+        return table_ids
+
+    def _count(self, table_ids: Sequence[str]) -> None:
+        """Count all tables against the caller's limits at once. If the steps were counted, the prepares of a large
+        transaction would always have its decide refused."""
+        amounts = [
+            Usage(table_id, 1, txn.ByteSize() if txn.success else 0, len(txn.compares) + len(txn.success))
+            for table_id, txn in zip(table_ids, (table.txn for table in self._request.tables), strict=True)
+        ]
+        self._gateway.permissions.spend_together(amounts, self._gateway.clock.monotonic_ms())
 
     def _response(self, verdict: Verdict, parts: Sequence[ShardPart]) -> CrossShardResponse:
         routes = {part.table: part.route for part in parts}
@@ -176,6 +193,9 @@ class _Commit:
         attempt_id = self._gateway.clock.wall_ms().to_bytes(8, "big") + self._random()
         fence = self._fences.get(home.group, 0)
         attempt = pb.Attempt(id=attempt_id, home_group=home.group, fence=fence, map_version=map_version)
+        if others and home.group not in self._fences:
+            first = await self._decline(home, attempt)
+            return self._undecided(home, first, writes=False) if isinstance(first, Failure) else first
         finish: pb.Finish | None = pb.Finish(attempt_id=attempt_id)  # None: only the home knows how the parts end
         try:
             verdicts = await self._prepare(attempt, others)
@@ -195,14 +215,23 @@ class _Commit:
                 votes=[verdict.vote for verdict in verdicts if verdict.HasField("vote")],
                 has_conflict=has_conflict,
             )
-            finish = None
+            if self._request_id:  # without writes, a commit and an abort are the same
+                finish = None
             (answer,), was_sent = await self._ask(DECIDE, [(home, decide)])
-            if isinstance(answer, Failure):
-                finish = None if was_sent else pb.Finish(attempt_id=attempt_id)
-                return self._undecided(home, answer)
-            verdict = self._decided(home, answer)
-            finish = pb.Finish(attempt_id=attempt_id, decision=verdict.decision if verdict.decision.votes else None)
-            return verdict
+            if isinstance(answer, Reply):
+                verdict = self._decided(home, answer)
+                finish = _finish_of(attempt, verdict)
+                return verdict
+            if not was_sent:
+                finish = pb.Finish(attempt_id=attempt_id)
+            elif finish is None and others and answer.code in _REFUSALS:
+                # Otherwise the keys stay locked until their shards ask the home, and block the caller's own retry.
+                ended = await self._decline(home, attempt)
+                if isinstance(ended, Verdict):
+                    finish = _finish_of(attempt, ended)
+                    if ended.kind == Verdict.COMMITTED:  # by a late duplicate of the decide
+                        return ended
+            return self._undecided(home, answer, writes=bool(self._request_id))
         finally:
             if finish is not None:
                 self._finish(others, finish)
@@ -221,6 +250,15 @@ class _Commit:
                 raise RequestFailed(_not_written(answer))
         return verdicts
 
+    async def _decline(self, home: ShardPart, attempt: pb.Attempt) -> Verdict | Failure:
+        """Have the home end the attempt, and report its fence. Leaders log a decide without a part as declined."""
+        (answer,), _ = await self._ask(DECIDE, [(home, pb.Decide(attempt=attempt, epoch=home.route.epoch))])
+        if isinstance(answer, Failure):
+            return answer
+        verdict = self._decided(home, answer)
+        verdict.ClearField("refusal")
+        return verdict
+
     def _decided(self, home: ShardPart, reply: Reply) -> Verdict:
         verdict = Verdict.FromString(reply.value)
         if len(self._fences) >= FENCES_MAX:
@@ -228,10 +266,11 @@ class _Commit:
         self._fences[home.group], self._time_ms = verdict.fence, reply.time_ms
         return verdict
 
-    def _undecided(self, home: ShardPart, failure: Failure) -> Verdict:
-        """The decide has no verdict. If its shard has merged, the request id has moved with the keys."""
-        self.in_doubt |= bool(self._request_id) and failure.code in (KvCode.TIMEOUT, KvCode.INTERNAL)
-        if self._is_gone(home):
+    def _undecided(self, home: ShardPart, failure: Failure, *, writes: bool) -> Verdict:
+        """Handle a decide that has no verdict. If its shard has merged, the request id has moved with the keys."""
+        self.in_doubt |= writes and failure.code in (KvCode.TIMEOUT, KvCode.INTERNAL)
+        has_time = self._gateway.clock.monotonic_ms() < self._deadline_ms
+        if self._is_gone(home) or (not writes and failure.code is KvCode.TIMEOUT and has_time):
             return Verdict(kind=Verdict.STALE)
         raise RequestFailed(failure if self.in_doubt else _not_written(failure))
 
@@ -242,19 +281,18 @@ class _Commit:
     async def _ask(
         self, kind: OperationKind.ValueType, asked: Sequence[tuple[ShardPart, Message]]
     ) -> tuple[list[Reply | Failure], bool]:
-        """The answers, and whether any request may have left this gateway."""
+        """Send one request to each part. Returns the answers, and whether any request may have left this gateway."""
         dispatcher, made = self._gateway.dispatcher, list[GatewayCall]()
 
         def submit(calls: Sequence[GatewayCall]) -> None:
             made.extend(calls)
-            dispatcher.submit_to_shards(calls, each_counts=True)
+            dispatcher.submit_to_shards(calls)
 
-        request_id = self._request_id if kind == DECIDE else ""
         make = [
             partial(
                 _PartCall,
                 part,
-                Operation(kind=kind, key=part.key, value=message.SerializeToString(), request_id=request_id),
+                _operation_of(kind, part, message),
                 self._request.ctx,
                 self._deadline_ms,
             )
@@ -264,7 +302,7 @@ class _Commit:
         return answers, any(call.route is not None or call.history.attempts for call in made)
 
     def _finish(self, parts: Sequence[ShardPart], finish: pb.Finish) -> None:
-        """The answers are not awaited. No permission is needed, because the locks must be released in any case."""
+        """Send the finishes, without waiting. They need no permission: the locks must be released in any case."""
         value, until_ms = finish.SerializeToString(), self._gateway.clock.monotonic_ms() + FINISH_MS
         calls = []
         for part in parts:
@@ -275,13 +313,23 @@ class _Commit:
             self._gateway.dispatcher.submit_to_shards(calls)
 
 
+def _operation_of(kind: OperationKind.ValueType, part: ShardPart, message: Message) -> Operation:
+    request_id = message.request_id.decode() if isinstance(message, pb.Decide) else ""
+    return Operation(kind=kind, key=part.key, value=message.SerializeToString(), request_id=request_id)
+
+
+def _finish_of(attempt: pb.Attempt, verdict: Verdict) -> pb.Finish:
+    return pb.Finish(attempt_id=attempt.id, decision=verdict.decision if verdict.decision.votes else None)
+
+
 def _not_written(failure: Failure) -> Failure:
-    """A step that cannot commit anything has failed."""
+    """Return the failure of a step that cannot commit anything, as the client gets it."""
     if failure.code is KvCode.INVALID_ARGUMENT and failure.message.startswith("kind is"):
         text = f"storage node {failure.address} runs a release without transactions across shards: upgrade it first"
         return replace(failure, code=KvCode.PRECONDITION_FAILED, message=text)
     if failure.code in (KvCode.TIMEOUT, KvCode.INTERNAL):
-        return replace(failure, code=KvCode.UNAVAILABLE, message=f"nothing was written: {failure.message}")
+        reason = failure.message.removesuffix("; the write may have happened")
+        return replace(failure, code=KvCode.UNAVAILABLE, message=f"nothing was written: {reason}")
     return failure
 
 

@@ -36,7 +36,8 @@ class ShardPart:
 
 
 def check_request(request: CrossShardRequest, limits: RequestLimits) -> None:
-    """Raises InvalidArgument or PayloadTooLarge. Gives the table `default` its name, and drops unknown fields."""
+    """Validate a request, name the table `default`, and drop unknown fields. Raises InvalidArgument or
+    PayloadTooLarge."""
     request.DiscardUnknownFields()
     check_context(request.ctx)
     if request.ctx.request_id and not _TIMED_ID.match(request.ctx.request_id):
@@ -74,7 +75,7 @@ def check_table(name: str, routes: TableRoutes, *, writes: bool) -> None:
 
 
 def fingerprint_of(request: CrossShardRequest) -> bytes:
-    """The same for all repeats of a checked request, however it is divided."""
+    """Hash a checked request. All its retries have this hash, however they are divided."""
     whole = CrossShardRequest(tables=request.tables).SerializeToString(deterministic=True)
     return blake2b(whole, digest_size=FINGERPRINT_BYTES, person=b"cross-shard").digest()
 
@@ -89,7 +90,7 @@ def needs_no_locks(request: CrossShardRequest) -> bool:
 
 
 def divide(request: CrossShardRequest, current: ShardMap) -> list[ShardPart]:
-    """The parts by this map. The first is that of the home, and its key is the same by every map."""
+    """Divide a request by this map. The first part is the home's, and its key is the same by every map."""
     parts: dict[str, ShardPart] = {}
 
     def part_of(name: str, routes: TableRoutes, key: bytes) -> Txn:

@@ -40,7 +40,7 @@ class GatewayCall:
     node_request: Operation | None = None  # None: the call is not submitted yet, or closed
     size = 0  # bytes of its key and value while it is open; 0 for calls to the shards of one request
     weight = 1  # how many requests of the client this call carries
-    keys = 0  # how many keys it names, if that does not follow from its kind and weight
+    is_counted = True  # against the limits of its credential
     right: Right | None = None  # the right that it needs, if that is not the one of its kind
     any_replica = False
     is_patient = False  # an attempt has all the time of the call, unless its connection breaks

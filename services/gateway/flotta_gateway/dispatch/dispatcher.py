@@ -141,45 +141,16 @@ class Dispatcher:
 
         `route` is where the map sends the key. `failure` is what the attempt before came to. `to` names the node to
         ask instead of the leader in the map.
-
-        A gateway with an old map sends a request to a node that cannot serve it, and that node says why:
-        - NOT_LEADER with the address of the leader: the request goes there at once, unless the leader was asked since
-          the last pause.
-        - SHARD_MOVED, because the epoch is another one or the shard is elsewhere: the gateway asks the coordinators for
-          a newer map. The request waits until the map names another route for its key. If none comes within the
-          pause, the request goes to the node that the answer named, if it named one.
-
-        A node may also give no answer:
-        - The request was not sent, because the node cannot be reached: another replica is asked at once. Once all were
-          tried, the request waits for a pause.
-        - The request was sent: it waits for a pause, and then goes where the newest map sends it. A write is sent again
-          only if it has a request id, since it may have been done.
         """
         node_request = call.node_request
         if node_request is None or call.done is None:
             return  # answered or abandoned meanwhile
         while True:
             if failure is not None:
-                decision = retry.decide(
-                    call.history,
-                    failure,
-                    write=KINDS[call.kind].is_write,
-                    deduplicated=bool(node_request.request_id),
-                    alternatives=call.route.candidates() if call.route and failure.address != SOURCE else (),
-                    remaining_ms=call.deadline_ms - now_ms,
-                    jitter=self._jitter(),
-                )
-                if isinstance(decision, retry.FinalAnswer):
-                    self.refuse(call, decision.failure)
+                resend = self._after_failure(call, node_request, failure, now_ms)
+                if resend is None:
                     return
-                self._observer.resent(int(failure.code))
-                call.history, call.last = decision.history, failure
-                if decision.refresh:
-                    self._maps.refresh_soon()
-                if decision.delay_ms:
-                    self._open.wait(call, decision)
-                    return
-                route, to = call.route_in(self._maps.current), decision.to
+                route, to = call.route_in(self._maps.current), resend.to
             if route is not None and self.permissions.are_enforced:
                 try:
                     failure = self._check_permissions(call, node_request, route.shard_id)
@@ -212,6 +183,45 @@ class Dispatcher:
             if route is None and call.gives_up(self._maps.current):
                 self.refuse(call, retry.final_answer(call.history, failure).failure)
                 return
+
+    def _after_failure(
+        self, call: GatewayCall, node_request: Operation, failure: Failure, now_ms: float
+    ) -> retry.Resend | None:
+        """Return the retry that is due at once. None: the call is answered, or waits for its retry.
+
+        A gateway with an old map sends a request to a node that cannot serve it, and that node says why:
+        - NOT_LEADER with the address of the leader: the request goes there at once, unless the leader was asked since
+          the last pause.
+        - SHARD_MOVED, because the epoch is another one or the shard is elsewhere: the gateway asks the coordinators for
+          a newer map. The request waits until the map names another route for its key. If none comes within the
+          pause, the request goes to the node that the answer named, if it named one.
+
+        A node may also give no answer:
+        - The request was not sent, because the node cannot be reached: another replica is asked at once. Once all were
+          tried, the request waits for a pause.
+        - The request was sent: it waits for a pause, and then goes where the newest map sends it. A write is sent again
+          only if it has a request id, since it may have been done.
+        """
+        decision = retry.decide(
+            call.history,
+            failure,
+            write=KINDS[call.kind].is_write,
+            deduplicated=bool(node_request.request_id),
+            alternatives=call.route.candidates() if call.route and failure.address != SOURCE else (),
+            remaining_ms=call.deadline_ms - now_ms,
+            jitter=self._jitter(),
+        )
+        if isinstance(decision, retry.FinalAnswer):
+            self.refuse(call, decision.failure)
+            return None
+        self._observer.resent(int(failure.code))
+        call.history, call.last = decision.history, failure
+        if decision.refresh:
+            self._maps.refresh_soon()
+        if decision.delay_ms:
+            self._open.wait(call, decision)
+            return None
+        return decision
 
     def _attempt(
         self,
@@ -417,10 +427,9 @@ class Dispatcher:
 
     # Other ways in
 
-    def submit_to_shards(self, calls: Sequence[GatewayCall], *, each_counts: bool = False) -> None:
+    def submit_to_shards(self, calls: Sequence[GatewayCall]) -> None:
         """Take over the calls for the shards of one request, such as a scan. If there is no room for all of them, all
-        are refused. Each has its request for the storage node already. `each_counts`: against the limits of a
-        credential; otherwise only the first of each table does."""
+        are refused. Each has its request for the storage node already."""
         now_ms = self._clock.monotonic_ms()
         self._intake.begin_turn()
         if not self._intake.has_room(len(calls)):
@@ -432,7 +441,7 @@ class Dispatcher:
         for call in calls:
             route = call.route_in(self._maps.current)
             try:
-                self._intake.admit_to_shard(call, route, now_ms, {} if each_counts else spent)
+                self._intake.admit_to_shard(call, route, now_ms, spent)
             except ServiceError as error:
                 self._refuse_for(call, error)
                 continue

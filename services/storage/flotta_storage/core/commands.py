@@ -78,7 +78,7 @@ def _add_to_history(
 
 
 def _at_lock(run: DedupRun | None, table: bytes, command: Command, write: Write) -> WriteResult:
-    """A repeat gets its first outcome even while the key is locked."""
+    """The result of a write to a locked key. A retry gets its first outcome even then."""
     answered = None
     if run is not None and write.request_id:
         answered = dedup.earlier_result(run, dedup.dedup_row(table, write), command, write)

@@ -29,7 +29,7 @@ _VOTE: Final = struct.Struct(">Q")
 
 
 class Footprint(NamedTuple):
-    """What a request may read and write."""
+    """The keys and ranges that a request may read and write."""
 
     reads: Collection[bytes] = ()
     writes: Collection[bytes] = ()
@@ -44,7 +44,7 @@ class Footprint(NamedTuple):
 
 
 def footprint_of(txn: Txn) -> Footprint:
-    """Of both branches, since the compares cannot be decided while their keys are locked."""
+    """The footprint of both branches, since the compares cannot be decided while their keys are locked."""
     reads, writes, scans, clears = set[bytes](), set[bytes](), list[Range](), list[Range]()
     for compare in txn.compares:
         if compare.HasField("range_end"):

@@ -33,7 +33,7 @@ class _Waiter:
 
 
 class Parking:
-    """`now_ms` is the clock of the deadlines."""
+    """The waiting requests of a node. `now_ms` is the clock of their deadlines."""
 
     def __init__(self, replicas: ReplicaTable, now_ms: Callable[[], int]) -> None:
         self._replicas = replicas

@@ -139,7 +139,7 @@ def store(
 
 
 def _with_expiring_rows(overlay: Overlay, wanted: Footprint, now_ms: int) -> Footprint:
-    """Rows with a TTL are locked exclusively even if they are only read, so that no read sees them expire before the
+    """Lock rows with a TTL exclusively even if they are only read, so that no read sees them expire before the
     transaction is decided. The compares have held, so the ranges are short."""
     headers = headers_of(overlay, map(keys.data_key, wanted.reads))
     for start, end in wanted.scans:

@@ -104,7 +104,7 @@ class PartRequests:
         return _Entry(request, prepare_payload(stamp_ms, asked.SerializeToString()))
 
     def _declined(self, request: Operation, replica: Replica, limits: Limits, txn: Txn, no_puts: str) -> Verdict | None:
-        """Why the shard takes no part in the attempt."""
+        """The verdict if the shard takes no part in the attempt. Gateways end an attempt with an empty `txn`."""
         try:
             effects = check_part(txn, request_limits(limits))
         except (InvalidArgument, PayloadTooLarge) as error:
@@ -139,7 +139,7 @@ def _refusal(reply: Reply) -> Verdict:
 
 
 def _malformed(asked: Prepare | Decide) -> Refusal | None:
-    """Fields with which the entry could not be applied."""
+    """Refuse fields with which the entry could not be applied."""
     if len(asked.attempt.id) != ATTEMPT_ID_BYTES or asked.attempt.fence >= 1 << 63:
         return Refusal("attempt", f"attempt needs an id of {ATTEMPT_ID_BYTES} bytes, and a fence of at most 63 bits")
     if isinstance(asked, Prepare):

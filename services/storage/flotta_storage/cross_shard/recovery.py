@@ -50,7 +50,7 @@ class _Watched:
 
 
 class PartRecovery:
-    """`run()` is its one task."""
+    """Finishes abandoned parts, and forgets decisions. `run()` is its one task."""
 
     def __init__(self, parts: NodeParts, groups: Groups) -> None:
         self._groups = groups
@@ -156,7 +156,7 @@ class PartRecovery:
         return group not in view.shards and view.version >= attempt.map_version
 
     def _addresses(self, group: int) -> list[str]:
-        """Of the shard's nodes, the leader's first."""
+        """The addresses of the shard's nodes, the leader's first."""
         shard = self._model.view.shards.get(group)
         node_ids = () if shard is None else dict.fromkeys((shard.leader, *shard.members.values()))
         return [address for node_id in node_ids if (address := self._model.address(node_id))]
@@ -212,5 +212,5 @@ class PartRecovery:
 
 
 def _attempt_of(part: pb.Part) -> pb.Attempt:
-    """A copy, which does not keep the rows of the part in memory."""
+    """Copy the attempt, so that it does not keep the rows of the part in memory."""
     return pb.Attempt.FromString(part.attempt.SerializeToString())

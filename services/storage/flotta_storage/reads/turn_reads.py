@@ -188,7 +188,7 @@ class TurnReads:
 
 
 def _must_wait(read: _Read, row: bytes | Miss) -> bool:
-    """For a key that is locked exclusively."""
+    """Whether a read waits at a key that is locked exclusively."""
     if read.demand.guarantee is ReadConsistency.EVENTUAL or row is Miss.MOVED:
         return False
     return not read.waits_until_ms or not isinstance(row, bytes)

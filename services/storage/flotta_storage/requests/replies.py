@@ -97,9 +97,10 @@ def unavailable(request: Operation, message: str) -> Reply:
 
 
 def locked(request: Operation, home: str = "") -> Reply:
-    """`home`: the shard that has yet to decide, if it is known."""
+    """The reply at a locked key. `home`: the shard that has yet to decide, if it is known."""
     waits = f", which waits for {home}" if home else ""
-    return unavailable(request, f"a key in {request.shard_id} is locked by a transaction across shards{waits}")
+    message = f"a key in {request.shard_id} is locked by a transaction across shards{waits}"
+    return _reply(request, Status.UNAVAILABLE, message, locked=True)
 
 
 def failed(request: Operation, message: str) -> Reply:

@@ -19,7 +19,10 @@ from flotta.command_line.tables import coloured, console, table
 from flotta.errors import PreconditionFailedError
 
 COORDINATORS = "coordinators"  # given instead of a shard
-WHY = "writes that only the lost replicas had are permanently lost, even acknowledged ones"
+WHY = (
+    "writes that only the lost replicas had are permanently lost, even acknowledged ones, and transactions across "
+    "shards may be left half done"
+)
 
 
 @admin_command("15s")
@@ -58,7 +61,7 @@ def recover(
     """Recover shards or coordinators that lost quorum.
 
     Each shard that has permanently lost its quorum continues from one surviving replica. Writes that existed only on
-    the lost replicas are lost.
+    the lost replicas are lost, which can leave a transaction across shards half done.
 
     The command is refused while a quorum is ALIVE, SUSPECT, or has been DEAD for less than `recover_after_ms` (1
     minute). Replicas on nodes that have been DEAD for longer are abandoned, even if the nodes are only powered off, so

@@ -1,0 +1,194 @@
+"""Transactions across shards beside other features: request ids, upgrades, credentials, watches, mirrors, full disks
+and drops."""
+
+import pytest
+from calm_cluster import small_cluster
+from calm_site import CalmSite
+from flotta_consensus.api import Unknown
+from flotta_proto.flotta import access_pb2, kv_tables_pb2, tables_pb2
+from flotta_proto.flotta import cross_shard_pb2 as cross
+from flotta_proto.flotta import storage_pb2 as pb
+from flotta_proto.flotta.kv_tables_pb2_grpc import KvStub
+from flotta_proto.flotta.tables_pb2_grpc import TablesStub
+from flotta_proto.flotta.txn_pb2 import Compare, CrossShardRequest, Txn
+from flotta_proto.flotta.txn_pb2_grpc import CrossShardStub
+from flotta_proto.kvdb.gateway_pb2 import GetRequest, PutRequest, Status
+from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
+from flotta_storage.cross_shard.part_requests import PartRequests
+from flotta_storage.cross_shard.recovery import PartRecovery
+from flotta_storage.replicas.replica_table import Replica
+from test_cross_shard import Node, commit, new_key, puts
+from test_rights import Users
+from test_watched_changes import Watch
+
+
+@pytest.fixture
+def node():
+    with small_cluster(shards=2) as cluster:
+        yield Node(cluster)
+
+
+def absent(*keys):
+    return Txn(compares=[Compare(key=key, target=Compare.VERSION) for key in keys])
+
+
+def id_at(node, offset_ms=0):
+    return f"flotta:{node.cluster.world.world.wall_ms + offset_ms}:x"
+
+
+def create(node, *names):
+    for name in names:
+        node.cluster.call(TablesStub, "Create", tables_pb2.CreateTableRequest(name=name, num_shards=1))
+
+
+def value_in(node, table, key, address=""):
+    request = kv_tables_pb2.GetRequest(table=table, get={"key": key})
+    response = node.cluster.call(KvStub, "Get", request, address=address)
+    assert response.status.code in (Status.OK, Status.NOT_FOUND)
+    return response.kv.value
+
+
+def keep_parts_open(monkeypatch):
+    """Gateways send no finish, and shards cannot reach the home, until `monkeypatch.undo`."""
+
+    async def unanswered(recovery, request):
+        return cross.ResolveResponse()
+
+    monkeypatch.setattr("flotta_gateway.cross_shard.commit._Commit._finish", lambda *_: None)
+    monkeypatch.setattr(PartRecovery, "resolve", unanswered)
+
+
+@pytest.mark.parametrize("offset_ms", [-3_600_000, 3_600_000])
+def test_an_untimely_request_id_leaves_no_lock_for_the_retry(node, offset_ms):
+    keys = new_key(0), new_key()
+    refused = commit(node, ("", puts(*keys, value=b"refused")), request_id=id_at(node, offset_ms))
+    assert (refused.status.code, refused.untimely) == (Status.INVALID_ARGUMENT, True)
+    node.cluster.wait(100)
+    assert commit(node, ("", absent(*keys))).succeeded
+    assert commit(node, ("", puts(*keys)), request_id=f"flotta:{refused.time_ms}:x").succeeded
+
+
+def test_a_request_id_of_another_transaction_is_refused_and_leaves_no_lock(node):
+    home_key, key, request_id = new_key(0), new_key(), id_at(node)
+    assert commit(node, ("", puts(home_key, new_key())), request_id=request_id).succeeded
+    assert commit(node, ("", puts(home_key, key)), request_id=request_id).status.code == Status.INVALID_ARGUMENT
+    node.cluster.wait(100)
+    assert commit(node, ("", absent(key, new_key(0)))).succeeded
+
+
+@pytest.mark.parametrize("index", [0, 1], ids=["home", "part"])
+def test_a_half_upgraded_shard_is_named_and_gets_no_entry(node, monkeypatch, index):
+    old = node.replica(index)
+    monkeypatch.setattr(Replica, "level", lambda replica, *_: 17 if replica is old else 18)
+    status = commit(node, ("", puts(new_key(0), new_key()))).status
+    assert status.code == Status.PRECONDITION_FAILED
+    assert f"a node of {old.shard_id} runs a release without" in status.message
+    assert not node.replica(1).ledger().parts
+    node.cluster.wait(1_500)
+    assert not old.state().has_ledger, "an older replica would have stopped at that entry"
+
+
+def test_a_transaction_without_writes_is_retried_after_a_lost_answer(node, monkeypatch):
+    def lose_one(parts, replica, entries, answer, outcomes):
+        if entries[0].request.kind == pb.DECIDE:
+            outcomes = [Unknown("")]
+            monkeypatch.undo()
+        done(parts, replica, entries, answer, outcomes)
+
+    done, txn = PartRequests._done, absent(new_key(0), new_key())
+    assert commit(node, ("", txn)).succeeded
+    node.cluster.wait(100)
+    monkeypatch.setattr(PartRequests, "_done", lose_one)
+    assert commit(node, ("", txn)).succeeded
+    assert PartRequests._done is done
+    node.cluster.wait(100)
+    assert not node.replica().ledger().parts
+
+
+@pytest.mark.parametrize("limit", [{"bytes": 100}, {"keys": 2}, {"rate": 1}])
+def test_a_transaction_above_the_rate_of_its_credential_commits_and_delays_the_next(node, limit):
+    users, keys = Users(node.cluster), [new_key(0), *(new_key() for _ in range(8))]
+    create(node, "a", "b")
+    users.create("app")
+    users.grant("app", access_pb2.WRITE, scope=access_pb2.ALL_TABLES, **limit)
+    tables = [{"name": name, "txn": puts(*keys, value=bytes(50))} for name in ("default", "a", "b")]
+    assert users.call("app", CrossShardStub, "Commit", CrossShardRequest(tables=tables)).succeeded
+    status = users.call("app", CrossShardStub, "Commit", CrossShardRequest(tables=tables)).status
+    assert status.code == Status.RATE_LIMITED and "credential app is over its limit" in status.message
+
+
+@pytest.mark.parametrize("timeout", [0.4, 1, 3, 5])
+def test_requests_for_a_blocked_key_learn_the_reason_before_their_deadline(node, monkeypatch, timeout):
+    key = new_key()
+    keep_parts_open(monkeypatch)
+    assert commit(node, ("", puts(new_key(0), key))).succeeded
+    for method, request in (("Get", GetRequest(key=key)), ("Put", PutRequest(key=key))):
+        status = node.cluster.call(KvGatewayStub, method, request, timeout=timeout).status
+        assert status.code == Status.UNAVAILABLE and status.message.endswith("which waits for shard-0")
+
+
+def test_watchers_get_each_part_as_one_change_and_nothing_of_an_abort(node):
+    home_key, first, second = new_key(0), new_key(), new_key()
+    watch = Watch(node.cluster)
+    assert commit(node, ("", puts(home_key, first, second))).succeeded
+    watch.until(lambda: len(watch.copy.told) == 2)
+    assert not any(change.decision for change in watch.copy.told), "it names shards of other tables"
+    assert sorted(watch.next(2), key=len) == [{home_key: b"2"}, {first: b"2", second: b"2"}]
+    aborted = puts(first, value=b"aborted")
+    aborted.compares.extend(absent(home_key).compares)
+    assert not commit(node, ("", aborted)).succeeded
+    assert commit(node, ("", Txn(success=[{"delete": {"key": key}} for key in (home_key, second)]))).succeeded
+    assert sorted(watch.next(2), key=list) == [{home_key: None}, {second: None}]
+    watch.close()
+
+
+def test_a_full_disk_refuses_puts_but_no_deletes_and_no_finish(node):
+    keys, attempt = (new_key(0), new_key()), node.attempt()
+    vote = node.prepare(attempt, puts(keys[1])).vote
+    node.process.handler.no_puts = "the disk is nearly full"
+    node.finish(attempt, vote)
+    status = commit(node, ("", puts(*keys, value=b"3"))).status
+    assert (status.code, status.message) == (Status.RATE_LIMITED, "the disk is nearly full")
+    assert [value_in(node, "default", key) for key in keys] == [b"", b"2"]
+    assert commit(node, ("", Txn(success=[{"delete": {"key": key}} for key in keys]))).succeeded
+    assert value_in(node, "default", keys[1]) == b""
+
+
+@pytest.mark.parametrize(("dropped", "kept"), [("home", "part"), ("part", "home")])
+def test_a_drop_waits_for_an_open_part_and_the_other_table_keeps_its_rows(node, monkeypatch, dropped, kept):
+    create(node, "home", "part")
+    keep_parts_open(monkeypatch)
+    assert commit(node, ("home", puts(b"k")), ("part", puts(b"k"))).succeeded
+    request = tables_pb2.DropTableRequest(name=dropped)
+    dropping = node.cluster.begin(TablesStub(node.cluster.channel()).Drop(request, timeout=20))
+    node.cluster.wait(3_000)
+    assert not dropping.done()
+    monkeypatch.undo()
+    node.cluster.wait(4_000)
+    assert dropping.result() is not None and len(node.cluster.world.map_rules.newest.shards) == 3
+    assert value_in(node, kept, b"k") == b"2"
+
+
+def test_a_planned_promotion_has_whole_transactions_and_their_request_ids(node, monkeypatch):
+    def commit_at_site():
+        return node.cluster.call(CrossShardStub, "Commit", request, address=address, timeout=20)
+
+    create(node, "home", "part")
+    site = CalmSite(node.cluster, "home", "part")
+    address, txn = site.world.gateways[0].address, puts(b"k")
+    txn.compares.extend(absent(b"k").compares)
+    tables = [{"name": name, "txn": txn} for name in ("home", "part")]
+    request = CrossShardRequest(tables=tables, ctx={"request_id": id_at(node)})
+    assert "is a mirror: send transactions across shards to its source" in commit_at_site().status.message
+    keep_parts_open(monkeypatch)
+    assert node.cluster.call(CrossShardStub, "Commit", request).succeeded
+    for name in ("home", "part"):
+        node.cluster.run(site.promote(name))
+    node.cluster.world.pass_until(lambda: "" if site.is_promoted("home") else "home", "not promoted")
+    node.cluster.wait(2_000)
+    assert not site.is_promoted("part")
+    monkeypatch.undo()
+    node.cluster.world.pass_until(lambda: "" if site.is_promoted("part") else "part", "not promoted")
+    node.cluster.wait(500)
+    assert [value_in(node, name, b"k", address) for name in ("home", "part")] == [b"2", b"2"]
+    assert commit_at_site().succeeded, "a retry gets the outcome at the source, although its compares fail by now"

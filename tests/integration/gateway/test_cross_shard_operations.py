@@ -1,0 +1,112 @@
+"""What operators see of transactions across shards: blocked keys, unsafe recovery, and an outdated admin service."""
+
+import asyncio
+import os
+import re
+
+import pytest
+from built_command_line import command_line
+from flotta import OutcomeUnknownError, UnavailableError
+from flotta_cluster.health.process_findings import _outdated_admins
+from flotta_cluster.health.processes import CoordinatorAnswer, Peer
+from flotta_gateway.cross_shard.commit import _Commit
+from flotta_proto.flotta.gateways_pb2 import AdminService, GatewayList
+from typer.testing import CliRunner
+from whole_cluster import KEY, WholeCluster, running, until
+
+PREVIEW = {"cross_shard_transactions": True}
+
+
+async def flotta(cluster, *arguments, stdin=None):
+    variables = dict.fromkeys(name for name in os.environ if name.startswith("FLOTTA_")) | {
+        "FLOTTA_CONFIG": "",
+        "FLOTTA_DATA": str(cluster.folder),
+        "FLOTTA_GATEWAY": f"127.0.0.1:{cluster.gateway.port}",
+        "FLOTTA_COORDINATORS": cluster.coordinator,
+        "FLOTTA_ADMIN": f"http://127.0.0.1:{cluster.admin.port}",
+        "FLOTTA_ADMIN_API_KEY": KEY,
+        "COLUMNS": "500",
+    }
+    runner = CliRunner(env=variables)
+    return await asyncio.to_thread(runner.invoke, command_line(), arguments, input=stdin, catch_exceptions=False)
+
+
+async def status_with(cluster, text):
+    results = []
+
+    async def shows():
+        results.append(await flotta(cluster, "status"))
+        return text in results[-1].stdout
+
+    await until(shows)
+    return results[-1]
+
+
+async def shard_of_orders(cluster):
+    shards = (await cluster.web.get("/admin/shards", params={"all_tables": "true"})).json()
+    return next(shard for shard in shards if shard["shard_id"] != "shard-0")
+
+
+@pytest.fixture
+async def cluster(tmp_path):
+    cluster = WholeCluster(tmp_path, None)
+    cluster.dead_after_ms, cluster.of_gateway = 2_000, PREVIEW
+    cluster.of_coordinator = {"recover_after_ms": 200}
+    await cluster.start(2)
+    yield cluster
+    await cluster.close()
+
+
+@pytest.mark.slow(4)
+async def test_status_names_blocked_keys_and_unsafe_recovery_of_the_home_unlocks_them(cluster, monkeypatch):
+    async def stop_after_prepare(commit, *arguments):
+        verdicts = await prepare(commit, *arguments)
+        await cluster.nodes.pop(lost).stop()
+        return verdicts
+
+    async def pay(t):
+        t.put("ann", "70")
+        t.table("orders").put("7", "paid")
+
+    async def is_recovered():
+        results.append(await flotta(cluster, "recover", "--unsafe", "shard-0", "--wait", stdin="shard-0\n"))
+        return results[-1].exit_code == 0
+
+    prepare, results = _Commit._prepare, []
+    await cluster.create(1, 2)
+    await cluster.client.create_table("orders", replicas=1)
+    orders, part = cluster.client.table("orders"), await shard_of_orders(cluster)
+    (lost,) = set(cluster.nodes) - set(part["replicas"])
+    monkeypatch.setattr("flotta_storage.cross_shard.recovery.REPORT_AFTER_MS", 500)
+    monkeypatch.setattr(_Commit, "_prepare", stop_after_prepare)
+    with pytest.raises((OutcomeUnknownError, UnavailableError)):
+        await cluster.client.transact(pay, timeout_ms=2_000)
+
+    status = await status_with(cluster, "are locked")
+    assert f"keys of table orders in {part['shard_id']}, such as '7', are locked and wait for shard-0" in status.stdout
+    assert status.exit_code != 0
+    await orders.put("8", "other keys are served")
+
+    await until(is_recovered)
+    assert "transactions across shards may be left half done" in results[-1].output
+    values = [await cluster.client.get("ann"), await orders.get("7")]
+    assert [entry and entry.value for entry in values] in ([None, None], [b"70", b"paid"])
+
+
+@pytest.mark.slow(1)
+async def test_status_names_an_admin_service_without_whole_backups(tmp_path):
+    async def are_listed():
+        await cluster.admin._coordinators.announce(AdminService(admin_id="older", address="older:8089"))
+        status = (await cluster.web.get("/admin/status")).json()
+        return len(status["admins"]) == 2
+
+    async with running(tmp_path, nodes=1, backup_dir=None, of_gateway=PREVIEW) as cluster:
+        await cluster.create(1, 1)
+        await until(are_listed)
+        status = await status_with(cluster, "can contain half of a transaction across shards")
+    assert re.findall(r"admin service (\S+) runs a release", status.stdout) == ["older:8089"]
+
+
+def test_an_older_admin_service_is_no_problem_while_the_setting_is_off():
+    listed = GatewayList(gateways=[{"address": "gateway:7000"}], admins=[{"address": "older:8089"}])
+    assert not list(_outdated_admins([CoordinatorAnswer(Peer("coordinator:9000", "leader"), gateways=listed)]))
