@@ -35,13 +35,14 @@ from bench.reporting.goals import GOALS, goal_table
 from bench.reporting.records import EARLIER_NAMES, QUICK, RESULTS, Result, load_all, merged_facts, save
 from bench.request_path import links
 from bench.storage import deletions
-from bench.throughput import batches, core, kvdb, regatta, request_costs, saturation, sweeps, transactions
+from bench.throughput import batches, core, cross_shard, kvdb, regatta, request_costs, saturation, sweeps, transactions
 
 PARTS: dict[str, Callable[[argparse.Namespace, Path], Result]] = {
     "everyday": everyday.run,
     "gets": kvdb.gets,
     "requests": request_costs.writes,
     "sizes": kvdb.sizes,
+    "cross-shard": cross_shard.run,
     "scale-out": scale_out.run,
     "failover": failover.run,
     "core": core.run,
@@ -64,7 +65,7 @@ PARTS: dict[str, Callable[[argparse.Namespace, Path], Result]] = {
     "watches": watches.run,
     "mirrors": mirrors.run,
 }
-BENCH = ("everyday", "gets", "requests", "sizes", "scale-out", "failover")
+BENCH = ("everyday", "gets", "requests", "sizes", "cross-shard", "scale-out", "failover")
 
 
 def make_parser() -> argparse.ArgumentParser:

@@ -49,6 +49,7 @@ def of_suite(results: Mapping[str, Result]) -> dict[str, str]:
         "fail-over": _failover(failover),
         "requests": _columns(requests, "client", "request", "rate ÷ plain", "CPU ÷ plain"),
         "ghz": _versus_etcd(by_ghz),
+        "cross-shard": replace(results["cross-shard"].tables[0], title="").markdown(),
     }
 
 

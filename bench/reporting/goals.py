@@ -13,6 +13,7 @@ from dataclasses import dataclass
 
 from bench.harness.stats import Spread
 from bench.reporting.records import Table
+from bench.throughput import cross_shard
 
 
 @dataclass(frozen=True)
@@ -117,6 +118,10 @@ GOALS = [
         False,
     ),
     Goal("a put through a mirror ÷ at its source: p50", "put through the mirror ÷ at the source", 3, 1.5, False),
+    Goal(cross_shard.RATE, cross_shard.RATE, 0.3, 0.45, True),
+    Goal(cross_shard.LATENCY, cross_shard.LATENCY, 1.8, 1.4, False),
+    Goal(cross_shard.PUTS, cross_shard.PUTS, 0.85, 0.95, True),
+    Goal(cross_shard.BLOCKED, cross_shard.BLOCKED, 3, 1.5, False, "s"),
     Goal("idle cluster with 64 shards: CPU of a storage node", "idle storage CPU percent", 2, 1, False, "% of a core"),
     Goal("kill -9 of a shard's leader: time until writes succeed again, p99", "fail-over p99 s", 1.5, 0.8, False, "s"),
     Goal("idle cluster with 64 shards: memory of a storage node", "idle storage MB", 120, 70, False, "MB"),
