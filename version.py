@@ -9,7 +9,7 @@ import hashlib
 from collections.abc import Iterable
 from pathlib import Path
 
-RELEASE = "0.3.0"
+RELEASE = "0.4.0"
 ROOT = Path(__file__).resolve().parent
 
 

@@ -379,12 +379,12 @@ async def matrix_cluster(folder: Path) -> AsyncIterator[MatrixCluster]:
         options = {
             "dead_after_ms": 7_200_000,  # after half of it, the planner would end operations that `clean_up` cancels
             "of_nodes": {"functions": "shop_functions", "tick_ms": 250, "heartbeat_ms": 1_000},
-            "of_gateway": {"regatta_listen": ANY, "transport": "native", "cross_shard_transactions": True},
+            "of_gateway": {"regatta_listen": ANY, "transport": "native"},
         }
         with mock.patch.object(StorageNode, "request_stop") as shutdown:  # the node keeps it for `KVService/Shutdown`
             whole = await stack.enter_async_context(running(folder, nodes=1, backup_dir=folder / "backups", **options))
         addresses = {"listen": ANY, "http_listen": ANY, "regatta_listen": ANY, "coordinators": (whole.coordinator,)}
-        settings = GatewaySettings(transport="grpcio", cross_shard_transactions=True, **addresses, **SHARED)
+        settings = GatewaySettings(transport="grpcio", **addresses, **SHARED)
         over_grpcio = await start_gateway(settings)
         stack.push_async_callback(over_grpcio.stop)
         cluster = MatrixCluster(whole, over_grpcio, registered)

@@ -31,7 +31,6 @@ FAULTS = ("kill node", "pause node", "kill gateway", "pause gateway", "move", "r
 NOT_DONE = (UnavailableError, RateLimitedError)
 SETTINGS = {
     **QUICK_PLANS,
-    "FLOTTA_GATEWAY_CROSS_SHARD_TRANSACTIONS": "true",
     "FLOTTA_STORAGE_HISTORY_DISK_BYTES": "256MiB",
     "FLOTTA_COORDINATOR_DISK_PERCENT_MAX": "95",  # whatever else fills this machine's disk
     "FLOTTA_ADMIN_ARCHIVE": "archive",

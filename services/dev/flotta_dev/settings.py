@@ -51,8 +51,8 @@ class DevSettings(TlsSettings, SignedTokenSettings):
         json_schema_extra=env("FLOTTA_STORAGE_FUNCTION_MS"),
     )
     cross_shard_transactions: bool = Field(
-        default=False,
-        description="*Preview:* accept transactions whose keys are in several shards or tables.",
+        default=True,
+        description="Accept transactions whose keys are in several shards or tables.",
         json_schema_extra=env("FLOTTA_GATEWAY_CROSS_SHARD_TRANSACTIONS"),
     )
     archive: ArchiveName = Field(

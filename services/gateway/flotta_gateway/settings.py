@@ -39,7 +39,7 @@ class GatewaySettings(TracedSettings, SignedTokenSettings, MirrorSettings):
         default=None,
         ge=1,
         le=65_535,
-        description="Preview. Second port of the client API, on the host of `listen`, that the gateways of one machine "
+        description="Second port of the client API, on the host of `listen`, that the gateways of one machine "
         "share (SO_REUSEPORT). Linux gives each new connection to one of them. They must run as the same user, and "
         "each needs its own `listen` and `advertise`.",
     )
@@ -62,8 +62,8 @@ class GatewaySettings(TracedSettings, SignedTokenSettings, MirrorSettings):
         description="Reads, and writes with a request id, are retried after this long without a response.",
     )
     cross_shard_transactions: bool = Field(
-        default=False,
-        description="*Preview:* accept transactions whose keys are in several shards or tables.",
+        default=True,
+        description="Accept transactions whose keys are in several shards or tables.",
     )
     requests_max: int = Field(
         default=20_000, ge=1, description="Open requests on this gateway; further ones are refused with RATE_LIMITED."

@@ -103,7 +103,7 @@ class StorageSettings(TracedSettings):
     machine: Annotated[str, AfterValidator(_check_printable)] = Field(
         default="",
         max_length=MACHINE_CHARS_MAX,
-        description="Preview. Name of the machine that runs this node. Within a zone, replicas of a shard are spread "
+        description="Name of the machine that runs this node. Within a zone, replicas of a shard are spread "
         "over machines. In a container, set it to the name of the host.",
         json_schema_extra={"chosen": "the `hostname`"},
     )

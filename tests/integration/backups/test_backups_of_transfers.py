@@ -38,7 +38,7 @@ async def test_transfers_keep_their_sum(tmp_path, monkeypatch):
     monkeypatch.setattr(backup_schedule, "PAUSE_MS", 50)
     monkeypatch.setattr(follower, "EVERY_MS", 200)
     monkeypatch.setattr(follower, "SLACK_MS", 1_000)
-    options = {"nodes": 1, "backup_dir": tmp_path / "b", "of_gateway": {"cross_shard_transactions": True}}
+    options = {"nodes": 1, "backup_dir": tmp_path / "b"}
     async with running(tmp_path / "c", **options) as cluster:
         await cluster.create(4, 1)
         await cluster.client.put_many(dict.fromkeys(ACCOUNTS, "100"))

@@ -23,11 +23,7 @@ def test_the_examples_print_what_the_page_says(tmp_path: Path, monkeypatch: pyte
     monkeypatch.chdir(tmp_path)
     ((name, code),) = MODULE.findall((ROOT / "docs" / "sdk.md").read_text())
     (tmp_path / f"{name}.py").write_text(code)
-    environ = {
-        "PYTHONPATH": str(tmp_path),
-        "FLOTTA_STORAGE_FUNCTIONS": name,
-        "FLOTTA_GATEWAY_CROSS_SHARD_TRANSACTIONS": "true",
-    }
+    environ = {"PYTHONPATH": str(tmp_path), "FLOTTA_STORAGE_FUNCTIONS": name}
     with dev(tmp_path / "data", "--shards", "4", **environ) as run:
         run.announced()
         where = run.endpoints()

@@ -14,8 +14,6 @@ from flotta_proto.flotta.gateways_pb2 import AdminService, GatewayList
 from typer.testing import CliRunner
 from whole_cluster import KEY, WholeCluster, running, until
 
-PREVIEW = {"cross_shard_transactions": True}
-
 
 async def flotta(cluster, *arguments, stdin=None):
     variables = dict.fromkeys(name for name in os.environ if name.startswith("FLOTTA_")) | {
@@ -50,7 +48,7 @@ async def shard_of_orders(cluster):
 @pytest.fixture
 async def cluster(tmp_path):
     cluster = WholeCluster(tmp_path, None)
-    cluster.dead_after_ms, cluster.of_gateway = 2_000, PREVIEW
+    cluster.dead_after_ms = 2_000
     cluster.of_coordinator = {"recover_after_ms": 200}
     await cluster.start(2)
     yield cluster
@@ -100,7 +98,7 @@ async def test_status_names_an_admin_service_without_whole_backups(tmp_path):
         status = (await cluster.web.get("/admin/status")).json()
         return len(status["admins"]) == 2
 
-    async with running(tmp_path, nodes=1, backup_dir=None, of_gateway=PREVIEW) as cluster:
+    async with running(tmp_path, nodes=1, backup_dir=None) as cluster:
         await cluster.create(1, 1)
         await until(are_listed)
         status = await status_with(cluster, "can contain half of a transaction across shards")

@@ -21,7 +21,7 @@ class Order:
 
 @pytest.fixture(scope="module")
 def served(tmp_path_factory):
-    options = {"nodes": 1, "backup_dir": None, "of_gateway": {"cross_shard_transactions": True}}
+    options = {"nodes": 1, "backup_dir": None}
     with running_in_thread(tmp_path_factory.mktemp("cluster"), **options) as (loop, cluster):
         loop.run(cluster.create(4, 1))
         loop.run(cluster.client.create_table("orders"))
@@ -165,8 +165,8 @@ def test_a_gateway_with_the_setting_off_or_of_an_earlier_release_refuses(served,
     if "upgrade" in reason:
         monkeypatch.setattr("flotta_gateway.faces.flotta.face", earlier_face)
     client.transact(transfer("a", "b"))
-    settings = GatewaySettings(listen=ANY, http_listen=ANY, coordinators=(cluster.coordinator,), **cluster.shared)
-    gateway = loop.run(start_gateway(settings))
+    where = {"listen": ANY, "http_listen": ANY, "coordinators": (cluster.coordinator,)}
+    gateway = loop.run(start_gateway(GatewaySettings(cross_shard_transactions=False, **where, **cluster.shared)))
     try:
         with Client(f"127.0.0.1:{gateway.port}", timeout_ms=30_000) as other:
             other._calls.cluster.layouts.update(client._calls.cluster.layouts)  # as after a change of gateways

@@ -58,5 +58,4 @@ def storage_settings(
 
 
 def gateway_settings(coordinators: Sequence[str], **others: Any) -> GatewaySettings:
-    others.setdefault("cross_shard_transactions", True)
     return GatewaySettings(coordinators=coordinators, internal_token=TOKEN, attempt_ms=800, map_idle_ms=3_000, **others)

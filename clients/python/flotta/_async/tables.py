@@ -141,8 +141,8 @@ class AsyncTable(AsyncKeyCalls[V]):
 
         Several tasks or threads may use the transaction until the function returns.
 
-        All keys must be in the same shard, which is always the case in a single-shard table. *Preview:* if the gateways
-        have `cross_shard_transactions` turned on, keys may be in any shards, and `t.table` reaches other tables.
+        Keys may be in any shards, and `t.table` reaches other tables. Each `scan` must stay within one shard: in a
+        single-shard table, or within one tag.
         """
         from flotta._async import transact  # most programs have none
 

@@ -217,7 +217,8 @@ class Client(Table[bytes]):
         option cannot be changed later.
 
         With `grow`, the table splits by itself when its shards get large or busy. It starts with 3 shards
-        instead of 1, so a transaction covers only one key or tag, and `put_many` and `delete_range` are not atomic.
+        instead of 1, so a conditional commit or a scan in `transact` covers only one key or tag, and `put_many` and
+        `delete_range` are not atomic.
 
         With `exist_ok`, an existing table is returned, which requires only read permission on it. Its shard and replica
         counts and `grow` may differ from the arguments, because operators can change them. AlreadyExistsError is still

@@ -37,7 +37,8 @@ class Snapshot(Generic[V]):
     expires.
 
     Each shard is captured at its own point in time. For example, if a program writes to one shard and then to another
-    while you are entering the snapshot, the snapshot may contain the second write but not the first.
+    while you are entering the snapshot, the snapshot may contain the second write but not the first. It never contains
+    part of a transaction.
 
     The `timeout_ms` passed to `snapshot` applies to entering and leaving. Reads default to the client's timeout.
     """

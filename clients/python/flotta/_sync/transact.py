@@ -194,8 +194,8 @@ class Transaction(Generic[V]):
     def table(self, name: str, values: Any) -> Transaction[Any]: ...
 
     def table(self, name: str, values: Any = bytes) -> Transaction[Any]:
-        """*Preview:* return a view of this transaction that reads and writes the table called `name`. All views commit
-        together, which needs the gateway setting `cross_shard_transactions`. `values` is as in `Client.table`."""
+        """Return a view of this transaction that reads and writes the table called `name`. All views commit together.
+        `values` is as in `Client.table`."""
         calls = self._calls.of_table(arguments.table(name), values_of(values))
         with self._lock:
             self._check_open()

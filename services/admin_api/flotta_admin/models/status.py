@@ -34,7 +34,7 @@ class StatusNode(Answer):
     replicas: int = Field(description="Number of replicas that it holds.")
     notices: list[Notice] = Field(description="What the node says is wrong with it.")
     release: str = Field(description="The release that it runs; unknown if it did not report one.")
-    machine: str = Field(description="Preview. The machine that runs it; empty if it did not report one.")
+    machine: str = Field(description="The machine that runs it; empty if it did not report one.")
 
 
 class Status(Answer):

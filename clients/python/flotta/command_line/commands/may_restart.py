@@ -24,7 +24,7 @@ def may_restart(
         Argument(
             metavar="NAME",
             autocompletion=of_map("nodes"),
-            help="Node ID, coordinator ID, gateway address, or machine:NAME for all nodes of a machine (preview).",
+            help="Node ID, coordinator ID, gateway address, or machine:NAME for all nodes of a machine.",
         ),
     ],
     wait: Annotated[bool, Option("--wait", "-w", help="Wait until it is safe to restart.")] = False,

@@ -74,7 +74,7 @@ def router(context: Context) -> APIRouter:
     async def may_restart(
         name: Annotated[
             str,
-            Path(description="Node or coordinator ID, gateway address, or machine:NAME (preview)."),
+            Path(description="Node or coordinator ID, gateway address, or machine:NAME."),
         ],
     ) -> MayRestart:
         """Check whether a process is safe to restart now. Interruptions that any restart would cause are only remarks,
