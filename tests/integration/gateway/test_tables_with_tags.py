@@ -65,13 +65,8 @@ async def test_keys_with_one_tag_share_a_shard_for_good(tmp_path: Path) -> None:
                     shards[entry.shard_id].add(person)
             assert sum(map(len, shards.values())) == len(PEOPLE) and len(shards) > 1
             first, second = (min(shard) for shard in list(shards.values())[:2])
-
-            async def both(t: AsyncTransaction) -> None:
-                t.put(keys_of(first)[0], "x")
-                t.put(keys_of(second)[0], "x")
-
             with pytest.raises(InvalidArgumentError, match="tags"):
-                await people.transact(both)
+                await people.conditional().put(keys_of(first)[0], "x").put(keys_of(second)[0], "x").commit()
             for value, number in enumerate((6, 2), start=2):
                 await done(cluster, "/admin/tables/people/shards", num_shards=number)
                 for person in PEOPLE:

@@ -199,7 +199,7 @@ def test_several_shards_are_taken_one_by_one(client: Client) -> None:
     client.put_many({f"k{number}": "v" for number in range(50)})
     assert client.count("k") == 50
     with pytest.raises(flotta.InvalidArgumentError, match="use a table with one shard"):
-        client.transact(lambda t: [t.put(f"k{number}", "w") for number in range(50)])
+        client.conditional().put("k0", "w").put("k1", "w").put("k2", "w").put("k3", "w").commit()
     assert client.delete_range("k", start="k2") == 38
     assert client.count("k") == 12
 
