@@ -26,7 +26,7 @@ from flotta.errors import OutcomeUnknownError, RateLimitedError, UnavailableErro
 from process_cluster import QUICK_PLANS, running, until
 
 COUNTERS = [(TABLES[number % 2], b"count:%d" % number) for number in range(6)]  # one for each customer
-RESTORES = int(os.environ.get("BANK_RESTORES", min(20, max(2, math.ceil(SECONDS / 90)))))
+RESTORES = int(os.environ.get("BANK_RESTORES", max(2, math.ceil(SECONDS / 90))))
 FAULTS = ("kill node", "pause node", "kill gateway", "pause gateway", "move", "reshard")
 NOT_DONE = (UnavailableError, RateLimitedError)
 SETTINGS = {
@@ -175,8 +175,8 @@ async def test_the_sum_stays_and_each_transfer_is_done_once(tmp_path):
                     await asyncio.sleep(random.uniform(1, 4))
                 stop.set()
             rows = await last_rows(client, history, counts)
-            counts["requests in serial order"] = await asyncio.to_thread(history.check_order, rows)
             await check_restores(cluster, client, history, counts, began_s, RESTORES, random)
+        counts["requests in serial order"] = history.check_order(rows)
     finally:
         print(*(f"{number:8} {what}" for what, number in sorted(counts.items())), sep="\n")
     history.check_planted_anomalies(rows)

@@ -1,17 +1,22 @@
 """Backups and archives of a real cluster have each transaction across shards whole or not at all."""
 
 import asyncio
+import time
 from random import Random
 
 import pytest
 from flotta_admin.backups.archiver import backup_schedule, follower, rounds
+from flotta_admin.backups.archiver.chains import Chains
 from flotta_admin.backups.shard_client import ShardClient
 from flotta_backup.format import files
 from flotta_backup.pitr.as_of import BackupAsOf
 from flotta_backup.pitr.plan import Wanted
 from flotta_backup.pitr.reading import ArchiveReader
 from flotta_backup.pitr.restore_points import RestorePoint
+from flotta_backup.pitr.timeline import CLOCKS_DIFFER_MS
 from flotta_backup.stores.store import FolderStore
+from flotta_cluster.errors import PreconditionFailed, Unavailable
+from flotta_cluster.hashing import table_of
 from flotta_proto.flotta.storage_pb2 import ShardChanges
 from test_archives import ARCHIVING, archived
 from whole_cluster import running
@@ -24,18 +29,19 @@ def total(path):
     return sum(int(row.value) for row in rows)
 
 
-def total_at(archive, time_ms):
+def total_at(archive, time_ms, tables=None):
     path, moment = archive.with_name(f"at-{time_ms}"), RestorePoint(time_ms)
-    making = BackupAsOf(ArchiveReader(FolderStore(archive)), files.begin(path), Wanted(moment, moment))
+    making = BackupAsOf(ArchiveReader(FolderStore(archive)), files.begin(path), Wanted(moment, moment, tables))
     list(making.steps())
     files.complete(path, making.document)
     return total(path)
 
 
-@pytest.mark.slow(4)
+@pytest.mark.slow(6)
 async def test_transfers_keep_their_sum(tmp_path, monkeypatch):
     monkeypatch.setattr(rounds, "EVERY_S", 0.3)
     monkeypatch.setattr(backup_schedule, "PAUSE_MS", 50)
+    monkeypatch.setattr(backup_schedule, "LOOK_S", 0.05)
     monkeypatch.setattr(follower, "EVERY_MS", 200)
     monkeypatch.setattr(follower, "SLACK_MS", 1_000)
     options = {"nodes": 1, "backup_dir": tmp_path / "b", "of_gateway": {"cross_shard_transactions": True}}
@@ -43,7 +49,7 @@ async def test_transfers_keep_their_sum(tmp_path, monkeypatch):
         await cluster.create(4, 1)
         await cluster.client.put_many(dict.fromkeys(ACCOUNTS, "100"))
         random, alone, times_ms, dumped = Random(1), asyncio.Lock(), [], []
-        dump, changes = ShardClient.dump, ShardClient.changes
+        dump, changes, due, ids = ShardClient.dump, ShardClient.changes, Chains.due, {}
 
         async def transfer(t):
             """Changes three accounts, only reads the fourth, and deletes a key that is not there."""
@@ -60,6 +66,8 @@ async def test_transfers_keep_their_sum(tmp_path, monkeypatch):
                 return await dump(client, shard_id, *others)
 
         async def changes_after_a_transfer(client, shard_id, wanted):
+            if table_of(shard_id) == ids.get("silent"):
+                raise Unavailable("it has no quorum")
             if not wanted.HasField("after"):
                 await cluster.client.transact(transfer)
             elif shard_id == "shard-1" and dumped.count(shard_id) == 1:
@@ -73,6 +81,15 @@ async def test_transfers_keep_their_sum(tmp_path, monkeypatch):
         assert total(tmp_path / "b" / "one") == 400
         assert len(dumped) == 5 and len(list((tmp_path / "b" / "one").iterdir())) == 5
 
+        async def involve(t):
+            t.put("e", "0")
+            t.table("involved").put("e", "0")
+
+        # Each table gets a full backup of its own, which must wait for the open parts of the others.
+        for name in ("involved", "idle", "silent"):
+            ids[name] = (await cluster.client.create_table(name, shards=1)).table_id
+        await cluster.client.transact(involve)
+        monkeypatch.setattr(Chains, "due", lambda *arguments: set(sorted(due(*arguments))[:1]))
         await cluster.stop_admin()
         cluster.of_admin = ARCHIVING
         await cluster.start_admin()
@@ -80,10 +97,14 @@ async def test_transfers_keep_their_sum(tmp_path, monkeypatch):
         for _ in range(3):
             await cluster.client.transact(transfer)
             times_ms += [entry.update_time_ms for entry in await cluster.client.get_many(ACCOUNTS)]
-        await archived(cluster)
+        settled_ms = time.time() * 1000 + CLOCKS_DIFFER_MS  # all full backups have ended
+        await archived(cluster, lambda found: found["until_ms"] > settled_ms)
     archive = tmp_path / "b" / "archive"
-    (full,) = ArchiveReader(FolderStore(archive)).survey().fulls.values()
-    assert full.transactions == {"default": True}
-    dumped_ms = max(one.group_time_ms for one in full.shards)
+    fulls = ArchiveReader(FolderStore(archive)).survey().fulls.values()
+    dumped_ms = max(one.group_time_ms for full in fulls for one in full.shards)
+    (of_default,) = (full for full in fulls if full.tables[0].name == "default")
+    assert of_default.transactions == {"default": True, ids["involved"]: True, ids["silent"]: False}
+    with pytest.raises(PreconditionFailed, match="silent did not answer that backup"):
+        total_at(archive, dumped_ms + 1)
     for time_ms in {max(dumped_ms, time_ms) + 1 for time_ms in [0, *times_ms]}:
-        assert total_at(archive, time_ms) == 400
+        assert total_at(archive, time_ms, ["default", "involved", "idle"]) == 400

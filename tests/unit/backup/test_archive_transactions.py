@@ -5,6 +5,7 @@ from itertools import count
 from random import Random
 
 import pytest
+from flotta_backup.format.manifest import decode
 from flotta_backup.format.names import ShardKey
 from flotta_backup.pitr import open_transactions
 from flotta_backup.pitr.bounds import Bounds
@@ -268,6 +269,23 @@ def test_an_older_full_backup_shows_which_transactions_are_half_done(tmp_path):
             story.keys(until_ms)
         assert story.keys(until_ms, partial=True) == [b"st", b"s"]
         assert f"t10002-0 at {RestorePoint(T0 + 20_000)}" in story.remarks
+
+
+def test_a_later_full_backup_of_the_same_rows_is_no_obstacle(tmp_path):
+    story = Story(tmp_path, ["stock"])
+    story.decide(T0 + 20_000, b"t")(T0 + 20_001)
+    story.save(20_002, 21_000, story.orders)
+    story.save(30_000, 55_000, story.orders)
+    story.archive.end_round(T0 + 50_000)
+    assert story.keys(20_500) == [b"t", b"t"]
+
+
+def test_the_record_of_transactions_has_a_checksum(tmp_path):
+    folder = Story(tmp_path).archive.save(T0 + 5_000, T0 + 5_001, transactions={"t10002": False})
+    document = (folder / "manifest.json").read_bytes()
+    assert decode(document).transactions == {"t10002": False}
+    with pytest.raises(ValueError, match="does not match its checksum"):
+        decode(document.replace(b'"t10002": false', b'"t10002": true'))
 
 
 def test_a_full_backup_of_an_earlier_release_proves_nothing(tmp_path):

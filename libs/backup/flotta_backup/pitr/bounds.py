@@ -92,7 +92,7 @@ class Bounds:
             for shard, vote in later:
                 self._raise(shard, vote.revision)
         unseen.difference_update(seen)
-        # A part that voted before a dump may have been open in it. Its change must not admit the transaction anew.
+        # A part that voted before a dump may have been open in it. Its change must not admit the transaction again.
         if unseen or self._may_be_dumped(decision):
             self._open.admit(decision.attempt.id, decision.time_ms, unseen)
         else:

@@ -3,7 +3,8 @@ Pure."""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+import operator
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
@@ -122,27 +123,36 @@ def make_plan(coverage: Coverage, wanted: Wanted) -> Plan:
 def _settle(coverage: Coverage, wanted: Wanted, plan: Plan) -> list[PreconditionFailed]:
     """Prefers older full backups to those whose transactions may end after the restored time. Returns an error if the
     archive may lack a part of a transaction that is in the dumps."""
-    avoided: set[str] = set()
-    while True:
-        needs = list(settlings(coverage, plan.starts))
-        late = {one.folder for one in needs if one.until_ms > wanted.until_ms or not one.is_archived}
-        if late <= avoided:
-            break
-        avoided |= late
-        plan.tables = [_avoiding(coverage, table, wanted, avoided) for table in plan.tables]
+    choices = list(_older_choices(coverage, wanted, plan.tables))
+    provable = [choice for choice in choices if all(one.is_archived for one in choice[1])]
+    plan.tables, needs = (provable or choices)[-1]
     plan.settled_ms = max((one.until_ms for one in needs), default=0)
     lacking = [one for one in needs if not one.is_archived]
     return [_unsettled(coverage, wanted, plan, lacking)] if lacking else []
 
 
-def _avoiding(coverage: Coverage, table: PlannedTable, wanted: Wanted, folders: Collection[str]) -> PlannedTable:
-    """The table from other full backups, if they reach the time, or nearly the same newest state."""
-    if not any(start.folder in folders for start in table.starts):
+def _older_choices(
+    coverage: Coverage, wanted: Wanted, tables: list[PlannedTable]
+) -> Iterator[tuple[list[PlannedTable], list[Settling]]]:
+    """The tables as they are, and then from ever older full backups, while that may need fewer later changes."""
+    while True:
+        needs = list(settlings(coverage, [start for table in tables for start in table.starts]))
+        yield tables, needs
+        late = {one.folder for one in needs if one.until_ms > wanted.until_ms or not one.is_archived}
+        older = [_from_before(coverage, table, wanted, late) for table in tables]
+        if all(map(operator.is_, older, tables)):
+            return
+        tables = older
+
+
+def _from_before(coverage: Coverage, table: PlannedTable, wanted: Wanted, folders: Collection[str]) -> PlannedTable:
+    """The table from full backups before those in `folders`, if they reach the time or nearly the same newest state."""
+    if not (ends_ms := [start.full.ended_ms for start in table.starts if start.folder in folders]):
         return table
     table_id = table.listed.table_id
     end_ms = coverage.complete_ms(table_id, table.starts)
     for until_ms in (end_ms, end_ms - NEAR_MS) if wanted.moment is None else (wanted.until_ms,):
-        if starts := _proven_starts(coverage, table_id, until_ms, folders):
+        if starts := _proven_starts(coverage, table_id, until_ms, max(ends_ms)):
             return replace(table, starts=starts)
     return table
 
@@ -192,11 +202,11 @@ def starts_of(
     return starts, PreconditionFailed(f"{text}: {why}{works}{' and '.join(nearest)}")
 
 
-def _proven_starts(coverage: Coverage, table_id: str, until_ms: int, avoided: Collection[str] = ()) -> list[ChainStart]:
-    """Empty if the full backups outside the `avoided` folders do not reach the time."""
+def _proven_starts(coverage: Coverage, table_id: str, until_ms: int, before_ms: int = NEVER) -> list[ChainStart]:
+    """Empty if the full backups that ended before `before_ms` do not reach the time."""
 
     def is_usable(start: ChainStart) -> bool:
-        return start.period[0] < until_ms <= start.period[1] and start.folder not in avoided
+        return start.period[0] < until_ms <= start.period[1] and start.full.ended_ms < before_ms
 
     # Of two chains that prove the time, the earlier one was current then. Within a chain, the newest start is quickest.
     proven = [

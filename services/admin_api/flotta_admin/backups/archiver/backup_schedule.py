@@ -93,11 +93,11 @@ class FullBackups:
         except* (ServiceError, OSError) as errors:
             why = reason(errors)
         finally:
-            for table_id in table_ids:
-                del self._running[table_id]
             await client.close()
             if manifest is None:
                 await run_to_completion(asyncio.to_thread(self._remove, name))
+        for table_id in table_ids:  # with no pause before the root is taken, or the table would be due again
+            del self._running[table_id]
         rooted = self._take(name, manifest) if manifest is not None else set()
         for table_id in sorted(table_ids):
             if table_id in rooted or table_id not in self._chains.wanted:
