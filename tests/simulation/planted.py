@@ -5,7 +5,8 @@ Rust makes a new native module there, with a target folder that all patches shar
 applies, if a bug is not found within its bound, or if a check that is not the tree's own fault fires without a bug.
 The first lines of a patch say what it breaks: `# what` and, if it needs more than the usual, `# seeds: n`. After
 `# mirrored`, only seeds with a second cluster count; after `# watched-splits`, only those with watches and reshards;
-after `# cross-shard`, only those with transactions across shards.
+after `# cross-shard`, only those with transactions across shards. A bug that no simulator can reach names the test that
+must fail with it: `# test: path::name`.
 """
 
 from __future__ import annotations
@@ -52,6 +53,7 @@ class Patch:
     what: str
     seeds_max: int
     flags: tuple[str, ...] = ()  # of the simulator
+    test: str = ""
 
     @property
     def native(self) -> bool:
@@ -77,7 +79,8 @@ def read_patches(names: list[str], folder: Path | None = None) -> list[Patch]:
             raise SystemExit(f"{path.name} does not say in its first line what it breaks")
         limits = [int(line.removeprefix("seeds:")) for line in head if line.startswith("seeds:")]
         flags = tuple(f"--{flag}" for flag in ("mirrored", "watched-splits", "cross-shard") if flag in head)
-        patches.append(Patch(path, head[0], limits[0] if limits else SEEDS_MAX, flags))
+        test = next((line.removeprefix("test:").strip() for line in head if line.startswith("test:")), "")
+        patches.append(Patch(path, head[0], limits[0] if limits else SEEDS_MAX, flags, test))
     if not patches or (names and len(patches) != len(names)):
         raise SystemExit(f"there are no such patches: {names or PATCHES}")
     return patches
@@ -149,15 +152,25 @@ class Garden:
         if done.returncode:
             raise SystemExit(f"{patch.path.name} no longer applies; make it anew:\n{done.stdout}{done.stderr}")
 
+    def _python(self, arguments: Sequence[str]) -> subprocess.CompletedProcess[str]:
+        paths = [self.site, *(self.tree / package for package in PACKAGES)]
+        environment = {**os.environ, "PYTHONPATH": os.pathsep.join(map(str, paths))}
+        return subprocess.run([sys.executable, *arguments], env=environment, capture_output=True, text=True)
+
+    def run_test(self, test: str) -> Found:
+        done = self._python(["-m", "pytest", "-q", "-p", "no:cacheprovider", str(ROOT / test)])
+        if done.returncode not in (0, 1):
+            raise SystemExit(f"{test} did not run:\n{done.stdout[-2000:]}{done.stderr[-4000:]}")
+        errors = [line[1:].strip() for line in done.stdout.splitlines() if line.startswith("E ")]
+        return Found(1, errors[0]) if done.returncode else Found(0, "")
+
     def run(self, seeds: int, base: int, flags: Sequence[str]) -> Found:
         """Ordinary random seeds until one fails."""
-        paths = [self.site, *(self.tree / package for package in PACKAGES)]
         command = [
-            sys.executable, str(self.tree / "tests/simulation/run.py"), "--no-corpus", "--first-failure",
+            str(self.tree / "tests/simulation/run.py"), "--no-corpus", "--first-failure",
             "--seeds", str(seeds), "--base", str(base), *flags,
         ]  # fmt: skip
-        environment = {**os.environ, "PYTHONPATH": os.pathsep.join(map(str, paths))}
-        done = subprocess.run(command, env=environment, capture_output=True, text=True)
+        done = self._python(command)
         lines = [line for line in done.stdout.splitlines() if line.startswith("seed ")]
         if not lines or done.returncode not in (0, 1):
             raise SystemExit(f"the simulator did not run:\n{done.stdout[-2000:]}{done.stderr[-4000:]}")
@@ -202,15 +215,17 @@ def main() -> int:
         garden.plant(patch)
         if not patch.native:
             garden.clean_module()
-        found = garden.run(patch.seeds_max, base, [*flags, *patch.flags])
+        found = garden.run_test(patch.test) if patch.test else garden.run(patch.seeds_max, base, [*flags, *patch.flags])
         garden.weed(patch)
         took = f"{time.monotonic() - began:.0f} s"
         if found.seeds:
-            print(f"{patch.path.stem}: found by seed number {found.seeds}, {found.seed} ({took})", flush=True)
+            finder = patch.test or f"seed number {found.seeds}, {found.seed}"
+            print(f"{patch.path.stem}: found by {finder} ({took})", flush=True)
             print(f"    {patch.what}\n    {found.how[:200]}", flush=True)
         else:
             missed.append(patch.path.stem)
-            print(f"{patch.path.stem}: NOT FOUND in {patch.seeds_max} seeds ({took})", flush=True)
+            tried = patch.test or f"{patch.seeds_max} seeds"
+            print(f"{patch.path.stem}: NOT FOUND in {tried} ({took})", flush=True)
     print(f"{len(patches) - len(missed)} of {len(patches)} planted bugs found")
     return 1 if missed else 0
 

@@ -8,5 +8,5 @@ from campaign import COMMITS, read_corpus, run_campaign
 
 @pytest.mark.slow(2)
 def test_transactions_across_shards_are_serializable_and_done_once() -> None:
-    campaign = run_campaign(COMMITS, [*(seed for seed, _ in read_corpus(COMMITS.corpus)), *range(1, 5)])
+    campaign = run_campaign(COMMITS, [*(seed for seed, _ in read_corpus(COMMITS.corpus)), *range(8)])
     assert not campaign.failures() and not campaign.missing(), campaign.summary()

@@ -18,7 +18,7 @@ from flotta_proto.flotta.operator_pb2_grpc import OperatorStub
 from flotta_proto.flotta.tables_pb2_grpc import TablesStub
 from flotta_runtime.rpc.coordinator_link import CoordinatorLink
 
-from cluster_sim.list_clients import NAMES, Call, ListClients
+from cluster_sim.list_clients import NAMES, Call, ListClients, draw_mix
 from cluster_sim.serial_order import Request
 
 if TYPE_CHECKING:
@@ -35,7 +35,8 @@ class CrossShardClients(ListClients):
 
     def __init__(self, cluster: Cluster, outsider: Outsider) -> None:
         world = cluster.world
-        super().__init__(stream(world.seed, "cluster/cross-shard-clients"), world.transcript, lambda: world.wall_ms)
+        rng = stream(world.seed, "cluster/cross-shard-clients")
+        super().__init__(rng, draw_mix(rng), world.transcript, lambda: world.wall_ms)
         self.busy = ""  # what is left to do
         self._cluster = cluster
         self._outsider = outsider

@@ -11,7 +11,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from itertools import count
 from random import Random
-from typing import Any
+from typing import Any, NamedTuple
 
 from flotta_cluster.requests.row_digest import digest_of_rows
 from flotta_embedded.testing.checkers import SafetyViolation
@@ -38,24 +38,37 @@ Call = tuple[Any, str, Any]
 """The stub, the method and the message."""
 
 
+class Mix(NamedTuple):
+    """The keys in use, and the shares of each kind of request."""
+
+    keys: Sequence[Key]
+    scans: float = 0.02
+    gets: float = 0.05
+    read_only: float = 0.05  # of transactions
+    deletes: float = 0.1  # of writes
+    expiring: float = 0
+
+
+def draw_mix(rng: Random) -> Mix:
+    keys = rng.choice((KEYS, KEYS, KEYS[:4], rng.sample(KEYS, 4)))
+    scans, gets, read_only = (rng.choice((0.03, 0.1, 0.3)) for _ in range(3))
+    return Mix(keys, scans, gets, read_only, deletes=rng.choice((0.1, 0.5)), expiring=rng.choice((0, 0.1, 0.5)))
+
+
 class ListClients(ABC):
     timeouts_s: Sequence[float] = (0.2, 0.5, 1.5, 5.0)
     ttls_ms: Sequence[int] = (100, 400, 1_500)
     fresh_reads: Sequence[kv.ReadOptions] = (STRONG,)  # these must see all that was acknowledged
 
-    def __init__(self, rng: Random, transcript: Transcript, wall_ms: Callable[[], int]) -> None:
+    def __init__(self, rng: Random, mix: Mix, transcript: Transcript, wall_ms: Callable[[], int]) -> None:
         self.changes = StoredChanges(KEYS)
-        self._rng, self._transcript, self._wall_ms = rng, transcript, wall_ms
+        self._rng, self._mix, self._transcript, self._wall_ms = rng, mix, transcript, wall_ms
         self._count = transcript.count
         self._stopped = False
         self._events = count(1)
         self._requests: list[Request] = []
         self._in_doubt: list[tuple[Request, str, Call]] = []
         self._snapshots: list[Lists] = []
-        self._keys = rng.choice((KEYS, KEYS[:4], rng.sample(KEYS, 4), rng.sample(KEYS, 3), rng.sample(KEYS, 2)))
-        # Shares of all requests, or of all writes.
-        self._scans, self._gets, self._read_only = (rng.choice((0.03, 0.1, 0.4)) for _ in range(3))
-        self._deletes, self._expiring = rng.choice((0, 0.1, 0.5)), rng.choice((0, 0.1, 0.7))
 
     @abstractmethod
     async def _ask(self, call: Call, timeout_s: float) -> Any:
@@ -73,10 +86,10 @@ class ListClients(ABC):
         rng = self._rng
         while not self._stopped:
             await asyncio.sleep(rng.random() * think_s)
-            if rng.random() < self._scans:
-                await self._scan(rng.choice(self._keys)[0], is_snapshot=rng.random() < 0.7)
-            elif rng.random() < self._gets:
-                for key in rng.choices(self._keys, k=3):
+            if rng.random() < self._mix.scans:
+                await self._scan(rng.choice(self._mix.keys)[0], is_snapshot=rng.random() < 0.7)
+            elif rng.random() < self._mix.gets:
+                for key in rng.choices(self._mix.keys, k=3):
                     await self._read([key], rng.choice(self.fresh_reads))
             else:
                 await self._transact()
@@ -98,22 +111,22 @@ class ListClients(ABC):
 
     async def _transact(self) -> None:
         rng = self._rng
-        keys = rng.sample(self._keys, min(len(self._keys), rng.choice((1, 2, 2, 2, 3, 4))))
+        keys = rng.sample(self._mix.keys, min(len(self._mix.keys), rng.choice((1, 2, 2, 2, 3, 4))))
         scanned = rng.choice(keys)[0] if len(keys) > 1 and rng.random() < 0.2 else ""
         keys += [(scanned, name) for name in NAMES.get(scanned, ())[2:] if (scanned, name) not in keys]
         # A guess stands for a read of long ago. An eventual read passes locks, so the commit that follows meets them.
-        guessed = {keys[-1]: kv.KeyValue()} if rng.random() < self._deletes else {}
+        guessed = {keys[-1]: kv.KeyValue()} if rng.random() < self._mix.deletes else {}
         rows = await self._read([key for key in keys if key not in guessed], rng.choice((STRONG, EVENTUAL)))
         if rows is None:
             return
         rows |= guessed
         # Mostly the first key is written, which makes its shard the home.
         writes = tuple(key for key in keys if rng.random() < (0.85 if key == keys[0] else 0.5))
-        writes = tuple(keys) if len(keys) == 1 else () if rng.random() < self._read_only else writes
+        writes = tuple(keys) if len(keys) == 1 else () if rng.random() < self._mix.read_only else writes
         began = next(self._events)
         request = Request(f"t{began}", _lists(rows), writes, began)
-        request.deletes = tuple(key for key in writes if rows[key].version and rng.random() < self._deletes)
-        request.expiring = tuple(key for key in writes if rng.random() < self._expiring)
+        request.deletes = tuple(key for key in writes if rows[key].version and rng.random() < self._mix.deletes)
+        request.expiring = tuple(key for key in writes if rng.random() < self._mix.expiring)
         way = "cross_shard" if len(rows) > 1 else rng.choice(("cross_shard", "one_shard", "plain", "plain"))
         txns = _txns_of(request, rows, scanned, rng.choice(self.ttls_ms))
         self._requests.append(request)

@@ -69,8 +69,9 @@ def check_serial_order(
         if len(there) < len(request.writes):
             raise SafetyViolation(f"{request.tag} has committed to {request.writes}, but is only in {there}")
     _check_graph(done, versions, places)
+    spread = [request for request in done if len(request.writes) > 1]
     for snapshot in snapshots:
-        _check_whole(done, versions, places, snapshot)
+        _check_whole(spread, versions, places, snapshot)
     return len(done)
 
 

@@ -8,36 +8,34 @@ from random import Random
 
 from flotta_embedded.testing.transcript import Transcript
 
+from commit_sim.focus import Focus
+
 LATE_S = (0.02, 0.05, 0.15, 0.4)
+OFTEN = 0.4
 
 
 class Delays:
-    """Each seed has its own rates of faults, and lacks some faults altogether."""
+    def __init__(self, rng: Random, transcript: Transcript, focus: Focus) -> None:
+        self.has_faults = True
+        self._rng, self._count, self._focus = rng, transcript.count, focus
+        self._mean_s = rng.choice((0.001, 0.002))
 
-    def __init__(self, rng: Random, transcript: Transcript) -> None:
-        self._rng, self._count = rng, transcript.count
-        self._mean_s = rng.choice((0.001, 0.002, 0.004))
-        self._lost, self._late, self._repeated = (rng.choice((0, 0.02, 0.1)) for _ in range(3))
+    def draw_s(self, *, is_often_late: bool = False) -> float:
+        is_late = self._strikes("late_messages", is_often_late)
+        return self._long_s() if is_late else self._rng.expovariate(1 / self._mean_s)
 
-    def stop_faults(self) -> None:
-        self._lost = self._late = self._repeated = 0
+    def send(self, kind: int, deliver: Callable[[], object], *, is_reply: bool) -> None:
+        """Deliver a request of this kind, or its reply, once, twice or never."""
+        loop, focus = asyncio.get_running_loop(), self._focus
+        if not self._strikes("lost_messages", is_reply and kind in focus.unanswered):
+            loop.call_later(self.draw_s(is_often_late=not is_reply and kind in focus.late), deliver)
+        if self._strikes("repeated_messages", not is_reply and kind in focus.repeated):
+            loop.call_later(self._long_s(), deliver)
 
-    def draw_s(self) -> float:
-        if self._rng.random() < self._late:
-            self._count("late_messages")
-            return self._long_s()
-        return self._rng.expovariate(1 / self._mean_s)
+    def _strikes(self, fault: str, is_often: bool) -> bool:
+        strikes = self.has_faults and self._rng.random() < (OFTEN if is_often else self._focus.faults)
+        self._count(fault, strikes)
+        return strikes
 
     def _long_s(self) -> float:
         return self._rng.random() * self._rng.choice(LATE_S)
-
-    def send(self, deliver: Callable[[], object], *, is_fragile: bool = False) -> None:
-        """A fragile message meets more faults."""
-        loop, weight = asyncio.get_running_loop(), 3 if is_fragile else 0.5
-        if self._rng.random() < self._lost * weight:
-            self._count("lost_messages")
-        else:
-            loop.call_later(max(self.draw_s() for _ in range(1 + is_fragile)), deliver)
-        if self._rng.random() < self._repeated * weight:
-            self._count("repeated_messages")
-            loop.call_later(self._long_s(), deliver)

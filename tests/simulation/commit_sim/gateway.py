@@ -21,7 +21,7 @@ from flotta_gateway.scanner import Scanner
 from flotta_gateway.settings import GatewaySettings
 from flotta_gateway.storage_link import Attempt
 from flotta_proto.flotta.kv_tables_pb2_grpc import KvStub
-from flotta_proto.flotta.storage_pb2 import DECIDE, FINISH, Operation, OperationKind, Reply
+from flotta_proto.flotta.storage_pb2 import Operation, OperationKind, Reply
 from flotta_proto.flotta.txn_pb2_grpc import CrossShardStub, SnapshotsStub, TransactionsStub
 
 if TYPE_CHECKING:
@@ -81,7 +81,7 @@ class _MessageLink:
         for attempt in attempts:
             self._world.before_message(self._gateway, attempt.owner.kind)
             if not self._gateway.is_dead:
-                self._world.delays.send(partial(self._arrive, attempt), is_fragile=attempt.owner.kind == FINISH)
+                self._world.delays.send(attempt.owner.kind, partial(self._arrive, attempt), is_reply=False)
 
     def has_sent(self, attempt: Attempt[GatewayCall]) -> bool:
         return True
@@ -97,7 +97,7 @@ class _MessageLink:
         self._world.nodes[self.address].handler.handle([request], partial(self._answer, attempt))
 
     def _answer(self, attempt: Attempt[GatewayCall], replies: Sequence[Reply], size: int) -> None:
-        self._world.delays.send(partial(self._reply, attempt, replies[0]), is_fragile=attempt.owner.kind == DECIDE)
+        self._world.delays.send(attempt.owner.kind, partial(self._reply, attempt, replies[0]), is_reply=True)
 
     def _reply(self, attempt: Attempt[GatewayCall], reply: Reply) -> None:
         if not attempt.dropped:

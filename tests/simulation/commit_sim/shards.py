@@ -50,7 +50,7 @@ class ReshapedShards:
     def __init__(self, world: CommitWorld) -> None:
         self._world, self._rng = world, world.rng
         self._groups, self._versions = count(10), count(1)
-        self.counts = {table_id: self._rng.choice((1, 2, 2)) for table_id in TABLE_IDS.values()}
+        self.counts = {table_id: self._rng.choice((1, 2, 2, 2)) for table_id in TABLE_IDS.values()}
         self.all: list[PlacedShard] = []
         for table_id, shard_count in self.counts.items():
             for index in range(shard_count):
@@ -90,7 +90,7 @@ class ReshapedShards:
     async def reshape(self, first: PlacedShard, every_s: float) -> None:
         """Until the faults stop."""
         child, rng = None, self._rng
-        while self._world.has_faults:
+        while self._world.delays.has_faults:
             await asyncio.sleep(rng.random() * 2 * every_s)
             if rng.random() < 0.25:
                 self._move(rng.choice((first, child or first)))
@@ -101,7 +101,7 @@ class ReshapedShards:
                 child = None
 
     async def sweep(self) -> None:
-        while self._world.has_faults:
+        while self._world.delays.has_faults:
             await asyncio.sleep(self._rng.random() * 0.03)
             shard = self._rng.choice(self.all)
             payload = expire_payload(self._world.wall_ms(), careful=True)

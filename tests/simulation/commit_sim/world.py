@@ -32,12 +32,14 @@ from flotta_storage.cross_shard import holds, recovery
 from shard_sim.world import RunResult
 
 from commit_sim.delays import LATE_S, Delays
+from commit_sim.focus import draw_focus
 from commit_sim.gateway import CommitGateway
 from commit_sim.node import CommitNode
 from commit_sim.shards import ReshapedShards
 
-FAULTS_S = 2
+FAULTS_S = 1
 SETTLE_S = 10
+EVENTS_MAX = 100_000  # a seed has about 7,000
 FIRST_WALL_MS = 1_800_000_000_000
 SETTINGS = gateway_settings(("nowhere:1",))
 
@@ -54,7 +56,7 @@ class _HastyClients(ListClients):
     fresh_reads = (STRONG, ReadOptions(read_mode=READ_YOUR_WRITES, session_revision=1))
 
     def __init__(self, world: CommitWorld) -> None:
-        super().__init__(stream(world.seed, "commit/clients"), world.transcript, world.wall_ms)
+        super().__init__(stream(world.seed, "commit/clients"), world.focus.mix, world.transcript, world.wall_ms)
         self._world = world
 
     async def _ask(self, call: Call, timeout_s: float) -> Any:
@@ -69,14 +71,12 @@ class CommitWorld:
     def __init__(self, seed: int, echo: Callable[[str], None] | None) -> None:
         self.seed, self.rng, self.scheduler = seed, stream(seed, "commit"), Scheduler()
         self.transcript = Transcript(self.scheduler, echo=echo)
-        self.delays = Delays(self.rng, self.transcript)
+        self.focus = draw_focus(seed, self.rng)
+        self.delays = Delays(self.rng, self.transcript, self.focus)
         self.loop = Outsider(self.scheduler, 1).loop
-        self.has_faults = True
         self.nodes: dict[str, CommitNode] = {}
         self.gateways: list[CommitGateway] = []
         self._settings = SETTINGS.model_copy(update={"attempt_ms": self.rng.choice((20, 60))})
-        self._deaths = self.rng.choice((0, 0.02, 0.1))  # of the messages of commits
-        self._late_maps = self.rng.choice((0, 0.3))
 
     def monotonic_ms(self) -> int:
         return self.scheduler.now_ms
@@ -89,7 +89,7 @@ class CommitWorld:
     def before_message(self, gateway: CommitGateway, kind: int) -> None:
         """The gateway may die now. Another one takes its place."""
         is_step = kind in (PREPARE, DECIDE, FINISH)
-        if is_step and self.has_faults and not gateway.is_dead and self.rng.random() < self._deaths:
+        if is_step and self.delays.has_faults and not gateway.is_dead and self.rng.random() < self.focus.deaths:
             gateway.is_dead = True
             self.gateways[self.gateways.index(gateway)] = CommitGateway(self, self._settings, self._map)
             self.transcript.count("gateways_killed")
@@ -103,22 +103,21 @@ class CommitWorld:
         for gateway in self.gateways:
             self.loop.call_later(self.delays.draw_s(), gateway.take_map, following)
         for node in self.nodes.values():
-            is_late = self.rng.random() < self._late_maps
+            is_late = self.rng.random() < self.focus.late_maps
             self.loop.call_later(max(LATE_S) if is_late else self.delays.draw_s(), take, node.model)
 
     def run(self) -> None:
-        rng = self.rng
-        ask_after_ms, hold_ms = rng.choice((5, 30, 150)), rng.choice((0, 10, 100))
-        times = {"ROUND_MS": 10, "ASK_AFTER_MS": ask_after_ms, "FORGET_EVERY_MS": rng.choice((10, 100))}
-        with patch.multiple(recovery, **times), patch.object(holds, "HOLD_MS", hold_ms):
+        focus = self.focus
+        times = {"ROUND_MS": 10, "ASK_AFTER_MS": focus.ask_after_ms, "FORGET_EVERY_MS": focus.forget_every_ms}
+        with patch.multiple(recovery, **times), patch.object(holds, "HOLD_MS", focus.hold_ms):
             self.loop.keeps_failed = True
             main = self.loop.create_task(self._main())
             while not main.done():
                 self.scheduler.run_until(self.scheduler.now_us + US_PER_S // 10)
                 for error in self.loop.unseen():
                     raise error
-                if self.scheduler.now_us > (FAULTS_S + SETTLE_S) * US_PER_S:
-                    raise LivenessViolation(f"requests, parts or decisions remain {SETTLE_S} s after the faults")
+                if self.scheduler.now_us > (FAULTS_S + SETTLE_S) * US_PER_S or self.scheduler.steps > EVENTS_MAX:
+                    raise LivenessViolation("requests, parts or decisions outlive the faults")
             main.result()
 
     async def _main(self) -> None:
@@ -129,8 +128,8 @@ class CommitWorld:
         shards = ReshapedShards(self)
         self.publish(shards.next_map())
         self.gateways = [CommitGateway(self, self._settings, self._map) for _ in range(2)]
-        work: list[Coroutine[Any, Any, None]] = [clients.loop(0.01) for _ in range(rng.choice((3, 6)))]
-        if every_s := rng.choice((0, 0.08, 0.3)):
+        work: list[Coroutine[Any, Any, None]] = [clients.loop(0.02) for _ in range(rng.choice((4, 8)))]
+        if every_s := self.focus.reshape_every_s:
             work += [shards.reshape(shard, every_s) for shard in shards.all]
         await asyncio.gather(*work, shards.sweep(), self._stop_faults(clients))
         await asyncio.sleep(2 * max(LATE_S))  # for the last late messages and their entries
@@ -145,8 +144,7 @@ class CommitWorld:
 
     async def _stop_faults(self, clients: ListClients) -> None:
         await asyncio.sleep(FAULTS_S)
-        self.has_faults = False
-        self.delays.stop_faults()
+        self.delays.has_faults = False
         clients.stop()
 
 
@@ -164,5 +162,11 @@ def run_commits(seed: int, echo: Callable[[str], None] | None = None) -> RunResu
     transcript = world.transcript
     counts = dict(sorted(transcript.counts.items()))
     return RunResult(
-        seed, transcript.digest(), counts, violation, transcript.tail(), f"seed {seed}", world.scheduler.steps
+        seed,
+        transcript.digest(),
+        counts,
+        violation,
+        transcript.tail(),
+        f"seed {seed}: {world.focus}",
+        world.scheduler.steps,
     )

@@ -1,0 +1,56 @@
+"""The conditions of a seed. Most seeds have a focus: few faults in general, and many at one step of the protocol."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from random import Random
+
+from cluster_sim.list_clients import KEYS, Mix, draw_mix
+from flotta_proto.flotta.storage_pb2 import DECIDE, FINISH, OPEN_VIEW, PREPARE, READ_TXN
+
+
+@dataclass(frozen=True, slots=True)
+class Focus:
+    """Floats without a unit are shares."""
+
+    name: str
+    mix: Mix
+    faults: float = 0.005  # of all messages are lost; as many are late, and as many repeated
+    late: tuple[int, ...] = ()  # kinds of requests that are often late
+    repeated: tuple[int, ...] = ()
+    unanswered: tuple[int, ...] = ()
+    deaths: float = 0  # of the steps of commits, before which the gateway dies
+    late_maps: float = 0
+    reshape_every_s: float = 0
+    hold_ms: int = 10
+    ask_after_ms: int = 150
+    forget_every_ms: int = 100
+
+
+def draw_focus(seed: int, rng: Random) -> Focus:
+    writers = Mix(rng.sample(KEYS, 5))
+    swarm = Focus(
+        "all faults",
+        draw_mix(rng),
+        faults=rng.choice((0.02, 0.06)),
+        late=tuple(rng.sample((PREPARE, DECIDE, FINISH), rng.randrange(3))),
+        deaths=rng.choice((0, 0.02, 0.1)),
+        late_maps=rng.choice((0, 0.3)),
+        reshape_every_s=rng.choice((0, 0.08, 0.3)),
+        hold_ms=rng.choice((0, 10, 100)),
+        ask_after_ms=rng.choice((5, 30, 150)),
+        forget_every_ms=rng.choice((10, 100)),
+    )
+    choices = (
+        swarm,
+        Focus("validation", Mix(writers.keys[:2], read_only=0.5, deletes=0.5), late=(READ_TXN,)),
+        Focus("locks", Mix(writers.keys[:3], gets=0.3, read_only=0.4, expiring=0.3), late=(DECIDE, FINISH)),
+        Focus("expiry", Mix(KEYS[::4], gets=0.85, deletes=0, expiring=0.8), late=(DECIDE,), ask_after_ms=400),
+        Focus("cuts", Mix(KEYS[: rng.choice((2, 3))], scans=0.4), late=(OPEN_VIEW,), reshape_every_s=0.05),
+        Focus("retries", writers, late=(FINISH,), unanswered=(DECIDE,), reshape_every_s=0.05, ask_after_ms=400),
+        Focus(
+            "duplicates", writers._replace(expiring=1), repeated=(PREPARE, DECIDE), ask_after_ms=5, forget_every_ms=500
+        ),
+        Focus("recovery", writers, late=(DECIDE,), deaths=0.15, late_maps=0.5, reshape_every_s=0.1, ask_after_ms=30),
+    )
+    return choices[seed % len(choices)]
