@@ -28,6 +28,7 @@ from process_cluster import QUICK_PLANS, running, until
 COUNTERS = [(TABLES[number % 2], b"count:%d" % number) for number in range(6)]  # one for each customer
 RESTORES = int(os.environ.get("BANK_RESTORES", max(2, math.ceil(SECONDS / 90))))
 FAULTS = ("kill node", "pause node", "kill gateway", "pause gateway", "move", "reshard")
+ORDERS_MAX = 20  # for one move, split or merge, which is refused while a backup or an earlier one is under way
 NOT_DONE = (UnavailableError, RateLimitedError)
 SETTINGS = {
     **QUICK_PLANS,
@@ -38,10 +39,14 @@ SETTINGS = {
 }
 
 
+def without_numbers(reason):
+    """So that similar reasons count as one."""
+    return re.sub("[0-9]+", "N", reason)[:300]
+
+
 class BankCounts(Counter):
     def fail(self, what, why):
-        """Reasons that differ only in numbers count as one."""
-        self[f"failed {what}: {re.sub(r'[0-9]+', 'N', str(why)):.300}"] += 1
+        self[f"failed {what}: {without_numbers(why)}"] += 1
 
     @contextmanager
     def attempt(self, what):
@@ -103,7 +108,7 @@ async def auditor(client, history, counts, stop):
 
 
 async def cause(cluster, fault, random):
-    """Returns False if the cluster refuses the request, as it may while an earlier one is under way."""
+    """Returns what was done."""
     name = random.choice(TABLES)
     shards = (await cluster.admin("GET", f"/admin/tables/{name}"))[1]["shards"]
     shard, (action, _, kind) = random.choice(shards), fault.partition(" ")
@@ -112,18 +117,24 @@ async def cause(cluster, fault, random):
         cluster.kill(victim)
         await asyncio.sleep(random.uniform(0, 2))
         await cluster.command("start", victim)
-        return True
+        return fault
     if action == "pause":
         os.kill(cluster.pid(victim), signal.SIGSTOP)
         await asyncio.sleep(random.uniform(0.5, 3))
         os.kill(cluster.pid(victim), signal.SIGCONT)
-        return True
+        return fault
     if action == "reshard":
-        path, body = f"/admin/tables/{name}/shards", {"num_shards": 4 if len(shards) == 2 else 2}
+        fault, shard_count = ("split", 4) if len(shards) == 2 else ("merge", 2)
+        path, body = f"/admin/tables/{name}/shards", {"num_shards": shard_count}
     else:
         other = next((f"node-{n}" for n in range(1, 5) if f"node-{n}" not in shard["replicas"]), victim)
         path, body = f"/admin/shards/{shard['id']}/move", {"from_node_id": victim, "to_node_id": other}
-    return (await cluster.admin("POST", path, body))[0] < 300
+    for _ in range(ORDERS_MAX):
+        status, answer = await cluster.admin("POST", path, body)
+        if status < 300:
+            return fault
+        await asyncio.sleep(0.25)
+    return f"refused {fault}: {without_numbers(answer['message'])}"
 
 
 async def open_bank(cluster, client):
@@ -171,7 +182,7 @@ async def test_the_sum_stays_and_each_transfer_is_done_once(tmp_path):
                 tasks.create_task(auditor(client, history, counts, stop))
                 tasks.create_task(back_up(cluster, backups, history, counts, stop))
                 for fault in fault_rounds(FAULTS, random):
-                    counts[fault if await cause(cluster, fault, random) else f"refused {fault}"] += 1
+                    counts[await cause(cluster, fault, random)] += 1
                     await asyncio.sleep(random.uniform(1, 4))
                 stop.set()
             rows = await last_rows(client, history, counts)
@@ -181,4 +192,5 @@ async def test_the_sum_stays_and_each_transfer_is_done_once(tmp_path):
         print(*(f"{number:8} {what}" for what, number in sorted(counts.items())), sep="\n")
     history.check_planted_anomalies(rows)
     assert all(Account.of(rows[counter]).balance for counter in COUNTERS)
+    assert counts["split"] and (counts["merge"] or SECONDS < 600)
     assert counts["audits"] and counts["backups"] and not counts["unexplained failures"]
