@@ -72,8 +72,9 @@ def save(archive: Path, rows: int, now_ms: int) -> str:
         for index, file in enumerate(made)
     ]
     table = SavedTable.model_validate({**TABLE, "shards": [shard.model_dump() for shard in shards]})
-    times = {"begun_ms": now_ms, "ended_ms": now_ms}
-    manifest = Manifest(cluster_id="bench", map_version=3, **times, tables=[table], has_rights=True)
+    manifest = Manifest(
+        cluster_id="bench", map_version=3, begun_ms=now_ms, ended_ms=now_ms, tables=[table], has_rights=True
+    )
     files.complete(archive / name, encode(manifest))
     return name
 

@@ -10,6 +10,7 @@ import sys
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Awaitable, Callable
+from functools import partial
 from itertools import cycle
 from typing import Any
 
@@ -100,6 +101,14 @@ async def _repeat(operation: Callable[[], Awaitable[object]], calls: int, in_fli
     return await put_all(lambda _key, _value: operation(), [b""] * calls, b"", in_flight)
 
 
+async def exchange_values(first: bytes, second: bytes, transaction: AsyncTransaction[bytes]) -> None:
+    one, other = await transaction.get_many([first, second])
+    assert one is not None
+    assert other is not None
+    transaction.put(first, other.value)
+    transaction.put(second, one.value)
+
+
 class OfSdk(Everyday):
     """The SDK with its defaults, so each write has a request id."""
 
@@ -123,14 +132,7 @@ class OfSdk(Everyday):
         return int(await self._client.put(key, value, if_version=version))
 
     async def exchange_two(self, first: bytes, second: bytes) -> None:
-        async def exchange(transaction: AsyncTransaction[bytes]) -> None:
-            one, other = await transaction.get_many([first, second])
-            assert one is not None
-            assert other is not None
-            transaction.put(first, other.value)
-            transaction.put(second, one.value)
-
-        await self._client.transact(exchange)
+        await self._client.transact(partial(exchange_values, first, second))
 
     async def scan_range(self, start: bytes, end: bytes) -> list[tuple[bytes, bytes]]:
         return [(entry.key, entry.value) async for entry in self._client.scan(start=start, end=end)]

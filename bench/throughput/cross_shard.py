@@ -12,13 +12,15 @@ import time
 from argparse import Namespace
 from collections import defaultdict, deque
 from collections.abc import Awaitable, Callable, Iterable
+from functools import partial
 from pathlib import Path
 from statistics import median
 from typing import NamedTuple
 
-from flotta import AsyncClient, AsyncTransaction, FlottaError
+from flotta import AsyncClient, FlottaError
 from flotta_cluster.hashing import shard_index
 
+from bench.clients.everyday_programs import exchange_values
 from bench.harness.stats import spread
 from bench.harness.systems import Flotta, flotta
 from bench.reporting.records import Result, Table
@@ -100,20 +102,12 @@ def _keys() -> tuple[list[Pair], list[Pair], deque[bytes]]:
     return within, across, deque(shards[n % 2].pop() for n in range(4 * PAIRS))
 
 
-def _transfers(client: AsyncClient[bytes], pairs: Iterable[Pair]) -> Work:
+def _transfers(client: AsyncClient, pairs: Iterable[Pair]) -> Work:
     free = deque(pairs)
 
     async def transfer() -> None:
-        first, second = pair = free.popleft()
-
-        async def exchange(transaction: AsyncTransaction[bytes]) -> None:
-            one, other = await transaction.get_many([first, second])
-            assert one is not None
-            assert other is not None
-            transaction.put(first, other.value)
-            transaction.put(second, one.value)
-
-        await client.transact(exchange)
+        pair = free.popleft()
+        await client.transact(partial(exchange_values, *pair))
         free.append(pair)
 
     return transfer
@@ -146,7 +140,7 @@ async def _awaited(work: Work) -> None:
     await work()
 
 
-async def _blocked_s(target: Flotta, survivor: AsyncClient[bytes], pairs: list[Pair]) -> float:
+async def _blocked_s(target: Flotta, survivor: AsyncClient, pairs: list[Pair]) -> float:
     """Kill the second gateway amid transfers. Returns the time until all their keys have been written again."""
     async with AsyncClient(f"127.0.0.1:{target.gateway_port + 1}") as client:
         transfer = _transfers(client, pairs)

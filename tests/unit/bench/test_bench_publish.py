@@ -49,6 +49,7 @@ def results(monkeypatch):
         Result("requests", [request_costs.cost_table(request_costs.WRITES, writes)], {}, writes, **STAMP),
         replace(scale_out.compare(scale_out.make_parser().parse_args([])), **STAMP),
         Result("failover", [kills], {}, **STAMP),
+        Result("cross-shard", [Table("Across shards", ["", "median"], [["latency", "1.70"]])], {}, **STAMP),
         Result("soak", [Table("", HEADER, [[]] * 30)], dict.fromkeys(OF_SOAK, once(0.97)), **STAMP),
     ]
     return {result.part: result for result in parts}
@@ -85,6 +86,7 @@ def test_publishing_fills_every_block_and_draws_the_chart(results, root):
         "| scan of 100 rows, 8 | 2,500 | 2.00 | 0.9 / 13 | 0.9 / 13 | 70 | 0.70 |",
         "| 9 | 2,700 | 2,700 to 2,700 | 1.80 | 30.0 | 900 | 100% |",
         "| 10 | 0.81 | 0.95 |",
+        "| latency | 1.70 |",
         "| SDK | delete | 1.00 | 1.20 |",
         "| put, 8 shards, 256 KiB, 50 | 2,500 |",
         "| keys/s at the end ÷ in minute 2 | 0.97 |",

@@ -90,8 +90,9 @@ def outline(saved: Sequence[SavedFile]) -> Manifest:
 def manifest_of(saved: Sequence[SavedFile], tables: list[SavedTable], saved_ms: int) -> Manifest:
     """The manifest of Flotta for this backup."""
     has_rights = all(one.rights is not None for one in saved)
-    times = {"begun_ms": saved_ms, "ended_ms": saved_ms}
-    return Manifest(cluster_id="", map_version=0, **times, tables=tables, has_rights=has_rights)
+    return Manifest(
+        cluster_id="", map_version=0, begun_ms=saved_ms, ended_ms=saved_ms, tables=tables, has_rights=has_rights
+    )
 
 
 def table_of(saved: SavedFile, number: int, facts: dict[str, Any]) -> SavedTable:
