@@ -66,8 +66,12 @@ class Program:
     def tell(self, method: str, **arguments: Any) -> None:
         """Send a request without waiting for its answer."""
         assert self._process.stdin is not None
-        self._process.stdin.write(json.dumps([method, arguments]) + "\n")
-        self._process.stdin.flush()
+        try:
+            self._process.stdin.write(json.dumps([method, arguments]) + "\n")
+            self._process.stdin.flush()
+        except BrokenPipeError:
+            ended = f"{self._log.stem} ended with {self._process.wait(ANSWER_TIMEOUT_S)}"
+            raise SystemExit(f"error: {ended}: {self._log.read_text()[-2000:]}") from None
 
     def answer(self) -> Any:
         """The answer to the oldest unanswered request."""
