@@ -19,7 +19,7 @@ ALIVE, DEAD = 1, 3
 ACTIVE, AWAITED = 2, 3
 SEQUENCE_BITS = 32
 MARK_EVERY = 20
-STEPS = 2_000
+STEPS = 5_000  # enough for the rarest command to take effect
 CHANGES_MIN = 1
 """Of every command, by itself in its entry."""
 
