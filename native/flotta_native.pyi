@@ -273,6 +273,25 @@ def run_simple_txn(
     """Run a simple transaction on the rows of its keys. Returns a part of its `CommitResponse` (empty if a compare does
     not hold), the changed rows, and the changes of the expiry index in order. None if a row is long or malformed."""
 
+@final
+class SimpleParts:
+    """Applies entries of transactions across shards to a shard that takes no part in a merge, has a ledger, and stores
+    request ids by their time."""
+
+    def __new__(cls, shard_id: str, table: str, has_tags: bool, epoch: int, index: int, count: int) -> Self: ...
+    def apply(
+        self,
+        command: str,
+        args: bytes,
+        revision: int,
+        now_ms: int,
+        ledger: bytes,
+        read: Callable[[list[bytes]], list[bytes | None]],
+    ) -> tuple[bytes, list[tuple[bytes, bytes | None]], bytes, list[tuple[bytes, bytes | None]]] | None:
+        """Run `kv.prepare`, `kv.decide` or `kv.finish` on the rows that `read` returns. Returns the `Verdict` (empty
+        for a finish), the changed rows of users, their `Decision`, and the changes of all other rows in order.
+        None: Python has to run the command."""
+
 class LogCorruption(Exception):
     """The log is damaged before its end. The text names file and offset. A torn last frame is no damage."""
 
@@ -624,6 +643,7 @@ class PlainPuts:
         time_ms: int,
         stamp_ms: int,
         value_bytes_max: int,
+        takes_parts: bool = False,
         now_us: int | None = None,
     ) -> None:
         """Take the shard's writes for one second. `epoch`, `revision_base` and `group_ms` (group time) are those of
@@ -631,7 +651,10 @@ class PlainPuts:
         No entry up to the index `unlocked` still holds a lock; writes to keys that may be locked are left to Python.
 
         Merges may have brought request ids that the host has not seen. So puts whose id has a time up to `ids_until_ms`
-        are undecided. Writes whose id has a time before `promoted_ms` are left to Python."""
+        are undecided. Writes whose id has a time before `promoted_ms` are left to Python. `takes_parts`: also take
+        the prepares, decides and finishes of simple parts of transactions across shards, as undecided writes."""
+    def close_to_parts(self, shard_id: str) -> None:
+        """Reset `takes_parts` of the shard's lane."""
     def open_gets(self, shard_id: str, group: int, *, now_us: int | None = None) -> None:
         """Take the shard's plain gets for one second, since it is led here. They wait until the state can answer
         them."""

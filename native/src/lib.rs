@@ -7,6 +7,7 @@
 //! - `py`: the Python binding.
 
 pub mod chain;
+pub mod cross_shard;
 pub mod eventfd;
 pub mod hash;
 pub mod io;

@@ -60,8 +60,10 @@ class Layer:
         base, writes, known = self._base, self._writes, self._read
         missing = [key for key in keys if key not in writes and key not in known]
         read = base.peek_many(missing) if isinstance(base, Layer) else base.multi_get(missing)
-        found = dict(zip(missing, read, strict=True))
-        return [next(rows[key] for rows in (writes, known, found) if key in rows) for key in keys]
+        if len(missing) == len(keys):
+            return read
+        found = iter(read)
+        return [writes[key] if key in writes else known[key] if key in known else next(found) for key in keys]
 
     def multi_get(self, keys: Sequence[bytes]) -> list[bytes | None]:
         """One read for all keys. A later `get` of any of them costs a dict lookup."""

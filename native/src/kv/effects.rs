@@ -1,7 +1,7 @@
 //! The effects of a log entry on its shard besides changed rows, as far as the entry itself shows them.
 
 use super::entry::{Write, FORMAT, NAME_AT};
-use crate::plain::message::{Fields, Value};
+use crate::plain::message::{bytes_in, bytes_of, Fields, Value};
 
 /// Entries that change nothing of their shard but rows, record no request ids, and lock no keys.
 const PLAIN: [&[u8]; 5] = [b"kv.expire@1", b"kv.expire@2", b"kv.clear@1", b"kv.finish@1", b"kv.fence@1"];
@@ -32,9 +32,7 @@ pub fn leaves_shard(entry: &[u8], mut note: impl FnMut(&[u8], &[u8])) -> bool {
         Some((b"kv.calls@1", args)) => note_calls(args, note),
         Some((b"kv.prepare@1", _)) => Some(()),
         Some((b"kv.decide@1", args)) => {
-            let (key, request_id) =
-                (bytes_of(args, DECIDE_KEY).last(), bytes_of(args, DECIDE_REQUEST_ID).last());
-            note(key.unwrap_or_default(), request_id.unwrap_or_default());
+            note(bytes_in(args, DECIDE_KEY), bytes_in(args, DECIDE_REQUEST_ID));
             Some(())
         }
         Some((name, _)) => PLAIN.contains(&name).then_some(()),
@@ -43,8 +41,8 @@ pub fn leaves_shard(entry: &[u8], mut note: impl FnMut(&[u8], &[u8])) -> bool {
     left.is_some()
 }
 
-/// Calls `note` with each key that the entry may lock, and with `None` for each range. The application has serialised
-/// the entry, so it is well formed.
+/// Calls `note` with each key that the entry may lock, and with `None` for each range. The application or a lane has
+/// checked the entry, so it is well formed.
 pub fn note_locks(entry: &[u8], mut note: impl FnMut(Option<&[u8]>)) {
     const COMPARES: u64 = 1;
     const STEPS: u64 = 2;
@@ -62,15 +60,13 @@ pub fn note_locks(entry: &[u8], mut note: impl FnMut(Option<&[u8]>)) {
     }
 }
 
-fn name_and_args(entry: &[u8]) -> Option<(&[u8], &[u8])> {
-    entry.get(NAME_AT..)?.split_at_checked(entry[NAME_AT - 1].into()).filter(|_| entry[0] == FORMAT)
+/// Whether the entry is a step of a two-phase commit. These never wait for a lock.
+pub fn is_commit_step(entry: &[u8]) -> bool {
+    matches!(name_and_args(entry), Some((b"kv.prepare@1" | b"kv.decide@1" | b"kv.finish@1", _)))
 }
 
-fn bytes_of(message: &[u8], number: u64) -> impl Iterator<Item = &[u8]> {
-    Fields(message)
-        .flatten()
-        .filter(move |(field, _)| *field == number)
-        .filter_map(|(_, value)| value.bytes())
+fn name_and_args(entry: &[u8]) -> Option<(&[u8], &[u8])> {
+    entry.get(NAME_AT..)?.split_at_checked(entry[NAME_AT - 1].into()).filter(|_| entry[0] == FORMAT)
 }
 
 fn txn_id(args: &[u8]) -> Option<(&[u8], &[u8])> {

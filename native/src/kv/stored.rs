@@ -15,7 +15,7 @@ const TAIL_AT: usize = IDS_BY_TIME.len() + 8;
 
 const ROW_FORMAT: u8 = 1;
 pub const ROW_HEAD: usize = 33;
-const REQUEST_ID_BYTES_MAX: usize = 256;
+pub const REQUEST_ID_BYTES_MAX: usize = 256;
 
 /// The bytes in front of the value in a user's row. `expire_ms` 0: the row never expires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

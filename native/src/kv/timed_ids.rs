@@ -6,7 +6,7 @@ use super::ids::{attempt_ms, repeated, Refused};
 use super::stored::{Answer, Changes};
 
 /// An answer is stored here if it is recorded at most this long after the time in its id.
-const PROMPT_MS: u64 = 10_000;
+pub const PROMPT_MS: u64 = 10_000;
 
 struct Timed<'a> {
     key: &'a [u8],

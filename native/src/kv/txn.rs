@@ -10,7 +10,7 @@ use crate::plain::message::{put_bytes, put_head, put_number, Fields};
 use blake2::digest::consts::U16;
 use blake2::{Blake2b, Digest};
 
-const PARTS_MAX: usize = 16;
+pub const PARTS_MAX: usize = 16;
 const BYTES_MAX: usize = 64 << 10;
 /// Far below `READ_BYTES_MAX`, so that only Python has to count towards that limit.
 const ROW_BYTES_MAX: usize = 1 << 20;
@@ -79,6 +79,10 @@ impl<'a> SimpleTxn<'a> {
             }
         }
         (!txn.steps.is_empty() && txn.serialised() == message).then_some(txn)
+    }
+
+    pub fn writes(&self, key: &[u8]) -> bool {
+        self.steps.iter().any(|step| step.key == key)
     }
 
     pub fn longest_value(&self) -> usize {

@@ -42,6 +42,8 @@ pub struct Lane {
     pub promoted_ms: u64,
     /// Whether all replicas know the entries of transactions.
     pub takes_txns: bool,
+    /// Whether Python would log any valid step of a two-phase commit as it is.
+    pub takes_parts: bool,
     /// The time of the cluster, and the clock stamp for entries, when the lane was opened.
     pub time_ms: u64,
     pub stamp_ms: u64,
@@ -84,6 +86,13 @@ impl Lanes {
     pub fn close(&mut self) {
         self.by_shard.clear();
         self.led.clear();
+    }
+
+    /// Leave the shard's two-phase commits to Python until it opens the lane again.
+    pub fn close_to_parts(&mut self, shard_id: &[u8]) {
+        if let Some(lane) = self.by_shard.get_mut(shard_id) {
+            lane.takes_parts = false;
+        }
     }
 
     /// Take the plain requests out of an `OperationFrame`.
@@ -151,8 +160,8 @@ impl Lanes {
         let put = Put::read(operation)?;
         let lane = self.by_shard.get(put.shard_id)?;
         let age_us = now_us.saturating_sub(lane.opened_us);
-        let is_open = put.epoch == lane.epoch && age_us < OPEN_US && (lane.takes_txns || !put.is_txn());
-        if !is_open || put.longest_value()? > lane.value_bytes_max || put.began_before(lane.promoted_ms) {
+        let is_open = put.epoch == lane.epoch && age_us < OPEN_US;
+        if !is_open || !put.fits(lane) || put.began_before(lane.promoted_ms) {
             return None;
         }
         let age_ms = age_us / 1_000;
@@ -278,6 +287,7 @@ mod tests {
             ids_until_ms: 0,
             promoted_ms: 0,
             takes_txns: true,
+            takes_parts: true,
             time_ms: 4_995,
             stamp_ms: 5_000,
             value_bytes_max: 5,

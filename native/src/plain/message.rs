@@ -71,6 +71,25 @@ impl<'a> Iterator for Fields<'a> {
     }
 }
 
+/// All values of a repeated field.
+pub fn bytes_of(message: &[u8], number: u64) -> impl Iterator<Item = &[u8]> {
+    Fields(message)
+        .flatten()
+        .filter(move |(field, _)| *field == number)
+        .filter_map(|(_, value)| value.bytes())
+}
+
+/// The value of a field; empty if it is absent.
+pub fn bytes_in(message: &[u8], number: u64) -> &[u8] {
+    bytes_of(message, number).last().unwrap_or_default()
+}
+
+/// The value of a field; 0 if it is absent.
+pub fn number_in(message: &[u8], number: u64) -> u64 {
+    let values = Fields(message).flatten().filter(|(field, _)| *field == number);
+    values.filter_map(|(_, value)| value.number()).last().unwrap_or(0)
+}
+
 fn varint(out: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
         out.push(number as u8 | 0x80);

@@ -1,9 +1,12 @@
-//! Reads the puts, deletes and simple transactions in the frames of gateways.
+//! Reads the puts, deletes, simple transactions and steps of two-phase commits in the frames of gateways.
 //!
-//! Invariant: a write whose fields `admission.py` or `txn_requests.py` refuses is `None`, or too large for its lane.
+//! Invariant: a write whose fields `admission.py`, `txn_requests.py` or `part_requests.py` refuses is `None`, or does
+//! not fit its lane.
 
+use super::lanes::Lane;
 use super::message::{put_bytes, put_number, Fields, Value};
-use crate::kv::entry::{Write, KEY_BYTES_MAX, TTL_MS_MAX};
+use crate::cross_shard::messages::{read_finish, Decide, Part, DECIDE, FINISH, PREPARE};
+use crate::kv::entry::{Write, FORMAT, KEY_BYTES_MAX, TTL_MS_MAX};
 use crate::kv::ids::attempt_ms;
 use crate::kv::txn::{txn_entry, SimpleTxn};
 
@@ -79,9 +82,10 @@ impl<'a> Put<'a> {
         let is_valid = match put.kind {
             PUT => !put.if_not_exists || put.if_version_equals == 0,
             DELETE => !put.if_not_exists && put.ttl_ms == 0 && put.value.is_empty(),
-            kind => kind == TXN,
+            kind => matches!(kind, TXN | PREPARE | DECIDE | FINISH),
         };
-        let is_routed = put.epoch != 0 && (1..=KEY_BYTES_MAX).contains(&put.key.len());
+        let is_routed =
+            put.epoch != 0 && (put.kind == FINISH || (1..=KEY_BYTES_MAX).contains(&put.key.len()));
         let id_fits =
             put.request_id.len() <= REQUEST_ID_BYTES_MAX && std::str::from_utf8(put.request_id).is_ok();
         (is_valid && is_routed && id_fits).then_some(put)
@@ -92,15 +96,16 @@ impl<'a> Put<'a> {
         self.kind == PUT && !self.if_not_exists && self.if_version_equals == 0
     }
 
-    pub fn is_txn(&self) -> bool {
-        self.kind == TXN
-    }
-
-    /// `None` for a transaction that is not simple.
-    pub fn longest_value(&self) -> Option<usize> {
+    /// Whether the lane takes writes of this kind, shape and size.
+    pub fn fits(&self, lane: &Lane) -> bool {
+        let txn_fits = |txn: SimpleTxn<'_>| lane.takes_txns && txn.longest_value() <= lane.value_bytes_max;
+        let part_fits = |part: Part<'_>| lane.takes_parts && part.group == lane.group && txn_fits(part.txn);
         match self.kind {
-            TXN => SimpleTxn::read(self.value).map(|txn| txn.longest_value()),
-            _ => Some(self.value.len()),
+            TXN => SimpleTxn::read(self.value).is_some_and(txn_fits),
+            PREPARE => Part::of_prepare(self.value).is_some_and(part_fits),
+            DECIDE => Decide::read(self.value).is_some_and(|decide| part_fits(decide.part)),
+            FINISH => lane.takes_parts && read_finish(self.value).is_some(),
+            _ => self.value.len() <= lane.value_bytes_max,
         }
     }
 
@@ -115,8 +120,14 @@ impl<'a> Put<'a> {
 
     pub fn entry(&self, stamp_ms: u64) -> Vec<u8> {
         let Put { epoch, key, value, request_id, ttl_ms, if_version_equals, if_not_exists, .. } = *self;
-        if self.is_txn() {
-            return txn_entry(stamp_ms, epoch, key, request_id, value);
+        let step =
+            |name: &[u8]| [&[FORMAT][..], &stamp_ms.to_be_bytes(), &[name.len() as u8], name, value].concat();
+        match self.kind {
+            TXN => return txn_entry(stamp_ms, epoch, key, request_id, value),
+            PREPARE => return step(b"kv.prepare@1"),
+            DECIDE => return step(b"kv.decide@1"),
+            FINISH => return step(b"kv.finish@1"),
+            _ => {}
         }
         let (delete, fingerprint) = (self.kind == DELETE, &[][..]);
         Write {

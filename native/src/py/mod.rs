@@ -6,6 +6,7 @@ mod get_run;
 mod hash;
 mod host;
 mod link;
+mod parts;
 mod plain;
 mod polled;
 mod proposals;
@@ -121,6 +122,7 @@ fn flotta_native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<Peer>()?;
     module.add_class::<writes::WriteRun>()?;
     module.add_class::<writes::CallRows>()?;
+    module.add_class::<parts::SimpleParts>()?;
     module.add_function(wrap_pyfunction!(writes::simple_txn_keys, module)?)?;
     module.add_function(wrap_pyfunction!(writes::run_simple_txn, module)?)?;
     module.add_class::<tls::ServerTls>()?;

@@ -45,7 +45,7 @@ impl PlainPuts {
 
     #[pyo3(signature = (
         shard_id, group, *, epoch, applied, unlocked, revision_base, group_ms, ids_until_ms, promoted_ms, takes_txns,
-        time_ms, stamp_ms, value_bytes_max, now_us=None
+        time_ms, stamp_ms, value_bytes_max, takes_parts=false, now_us=None
     ))]
     #[allow(clippy::too_many_arguments)] // the keyword options of the contract
     fn open_lane(
@@ -63,6 +63,7 @@ impl PlainPuts {
         time_ms: u64,
         stamp_ms: u64,
         value_bytes_max: usize,
+        takes_parts: bool,
         now_us: Option<u64>,
     ) {
         let opened_us = now_us.unwrap_or_else(|| self.puts.now_us());
@@ -76,6 +77,7 @@ impl PlainPuts {
             ids_until_ms,
             promoted_ms,
             takes_txns,
+            takes_parts,
             time_ms,
             stamp_ms,
             value_bytes_max,
@@ -98,6 +100,10 @@ impl PlainPuts {
 
     fn close_lanes(&self) {
         self.puts.lock().close();
+    }
+
+    fn close_to_parts(&self, shard_id: &str) {
+        self.puts.lock().close_to_parts(shard_id.as_bytes());
     }
 
     fn in_work(&self) -> (u64, u64) {

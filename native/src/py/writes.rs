@@ -156,7 +156,12 @@ impl CallRows {
     }
 }
 
-type Written<'py> = Vec<(Bound<'py, PyBytes>, Option<Bound<'py, PyBytes>>)>;
+pub type Written<'py> = Vec<(Bound<'py, PyBytes>, Option<Bound<'py, PyBytes>>)>;
+
+pub fn written(py: Python<'_>, rows: Vec<crate::kv::txn::Written>) -> Written<'_> {
+    let bytes = |bytes: Vec<u8>| PyBytes::new(py, &bytes);
+    rows.into_iter().map(|(key, row)| (bytes(key), row.map(bytes))).collect()
+}
 
 #[pyfunction]
 pub fn simple_txn_keys<'py>(py: Python<'py>, txn: &[u8]) -> Option<Keys<'py>> {
@@ -173,8 +178,5 @@ pub fn run_simple_txn<'py>(
 ) -> Option<(Bound<'py, PyBytes>, Written<'py>, Written<'py>)> {
     let rows: Vec<Option<&[u8]>> = rows.iter().map(|row| row.as_ref().map(|row| row.as_bytes())).collect();
     let done = SimpleTxn::read(txn)?.run(&rows, revision, now_ms)?;
-    let bytes = |bytes: Vec<u8>| PyBytes::new(py, &bytes);
-    let [rows, index] = [done.rows, done.index]
-        .map(|written| written.into_iter().map(|(key, row)| (bytes(key), row.map(bytes))).collect());
-    Some((bytes(done.response), rows, index))
+    Some((PyBytes::new(py, &done.response), written(py, done.rows), written(py, done.index)))
 }

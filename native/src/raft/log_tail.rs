@@ -7,7 +7,7 @@
 use super::answers::{answer, Answer, ClientCall, Plan};
 use super::recent_ids::RecentIds;
 use super::recent_locks::RecentLocks;
-use crate::kv::effects::{leaves_shard, note_locks};
+use crate::kv::effects::{is_commit_step, leaves_shard, note_locks};
 use crate::kv::entry::{stamp_ms, Write};
 use crate::kv::ids::{attempt_ms, untimely};
 
@@ -60,9 +60,12 @@ impl LogTail {
 
     /// Like `admit`, for a write that is answered only after it is applied. False: the shard may have changed.
     pub fn admit_undecided(&mut self, payload: &[u8], plan: &Plan) -> bool {
-        if !self.is_unhindered(payload, plan) {
+        let passes_locks = is_commit_step(payload) && self.changed <= plan.applied;
+        if !passes_locks && !self.is_unhindered(payload, plan) {
             return false;
         }
+        // For the writes that are admitted along with this one. `append_admitted` notes the entry's real index.
+        note_locks(payload, |key| self.locks.note(self.last + 1, key));
         self.see(plan);
         self.now_ms = self.now_ms.max(stamp_ms(payload));
         leaves_shard(payload, |key, request_id| {
@@ -73,6 +76,7 @@ impl LogTail {
     /// An admitted write was appended to the log. Returns the answer for its client, in case the result is certain.
     pub fn append_admitted(&mut self, payload: &[u8], asked: &ClientCall) -> Answer {
         self.last += 1;
+        note_locks(payload, |key| self.locks.note(self.last, key));
         self.now_ms = self.now_ms.max(stamp_ms(payload));
         answer(asked, self.last, Write::of(payload).is_some_and(|write| !write.request_id.is_empty()))
     }
@@ -257,6 +261,20 @@ mod tests {
         assert!(tail.append(&locked, Some(&call)).is_none() && tail.append(&free, Some(&call)).is_some());
         tail.append(&named(b"kv.finish@1"), None);
         assert!(tail.admit(&locked, &plan(11, 11)));
+    }
+
+    #[test]
+    fn a_prepare_from_a_lane_locks_its_keys_from_its_admission_to_its_index() {
+        let (locked, free) = (encode(&put(5, b"a", b"")), encode(&put(5, b"b", b"")));
+        let prepare = [&named(b"kv.prepare@1")[..], b"\x22\x05\x0a\x03\x0a\x01a"].concat();
+        let (mut tail, call) = (tail(), asked(7));
+        assert!(!tail.admit_undecided(&prepare, &asked(6).plan), "the shard may have changed");
+        assert!(tail.admit(&free, &call.plan) && tail.admit_undecided(&prepare, &call.plan));
+        assert!(!tail.admit(&locked, &call.plan), "it would follow the prepare");
+        tail.append_admitted(&free, &call);
+        tail.append_admitted(&prepare, &call);
+        assert!(!tail.admit(&locked, &asked(8).plan) && tail.admit(&locked, &asked(9).plan));
+        assert!(tail.admit_undecided(&prepare, &call.plan), "the log reports the conflict");
     }
 
     #[test]

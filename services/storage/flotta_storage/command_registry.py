@@ -18,6 +18,7 @@ from flotta_storage.core.unsafe_recovery import RECOVERY, RECOVERY_VERSION, appl
 from flotta_storage.core.write_runs import apply_write_runs
 from flotta_storage.core.writes import WRITE, WRITE_VERSION
 from flotta_storage.cross_shard import home_commands, part_commands
+from flotta_storage.cross_shard.simple_parts import apply_parts
 from flotta_storage.expiry.expire_command import (
     EXPIRE,
     apply_careful_expiries,
@@ -66,9 +67,12 @@ def new_registry() -> Registry:
     registry.vector(merge_target.COPY, version=merge_target.VERSION)(one_by_one(merge_target.copy))
     registry.vector(merge_target.MERGE, version=merge_target.VERSION)(one_by_one(merge_target.merge))
     registry.vector(merge_target.CANCEL_MERGE, version=merge_target.VERSION)(one_by_one(merge_target.cancel_merge))
-    registry.vector(part_commands.PREPARE, version=part_commands.VERSION)(one_by_one(part_commands.prepare))
-    registry.vector(part_commands.FINISH, version=part_commands.VERSION)(one_by_one(part_commands.finish))
-    registry.vector(home_commands.DECIDE, version=part_commands.VERSION)(one_by_one(home_commands.decide))
+    for name, in_python in (
+        (part_commands.PREPARE, part_commands.prepare),
+        (part_commands.FINISH, part_commands.finish),
+        (home_commands.DECIDE, home_commands.decide),
+    ):
+        registry.vector(name, version=part_commands.VERSION)(partial(apply_parts, name, in_python))
     registry.vector(home_commands.FENCE, version=part_commands.VERSION)(one_by_one(home_commands.fence))
     registry.bulk(apply_write_runs)
     registry.keep_row(keys.LEDGER_KEY)

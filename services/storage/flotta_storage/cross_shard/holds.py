@@ -5,6 +5,7 @@ Holds live in memory and serve progress only. The entries and checks that need a
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -15,12 +16,14 @@ RESHAPING: Final = 0  # the holder for splits and merges; a cut holds under the 
 @dataclass(slots=True, eq=False)
 class LeaderHolds:
     is_stuck: bool = False  # a part has been open for long, so a hold would only stop others in vain
+    close_lane: Callable[[], None] = lambda: None  # makes new attempts come to Python, which alone knows the holds
     _until_ms: dict[int, int] = field(default_factory=dict)
 
     def begin(self, holder: int, now_ms: int) -> None:
         """Begin or renew a hold."""
         self._until_ms = {other: until_ms for other, until_ms in self._until_ms.items() if until_ms > now_ms}
         self._until_ms[holder] = now_ms + HOLD_MS
+        self.close_lane()
 
     def end(self, holder: int) -> None:
         self._until_ms.pop(holder, None)

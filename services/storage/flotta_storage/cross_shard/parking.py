@@ -48,6 +48,7 @@ class Parking:
 
     def until_unlocked(self, replica: Replica, wanted: Footprint, until_ms: int, done: Done) -> None:
         """Wait until no lock blocks the footprint."""
+        replica.holds.close_lane()  # a lane would not look at the claim
         self._add(replica, lambda: blocker(replica.machine.view(), replica.ledger(), wanted), until_ms, done, wanted)
 
     def until_finished(self, replica: Replica, vote: int, until_ms: int, done: Done) -> None:
@@ -61,6 +62,9 @@ class Parking:
             self._add(replica, lambda: replica.ledger().oldest_until(revision), until_ms, done, None)
         else:
             done(0)
+
+    def has_claims(self, replica: Replica) -> bool:
+        return any(waiter.claim is not None for waiter in self._waiting.get(replica, ()))
 
     def is_claimed(self, replica: Replica, wanted: Footprint) -> bool:
         return any(one.claim is not None and one.claim.overlaps(wanted) for one in self._waiting.get(replica, ()))

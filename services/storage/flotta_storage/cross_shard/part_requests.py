@@ -1,4 +1,5 @@
-"""Prepares, decides and finishes, from the request to the reply.
+"""Prepares, decides and finishes, from the request to the reply. Those of simple parts mostly take their shard's lane
+instead (`requests/native_puts.py`), so a new check here needs its counterpart there.
 
 Invariant: only the log gives a verdict on a decide, because the request may repeat one that has committed. A leader
 that cannot take a decide logs it as declined.
@@ -115,8 +116,7 @@ class PartRequests:
                 return _refusal(replies.no_room(request, no_puts))
         if refusal is not None:
             return _refusal(replies.refused(request, refusal))
-        is_held = replica.holds.is_held(self._shards.groups.now_ms()) or self._shards.hints.is_sealing(replica.group)
-        return Verdict(kind=Verdict.STALE, is_held=True) if is_held else None
+        return Verdict(kind=Verdict.STALE, is_held=True) if self._shards.is_held(replica) else None
 
     def _done(self, replica: Replica, entries: Sequence[_Entry], answer: Answer, outcomes: list[Outcome]) -> None:
         hints, now_ms, found = self._shards.hints, self._shards.stamps.now_ms(), []

@@ -2,7 +2,8 @@
 Python. The Raft host answers puts whose result is certain. The other writes are *undecided*: Python answers them once
 it has applied them. The host also does the read barriers of most plain gets, whose rows Python then reads
 (`reads/plain_gets.py`). Python opens a lane when such a request comes to it on the shard's leader. The lane closes
-after a second at the latest.
+after a second at the latest. It also takes the steps of two-phase commits, unless the shard is held or a waiting request
+has claimed keys.
 
 Invariant: the host answers no put whose request id the shard may have seen. The host knows the newest ids in its log.
 Python gives it the time up to which there may be others, from merges or from the time when the table was a mirror.
@@ -10,7 +11,9 @@ Python gives it the time up to which there may be others, from merges or from th
 
 from __future__ import annotations
 
-from flotta_cluster.requests.request_kinds import TXN_ENTRIES
+from functools import partial
+
+from flotta_cluster.requests.request_kinds import CROSS_SHARD_ENTRIES, TXN_ENTRIES
 from flotta_consensus.api import StateDamaged
 from flotta_native import PlainPuts
 from flotta_replica.dedup import EXPIRY, EXPIRY_END, recorded_ms
@@ -18,7 +21,8 @@ from flotta_replica.machine import Machine
 
 from flotta_storage.clocks.stamps import FrameStamps
 from flotta_storage.core.dedup import SKEW_MS
-from flotta_storage.replicas.replica_table import Levels, Replica
+from flotta_storage.replicas.replica_table import Replica
+from flotta_storage.requests.shard_access import ShardAccess
 
 
 class MergedIds:
@@ -42,8 +46,8 @@ class MergedIds:
 
 
 class Lanes:
-    def __init__(self, lanes: PlainPuts, levels: Levels) -> None:
-        self._levels = levels
+    def __init__(self, lanes: PlainPuts, shards: ShardAccess) -> None:
+        self._shards = shards
         self._lanes = lanes
         self._merged_ids = MergedIds()
         self.in_work = lanes.in_work
@@ -57,6 +61,10 @@ class Lanes:
         except StateDamaged:
             return  # writes keep coming to Python
         stamp_ms, promoted_ms = stamps.ms(replica), replica.promoted_ms()
+        level = replica.level(self._shards.levels)
+        takes_parts = level >= CROSS_SHARD_ENTRIES.level and self._takes_any_part(replica)
+        if takes_parts:
+            replica.holds.close_lane = partial(self._lanes.close_to_parts, replica.shard_id)
         self._lanes.open_lane(
             replica.shard_id,
             replica.group,
@@ -67,11 +75,17 @@ class Lanes:
             group_ms=machine.group_time_ms(),
             ids_until_ms=max(ids_until_ms, promoted_ms),
             promoted_ms=promoted_ms,
-            takes_txns=replica.level(self._levels) >= TXN_ENTRIES.level,
+            takes_txns=level >= TXN_ENTRIES.level,
+            takes_parts=takes_parts,
             time_ms=stamps.now_ms,
             stamp_ms=stamp_ms,
             value_bytes_max=value_bytes_max,
         )
+
+    def _takes_any_part(self, replica: Replica) -> bool:
+        """Whether `PartRequests` would log every valid part. Without a group time, a finish must have no stamp."""
+        is_in_use = replica.ledger().last_revision > 0 and replica.machine.group_time_ms() > 0
+        return is_in_use and not self._shards.is_held(replica) and not self._shards.parking.has_claims(replica)
 
     def open_for_gets(self, replica: Replica) -> None:
         self._lanes.open_gets(replica.shard_id, replica.group)

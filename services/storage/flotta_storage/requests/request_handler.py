@@ -21,7 +21,8 @@ from typing import Final, Protocol
 from flotta_cluster.requests.request_kinds import KEYS, KINDS
 from flotta_consensus.api import AnsweredByHost, Committed, Outcome, Unknown
 from flotta_native import PlainPuts, simple_txn_keys
-from flotta_proto.flotta.storage_pb2 import TXN, Operation, OperationFrame, ReadBarrier, Reply, ReplyFrame
+from flotta_proto.flotta.cross_shard_pb2 import Verdict
+from flotta_proto.flotta.storage_pb2 import DECIDE, FINISH, PREPARE, TXN, Operation, OperationFrame, ReadBarrier, Reply, ReplyFrame
 from flotta_proto.kvdb.gateway_pb2 import Status
 
 from flotta_storage.clocks.stamps import FrameStamps
@@ -109,8 +110,8 @@ class RequestHandler:
         refused: list[Reply] = []
         stamps = FrameStamps(shards.stamps)
         lanes = self._lanes if link and not self.no_puts else None  # a lane takes puts, whatever write has opened it
-        if lanes is not None and "transactions" in by_part:
-            self._open_for_txns(lanes, by_part["transactions"], stamps)
+        if lanes is not None and by_part:
+            self._open_for_txns(lanes, [*by_part.get("transactions", ()), *by_part.get("parts", ())], stamps)
         read_indexes: dict[int, int] = {}  # by group: the entry that a state must have to answer gets of this frame
         for barrier in barriers:
             read_indexes[barrier.group_id] = max(barrier.index, read_indexes.get(barrier.group_id, 0))
@@ -145,26 +146,29 @@ class RequestHandler:
             answer(refused, 0)
 
     def _open_for_txns(self, lanes: Lanes, requests: Sequence[Operation], stamps: FrameStamps) -> None:
-        """Open the lanes of shards that admit a simple transaction now."""
-        for request in {one.shard_id: one for one in requests if one.kind == TXN}.values():
-            if simple_txn_keys(request.value) is not None and not isinstance(
-                found := self._shards.admit(request), Reply
-            ):
+        """Open the lanes of shards that admit a simple transaction, or a part of one across shards, now."""
+        for request in {one.shard_id: one for one in requests if one.kind in (TXN, PREPARE, DECIDE)}.values():
+            may_fit = request.kind != TXN or simple_txn_keys(request.value) is not None
+            if may_fit and not isinstance(found := self._shards.admit(request), Reply):
                 replica, state, limits = found
                 if limits.value_bytes_max >= 0:
                     stamps.next_shard()
                     lanes.open_for_writes(replica, state.epoch, stamps, limits.value_bytes_max)
 
     def undecided_applied(
-        self, group: int, operations: bytes, results: Mapping[int, WriteResult | TxnOutcome | None]
+        self, group: int, operations: bytes, results: Mapping[int, WriteResult | TxnOutcome | Verdict | None]
     ) -> bytes:
         """Implements `UndecidedApplied`."""
         hints, replica, now_ms = self._shards.hints, self._shards.replicas.kept(group), self._shards.stamps.now_ms()
         group_ms = now_ms if replica is None else replica.machine.group_time_ms()
         found = []
         for request, result in zip(OperationFrame.FromString(operations).operations, results.values(), strict=True):
-            if result is None:
+            if result is None and request.kind == FINISH:  # it is committed, and cannot fail
+                found.append(replies.done(request, time_ms=now_ms))
+            elif result is None:
                 found.append(replies.without_result(request, Unknown("not applied here"), hints))
+            elif isinstance(result, Verdict):
+                found.append(replies.done(request, result.SerializeToString(), time_ms=now_ms))
             elif isinstance(result, TxnOutcome):
                 found.append(txn_reply(request, result, hints, now_ms, group_ms))
             else:
@@ -220,7 +224,7 @@ class RequestHandler:
     def open_lanes(self, lanes: PlainPuts) -> None:
         """From now on, a write or a plain get opens the lane of its shard (`native_puts.py`). While the lane is open,
         few others come here."""
-        self._lanes = Lanes(lanes, self._shards.levels)
+        self._lanes = Lanes(lanes, self._shards)
 
     def close_lanes(self) -> None:
         """Close all open lanes, since the host's copy of their state may be stale. The next request for a shard comes

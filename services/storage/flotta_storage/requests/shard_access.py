@@ -82,6 +82,10 @@ class ShardAccess:
             return replies.unavailable(request, text)
         return replica, state, limits
 
+    def is_held(self, replica: Replica) -> bool:
+        """Whether the shard takes no new attempts of transactions across shards."""
+        return replica.holds.is_held(self.groups.now_ms()) or self.hints.is_sealing(replica.group)
+
     def wait_until_ms(self, request: Operation) -> int:
         """How long a request waits for locks, so that its sender still learns why it failed."""
         return self.groups.now_ms() + self.deadlines.of(request) * 3 // 4
