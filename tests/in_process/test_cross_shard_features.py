@@ -4,7 +4,7 @@ and drops."""
 import pytest
 from calm_cluster import small_cluster
 from calm_site import CalmSite
-from flotta_consensus.api import Unknown
+from flotta_consensus.api import Committed, Unknown
 from flotta_proto.flotta import access_pb2, kv_tables_pb2, tables_pb2
 from flotta_proto.flotta import cross_shard_pb2 as cross
 from flotta_proto.flotta import storage_pb2 as pb
@@ -169,11 +169,37 @@ def test_a_drop_waits_for_an_open_part_and_the_other_table_keeps_its_rows(node, 
     assert value_in(node, kept, b"k") == b"2"
 
 
+@pytest.mark.parametrize("answer", [Unknown(""), Committed(1, 1, cross.Verdict(kind=cross.Verdict.STALE))])
+def test_a_gateway_in_doubt_does_not_commit_again_in_a_new_table_of_the_same_name(node, monkeypatch, answer):
+    """The decide commits, but its verdict is lost. Its repeat gets `answer`, after the table has been replaced."""
+
+    def lose_then_delay(parts, replica, entries, reply, outcomes):
+        if not entries[0].request.request_id:
+            return done(parts, replica, entries, reply, outcomes)
+        decides.append((parts, replica, entries, reply))
+        return done(*decides[0], [Unknown("")]) if len(decides) == 1 else None
+
+    create(node, "home", "part")
+    done, decides = PartRequests._done, []
+    monkeypatch.setattr(PartRequests, "_done", lose_then_delay)
+    request = CrossShardRequest(tables=[{"name": name, "txn": puts(b"k")} for name in ("home", "part")])
+    committing = node.cluster.begin(CrossShardStub(node.cluster.channel()).Commit(request, timeout=20))
+    node.cluster.wait(500)
+    node.cluster.call(TablesStub, "Drop", tables_pb2.DropTableRequest(name="home"))
+    create(node, "home")
+    monkeypatch.undo()
+    done(*decides[-1], [answer])
+    node.cluster.wait(1_000)
+    status = committing.result().status
+    assert status.code == Status.TIMEOUT and "home was dropped and created again" in status.message
+    assert (value_in(node, "home", b"k"), value_in(node, "part", b"k")) == (b"", b"2")
+
+
 def test_a_planned_promotion_has_whole_transactions_and_their_request_ids(node, monkeypatch):
     def commit_at_site():
         return node.cluster.call(CrossShardStub, "Commit", request, address=address, timeout=20)
 
-    create(node, "home", "part")
+    create(node, "other", "home", "part")  # so that the tables get other ids at the site
     site = CalmSite(node.cluster, "home", "part")
     address, txn = site.world.gateways[0].address, puts(b"k")
     txn.compares.extend(absent(b"k").compares)
@@ -181,7 +207,7 @@ def test_a_planned_promotion_has_whole_transactions_and_their_request_ids(node, 
     request = CrossShardRequest(tables=tables, ctx={"request_id": id_at(node)})
     assert "is a mirror: send transactions across shards to its source" in commit_at_site().status.message
     keep_parts_open(monkeypatch)
-    assert node.cluster.call(CrossShardStub, "Commit", request).succeeded
+    request.retry_table_id = node.cluster.call(CrossShardStub, "Commit", request).tables[0].table_id
     for name in ("home", "part"):
         node.cluster.run(site.promote(name))
     node.cluster.world.pass_until(lambda: "" if site.is_promoted("home") else "home", "not promoted")

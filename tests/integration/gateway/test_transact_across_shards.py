@@ -36,7 +36,7 @@ def client(served):
         yield client
 
 
-def commits_of(client, monkeypatch, *, lose_first_answer_of=""):
+def commits_of(client, monkeypatch, *, lose_first_answer_of="", meanwhile=lambda: None):
     """Records the service and the message of each commit. A lost answer makes the client send its request again."""
     cluster, sent = client._calls.cluster, []
     exchange = cluster.exchange
@@ -48,6 +48,7 @@ def commits_of(client, monkeypatch, *, lose_first_answer_of=""):
             if service == lose_first_answer_of:
                 exchange(method, message, attempts, *others, **options)
                 attempts.in_doubt = True
+                meanwhile()
         return exchange(method, message, attempts, *others, **options)
 
     monkeypatch.setattr(cluster, "exchange", recording)
@@ -143,6 +144,31 @@ def test_a_repeated_commit_is_applied_once(client, monkeypatch):
     commits_of(client, monkeypatch, lose_first_answer_of=ACROSS)
     client.transact(transfer("a", "b"))
     assert balances(client, "ab") == [99, 101]
+
+
+def count_with_receipt(t):
+    """The transaction's own table decides."""
+    t.put("receipt", "")
+    pay_in(t.table("default"))
+
+
+def test_the_first_commit_of_a_client_in_two_tables_is_retried(client, monkeypatch):
+    commits_of(client, monkeypatch, lose_first_answer_of=ACROSS)
+    client.table("orders").transact(count_with_receipt)
+    assert balances(client, "b") == [101]
+
+
+def test_a_retry_writes_nothing_if_the_deciding_table_was_replaced(client, monkeypatch):
+    def replace_table():
+        monkeypatch.undo()
+        client.drop_table("receipts")
+        client.create_table("receipts", shards=1)
+
+    client.create_table("receipts", shards=1)
+    commits_of(client, monkeypatch, lose_first_answer_of=ACROSS, meanwhile=replace_table)
+    with pytest.raises(OutcomeUnknownError, match="receipts was dropped and created again"):
+        client.table("receipts").transact(count_with_receipt)
+    assert balances(client, "b") == [101]
 
 
 @pytest.mark.parametrize(("service", "table"), [(ONE_SHARD, "default"), (ACROSS, "nowhere")])

@@ -104,12 +104,14 @@ class AsyncGateways:
         safe: bool = True,
         waits: bool = False,
         outlasts_overload: bool = False,
+        retry_fields: bytes = b"",
     ) -> Any:
         """The answer to a message, from the first gateway that gives one.
 
         `requests`: the requests about keys in the message. `changes`: the message changes something besides those keys,
         so a lost answer leaves the outcome in doubt. `safe`: the message may then be sent again, if its requests may.
         `waits`: the gateway may hold the call for minutes. `outlasts_overload`: it is retried after such a refusal.
+        `retry_fields`: serialised fields that are added to the message after an attempt in doubt.
         """
         if (trace := trace_headers()) and hasattr(message, "ctx"):
             add_trace(message)
@@ -121,7 +123,8 @@ class AsyncGateways:
             if len(self._addresses) > 1 and self._channels.must_leave(self._address):
                 self.turn_from(self._address)
             address = self._address
-            call = Rpc(kind, method.path, data, attempts.deadline_s, shown(self._token), metadata, lane)
+            body = data + retry_fields if attempts.in_doubt else data
+            call = Rpc(kind, method.path, body, attempts.deadline_s, shown(self._token), metadata, lane)
             try:
                 # Connecting to each gateway gets a part of the time, so that the last one has its turn. A gateway that
                 # is reached, and then does not answer, may use up the rest.

@@ -66,6 +66,7 @@ async def until_known(
     *,
     writes: bool,
     proves_nothing: Callable[[Any], bool] | None = None,
+    retry_fields: bytes = b"",
 ) -> Any:
     """Send a request until its outcome is known, as far as time and `flotta._core.retries` allow. `proves_nothing`
     recognizes further responses that leave an earlier attempt in doubt."""
@@ -73,7 +74,9 @@ async def until_known(
     if writes and ids is not None:
         request.ctx.request_id = ids.new()
     safe = not writes or ids is not None
-    send = partial(calls.cluster.exchange, method, request, attempts, changes=writes, safe=safe)
+    send = partial(
+        calls.cluster.exchange, method, request, attempts, changes=writes, safe=safe, retry_fields=retry_fields
+    )
     response = await calls.past_overload(send, attempts)
     while ids is not None and renewed_id(ids, request, response, attempts):
         response = await calls.past_overload(send, attempts)

@@ -10,12 +10,13 @@ from __future__ import annotations
 from collections.abc import Mapping
 from functools import partial
 
-from flotta_cluster.hashing import table_key_hash, table_of
+from flotta_cluster.hashing import DEFAULT_TABLE, table_key_hash, table_of
 from flotta_proto.flotta import txn_pb2 as pb
-from flotta_proto.kvdb.gateway_pb2 import Status
+from flotta_proto.kvdb.gateway_pb2 import EVENTUAL, GetRequest, Status
 
 from flotta._core.attempts import Attempts
 from flotta._core.messages import raise_unless_ok
+from flotta._core.retries import nothing_written
 from flotta._sync.calls import Calls
 from flotta._sync.transactions import COMMIT, until_known
 from flotta.errors import FlottaError, InvalidArgumentError, OutcomeUnknownError, PreconditionFailedError
@@ -63,9 +64,17 @@ def _across_shards(calls: Calls, txns: Mapping[str, pb.Txn], attempts: Attempts)
     tables = [pb.CrossShardRequest.Table(name=name, txn=_part_of(txn)) for name, txn in txns.items()]
     tables.sort(key=lambda table: (not _begins_with_written_key(table.txn), not table.txn.success))
     request, writes = pb.CrossShardRequest(tables=tables), bool(tables[0].txn.success)
+    home_id = _table_id(calls, tables[0], attempts) if writes and len(tables) > 1 else ""
+    retry_fields = pb.CrossShardRequest(retry_table_id=home_id).SerializeToString()
     try:
         response: pb.CrossShardResponse = until_known(
-            calls, _COMMIT_ACROSS, request, attempts, writes=writes, proves_nothing=_is_not_ok
+            calls,
+            _COMMIT_ACROSS,
+            request,
+            attempts,
+            writes=writes,
+            proves_nothing=_is_not_ok,
+            retry_fields=retry_fields,
         )
     except FlottaError as error:
         if attempts.in_doubt and not isinstance(error, OutcomeUnknownError):
@@ -78,6 +87,21 @@ def _across_shards(calls: Calls, txns: Mapping[str, pb.Txn], attempts: Attempts)
     for table, placed in zip(tables, response.tables, strict=True):
         layouts[table.name] = placed.table_id, placed.shard_count
     return response
+
+
+def _table_id(calls: Calls, table: pb.CrossShardRequest.Table, attempts: Attempts) -> str:
+    """The id of a table that is written to. An outdated one is safe: a retry then ends with an unknown outcome."""
+    if table.name == DEFAULT_TABLE:
+        return DEFAULT_TABLE
+    if (layout := calls.cluster.layouts.get(table.name)) is not None:
+        return layout[0]
+    request = GetRequest(key=_key_of(table.txn.success[0]), head_only=True)
+    request.options.consistency = EVENTUAL  # waits for no lock
+    with nothing_written():
+        response = calls.past_overload(partial(calls.cluster.call, table.name, request, attempts), attempts)
+        if response.status.code != Status.NOT_FOUND:
+            raise_unless_ok(response.status)
+    return table_of(response.status.shard_id)
 
 
 def _part_of(txn: pb.Txn) -> pb.Txn:

@@ -67,6 +67,7 @@ def until_known(
     *,
     writes: bool,
     proves_nothing: Callable[[Any], bool] | None = None,
+    retry_fields: bytes = b"",
 ) -> Any:
     """Send a request until its outcome is known, as far as time and `flotta._core.retries` allow. `proves_nothing`
     recognizes further responses that leave an earlier attempt in doubt."""
@@ -74,7 +75,9 @@ def until_known(
     if writes and ids is not None:
         request.ctx.request_id = ids.new()
     safe = not writes or ids is not None
-    send = partial(calls.cluster.exchange, method, request, attempts, changes=writes, safe=safe)
+    send = partial(
+        calls.cluster.exchange, method, request, attempts, changes=writes, safe=safe, retry_fields=retry_fields
+    )
     response = calls.past_overload(send, attempts)
     while ids is not None and renewed_id(ids, request, response, attempts):
         response = calls.past_overload(send, attempts)

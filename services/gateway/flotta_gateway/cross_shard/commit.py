@@ -8,6 +8,7 @@ Invariants:
   in an earlier attempt, so the home is asked even then.
 - Parts are aborted only before the decide is sent, or after a verdict of the home's log. Other refusals prove nothing.
 - A decide is repeated only at the Raft group that the parts name.
+- All attempts have their home in the same table. A new table of that name would not know the request id.
 - Parts are prepared only for a home that has logged a decide before, so all its replicas can log `kv.fence`.
 """
 
@@ -18,13 +19,13 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
-from flotta_cluster.errors import KvCode, ServiceError
+from flotta_cluster.errors import KvCode, ServiceError, Unavailable
 from flotta_cluster.hashing import table_of
 from flotta_cluster.permissions import Right
 from flotta_cluster.requests.node_requests import add_trace
 from flotta_cluster.requests.request_checks import RequestLimits
 from flotta_cluster.retry import Failure, Fate, failure_of_error
-from flotta_cluster.shard_map import Route, ShardMap
+from flotta_cluster.shard_map import Route, ShardMap, TableRoutes
 from flotta_proto.flotta import cross_shard_pb2 as pb
 from flotta_proto.flotta.cross_shard_pb2 import Verdict
 from flotta_proto.flotta.storage_pb2 import DECIDE, FINISH, PREPARE, READ_TXN, Operation, OperationKind, Reply
@@ -115,6 +116,7 @@ class _Commit:
             own_id = f"flotta:{gateway.clock.wall_ms()}:g{self._random().hex()}"
             self._request_id = request.ctx.request_id or own_id
         self._time_ms = 0
+        self._home_table_id = request.retry_table_id
         self.in_doubt = False  # an attempt may have committed
 
     def _random(self) -> bytes:
@@ -154,8 +156,17 @@ class _Commit:
                 raise self._gateway.permissions.missing_table(caller, table.name)
             caller.require(Right.WRITE if writes else Right.READ, routes.table_id, table.name)
             check_table(table.name, routes, writes=writes)
+            if self._request_id and not table_ids:
+                self._check_home(table.name, routes)
             table_ids.append(routes.table_id)
         return table_ids
+
+    def _check_home(self, name: str, routes: TableRoutes) -> None:
+        """Refuse a table that lacks the request ids of earlier attempts. A planned move brings them along."""
+        self._home_table_id = self._home_table_id or routes.table_id
+        if self._home_table_id not in (routes.table_id, routes.options and routes.options.takeover.table_id):
+            self.in_doubt |= bool(self._request.retry_table_id)
+            raise Unavailable(f"table {name} was dropped and created again")
 
     def _count(self, table_ids: Sequence[str]) -> None:
         """Count all tables against the caller's limits at once. If the steps were counted, the prepares of a large
@@ -299,6 +310,9 @@ class _Commit:
             for part, message in asked
         ]
         answers = await answers_to(dispatcher, make, submit, failures=True)
+        if any(isinstance(message, pb.Decide) and message.request_id for _, message in asked):
+            # A sealed home answers a repeat with STALE, even if the first one has committed.
+            self.in_doubt |= any(call.history.in_doubt for call in made)
         return answers, any(call.route is not None or call.history.attempts for call in made)
 
     def _finish(self, parts: Sequence[ShardPart], finish: pb.Finish) -> None:
