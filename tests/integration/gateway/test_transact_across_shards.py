@@ -5,6 +5,7 @@ from dataclasses import dataclass, replace
 
 import pytest
 from flotta import Client, InvalidArgumentError, NoTableError, OutcomeUnknownError
+from flotta._sync.transactions import COMMIT
 from flotta_gateway.app import start as start_gateway
 from flotta_gateway.faces.flotta import face as flotta_face
 from flotta_gateway.settings import GatewaySettings
@@ -171,12 +172,20 @@ def test_a_retry_writes_nothing_if_the_deciding_table_was_replaced(client, monke
     assert balances(client, "b") == [101]
 
 
-@pytest.mark.parametrize(("service", "table"), [(ONE_SHARD, "default"), (ACROSS, "nowhere")])
-def test_a_refusal_after_a_lost_answer_proves_nothing(client, monkeypatch, service, table):
-    sent = commits_of(client, monkeypatch, lose_first_answer_of=service)
+def test_a_one_shard_commit_in_doubt_continues_across_shards_and_excludes_its_late_duplicate(client, monkeypatch):
+    sent = commits_of(client, monkeypatch, lose_first_answer_of=ONE_SHARD)
+    client.transact(lambda t: (t.get("a"), pay_in(t)))
+    assert balances(client, "ab") == [100, 101]
+    monkeypatch.undo()
+    late = client._calls.cluster.exchange(COMMIT, sent[0][1], client._calls.attempts(None))
+    assert "request_id was already used" in late.status.message, "it would be applied after a merge"
+
+
+def test_a_refusal_after_a_lost_answer_proves_nothing(client, monkeypatch):
+    sent = commits_of(client, monkeypatch, lose_first_answer_of=ACROSS)
     with pytest.raises(OutcomeUnknownError):
-        client.transact(lambda t: (t.delete("a"), t.table(table).delete("b")))
-    assert [name for name, _ in sent] == [service]
+        client.transact(lambda t: (t.delete("a"), t.table("nowhere").delete("b")))
+    assert [name for name, _ in sent] == [ACROSS]
 
 
 @pytest.mark.parametrize(

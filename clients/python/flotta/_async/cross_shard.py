@@ -1,7 +1,8 @@
 """Sends the commit of a `transact` call: to one shard if its keys allow that, and otherwise across shards.
 
-Invariant: a commit changes its way only after a refusal that proves that nothing was written. The two methods do not
-recognize each other's request ids, so it could otherwise be applied twice.
+Invariant: a commit gets a new request id only after a refusal that proves that nothing was written. A one-shard commit
+in doubt continues across shards with the same id and first key. Both methods record the id under that key, with
+different fingerprints, so the shard refuses whichever comes second.
 """
 
 from __future__ import annotations
@@ -47,6 +48,8 @@ async def answer_to(
     )
     if not is_spread(response):
         return response
+    if attempts.in_doubt:  # a delayed attempt could still be applied, if the shards merge
+        return await _across_shards(calls, txns, attempts, request.ctx.request_id)
     try:
         return await _across_shards(calls, txns, attempts)
     except InvalidArgumentError as refusal:
@@ -58,11 +61,16 @@ async def answer_to(
         raise error from None
 
 
-async def _across_shards(calls: AsyncCalls, txns: Mapping[str, pb.Txn], attempts: Attempts) -> pb.CrossShardResponse:
+async def _across_shards(
+    calls: AsyncCalls, txns: Mapping[str, pb.Txn], attempts: Attempts, id_in_doubt: str = ""
+) -> pb.CrossShardResponse:
     """Commit across shards, and return the response. Raises an error unless its status is OK."""
-    tables = [pb.CrossShardRequest.Table(name=name, txn=_part_of(txn)) for name, txn in txns.items()]
+    tables = [
+        pb.CrossShardRequest.Table(name=name, txn=_part_of(txn, reorder=not id_in_doubt)) for name, txn in txns.items()
+    ]
     tables.sort(key=lambda table: (not _begins_with_written_key(table.txn), not table.txn.success))
     request, writes = pb.CrossShardRequest(tables=tables), bool(tables[0].txn.success)
+    request.ctx.request_id = id_in_doubt
     home_id = await _table_id(calls, tables[0], attempts) if writes and len(tables) > 1 else ""
     retry_fields = pb.CrossShardRequest(retry_table_id=home_id).SerializeToString()
     try:
@@ -75,11 +83,11 @@ async def _across_shards(calls: AsyncCalls, txns: Mapping[str, pb.Txn], attempts
             proves_nothing=_is_not_ok,
             retry_fields=retry_fields,
         )
+        raise_unless_ok(response.status)
     except FlottaError as error:
         if attempts.in_doubt and not isinstance(error, OutcomeUnknownError):
             raise OutcomeUnknownError(f"an earlier attempt may have been carried out; {error}") from error
         raise
-    raise_unless_ok(response.status)
     layouts = calls.cluster.layouts
     if len(layouts) >= LAYOUTS_MAX:
         layouts.clear()
@@ -103,11 +111,11 @@ async def _table_id(calls: AsyncCalls, table: pb.CrossShardRequest.Table, attemp
     return table_of(response.status.shard_id)
 
 
-def _part_of(txn: pb.Txn) -> pb.Txn:
-    """Drop the get steps, and put the compares of written keys first. The shard of the first key decides, and logs an
-    entry in any case."""
+def _part_of(txn: pb.Txn, *, reorder: bool) -> pb.Txn:
+    """Drop the get steps. `reorder`: put the compares of written keys first. The shard of the first key decides, and
+    logs an entry in any case."""
     steps = [step for step in txn.success if not step.HasField("get")]
-    written = set(map(_key_of, steps))
+    written = set(map(_key_of, steps)) if reorder else ()
     return pb.Txn(compares=sorted(txn.compares, key=lambda compare: compare.key not in written), success=steps)
 
 

@@ -69,9 +69,9 @@ async def until_known(
     retry_fields: bytes = b"",
 ) -> Any:
     """Send a request until its outcome is known, as far as time and `flotta._core.retries` allow. `proves_nothing`
-    recognizes further responses that leave an earlier attempt in doubt."""
+    recognizes further responses that leave an earlier attempt in doubt: `attempts.in_doubt` stays set after those."""
     ids = calls.ids
-    if writes and ids is not None:
+    if writes and ids is not None and not request.ctx.request_id:
         request.ctx.request_id = ids.new()
     safe = not writes or ids is not None
     send = partial(
@@ -83,7 +83,7 @@ async def until_known(
     if attempts.in_doubt and writes:
         raise_in_doubt(response)
         if proves_nothing is not None and proves_nothing(response):
-            raise OutcomeUnknownError(f"an earlier attempt may have been carried out; {response.status.message}")
+            return response
     attempts.in_doubt = False  # the next request of the same call is another one
     return response
 
