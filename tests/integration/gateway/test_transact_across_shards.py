@@ -1,12 +1,14 @@
 """`transact` over keys of several shards and tables, against a real cluster."""
 
+import threading
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 
 import pytest
-from flotta import Client, InvalidArgumentError, NoTableError, OutcomeUnknownError
+from flotta import Client, InvalidArgumentError, NoTableError, OutcomeUnknownError, UnavailableError
 from flotta._sync.transactions import COMMIT
 from flotta_gateway.app import start as start_gateway
+from flotta_gateway.cross_shard.commit import _Commit
 from flotta_gateway.faces.flotta import face as flotta_face
 from flotta_gateway.settings import GatewaySettings
 from whole_cluster import ANY, running_in_thread
@@ -213,3 +215,26 @@ def test_a_gateway_with_the_setting_off_or_of_an_earlier_release_refuses(served,
     finally:
         loop.run(gateway.stop())
     assert balances(client, "ab") == [99, 101]
+
+
+def test_a_live_copy_waits_for_a_row_whose_version_it_has_passed(served, client, monkeypatch):
+    async def prepare_then_put(commit, *arguments):
+        verdicts = await prepare(commit, *arguments)
+        versions.append(await served[1].client.put("e", "between the prepare and the finish"))
+        return verdicts
+
+    prepare, versions, resumed = _Commit._prepare, [], threading.Event()
+    monkeypatch.setattr(_Commit, "_prepare", prepare_then_put)
+    with client.live() as copy:
+        copy.wait_for(client.get("a").version, "a")  # from before the copy was loaded
+        copy.on_change(lambda change: change.rows[0][0] != b"e" or resumed.wait())
+        try:
+            client.transact(transfer("b", "a"))
+            copy.wait_for(versions[0], "e")
+            version = client.get("a").version
+            with pytest.raises(UnavailableError):
+                copy.wait_for(version, "a", timeout_ms=50)
+        finally:
+            resumed.set()
+        copy.wait_for(version, "a")
+        assert copy["a"] == b"101"

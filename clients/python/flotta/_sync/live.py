@@ -24,9 +24,12 @@ from typing import Self, cast
 from flotta_cluster.hashing import table_key_hash
 from flotta_cluster.namespace_rows import HIDDEN_START
 from flotta_cluster.ranges import after_prefix
+from flotta_proto.kvdb.gateway_pb2 import GetRequest
 
 from flotta._core import arguments, threads
+from flotta._core.attempts import Attempts
 from flotta._core.live_rows import Key, LiveRows, RowForm
+from flotta._core.retries import nothing_written
 from flotta._core.watch_progress import WatchProgress
 from flotta._sync.calls import Calls
 from flotta._sync.channels import CLOSED
@@ -40,6 +43,7 @@ from flotta.primatomic_errors import namespace_error
 
 START_TIMEOUT_MS = 30_000
 REFUSED_PAUSES = 5  # a refused copy asks again after so many usual pauses
+RECENT_KEYS_MAX = 4_096
 
 _WAS_CLOSED = "this copy was closed"
 _LOG = logging.getLogger("flotta")
@@ -62,6 +66,7 @@ class Live(LiveRows[Key, V]):
         self._callbacks: list[Callable[[Change[V]], object]] = []
         self._waiters: list[Callable[[], None]] = []  # are woken at each change
         self._applied: dict[tuple[int, int], int] = {}  # the revision that readers see of each shard, split ones too
+        self._recent: dict[bytes, int] = {}  # the revision of the last change of some keys
         self._table_id = ""
         self._prefix = prefix
         self._watch: Watch | None = None
@@ -101,7 +106,8 @@ class Live(LiveRows[Key, V]):
     def wait_for(self, version: int, key: Data | None = None, *, timeout_ms: Duration | None = None) -> None:
         """Wait until the copy includes the write that gave one of its keys `version`. Use this to read your own writes.
         Raises UnavailableError after `timeout_ms`, which defaults to the client's timeout. Versions are per shard, so
-        `key` is required if the table has several shards."""
+        `key` is required if the table has several shards. Also pass it if a transaction across shards made the write.
+        If the copy has seen no recent change of `key`, this reads the key from the cluster."""
         attempts, wanted = self._calls.attempts(timeout_ms), arguments.size("version", version)
         while True:
             self._current()
@@ -114,13 +120,28 @@ class Live(LiveRows[Key, V]):
                 if key is not None and not arguments.data("key", key).startswith(self._prefix):
                     raise InvalidArgumentError("key does not begin with the prefix of this copy")
                 place = 0 if key is None else table_key_hash(self._table_id, arguments.data("key", key))
-                if any(place % count == index and at >= wanted for (index, count), at in shards.items()):
+                is_reached = any(place % count == index and at >= wanted for (index, count), at in shards.items())
+                if is_reached and (key is None or self._has_row(arguments.data("key", key), wanted, attempts)):
                     return
                 if attempts.is_over():
                     raise self._form.error(UnavailableError(f"the copy did not reach version {wanted} in time"))
                 moved.wait(min(attempts.left_s(), PAUSE_S))
             finally:
                 self._waiters.remove(wake)
+
+    def _has_row(self, key: bytes, version: int, attempts: Attempts) -> bool:
+        """Whether the copy, which has reached revision `version`, shows that write of the key or a later one.
+
+        A transaction across shards gives a row the revision of its prepare, and delivers it later. The key is locked in
+        between, so any change of it from `version` on is proof. Namespaces refuse such transactions.
+        """
+        if self._form is AS_TEXT or self._recent.get(key, 0) >= version:
+            return True
+        if attempts.is_over():
+            return False
+        with nothing_written():
+            entry = self._calls.get(GetRequest(key=key), attempts.left_s() * 1000)
+        return self._current().get(key) == (None if entry is None else entry.value)
 
     def on_change(self, callback: Callable[[Change[V]], object]) -> Callable[[Change[V]], object]:
         """Call `callback` with each later change, after the change is applied to the copy. Returns `callback`, so this
@@ -232,6 +253,7 @@ class Live(LiveRows[Key, V]):
                     break
             else:
                 return
+            self._recent.clear()
             self._replace(fresh)
             self._followed, (self._table_id, self._applied) = self._watch, progress.position()
             rows: list[tuple[bytes, bytes | None]] = list(fresh.items()) if self._callbacks else []
@@ -242,5 +264,9 @@ class Live(LiveRows[Key, V]):
             on_known()
             for change in changes:
                 self._apply(change)
+                if len(self._recent) > RECENT_KEYS_MAX:
+                    self._recent.clear()
+                for key, _ in change.rows:
+                    self._recent[key] = change.revision
                 self._applied[change.shard_index, change.shard_count] = change.revision
                 self._announce(change)
