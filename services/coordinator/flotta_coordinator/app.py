@@ -5,8 +5,10 @@ from __future__ import annotations
 from functools import partial
 
 from flotta_cluster.health.findings import finding_of_notice
+from flotta_cluster.health.process_findings import outdated_admins
 from flotta_consensus.group_host import GroupHost
 from flotta_consensus.peer_identity import Identify
+from flotta_proto.flotta.gateways_pb2 import GatewayList
 from flotta_proto.kvdb.coordinator_pb2 import ClusterState
 from flotta_replica.node.forwarding import Forwarder
 from flotta_replica.node.group_node import GroupNode, NodeOptions
@@ -299,6 +301,8 @@ class CoordinatorApp:
             notes += [finding_of_notice(one.kind, name, one.text) for name, one in told]
             others = session.notices_of_others(now_ms)
             notes += [finding_of_notice(notice.kind, address, notice.text) for address, notice in others]
+            listed = GatewayList(gateways=session.gateways.there(now_ms), admins=session.admins.there(now_ms))
+            notes += outdated_admins([listed])
         return self._map(), notes
 
     def _map(self) -> ClusterState:

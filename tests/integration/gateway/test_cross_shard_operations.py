@@ -7,8 +7,7 @@ import re
 import pytest
 from built_command_line import command_line
 from flotta import OutcomeUnknownError, UnavailableError
-from flotta_cluster.health.process_findings import _outdated_admins
-from flotta_cluster.health.processes import CoordinatorAnswer, Peer
+from flotta_cluster.health.process_findings import outdated_admins
 from flotta_gateway.cross_shard.commit import _Commit
 from flotta_proto.flotta.gateways_pb2 import AdminService, GatewayList
 from typer.testing import CliRunner
@@ -102,9 +101,14 @@ async def test_status_names_an_admin_service_without_whole_backups(tmp_path):
         await cluster.create(1, 1)
         await until(are_listed)
         status = await status_with(cluster, "can contain half of a transaction across shards")
+        await until(are_listed)
+        problems = cluster.leader.metrics.registry.get_sample_value(
+            "flotta_coordinator_problems", {"kind": "admin-outdated"}
+        )
+    assert problems == 1, "the alert FlottaProblem needs it"
     assert re.findall(r"admin service (\S+) runs a release", status.stdout) == ["older:8089"]
 
 
 def test_an_older_admin_service_is_no_problem_while_the_setting_is_off():
     listed = GatewayList(gateways=[{"address": "gateway:7000"}], admins=[{"address": "older:8089"}])
-    assert not list(_outdated_admins([CoordinatorAnswer(Peer("coordinator:9000", "leader"), gateways=listed)]))
+    assert not list(outdated_admins([listed]))

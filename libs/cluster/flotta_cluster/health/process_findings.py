@@ -10,6 +10,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from flotta_proto.flotta.gateways_pb2 import GatewayList
 from flotta_proto.kvdb import coordinator_pb2 as pb
 
 from flotta_cluster.cluster_ids import intended_cluster, mixed_clusters_reason
@@ -111,7 +112,7 @@ def findings_of(
         *_of_coordinators(told.answers, state, advice, is_served=is_served),
         *(notes if state is None else judge(state, notes, shards, {one.subject for one in probed})),
         *probed,
-        *_outdated_admins(told.answers),
+        *outdated_admins([answer.gateways for answer in told.answers if answer.gateways is not None]),
         *_remarks(named, others, told.answers),
     )
 
@@ -191,9 +192,8 @@ def _of_coordinators(
         yield ClusterFinding("nodes-unheard", "", "no coordinator returned the nodes' warnings")
 
 
-def _outdated_admins(answers: Sequence[CoordinatorAnswer]) -> Iterator[ClusterFinding]:
+def outdated_admins(lists: Sequence[GatewayList]) -> Iterator[ClusterFinding]:
     """Admin services whose backups can have half of a transaction across shards, while a gateway accepts those."""
-    lists = [answer.gateways for answer in answers if answer.gateways is not None]
     if any(gateway.cross_shard_transactions for listed in lists for gateway in listed.gateways):
         for address in sorted({one.address for listed in lists for one in listed.admins if not one.whole_backups}):
             text = (
