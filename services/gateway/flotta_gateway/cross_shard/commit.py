@@ -149,7 +149,7 @@ class _Commit:
 
     def _check_tables(self, current: ShardMap) -> list[str]:
         """Return the ids of the tables. Runs before each attempt, so that a refused transaction locks nothing."""
-        caller, table_ids = self._gateway.permissions.caller(), []
+        caller, table_ids = self._gateway.permissions.caller(), list[str]()
         for table in self._request.tables:
             routes, writes = current.table(table.name), bool(table.txn.success)
             if routes is None:
