@@ -3,12 +3,15 @@
 import asyncio
 import time
 from random import Random
+from uuid import uuid4
 
 import pytest
 from flotta_admin.backups.archiver import backup_schedule, follower, rounds
 from flotta_admin.backups.archiver.chains import Chains
+from flotta_admin.backups.archiver.full_backup import FullBackup
 from flotta_admin.backups.shard_client import ShardClient
 from flotta_backup.format import files
+from flotta_backup.format.names import FullBackupName
 from flotta_backup.pitr.as_of import BackupAsOf
 from flotta_backup.pitr.plan import Wanted
 from flotta_backup.pitr.reading import ArchiveReader
@@ -16,10 +19,12 @@ from flotta_backup.pitr.restore_points import RestorePoint
 from flotta_backup.pitr.timeline import CLOCKS_DIFFER_MS
 from flotta_backup.stores.store import FolderStore
 from flotta_cluster.errors import PreconditionFailed, Unavailable
-from flotta_cluster.hashing import table_of
+from flotta_cluster.hashing import shard_index, table_of
 from flotta_proto.flotta.storage_pb2 import ShardChanges
+from flotta_runtime.clock import SYSTEM_CLOCK
+from flotta_runtime.rpc.server import dialer
 from test_archives import ARCHIVING, archived
-from whole_cluster import running
+from whole_cluster import SHARED, running, until
 
 ACCOUNTS = list("abcd")  # in four shards
 
@@ -108,3 +113,31 @@ async def test_transfers_keep_their_sum(tmp_path, monkeypatch):
         total_at(archive, dumped_ms + 1)
     for time_ms in {max(dumped_ms, time_ms) + 1 for time_ms in [0, *times_ms]}:
         assert total_at(archive, time_ms, ["default", "involved", "idle"]) == 400
+
+
+async def test_a_full_backup_waits_for_the_transactions_of_a_shard_that_has_merged(tmp_path):
+    async def involve(t):
+        t.put("k", "0")
+        t.table("default").put(key, "0")
+
+    async def has_merged():
+        return "shard-1" not in (await cluster.admin._coordinators.state(all_tables=True)).shards
+
+    async def awaited_by(table_id):
+        backup = FullBackup(cluster.admin._coordinators, shards, FolderStore(tmp_path), SYSTEM_CLOCK, lambda _: None)
+        return (await backup.save(FullBackupName(0, uuid4().hex), [table_id])).transactions
+
+    key = next(key for key in ACCOUNTS if shard_index(key.encode(), 2) == 1)  # in the source of the merge
+    async with running(tmp_path / "c", nodes=1, backup_dir=None) as cluster:
+        await cluster.create(2, 1)
+        other = (await cluster.client.create_table("other", shards=1)).table_id
+        await cluster.client.table("other").transact(involve)
+        await cluster.order("/admin/tables/default/shards", num_shards=1)
+        await until(has_merged)
+        shards = ShardClient(cluster.admin._coordinators, dialer(SHARED["internal_token"], None))
+        try:
+            assert await awaited_by("default") == await awaited_by(other) == {"default": True, other: True}
+            await cluster.client.drop_table("other")
+            assert await awaited_by("default") == {}
+        finally:
+            await shards.close()

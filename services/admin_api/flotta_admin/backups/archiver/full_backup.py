@@ -21,7 +21,7 @@ from flotta_cluster.errors import ServiceError, Unavailable
 from flotta_cluster.hashing import table_of
 from flotta_cluster.table_records import chosen_tables, is_dropping, shards_of, tables_of
 from flotta_proto.flotta.storage_pb2 import ChangesWanted, DumpHead
-from flotta_proto.kvdb.coordinator_pb2 import ShardRecord, TableRecord
+from flotta_proto.kvdb.coordinator_pb2 import ClusterState, ShardRecord, TableRecord
 from flotta_runtime.clock import Clock
 
 from flotta_admin.backups.backup import owners_of, saved_shard
@@ -74,7 +74,10 @@ class FullBackup:
         async with asyncio.TaskGroup() as tasks:
             for table in tables:
                 tasks.create_task(save(table))
-        transactions = await self._await_parts(saved) if self._has_transactions else {}
+        has_merged = not _merged_tables(state).isdisjoint(saved)
+        transactions = await self._await_parts(saved) if self._has_transactions or has_merged else {}
+        if not self._has_transactions and len(transactions) == 1:
+            transactions = {}  # no other table is involved, and its own parts finished before the merge
         now = await self._coordinators.state(all_tables=True)
         access = (await self._coordinators.dated_credentials()).state
         there = {table.table_id for table in tables_of(now)}
@@ -120,10 +123,11 @@ class FullBackup:
                 if table_id in saved:
                     self.left_out[table_id] = error.message
             else:
-                if any(found):
+                if any(found) or table_id in merged:
                     transactions[table_id] = True
 
-        shard_ids = sorted((await self._coordinators.state(all_tables=True)).shards, key=table_of)
+        state = await self._coordinators.state(all_tables=True)
+        shard_ids, merged = sorted(state.shards, key=table_of), _merged_tables(state)
         async with asyncio.TaskGroup() as tasks:
             for table_id, some in groupby(shard_ids, table_of):
                 tasks.create_task(wait_for(table_id, list(some)))
@@ -197,6 +201,11 @@ class _RowFile:
         if self._file is not None:
             self._file.__exit__(None, None, None)
             self._file = None
+
+
+def _merged_tables(state: ClusterState) -> set[str]:
+    """These may have taken part in transactions, although no shard reports it: a merge drops its sources' ledgers."""
+    return {table_of(shard_id) for shard_id, shard in state.shards.items() if shard.detail.absorbed}
 
 
 def _saved_table(table: TableRecord, options: dict[str, object], shards: list[ShardFile]) -> SavedTable:
