@@ -1,11 +1,14 @@
 """`transact` over keys of several shards and tables, against a real cluster."""
 
+import threading
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 
 import pytest
-from flotta import Client, InvalidArgumentError, NoTableError, OutcomeUnknownError
+from flotta import Client, InvalidArgumentError, NoTableError, OutcomeUnknownError, UnavailableError
+from flotta._sync.transactions import COMMIT
 from flotta_gateway.app import start as start_gateway
+from flotta_gateway.cross_shard.commit import _Commit
 from flotta_gateway.faces.flotta import face as flotta_face
 from flotta_gateway.settings import GatewaySettings
 from whole_cluster import ANY, running_in_thread
@@ -36,7 +39,7 @@ def client(served):
         yield client
 
 
-def commits_of(client, monkeypatch, *, lose_first_answer_of=""):
+def commits_of(client, monkeypatch, *, lose_first_answer_of="", meanwhile=lambda: None):
     """Records the service and the message of each commit. A lost answer makes the client send its request again."""
     cluster, sent = client._calls.cluster, []
     exchange = cluster.exchange
@@ -48,6 +51,7 @@ def commits_of(client, monkeypatch, *, lose_first_answer_of=""):
             if service == lose_first_answer_of:
                 exchange(method, message, attempts, *others, **options)
                 attempts.in_doubt = True
+                meanwhile()
         return exchange(method, message, attempts, *others, **options)
 
     monkeypatch.setattr(cluster, "exchange", recording)
@@ -145,12 +149,45 @@ def test_a_repeated_commit_is_applied_once(client, monkeypatch):
     assert balances(client, "ab") == [99, 101]
 
 
-@pytest.mark.parametrize(("service", "table"), [(ONE_SHARD, "default"), (ACROSS, "nowhere")])
-def test_a_refusal_after_a_lost_answer_proves_nothing(client, monkeypatch, service, table):
-    sent = commits_of(client, monkeypatch, lose_first_answer_of=service)
+def count_with_receipt(t):
+    """The transaction's own table decides."""
+    t.put("receipt", "")
+    pay_in(t.table("default"))
+
+
+def test_the_first_commit_of_a_client_in_two_tables_is_retried(client, monkeypatch):
+    commits_of(client, monkeypatch, lose_first_answer_of=ACROSS)
+    client.table("orders").transact(count_with_receipt)
+    assert balances(client, "b") == [101]
+
+
+def test_a_retry_writes_nothing_if_the_deciding_table_was_replaced(client, monkeypatch):
+    def replace_table():
+        monkeypatch.undo()
+        client.drop_table("receipts")
+        client.create_table("receipts", shards=1)
+
+    client.create_table("receipts", shards=1)
+    commits_of(client, monkeypatch, lose_first_answer_of=ACROSS, meanwhile=replace_table)
+    with pytest.raises(OutcomeUnknownError, match="receipts was dropped and created again"):
+        client.table("receipts").transact(count_with_receipt)
+    assert balances(client, "b") == [101]
+
+
+def test_a_one_shard_commit_in_doubt_continues_across_shards_and_excludes_its_late_duplicate(client, monkeypatch):
+    sent = commits_of(client, monkeypatch, lose_first_answer_of=ONE_SHARD)
+    client.transact(lambda t: (t.get("a"), pay_in(t)))
+    assert balances(client, "ab") == [100, 101]
+    monkeypatch.undo()
+    late = client._calls.cluster.exchange(COMMIT, sent[0][1], client._calls.attempts(None))
+    assert "request_id was already used" in late.status.message, "it would be applied after a merge"
+
+
+def test_a_refusal_after_a_lost_answer_proves_nothing(client, monkeypatch):
+    sent = commits_of(client, monkeypatch, lose_first_answer_of=ACROSS)
     with pytest.raises(OutcomeUnknownError):
-        client.transact(lambda t: (t.delete("a"), t.table(table).delete("b")))
-    assert [name for name, _ in sent] == [service]
+        client.transact(lambda t: (t.delete("a"), t.table("nowhere").delete("b")))
+    assert [name for name, _ in sent] == [ACROSS]
 
 
 @pytest.mark.parametrize(
@@ -178,3 +215,26 @@ def test_a_gateway_with_the_setting_off_or_of_an_earlier_release_refuses(served,
     finally:
         loop.run(gateway.stop())
     assert balances(client, "ab") == [99, 101]
+
+
+def test_a_live_copy_waits_for_a_row_whose_version_it_has_passed(served, client, monkeypatch):
+    async def prepare_then_put(commit, *arguments):
+        verdicts = await prepare(commit, *arguments)
+        versions.append(await served[1].client.put("e", "between the prepare and the finish"))
+        return verdicts
+
+    prepare, versions, resumed = _Commit._prepare, [], threading.Event()
+    monkeypatch.setattr(_Commit, "_prepare", prepare_then_put)
+    with client.live() as copy:
+        copy.wait_for(client.get("a").version, "a")  # from before the copy was loaded
+        copy.on_change(lambda change: change.rows[0][0] != b"e" or resumed.wait())
+        try:
+            client.transact(transfer("b", "a"))
+            copy.wait_for(versions[0], "e")
+            version = client.get("a").version
+            with pytest.raises(UnavailableError):
+                copy.wait_for(version, "a", timeout_ms=50)
+        finally:
+            resumed.set()
+        copy.wait_for(version, "a")
+        assert copy["a"] == b"101"

@@ -1,7 +1,8 @@
 """Sends the commit of a `transact` call: to one shard if its keys allow that, and otherwise across shards.
 
-Invariant: a commit changes its way only after a refusal that proves that nothing was written. The two methods do not
-recognize each other's request ids, so it could otherwise be applied twice.
+Invariant: a commit gets a new request id only after a refusal that proves that nothing was written. A one-shard commit
+in doubt continues across shards with the same id and first key. Both methods record the id under that key, with
+different fingerprints, so the shard refuses whichever comes second.
 """
 
 from __future__ import annotations
@@ -9,14 +10,15 @@ from __future__ import annotations
 from collections.abc import Mapping
 from functools import partial
 
-from flotta_cluster.hashing import table_key_hash, table_of
+from flotta_cluster.hashing import DEFAULT_TABLE, table_key_hash, table_of
 from flotta_proto.flotta import txn_pb2 as pb
-from flotta_proto.kvdb.gateway_pb2 import Status
+from flotta_proto.kvdb.gateway_pb2 import EVENTUAL, GetRequest, Status
 
 from flotta._async.calls import AsyncCalls
 from flotta._async.transactions import COMMIT, until_known
 from flotta._core.attempts import Attempts
 from flotta._core.messages import raise_unless_ok
+from flotta._core.retries import nothing_written
 from flotta.errors import FlottaError, InvalidArgumentError, OutcomeUnknownError, PreconditionFailedError
 from flotta.transport.methods import service
 from flotta.transport.status import Code, RpcError
@@ -46,6 +48,8 @@ async def answer_to(
     )
     if not is_spread(response):
         return response
+    if attempts.in_doubt:  # a delayed attempt could still be applied, if the shards merge
+        return await _across_shards(calls, txns, attempts, request.ctx.request_id)
     try:
         return await _across_shards(calls, txns, attempts)
     except InvalidArgumentError as refusal:
@@ -57,20 +61,33 @@ async def answer_to(
         raise error from None
 
 
-async def _across_shards(calls: AsyncCalls, txns: Mapping[str, pb.Txn], attempts: Attempts) -> pb.CrossShardResponse:
+async def _across_shards(
+    calls: AsyncCalls, txns: Mapping[str, pb.Txn], attempts: Attempts, id_in_doubt: str = ""
+) -> pb.CrossShardResponse:
     """Commit across shards, and return the response. Raises an error unless its status is OK."""
-    tables = [pb.CrossShardRequest.Table(name=name, txn=_part_of(txn)) for name, txn in txns.items()]
+    tables = [
+        pb.CrossShardRequest.Table(name=name, txn=_part_of(txn, reorder=not id_in_doubt)) for name, txn in txns.items()
+    ]
     tables.sort(key=lambda table: (not _begins_with_written_key(table.txn), not table.txn.success))
     request, writes = pb.CrossShardRequest(tables=tables), bool(tables[0].txn.success)
+    request.ctx.request_id = id_in_doubt
+    home_id = await _table_id(calls, tables[0], attempts) if writes and len(tables) > 1 else ""
+    retry_fields = pb.CrossShardRequest(retry_table_id=home_id).SerializeToString()
     try:
         response: pb.CrossShardResponse = await until_known(
-            calls, _COMMIT_ACROSS, request, attempts, writes=writes, proves_nothing=_is_not_ok
+            calls,
+            _COMMIT_ACROSS,
+            request,
+            attempts,
+            writes=writes,
+            proves_nothing=_is_not_ok,
+            retry_fields=retry_fields,
         )
+        raise_unless_ok(response.status)
     except FlottaError as error:
         if attempts.in_doubt and not isinstance(error, OutcomeUnknownError):
             raise OutcomeUnknownError(f"an earlier attempt may have been carried out; {error}") from error
         raise
-    raise_unless_ok(response.status)
     layouts = calls.cluster.layouts
     if len(layouts) >= LAYOUTS_MAX:
         layouts.clear()
@@ -79,11 +96,26 @@ async def _across_shards(calls: AsyncCalls, txns: Mapping[str, pb.Txn], attempts
     return response
 
 
-def _part_of(txn: pb.Txn) -> pb.Txn:
-    """Drop the get steps, and put the compares of written keys first. The shard of the first key decides, and logs an
-    entry in any case."""
+async def _table_id(calls: AsyncCalls, table: pb.CrossShardRequest.Table, attempts: Attempts) -> str:
+    """The id of a table that is written to. An outdated one is safe: a retry then ends with an unknown outcome."""
+    if table.name == DEFAULT_TABLE:
+        return DEFAULT_TABLE
+    if (layout := calls.cluster.layouts.get(table.name)) is not None:
+        return layout[0]
+    request = GetRequest(key=_key_of(table.txn.success[0]), head_only=True)
+    request.options.consistency = EVENTUAL  # waits for no lock
+    with nothing_written():
+        response = await calls.past_overload(partial(calls.cluster.call, table.name, request, attempts), attempts)
+        if response.status.code != Status.NOT_FOUND:
+            raise_unless_ok(response.status)
+    return table_of(response.status.shard_id)
+
+
+def _part_of(txn: pb.Txn, *, reorder: bool) -> pb.Txn:
+    """Drop the get steps. `reorder`: put the compares of written keys first. The shard of the first key decides, and
+    logs an entry in any case."""
     steps = [step for step in txn.success if not step.HasField("get")]
-    written = set(map(_key_of, steps))
+    written = set(map(_key_of, steps)) if reorder else ()
     return pb.Txn(compares=sorted(txn.compares, key=lambda compare: compare.key not in written), success=steps)
 
 

@@ -66,21 +66,24 @@ async def until_known(
     *,
     writes: bool,
     proves_nothing: Callable[[Any], bool] | None = None,
+    retry_fields: bytes = b"",
 ) -> Any:
     """Send a request until its outcome is known, as far as time and `flotta._core.retries` allow. `proves_nothing`
-    recognizes further responses that leave an earlier attempt in doubt."""
+    recognizes further responses that leave an earlier attempt in doubt: `attempts.in_doubt` stays set after those."""
     ids = calls.ids
-    if writes and ids is not None:
+    if writes and ids is not None and not request.ctx.request_id:
         request.ctx.request_id = ids.new()
     safe = not writes or ids is not None
-    send = partial(calls.cluster.exchange, method, request, attempts, changes=writes, safe=safe)
+    send = partial(
+        calls.cluster.exchange, method, request, attempts, changes=writes, safe=safe, retry_fields=retry_fields
+    )
     response = await calls.past_overload(send, attempts)
     while ids is not None and renewed_id(ids, request, response, attempts):
         response = await calls.past_overload(send, attempts)
     if attempts.in_doubt and writes:
         raise_in_doubt(response)
         if proves_nothing is not None and proves_nothing(response):
-            raise OutcomeUnknownError(f"an earlier attempt may have been carried out; {response.status.message}")
+            return response
     attempts.in_doubt = False  # the next request of the same call is another one
     return response
 
