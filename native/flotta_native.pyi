@@ -61,6 +61,7 @@ __all__ = [
     "RpcStats",
     "ServerTls",
     "SimDisk",
+    "SimpleParts",
     "WriteRun",
     "armada_rows",
     "chain_objection",
@@ -530,15 +531,22 @@ class PlainRouter:
         self,
         name: str,
         has_tags: bool,
-        routes: Sequence[tuple[bytes, str, Sequence[str], int]],
+        routes: Sequence[tuple[bytes, str, Sequence[str], int, int]],
         places: Sequence[int | None],
         *,
         is_mirror: bool = False,
+        writable_id: str | None = None,
     ) -> None:
         """Set the routes of a table. A route is (the first bytes of each request, the leader's address or "", the
-        addresses of all replicas, the number of shards). `places` has the position of the route for each remainder of a
-        key's hash. `is_mirror`: Python takes all calls with writes, because the table follows one of another
-        cluster."""
+        addresses of all replicas, the number of shards, the Raft group). `places` has the position of the route for
+        each remainder of a key's hash. `is_mirror`: Python takes all calls with writes, because the table follows one
+        of another cluster. `writable_id`: the table's id, if transactions across shards may write to it."""
+    def set_map_version(self, version: int) -> None:
+        """Call this before `set_table` gets routes of that map."""
+    def set_home(self, group: int, fence: int, nonce: int) -> None:
+        """Make the first attempt at simple transactions across shards that this group decides. `nonce`: 64 random bits
+        for attempt ids. If the attempt ends without a result, Python gets the call. It comes with an attempt only if it
+        may have committed; the reply in that names the deciding shard."""
     def drop_table(self, name: str) -> None: ...
     def add_link(self, link: int, address: str) -> None:
         """Use this link of the hub for requests to the address."""

@@ -6,6 +6,8 @@
 #![allow(dead_code)]
 
 use bytes::{Bytes, BytesMut};
+use flotta_native::cross_shard::messages::{read_finish, Decide, Part};
+use flotta_native::cross_shard::request::CommitRequest;
 use flotta_native::kv::stored::Outcome;
 use flotta_native::kv::writes::Run;
 use flotta_native::link::wire as link;
@@ -13,6 +15,7 @@ use flotta_native::plain::message::{Fields, Value};
 use flotta_native::plain::page::{Page, Pages};
 use flotta_native::plain::puts::Put;
 use flotta_native::plain::request::{read, Limits, Method};
+use flotta_native::plain::routes::Table;
 use flotta_native::raft::frame::{self, Parsed};
 use flotta_native::raft::record;
 use flotta_native::raft::recover::recover;
@@ -28,6 +31,7 @@ pub type Target = fn(&[u8]);
 pub const ALL: &[(&str, Target)] = &[
     ("kv_writes", kv_writes),
     ("link_wire", link_wire),
+    ("cross_shard", cross_shard),
     ("plain_requests", plain_requests),
     ("raft_wire", raft_wire),
     ("raft_frame", raft_frame),
@@ -257,6 +261,22 @@ pub fn plain_requests(input: &[u8]) {
             assert_eq!((put.key, put.value, put.epoch), (request.key, request.value, 7));
         }
     }
+}
+
+/// A client's transaction across shards, or a step of its commit. Dividing a transaction loses no byte of it.
+pub fn cross_shard(input: &[u8]) {
+    let steps =
+        [Part::of_prepare(input).is_some(), Decide::read(input).is_some(), read_finish(input).is_some()];
+    assert!(steps.iter().filter(|is_read| **is_read).count() <= 1);
+    let limits = Limits { value_bytes_max: 1 << 10, items_max: 8, batch_bytes_max: 0, has_spans: false };
+    let Some(request) = CommitRequest::read(input, limits) else { return };
+    let tables = request.tables.iter().map(|(name, _)| {
+        let (routes, writable_id) = (vec![Default::default(), Default::default()], Some("t1".into()));
+        ((*name).into(), Table { routes, places: vec![0, 1], writable_id, ..Table::default() })
+    });
+    let Some((parts, _)) = request.divide(&tables.collect()) else { panic!("every key has a route") };
+    let divided: usize = parts.iter().map(|part| part.txn.len()).sum();
+    assert_eq!(divided, request.tables.iter().map(|(_, txn)| txn.len()).sum::<usize>());
 }
 
 /// What a client of the RPC server sends passes `Frames`, in two pieces cut where the first two bytes say. However it is

@@ -3,6 +3,7 @@
 //! - `raft`: all replicas of a process, and their log.
 //! - `rpc`: the gRPC server. `link`: connections between processes of a cluster.
 //! - `plain`: requests that are served without Python. `kv`: the loops over all keys of a batch.
+//! - `cross_shard`: simple transactions across shards.
 //! - `io`: the thread of all sockets. The other modules are shared by those above.
 //! - `py`: the Python binding.
 

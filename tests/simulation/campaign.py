@@ -154,6 +154,8 @@ COMMITS = Simulator(
     run_commits,
     {
         "cross_shard_commits": "commits across shards",
+        "commits_without_python": "answered by the router",
+        "commits_left_to_python": "given back by the router",
         "cross_shard_conflicts": "conflicts",
         "cross_shard_retries_answered": "answers after doubt",
         "cross_shard_ranges": "ranges compared",

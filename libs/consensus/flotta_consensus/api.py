@@ -5,6 +5,7 @@ from __future__ import annotations
 import enum
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
+from itertools import count, repeat
 from typing import Any, NamedTuple, Protocol, overload
 
 SEQUENCE_BITS = 32
@@ -74,6 +75,9 @@ class EntryRun(Sequence[LogEntry]):
 
     def __len__(self) -> int:
         return len(self.payloads)
+
+    def __iter__(self) -> Iterator[LogEntry]:
+        return map(LogEntry, count(self.first), repeat(self.term), repeat(EntryKind.NORMAL), self.payloads)
 
     @overload
     def __getitem__(self, place: int) -> LogEntry: ...

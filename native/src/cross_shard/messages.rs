@@ -9,13 +9,11 @@ use crate::kv::stored::REQUEST_ID_BYTES_MAX;
 use crate::kv::txn::SimpleTxn;
 use crate::plain::message::{bytes_in, bytes_of, number_in, put_bytes, put_number, Fields, Value};
 
-/// The numbers of `flotta.storage.v1.OperationKind`.
-pub const PREPARE: u64 = 19;
-pub const DECIDE: u64 = 20;
-pub const FINISH: u64 = 21;
-/// The numbers of `Verdict.Kind`.
+// The numbers of `Verdict.Kind`.
 pub const PREPARED: u64 = 1;
 pub const COMMITTED: u64 = 2;
+pub const CONFLICT: u64 = 3;
+
 pub const ATTEMPT_ID_BYTES: usize = 16;
 
 /// The type of a field. A message lists them in the order of their numbers, from 1 on.

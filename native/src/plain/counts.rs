@@ -1,6 +1,7 @@
 //! The counts of the router since Python last read them, for the metrics of the gateway.
 
 use super::callers::Callers;
+use super::request::Kind;
 use std::collections::BTreeMap;
 
 /// Calls of one method that ended here, by their time.
@@ -16,7 +17,7 @@ pub struct Times {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Counts {
     /// Answered requests by kind: done, and without such a key.
-    pub answered: [[u64; 2]; 6],
+    pub answered: [[u64; 2]; Kind::Finish as usize + 1],
     pub tables: Vec<(String, u64)>,
     /// How many turns sent requests, by the number of requests in the turn.
     pub passes: BTreeMap<usize, u64>,

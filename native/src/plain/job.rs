@@ -4,6 +4,7 @@ use super::message::{put_head, varint_bytes};
 use super::page::Page;
 use super::reply::Reply;
 use super::request::Kind;
+use super::router::Commit;
 use super::routes::Route;
 use crate::rpc::codec::PREFIX_BYTES;
 use bytes::Bytes;
@@ -51,12 +52,14 @@ pub struct Part {
 }
 
 pub struct Job<T> {
-    /// `None`: Python has the call, and waits for the open attempts.
+    /// `None`: Python has the call, and waits for the open attempts. Or the call of a `commit` has ended.
     pub held: Option<T>,
     pub method: usize,
     pub is_batch: bool,
     /// Set for a scan, which has one part.
     pub page: Option<Box<Page>>,
+    /// Set for a transaction across shards. `parts` are the requests of its present stage.
+    pub commit: Option<Box<Commit>>,
     pub began_us: u64,
     /// The open attempts end at this time. The client may wait longer, and Python may try again.
     pub until_us: u64,
@@ -72,6 +75,23 @@ pub struct Job<T> {
 }
 
 impl<T> Job<T> {
+    pub fn new(method: usize, now_us: u64) -> Self {
+        Job {
+            held: None,
+            method,
+            is_batch: false,
+            page: None,
+            commit: None,
+            began_us: now_us,
+            until_us: now_us,
+            parts: Vec::new(),
+            left: 0,
+            is_back: false,
+            news: Vec::new(),
+            settled_us: now_us,
+        }
+    }
+
     /// The attempts that have ended since `tried` was called before.
     pub fn tried(&mut self) -> CallAttempts {
         let attempts = std::mem::take(&mut self.news).into_iter().filter_map(|place| {

@@ -6,6 +6,7 @@
 //! - The nodes: `routes` is the map of shards, `links` collects the requests for each node.
 //! - The answer: `job` has a call with its requests, and `reply` turns the reply of a node into a response.
 //! - Scans: `page` reads their requests and makes their responses.
+//! - Transactions across shards: `router/commits.rs` sends the steps of their first attempt.
 //! - `router_driver` connects the router with the gRPC server and the links. `counts` and `callers` are for metrics.
 //!
 //! At a storage node, `lanes` takes plain requests out of the frames of gateways. `puts` go into the log of their

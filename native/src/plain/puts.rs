@@ -5,7 +5,7 @@
 
 use super::lanes::Lane;
 use super::message::{put_bytes, put_number, Fields, Value};
-use crate::cross_shard::messages::{read_finish, Decide, Part, DECIDE, FINISH, PREPARE};
+use crate::cross_shard::messages::{read_finish, Decide, Part};
 use crate::kv::entry::{Write, FORMAT, KEY_BYTES_MAX, TTL_MS_MAX};
 use crate::kv::ids::attempt_ms;
 use crate::kv::txn::{txn_entry, SimpleTxn};
@@ -15,6 +15,9 @@ const REQUEST_ID_BYTES_MAX: usize = 64;
 const PUT: u64 = 2;
 const DELETE: u64 = 3;
 const TXN: u64 = 5;
+const PREPARE: u64 = 19;
+const DECIDE: u64 = 20;
+const FINISH: u64 = 21;
 
 fn writes_in(frame: &[u8]) -> impl Iterator<Item = Put<'_>> {
     Fields(frame)

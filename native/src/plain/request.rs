@@ -22,6 +22,10 @@ pub enum Kind {
     Scan = 4,
     /// A simple transaction. Never in a batch.
     Txn = 5,
+    /// The steps of a transaction across shards.
+    Prepare = 19,
+    Decide = 20,
+    Finish = 21,
 }
 
 impl Kind {
@@ -56,6 +60,9 @@ impl Method {
             _ => return None,
         };
         match (service, kind) {
+            ("flotta.txn.v1.CrossShard", Some(Kind::Txn)) => {
+                Some(Method { kind: Some(Kind::Decide), names_table: true })
+            }
             (_, Some(Kind::Txn)) => {
                 (service == "flotta.txn.v1.Transactions").then_some(Method { kind, names_table: true })
             }
@@ -68,6 +75,10 @@ impl Method {
 
     pub fn is_scan(self) -> bool {
         self.kind == Some(Kind::Scan)
+    }
+
+    pub fn is_cross_shard(self) -> bool {
+        self.kind == Some(Kind::Decide)
     }
 
     pub fn is_batch(self) -> bool {

@@ -12,7 +12,7 @@
 use super::counts::{Counts, Times};
 use super::job::{CallAttempts, Fate, Job, Part};
 pub use super::links::Frame;
-use super::links::Links;
+use super::links::{Link, Links};
 use super::message::{Fields, Value};
 use super::page::Pages;
 use super::rates::Rates;
@@ -20,8 +20,10 @@ use super::reply::Reply;
 use super::request::{read, read_scan, Kind, Limits, Method, Request};
 use super::rights::Rights;
 use super::routes::Table;
+use crate::cross_shard::attempt::Home;
 use bytes::Bytes;
-use std::collections::{HashMap, HashSet};
+pub use commits::Commit;
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 pub const DEFAULT_TABLE: &str = "default";
@@ -47,6 +49,13 @@ pub struct Bounds {
     /// Requests a second of each tenant and of each principal. 0: no limit.
     pub tenant_rate: u64,
     pub principal_rate: u64,
+}
+
+impl Bounds {
+    fn link_has_room(&self, link: &Link, requests: usize, bytes: usize) -> bool {
+        link.calls + requests <= self.link_calls_max
+            && (link.bytes == 0 || link.bytes + bytes <= self.link_bytes_max)
+    }
 }
 
 pub struct Arrival<'a> {
@@ -78,6 +87,10 @@ pub struct Router<T> {
     pub rates: Rates,
     pub pages: Pages,
     tables: HashMap<Box<str>, Table>,
+    /// No table has routes of a later map.
+    pub map_version: u64,
+    /// By Raft group.
+    homes: HashMap<u64, Home>,
     pub links: Links,
     jobs: HashMap<u64, Job<T>>,
     /// The call of each open attempt, and its position there, by the number of the attempt.
@@ -93,6 +106,8 @@ pub struct Router<T> {
     given: usize,
     /// No open attempt times out before this time.
     due_us: u64,
+    /// A commit has new frames, or a new `due_us`. The driver resets this.
+    pub needs_turn: bool,
     counts: Counts,
 }
 
@@ -109,6 +124,9 @@ impl<T> Router<T> {
     /// is sent here.
     fn begin(&mut self, arrival: &Arrival<'_>, now_us: u64) -> Option<Job<T>> {
         let method = self.methods.get(arrival.method)?.1?;
+        if method.is_cross_shard() {
+            return self.begin_commit(arrival, now_us);
+        }
         let mut page = None;
         let (name, mut requests) = if method.is_scan() {
             let (name, read, request) =
@@ -119,7 +137,7 @@ impl<T> Router<T> {
             read(method, arrival.message, self.bounds.requests)?
         };
         let name = name.unwrap_or(DEFAULT_TABLE);
-        let is_full = self.calls() >= self.bounds.calls_max;
+        let allowed_us = self.allowed_us(arrival, requests.iter().map(Request::bytes).sum())?;
         let table = self.tables.get_mut(name)?;
         if page.as_ref().is_some_and(|page| !page.is_in_one_shard(table)) {
             return None;
@@ -135,8 +153,7 @@ impl<T> Router<T> {
             let number = self.links.choose(request, &route)?;
             let link = self.links.get(number)?;
             bytes += request.bytes();
-            let has_room = link.calls + parts.len() < self.bounds.link_calls_max
-                && (link.bytes == 0 || link.bytes + bytes <= self.bounds.link_bytes_max);
+            let has_room = self.bounds.link_has_room(link, parts.len() + 1, bytes);
             if !has_room || !self.rights.has(arrival.shown, name, request.kind, now_us) {
                 return None;
             }
@@ -154,17 +171,8 @@ impl<T> Router<T> {
                 fate: None,
             });
         }
-        if is_full || (self.bytes > 0 && self.bytes + bytes > self.bounds.bytes_max) {
-            return None;
-        }
-        let allowed_us = match arrival.remaining_us {
-            None => self.bounds.default_us,
-            Some(left_us) => {
-                (left_us - (left_us / EARLY_PARTS).min(EARLY_US_MAX)).min(self.bounds.longest_us)
-            }
-        };
         let attempt_us = if requests.first()?.is_repeatable() { self.bounds.attempt_us } else { u64::MAX };
-        if allowed_us < 1_000 || !are_admitted(&mut self.rates, &requests, now_us) {
+        if !are_admitted(&mut self.rates, &requests, now_us) {
             return None;
         }
         table.requests += if page.is_some() { 0 } else { requests.len() as u64 };
@@ -180,18 +188,26 @@ impl<T> Router<T> {
         }
         self.bytes += bytes;
         Some(Job {
-            held: None,
-            method: arrival.method,
             is_batch: method.is_batch(),
             page,
-            began_us: now_us,
             until_us: now_us + time_us,
             left: parts.len(),
             parts,
-            is_back: false,
-            news: Vec::new(),
-            settled_us: now_us,
+            ..Job::new(arrival.method, now_us)
         })
+    }
+
+    /// The time limit of a call with this many bytes. `None`: it is too short, or the router is full.
+    fn allowed_us(&self, arrival: &Arrival<'_>, bytes: usize) -> Option<u64> {
+        let is_full = self.calls() >= self.bounds.calls_max
+            || (self.bytes > 0 && self.bytes + bytes > self.bounds.bytes_max);
+        let allowed_us = match arrival.remaining_us {
+            None => self.bounds.default_us,
+            Some(left_us) => {
+                (left_us - (left_us / EARLY_PARTS).min(EARLY_US_MAX)).min(self.bounds.longest_us)
+            }
+        };
+        (!is_full && allowed_us >= 1_000).then_some(allowed_us)
     }
 
     pub fn take_frames(&mut self) -> Vec<Frame> {
@@ -238,6 +254,13 @@ impl<T> Router<T> {
         part.fate = Some(fate);
         let (link, bytes) = (part.link, part.bytes);
         job.left -= 1;
+        self.links.settle(link, bytes);
+        if job.commit.is_some() {
+            if job.left == 0 {
+                self.advance_commit(call, now_us);
+            }
+            return;
+        }
         job.news.push(place);
         job.settled_us = now_us;
         let (is_here, was_back) = (job.held.is_some(), job.is_back);
@@ -248,7 +271,6 @@ impl<T> Router<T> {
         if job.is_back && (!was_back || (!is_here && job.news.len() == 1)) {
             self.changed.push(call);
         }
-        self.links.settle(link, bytes);
         self.bytes -= if is_here { bytes } else { 0 };
         if is_answered {
             self.answer(call);
@@ -335,7 +357,11 @@ impl<T> Router<T> {
             let why = format!("storage node {address} did not answer in time").into();
             self.settle(number, Fate::Lost(why), now_us);
         }
-        let open = self.jobs.values().filter(|job| job.left > 0);
+        let rested = self.jobs.iter().filter(|(_, job)| job.commit.is_some() && job.until_us <= now_us);
+        for call in rested.map(|(call, _)| *call).collect::<BTreeSet<_>>() {
+            self.advance_commit(call, now_us);
+        }
+        let open = self.jobs.values().filter(|job| job.left > 0 || job.commit.is_some());
         self.due_us = open.map(|job| job.until_us).min().unwrap_or(u64::MAX);
     }
 
@@ -349,6 +375,10 @@ impl<T> Router<T> {
         if job.held.is_some() {
             self.note_time(job.method, now_us.saturating_sub(job.began_us));
             self.times[job.method].cancelled += 1;
+        }
+        if job.commit.is_some() {
+            self.jobs.insert(call, Job { held: None, ..job }); // its locks must be released all the same
+            return;
         }
         self.given -= usize::from(job.held.is_none());
         for part in job.parts.iter().filter(|part| part.fate.is_none()) {
@@ -390,6 +420,7 @@ fn number_of(reply: &[u8]) -> u64 {
     found.unwrap_or(0)
 }
 
+mod commits;
 mod setup;
 #[cfg(test)]
 mod tests;

@@ -123,8 +123,8 @@ impl RouterDriver {
     }
 
     fn tell(&self, router: &mut Router<Option<Unary>>) {
-        let done = router.take_done();
-        if done.is_empty() {
+        let (done, needs_turn) = (router.take_done(), std::mem::take(&mut router.needs_turn));
+        if done.is_empty() && !needs_turn {
             return;
         }
         let commands = done.into_iter().filter_map(|done| match done {
@@ -136,6 +136,9 @@ impl RouterDriver {
         });
         if let Some(server) = self.server.get().and_then(Weak::upgrade) {
             server.command(commands.collect());
+            if needs_turn {
+                server.wake();
+            }
         }
     }
 }

@@ -1,9 +1,10 @@
 //! The shards of a table and their nodes, as Python has read them off the shard map (`flotta_cluster/shard_map.py`).
 
+use super::message::{bytes_in, number_in};
 use crate::hash::key_hash;
 use std::sync::Arc;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Route {
     /// The serialised beginning of each request to the shard: its id and epoch.
     pub head: Vec<u8>,
@@ -13,6 +14,17 @@ pub struct Route {
     pub replicas: Vec<Arc<str>>,
     /// The modulus by which the shard's keys are found. While shards split or merge, others have another one.
     pub shard_count: u64,
+    pub group: u64,
+}
+
+impl Route {
+    pub fn shard_id(&self) -> &[u8] {
+        bytes_in(&self.head, 3)
+    }
+
+    pub fn epoch(&self) -> u64 {
+        number_in(&self.head, 4)
+    }
 }
 
 #[derive(Debug, Default)]
@@ -21,6 +33,8 @@ pub struct Table {
     pub has_tags: bool,
     /// The table follows one of another cluster. Python sends its writes there, or refuses them.
     pub is_mirror: bool,
+    /// The id of the table, if transactions across shards may write to it.
+    pub writable_id: Option<String>,
     pub routes: Vec<Arc<Route>>,
     /// The position in `routes` for each remainder of a key's hash. A position beyond the end: no route.
     pub places: Vec<u32>,
@@ -58,8 +72,7 @@ mod tests {
 
     #[test]
     fn a_route_is_found_by_the_remainder_of_the_hash_which_may_be_negative() {
-        let route =
-            |count| Arc::new(Route { head: vec![], leader: "".into(), replicas: vec![], shard_count: count });
+        let route = |count| Arc::new(Route { shard_count: count, ..Route::default() });
         let mut table =
             Table { routes: vec![route(10), route(11)], places: vec![0, 1, 9], ..Table::default() };
         // -735,052,737 modulo 3 is 0, 134,061 modulo 3 is 0, 128 modulo 3 is 2.

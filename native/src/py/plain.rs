@@ -1,6 +1,7 @@
 //! `PlainRouter`: answers most plain requests in a gateway without Python. `flotta_native.pyi` documents its methods.
 
 use super::link::LinkHub;
+use crate::cross_shard::attempt::Home;
 use crate::plain::callers::Counted;
 use crate::plain::context::Caller;
 use crate::plain::job::{CallAttempts, Fate};
@@ -21,8 +22,9 @@ pub struct PlainRouter {
     pub driver: Arc<RouterDriver>,
 }
 
-/// The beginning of each request, the leader's address or "", those of all replicas, and the table's number of shards.
-type PyRoute<'py> = (Bound<'py, PyBytes>, String, Vec<String>, u64);
+/// The beginning of each request, the leader's address or "", those of all replicas, the table's number of shards,
+/// and the Raft group.
+type PyRoute<'py> = (Bound<'py, PyBytes>, String, Vec<String>, u64, u64);
 /// For tests: the call, and either its response or the attempts so far. In a gateway, responses go to the clients
 /// without Python, which gets only the calls that the router cannot finish.
 type PyDone<'py> = (u64, Option<Bound<'py, PyBytes>>, Option<Bound<'py, PyTuple>>);
@@ -92,7 +94,7 @@ impl PlainRouter {
         Ok(())
     }
 
-    #[pyo3(signature = (name, has_tags, routes, places, *, is_mirror=false))]
+    #[pyo3(signature = (name, has_tags, routes, places, *, is_mirror=false, writable_id=None))]
     fn set_table(
         &self,
         name: &str,
@@ -100,15 +102,30 @@ impl PlainRouter {
         routes: Vec<PyRoute<'_>>,
         places: Vec<Option<u32>>,
         is_mirror: bool,
+        writable_id: Option<String>,
     ) -> PyResult<()> {
-        let routes = routes.into_iter().map(|(head, leader, replicas, shard_count)| {
+        let routes = routes.into_iter().map(|(head, leader, replicas, shard_count, group)| {
             let replicas = replicas.into_iter().map(Into::into).collect();
-            Arc::new(Route { head: head.as_bytes().to_vec(), leader: leader.into(), replicas, shard_count })
+            Arc::new(Route {
+                head: head.as_bytes().to_vec(),
+                leader: leader.into(),
+                replicas,
+                shard_count,
+                group,
+            })
         });
         let places = places.into_iter().map(|place| place.unwrap_or(u32::MAX)).collect();
-        let table = Table { has_tags, is_mirror, routes: routes.collect(), places, requests: 0 };
+        let table = Table { has_tags, is_mirror, writable_id, routes: routes.collect(), places, requests: 0 };
         self.driver.lock().set_table(name, table);
         Ok(())
+    }
+
+    fn set_map_version(&self, version: u64) {
+        self.driver.lock().map_version = version;
+    }
+
+    fn set_home(&self, group: u64, fence: u64, nonce: u64) {
+        self.driver.lock().set_home(group, Home { fence, nonce });
     }
 
     fn drop_table(&self, name: &str) {
@@ -183,7 +200,7 @@ impl PlainRouter {
 
     fn take_counts(&self) -> PyCounts {
         let mut counts = self.driver.lock().take_counts();
-        let answered = counts.answered.iter().enumerate().skip(1);
+        let answered = counts.answered.iter().enumerate().filter(|(_, counts)| **counts != [0, 0]);
         let answered = answered.map(|(kind, [done, absent])| (kind as u8, *done, *absent)).collect();
         let methods = counts.methods.into_iter();
         let methods = methods

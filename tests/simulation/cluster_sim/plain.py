@@ -15,7 +15,7 @@ from flotta_cluster.errors import ServiceError
 from flotta_embedded.testing.rpc import SimServer
 from flotta_gateway.dispatch.plain_requests import open_router
 from flotta_gateway.settings import GatewaySettings
-from flotta_proto.flotta import kv_pb2, kv_tables_pb2
+from flotta_proto.flotta import kv_pb2, kv_tables_pb2, txn_pb2
 from flotta_runtime.clock import Clock
 from flotta_runtime.links import LinkOwner
 from flotta_runtime.rpc.turn_service import NativeAttempt, Replier, TurnCall, TurnService
@@ -31,15 +31,16 @@ class _Peer:
     address = "simulated"
 
 
-class _Scans:
-    """Stands for the ordinary handlers of scans. Its empty response means that the router has left the call to them."""
+class _Ordinary:
+    """Stands for ordinary handlers. Its response is the call that the router has left to them."""
 
-    paths = ("/flotta.kv.v1.Kv/Scan", "/flotta.kv.v2.Kv/Scan")
-    requests = (kv_pb2.ScanRequest, kv_tables_pb2.ScanRequest)
+    paths = ("/flotta.kv.v1.Kv/Scan", "/flotta.kv.v2.Kv/Scan", "/flotta.txn.v1.CrossShard/Commit")
+    requests = (kv_pb2.ScanRequest, kv_tables_pb2.ScanRequest, txn_pb2.CrossShardRequest)
+    counts = ("pages_without_python", "pages_without_python", "commits_without_python")
 
     def take(self, calls: Sequence[TurnCall], replier: Replier) -> None:
         for call in calls:
-            replier.reply(call.call, b"")
+            replier.reply(call.call, call)
 
     def ended(self, calls: Sequence[int]) -> None:
         pass
@@ -86,25 +87,27 @@ class PlainWay:
     # -- calls
 
     def serve(self, server: SimServer, services: Sequence[TurnService], servicers: Mapping[str, Any]) -> None:
-        """Their methods are served by them, and not by servicers. The router sees scans before their servicers."""
-        services = [*services, _Scans()]
+        """Their methods are served by them, and not by servicers. The router also sees the calls of `_Ordinary`."""
+        services = [*services, _Ordinary()]
         self.router.serve([path for service in services for path in service.paths])
         for service in services:
             for index, path in enumerate(service.paths):
                 _, name, method = path.split("/")
                 behaviour: Any = partial(self._serve, len(self._methods))
-                if isinstance(service, _Scans):
-                    behaviour = partial(self._scan, behaviour, service.requests[index], servicers[name])
+                if isinstance(service, _Ordinary):
+                    behaviour = partial(self._ordinary, behaviour, index, getattr(servicers[name], method))
                 handler = grpc.unary_unary_rpc_method_handler(behaviour, bytes, bytes)
                 server.allow({name: OpenService()})  # they see to rights themselves
                 server.add_registered_method_handlers(name, {method: handler})
                 self._methods.append((service, index))
 
-    async def _scan(self, serve: Any, request: Any, servicer: Any, message: bytes, context: Any) -> bytes:
-        response: bytes = await serve(message, context)
-        if response:
-            self._count("pages_without_python")
-        return response or (await servicer.Scan(request.FromString(message), context)).SerializeToString()
+    async def _ordinary(self, serve: Any, index: int, handler: Any, message: bytes, context: Any) -> bytes:
+        response = await serve(message, context)
+        if not isinstance(response, TurnCall):
+            self._count(_Ordinary.counts[index])
+            return response
+        context.router_attempts = response.tried[1] if response.tried else ()
+        return (await handler(_Ordinary.requests[index].FromString(message), context)).SerializeToString()
 
     async def _serve(self, number: int, message: bytes, context: Any) -> bytes:
         self._number += 1

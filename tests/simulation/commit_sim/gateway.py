@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from copy import deepcopy
 from functools import partial
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
@@ -11,18 +12,21 @@ from flotta_cluster.shard_map import ShardMap
 from flotta_gateway.core.deadlines import DeadlineLimits
 from flotta_gateway.dispatch.call import GatewayCall
 from flotta_gateway.dispatch.dispatcher import Dispatcher
-from flotta_gateway.dispatch.plain_requests import open_router
+from flotta_gateway.dispatch.plain_requests import PlainRequests, open_router
 from flotta_gateway.face_context import FaceContext
 from flotta_gateway.faces.flotta.cross_shard import CrossShardService
 from flotta_gateway.faces.flotta.kv_handlers import TableKvHandlers
 from flotta_gateway.faces.flotta.snapshots import SnapshotsService
 from flotta_gateway.faces.flotta.txns import TransactionHandlers
+from flotta_gateway.permissions import Permissions
 from flotta_gateway.scanner import Scanner
 from flotta_gateway.settings import GatewaySettings
 from flotta_gateway.storage_link import Attempt
 from flotta_proto.flotta.kv_tables_pb2_grpc import KvStub
 from flotta_proto.flotta.storage_pb2 import Operation, OperationKind, Reply
 from flotta_proto.flotta.txn_pb2_grpc import CrossShardStub, SnapshotsStub, TransactionsStub
+
+from commit_sim.router import CommitRouter
 
 if TYPE_CHECKING:
     from commit_sim.world import CommitWorld
@@ -37,8 +41,11 @@ class CommitGateway:
         self.world, self.current = world, current
         self.is_dead = False  # then it sends nothing, and its clients get no answer
         self._links = {address: _MessageLink(self, address) for address in world.nodes}
-        self.dispatcher = Dispatcher(self, self, world.uncounted, world, world.rng.random, settings)
-        scanner = Scanner(self.dispatcher, self, world, open_router(settings))
+        self._plain = plain = PlainRequests(open_router(settings), Permissions())
+        plain.map_changed(current)
+        self._router = CommitRouter(self, plain.router)
+        self.dispatcher = Dispatcher(self, self, world.uncounted, world, world.rng.random, settings, plain=plain)
+        scanner = Scanner(self.dispatcher, self, world, plain.router)
         limits = DeadlineLimits(settings.deadline_default_ms, settings.deadline_max_ms)
         context = FaceContext(self.dispatcher, None, scanner, world, None, limits, settings, jitter=world.rng.random)
         self._services = {
@@ -58,14 +65,19 @@ class CommitGateway:
     def take_map(self, following: ShardMap) -> None:
         if following.version > self.current.version:
             self.current = following
+            self._plain.map_changed(following)
             self.dispatcher.map_changed()
 
     def link_to(self, address: str) -> _MessageLink:
         return self._links[address]
 
     async def serve(self, stub: Any, method: str, request: Any, timeout_s: float) -> Any:
-        context = SimpleNamespace(time_remaining=lambda: timeout_s)
-        answer = await getattr(self._services[stub], method)(request, context)
+        answer, (age_ms, attempts) = None, (0, ())
+        if stub is CrossShardStub and self.world.is_native:
+            answer, (age_ms, attempts) = await self._router.commit(request, timeout_s)
+        if answer is None:
+            context = SimpleNamespace(time_remaining=lambda: timeout_s - age_ms / 1000, router_attempts=attempts)
+            answer = await getattr(self._services[stub], method)(deepcopy(request), context)
         return None if self.is_dead else answer
 
 

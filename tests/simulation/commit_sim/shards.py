@@ -68,7 +68,7 @@ class ReshapedShards:
         **header: int,
     ) -> PlacedShard:
         name = shard_name(table_id, index)
-        rows = [*rows, *new_shard_rows(name, table_id, index, shard_count)]
+        rows = [*rows, *new_shard_rows(name, table_id, index, shard_count, has_timed_ids=self._world.is_native)]
         machine = Machine.create(SimEngine(0), "shard", REGISTRY, members=Members((VOTER,)), rows=rows, **header)
         self.all.append(shard := PlacedShard(node, Replica(name, group, VOTER, machine), table_id, index))
         node.serve(shard.replica)

@@ -72,6 +72,7 @@ class CommitWorld:
         self.seed, self.rng, self.scheduler = seed, stream(seed, "commit"), Scheduler()
         self.transcript = Transcript(self.scheduler, echo=echo)
         self.focus = draw_focus(seed, self.rng)
+        self.is_native = stream(seed, "commit/native").random() < 0.5  # gateways and shards use their fast paths
         self.delays = Delays(self.rng, self.transcript, self.focus)
         self.loop = Outsider(self.scheduler, 1).loop
         self.nodes: dict[str, CommitNode] = {}

@@ -28,6 +28,8 @@ from flotta_runtime.rpc.call_metrics import CallMetrics, MethodCounts
 from flotta_runtime.rpc.malformed import Malformed, catch_malformed
 from flotta_runtime.rpc.native_answers import CODE_NAMES
 from flotta_runtime.rpc.stream_limit import StreamLimit
+from flotta_runtime.rpc.turn_service import router_attempts
+from flotta_runtime.security.credentials import PRESENTED, authorization_of
 from flotta_runtime.security.method_access import BAD_TOKEN_TEXT, Access, AllowedCaller
 
 Context = Any  # grpc.aio.ServicerContext[request, response], of any types
@@ -86,7 +88,10 @@ class HandlerWrapper:
         compares_clusters = self._access.compares_clusters(method)
 
         async def admit(request: Any, context: Context) -> None:
-            if caller is AllowedCaller.HOLDER:
+            if caller is AllowedCaller.HOLDER and router_attempts(context):
+                # The router has admitted the call, and a refusal here would hide that it may have been applied.
+                PRESENTED.set(authorization_of(context.invocation_metadata()))
+            elif caller is AllowedCaller.HOLDER:
                 await self._access.let_in(method, context.invocation_metadata())
             elif caller is not AllowedCaller.ANYBODY and not self._access.accepts(context.invocation_metadata()):
                 await context.abort(grpc.StatusCode.UNAUTHENTICATED, BAD_TOKEN_TEXT)

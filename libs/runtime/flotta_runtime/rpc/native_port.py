@@ -194,9 +194,11 @@ class NativePort:
             raise
 
     def _begin(self, unary: Unary) -> None:
-        number, method, message, metadata, remaining_ms, peer = unary[:6]  # a handler ignores the router's attempts
+        number, method, message, metadata, remaining_ms, peer, *tried = unary
         route = self._handled[method - self._first]
         context = CallContext(metadata, remaining_ms, peer)
+        if tried:
+            _, context.router_attempts = tried[0]
         if self._server is not None:
             context.park = partial(self._server.park, number)
         self._run(number, context, self._answer(route, number, message, context))

@@ -47,6 +47,11 @@ class NativeAttempt(NamedTuple):
     was_sent: bool
 
 
+def router_attempts(context: object) -> list[NativeAttempt]:
+    """The attempts with which the native router has left a call to an ordinary handler."""
+    return [NativeAttempt(*attempt) for attempt in getattr(context, "router_attempts", ())]
+
+
 class TurnCall(NamedTuple):
     call: int
     """Identifies the call in replies; unique within this server."""

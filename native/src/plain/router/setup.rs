@@ -8,7 +8,10 @@ use super::super::request::Method;
 use super::super::rights::Rights;
 use super::super::routes::Table;
 use super::{Bounds, Router};
+use crate::cross_shard::attempt::Home;
 use std::collections::HashMap;
+
+const HOMES_MAX: usize = 10_000;
 
 impl<T> Router<T> {
     pub fn new(bounds: Bounds) -> Router<T> {
@@ -20,6 +23,8 @@ impl<T> Router<T> {
             rights: Rights::default(),
             pages: Pages::default(),
             tables: HashMap::new(),
+            map_version: 0,
+            homes: HashMap::new(),
             links: Links::default(),
             jobs: HashMap::new(),
             attempts: HashMap::new(),
@@ -29,6 +34,7 @@ impl<T> Router<T> {
             changed: Vec::new(),
             given: 0,
             due_us: u64::MAX,
+            needs_turn: false,
             counts: Counts::default(),
         }
     }
@@ -43,6 +49,13 @@ impl<T> Router<T> {
     pub fn set_table(&mut self, name: &str, table: Table) {
         let requests = self.tables.get(name).map_or(0, |before| before.requests);
         self.tables.insert(name.into(), Table { requests, ..table });
+    }
+
+    pub fn set_home(&mut self, group: u64, home: Home) {
+        if self.homes.len() >= HOMES_MAX {
+            self.homes.clear();
+        }
+        self.homes.insert(group, home);
     }
 
     pub fn drop_table(&mut self, name: &str) {

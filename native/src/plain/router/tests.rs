@@ -28,7 +28,13 @@ fn router() -> Router<&'static str> {
     router.rights.everybody = true;
     let route = |leader: &str| {
         let replicas = vec!["b:1".into(), "a:1".into()];
-        Arc::new(Route { head: b"\x1a\x01s".to_vec(), leader: leader.into(), replicas, shard_count: 2 })
+        Arc::new(Route {
+            head: b"\x1a\x01s".to_vec(),
+            leader: leader.into(),
+            replicas,
+            shard_count: 2,
+            group: 1,
+        })
     };
     let routes = vec![route("a:1"), route("b:1")];
     router.set_table(DEFAULT_TABLE, Table { routes, places: vec![0, 1], ..Table::default() });

@@ -1,7 +1,8 @@
 """The two-phase commit of one request: all shards but the home prepare, the home decides, and the others finish.
 
 The gateway keeps nothing that matters. If it stops at any step, the shards end the attempt by themselves
-(`flotta_storage/cross_shard/recovery.py`).
+(`flotta_storage/cross_shard/recovery.py`). The native router makes the first attempt at most simple requests
+(`native/src/cross_shard/attempt.rs`), and they come here only if that has no result.
 
 Invariants:
 - Only the home says "committed" or "conflict". A failed prepare may have met the rows of this very request, committed
@@ -92,11 +93,18 @@ class CrossShardCommits:
         self._limits = RequestLimits(value_bytes_max=gateway.settings.value_bytes_max)
         self._fences: dict[int, int] = {}  # by group
 
-    async def commit(self, request: CrossShardRequest, deadline_ms: float) -> CrossShardResponse:
-        """Commit, or raise a ServiceError or RequestFailed. Only TIMEOUT and INTERNAL leave the outcome open."""
-        check_request(request, self._limits)
+    async def commit(
+        self, request: CrossShardRequest, deadline_ms: float, home_in_doubt: str = ""
+    ) -> CrossShardResponse:
+        """Commit, or raise a ServiceError or RequestFailed. Only TIMEOUT and INTERNAL leave the outcome open.
+        `home_in_doubt`: the shard at which the router's attempt may have committed."""
+        if home_in_doubt:
+            request.retry_table_id = table_of(home_in_doubt)
         commit = _Commit(self._gateway, self._fences, request, deadline_ms)
+        commit.in_doubt = bool(home_in_doubt)
         try:
+            self._gateway.scanner.admit((request.ctx.tenant_id, request.ctx.principal))
+            check_request(request, self._limits)
             return await commit.run()
         except (RequestFailed, ServiceError) as error:
             if not commit.in_doubt:
@@ -275,6 +283,7 @@ class _Commit:
         if len(self._fences) >= FENCES_MAX:
             self._fences.clear()
         self._fences[home.group], self._time_ms = verdict.fence, reply.time_ms
+        self._gateway.dispatcher.share_fence(home.group, verdict.fence, self._random())
         return verdict
 
     def _undecided(self, home: ShardPart, failure: Failure, *, writes: bool) -> Verdict:

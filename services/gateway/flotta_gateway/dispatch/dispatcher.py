@@ -28,7 +28,7 @@ from flotta_cluster.requests.request_kinds import KINDS
 from flotta_cluster.retry import Failure, Fate
 from flotta_cluster.shard_map import Route
 from flotta_native import key_hashes
-from flotta_proto.flotta.storage_pb2 import DELETE, GET, PUT, READ_TXN, SCAN, TXN, Operation, Reply
+from flotta_proto.flotta.storage_pb2 import DECIDE, DELETE, GET, PREPARE, PUT, READ_TXN, SCAN, TXN, Operation, Reply
 from flotta_proto.kvdb.gateway_pb2 import LOW_LATENCY
 from flotta_runtime.clock import Clock
 from flotta_runtime.rpc.turn_service import NativeAttempt as RouterAttempt
@@ -45,7 +45,7 @@ from flotta_gateway.settings import GatewaySettings
 from flotta_gateway.storage_link import Attempt, Reason, Unanswered
 
 OK = int(KvCode.OK)  # an int, because each reply is compared with it
-PLAIN = (GET, PUT, DELETE, SCAN, TXN)
+PLAIN = (GET, PUT, DELETE, SCAN, TXN, PREPARE, DECIDE)
 _SENT_BY_ROUTER = retry.AttemptHistory(
     in_doubt=True
 )  # the history of a call while the native router waits for its reply
@@ -448,6 +448,11 @@ class Dispatcher:
             self._advance(call, route, now_ms, outgoing)
         self._send(outgoing, now_ms)
         self._open.start_ticker()
+
+    def share_fence(self, group: int, fence: int, nonce: bytes) -> None:
+        """Let the native router begin transactions across shards that this group decides. `nonce`: 8 random bytes."""
+        if self._plain is not None:
+            self._plain.router.set_home(group, fence, int.from_bytes(nonce))
 
     def take_from_router(self, calls: Sequence[RouterCall]) -> None:
         """Take over calls that the native router has begun, and leaves to Python. It may still wait for some of their

@@ -1,5 +1,6 @@
 """Keeps the router of the native transport up to date, which answers most plain requests there without Python. Plain
-requests are gets, puts and deletes of single keys, batches of these, simple transactions, and scans of one shard.
+requests are gets, puts and deletes of single keys, batches of these, scans of one shard, and simple transactions within
+and across shards.
 
 At each change of the map, the router gets the new routes of the tables that clients may name. `storage_link.py`
 notifies it which links are up.
@@ -15,6 +16,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from flotta_cluster.hashing import DEFAULT_TABLE, has_tags
+from flotta_cluster.permissions import Right
 from flotta_cluster.shard_map import Route, ShardMap, TableRoutes
 from flotta_native import PlainRouter
 from flotta_proto.flotta.storage_pb2 import GET, SCAN
@@ -48,7 +50,7 @@ class PlainRequests:
     def __init__(self, router: PlainRouter, permissions: Permissions) -> None:
         self.router = router
         self._permissions = permissions
-        self._routes: dict[str, tuple[Route | None, ...]] = {}  # the routes that the router has, by table
+        self._routes: dict[str, tuple[tuple[Route | None, ...], str | None]] = {}  # what the router has, by table
         self.now_us: Callable[[], int | None] = lambda: None  # the simulator's time; None: the router's own clock
 
     def map_changed(self, shard_map: ShardMap) -> None:
@@ -58,11 +60,11 @@ class PlainRequests:
         for name in self._routes.keys() - tables.keys():
             del self._routes[name]
             self.router.drop_table(name)
+        self.router.set_map_version(shard_map.version)
         for name, table in tables.items():
-            known = self._routes.get(name)
-            if known is not table.routes and known != table.routes:
-                self._routes[name] = table.routes
-                self._set_routes(name, table)
+            if self._routes.get(name) != (newest := (table.routes, _writable_id(table))):
+                self._routes[name] = newest
+                self._set_routes(name, table, shard_map)
         self.permissions_changed()  # the map says, too, whether anonymous clients may write a table
 
     def permissions_changed(self) -> None:
@@ -72,15 +74,25 @@ class PlainRequests:
     def allow(self, call: GatewayCall) -> None:
         """Record in the router that this call was allowed."""
         if call.presented is None or isinstance(call.presented, str):
-            self.router.allow(call.presented, call.table, writes=call.kind not in (GET, SCAN), now_us=self.now_us())
+            writes = call.kind not in (GET, SCAN) and call.right is not Right.READ
+            self.router.allow(call.presented, call.table, writes=writes, now_us=self.now_us())
 
-    def _set_routes(self, name: str, table: TableRoutes) -> None:
+    def _set_routes(self, name: str, table: TableRoutes, shard_map: ShardMap) -> None:
         places: dict[str, int] = {}
-        routes: list[tuple[bytes, str, tuple[str, ...], int]] = []
+        routes: list[tuple[bytes, str, tuple[str, ...], int, int]] = []
         for route in table.routes:
             if route is not None and route.shard_id not in places:
                 places[route.shard_id] = len(routes)
-                routes.append((route.request_head, route.leader, route.replicas, route.shard_count))
+                group = shard_map.shards[route.shard_id].detail.group_id
+                routes.append((route.request_head, route.leader, route.replicas, route.shard_count, group))
         by_residue = [None if route is None else places[route.shard_id] for route in table.routes]
         is_mirror = any(route is not None and route.source for route in table.routes)
-        self.router.set_table(name, has_tags(table.table_id), routes, by_residue, is_mirror=is_mirror)
+        self.router.set_table(
+            name, has_tags(table.table_id), routes, by_residue, is_mirror=is_mirror, writable_id=_writable_id(table)
+        )
+
+
+def _writable_id(table: TableRoutes) -> str | None:
+    options = table.options
+    is_refused = options is not None and (options.HasField("mirror") or options.restoring or options.read_only)
+    return None if is_refused else table.table_id

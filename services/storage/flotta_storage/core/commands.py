@@ -51,10 +51,11 @@ def apply_writes(overlay: Overlay, commands: Sequence[Command]) -> list[Any]:
     run = dedup.ShardIds(overlay, state, guarded, commands[-1].now_ms) if guarded else None
     results: list[Any] = []
     ledger = read_ledger(overlay)
+    meets_lock = ledger.parts and blocker(overlay, ledger, Footprint(writes=[write.key for write in writes]))
     for command, write, row_key in zip(commands, writes, wanted, strict=True):
         if not state.admits(write.epoch, write.key):
             results.append(WriteResult(WriteKind.SHARD_MOVED, command.revision))
-        elif ledger.parts and blocker(overlay, ledger, Footprint(writes=(write.key,))):
+        elif meets_lock and blocker(overlay, ledger, Footprint(writes=(write.key,))):
             results.append(_at_lock(run, table, command, write))
         elif run is not None and write.request_id:
             results.append(_change_once(overlay, run, table, command, write, row_key))

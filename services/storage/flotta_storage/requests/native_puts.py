@@ -2,8 +2,8 @@
 Python. The Raft host answers puts whose result is certain. The other writes are *undecided*: Python answers them once
 it has applied them. The host also does the read barriers of most plain gets, whose rows Python then reads
 (`reads/plain_gets.py`). Python opens a lane when such a request comes to it on the shard's leader. The lane closes
-after a second at the latest. It also takes the steps of two-phase commits, unless the shard is held or a waiting request
-has claimed keys.
+after a second at the latest. It also takes the steps of two-phase commits, unless the shard is held or a waiting
+request has claimed keys.
 
 Invariant: the host answers no put whose request id the shard may have seen. The host knows the newest ids in its log.
 Python gives it the time up to which there may be others, from merges or from the time when the table was a mirror.

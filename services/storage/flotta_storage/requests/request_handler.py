@@ -22,7 +22,17 @@ from flotta_cluster.requests.request_kinds import KEYS, KINDS
 from flotta_consensus.api import AnsweredByHost, Committed, Outcome, Unknown
 from flotta_native import PlainPuts, simple_txn_keys
 from flotta_proto.flotta.cross_shard_pb2 import Verdict
-from flotta_proto.flotta.storage_pb2 import DECIDE, FINISH, PREPARE, TXN, Operation, OperationFrame, ReadBarrier, Reply, ReplyFrame
+from flotta_proto.flotta.storage_pb2 import (
+    DECIDE,
+    FINISH,
+    PREPARE,
+    TXN,
+    Operation,
+    OperationFrame,
+    ReadBarrier,
+    Reply,
+    ReplyFrame,
+)
 from flotta_proto.kvdb.gateway_pb2 import Status
 
 from flotta_storage.clocks.stamps import FrameStamps

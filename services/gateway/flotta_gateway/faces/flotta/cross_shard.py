@@ -5,8 +5,10 @@ from __future__ import annotations
 from typing import Any, Final
 
 from flotta_cluster.errors import InvalidArgument, ServiceError
+from flotta_proto.flotta.storage_pb2 import Reply
 from flotta_proto.flotta.txn_pb2 import CrossShardRequest, CrossShardResponse
 from flotta_proto.flotta.txn_pb2_grpc import CrossShardServicer
+from flotta_runtime.rpc.turn_service import router_attempts
 
 from flotta_gateway.cross_shard.commit import CrossShardCommits
 from flotta_gateway.dispatch.node_call import RequestFailed, status_after
@@ -26,8 +28,9 @@ class CrossShardService(CrossShardServicer):
         try:
             if not self._gateway.settings.cross_shard_transactions:
                 raise InvalidArgument(DISABLED)
-            self._gateway.scanner.admit((request.ctx.tenant_id, request.ctx.principal))
-            return await self._commits.commit(request, self._gateway.deadline_ms(context))
+            attempts = router_attempts(context)
+            home_in_doubt = Reply.FromString(attempts[0].reply or b"").shard_id if attempts else ""
+            return await self._commits.commit(request, self._gateway.deadline_ms(context), home_in_doubt)
         except ServiceError as error:
             return CrossShardResponse(status=status_after(error))
         except RequestFailed as error:

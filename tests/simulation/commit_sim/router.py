@@ -1,0 +1,73 @@
+"""The native router of a gateway, which makes the first attempt at simple commits."""
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+from itertools import count
+from typing import TYPE_CHECKING, Any
+
+from flotta_native import PlainRouter
+from flotta_proto.flotta.storage_pb2 import DECIDE, Operation, OperationFrame, OperationKind, Reply, ReplyFrame
+from flotta_proto.flotta.txn_pb2 import CrossShardRequest, CrossShardResponse
+
+if TYPE_CHECKING:
+    from commit_sim.gateway import CommitGateway
+
+UNTRIED = (0, ())
+
+
+class CommitRouter:
+    def __init__(self, gateway: CommitGateway, router: PlainRouter) -> None:
+        self._gateway, self._world, self._router = gateway, gateway.world, router
+        self._nodes = list(self._world.nodes.values())  # by link
+        self._numbers = count(1)
+        self._calls: dict[int, asyncio.Future[Any]] = {}
+        self._decides: set[int] = set()
+        self._timer: asyncio.TimerHandle | None = None
+        router.serve(["/flotta.txn.v1.CrossShard/Commit"])
+        for link, node in enumerate(self._nodes):
+            router.add_link(link, node.name)
+
+    async def commit(self, request: CrossShardRequest, timeout_s: float) -> tuple[CrossShardResponse | None, Any]:
+        """The response, or else the age and the attempts with which Python gets the call."""
+        number, now_us = next(self._numbers), self._world.scheduler.now_us
+        if not self._router.offer(number, 0, request.SerializeToString(), remaining_ms=timeout_s * 1000, now_us=now_us):
+            return None, UNTRIED
+        self._calls[number] = done = self._world.loop.create_future()
+        self._turn()
+        response, tried = await done
+        self._world.transcript.count("commits_left_to_python" if response is None else "commits_without_python")
+        return (None, tried) if response is None else (CrossShardResponse.FromString(response), UNTRIED)
+
+    def _turn(self) -> None:
+        world = self._world
+        due_us = self._router.expire(world.scheduler.now_us)
+        for link, frame in self._router.take_frames():
+            for request in OperationFrame.FromString(frame).operations:
+                world.before_message(self._gateway, request.kind)
+                if not self._gateway.is_dead:
+                    world.delays.send(request.kind, partial(self._arrive, link, request), is_reply=False)
+        for number, *result in self._router.take_done():
+            self._calls.pop(number).set_result(result)
+        if self._timer is not None:
+            self._timer.cancel()
+        if due_us is not None:
+            self._timer = world.loop.call_later((due_us - world.scheduler.now_us) / 1e6 + 0.001, self._turn)
+
+    def _arrive(self, link: int, request: Operation) -> None:
+        if request.call in self._decides:
+            return  # duplicates stand for retries, and the router never retries a decide
+        if request.kind == DECIDE:
+            self._decides.add(request.call)
+        text = f"{OperationKind.Name(request.kind)} {request.call} {request.key!r} by the router"
+        self._world.transcript.note(request.shard_id, text)
+
+        def answer(replies: list[Reply], size: int) -> None:
+            self._world.delays.send(request.kind, partial(self._reply, link, replies), is_reply=True)
+
+        self._nodes[link].handler.handle([request], answer)
+
+    def _reply(self, link: int, replies: list[Reply]) -> None:
+        self._router.replied(link, ReplyFrame(replies=replies).SerializeToString(), self._world.scheduler.now_us)
+        self._turn()

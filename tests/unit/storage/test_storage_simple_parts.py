@@ -1,0 +1,135 @@
+"""Prepares, decides and finishes have the same results, rows and history notes in the native code as in Python."""
+
+from collections import Counter
+from random import Random
+from types import SimpleNamespace
+
+import pytest
+from flotta_cluster.hashing import table_key_hash
+from flotta_cluster.requests.row_digest import digest_of_rows
+from flotta_consensus.api import EntryKind, LogEntry, Members, StateDamaged
+from flotta_embedded.testing import SimEngine
+from flotta_native import SimpleParts
+from flotta_proto.flotta import cross_shard_pb2 as pb
+from flotta_proto.flotta.txn_pb2 import Compare, Txn
+from flotta_replica.machine import Machine
+from flotta_storage.command_registry import new_registry
+from flotta_storage.core.commands import new_shard_rows
+from flotta_storage.core.ledger import read_ledger
+from flotta_storage.cross_shard import simple_parts
+from flotta_storage.cross_shard.home_commands import decide_payload
+from flotta_storage.cross_shard.part_commands import (
+    PARTS_BYTES_MAX,
+    PARTS_MAX,
+    finish_payload,
+    prepare_payload,
+    stored_part,
+)
+
+NAMES = [b"{%d}%d" % (number // 2, number) for number in range(24)]
+PREPARE = pb.Prepare(attempt={"id": b"a" * 16}, group=7, epoch=1, txn={"success": [{"put": {"key": b"k"}}]})
+
+
+class RandomLog:
+    """Most entries succeed. Each of the others has about one reason not to."""
+
+    def __init__(self, table):
+        self.rng, self.now_ms, self.notes, self.sent = Random(table), 1_700_000_000_000, [], []
+        self.keys = [key for key in NAMES if table_key_hash(table, key) % 2 == 1]
+        rows = new_shard_rows(f"{table}-1", table, 1, 2, has_timed_ids=True)
+        self.machine = Machine.create(SimEngine(), "g", new_registry(), members=Members((1 << 32 | 1,)), rows=rows)
+        self.machine.record(SimpleNamespace(applied=self.notes.extend))
+
+    def mostly(self, usual, *others):
+        return usual if self.rng.random() < 0.94 else self.rng.choice(others)
+
+    def txn(self):
+        rng, txn = self.rng, Txn()
+        for key in rng.sample(self.keys[:5], rng.randrange(3)):
+            txn.compares.add(key=key, target=Compare.VERSION, relation=Compare.LESS, version=self.mostly(1 << 40, 1))
+        if self.mostly(False, True, False):
+            tag = self.keys[-1].partition(b"}")[0] + b"}"
+            txn.compares.add(key=tag, range_end=tag + b"z", target=Compare.ROWS, relation=1, value=digest_of_rows([]))
+        for key in rng.sample(self.mostly(self.keys, NAMES), rng.choice((1, 1, 2))):
+            put = {"key": key, "value": rng.choice((b"", b"1")), "ttl_ms": rng.choice((0, 0, 1, 10, 500))}
+            txn.success.add(**({"delete": {"key": key}} if rng.random() < 0.3 else {"put": put}))
+        return txn
+
+    def new_step(self):
+        rng, ledger = self.rng, read_ledger(self.machine.view())
+        if rng.random() < len(ledger.parts) / 4:
+            part = stored_part(self.machine.view(), rng.choice(ledger.parts).vote)
+            part.vote.revision += self.mostly(0, 1)
+            decision = self.mostly({"attempt": part.attempt, "votes": [{"group": 3}, part.vote]}, None)
+            return finish_payload, pb.Finish(attempt_id=part.attempt.id, decision=decision)
+        attempt = {"id": rng.randbytes(16), "home_group": 5, "fence": self.mostly(ledger.fence, 0, ledger.fence + 1)}
+        common = {"attempt": attempt, "epoch": self.mostly(1, 0, 2), "txn": self.txn()}
+        if rng.random() < 0.5:
+            return prepare_payload, pb.Prepare(group=7, **common)
+        first_ms = self.now_ms + self.mostly(0, -10_000, -10_001, -600_000, 60_000, 60_001)
+        return decide_payload, pb.Decide(
+            key=self.keys[0],
+            request_id=b"flotta:%d:%d" % (first_ms, len(self.sent)),
+            fingerprint=bytes(16),
+            votes=self.mostly([{"shard_id": "s", "revision": 9, "has_rows": True}], [], [{"revision": 9}]),
+            **self.mostly({}, {"has_conflict": True}, {"is_declined": True}),
+            **common,
+        )
+
+    def payload(self):
+        self.now_ms += self.rng.randrange(2)
+        if self.sent and self.rng.random() < 0.15:
+            encode, message = self.rng.choice(self.sent[-4:])
+            if encode is decide_payload and self.rng.random() < 0.5:
+                message.attempt.id = self.rng.randbytes(16)  # another attempt of the same request
+        else:
+            self.sent.append(self.new_step())
+            encode, message = self.sent[-1]
+        # A field that comes twice is merged, so its bytes must not be copied.
+        return encode(self.now_ms, self.mostly(b"", b"\x0a\x02\x20\x09") + message.SerializeToString())
+
+    def history(self):
+        for _ in range(500):
+            first = self.machine.applied_index() + 1
+            indexes = range(first, first + self.rng.randrange(1, 4))
+            results = self.machine.apply_many([LogEntry(at, 2, EntryKind.NORMAL, self.payload()) for at in indexes])
+            yield list(results), self.notes[:], dict(self.machine.view().scan(b"", None))
+            self.notes.clear()
+
+
+@pytest.mark.parametrize("table", ["t1", "g1"])
+def test_the_native_code_does_what_python_does(table, monkeypatch):
+    runs, native_for = Counter(), simple_parts._native_for
+
+    def counted(shard_record):
+        def apply(name, *arguments):
+            applied = native_for(shard_record).apply(name, *arguments)
+            runs[name, applied is not None] += 1
+            return applied
+
+        return native_for(shard_record) and SimpleNamespace(apply=apply)
+
+    monkeypatch.setattr(simple_parts, "_native_for", counted)
+    native = list(RandomLog(table).history())
+    assert len(runs) == 6 and min(runs.values()) > 20, "each command was taken, and declined"
+    monkeypatch.setattr(simple_parts, "_native_for", lambda shard_record: None)
+    for ours, expected in zip(native, RandomLog(table).history(), strict=True):
+        assert ours == expected
+
+
+def prepare_beside(sizes, read=lambda keys: [None] * len(keys)):
+    ledger = bytes(24) + b"".join(bytes(24) + size.to_bytes(4) + b"\0" for size in sizes)
+    return SimpleParts("s", "t1", False, 1, 0, 1).apply("kv.prepare", PREPARE.SerializeToString(), 5, 5, ledger, read)
+
+
+def test_a_full_ledger_is_left_to_python():
+    assert prepare_beside([1] * (PARTS_MAX - 1)) and not prepare_beside([1] * PARTS_MAX)
+    assert prepare_beside([PARTS_BYTES_MAX - 2, 1]) and not prepare_beside([PARTS_BYTES_MAX - 1, 1])
+
+
+def test_a_failed_read_is_raised():
+    def read(keys):
+        raise StateDamaged("unreadable")
+
+    with pytest.raises(StateDamaged):
+        prepare_beside([], read)
