@@ -138,7 +138,7 @@ class EntryExecutor:
 
 
 SLICE_ENTRIES: Final = 64
-RUN_ENTRIES: Final = 16  # with fewer entries of one command, a separate write costs more than it saves
+RUN_ENTRIES: Final = 4  # with fewer entries of one command, a separate write costs more than it saves
 
 
 def slices_of(entries: Sequence[LogEntry]) -> Iterator[Sequence[LogEntry]]:

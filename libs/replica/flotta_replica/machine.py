@@ -29,6 +29,7 @@ from flotta_replica.durable_index import DurableIndex
 from flotta_replica.engine.gaps import FrozenGapView, Gaps, GapView
 from flotta_replica.engine.read_errors import DamagedView
 from flotta_replica.entry_execution import (
+    RUN_ENTRIES,
     SLICE_ENTRIES,
     EntryExecutor,
     Execution,
@@ -244,7 +245,7 @@ class Machine:
                 return self._write(ahead.execution, ahead.prepared)
             if (done := self._apply_bulk(entries)) is not None:  # the usual case, so it is tried before slicing
                 return done
-            slices = list(slices_of(entries))
+            slices = list(slices_of(entries)) if len(entries) > RUN_ENTRIES else [entries]
             if len(slices) == 1:
                 return self._apply_commands(entries)
             results: list[Any] = []

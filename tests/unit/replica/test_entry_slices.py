@@ -30,7 +30,7 @@ def test_one_other_entry_does_not_keep_thousands_from_going_together() -> None:
 
 
 def test_what_is_mixed_goes_in_short_parts() -> None:
-    assert sizes(*[("write", 10), ("expire", 1)] * 20) == [55, 55, 55, 55]
+    assert sizes(*[("write", 2), ("expire", 1)] * 50) == [63, 63, 24]
     assert max(sizes(*[("write", RUN_ENTRIES - 1), ("expire", 1)] * 20)) == SLICE_ENTRIES
 
 
