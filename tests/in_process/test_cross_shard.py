@@ -270,7 +270,7 @@ def test_a_gateway_in_doubt_leaves_the_parts_to_the_home(node, monkeypatch):
 
     done, home_key, key = PartRequests._done, new_key(0), new_key()
     monkeypatch.setattr(PartRequests, "_done", lose_verdicts)
-    request = CrossShardRequest(tables=[{"txn": puts(home_key, key)}])
+    request = CrossShardRequest(tables=[{"txn": puts(home_key, home_key, key)}])  # not simple, so no lane takes it
     assert node.cluster.call(CrossShardStub, "Commit", request, timeout=0.4).status.code == Status.TIMEOUT
     node.cluster.wait(1_300)
     assert (node.ask(pb.GET, 0, key=home_key).value, node.ask(pb.GET, key=key).value) == (b"2", b"2")

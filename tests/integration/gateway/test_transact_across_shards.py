@@ -2,15 +2,21 @@
 
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext
 from dataclasses import dataclass, replace
 
 import pytest
 from flotta import Client, InvalidArgumentError, NoTableError, OutcomeUnknownError, UnavailableError
 from flotta._sync.transactions import COMMIT
+from flotta_cluster.errors import Unauthenticated
 from flotta_gateway.app import start as start_gateway
 from flotta_gateway.cross_shard.commit import _Commit
 from flotta_gateway.faces.flotta import face as flotta_face
+from flotta_gateway.permissions import Permissions
 from flotta_gateway.settings import GatewaySettings
+from flotta_proto.flotta.storage_pb2 import DECIDE, Reply
+from flotta_runtime.security.method_access import Access
+from flotta_storage.requests import replies
 from whole_cluster import ANY, running_in_thread
 
 ONE_SHARD, ACROSS = "Transactions", "CrossShard"
@@ -229,7 +235,7 @@ def test_a_live_copy_waits_for_a_row_whose_version_it_has_passed(served, client,
         copy.wait_for(client.get("a").version, "a")  # from before the copy was loaded
         copy.on_change(lambda change: change.rows[0][0] != b"e" or resumed.wait())
         try:
-            client.transact(transfer("b", "a"))
+            client.transact(lambda t: (transfer("b", "a")(t), t.table("orders").get("7")))  # no fast path for this
             copy.wait_for(versions[0], "e")
             version = client.get("a").version
             with pytest.raises(UnavailableError):
@@ -238,3 +244,25 @@ def test_a_live_copy_waits_for_a_row_whose_version_it_has_passed(served, client,
             resumed.set()
         copy.wait_for(version, "a")
         assert copy["a"] == b"101"
+
+
+@pytest.mark.parametrize("is_revoked", [False, True])
+def test_python_continues_a_commit_whose_verdict_the_router_has_lost(client, monkeypatch, is_revoked):
+    def refuse(*_):
+        raise Unauthenticated("the token was revoked")
+
+    def lose_the_verdict(request, *arguments, **fields):
+        if request.kind != DECIDE or request.call % 2 == 0:  # the router has the odd numbers
+            return done(request, *arguments, **fields)
+        lost.append(request)
+        if is_revoked:
+            monkeypatch.setattr(Access, "let_in", refuse)
+            monkeypatch.setattr(Permissions, "caller", refuse)
+        return Reply(call=request.call, code="TIMEOUT")
+
+    done, lost = replies.done, []
+    client.transact(transfer("a", "b"))
+    monkeypatch.setattr(replies, "done", lose_the_verdict)
+    with pytest.raises(OutcomeUnknownError, match="may have committed") if is_revoked else nullcontext():
+        client.transact(transfer("a", "b"))
+    assert len(lost) == 1 and balances(client, "ab") == [98, 102]

@@ -19,7 +19,7 @@ from flotta_proto.flotta import kv_pb2, kv_tables_pb2, txn_pb2
 from flotta_runtime.clock import Clock
 from flotta_runtime.links import LinkOwner
 from flotta_runtime.rpc.turn_service import NativeAttempt, Replier, TurnCall, TurnService
-from flotta_runtime.security.credentials import authorization_of
+from flotta_runtime.security.credentials import PRESENTED, authorization_of
 from flotta_runtime.security.method_access import OpenService
 
 from cluster_sim.links import SimLinks
@@ -106,6 +106,7 @@ class PlainWay:
         if not isinstance(response, TurnCall):
             self._count(_Ordinary.counts[index])
             return response
+        PRESENTED.set(authorization_of(context.invocation_metadata()))
         context.router_attempts = response.tried[1] if response.tried else ()
         return (await handler(_Ordinary.requests[index].FromString(message), context)).SerializeToString()
 

@@ -11,9 +11,13 @@ from typing import Any, cast
 
 import flotta_native as native
 import pytest
+from flotta_proto.flotta.cross_shard_pb2 import Decide, Finish, Prepare
 from flotta_proto.flotta.storage_pb2 import (
+    DECIDE,
     DELETE,
+    FINISH,
     GET,
+    PREPARE,
     PUT,
     READ_TXN,
     TXN,
@@ -27,6 +31,8 @@ from flotta_proto.flotta.txn_pb2 import Compare, DeleteStep, PutStep, Step, Txn
 from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_runtime.metrics import Metrics
 from flotta_storage.core.writes import write_payload
+from flotta_storage.cross_shard.home_commands import decide_payload
+from flotta_storage.cross_shard.part_commands import finish_payload, prepare_payload
 from flotta_storage.metrics.node_metrics import NodeMetrics
 from flotta_storage.replicas.replica_table import ReplicaTable
 from flotta_storage.requests.budget import Budget
@@ -70,11 +76,11 @@ class Node:
                 self.undecided.update(zip(indexes, OperationFrame.FromString(frame).operations, strict=True))
         return self.applies[:count]
 
-    def open_lane(self, ids_until_ms: int = 0, *, promoted_ms: int = 0, takes_txns: bool = True) -> None:
+    def open_lane(self, ids_until_ms: int = 0, *, promoted_ms: int = 0, takes_txns: bool = True, **more: Any) -> None:
         last = self.host.status()[0].last_index
         times = {"group_ms": GROUP_MS, "time_ms": GROUP_MS + 3, "stamp_ms": GROUP_MS + 5, "ids_until_ms": ids_until_ms}
         state: Any = {"epoch": 1, "applied": last, "revision_base": 100, "promoted_ms": promoted_ms, **times}
-        self.puts.open_lane("s", GROUP, unlocked=last, takes_txns=takes_txns, value_bytes_max=64, **state)
+        self.puts.open_lane("s", GROUP, unlocked=last, takes_txns=takes_txns, value_bytes_max=64, **state, **more)
 
     def send(self, *operations: Operation) -> None:
         frame = OperationFrame(operations=operations).SerializeToString()
@@ -211,6 +217,52 @@ def test_writes_that_python_may_refuse_are_left_to_it(node: Node) -> None:
     node.open_lane(takes_txns=False)
     node.send(txn := write(TXN, 10, value=simple_txn()))
     assert node.handed_on() == [txn], "a replica may not know its entry"
+
+
+ATTEMPT = {"id": b"a" * 16, "home_group": GROUP}
+
+
+def step(kind: int, call: int, **changed: Any) -> Operation:
+    part = {"attempt": ATTEMPT, "epoch": 1, "txn": {"success": [{"put": {"key": b"k"}}]}}
+    message, fields = {
+        PREPARE: (Prepare, {**part, "group": GROUP}),
+        DECIDE: (Decide, {**part, "key": b"k", "request_id": b"flotta:5:x", "fingerprint": bytes(16)}),
+        FINISH: (Finish, {"attempt_id": ATTEMPT["id"]}),
+    }[kind]
+    return write(kind, call, value=message(**fields | changed).SerializeToString())
+
+
+def test_steps_of_a_commit_are_logged_as_python_logs_them_and_lock_their_keys(node: Node) -> None:
+    node.open_lane(takes_parts=True)
+    steps = [step(PREPARE, 1), step(DECIDE, 2), step(FINISH, 3)]
+    node.send(*steps, put(4))
+    assert node.handed_on() == [put(4)]
+    encoders = prepare_payload, decide_payload, finish_payload
+    for (*_, payload), encode, sent in zip(node.applied(4)[1:], encoders, steps, strict=True):
+        assert payload == encode(int.from_bytes(payload[1:9]), sent.value)
+    assert [request.call for request in node.undecided.values()] == [1, 2, 3]
+
+
+def test_steps_that_python_would_refuse_or_change_are_left_to_it(node: Node) -> None:
+    node.open_lane(takes_parts=True)
+    steps = [
+        step(PREPARE, 1, group=GROUP + 1),
+        step(PREPARE, 2, attempt={"id": b"short"}),
+        step(PREPARE, 3, attempt={**ATTEMPT, "fence": 1 << 63}),
+        step(PREPARE, 4, txn={"success": [{"put": {"key": b"k", "value": bytes(65)}}]}),
+        step(DECIDE, 5, attempt={**ATTEMPT, "home_group": GROUP + 1}),
+        step(DECIDE, 6, request_id=b"no time"),
+        step(DECIDE, 7, fingerprint=b"short"),
+        step(DECIDE, 8, key=bytes(1025)),
+        step(DECIDE, 9, is_declined=True),
+        write(FINISH, 10, value=step(FINISH, 10).value + b"\x78\x01"),
+        write(FINISH, 11, value=b"\x12\x05\x1a\x03\x0a\x01\xff"),  # a shard id that is not UTF-8
+    ]
+    node.send(*steps)
+    assert node.handed_on() == steps
+    node.puts.close_to_parts("s")
+    node.send(step(PREPARE, 12))
+    assert node.handed_on() == [step(PREPARE, 12)]
 
 
 def test_gets_come_with_the_index_that_their_state_must_have(node: Node) -> None:

@@ -65,14 +65,15 @@ async def _across_shards(
     calls: AsyncCalls, txns: Mapping[str, pb.Txn], attempts: Attempts, id_in_doubt: str = ""
 ) -> pb.CrossShardResponse:
     """Commit across shards, and return the response. Raises an error unless its status is OK."""
-    tables = [
-        pb.CrossShardRequest.Table(name=name, txn=_part_of(txn, reorder=not id_in_doubt)) for name, txn in txns.items()
-    ]
-    tables.sort(key=lambda table: (not _begins_with_written_key(table.txn), not table.txn.success))
-    request, writes = pb.CrossShardRequest(tables=tables), bool(tables[0].txn.success)
-    request.ctx.request_id = id_in_doubt
-    home_id = await _table_id(calls, tables[0], attempts) if writes and len(tables) > 1 else ""
-    retry_fields = pb.CrossShardRequest(retry_table_id=home_id).SerializeToString()
+    request, retry_fields = pb.CrossShardRequest(), b""
+    request.ctx.request_id, tables = id_in_doubt, request.tables
+    for name, txn in txns.items():
+        tables.add(name=name, txn=_part_of(txn, reorder=not id_in_doubt))
+    writes = any(table.txn.success for table in tables)
+    if writes and len(tables) > 1:
+        tables.sort(key=lambda table: (not _begins_with_written_key(table.txn), not table.txn.success))
+        home_id = await _table_id(calls, tables[0], attempts)
+        retry_fields = pb.CrossShardRequest(retry_table_id=home_id).SerializeToString()
     try:
         response: pb.CrossShardResponse = await until_known(
             calls,

@@ -1,0 +1,90 @@
+"""Transactions across shards on the native fast path obey the rules that only Python knows."""
+
+import pytest
+from calm_cluster import small_cluster
+from flotta_proto.flotta import access_pb2
+from flotta_proto.flotta import storage_pb2 as pb
+from flotta_proto.flotta.txn_pb2 import CrossShardRequest
+from flotta_proto.flotta.txn_pb2_grpc import CrossShardStub
+from flotta_proto.kvdb.gateway_pb2 import Status
+from flotta_storage.cross_shard.holds import RESHAPING
+from flotta_storage.cross_shard.part_requests import PartRequests
+from test_cross_shard import Node, new_key, puts
+from test_cross_shard_features import Users, absent, create, id_at
+
+
+def request_of(node, **txns):
+    tables = [{"name": name, "txn": txn} for name, txn in txns.items()]
+    return CrossShardRequest(tables=tables, ctx={"request_id": id_at(node)})
+
+
+def commit(node, txn=None):
+    request = request_of(node, default=txn or puts(new_key(0), new_key()))
+    return node.cluster.call(CrossShardStub, "Commit", request, timeout=0.3)
+
+
+def native_commits(node):
+    return node.cluster.world.world.transcript.counts["commits_without_python"]
+
+
+@pytest.fixture
+def node():
+    """Its lanes are open, and the router knows the home."""
+    with small_cluster(shards=2) as cluster:
+        node = Node(cluster)
+        assert commit(node).succeeded and commit(node).succeeded
+        yield node
+
+
+def test_no_step_is_proposed_by_python(node, monkeypatch):
+    before, key = native_commits(node), new_key()
+    monkeypatch.delattr(PartRequests, "take")
+    assert commit(node, puts(new_key(0), key)).succeeded
+    assert (native_commits(node), node.ask(pb.GET, key=key).value) == (before + 1, b"2")
+
+
+@pytest.mark.parametrize("index", [0, 1], ids=["home", "part"])
+def test_a_hold_stops_commits_at_once(node, index):
+    node.replica(index).holds.begin(RESHAPING, node.process.backend.host.now_ms())
+    assert commit(node).status.code == Status.UNAVAILABLE
+    node.replica(index).holds.end(RESHAPING)
+    assert commit(node).succeeded
+
+
+def test_a_waiting_put_keeps_new_readers_from_locking_its_key(node):
+    def read_the_key():
+        txn = puts(home_key := new_key(0), new_key())
+        txn.MergeFrom(absent(home_key, key))
+        return commit(node, txn).succeeded
+
+    key, attempt = new_key(), node.attempt()
+    node.prepare(attempt, absent(key))
+    assert read_the_key()
+    put = node.send(pb.PUT, key=key)
+    assert node.reply(put) is None
+    assert not read_the_key() and not read_the_key()
+    node.finish(attempt)
+    assert node.reply(put).code == Status.OK
+
+
+def test_a_full_disk_stops_commits_at_once(node):
+    node.process.handler.no_puts = "the disk is nearly full"
+    assert "the disk is nearly full" in commit(node).status.message
+
+
+def test_the_router_learns_only_the_permissions_that_were_checked(node):
+    def as_app(prices):
+        request = request_of(node, default=puts(new_key(0), new_key()), **({"prices": prices} if prices else {}))
+        return users.call("app", CrossShardStub, "Commit", request).status.code
+
+    create(node, "prices")
+    users, before = Users(node.cluster), native_commits(node)
+    users.create("app")
+    users.grant("anonymous", access_pb2.NONE, scope=access_pb2.ALL_TABLES)
+    users.grant("app", access_pb2.WRITE, table="default")
+    users.grant("app", access_pb2.READ, table="prices")
+    assert as_app(absent(b"tea")) == as_app(None) == Status.OK
+    assert native_commits(node) == before + 1
+    assert as_app(puts(b"tea")) == commit(node).status.code == Status.PERMISSION_DENIED
+    users.grant("app", access_pb2.READ, table="default")
+    assert as_app(None) == Status.PERMISSION_DENIED
