@@ -49,8 +49,13 @@ def of_suite(results: Mapping[str, Result]) -> dict[str, str]:
         "fail-over": _failover(failover),
         "requests": _columns(requests, "client", "request", "rate ÷ plain", "CPU ÷ plain"),
         "ghz": _versus_etcd(by_ghz),
-        "cross-shard": replace(results["cross-shard"].tables[0], title="").markdown(),
+        "cross-shard": of_cross_shard(results["cross-shard"]),
     }
+
+
+def of_cross_shard(result: Result) -> str:
+    tables = [replace(table, title="").markdown() for table in result.tables]
+    return "\n\n".join([*tables, _measured([result])])
 
 
 def of_soak(result: Result) -> str:

@@ -63,7 +63,10 @@ def run(given: Namespace, folder: Path) -> Result:
     }
     rows = [[name, fact.text()] for name, fact in facts.items()]
     ratios = Table("Transactions across shards", ["", "median (min–max)"], rows)
-    rows = [[name, *(f"{median(one):.1f}" for one in zip(*each, strict=True))] for name, each in found.items()]
+    medians = {name: Figures(*map(median, zip(*each, strict=True))) for name, each in found.items()}
+    rows = [
+        [name, f"{rate:,.0f}", f"{p50_ms:.1f}", f"{cpu_us:,.0f}"] for name, (rate, p50_ms, cpu_us) in medians.items()
+    ]
     workloads = Table("Their workloads", ["operation, callers", "per second", "p50 ms", "server CPU, µs"], rows)
     return Result("cross-shard", [ratios, workloads], facts)
 

@@ -29,9 +29,12 @@ import sys
 import tempfile
 import time
 from collections import Counter
+from functools import partial
 from itertools import cycle
 from mmap import mmap
 from pathlib import Path
+
+from flotta import AsyncTransaction
 
 sys.path.insert(0, str(Path(__file__).parents[1] / "harness"))
 sys.path.append(str(Path(__file__).parents[2]))
@@ -108,12 +111,21 @@ class Load:
                         await client.delete(key)
                     elif chosen.random() < 0.2:
                         await client.put(key[:6], request_id, request_id=request_id)
+                    elif chosen.random() < 0.3:  # refused across shards while a release before 0.4.0 takes part
+                        await client.transact(partial(move, key, f"key-{chosen.randrange(2_000)}"))
+                        self.outcomes["of these, transactions"] += 1
                     else:
                         await client.put(key, "v" * chosen.randrange(200), ttl_ms=chosen.choice(TTLS_MS))
                     self.outcomes["done"] += 1
                 except FlottaError as error:
                     self.outcomes[f"{type(error).__name__}: {error}"[:120]] += 1
                 await asyncio.sleep(0.05)
+
+
+async def move(source: str, target: str, t: AsyncTransaction[bytes]) -> None:
+    entry = await t.get(source)
+    t.delete(source)
+    t.put(target, entry.value if entry else b"", ttl_ms=TTLS_MS[-1])
 
 
 class MixedCluster:
