@@ -8,13 +8,14 @@ from dataclasses import dataclass, replace
 import pytest
 from flotta import Client, InvalidArgumentError, NoTableError, OutcomeUnknownError, UnavailableError
 from flotta._sync.transactions import COMMIT
-from flotta_cluster.errors import Unauthenticated
+from flotta_cluster.errors import InvalidArgument, Unauthenticated
 from flotta_gateway.app import start as start_gateway
-from flotta_gateway.cross_shard.commit import _Commit
+from flotta_gateway.cross_shard.commit import CrossShardCommits, _Commit
 from flotta_gateway.faces.flotta import face as flotta_face
 from flotta_gateway.permissions import Permissions
 from flotta_gateway.settings import GatewaySettings
-from flotta_proto.flotta.storage_pb2 import DECIDE, Reply
+from flotta_proto.flotta.storage_pb2 import DECIDE, PREPARE, Reply
+from flotta_runtime.rpc.native_port import NativePort
 from flotta_runtime.security.method_access import Access
 from flotta_storage.requests import replies
 from whole_cluster import ANY, running_in_thread
@@ -266,3 +267,27 @@ def test_python_continues_a_commit_whose_verdict_the_router_has_lost(client, mon
     with pytest.raises(OutcomeUnknownError, match="may have committed") if is_revoked else nullcontext():
         client.transact(transfer("a", "b"))
     assert len(lost) == 1 and balances(client, "ab") == [98, 102]
+
+
+def test_the_time_limit_of_a_commit_includes_the_attempt_of_the_router(client, monkeypatch):
+    def refuse_the_router(request, *arguments, **fields):
+        if request.kind == PREPARE and request.call % 2:
+            return Reply(call=request.call, code="TIMEOUT")
+        return done(request, *arguments, **fields)
+
+    def begin_an_hour_later(port, unary):
+        begin(port, (*unary[:6], *[(age_ms + 3_600_000, attempts) for age_ms, attempts in unary[6:]]))
+
+    async def note_the_deadline(commits, request, deadline_ms, home_in_doubt):
+        is_over.append(deadline_ms < commits._gateway.clock.monotonic_ms())
+        raise InvalidArgument("noted")
+
+    done, begin, is_over = replies.done, NativePort._begin, []
+    orders = client.table("orders")
+    orders.transact(count_with_receipt)
+    monkeypatch.setattr(replies, "done", refuse_the_router)
+    monkeypatch.setattr(NativePort, "_begin", begin_an_hour_later)
+    monkeypatch.setattr(CrossShardCommits, "commit", note_the_deadline)
+    with pytest.raises(InvalidArgumentError, match="noted"):
+        orders.transact(count_with_receipt)
+    assert is_over == [True]

@@ -39,7 +39,7 @@ class CallContext:
     """The context of a unary call, and the base of a stream's."""
 
     __slots__ = ("_arrived_s", "_callbacks", "_code", "_details", "_ended", "_gone", "_metadata", "_peer",
-                 "_remaining_s", "_trailers", "park", "router_attempts")  # fmt: skip
+                 "_remaining_s", "_trailers", "park", "router_attempts", "router_ms")  # fmt: skip
 
     def __init__(self, metadata: CallMetadata | None, remaining_ms: float | None, peer: RpcPeer) -> None:
         self._metadata = metadata
@@ -49,6 +49,7 @@ class CallContext:
         # Unary calls: call this before a long wait, or other calls of the connection may wait, too.
         self.park: Callable[[], None] | None = None
         self.router_attempts: tuple[Any, ...] = ()
+        self.router_ms = 0.0  # how long the native router had the call
         self._code: grpc.StatusCode | None = None
         self._details = ""
         self._trailers: Pairs = ()

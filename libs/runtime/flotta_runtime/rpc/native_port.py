@@ -198,7 +198,7 @@ class NativePort:
         route = self._handled[method - self._first]
         context = CallContext(metadata, remaining_ms, peer)
         if tried:
-            _, context.router_attempts = tried[0]
+            context.router_ms, context.router_attempts = tried[0]
         if self._server is not None:
             context.park = partial(self._server.park, number)
         self._run(number, context, self._answer(route, number, message, context))
