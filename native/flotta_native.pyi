@@ -546,7 +546,7 @@ class PlainRouter:
     def set_home(self, group: int, fence: int, nonce: int) -> None:
         """Make the first attempt at simple transactions across shards that this group decides. `nonce`: 64 random bits
         for attempt ids. If the attempt ends without a result, Python gets the call. It comes with an attempt only if it
-        may have committed; the reply in that names the deciding shard."""
+        may have committed; the reply in that names the deciding shard, and has the `Attempt` as its value."""
     def drop_table(self, name: str) -> None: ...
     def add_link(self, link: int, address: str) -> None:
         """Use this link of the hub for requests to the address."""

@@ -67,6 +67,22 @@ def test_a_waiting_put_keeps_new_readers_from_locking_its_key(node):
     assert node.reply(put).code == Status.OK
 
 
+@pytest.mark.parametrize("is_logged", [False, True])
+def test_a_lost_decide_neither_conflicts_with_its_retry_nor_leaves_locks(node, monkeypatch, is_logged):
+    def lose_the_decide(parts, requests, answer, no_puts):
+        if requests[0].kind != pb.DECIDE:
+            return take(parts, requests, answer, no_puts)
+        monkeypatch.undo()
+        timeout = [pb.Reply(call=requests[0].call, code=Status.TIMEOUT)]
+        return take(parts, requests, lambda _, size: answer(timeout, size), "") if is_logged else answer(timeout, 0)
+
+    take, key = PartRequests.take, new_key()
+    node.process.handler.close_lanes()
+    monkeypatch.setattr(PartRequests, "take", lose_the_decide)
+    assert commit(node, puts(new_key(0), key)).succeeded
+    assert PartRequests.take is take and node.ask(pb.GET, key=key).value == b"2"
+
+
 def test_a_full_disk_stops_commits_at_once(node):
     node.process.handler.no_puts = "the disk is nearly full"
     assert "the disk is nearly full" in commit(node).status.message

@@ -3,7 +3,7 @@
 //! Invariants:
 //! - Only the home says "committed" or "conflict".
 //! - The decide is sent at most once, so a refusal proves that this attempt cannot commit.
-//! - If the outcome of the decide is unknown, no part is finished: the shards ask the home.
+//! - If the outcome of the decide is unknown, no part is finished: Python or the shards ask the home.
 
 use super::messages::{COMMITTED, CONFLICT, PREPARED};
 use super::request::{CommitRequest, ShardPart};
@@ -31,7 +31,7 @@ pub enum Outcome {
     /// A `CrossShardResponse`.
     Response(Vec<u8>),
     NotCommitted,
-    /// A `flotta.storage.v1.Reply` that names the home.
+    /// A `flotta.storage.v1.Reply` that names the home. Its value is the attempt.
     Unknown(Vec<u8>),
 }
 
@@ -145,6 +145,7 @@ impl Attempt {
         if is_unknown(fate) {
             self.others.clear();
             put_number(&mut message, 2, TIMEOUT);
+            put_bytes(&mut message, 4, &self.attempt);
             put_bytes(&mut message, 10, self.home.route.shard_id());
             return Outcome::Unknown(message);
         }

@@ -108,7 +108,9 @@ def test_a_decide_in_doubt_leaves_the_parts_to_the_home(begun, how):
         begun.router.expire(2 * SECOND_US)
     else:
         begun.reply(link, [Reply(call=decide.call, code=how)])
-    assert begun.replies_for_python() == [Reply(code=Status.TIMEOUT, shard_id=decide.shard_id)]
+    assert begun.replies_for_python() == [
+        Reply(code=Status.TIMEOUT, shard_id=decide.shard_id, value=ATTEMPT.SerializeToString())
+    ]
 
 
 def test_a_cancelled_commit_is_aborted_and_a_failed_finish_is_retried_for_a_second(begun):

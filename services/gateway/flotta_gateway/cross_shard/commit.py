@@ -94,18 +94,18 @@ class CrossShardCommits:
         self._fences: dict[int, int] = {}  # by group
 
     async def commit(
-        self, request: CrossShardRequest, deadline_ms: float, home_in_doubt: str = ""
+        self, request: CrossShardRequest, deadline_ms: float, lost: Reply | None = None
     ) -> CrossShardResponse:
         """Commit, or raise a ServiceError or RequestFailed. Only TIMEOUT and INTERNAL leave the outcome open.
-        `home_in_doubt`: the shard at which the router's attempt may have committed."""
-        if home_in_doubt:
-            request.retry_table_id = table_of(home_in_doubt)
+        `lost`: the router's attempt and its home, if that attempt may have committed."""
+        if lost is not None:
+            request.retry_table_id = table_of(lost.shard_id)
         commit = _Commit(self._gateway, self._fences, request, deadline_ms)
-        commit.in_doubt = bool(home_in_doubt)
+        commit.in_doubt = lost is not None
         try:
             self._gateway.scanner.admit((request.ctx.tenant_id, request.ctx.principal))
             check_request(request, self._limits)
-            return await commit.run()
+            return await commit.run(None if lost is None else pb.Attempt.FromString(lost.value))
         except (RequestFailed, ServiceError) as error:
             if not commit.in_doubt:
                 raise
@@ -130,7 +130,7 @@ class _Commit:
     def _random(self) -> bytes:
         return b"".join(int(self._gateway.jitter() * (1 << 32)).to_bytes(4, "big") for _ in range(2))
 
-    async def run(self) -> CrossShardResponse:
+    async def run(self, lost: pb.Attempt | None) -> CrossShardResponse:
         gateway = self._gateway
         for table in self._request.tables:
             await gateway.scanner.shards(table.name, self._deadline_ms)
@@ -146,6 +146,9 @@ class _Commit:
             except NoRoute as lacking:
                 await gateway.scanner.pause(stale, self._deadline_ms, str(lacking))
                 continue
+            if lost is not None and (ended := await self._end(lost, parts[0], parts[1:])) is not None:
+                return self._response(ended, parts)
+            lost = None
             work = self._confirm(parts) if needs_no_locks(self._request) else self._attempt(parts, current.version)
             verdict = await work
             if verdict.kind != Verdict.STALE:
@@ -244,12 +247,9 @@ class _Commit:
             if not was_sent:
                 finish = pb.Finish(attempt_id=attempt_id)
             elif finish is None and others and answer.code in _REFUSALS:
-                # Otherwise the keys stay locked until their shards ask the home, and block the caller's own retry.
-                ended = await self._decline(home, attempt)
-                if isinstance(ended, Verdict):
-                    finish = _finish_of(attempt, ended)
-                    if ended.kind == Verdict.COMMITTED:  # by a late duplicate of the decide
-                        return ended
+                ended = await self._end(attempt, home, others)
+                if ended is not None:  # a late duplicate of the decide has committed
+                    return ended
             return self._undecided(home, answer, writes=bool(self._request_id))
         finally:
             if finish is not None:
@@ -269,9 +269,19 @@ class _Commit:
                 raise RequestFailed(_not_written(answer))
         return verdicts
 
-    async def _decline(self, home: ShardPart, attempt: pb.Attempt) -> Verdict | Failure:
+    async def _end(self, attempt: pb.Attempt, home: ShardPart, others: Sequence[ShardPart]) -> Verdict | None:
+        """End an attempt without a verdict, whose locks would block the retry until their shards ask the home. Returns
+        the verdict if the attempt has committed."""
+        until_ms = min(self._deadline_ms, self._gateway.clock.monotonic_ms() + FINISH_MS)
+        verdict = await self._decline(home, attempt, until_ms) if home.group == attempt.home_group else None
+        if not isinstance(verdict, Verdict):
+            return None
+        self._finish(others, _finish_of(attempt, verdict))
+        return verdict if verdict.kind == Verdict.COMMITTED else None
+
+    async def _decline(self, home: ShardPart, attempt: pb.Attempt, until_ms: float = 0) -> Verdict | Failure:
         """Have the home end the attempt, and report its fence. Leaders log a decide without a part as declined."""
-        (answer,), _ = await self._ask(DECIDE, [(home, pb.Decide(attempt=attempt, epoch=home.route.epoch))])
+        (answer,), _ = await self._ask(DECIDE, [(home, pb.Decide(attempt=attempt, epoch=home.route.epoch))], until_ms)
         if isinstance(answer, Failure):
             return answer
         verdict = self._decided(home, answer)
@@ -299,7 +309,7 @@ class _Commit:
         return record is None or record.detail.group_id != part.group
 
     async def _ask(
-        self, kind: OperationKind.ValueType, asked: Sequence[tuple[ShardPart, Message]]
+        self, kind: OperationKind.ValueType, asked: Sequence[tuple[ShardPart, Message]], until_ms: float = 0
     ) -> tuple[list[Reply | Failure], bool]:
         """Send one request to each part. Returns the answers, and whether any request may have left this gateway."""
         dispatcher, made = self._gateway.dispatcher, list[GatewayCall]()
@@ -314,7 +324,7 @@ class _Commit:
                 part,
                 _operation_of(kind, part, message),
                 self._request.ctx,
-                self._deadline_ms,
+                until_ms or self._deadline_ms,
             )
             for part, message in asked
         ]

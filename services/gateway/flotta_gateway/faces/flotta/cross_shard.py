@@ -29,8 +29,8 @@ class CrossShardService(CrossShardServicer):
             if not self._gateway.settings.cross_shard_transactions:
                 raise InvalidArgument(DISABLED)
             attempts = router_attempts(context)
-            home_in_doubt = Reply.FromString(attempts[0].reply or b"").shard_id if attempts else ""
-            return await self._commits.commit(request, self._gateway.deadline_ms(context), home_in_doubt)
+            lost = Reply.FromString(attempts[0].reply or b"") if attempts else None
+            return await self._commits.commit(request, self._gateway.deadline_ms(context), lost)
         except ServiceError as error:
             return CrossShardResponse(status=status_after(error))
         except RequestFailed as error:
