@@ -14,17 +14,13 @@ from ruff import find_ruff_bin
 
 PATCHES = planted.read_patches([])
 CLUSTER_PATCHES = planted.read_patches([], planted.CLUSTER_PATCHES)
-LOCK_PATCHES = planted.read_patches([], planted.LOCK_PATCHES)
-SDK_PATCHES = planted.read_patches([], planted.SDK_PATCHES)
-ARCHIVE_PATCHES = planted.read_patches([], planted.ARCHIVE_PATCHES)
-GROWTH_PATCHES = planted.read_patches([], planted.GROWTH_PATCHES)
-COMMIT_PATCHES = planted.read_patches([], planted.COMMIT_PATCHES)
+ALL_PATCHES = [patch for folder in sorted(planted.HERE.glob("planted*/")) for patch in planted.read_patches([], folder)]
 
 
 @pytest.mark.system
 @pytest.mark.parametrize(
     "patch",
-    [*PATCHES, *CLUSTER_PATCHES, *LOCK_PATCHES, *SDK_PATCHES, *ARCHIVE_PATCHES, *GROWTH_PATCHES, *COMMIT_PATCHES],
+    ALL_PATCHES,
     ids=lambda patch: patch.path.stem,
 )
 def test_every_patch_applies_and_leaves_valid_sources(patch: planted.Patch, tmp_path: Path) -> None:
