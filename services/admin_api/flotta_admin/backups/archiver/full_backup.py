@@ -204,7 +204,7 @@ class _RowFile:
 
 
 def _merged_tables(state: ClusterState) -> set[str]:
-    """These may have taken part in transactions, although no shard reports it: a merge drops its sources' ledgers."""
+    """Merged tables may have had transactions that no shard reports: a merge drops its sources' ledgers."""
     return {table_of(shard_id) for shard_id, shard in state.shards.items() if shard.detail.absorbed}
 
 
