@@ -187,6 +187,8 @@ class ListClients(ABC):
             answer = await self._send(call, request)
             if answer is None or answer.status.code not in (kv.Status.OK, *CONFLICTS):
                 in_doubt |= answer is None or answer.status.code in IN_DOUBT
+                if not in_doubt and rng.random() < 0.5:
+                    break  # a retry would hide a false claim that nothing was written
                 await asyncio.sleep(rng.random() * self.timeouts_s[0] / 2)
                 continue
             succeeded = answer.status.code == kv.Status.OK and (way == "plain" or answer.succeeded)
