@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import Callable, Iterable
+from collections.abc import AsyncIterator, Callable, Iterable
 from typing import Any, Protocol, cast
 
 import grpc
@@ -111,7 +111,18 @@ class _BothWays(_ReplyStream):
 
     def __init__(self, end: End, serialize: Any, parse: Any, address: str) -> None:
         super().__init__(end, parse, address)
+        self.requests: Iterable[Any] = ()  # sent when the iteration begins
         self._serialize = serialize
+
+    async def __aiter__(self) -> AsyncIterator[Any]:
+        await self.initial_metadata()
+        for request in self.requests:
+            await self.write(request)
+        while (message := await self.read()) is not grpc.aio.EOF:
+            yield message
+
+    def time_out(self) -> None:
+        self._messages.put_nowait(("broken", status_error(grpc.StatusCode.DEADLINE_EXCEEDED, "Deadline Exceeded")))
 
     async def initial_metadata(self) -> None:
         await self.read()
@@ -147,9 +158,13 @@ class SimChannel:
         """Returns nothing: stubs ask for these methods, too, and the simulation never calls them."""
 
     def stream_stream(self, path: str, request_serializer: Any, response_deserializer: Any, **_: Any) -> Any:
-        def call(metadata: Iterable[Any] = ()) -> _BothWays:
-            end = self.open(path, b"", metadata, None)
-            return _BothWays(end, request_serializer, response_deserializer, self.address)
+        def call(requests: Iterable[Any] = (), timeout: float | None = None, metadata: Iterable[Any] = ()) -> _BothWays:
+            end = self.open(path, b"", metadata, timeout)
+            stream = _BothWays(end, request_serializer, response_deserializer, self.address)
+            stream.requests = requests
+            if timeout is not None:
+                asyncio.get_running_loop().call_later(timeout, stream.time_out)
+            return stream
 
         return call
 
