@@ -8,6 +8,7 @@ from uuid import uuid4
 import pytest
 from flotta_admin.backups.archiver import backup_schedule, follower, rounds
 from flotta_admin.backups.archiver.chains import Chains
+from flotta_admin.backups.archiver.clock import ArchiveClock
 from flotta_admin.backups.archiver.full_backup import FullBackup
 from flotta_admin.backups.shard_client import ShardClient
 from flotta_backup.format import files
@@ -21,7 +22,7 @@ from flotta_backup.stores.store import FolderStore
 from flotta_cluster.errors import PreconditionFailed, Unavailable
 from flotta_cluster.hashing import shard_index, table_of
 from flotta_proto.flotta.storage_pb2 import ShardChanges
-from flotta_runtime.clock import SYSTEM_CLOCK
+from flotta_runtime.clock import SYSTEM_CLOCK, SystemClock
 from flotta_runtime.rpc.server import dialer
 from test_archives import ARCHIVING, archived
 from whole_cluster import SHARED, running, until
@@ -40,6 +41,15 @@ def total_at(archive, time_ms, tables=None):
     list(making.steps())
     files.complete(path, making.document)
     return total(path)
+
+
+async def full_backup(cluster, folder, table_id, clock):
+    shards = ShardClient(cluster.admin._coordinators, dialer(SHARED["internal_token"], None))
+    backup = FullBackup(cluster.admin._coordinators, shards, FolderStore(folder), clock, lambda _: None)
+    try:
+        return await backup.save(FullBackupName(0, uuid4().hex), [table_id])
+    finally:
+        await shards.close()
 
 
 @pytest.mark.slow(6)
@@ -124,8 +134,7 @@ async def test_a_full_backup_waits_for_the_transactions_of_a_shard_that_has_merg
         return "shard-1" not in (await cluster.admin._coordinators.state(all_tables=True)).shards
 
     async def awaited_by(table_id):
-        backup = FullBackup(cluster.admin._coordinators, shards, FolderStore(tmp_path), SYSTEM_CLOCK, lambda _: None)
-        return (await backup.save(FullBackupName(0, uuid4().hex), [table_id])).transactions
+        return (await full_backup(cluster, tmp_path, table_id, ArchiveClock(SYSTEM_CLOCK))).transactions
 
     key = next(key for key in ACCOUNTS if shard_index(key.encode(), 2) == 1)  # in the source of the merge
     async with running(tmp_path / "c", nodes=1, backup_dir=None) as cluster:
@@ -134,10 +143,30 @@ async def test_a_full_backup_waits_for_the_transactions_of_a_shard_that_has_merg
         await cluster.client.table("other").transact(involve)
         await cluster.order("/admin/tables/default/shards", num_shards=1)
         await until(has_merged)
-        shards = ShardClient(cluster.admin._coordinators, dialer(SHARED["internal_token"], None))
-        try:
-            assert await awaited_by("default") == await awaited_by(other) == {"default": True, other: True}
-            await cluster.client.drop_table("other")
-            assert await awaited_by("default") == {}
-        finally:
-            await shards.close()
+        assert await awaited_by("default") == await awaited_by(other) == {"default": True, other: True}
+        await cluster.client.drop_table("other")
+        assert await awaited_by("default") == {}
+
+
+@pytest.mark.parametrize(("skew_ms", "delay_ms"), [(0, 3_000), (-3_600_000, 0), (3_600_000, 0)])
+async def test_a_full_backup_ends_after_its_transactions_despite_a_wrong_clock_or_a_late_reply(
+    tmp_path, skew_ms, delay_ms
+):
+    """A restore looks for their other parts only up to that time."""
+
+    class Skewed(SystemClock):
+        def wall_ms(self):
+            return super().wall_ms() + skew_ms
+
+    async def write(t):
+        for key in ACCOUNTS:
+            t.put(key, "100")
+
+    async with running(tmp_path / "c", nodes=1, backup_dir=None) as cluster:
+        await cluster.create(2, 1)
+        clock = ArchiveClock(Skewed())
+        clock.compare("coordinators", SYSTEM_CLOCK.wall_ms() - delay_ms)
+        await cluster.client.transact(write)
+        manifest = await full_backup(cluster, tmp_path, "default", clock)
+        written_ms = max(shard.group_time_ms for shard in manifest.shards)
+        assert written_ms - CLOCKS_DIFFER_MS < manifest.ended_ms < SYSTEM_CLOCK.wall_ms() + CLOCKS_DIFFER_MS

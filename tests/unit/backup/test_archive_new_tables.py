@@ -105,3 +105,21 @@ def test_without_lists_of_tables_older_full_backups_do_not_revive_a_dropped_tabl
         lose(log)
     with pytest.raises(PreconditionFailed, match="has no list of tables and permissions at all"):
         table_ids(archive, None)
+
+
+@pytest.mark.parametrize(
+    ("written_ms", "from_ms", "gaps"), [(150, 201, []), (450, 451, []), (60_000, 201, [(200, 60_001)])]
+)
+def test_the_archive_begins_after_the_newest_row_of_its_first_backup(tmp_path, written_ms, from_ms, gaps):
+    """A shard's clock may be ahead of the archiver's. If it is far ahead, other tables do not wait for it."""
+    table = MadeTable("orders", "t10009")
+    archive = MadeArchive(tmp_path / "archive", [table])
+    archive.end_round(T0)
+    table.put(T0 + written_ms, b"first", b"value")
+    archive.save(T0 + 100, T0 + 200)
+    archive.end_round(T0 + 70_000)
+    coverage = ArchiveReader(FolderStore(archive.folder)).survey()
+    assert coverage.from_ms - T0 == from_ms
+    assert [(gap.from_ms - T0, gap.until_ms - T0) for gap in coverage.gaps] == gaps
+    if not gaps:
+        assert list(restored(archive, coverage.from_ms)[0]["orders"]) == [b"first"]

@@ -288,7 +288,7 @@ class Coverage:
     @cached_property
     def from_ms(self) -> int:
         """The first time to which all tables can be restored, except in gaps; 0: there is no full backup."""
-        ends = [full.ended_ms + 1 for full in self.fulls.values() if any(self.layouts(t.table_id) for t in full.tables)]
+        ends = [_first_ms(full) for full in self.fulls.values() if any(self.layouts(t.table_id) for t in full.tables)]
         return max(min(ends), self.timeline.first_ms) if ends and self.timeline.last_ms else 0
 
     @cached_property
@@ -312,6 +312,13 @@ class Coverage:
                     gaps.append(Gap(table_id, begin_ms, gap_ms, self.why(table_id, begin_ms, gap_ms)))
                 begin_ms = max(begin_ms, until_ms)
         return sorted(gaps, key=lambda gap: gap.from_ms)
+
+
+def _first_ms(full: Manifest) -> int:
+    """The first time that a full backup serves. Its rows are dated by their shards, whose clocks may be ahead of the
+    archiver's. A shard that is far ahead has a gap instead, so that it does not hold back other tables."""
+    times = (shard.group_time_ms for shard in full.shards if shard.group_time_ms < full.ended_ms + LATE_MS)
+    return max([full.ended_ms, *times]) + 1
 
 
 def _union(periods: Iterable[Period]) -> list[Period]:

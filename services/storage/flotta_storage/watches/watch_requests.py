@@ -98,8 +98,7 @@ class ShardWatches:
         for request in requests:
             timeout_ms = self._shards.deadlines.of(request)
             until_ms = self._groups.now_ms() + timeout_ms - min(EARLY_MS, timeout_ms // 4)
-            is_dated = request.changes.strong and request.changes.HasField("after")
-            poll = Poll(request, partial(self._dated, answer) if is_dated else answer, until_ms)
+            poll = Poll(request, partial(self._dated, answer) if request.changes.strong else answer, until_ms)
             if not self._reads_files(poll):
                 self._start(poll)
 

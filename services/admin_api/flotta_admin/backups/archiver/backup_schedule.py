@@ -13,11 +13,11 @@ from flotta_backup.stores.store import Store, reason
 from flotta_cluster.backoff import backoff
 from flotta_cluster.errors import ServiceError
 from flotta_proto.flotta.storage_pb2 import DumpHead
-from flotta_runtime.clock import Clock
 from flotta_runtime.logging import get_logger
 from flotta_runtime.rpc.server import Dial
 
 from flotta_admin.backups.archiver.chains import Chains
+from flotta_admin.backups.archiver.clock import ArchiveClock
 from flotta_admin.backups.archiver.full_backup import FullBackup
 from flotta_admin.backups.archiver.report import ArchiveReport
 from flotta_admin.backups.shard_client import ShardClient
@@ -44,7 +44,7 @@ class FullBackups:
         store: Store,
         coordinators: CoordinatorClient,
         dial: Dial,
-        clock: Clock,
+        clock: ArchiveClock,
         chains: Chains,
         run: str,
         every_ms: int,

@@ -22,8 +22,8 @@ from flotta_cluster.hashing import table_of
 from flotta_cluster.table_records import chosen_tables, is_dropping, shards_of, tables_of
 from flotta_proto.flotta.storage_pb2 import ChangesWanted, DumpHead
 from flotta_proto.kvdb.coordinator_pb2 import ClusterState, ShardRecord, TableRecord
-from flotta_runtime.clock import Clock
 
+from flotta_admin.backups.archiver.clock import ArchiveClock
 from flotta_admin.backups.backup import owners_of, saved_shard
 from flotta_admin.backups.shard_client import ShardClient, ShardGone
 from flotta_admin.cluster.coordinator import CoordinatorClient
@@ -40,7 +40,7 @@ class FullBackup:
     """`left_out` says why a table was not saved, by table id. `resharding`: those whose shards split or merged."""
 
     def __init__(
-        self, coordinators: CoordinatorClient, client: ShardClient, store: Store, clock: Clock, on_head: OnHead
+        self, coordinators: CoordinatorClient, client: ShardClient, store: Store, clock: ArchiveClock, on_head: OnHead
     ) -> None:
         self._coordinators = coordinators
         self._client = client
@@ -79,7 +79,11 @@ class FullBackup:
         if not self._has_transactions and len(transactions) == 1:
             transactions = {}  # no other table is involved, and its own parts finished before the merge
         now = await self._coordinators.state(all_tables=True)
-        access = (await self._coordinators.dated_credentials()).state
+        news = await self._coordinators.dated_credentials()
+        access = news.state
+        # Restores look for the parts of transactions only up to this time, so it must not lag as `wall_ms` may.
+        self._clock.compare("coordinators", news.date.time_ms)
+        ended_ms = self._clock.cluster_ms() or self._clock.wall_ms()
         there = {table.table_id for table in tables_of(now)}
         made = []
         for table in tables:
@@ -100,7 +104,7 @@ class FullBackup:
             cluster_id=state.cluster_id,
             map_version=state.map_version,
             begun_ms=begun_ms,
-            ended_ms=self._clock.wall_ms(),
+            ended_ms=ended_ms,
             tables=made,
             has_rights=True,
             credentials=credentials_of(access, self._clock.wall_ms()),
@@ -136,11 +140,13 @@ class FullBackup:
     async def _await_shard(self, shard_id: str) -> bool:
         """Returns whether it may have taken part in a transaction."""
         try:
-            return (await self._client.changes(shard_id, ChangesWanted())).cross_shard_revision > 0
+            reply = await self._client.changes(shard_id, ChangesWanted(strong=True))
         except ShardGone:
             if is_dropping(await self._coordinators.state(all_tables=True), shard_id):
                 raise
             return True  # a shard ends only without open parts
+        self._clock.compare("nodes", reply.now_ms)
+        return reply.cross_shard_revision > 0
 
     async def _save_table(self, name: FullBackupName, shards: Collection[ShardRecord]) -> list[ShardFile]:
         async with asyncio.TaskGroup() as tasks:
