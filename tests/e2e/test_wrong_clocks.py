@@ -24,7 +24,7 @@ SEEN_FOR_S = 4.0  # a clock that is wrong, and one that is right again
 
 
 class Writers:
-    """Writes of the SDK with its defaults, all the time; none may fail."""
+    """Puts and transactions across shards, with the defaults of the SDK, all the time; none may fail."""
 
     def __init__(self, client: flotta.AsyncClient) -> None:
         self._client = client
@@ -34,9 +34,15 @@ class Writers:
         self._stopping = False
 
     async def _write(self, number: int) -> None:
+        async def count_in_each_shard(t: flotta.AsyncTransaction) -> None:
+            keys = key_of_each_shard(f"total {number}", SHARDS)
+            for key, entry in zip(keys, await t.get_many(keys), strict=True):
+                t.put(key, str(int(entry.value) + 1 if entry else 1))
+
         while not self._stopping:
             try:
                 await self._client.put(self.keys[number], str(self.acknowledged[number] + 1))
+                await self._client.transact(count_in_each_shard)
                 self.acknowledged[number] += 1
             except flotta.FlottaError as error:
                 self.refused.append(repr(error))
@@ -106,5 +112,5 @@ async def test_wrong_clocks_refuse_no_write_and_change_no_ttl(tmp_path: Path) ->
                 await check(f"all nodes at {offset}")
         assert not writers.refused, writers.refused[:3]
         for number, value in enumerate(writers.acknowledged):
-            entry = await client.get(writers.keys[number])
-            assert entry is not None and entry.value == b"%d" % value
+            entries = await client.get_many([writers.keys[number], *key_of_each_shard(f"total {number}", SHARDS)])
+            assert [int(entry.value) for entry in entries] == [value] * (1 + SHARDS)

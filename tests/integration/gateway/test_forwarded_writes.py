@@ -18,11 +18,13 @@ from flotta import (
     UnavailableError,
     VersionMismatchError,
 )
+from flotta_gateway.cross_shard.commit import CrossShardCommits
 from flotta_gateway.mirrors.mirrors import Mirrors
 from flotta_gateway.mirrors.replication.local_shard import LocalShard
 from flotta_proto.flotta.mirror_pb2 import ListMirrorsRequest, PromoteMirrorRequest
 from flotta_proto.flotta.mirror_pb2_grpc import MirrorsStub
 from flotta_runtime.security.method_access import token_metadata
+from load import key_of_each_shard
 from two_sites import Sites, address_of, two_sites
 from whole_cluster import until
 
@@ -155,3 +157,39 @@ async def test_clients_that_write_during_a_promotion_only_wait(tmp_path: Path) -
             here, there = await sites.paris.client.get(key), await sites.rome.client.get(key)
             assert here is not None and there is not None
             assert int(there.value) < int(here.value) == value
+
+
+async def test_a_promotion_keeps_exactly_the_acknowledged_transactions_of_the_fast_path(tmp_path):
+    async def count_up(name):
+        async def write(t):
+            for key in key_of_each_shard(name, 2):
+                t.put(key, str(acknowledged[name] + 1))
+
+        async with AsyncClient(address_of(sites.rome), timeout_ms=60_000) as client:
+            with pytest.raises(PreconditionFailedError, match="read-only"):
+                while True:
+                    await client.transact(write)
+                    acknowledged[name] += 1
+                    await asyncio.sleep(0.02)
+
+    async def use_the_fast_path():
+        return all(acknowledged.values()) and sum(acknowledged.values()) > in_python.call_count + 10
+
+    async def is_promoted():
+        options = sites.paris.gateway.core.maps.current.options
+        return options is None or not options.HasField("mirror")
+
+    acknowledged = dict.fromkeys(("ann", "bob", "eve"), 0)
+    with patch.object(CrossShardCommits, "commit", autospec=True, side_effect=CrossShardCommits.commit) as in_python:
+        async with two_sites(tmp_path, shards=2) as sites:
+            await sites.shown("default")
+            async with asyncio.TaskGroup() as writers:
+                for name in acknowledged:
+                    writers.create_task(count_up(name))
+                await until(use_the_fast_path)
+                await promote(sites, "default")
+                await until(is_promoted)
+            for name, count in acknowledged.items():
+                for site in (sites.rome, sites.paris):
+                    entries = await site.client.get_many(key_of_each_shard(name, 2))
+                    assert [int(entry.value) for entry in entries] == [count, count]

@@ -269,6 +269,24 @@ def test_python_continues_a_commit_whose_verdict_the_router_has_lost(client, mon
     assert len(lost) == 1 and balances(client, "ab") == [98, 102]
 
 
+def test_a_lost_attempt_that_cannot_be_ended_leaves_time_for_the_retry(client, monkeypatch):
+    def lose_the_verdict(request, *arguments, **fields):
+        if request.kind == DECIDE and request.call % 2:
+            return Reply(call=request.call, code="TIMEOUT")
+        return done(request, *arguments, **fields)
+
+    async def stay_silent(commit, home, attempt, until_ms=0):
+        spare_ms.append(commit._deadline_ms - (until_ms or commit._deadline_ms))
+        return await decline(commit, home, attempt, 1)  # a deadline that has passed
+
+    done, decline, spare_ms = replies.done, _Commit._decline, []
+    client.transact(transfer("a", "b"))
+    monkeypatch.setattr(replies, "done", lose_the_verdict)
+    monkeypatch.setattr(_Commit, "_decline", stay_silent)
+    client.transact(transfer("a", "b"))
+    assert len(spare_ms) == 1 and spare_ms[0] > 0 and balances(client, "ab") == [98, 102]
+
+
 def test_the_time_limit_of_a_commit_includes_the_attempt_of_the_router(client, monkeypatch):
     def refuse_the_router(request, *arguments, **fields):
         if request.kind == PREPARE and request.call % 2:
