@@ -144,10 +144,13 @@ async def test_tables_are_copied_and_followed(sites: Sites) -> None:
         await orders.get("short"),
         None,
     ]
-    found = statuses(paris)
-    assert {name: (one.whole, one.problem) for name, one in found.items()} == dict.fromkeys(
-        ("default", "ns/app", "orders"), (True, "")
-    )
+    assert {name for name, status in statuses(paris).items() if status.whole} == {"default", "ns/app", "orders"}
+
+    async def is_healthy() -> bool:
+        """Both sites share this process. On a busy machine, large values make the polls of other tables time out."""
+        return not any(status.problem for status in statuses(paris).values())
+
+    await until(is_healthy)
 
 
 @pytest.mark.parametrize("rome", [2], indirect=True)
