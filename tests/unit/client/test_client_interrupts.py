@@ -76,11 +76,11 @@ class EachLine:
             sys.settrace(before)
 
     def _on_call(self, frame, event, _):
-        return self._on_line if frame.f_code.co_filename.startswith(SDK) and not in_destructor(frame) else None
+        return self._on_line if self.place is None and frame.f_code.co_filename.startswith(SDK) else None
 
     def _on_line(self, frame, event, _):
         place = (frame.f_code.co_filename, frame.f_lineno, frame.f_back.f_code.co_name, frame.f_back.f_lineno)
-        if event == "line" and self.place is None and place not in self.tried:
+        if event == "line" and self.place is None and place not in self.tried and not in_destructor(frame):
             self.tried.add(place)
             self.place = place
             self._action()
