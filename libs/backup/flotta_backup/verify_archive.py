@@ -27,6 +27,7 @@ from flotta_backup.pitr.plan import Wanted, make_plan, newest_ms
 from flotta_backup.pitr.reading import ArchiveReader, FileCorrupt
 from flotta_backup.pitr.restore_points import RestorePoint
 from flotta_backup.pitr.timeline import NEVER
+from flotta_backup.pitr.transaction_gaps import all_gaps
 from flotta_backup.stores.places import in_s3, parse_s3
 from flotta_backup.stores.s3 import open_s3
 from flotta_backup.stores.s3_settings import S3Settings
@@ -103,7 +104,7 @@ class StoredArchive:
     @property
     def what(self) -> str:
         coverage = self._coverage
-        gaps = f", with {count(len(coverage.gaps), 'gap')}" if coverage.gaps else ""
+        gaps = f", with {count(number, 'gap')}" if (number := len(all_gaps(coverage))) else ""
         return f"an archive from {RestorePoint(coverage.from_ms)} to {RestorePoint(coverage.until_ms)}{gaps}"
 
     def _check_changes(self, name: ChangesName, wrong: str) -> FileFound:

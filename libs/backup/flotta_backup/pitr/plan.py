@@ -131,6 +131,16 @@ def _settle(coverage: Coverage, wanted: Wanted, plan: Plan) -> list[Precondition
     return [_unsettled(coverage, wanted, plan, lacking)] if lacking else []
 
 
+def unsettled_tables(coverage: Coverage, until_ms: int) -> set[str]:
+    """The ids of the tables whose dumps make `_settle` refuse a restore of all tables to this time."""
+    listed, moment = tables_at(coverage, until_ms)[0], RestorePoint(until_ms)
+    tables = [PlannedTable(table, _proven_starts(coverage, table.table_id, until_ms)) for table in listed]
+    choices = list(_older_choices(coverage, Wanted(moment, moment), tables))
+    folders = [{need.folder for need in needs if not need.is_archived} for _, needs in choices]
+    starts = (need.start for need in choices[-1][1] if need.folder == need.start.folder)
+    return {start.table_id for start in starts if start.folder in folders[-1]} if all(folders) else set()
+
+
 def _older_choices(
     coverage: Coverage, wanted: Wanted, tables: list[PlannedTable]
 ) -> Iterator[tuple[list[PlannedTable], list[Settling]]]:

@@ -10,6 +10,7 @@ from flotta_backup.pitr.plan import NotYet, catalog_fault, starts_of, tables_at
 from flotta_backup.pitr.reading import ArchiveReader
 from flotta_backup.pitr.restore_points import RestorePoint
 from flotta_backup.pitr.timeline import NEVER
+from flotta_backup.pitr.transaction_gaps import all_gaps
 
 from flotta_admin.backups.archiver.report import ArchiveReport
 from flotta_admin.backups.saved_backups import SavedBackup
@@ -40,7 +41,7 @@ def archive(report: ArchiveReport, coverage: Coverage, tables: Mapping[str, str]
                 until_ms=None if gap.until_ms == NEVER else gap.until_ms,
                 why=gap.why,
             )
-            for gap in coverage.gaps
+            for gap in all_gaps(coverage)
         ],
         waiting=sorted(waiting),
         full_backup_ms=min(map(coverage.saved_ms, names), default=0) or None,
