@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from flotta_admin.backups.archiver.retention import Full, too_old
 from flotta_backup.format.names import ChangesName, FullBackupName, StateName
 
@@ -44,6 +46,12 @@ def test_a_table_without_a_newer_backup_keeps_its_old_one_until_it_was_dropped_l
     assert too_old(names, fulls, {"t1": NOW - 6 * DAY}, NOW, 7 * DAY) == []
     dropped = {"t1": NOW - 8 * DAY}
     assert too_old(names, fulls, dropped, NOW, 7 * DAY) == [*reversed(files(fulls[:1])), changes(20)]
+
+
+def test_of_overlapping_backups_the_one_that_began_last_stays_too() -> None:
+    slow = full(8, "t1")
+    fulls = [full(9, "t1"), slow, replace(full(7.99, "t1", run="3c4d"), ended_ms=slow.ended_ms - 1)]
+    assert set(too_old(files(fulls), fulls, {}, NOW, 7 * DAY)) == set(files(fulls[:1]))
 
 
 def test_remains_and_old_states_go_and_foreign_files_stay() -> None:

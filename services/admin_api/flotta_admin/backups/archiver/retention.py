@@ -108,13 +108,16 @@ def _stored_ms(name: ChangesName | FullBackupName | StateName) -> int:
 
 def _needed(fulls: Iterable[Full], dropped: Mapping[str, int], horizon_ms: int) -> set[str]:
     kept: set[str] = set()
-    newest: dict[str, Full] = {}  # before the horizon, by table id
+    older: dict[str, list[Full]] = {}  # before the horizon, by table id
     for one in fulls:
         if one.ended_ms > horizon_ms:
             kept.add(str(one.name))
             continue
         for table_id in one.tables:
             if dropped.get(table_id, horizon_ms) >= horizon_ms:
-                before = newest.get(table_id)
-                newest[table_id] = one if before is None or one.ended_ms > before.ended_ms else before
-    return kept | {str(one.name) for one in newest.values()}
+                older.setdefault(table_id, []).append(one)
+    # Backups of two archivers may overlap. If the one that began last were deleted, its archiver would report a loss.
+    for backups in older.values():
+        kept.add(str(max(backups, key=lambda full: full.ended_ms).name))
+        kept.add(str(max(backups, key=lambda full: (full.begun_ms, full.ended_ms)).name))
+    return kept
