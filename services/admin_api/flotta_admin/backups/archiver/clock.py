@@ -5,6 +5,7 @@ from __future__ import annotations
 from statistics import median_low
 from typing import Final, Literal
 
+from flotta_backup.pitr.timeline import CLOCKS_DIFFER_MS
 from flotta_runtime.clock import Clock
 
 AGREE_MS: Final = 5_000
@@ -27,6 +28,15 @@ class ArchiveClock:
         """The median of the three; None while only two are known, and they disagree."""
         times = self._times()
         return None if len(times) == 2 and abs(times[0] - times[1]) > AGREE_MS else median_low(times)
+
+    def translate_ms(self, time_ms: int, asked_ms: int) -> int | None:
+        """The cluster's time at which another clock showed `time_ms` (0: unknown), during a request that began at the
+        monotonic time `asked_ms` and has just ended. None if that clock is wrong and the request was slow."""
+        now_ms, taken_ms = self.cluster_ms(), self.monotonic_ms() - asked_ms
+        if now_ms is None or not time_ms:
+            return now_ms
+        nearest_ms = min(max(time_ms, now_ms - taken_ms), now_ms)
+        return None if min(abs(nearest_ms - time_ms), taken_ms) > CLOCKS_DIFFER_MS else nearest_ms
 
     def wall_ms(self) -> int:
         """This machine's time, but never ahead of the others. That would promise changes which the archive does not

@@ -88,10 +88,12 @@ class ArchiveRounds:
     async def _read_catalog(self) -> None:
         """Tables count only if they were the same before the coordinators answered and at their version of the map."""
         tables = await self._following.tables_at(0)
+        asked_ms = self._clock.monotonic_ms()
         news = await self._coordinators.dated_credentials()
         date, last = news.date, self._catalog
         self._clock.compare("coordinators", date.time_ms)
-        time_ms = self._clock.cluster_ms()
+        # The permissions held at this time, but may have changed while the reply was under way.
+        time_ms = self._clock.translate_ms(max(date.time_ms, date.access_changed_ms), asked_ms)
         if time_ms is None or await self._following.tables_at(date.map_version) is not tables:
             return
         changed_ms = date.access_changed_ms and time_ms - max(0, date.time_ms - date.access_changed_ms)

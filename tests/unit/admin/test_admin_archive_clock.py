@@ -1,0 +1,19 @@
+"""A slow reply does not move the time at which the coordinators confirmed tables and permissions."""
+
+import pytest
+from flotta_admin.backups.archiver.clock import ArchiveClock
+from manual_clock import ManualClock
+
+
+@pytest.mark.parametrize(
+    ("skew_ms", "taken_ms", "error_ms"),
+    [(0, 5, 0), (0, 1_400, 0), (-300, 1_400, 0), (-60_000, 5, 0), (60_000, 5, 5), (60_000, 1_400, None)],
+)
+def test_a_reading_at_the_start_of_a_request(skew_ms, taken_ms, error_ms):
+    machine = ManualClock(wall_ms=1_000_000, monotonic_ms=7)
+    clock = ArchiveClock(machine)
+    clock.compare("nodes", 1_000_000)
+    machine.advance(taken_ms)
+    clock.compare("coordinators", 1_000_000 + skew_ms)
+    assert clock.translate_ms(1_000_000 + skew_ms, 7) == (None if error_ms is None else 1_000_000 + error_ms)
+    assert clock.translate_ms(0, 7) == machine.wall_ms(), "an earlier release sends no time"
