@@ -70,8 +70,8 @@ async def reserve_reached(cluster):
 
 
 async def disk_slow(cluster):
-    """Each sync takes 200 ms: requests to a named table are slow."""
-    async with delayed_syncs(cluster, 200):
+    """Each sync takes 350 ms: requests to a named table are slow."""
+    async with delayed_syncs(cluster, 350):  # each get starts 200 ms after a put, and waits for the rest of its sync
         yield "FlottaDiskSlow node-1", GET, PUT
 
 
