@@ -139,8 +139,8 @@ class Timeline:
                 for full in self._fulls_between(before, listing):
                     for saved in full.tables:
                         lives.setdefault(saved.table_id, Life(ListedTable.of(saved), since_ms, 0)).gone_ms = until_ms
-                for table in before.tables if before else ():
-                    lives[table.table_id].gone_ms = until_ms
+                for table in before.tables if before else ():  # where periods overlap, the first counts, as in `at`
+                    lives[table.table_id].gone_ms = max(until_ms, since_ms + 1)
                 for table in listing.tables if listing else ():
                     lives.setdefault(table.table_id, Life(table, since_ms, 0)).table = table
             before = listing
