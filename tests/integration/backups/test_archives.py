@@ -166,7 +166,8 @@ async def test_lost_history_is_named_and_a_new_full_backup_ends_the_gap(tmp_path
         found = await archived(cluster, lambda found: bool(found["gaps"]) and bool(found["gaps"][0]["until_ms"]))
         (gap,) = found["gaps"]
         assert (gap["table"], "the history of shard-0 begins after" in gap["why"]) == ("default", True), gap
-        assert gap["from_ms"] <= stopped_ms <= gap["until_ms"]
+        assert gap["from_ms"] <= stopped_ms
+        assert (await cluster.client.get("k4")).update_time_ms < gap["until_ms"]  # the last write, by the node's clock
         await writer.put("last", "value")
         await archived(cluster)
         archive = contents(cluster)
