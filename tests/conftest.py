@@ -107,6 +107,14 @@ def _transport_of(item: pytest.Item) -> object:
 
 
 @pytest.fixture
+def without_gc() -> Iterator[None]:
+    """For tests that inject exceptions. Python drops one that arrives in a finalizer of another test's garbage."""
+    gc.disable()
+    yield
+    gc.enable()
+
+
+@pytest.fixture
 def behind_a_web_proxy(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     """The environment names a proxy for the web, which refuses everybody."""
     from web_proxy import web_proxy

@@ -5,6 +5,7 @@ Each test ends by itself or by the time limit: a lost wake-up is a call that wai
 
 import contextlib
 import ctypes
+import queue
 import random
 import signal
 import socket
@@ -67,36 +68,38 @@ class Interrupted(Exception):
     pass
 
 
-def test_a_thread_that_is_interrupted_gives_its_job_back(client):
+def test_a_thread_that_is_interrupted_gives_its_job_back(client, without_gc):
     """As Ctrl-C does to the main thread: the exception may come at any point of a call."""
-    stop, done, interrupted = threading.Event(), [], []
+    stop, done, rounds = threading.Event(), [], range(40)
+    ready = queue.SimpleQueue()  # runs no Python code that the exception could corrupt
 
     def call():
         while not stop.is_set():
             done.append(client.get("first").value)
 
     def call_and_be_interrupted():
+        for _ in rounds:
+            with pytest.raises(Interrupted):
+                call_until_stopped()
+
+    def call_until_stopped():
+        ready.put(True)
         while not stop.is_set():
-            try:
-                while True:
-                    client.get("none")
-            except Interrupted:
-                interrupted.append(1)
+            client.get("none")
 
     threads = [threading.Thread(target=call) for _ in range(5)]
     victim = threading.Thread(target=call_and_be_interrupted)
     for thread in (victim, *threads):
         thread.start()
-    for count in range(40):
-        stop.wait(0.005)
-        if count == 39:
-            stop.set()
-        ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(victim.ident), ctypes.py_object(Interrupted))
-        end_s = time.monotonic() + 15
-        while len(interrupted) <= count:
-            assert time.monotonic() < end_s
-            time.sleep(0.002)
-    joined((victim, *threads))
+    try:
+        for _ in rounds:
+            ready.get(timeout=15)
+            time.sleep(0.005)
+            ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(victim.ident), ctypes.py_object(Interrupted))
+        joined([victim])
+    finally:
+        stop.set()
+    joined(threads)
     assert set(done) == {b"1"}
 
 

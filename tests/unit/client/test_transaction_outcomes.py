@@ -3,6 +3,7 @@
 import asyncio
 import ctypes
 import json
+import queue
 import signal
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -165,15 +166,24 @@ def test_an_error_in_response_to_a_signal_reaches_the_caller(strike):
         run_with_conflict(fail)
 
 
-def test_an_exception_from_another_thread_reaches_the_caller():
+def test_an_exception_from_another_thread_reaches_the_caller(without_gc):
+    """The exception must not arrive inside `threading`, which it would corrupt. SimpleQueue runs no Python code."""
+    victims = queue.SimpleQueue()
+
+    def interrupt():
+        victim = ctypes.c_ulong(victims.get(timeout=60))
+        ctypes.pythonapi.PyThreadState_SetAsyncExc(victim, ctypes.py_object(SoftTimeLimitError))
+
     def fail():
-        arguments = (ctypes.c_ulong(threading.get_ident()), ctypes.py_object(SoftTimeLimitError))
-        threading.Thread(target=ctypes.pythonapi.PyThreadState_SetAsyncExc, args=arguments).start()
+        victims.put(threading.get_ident())
         while True:
             pass
 
+    thread = threading.Thread(target=interrupt)
+    thread.start()
     with pytest.raises(SoftTimeLimitError):
         run_with_conflict(fail)
+    thread.join()
 
 
 async def times_out():
