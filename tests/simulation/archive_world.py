@@ -23,7 +23,7 @@ from archive_model import KEYS, ArchiveModel, restore
 from archive_store import Bucket, SimStore
 from calm_cluster import CalmCluster, calm
 from cluster_sim.world import Cluster, run_to_result
-from flotta_admin.backups.archiver import archiver, retention
+from flotta_admin.backups.archiver import archiver, follower, retention
 from flotta_admin.backups.overview import look_at_archive
 from flotta_admin.cluster.coordinator import CoordinatorClient
 from flotta_admin.models.archive import Archive
@@ -190,6 +190,8 @@ class ArchiveWorld:
     def _check_no_gap(self, offer: Archive) -> None:
         """Some replica has every change. A recent gap may only mean that a full backup was stored before them."""
         for gap in offer.gaps:
+            if gap.until_ms is None and gap.why == follower.NOT_READ:
+                continue  # after a restart; `_recover` checks that the archiver catches up
             is_dropped = any(gap.from_ms - DROP_MS < at < (gap.until_ms or 0) + DROP_MS for at in self._drops)
             is_excused = gap.table in self._merged or "no earlier full backup" in gap.why
             is_old = (gap.until_ms or 0) < (offer.until_ms or 0) - CATCH_UP_MS

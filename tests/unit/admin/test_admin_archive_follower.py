@@ -86,6 +86,17 @@ def test_a_full_answer_is_followed_by_the_next_request_at_once(world: World) -> 
     assert [request.changes.after for _, request in world.sent] == [11]
 
 
+def test_the_write_rate_is_blamed_only_after_the_shard_has_answered(world: World) -> None:
+    def reasons() -> list[str]:
+        return [shard.why for shard in world.follower.covered(WALL_MS + 2 * BEHIND_MS)[1]]
+
+    assert reasons() == ["the archiver has not read its latest changes yet"]
+    ((_, first),) = world.tick(2 * BEHIND_MS)
+    assert reasons() == ["the archiver has not read its latest changes yet"]
+    world.reply(first, value=changes(11, newest=500))
+    assert reasons() == ["its changes arrive faster than they can be archived"]
+
+
 def test_while_there_is_no_room_answers_are_dropped_and_nobody_is_asked(world: World) -> None:
     ((_, first),) = world.tick()
     world.has_room = False

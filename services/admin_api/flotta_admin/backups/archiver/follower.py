@@ -36,6 +36,8 @@ ANSWER_BYTES_MAX: Final = 1 << 20
 PAUSE_MS: Final = 250
 PAUSE_MS_MAX: Final = 5_000
 REPLICA_TRIES: Final = 3  # for each other replica that fails to answer
+NOT_READ: Final = "the archiver has not read its latest changes yet"
+TOO_FAST: Final = "its changes arrive faster than they can be archived"
 
 Send = Callable[[str, list[Operation]], None]
 """(address of a node, requests)"""
@@ -177,7 +179,7 @@ class Follower:
             if chain.covered_ms >= wall_ms - BEHIND_MS:
                 least = min(least, chain.covered_ms)
                 continue
-            why = (shard.why if shard is not None else "") or "its changes arrive faster than they can be archived"
+            why = NOT_READ if shard is None else shard.why or (TOO_FAST if shard.has_answered else NOT_READ)
             behind.append(Behind(**key._asdict(), since_ms=chain.covered_ms, why=why))
         return least, behind
 
