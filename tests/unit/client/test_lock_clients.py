@@ -116,26 +116,32 @@ def test_a_forked_child_ends_nothing_that_its_parent_opened(client: Noted) -> No
 
 def test_one_thread_speaks_for_all_locks_and_ends_with_the_last(client: Noted) -> None:
     before = set(threading.enumerate())
-    barrier = threading.Barrier(12)
-    speaking: set[threading.Thread] = set()
+    barrier = threading.Barrier(13, timeout=60)
 
     def work() -> None:
         barrier.wait()
         with client.lock("app", "jobs"):
             barrier.wait()
-            speaking.update(threading.enumerate())
             barrier.wait()
 
+    def wait_for_other_threads(count: int) -> None:
+        """Threads that lost the race to keep the schedule need a moment to end."""
+        end_s = time.monotonic() + 30
+        while len(others := set(threading.enumerate()) - before - set(workers)) != count:
+            assert time.monotonic() < end_s, others
+            time.sleep(0.005)
+
     for _ in range(2):  # the last lock of one round is not that of the client
-        speaking.clear()
         workers = [threading.Thread(target=work) for _ in range(12)]
         for thread in workers:
             thread.start()
+        barrier.wait()
+        barrier.wait()
+        wait_for_other_threads(1)
+        barrier.wait()
         for thread in workers:
             thread.join()
-        (speaker,) = speaking - before - set(workers)
-        speaker.join(10)
-        assert set(threading.enumerate()) <= before
+        wait_for_other_threads(0)
 
 
 def test_a_newer_acquisition_takes_the_place_of_a_lost_one(client: Noted) -> None:
