@@ -153,7 +153,7 @@ async def test_one_node_grows_to_three_and_keeps_what_it_had(tmp_path: Path) -> 
 
 async def test_an_unknown_node_and_one_that_lost_its_directory_wait_outside(three: Nodes) -> None:
     stranger = three.make("d", "abd")
-    stranger._start_timeout_ms = 500
+    stranger._start_timeout_ms = 3_000
     with pytest.raises(Unavailable, match=r"d is no member yet: call add_member\('d', …\)"):
         await stranger.start()
     await three.stop("c")

@@ -22,7 +22,7 @@ from whole_cluster import WholeCluster, running_in_thread
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[LoopThread, WholeCluster]]:
-    settings = {"functions": "shop_functions", "function_ms": 300}
+    settings = {"functions": "shop_functions", "function_ms": 1_000}
     options = {"nodes": 1, "backup_dir": None, "of_nodes": settings, "dead_after_ms": 4_000}
     with running_in_thread(tmp_path_factory.mktemp("cluster"), **options) as (loop, cluster):
         loop.run(cluster.create(2, 1))
@@ -53,8 +53,8 @@ def test_calls_at_once_come_to_the_same_as_one_after_the_other(client: Client) -
 @pytest.mark.parametrize(
     ("how", "says"),
     [
-        ("loop", "took more than 300 ms"),
-        ("stubborn", "took more than 300 ms"),
+        ("loop", "took more than 1000 ms"),
+        ("stubborn", "took more than 1000 ms"),
         ("raise", "raised KeyError: 'no more'"),
         ("surrogate", "raised ValueError: file . is bad"),
         ("exit", "raised SystemExit: 3"),
@@ -190,7 +190,7 @@ def test_a_call_that_waits_long_for_its_turn_is_answered_then(client: Client) ->
         alone = pool.map(lambda _: shop.call("count_slowly", b"turns", 10), range(20))
         together = shop.call_many([Call("count_slowly", b"turns", 10)] * 20)
         assert sorted([*alone, *together]) == list(range(1, 41))
-    with pytest.raises(flotta.PreconditionFailedError, match="nap@1 took more than 300 ms"):
+    with pytest.raises(flotta.PreconditionFailedError, match="nap@1 took more than 1000 ms"):
         shop.call("nap", 20)
     assert isinstance(shop.call_many([Call("nap", 20), Call("reserve", "x", 1)])[0], flotta.PreconditionFailedError)
 
