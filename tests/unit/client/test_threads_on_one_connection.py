@@ -83,6 +83,7 @@ def test_a_thread_that_is_interrupted_gives_its_job_back(client, without_gc):
                 call_until_stopped()
 
     def call_until_stopped():
+        client.get("none")  # reconnects first: a thread that this one has just started could get its exception
         ready.put(True)
         while not stop.is_set():
             client.get("none")
