@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import errno
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager
 from itertools import islice
 
 from flotta_consensus.api import StateDamaged
@@ -35,15 +35,25 @@ def translated(error: Exception, doing: str) -> Exception:
     return error
 
 
-@contextmanager
-def disk_errors(doing: str, translate: Callable[[Exception, str], Exception] = translated) -> Iterator[None]:
-    """Raises what `translate` makes of an error inside. Too slow to be used once per row."""
-    try:
-        yield
-    except Exception as error:
-        if isinstance(error, OSError):  # raised from itself, it would keep its frames alive, and the views in them
-            raise
-        raise translate(error, doing) from error
+class disk_errors:
+    """Raises what `translate` makes of an error inside. Too slow to be used once per row.
+
+    With `@contextmanager`, Python 3.12 and later would put the error into a reference cycle. The views in its frames
+    would then keep files open until the next garbage collection."""
+
+    __slots__ = ("_doing", "_translate")
+
+    def __init__(self, doing: str, translate: Callable[[Exception, str], Exception] = translated) -> None:
+        self._doing = doing
+        self._translate = translate
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        # An OSError that is raised from itself would be a cycle too.
+        if isinstance(error, Exception) and not isinstance(error, OSError):
+            raise self._translate(error, self._doing) from error
 
 
 class ReadErrors:
