@@ -2,14 +2,12 @@
 //!
 //! Invariant: the home, its key and the fingerprint are those of Python, which may get a retry of the request.
 
-use crate::kv::entry::FINGERPRINT_BYTES;
+use crate::kv::entry::{blake2b, FINGERPRINT_BYTES};
 use crate::kv::txn::SimpleTxn;
 use crate::plain::context::Context;
 use crate::plain::message::{bytes_in, once, put_bytes, put_number, Fields};
 use crate::plain::request::Limits;
 use crate::plain::routes::{Route, Table};
-use blake2::digest::CustomizedInit;
-use blake2::{Blake2b128, Digest};
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -64,7 +62,7 @@ impl<'a> CommitRequest<'a> {
             put_bytes(&mut table, 2, txn);
             put_bytes(&mut whole, 1, &table);
         }
-        Blake2b128::new_customized(b"cross-shard").chain_update(whole).finalize().into()
+        blake2b(b"cross-shard", [&whole[..]])
     }
 
     /// The parts, the home's first, and the field `tables` of the response.

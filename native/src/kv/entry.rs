@@ -3,9 +3,6 @@
 //! `Write::of` returns `None` for another command, another format or an unknown flag, and for an entry that ends before
 //! its value.
 
-use blake2::digest::consts::U16;
-use blake2::{Blake2b, Digest};
-
 /// The first byte of an entry. An entry has: format, stamp, length of the name, name. The arguments follow:
 /// flags, epoch, ttl, version, length of the key, length of the request id, key, request id, fingerprint
 /// (only with a request id), value.
@@ -55,12 +52,16 @@ pub fn head(stamp_ms: u64, name: &[u8], flags: u8, epoch: u64, more_bytes: usize
 /// Distinguishes two payloads with the same request id. `args`: the arguments in front of the fingerprint. The epoch
 /// is no part of the payload.
 fn fingerprint(args: &[u8], value: &[u8]) -> [u8; FINGERPRINT_BYTES] {
-    let mut hash = Blake2b::<U16>::new();
-    hash.update(&args[..EPOCH_AT - ARGS_AT]);
-    hash.update([0; TTL_AT - EPOCH_AT]);
-    hash.update(&args[TTL_AT - ARGS_AT..]);
-    hash.update(value);
-    hash.finalize().into()
+    blake2b(b"", [&args[..EPOCH_AT - ARGS_AT], &[0; TTL_AT - EPOCH_AT], &args[TTL_AT - ARGS_AT..], value])
+}
+
+/// Python's `hashlib.blake2b(b"".join(chunks), digest_size=16, person=person)`.
+pub fn blake2b<'a>(person: &[u8], chunks: impl IntoIterator<Item = &'a [u8]>) -> [u8; FINGERPRINT_BYTES] {
+    let mut state = blake2b_simd::Params::new().hash_length(FINGERPRINT_BYTES).personal(person).to_state();
+    for chunk in chunks {
+        state.update(chunk);
+    }
+    state.finalize().as_bytes().try_into().expect("the hash has the requested length")
 }
 
 /// `ttl_ms` 0: the row never expires. `if_version_equals` 0: the version does not matter.

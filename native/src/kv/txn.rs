@@ -4,11 +4,9 @@
 //! Invariant: a transaction that `txn_checks.py` refuses is not simple, except for the size of its values. Nor is one
 //! that protobuf would serialise differently, so that its fingerprint is the same on every path to the log.
 
-use super::entry::{head, FINGERPRINT_BYTES, KEY_BYTES_MAX, TTL_MS_MAX};
+use super::entry::{blake2b, head, KEY_BYTES_MAX, TTL_MS_MAX};
 use super::stored::{data_key, expiry_key, Head, ROW_HEAD};
 use crate::plain::message::{put_bytes, put_head, put_number, Fields};
-use blake2::digest::consts::U16;
-use blake2::{Blake2b, Digest};
 
 pub const PARTS_MAX: usize = 16;
 const BYTES_MAX: usize = 64 << 10;
@@ -200,13 +198,9 @@ pub fn txn_entry(stamp_ms: u64, epoch: u64, key: &[u8], request_id: &[u8], txn: 
     entry.extend([key, request_id].iter().flat_map(|part| (part.len() as u16).to_be_bytes()));
     entry.extend_from_slice(key);
     if !request_id.is_empty() {
-        let mut hash = Blake2b::<U16>::new();
-        for part in [b"txn", key, request_id, txn] {
-            hash.update((part.len() as u64).to_be_bytes());
-            hash.update(part);
-        }
+        let fields = [b"txn", key, request_id, txn].map(|field| ((field.len() as u64).to_be_bytes(), field));
         entry.extend_from_slice(request_id);
-        entry.extend_from_slice(&<[u8; FINGERPRINT_BYTES]>::from(hash.finalize()));
+        entry.extend_from_slice(&blake2b(b"", fields.iter().flat_map(|(length, field)| [length, *field])));
     }
     entry.extend_from_slice(txn);
     entry
