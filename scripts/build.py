@@ -11,7 +11,9 @@ because it runs before anything is installed.
 from __future__ import annotations
 
 import argparse
+import ast
 import contextlib
+import functools
 import os
 import re
 import signal
@@ -19,6 +21,7 @@ import subprocess
 import sys
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
@@ -31,7 +34,12 @@ MANIFEST = ROOT / "native" / "Cargo.toml"
 NATIVE_PROJECT = MANIFEST.with_name("pyproject.toml")
 WHEELS = {"release": ROOT / "build" / "native", "quick": ROOT / "build" / "native-quick"}
 PACKAGES_STAMP, NATIVE_STAMP = VENV / ".packages", VENV / ".native"
-TELL_EVERY_S = 10
+PROGRESS_EVERY_S = 10
+UV_FLAGS = {"cert": "--cert", "find-links": "--find-links", "index-url": "--default-index"}
+IRRELEVANT_PIP_SETTINGS = {
+    *("break-system-packages", "cache-dir", "compile", "default-timeout", "disable-pip-version-check", "no-cache-dir"),
+    *("progress-bar", "require-virtualenv", "retries", "root-user-action", "timeout"),
+}
 
 
 class BuildError(Exception):
@@ -78,14 +86,46 @@ def stamped(path: Path) -> str:
     return path.read_text().strip() if path.exists() else ""
 
 
-def run(*words: str | Path) -> None:
+def run(*words: str | Path) -> str:
     done = subprocess.run([str(word) for word in words], cwd=ROOT, capture_output=True, text=True, check=False)
     if done.returncode != 0:
         raise BuildError(f"{' '.join(str(word) for word in words)} failed:\n{done.stdout}{done.stderr}")
+    return done.stdout
 
 
 def pip(*words: str | Path) -> None:
-    run(PYTHON, "-m", "pip", "install", "--quiet", "--disable-pip-version-check", *words)
+    run(PYTHON, "-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--no-compile", *words)
+
+
+def uv_options(pip_config: str) -> list[str] | None:
+    """Translates the output of `pip config list`, because uv does not read pip's settings. None if uv would ignore one
+    that matters, or would show a password in the process list."""
+    settings: dict[str, str] = {}
+    for section in ("global", "install", ":env:"):  # later ones take precedence
+        settings.update(re.findall(rf"^{section}\.([\w-]+)=(.*)$", pip_config, re.MULTILINE))
+    options = []
+    for name in sorted(settings.keys() - IRRELEVANT_PIP_SETTINGS):
+        value = ast.literal_eval(settings[name])
+        if name not in UV_FLAGS or "@" in value:
+            return None
+        options += [f"{UV_FLAGS[name]}={item}" for item in (value.split() if name == "find-links" else [value])]
+    return options
+
+
+@functools.cache
+def pip_config() -> str:
+    return run(PYTHON, "-m", "pip", "config", "list")
+
+
+def install(*words: str | Path) -> None:
+    """Prefers uv, because pip would take a minute of CPU time from the compiler."""
+    if (options := uv_options(pip_config())) is not None:
+        try:
+            run(VENV / "bin" / "uv", "pip", "install", "--quiet", "--no-config", "--python", PYTHON, *options, *words)
+            return
+        except BuildError as error:
+            say(f"installing with pip, because {error}")
+    pip(*words)
 
 
 def say(text: str) -> None:
@@ -95,13 +135,13 @@ def say(text: str) -> None:
 class Native:
     """Compiles the native half with maturin, in a separate process."""
 
-    def __init__(self, kind: str) -> None:
+    def __init__(self, kind: str, crates: int) -> None:
         self._kind = kind
         self._began = time.monotonic()
         self._compiled = 0
         self._said: list[str] = []
         self._over = threading.Event()
-        self._total = self._crates()
+        self._total = crates
         WHEELS[kind].mkdir(parents=True, exist_ok=True)
         for old in WHEELS[kind].glob("*.whl"):
             old.unlink()
@@ -117,13 +157,13 @@ class Native:
             text=True,
             start_new_session=True,
         )
-        self._threads = [threading.Thread(target=work, daemon=True) for work in (self._read, self._tell)]
+        self._threads = [threading.Thread(target=work, daemon=True) for work in (self._read, self._report_progress)]
         for thread in self._threads:
             thread.start()
 
     @staticmethod
-    def _crates() -> int:
-        """The number of crates, if all have to be compiled."""
+    def fetch_crates() -> int:
+        """Downloads the missing crates. Returns how many a first build compiles."""
         words = ["cargo", "tree", "--locked", "--manifest-path", str(MANIFEST), "--edges", "normal,build"]
         done = subprocess.run([*words, "--prefix", "none"], cwd=ROOT, capture_output=True, text=True, check=False)
         if done.returncode != 0:
@@ -136,8 +176,8 @@ class Native:
                 self._said.append(line)
                 self._compiled += line.lstrip().startswith("Compiling ")
 
-    def _tell(self) -> None:
-        while not self._over.wait(TELL_EVERY_S):
+    def _report_progress(self) -> None:
+        while not self._over.wait(PROGRESS_EVERY_S):
             say(f"native half: {self._compiled} of {self._total} crates begun, {self._seconds()} s")
 
     def _seconds(self) -> int:
@@ -158,24 +198,28 @@ class Native:
             thread.join()
         if code != 0:
             raise BuildError(f"the native extension does not compile:\n{''.join(self._said[-60:])}")
-        pip("--no-deps", "--force-reinstall", *WHEELS[self._kind].glob("*.whl"))
+        install("--no-deps", "--force-reinstall", *WHEELS[self._kind].glob("*.whl"))
         say(f"native extension: compiled and installed after {self._seconds()} s")
 
 
 def install_packages() -> None:
     began = time.monotonic()
-    pip("--upgrade", "pip")
-    pip("--requirement", "constraints.txt")
-    pip("--no-build-isolation", "--no-deps", "--editable", ".")
+    install("--upgrade", "pip")
+    install("--requirement", "constraints.txt")
+    install("--no-build-isolation", "--no-deps", "--editable", ".")
     say(f"Python packages: installed after {time.monotonic() - began:.0f} s")
 
 
-def build(kind: str) -> None:
+def install_build_tools() -> None:
     if not PYTHON.exists():
         run(sys.executable, "-m", "venv", VENV)
+    pip("--constraint", "constraints.txt", "maturin", "uv")
+
+
+def build(kind: str) -> None:
     write_versions()
     packages, native = digest(package_sources()), digest(native_sources())
-    packages_due = stamped(PACKAGES_STAMP) != packages
+    packages_due = stamped(PACKAGES_STAMP) != packages or not PYTHON.exists()
     native_due = stamped(NATIVE_STAMP) not in {f"release {native}", f"{kind} {native}"}
     if not any(list(WHEELS[one].glob("*.whl")) for one in {kind, "release"}):
         native_due = True  # images and other environments install the wheel
@@ -183,11 +227,12 @@ def build(kind: str) -> None:
     try:
         if native_due:
             NATIVE_STAMP.unlink(missing_ok=True)
-            pin = re.search(r"^maturin==\S+", (ROOT / "constraints.txt").read_text(), re.MULTILINE)
-            if pin is None:
-                raise BuildError("constraints.txt lacks a version of maturin")
-            pip(pin.group())
-            compiling = Native(kind)
+            with ThreadPoolExecutor() as pool:
+                crates = pool.submit(Native.fetch_crates)
+                install_build_tools()
+            compiling = Native(kind, crates.result())
+        elif packages_due:
+            install_build_tools()
         if packages_due:
             PACKAGES_STAMP.unlink(missing_ok=True)
             install_packages()
