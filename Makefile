@@ -15,9 +15,11 @@ EXTRA_WORKERS := 3
 DEFAULT_WORKERS = $$(python3 -c 'import os; print(min(16, len(os.sched_getaffinity(0)) + $(EXTRA_WORKERS)))')
 # A worker crash aborts the run. Replacing the worker would retry its test, or hang.
 SIDE_BY_SIDE = --numprocesses $(or $(WORKERS),$(DEFAULT_WORKERS)) --no-loadscope-reorder --max-worker-restart 0
+MARKER := not system
 SLOWEST := --durations 15 --durations-min 5
 COLLECT := $(PYTHON) -m pytest --collect-only --quiet --quiet
 
+.PHONY: test-full test-rest test-times test-select
 .PHONY: dev up stop test-quick test format run-cluster run-gateway bootstrap-cluster smoke-test cluster-status \
 	logs wipe-data setup build build-release built wheels proto sync-client clean test-system lint test-native \
 	test-python test-python-system compile-tests container-engine compose-test installing kvdb-sequences \
@@ -39,10 +41,10 @@ up: setup build run-cluster bootstrap-cluster smoke-test ## build, start and boo
 stop: ## stop the local cluster and keep its data
 	@python3 scripts/local_cluster.py stop
 
-test-quick: build ## run the fast tests that need no cluster
-	$(PYTHON) -m pytest $(SIDE_BY_SIDE) -m "not slow and not system" tests/unit tests/transcripts tests/in_process tests/releases
+test-quick: build ## run the tests of `make test` that need no cluster
+	$(PYTHON) -m pytest $(SIDE_BY_SIDE) -m fast tests/unit tests/transcripts tests/in_process tests/releases
 
-test: ## build, lint and run all tests that need only Python, Rust and a C compiler (no root)
+test: ## build, and run the fast suite; needs only what `make dev` needs
 	@python3 scripts/run_tests.py test
 
 format: build ## format all sources
@@ -107,6 +109,12 @@ clean: ## stop the cluster and delete all build output
 
 ##@ Tests
 
+test-full: ## run `make test`, then lint, the Rust tests and all other tests that need no root
+	@python3 scripts/run_tests.py test-full
+
+test-rest: ## run only what `make test-full` adds to `make test`
+	@python3 scripts/run_tests.py test-rest
+
 test-system: ## run the tests that need root or external programs, and install those; leaves test-only wheels in dist/wheels
 	@python3 scripts/run_tests.py test-system
 
@@ -120,8 +128,8 @@ lint: build ## check style, types and import rules
 test-native: ## run the Rust tests and clippy
 	scripts/test_native.sh
 
-test-python: build ## run the Python tests of `make test`; WORKERS=1 runs them serially
-	$(PYTHON) -m pytest $(SIDE_BY_SIDE) -m "not system" $(SLOWEST)
+test-python: compile-tests ## run the Python tests that need no root; MARKER=fast or full selects a suite, WORKERS=1 runs them serially
+	$(PYTHON) -m pytest $(SIDE_BY_SIDE) -m "$(MARKER)" $(SLOWEST)
 
 # Collect once, so that workers import only the files that have system tests.
 test-python-system: EXTRA_WORKERS := 2
@@ -129,9 +137,16 @@ test-python-system: build ## run the Python tests of `make test-system`, after i
 	set -o pipefail; files=$$($(COLLECT) -m system | tee build/collected | grep -o '^tests/.*\.py') || { cat build/collected; exit 1; }; \
 		$(PYTHON) -m pytest $(SIDE_BY_SIDE) -m system $(SLOWEST) $$files
 
-# Every worker imports all tests. Without this, each would also compile them.
+# Every worker imports all selected tests. Without this, each would also compile them on the first run.
 compile-tests: build
-	@$(COLLECT) >build/collected || { cat build/collected; exit 1; }
+	@stamp="$(VENV)/.compiled $(MARKER)"; [ "$$stamp" -nt $(VENV)/.packages ] || \
+		{ $(COLLECT) -m "$(MARKER)" >build/collected && touch "$$stamp"; } || { cat build/collected; exit 1; }
+
+test-times: build ## record the CPU time of new test files, or of FILES="a b", and add them to `make test` if they fit
+	$(PYTHON) -m scripts.select_tests times $(FILES)
+
+test-select: build ## measure all tests and choose the files of `make test` again (15 minutes; needs Python 3.12 or newer)
+	$(PYTHON) -m scripts.select_tests select
 
 container-engine:
 	@python3 scripts/compose_test.py --check

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Prints the missing tools that a build needs, and how to install them. `python`: checks only the tools for Python
-# packages. `test`, `test-system`: also those of that make target. Changes nothing.
+# packages. `test-full`, `test-system`: also those of that make target. Changes nothing.
 set -euo pipefail
 missing=0
 need() { # command, why, how
@@ -14,7 +14,7 @@ if [ "${1:-}" != python ]; then
     need cargo "Rust 1.85 or newer, for the native half" "rustup (https://rustup.rs) or your package manager"
     need cc "a C linker" "your package manager, e.g. apt-get install gcc"
 fi
-if [ "${1:-}" = test ]; then
+if [ "${1:-}" = test-full ]; then
     for component in clippy fmt; do
         cargo "$component" --version >/dev/null 2>&1 || {
             echo "missing: cargo $component, to lint the Rust code. Install it with: rustup component add clippy rustfmt" >&2
@@ -27,7 +27,7 @@ if [ "${1:-}" = test-system ]; then
     need patch "tests plant bugs with it" "your package manager, e.g. apt-get install patch"
     need go "for Go clients and tools" "your package manager, or https://go.dev/dl"
     if [ "$(id -u)" != 0 ]; then
-        echo '`make test-system` needs root, for containers, mounts and firewall rules; `make test` does not' >&2
+        echo '`make test-system` needs root, for containers, mounts and firewall rules; `make test-full` does not' >&2
         missing=1
     fi
 fi

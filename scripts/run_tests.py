@@ -1,7 +1,6 @@
-"""Runs the steps of `make test` or `make test-system`, and ends with one line of totals.
+"""Runs the steps of a test suite, and ends with one line of totals.
 
-    python3 scripts/run_tests.py test
-    python3 scripts/run_tests.py test-system
+    python3 scripts/run_tests.py test|test-rest|test-full|test-system
 
 Nothing is retried. The run fails if a step exits with anything but 0, or if a test is skipped. It uses only the
 standard library, because it runs before anything is installed.
@@ -25,17 +24,19 @@ Stage = Mapping[str, str]
 """Shell commands that run in parallel, by name. Only the first one's output is shown while they run."""
 
 MAKE = "make --no-print-directory"
-BUILD = f"{MAKE} setup && {MAKE} build"
+BUILD = f"scripts/check_tools.sh && {MAKE} build"
 PYTHON_TESTS = "Python tests"
+BUILD_WITH_LINTERS = {"build": f"scripts/check_tools.sh test-full && {BUILD}"}
+FAST = {PYTHON_TESTS: f"{MAKE} test-python MARKER=fast"}
+REST = {  # with a low priority, the others use the time in which the Python tests wait
+    PYTHON_TESTS: f"{MAKE} test-python MARKER=full",
+    "native tests": f"nice -n 8 {MAKE} test-native",
+    "lint": f"nice -n 8 {MAKE} lint",
+}
 SUITES: Mapping[str, Sequence[Stage]] = {
-    "test": (
-        {"build": f"scripts/check_tools.sh test && {BUILD}"},
-        {  # with a low priority, the others use the time in which the Python tests wait
-            PYTHON_TESTS: f"{MAKE} compile-tests && {MAKE} test-python",
-            "native tests": f"nice -n 8 {MAKE} test-native",
-            "lint": f"nice -n 8 {MAKE} lint",
-        },
-    ),
+    "test": ({"build": BUILD}, FAST),
+    "test-rest": (BUILD_WITH_LINTERS, REST),
+    "test-full": (BUILD_WITH_LINTERS, FAST, REST),
     "test-system": (
         {"check": "scripts/check_tools.sh test-system"},
         {"build": BUILD, "tools": "scripts/setup_test.sh"},

@@ -17,7 +17,7 @@ import pytest
 from flotta_runtime.logging import configure
 from hypothesis.internal.conjecture import providers
 
-pytest_plugins = ["cpu_times", "system_marker"]
+pytest_plugins = ["cpu_times", "line_coverage", "suite_markers", "system_marker"]
 collect_ignore = ["frameworks"]  # `make test-frameworks` runs them, in other virtual environments
 MEMORY, MEMORY_BYTES_MIN = "/dev/shm", 4 << 30
 
@@ -45,13 +45,25 @@ def pytest_configure(config: pytest.Config) -> None:
 
     process_cluster.NURSERIES = nursery.Nurseries()
     has_workers = config.getoption("numprocesses", None) and not hasattr(config, "workerinput")
-    if has_workers and "not slow" not in config.getoption("markexpr"):  # a quick run starts no cluster
+    if has_workers and not _is_measured(config):
         process_cluster.NURSERIES.share()
-    if "not system" in config.getoption("markexpr"):
+    if config.getoption("markexpr") in ("fast", "full", "not system"):
         _keep_files_in_memory()
     chosen = config.getoption("--transport")
     if chosen in ("native", "grpcio"):
         os.environ["FLOTTA_TRANSPORT"] = chosen
+
+
+def pytest_collection_finish(session: pytest.Session) -> None:
+    """Measurements follow a worker's descendants, so it needs its own nurseries. Their start is no test's cost."""
+    import process_cluster
+
+    if _is_measured(session.config):
+        process_cluster.NURSERIES.share()
+
+
+def _is_measured(config: pytest.Config) -> bool:
+    return bool(config.getoption("--cpu-times") or config.getoption("--line-coverage"))
 
 
 def _keep_files_in_memory() -> None:
@@ -69,7 +81,6 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     if left_out:
         config.hook.pytest_deselected(items=list(left_out))
         items[:] = [item for item in items if item not in left_out]
-    items.sort(key=_seconds, reverse=True)  # side by side, the longest begin first
 
 
 @pytest.hookimpl(wrapper=True)
@@ -90,11 +101,6 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> Any:
     from side_by_side import SideBySide
 
     return SideBySide(config, log)
-
-
-def _seconds(item: pytest.Item) -> float:
-    slow = item.get_closest_marker("slow")
-    return 0 if slow is None else slow.args[0] if slow.args else 20
 
 
 def _is_asked_for(item: pytest.Item, chosen: str) -> bool:

@@ -14,15 +14,6 @@ from flotta_runtime.config.setting_types import Transport
 from process_cluster import ProcessCluster
 
 SURPRISES = ('"level": "error"', '"level": "critical"', "Traceback")
-SECONDS = 45  # of all tests that share the cluster, which one worker runs
-
-
-@pytest.hookimpl(tryfirst=True)
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    here = Path(__file__).parent
-    for item in items:
-        if here in item.path.parents and "all_doors" in getattr(item, "fixturenames", ()):
-            item.add_marker(pytest.mark.slow(SECONDS))
 
 
 @pytest.fixture

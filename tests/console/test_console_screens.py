@@ -33,7 +33,6 @@ def phone(browser: Browser, cluster: Dev) -> Iterator[Console]:
     found.check()
 
 
-@pytest.mark.slow(15)
 def test_pages_fit_on_a_phone_and_are_accessible(phone: Console, cluster: Dev) -> None:
     done: subprocess.CompletedProcess[bytes] = cluster.cli("put", "screens/" + "long-" * 30, "value " * 40)
     assert done.returncode == 0, done.stderr

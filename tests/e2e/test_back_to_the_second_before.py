@@ -21,7 +21,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from flotta import AsyncClient, Entry, FlottaError, PermissionDeniedError, Put
 from process_cluster import ProcessCluster, operation_ends, running, until
 
-pytestmark = [pytest.mark.slow(25), pytest.mark.timeout(400)]
+pytestmark = pytest.mark.timeout(400)
 CATALOG = {f"article:{n}": f"price {n}" for n in range(500)}
 PROGRAMS = 2  # for each table
 

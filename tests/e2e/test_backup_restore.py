@@ -17,7 +17,7 @@ from flotta.models import Get
 from load import PATIENT_S, Load, acks_grow, key_of_each_shard, under_load
 from process_cluster import ProcessCluster, operation_ends, replicas_equal, running, until
 
-pytestmark = [pytest.mark.slow(8), pytest.mark.timeout(480)]
+pytestmark = pytest.mark.timeout(480)
 KEYS = [f"user/{n}" for n in range(5_000)]
 EXPIRING = set(KEYS[::50])
 BATCH = 1_000

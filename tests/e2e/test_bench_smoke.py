@@ -53,7 +53,6 @@ def test_client_programs_start_and_compile_the_messages_of_etcd(tmp_path: Path, 
 
 
 @pytest.mark.system
-@pytest.mark.slow(10)
 def test_the_suite_measures_flotta_and_its_peers_and_saves_the_results(tmp_path: Path) -> None:
     systems = "flotta,etcd,redis"
     tools = "h2load"  # ghz takes a minute to compile
@@ -68,7 +67,6 @@ def test_the_suite_measures_flotta_and_its_peers_and_saves_the_results(tmp_path:
     assert "CPU µs/op of each process" in done.stdout
 
 
-@pytest.mark.slow(5)
 def test_programs_with_a_database_inside_put_read_and_find_all_again_after_a_kill(tmp_path: Path) -> None:
     keys = shuffled_keys(200, seed=1)
     with running(one_node(tmp_path / "ours")) as flotta, running(sqlite(tmp_path / "sqlite")) as sqlite_run:

@@ -72,7 +72,6 @@ def open_methods(address: str) -> set[str]:
     return names
 
 
-@pytest.mark.slow(8)
 @pytest.mark.timeout(240)
 async def test_a_cluster_is_closed_under_load_and_nothing_stays_open_that_the_page_does_not_name(
     tmp_path: Path,

@@ -31,7 +31,7 @@ ODD_ROWS = {
     b"new\nline": b"(nil)",
     b"k" * 1024: b"v" * (1 << 20),
 }
-pytestmark = [pytest.mark.slow(12), pytest.mark.timeout(400)]
+pytestmark = pytest.mark.timeout(400)
 
 
 def keys_of(load: Load, shard_id: str) -> list[bytes]:

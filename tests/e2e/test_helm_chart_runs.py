@@ -108,7 +108,6 @@ def pods(tmp_path: Path) -> Iterator[Pods]:
             forks.kill(process)
 
 
-@pytest.mark.slow(20)
 @pytest.mark.system
 def test_a_cluster_of_the_chart_replaces_a_node_that_lost_its_volume(pods: Pods) -> None:
     for name in ("coordinator", "gateway", "admin"):

@@ -82,7 +82,6 @@ def api_server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[int]
             process.wait()
 
 
-@pytest.mark.slow(15)
 @pytest.mark.system
 def test_upgrades_keep_the_secrets_and_refuse_what_would_break_the_cluster(tmp_path: Path, api_server: int) -> None:
     def run(verb: str, *words: str, **values: Any) -> None:

@@ -118,7 +118,6 @@ def installed_from_packages(cloned: Place, folder: Path, repository: Path) -> st
     return copied.run("flotta", "--version")
 
 
-@pytest.mark.slow(40)
 @pytest.mark.timeout(1800)
 def test_the_documented_commands_install_what_they_say(tmp_path: Path) -> None:
     repository = tmp_path / "repository"
@@ -173,7 +172,6 @@ def check_console(address: str) -> None:
             assert link.startswith("static/") and web.get(page.url.join(link)).status_code == 200, link
 
 
-@pytest.mark.slow(20)
 @pytest.mark.timeout(600)
 def test_a_clone_with_packages_serves_without_a_compiler(tmp_path: Path) -> None:
     """`make dev` installs what `make wheels` has made of the same sources. The oldest dependencies are checked here,

@@ -29,7 +29,7 @@ from process_cluster import Client, ProcessCluster, until
 
 from scripts.go_tools import go_tool
 
-pytestmark = [pytest.mark.system, pytest.mark.slow(10), pytest.mark.timeout(180)]
+pytestmark = [pytest.mark.system, pytest.mark.timeout(180)]
 NODES, SHARDS = 2, 8
 PUTS = 2_000
 CLIENTS, KEYSPACE, MIX = 20, 10_000, 600

@@ -14,7 +14,7 @@ from command_line import Operator
 from load import PATIENT_S, Load, key_of_each_shard, under_load
 from process_cluster import QUICK_PLANS, ROOT, ProcessCluster, replicas_equal, running, until
 
-pytestmark = [pytest.mark.slow(15), pytest.mark.timeout(240)]
+pytestmark = pytest.mark.timeout(240)
 SHARDS = 3
 UPGRADING = ROOT / "docs" / "upgrading.md"
 HASTE = {**QUICK_PLANS, "FLOTTA_COORDINATOR_SETTLE_MS": "1000"}

@@ -5,16 +5,13 @@ below a command, up to the next one, must be its output. `…` stands for anythi
 of its own, for any lines or none. The README's are run in this checkout, others in an empty folder. A plain `flotta` is
 forked (forks.py).
 
-The README's first command and the lines of Python after it have a test of their own.
+The README's first command and the lines of Python after it are in test_readme_example.py.
 """
 
 from __future__ import annotations
 
-import os
 import re
-import signal
 import subprocess
-import sys
 from pathlib import Path
 
 import forks
@@ -66,7 +63,6 @@ def translated(command: str, cluster: ProcessCluster) -> str:
     return re.sub(r"(?<=(?:localhost|127\.0\.0\.1):)\d+", lambda found: str(ports[found[0]]), command)
 
 
-@pytest.mark.slow(30)
 @pytest.mark.timeout(240)
 @pytest.mark.system
 async def test_every_documented_command_works(tmp_path: Path) -> None:
@@ -83,31 +79,12 @@ async def test_every_documented_command_works(tmp_path: Path) -> None:
             print(where)
 
 
-@pytest.mark.slow(4)
-def test_the_first_command_of_the_readme_serves_its_lines_of_python(tmp_path: Path) -> None:
-    page = (ROOT / "README.md").read_text()
-    (command,), (program,) = (
-        re.findall(rf"^```{kind}\n(.*?)^```", page, re.MULTILINE | re.DOTALL) for kind in ("sh", "pycon")
-    )
-    assert "Order(total=30, paid=False)" in program
-    (tmp_path / "program").write_text(program)
-    environ = {name: value for name, value in os.environ.items() if not name.startswith(("FLOTTA_", "KVDB_", "MAKE"))}
-    environ |= {
-        "ARGS": f"--data {tmp_path / 'data'} --gateway-port 0 --admin-port 0 --regatta-port 0",
-        "FLOTTA_DATA": str(tmp_path / "data"),
-        "XDG_CONFIG_HOME": str(tmp_path),
-    }
-    with subprocess.Popen(
-        ["bash", "-c", command], cwd=ROOT, env=environ, stdout=subprocess.PIPE, text=True, start_new_session=True
-    ) as server:
-        try:
-            assert server.stdout is not None
-            assert any(line.startswith("Stop it") for line in server.stdout), "it did not start"
-            doctest = [sys.executable, "-m", "doctest", str(tmp_path / "program")]
-            done = subprocess.run(doctest, env=environ, capture_output=True, text=True, timeout=60, check=False)
-            assert done.returncode == 0, done.stdout + done.stderr
-        finally:
-            os.killpg(server.pid, signal.SIGINT)  # Ctrl-C
+def test_contributing_shows_how_to_run_one_test() -> None:
+    commands = re.findall(r"^\.venv/bin/pytest .*", (ROOT / "CONTRIBUTING.md").read_text(), re.MULTILINE)
+    assert commands
+    for command in commands:
+        done = subprocess.run(command.split(), cwd=ROOT, capture_output=True, text=True, timeout=100, check=False)
+        assert done.returncode == 0, done.stdout + done.stderr
 
 
 def test_dots_end_with_their_line() -> None:

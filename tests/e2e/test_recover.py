@@ -16,7 +16,7 @@ from flotta_proto.kvdb import gateway_pb2
 from load import Load, acks_grow, key_of_each_shard, under_load
 from process_cluster import QUICK_PLANS, Client, ProcessCluster, replicas_equal, running, until
 
-pytestmark = [pytest.mark.slow(12), pytest.mark.timeout(240)]
+pytestmark = pytest.mark.timeout(240)
 SHARDS = 4
 OK = gateway_pb2.Status.OK
 HASTE = {

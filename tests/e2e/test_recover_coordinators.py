@@ -15,7 +15,7 @@ from flotta_runtime.rpc.grpcio_tls import open_channel
 from load import Load, acks_grow, under_load
 from process_cluster import ProcessCluster, replicas_equal, running, start_is_refused, until
 
-pytestmark = [pytest.mark.slow(15), pytest.mark.timeout(240)]
+pytestmark = pytest.mark.timeout(240)
 NAMES = ("coordinator-1", "coordinator-2", "coordinator-3")
 GHOSTS = 3
 LEAP = 1 << 32

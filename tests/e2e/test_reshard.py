@@ -19,7 +19,7 @@ from flotta.models import Get
 from load import PATIENT_S, Load, acks_grow, key_of_each_shard, under_load
 from process_cluster import QUICK_PLANS, ProcessCluster, operation_ends, replicas_equal, running, until
 
-pytestmark = [pytest.mark.slow(10), pytest.mark.timeout(240)]
+pytestmark = pytest.mark.timeout(240)
 ROWS = {f"row/{n}": f"value {n} " + "x" * (n % 200) for n in range(300)}
 EXPIRING = set(list(ROWS)[::7])
 BATCH = 150

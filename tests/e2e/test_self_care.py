@@ -19,7 +19,7 @@ import pytest
 from load import PATIENT_S, Load, acks_grow, key_of_each_shard, under_load
 from process_cluster import QUICK_PLANS, ProcessCluster, operation_ends, replicas_equal, running, until
 
-pytestmark = [pytest.mark.slow(10), pytest.mark.timeout(240)]
+pytestmark = pytest.mark.timeout(240)
 SHARDS = 3
 HASTE = {
     **QUICK_PLANS,

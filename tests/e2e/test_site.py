@@ -14,7 +14,6 @@ SITE = ROOT / "build" / "site"
 LOADED = re.compile(r"""<(?:script|img|iframe|source)\b[^>]*\bsrc=["']?https?:|<link\b[^>]*\bhref=["']?https?:""")
 
 
-@pytest.mark.slow(10)
 @pytest.mark.timeout(300)
 @pytest.mark.system
 def test_the_site_is_built_and_needs_no_other_server() -> None:

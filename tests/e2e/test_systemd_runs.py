@@ -109,7 +109,6 @@ def end(container: subprocess.Popen[bytes]) -> None:
     container.wait()
 
 
-@pytest.mark.slow(15)
 @pytest.mark.system
 @pytest.mark.timeout(240)
 def test_the_units_run_a_cluster(tmp_path: Path) -> None:

@@ -12,7 +12,7 @@ from flotta import AsyncClient, AsyncTable
 from load import key_of_each_shard
 from process_cluster import ProcessCluster, running, until
 
-pytestmark = [pytest.mark.slow(8), pytest.mark.timeout(240)]
+pytestmark = pytest.mark.timeout(240)
 KEYS = key_of_each_shard("user:a", 2) + key_of_each_shard("user:b", 2)
 NOTES = key_of_each_shard("note:", 4)
 

@@ -16,7 +16,7 @@ from faults import WallClock
 from load import key_of_each_shard
 from process_cluster import running, until
 
-pytestmark = [pytest.mark.system, pytest.mark.slow(20), pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.system, pytest.mark.timeout(300)]
 SHARDS = 3  # each node leads one
 TTL_S = 2.0
 GONE_WITHIN_S = 50  # far less than the clocks are wrong by; test_clocks.py checks the exact bound in virtual time

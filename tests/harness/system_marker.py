@@ -1,4 +1,4 @@
-"""A pytest plugin that keeps `make test` free of the programs that only `make test-system` installs.
+"""A pytest plugin that keeps `make test-full` free of the programs that only `make test-system` installs.
 
 A developer's machine and CI have these programs, so a test that uses one without the marker `system` would pass there
 and fail for everyone else. While an unmarked test runs, stand-ins that fail come first on the PATH.

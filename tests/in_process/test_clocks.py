@@ -19,8 +19,6 @@ from flotta_proto.kvdb import gateway_pb2 as pb
 from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
 from flotta_runtime.security.method_access import token_metadata
 
-pytestmark = pytest.mark.slow(1)
-
 HOUR_MS = 3_600_000
 LEAP_MS = 8_000  # in place of a minute, which only takes longer
 LASTING_MS = 10_000  # after that, clocks that are wrong are believed

@@ -16,8 +16,6 @@ from flotta_proto.kvdb.gateway_pb2 import GetRequest
 from test_rights import Users, said
 from test_sources import Site, create
 
-pytestmark = pytest.mark.slow(1)
-
 
 def close_table(users):
     users.grant("anonymous", access.NONE, "orders")

@@ -11,8 +11,6 @@ from calm_cluster import CalmCluster, small_cluster
 from flotta_embedded.testing.clock import US_PER_MS
 from lock_programs import Program
 
-pytestmark = pytest.mark.slow(1)
-
 replicated = pytest.mark.parametrize("cluster", [3], indirect=True, ids=["3 nodes"])
 
 

@@ -17,8 +17,6 @@ from flotta_runtime.security.credentials import digest_of
 from flotta_runtime.security.method_access import token_metadata
 from lock_programs import Program
 
-pytestmark = pytest.mark.slow(1)
-
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[CalmCluster]:

@@ -34,8 +34,6 @@ from flotta_storage.requests import request_handler
 from test_rights import Users
 from test_sources import Site, order
 
-pytestmark = pytest.mark.slow(1)
-
 KEYS = [b"key %d" % number for number in range(12)]
 
 

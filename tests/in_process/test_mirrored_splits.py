@@ -22,8 +22,6 @@ from shard_sim.history_disk import SimDirectory
 from test_mirror_promises import KEYS, outcomes, sites, writes  # noqa: F401 - `sites` is a fixture
 from test_sources import order
 
-pytestmark = pytest.mark.slow(1)
-
 
 def copy_of(sites):  # noqa: F811
     return sites.paris.world.map_rules.newest.default_table.mirror.copy

@@ -17,8 +17,6 @@ from flotta_proto.flotta.txn_pb2 import CommitRequest, CommitResponse, Compare, 
 from flotta_proto.flotta.txn_pb2_grpc import TransactionsStub
 from flotta_proto.kvdb.gateway_pb2 import Status
 
-pytestmark = pytest.mark.slow(1)
-
 TABLE = "shop"
 GET = Step(get=GetStep(key=b"pear"))
 IS_SOLD_OUT = Txn(compares=[Compare(key=b"pear", target=Compare.VALUE, value=b"0")], failure=[GET])

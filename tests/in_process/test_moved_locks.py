@@ -13,8 +13,6 @@ from flotta_proto.primatomic import locks_pb2
 from flotta_proto.primatomic.locks_pb2_grpc import LockServiceStub
 from lock_programs import Program
 
-pytestmark = pytest.mark.slow(1)
-
 TABLE = "ns/app"
 REFUSED = "FAILED_PRECONDITION"
 

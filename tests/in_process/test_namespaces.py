@@ -119,7 +119,6 @@ def test_a_value_is_swapped_only_for_the_one_that_is_expected(app: App) -> None:
     assert app.get("a") == b"2"
 
 
-@pytest.mark.slow(1)
 def test_limits_are_inclusive(app: App) -> None:
     assert app.put("é" * 512, b"v") == 0 and app.get("é" * 512) == b"v"
     assert [app.put(key, b"v") for key in ("", "k" * 1_025)] == ["INVALID_ARGUMENT"] * 2

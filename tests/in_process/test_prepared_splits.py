@@ -46,7 +46,6 @@ def spaces(calm):
     return [node.durable.engine.spaces() for node in calm.world.storages]
 
 
-@pytest.mark.slow(1)
 def test_a_split_waits_for_copies_and_a_backup_and_then_copies_nothing(calm, monkeypatch):
     number = reshard(calm)
     calm.wait(5_000)
@@ -72,7 +71,6 @@ def test_a_split_waits_for_copies_and_a_backup_and_then_copies_nothing(calm, mon
     assert {calm.call(KvGatewayStub, "Get", kv.GetRequest(key=key)).kv.value for key in KEYS} == {b"second"}
 
 
-@pytest.mark.slow(1)
 def test_a_cancelled_split_frees_its_disk_space(calm):
     before, number = spaces(calm), reshard(calm)
     calm.wait(2_000)
@@ -82,7 +80,6 @@ def test_a_cancelled_split_frees_its_disk_space(calm):
     assert (job(calm, number).status, spaces(calm)) == ("CANCELLED", before)
 
 
-@pytest.mark.slow(1)
 def test_without_disk_space_for_the_copies_an_operators_split_copies_at_its_entry(calm):
     for node in calm.world.storages:
         node.backend.copies.spare_bytes = lambda: -1
@@ -92,7 +89,6 @@ def test_without_disk_space_for_the_copies_an_operators_split_copies_at_its_entr
     assert {calm.call(KvGatewayStub, "Get", kv.GetRequest(key=key)).kv.value for key in KEYS} == {b"first"}
 
 
-@pytest.mark.slow(1)
 def test_a_copy_that_has_filled_the_disk_is_not_begun_again_at_once(calm):
     node, before = calm.world.storages[0], spaces(calm)[0]
     node.backend.copies.spare_bytes = lambda: 1 << 30 if node.durable.engine.spaces() == before else -1

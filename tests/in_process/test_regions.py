@@ -86,7 +86,6 @@ def test_a_region_has_what_was_written_and_zeros(program: Program) -> None:
     assert program.write(0, b"") == 0
 
 
-@pytest.mark.slow(1)
 def test_regions_are_as_a_model_of_them(program: Program, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(regions, "DELETED_AT_ONCE", 2)
     rng, model = random.Random(7), bytearray(20_000)
@@ -127,7 +126,6 @@ def test_a_freed_region_leaves_nothing(program: Program) -> None:
     assert program.read(0, 10) == bytes(10)
 
 
-@pytest.mark.slow(1)
 def test_the_largest_write_is_read_again(program: Program) -> None:
     program.allocate(1)
     data = random.Random(1).randbytes(16 * MIB)

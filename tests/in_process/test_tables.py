@@ -169,7 +169,6 @@ def test_a_table_that_splits_is_dropped_once_that_is_done(calm):
     assert "splits" not in names(calm)
 
 
-@pytest.mark.slow(1)
 def test_a_table_without_a_quorum_is_not_dropped():
     """A replica that comes back could acknowledge writes."""
     with small_cluster(nodes=3) as calm:

@@ -28,8 +28,6 @@ from flotta_proto.kvdb import gateway_pb2 as kv
 from lock_programs import Program
 from test_watched_changes import Watch
 
-pytestmark = pytest.mark.slow(2)
-
 DEFAULT = "default"
 
 

@@ -19,7 +19,6 @@ from matrix_http_requests import HttpRequest, http_request
 from matrix_table import GRPC_SERVICES, Row, read_matrix
 
 
-@pytest.mark.slow(40)
 @pytest.mark.timeout(600)
 async def test_every_caller_gets_what_the_matrix_says(tmp_path: Path) -> None:
     rows, counts = read_matrix(), Counter[str]()

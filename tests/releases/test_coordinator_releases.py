@@ -37,7 +37,6 @@ def replay(log: CoordinatorLog, *, restarts: bool = False) -> None:
             replica.restart()
 
 
-@pytest.mark.slow(1)
 @pytest.mark.parametrize("path", FILES, ids=lambda path: f"{path.parent.name}-{path.name.removesuffix(SUFFIX)}")
 def test_the_coordinators_log_comes_to_what_it_came_to(path: Path) -> None:
     """With restarts along it; what this release records is replayed without any."""
@@ -52,7 +51,6 @@ def test_a_command_that_did_something_else_is_noticed() -> None:
         replay(log)
 
 
-@pytest.mark.slow(1)
 def test_the_scenario_has_every_command_and_its_log_comes_to_the_same_again() -> None:
     """A short log. `record.py` records long ones, and fails unless every command changes something in them."""
     assert {name_of(request) for request in ASKED} == command_names()

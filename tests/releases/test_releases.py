@@ -97,7 +97,6 @@ def log(request: pytest.FixtureRequest) -> RecordedLog:
     return read_log(request.param)
 
 
-@pytest.mark.slow(1)
 def test_a_log_comes_to_what_it_came_to(log: RecordedLog, tmp_path: Path) -> None:
     """Entry by entry, so that every mark is compared. The tests below apply batches, also to RocksDB."""
     replay = Replay(log, "simulated", tmp_path)
@@ -107,7 +106,6 @@ def test_a_log_comes_to_what_it_came_to(log: RecordedLog, tmp_path: Path) -> Non
     replay.replica.close()
 
 
-@pytest.mark.slow(1)
 @pytest.mark.parametrize("engine", ENGINES)
 def test_and_so_it_does_through_restarts_and_restores(log: RecordedLog, engine: str, tmp_path: Path) -> None:
     """Whatever a process keeps in memory about its rows must be there again, or not be needed."""
@@ -133,7 +131,6 @@ def test_and_so_it_does_through_restarts_and_restores(log: RecordedLog, engine: 
     replay.replica.close()
 
 
-@pytest.mark.slow(1)
 def test_a_replica_that_lags_goes_on_from_that_releases_snapshot(log: RecordedLog, tmp_path: Path) -> None:
     replay = Replay(log, "rocksdb", tmp_path)
     lagging = [last for last in as_recorded(log) if last < log.snapshot.applied // 2]
@@ -160,7 +157,6 @@ def test_a_row_that_was_not_swept_is_noticed(tmp_path: Path) -> None:
             replay.apply_to(last)
 
 
-@pytest.mark.slow(2)
 def test_what_this_release_records_it_comes_to_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """So that it can be recorded when it is made: every command that it knows is in some log. It has fewer marks
     than a release's, because they take most of the time."""

@@ -2,7 +2,7 @@
 shards split, merge and move. Every audit, backup and point-in-time restore has the same sum, each transfer is done
 once, and the history of all requests is strictly serializable.
 
-This is a campaign for `make bank-cross-shard`. In `make test`, the cluster simulator covers the same faults.
+This is a campaign for `make bank-cross-shard`. In CI, the cluster simulator covers the same faults.
 """
 
 import asyncio

@@ -2,7 +2,7 @@
 split twice and spread from three nodes to six, while a bank, a watch, a mirror and an archive run on it.
 
 No request fails, the watch delivers every change once, the mirror is never copied again, and the table can be restored
-to any point in time. It takes minutes, so `make test` does not collect this file.
+to any point in time. It takes minutes, so pytest does not collect this file.
 """
 
 import asyncio

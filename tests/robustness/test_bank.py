@@ -103,7 +103,6 @@ async def has_all(watcher: BankWatcher, rows: dict[bytes, bytes], following: asy
     return watcher.copy == rows
 
 
-@pytest.mark.slow(SECONDS + 10)
 @pytest.mark.timeout(SECONDS + 240)
 async def test_no_transfer_is_lost_done_twice_or_seen_half_done(tmp_path: Path) -> None:
     coordinators = 3 if SECONDS else 1

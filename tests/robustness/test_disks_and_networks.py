@@ -29,7 +29,7 @@ from process_cluster import Client, ProcessCluster, replicas_equal, running, sta
 
 SHARDS = 3
 PATIENCE_S = 60  # no call may time out, however slow the disk
-pytestmark = [pytest.mark.slow(8), pytest.mark.timeout(300)]
+pytestmark = pytest.mark.timeout(300)
 
 
 def new_load(cluster: ProcessCluster, value_bytes: int = 0) -> Load:

@@ -131,7 +131,6 @@ def book_of(bank: Bank) -> Book:
     return Book([Transfer(**row) for row in known], refused)  # type: ignore[arg-type]
 
 
-@pytest.mark.slow(SECONDS + 12)
 @pytest.mark.timeout(SECONDS + 240)
 def test_no_transfer_is_lost_done_twice_or_seen_half_done(tmp_path: Path) -> None:
     bank = Bank(tmp_path)

@@ -47,7 +47,6 @@ async def delete_all(cluster: Cluster, keys: list[bytes]) -> None:
             assert {code for code in codes if code not in NO_LEADER} | set(later) == {Code.OK}
 
 
-@pytest.mark.slow(8)
 async def test_disks_that_are_full_of_rows_are_emptied_by_deletes(tmp_path: Path) -> None:
     with ExitStack() as disks:
         for node_id in NODES:

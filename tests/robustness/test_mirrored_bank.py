@@ -212,7 +212,6 @@ def moment(monotonic_s: float) -> str:
     return datetime.fromtimestamp(time.time() - time.monotonic() + monotonic_s, UTC).isoformat()
 
 
-@pytest.mark.slow(SECONDS + 15)
 @pytest.mark.timeout(SECONDS + 600)
 async def test_two_sites_never_lose_or_repeat_a_transfer(tmp_path: Path) -> None:
     async with two_sites(tmp_path) as sites:

@@ -24,7 +24,7 @@ FLOODS = {
 """What is cut or slowed down at once, and the line in the log."""
 GIVEN_UP = {"a client leaves its requests unfinished", "a client does not read its reply"}
 """After `stall_ms`, 20 s."""
-pytestmark = [pytest.mark.slow(30), pytest.mark.timeout(450)]
+pytestmark = pytest.mark.timeout(450)
 
 
 def held(outcome: Outcome, fresh: Held) -> list[str]:

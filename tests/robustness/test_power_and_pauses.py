@@ -21,7 +21,7 @@ from load import Load, acks_grow, under_load
 from process_cluster import Client, running, until
 
 SHARDS = 2
-pytestmark = [pytest.mark.slow(5), pytest.mark.timeout(300)]
+pytestmark = pytest.mark.timeout(300)
 
 
 def sh(*command: str) -> str:

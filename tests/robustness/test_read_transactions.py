@@ -19,7 +19,7 @@ from flotta_proto.flotta.txn_pb2_grpc import TransactionsStub
 from flotta_proto.kvdb.gateway_pb2 import RequestContext, Status
 from process_cluster import QUICK_PLANS, ProcessCluster, check_agrees, operation_ends, running, until
 
-pytestmark = [pytest.mark.slow(8), pytest.mark.timeout(300)]
+pytestmark = pytest.mark.timeout(300)
 TABLE = "groups"
 GROUPS = range(3)
 READERS = 4

@@ -25,7 +25,7 @@ SHARDS = 2  # each kind of client has a worker for each
 ENOUGH = 3  # writes of each worker between two events
 PAUSE_S = 0.1  # of a worker, so that the load does not take all of the machine from processes that start
 TIMEOUT_MS = 20_000
-pytestmark = [pytest.mark.slow(6), pytest.mark.timeout(300)]
+pytestmark = pytest.mark.timeout(300)
 
 
 @dataclass

@@ -117,7 +117,6 @@ async def operators_and_smart_clients_get_in(cluster: ProcessCluster, rotation: 
         assert entry is not None and entry.value == b"hello"
 
 
-@pytest.mark.slow(12)
 @pytest.mark.timeout(300)
 async def test_everything_is_replaced_under_load_and_no_call_fails(tmp_path: Path) -> None:
     rotation = Rotation(tmp_path / "tls")

@@ -87,7 +87,6 @@ async def restart_each(cluster: ProcessCluster, mode, next_write):
         await next_write()
 
 
-@pytest.mark.slow(15)
 @pytest.mark.timeout(400)
 async def test_tls_is_turned_on_process_by_process_and_no_call_fails(tmp_path: Path) -> None:
     authority = certificates.Authority(tmp_path / "tls", days=365)

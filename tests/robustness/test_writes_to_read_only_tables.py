@@ -6,7 +6,6 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 
-import pytest
 from flotta import AsyncClient, AsyncTable, FlottaError
 from process_cluster import running as running_processes
 from whole_cluster import running
@@ -18,7 +17,6 @@ async def value_of(table: AsyncTable) -> bytes:
     return entry.value
 
 
-@pytest.mark.slow(5)
 async def test_a_read_only_table_takes_no_write_while_it_is_dropped(tmp_path: Path) -> None:
     taken = []
     async with running(tmp_path, nodes=1, backup_dir=None) as cluster:
@@ -59,7 +57,6 @@ async def test_no_call_that_runs_writes_to_a_table_that_was_made_read_only(tmp_p
         assert await value_of(table) == before
 
 
-@pytest.mark.slow(10)
 async def test_no_put_that_a_slow_disk_keeps_lands_in_a_table_that_was_made_read_only(tmp_path: Path) -> None:
     """The fault shows in about one of three tables. They overlap, each at another point between two syncs."""
     slow = {f"node-{number}": {"FLOTTA_FAILPOINTS": "raft.before_sync=sleep:400"} for number in (1, 2, 3)}

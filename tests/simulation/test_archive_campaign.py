@@ -6,7 +6,6 @@ import pytest
 from campaign import ARCHIVE, read_corpus, run_campaign
 
 
-@pytest.mark.slow(8)
 @pytest.mark.timeout(300)
 def test_every_restore_is_exact_or_refused_and_every_offered_time_is_restored() -> None:
     campaign = run_campaign(ARCHIVE, [read_corpus(ARCHIVE.corpus)[-1][0], 10], print)

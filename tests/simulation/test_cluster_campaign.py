@@ -28,7 +28,6 @@ def has_one_cluster(seed: int) -> bool:
     return not draw_site(seed)
 
 
-@pytest.mark.slow(4)
 @pytest.mark.parametrize("seed", fresh_seeds(COUNT, BASE, has_one_cluster))
 def test_a_cluster_survives_its_faults(seed: int) -> None:
     result = CLUSTER.run(seed, None)
@@ -43,7 +42,6 @@ def test_copies_of_processes_are_refused() -> None:
     assert result.counts["copies_refused"] > 0
 
 
-@pytest.mark.slow(6)
 @pytest.mark.timeout(300)
 def test_the_newest_seed_that_failed_passes_and_is_deterministic() -> None:
     """Here, and in a fresh process whose hashes of strings differ. The seed is the newest one that failed: the older a

@@ -60,7 +60,6 @@ ANOMALIES = {
 }
 
 
-@pytest.mark.slow(3)
 def test_transactions_across_shards_survive_interrupted_gateways():
     result = run_cluster(replace(draw_cluster(1016), run_ms=5_000))
     assert not result.violation

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import pytest
 from campaign import COMMITS, read_corpus, run_campaign
 
 
-@pytest.mark.slow(2)
 def test_transactions_across_shards_are_serializable_and_done_once() -> None:
     campaign = run_campaign(COMMITS, [*(seed for seed, _ in read_corpus(COMMITS.corpus)), *range(8)])
     assert not campaign.failures() and not campaign.missing(), campaign.summary()

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import pytest
 from campaign import read_corpus, run_campaign
 from growth_world import SIMULATOR
 
 
-@pytest.mark.slow(2)
 def test_tables_split_only_when_they_must_and_the_planner_comes_to_rest() -> None:
     campaign = run_campaign(SIMULATOR, [seed for seed, _ in read_corpus(SIMULATOR.corpus)], print)
     assert not campaign.failures(), campaign.summary()

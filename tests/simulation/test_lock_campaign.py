@@ -8,7 +8,6 @@ from campaign import LOCKS, read_corpus, run_campaign
 CORPUS = [seed for seed, _ in read_corpus(LOCKS.corpus)]
 
 
-@pytest.mark.slow(9)
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize(("seeds", "event"), [([7, 12, *CORPUS], "holders_overtaken"), ([11], "moves_planned")])
 def test_a_holder_learns_of_its_loss_before_another_client_gets_the_lock(seeds: list[int], event: str) -> None:

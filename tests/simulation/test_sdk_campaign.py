@@ -8,7 +8,6 @@ from campaign import SDK, run_campaign
 SEEDS = [305, 69]
 
 
-@pytest.mark.slow(6)
 @pytest.mark.timeout(300)
 def test_the_sdk_keeps_its_promises_on_faulty_networks_and_a_seed_repeats_exactly() -> None:
     campaign = run_campaign(SDK, [*SEEDS, SEEDS[0]], print)

@@ -34,7 +34,6 @@ def test_shards_survive_their_faults(seed: int) -> None:
     assert not result.violation, f"{result.violation}\n{SHARDS.reproduce(seed)}"
 
 
-@pytest.mark.slow(4)
 def test_a_run_is_a_function_of_its_seed() -> None:
     """Twice in this process, and in a fresh one whose hashes of strings differ."""
     seed = 20_261_121

@@ -66,7 +66,6 @@ def test_the_bugs_that_must_be_there_are() -> None:
 
 
 @pytest.mark.system
-@pytest.mark.slow(3)
 @pytest.mark.timeout(240)
 def test_a_bug_of_a_cluster_is_found(tmp_path: Path) -> None:
     garden = planted.Garden(tmp_path)
@@ -78,7 +77,6 @@ def test_a_bug_of_a_cluster_is_found(tmp_path: Path) -> None:
 
 
 @pytest.mark.system
-@pytest.mark.slow(3)
 @pytest.mark.timeout(240)
 def test_a_bug_of_the_lock_client_is_found(tmp_path: Path) -> None:
     garden = planted.Garden(tmp_path)

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import pytest
 from campaign import SPLIT, read_corpus, run_campaign
 
 
-@pytest.mark.slow(2)
 def test_every_child_equals_its_parents_rows_at_the_split_entry() -> None:
     campaign = run_campaign(SPLIT, [*(seed for seed, _ in read_corpus(SPLIT.corpus)), *range(30)])
     assert not campaign.failures() and not campaign.missing(), campaign.summary()

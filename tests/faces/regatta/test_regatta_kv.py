@@ -273,7 +273,6 @@ def test_deleted_keys_are_counted_if_somebody_asks(armada: Armada) -> None:
     assert delete(ZERO, ZERO, count=True).deleted == 3
 
 
-@pytest.mark.slow(4)
 def test_a_long_deletion_goes_on_while_its_client_waits(armada: Armada, serve: Callable[..., Armada]) -> None:
     """It has more keys than a transaction takes, lasts longer than a request may, and meets a rate limit."""
     table = armada.table("many")

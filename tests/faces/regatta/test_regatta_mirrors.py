@@ -44,7 +44,6 @@ def values(site: Armada, key: bytes, range_end: bytes = b"") -> dict[bytes, byte
     return {row.key: row.value for row in site.range(TABLE, key, range_end).kvs}
 
 
-@pytest.mark.slow(4)
 def test_a_write_is_there_when_it_is_answered(sites: Sites) -> None:
     """Four clients write to Paris at once, each its own keys, and read them there."""
 

@@ -90,7 +90,6 @@ def contents(cluster: WholeCluster) -> ArchiveContents:
     return ArchiveContents(cluster.backup_dir / "archive")
 
 
-@pytest.mark.slow(4)
 async def test_the_archive_has_exactly_what_the_cluster_did(tmp_path: Path) -> None:
     async with running(tmp_path / "c", nodes=3, backup_dir=tmp_path / "b", of_admin=ARCHIVING) as cluster:
         await cluster.create(2, 3)

@@ -50,7 +50,6 @@ def put(store: Store, name: str, *pieces: bytes) -> None:
         file.finish()
 
 
-@pytest.mark.slow(15)
 def test_files_appear_only_when_they_are_whole(s3: S3Server) -> None:
     store = s3.store("whole")
     assert store.files() == []
@@ -189,7 +188,6 @@ async def broken(*_: object, **__: object) -> int:
     raise Unavailable("the node is away")
 
 
-@pytest.mark.slow(5)
 async def test_a_cluster_goes_on_without_its_store_and_archives_the_changes_later(
     s3: S3Server, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

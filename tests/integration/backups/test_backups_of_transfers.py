@@ -52,7 +52,6 @@ async def full_backup(cluster, folder, table_id, clock):
         await shards.close()
 
 
-@pytest.mark.slow(6)
 async def test_transfers_keep_their_sum(tmp_path, monkeypatch):
     monkeypatch.setattr(rounds, "EVERY_S", 0.3)
     monkeypatch.setattr(backup_schedule, "PAUSE_MS", 50)

@@ -20,7 +20,6 @@ async def restart_all_nodes(cluster: WholeCluster) -> None:
     await asyncio.gather(*(cluster.start_node(node_id) for node_id in cluster.nodes))
 
 
-@pytest.mark.slow(4)
 async def test_a_watch_and_the_archive_resume_after_a_restart_of_all_nodes(tmp_path: Path) -> None:
     of_nodes = {"history_disk_bytes": "16MiB", "history_bytes": 20_000}
     async with running(

@@ -149,7 +149,6 @@ async def test_a_new_cluster_gets_everything_that_the_archive_has(tmp_path: Path
         assert {name: await rows(new, name) for name in before} == before
 
 
-@pytest.mark.slow(6)
 async def test_every_time_around_two_splits_is_restored_from_one_full_backup(tmp_path: Path) -> None:
     """The archiver follows the first split as it happens, and is stopped during the second."""
     backups, states = tmp_path / "b", []

@@ -47,7 +47,6 @@ def made(folder: Path) -> Path:
 
 
 @pytest.mark.timeout(300)
-@pytest.mark.slow(8)
 async def test_a_backup_is_restored_where_nobody_else_can_read_it_and_then_kept(
     tmp_path: Path, temporary: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

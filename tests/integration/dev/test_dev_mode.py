@@ -58,7 +58,6 @@ def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Dev, str]
         yield run, run.announced()
 
 
-@pytest.mark.slow(6)
 @pytest.mark.timeout(300)
 async def test_data_is_kept_between_runs_however_they_end(tmp_path: Path) -> None:
     rows = {b"plain": b"v", b"with space": b"a\nb\0\xff", b"\xff\0": b"x" * 100_000}

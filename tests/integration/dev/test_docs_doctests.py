@@ -18,7 +18,6 @@ MODULE = re.compile(r"into a module, here `(\w+)\.py`:\n\n```python\n(.*?)^```",
 """Functions that a page gives to the storage nodes."""
 
 
-@pytest.mark.slow(4)
 def test_the_examples_print_what_the_page_says(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     ((name, code),) = MODULE.findall((ROOT / "docs" / "sdk.md").read_text())

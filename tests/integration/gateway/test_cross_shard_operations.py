@@ -54,7 +54,6 @@ async def cluster(tmp_path):
     await cluster.close()
 
 
-@pytest.mark.slow(4)
 async def test_status_names_blocked_keys_and_unsafe_recovery_of_the_home_unlocks_them(cluster, monkeypatch):
     async def stop_after_prepare(commit, *arguments):
         verdicts = await prepare(commit, *arguments)
@@ -90,7 +89,6 @@ async def test_status_names_blocked_keys_and_unsafe_recovery_of_the_home_unlocks
     assert [entry and entry.value for entry in values] in ([None, None], [b"70", b"paid"])
 
 
-@pytest.mark.slow(1)
 async def test_status_names_an_admin_service_without_whole_backups(tmp_path):
     async def are_listed():
         await cluster.admin._coordinators.announce(AdminService(admin_id="older", address="older:8089"))

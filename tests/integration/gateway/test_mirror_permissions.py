@@ -81,7 +81,6 @@ async def test_a_mirror_follows_the_permissions_of_its_source(sites):
     assert not sites.paris.gateway.core.mirrors.open_problem()
 
 
-@pytest.mark.slow(5)
 async def test_status_names_the_command_that_closes_an_older_mirror(sites, monkeypatch, tmp_path):
     with monkeypatch.context() as patch:
         patch.setattr(CoordinatorMember, "level", lambda self: 13)

@@ -119,7 +119,6 @@ async def put_in_namespace(cluster: WholeCluster, key: str, value: bytes) -> Non
         await app.PutKey(namespace_pb.PutKeyRequest(namespace="app", key=key, value=value))
 
 
-@pytest.mark.slow(6)
 async def test_tables_are_copied_and_followed(sites: Sites) -> None:
     rome, paris = sites
     await rome.client.create_table("orders", shards=2, replicas=1)
@@ -194,7 +193,6 @@ async def check_writes(rome: WholeCluster, paris: WholeCluster, mirrors: Mirrors
         await mirrors.reach("default", 0, 1 << 40, SYSTEM_CLOCK.monotonic_ms() + 300)
 
 
-@pytest.mark.slow(5)
 async def test_splits_and_drops_at_the_source(sites: Sites, monkeypatch: pytest.MonkeyPatch) -> None:
     rome, paris = sites
     for table in ("orders", "left", "replaced"):

@@ -221,7 +221,6 @@ async def test_a_token_that_is_taken_away_takes_no_rows_along(
     assert copy_of_orders(paris) == 1
 
 
-@pytest.mark.slow(5)
 async def test_a_mirror_on_a_full_disk_goes_on_once_there_is_room(
     sites: Sites, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -27,7 +27,6 @@ def longest_token() -> str:
 
 
 @pytest.mark.system
-@pytest.mark.slow(4)
 async def test_the_console_works_up_to_its_own_limits(tmp_path: Path) -> None:
     keys = tmp_path / "keys.json"
     keys.write_text(json.dumps({"keys": [{"kty": "oct", "k": base64.urlsafe_b64encode(SECRET).decode().rstrip("=")}]}))

@@ -11,7 +11,6 @@ from consensus_script import Script
 FILES = sorted((Path(__file__).parent / "cases").glob("*.txt"))
 
 
-@pytest.mark.slow(1)
 @pytest.mark.parametrize("path", FILES, ids=lambda path: path.stem)
 def test_consensus_transcript(path: Path) -> None:
     transcript.check(path, Script)

@@ -205,7 +205,6 @@ def test_a_bad_line_is_told_with_its_number_and_field(text: str, words: str) -> 
 BYTES = st.binary(max_size=12) | st.text(max_size=12).map(lambda text: text.encode("utf-8", "replace"))
 
 
-@pytest.mark.slow(1)
 @pytest.mark.parametrize("form", list(WRITERS))
 @given(rows=st.lists(st.tuples(BYTES.filter(bool), BYTES, st.integers(0, 1 << 45)), max_size=5))
 def test_any_bytes_come_back_as_they_were(form: str, rows: list[tuple[bytes, bytes, int]]) -> None:

@@ -24,7 +24,6 @@ def oversleep(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Attempts, "next_pause_s", lambda attempts: pause_s(attempts) + 0.6)
 
 
-@pytest.mark.slow(2)
 async def test_overload_stays_overload(gateway: FakeGateway) -> None:
     async with AsyncClient(gateway.address, timeout_ms=500) as client:
         await client.get("k", timeout_ms=20_000)  # connected

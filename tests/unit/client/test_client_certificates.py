@@ -33,7 +33,6 @@ async def ended(authority: Authority) -> AsyncIterator[str]:
     await server.stop(0)
 
 
-@pytest.mark.slow(2)
 async def test_the_clients_name_a_certificate_that_has_ended(authority: Authority, ended: str) -> None:
     files = authority.files(None)
 

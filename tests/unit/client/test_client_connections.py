@@ -13,8 +13,6 @@ from flotta_proto.flotta.txn_pb2 import OpenResponse
 from flotta_proto.kvdb.gateway_pb2 import Status
 from loop_thread import LoopThread
 
-pytestmark = pytest.mark.slow(3)
-
 
 @pytest.fixture
 def gateway():

@@ -14,8 +14,6 @@ from fake_watches import FakeWatches
 from flotta_runtime.tls.process_tls import Tls
 from loop_thread import LoopThread
 
-pytestmark = pytest.mark.slow(1)
-
 PREFACE = """
 import asyncio, gc, os, signal, sys, threading, time, traceback
 from flotta import AsyncClient, Client, UnavailableError
@@ -74,7 +72,8 @@ def gateway():
 def run(program, *arguments, first=""):
     """The program must exit with 0, and print nothing."""
     text = "\n".join((first, PREFACE, textwrap.dedent(program)))
-    command = [sys.executable, "-W", "error::ResourceWarning", "-c", text, *arguments]
+    forks_beside_threads = "ignore:This process:DeprecationWarning"  # since Python 3.12
+    command = [sys.executable, "-W", "error::ResourceWarning", "-W", forks_beside_threads, "-c", text, *arguments]
     done = subprocess.run(command, capture_output=True, text=True, timeout=90, check=False)
     assert (done.returncode, done.stderr[-3000:]) == (0, "")
 

@@ -150,7 +150,6 @@ class Bystander:
         assert self._outcomes.pop() == b"t" * 20_000
 
 
-@pytest.mark.slow(3)
 @pytest.mark.parametrize("size", [10, 70_000], ids=["on the pipeline", "alone"])
 def test_an_interrupted_call_leaves_other_calls_their_replies(gateway, size):
     lines = EachLine(interrupt)
@@ -165,7 +164,6 @@ def test_an_interrupted_call_leaves_other_calls_their_replies(gateway, size):
     assert {"connection.py", "wire.py", "core.py", "http2.py"} <= lines.files()
 
 
-@pytest.mark.slow(1)
 def test_an_interrupted_first_call_leaves_a_client_that_works(gateway):
     lines = EachLine(interrupt)
     for _ in lines:
@@ -194,7 +192,6 @@ def test_a_call_that_cannot_be_retried_is_in_doubt_if_an_interrupt_drops_its_con
         assert [request.key for request in gateway.seen if hasattr(request, "value")] == [b"k"]
 
 
-@pytest.mark.slow(2)
 def test_a_handler_can_call_at_each_line_of_a_call(gateway):
     answers = []
     with Client(gateway.address, timeout_ms=TIMEOUT_MS, idempotent_writes=False) as client:
@@ -206,7 +203,6 @@ def test_a_handler_can_call_at_each_line_of_a_call(gateway):
     assert answers == [b"i"] * len(lines.tried) and "wire.py" in lines.files()
 
 
-@pytest.mark.slow(1)
 def test_a_handler_can_close_the_client_at_each_line_of_a_call(gateway):
     with Client(gateway.address, timeout_ms=TIMEOUT_MS) as client:
         lines = EachLine(client.close)
@@ -280,7 +276,6 @@ async def write_changes(watches, first):
     return [b"%d" % number for number in range(first, first + 3)]
 
 
-@pytest.mark.slow(3)
 @pytest.mark.parametrize("read", [next, lambda changes: changes.next(TIMEOUT_MS)], ids=["loop", "next"])
 def test_an_interrupted_watch_loses_and_repeats_nothing(gateway, loop, read):
     lines = EachLine(interrupt)
@@ -300,7 +295,6 @@ def test_an_interrupted_watch_loses_and_repeats_nothing(gateway, loop, read):
     assert {"watches.py", "watch_progress.py", "channels.py", "connection.py"} <= lines.files()
 
 
-@pytest.mark.slow(3)
 @pytest.mark.parametrize("what", ["call", "watch"])
 def test_an_exception_at_each_line_in_an_event_loop_corrupts_nothing(gateway, loop, what):
     """As KeyboardInterrupt does, it leaves the loop from a task or from a callback, and the program runs the loop
@@ -368,7 +362,6 @@ class LockCluster(primatomic.Client):
         return locks_pb2.KeepAliveResponse()
 
 
-@pytest.mark.slow(1)
 def test_an_interrupted_lock_is_released_or_lapses_and_other_locks_are_renewed(monkeypatch):
     monkeypatch.setattr("flotta._sync.lock_heartbeat.HEARTBEAT_EVERY_S", 0.005)
 

@@ -526,7 +526,6 @@ def test_a_command_whose_package_is_missing_says_what_to_install(monkeypatch: py
     assert "install them with: " in ended.stderr
 
 
-@pytest.mark.slow(2)
 def test_the_bare_install_is_enough_for_everything_but_dev() -> None:
     program = """
 import sys

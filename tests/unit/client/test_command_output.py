@@ -15,8 +15,6 @@ from flotta._core.plain_text import printable, shown
 from flotta.command_line.tables import PlainConsole, coloured, joined, table
 from loop_thread import LoopThread
 
-pytestmark = pytest.mark.slow(5)
-
 FLOTTA = [sys.executable, "-m", "flotta"]
 
 

@@ -101,7 +101,6 @@ async def test_where_nobody_is_reached_nothing_was_sent_and_the_next_gateway_is_
         await put(nobody, timeout_ms=500)
 
 
-@pytest.mark.slow(4)
 async def test_who_takes_connections_and_says_nothing_leaves_no_doubt_and_time_for_the_next(gateway):
     with socket.create_server(("127.0.0.1", 0)) as silent:
         address = f"127.0.0.1:{silent.getsockname()[1]}"

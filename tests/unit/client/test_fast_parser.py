@@ -29,7 +29,6 @@ finally:
 APP: Any = typer.main.get_command(command_line())
 
 
-@pytest.mark.slow(1)
 @pytest.mark.parametrize("words", [("get", "k"), ("put", "k", "v"), ("del", "k")], ids=lambda words: words[0])
 def test_a_key_command_imports_what_it_needs(words: tuple[str, ...], tmp_path: Path) -> None:
     more = ["--gateway", "127.0.0.1:1", "--timeout", "50ms"]

@@ -166,7 +166,6 @@ async def test_a_copy_ends_with_its_client(
     await wait_until(is_over)
 
 
-@pytest.mark.slow(2)
 async def test_rows_that_do_not_come_in_time(gateway: FakeGateway, watches: FakeWatches) -> None:
     watches.script = [StatusCode.UNAVAILABLE] * 1_000
     async with AsyncClient(gateway.address, timeout_ms=200) as client:

@@ -37,7 +37,6 @@ def own_descriptor(module: str) -> str:
     return file.SerializeToString().hex()
 
 
-@pytest.mark.slow(1)
 @pytest.mark.parametrize("protobuf", ["upb", "python"])  # "python" is all that there is for Alpine
 @pytest.mark.parametrize("order", ["(import_stubs, import_sdk)", "(import_sdk, import_stubs)"])
 def test_a_program_can_have_its_own_stubs_beside_the_sdk(order: str, protobuf: str) -> None:

@@ -15,7 +15,6 @@ def copied(client):
     return pickle.loads(pickle.dumps(client))
 
 
-@pytest.mark.slow(1)
 async def test_a_spawned_process_uses_the_client_that_it_is_given(gateway):
     with Client(gateway.address) as client:
         await asyncio.to_thread(client.put, "k", "1")

@@ -239,7 +239,6 @@ def test_a_new_token_is_shown_on_a_new_stream(kind, gateway):
         until(lambda: old not in gateway.pipeline.streams)
 
 
-@pytest.mark.slow(1)
 def test_over_tls_with_files_that_are_replaced(kind, start, tmp_path, monkeypatch):
     authority = Authority(tmp_path / "authority")
     own_certificate = authority.sign("client")

@@ -258,7 +258,6 @@ async def test_tokens_of_credentials_are_no_concern_of_a_smart_client(
         assert await client.put("k", "v") == 101
 
 
-@pytest.mark.slow(3)
 async def test_another_coordinator_is_asked_when_one_hangs(cluster: FakeCluster) -> None:
     cluster.coordinators[0].hang = True
     addresses = [coordinator.address for coordinator in cluster.coordinators]

@@ -42,7 +42,6 @@ def client(gateway: FakeGateway) -> Iterator[Client]:
         yield client
 
 
-@pytest.mark.slow(2)
 def test_the_committed_modules_are_the_generated_ones() -> None:
     sources = gen_sync_client.sources()
     for source in sources:

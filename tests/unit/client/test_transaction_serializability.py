@@ -11,7 +11,6 @@ from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import suppress
 from dataclasses import dataclass, field
 
-import pytest
 from fake_shard import FakeShard, async_table, blocking_table
 from flotta import AlreadyExistsError, InvalidArgumentError
 from flotta_proto.flotta.txn_pb2 import CommitRequest
@@ -183,7 +182,6 @@ def transaction_with_threads(shard, rng, pool):
     return len(history.runs)
 
 
-@pytest.mark.slow(1)
 async def test_transactions_with_tasks_are_serializable():
     async def client(shard, rng):
         return sum([await transaction_with_tasks(shard, rng) - 1 for _ in range(TRANSACTIONS)])

@@ -197,7 +197,6 @@ def test_a_count_that_nobody_ordered_changes_nothing(world: World) -> None:
     assert world.state.shards["shard-0"].shard_count == 6 and names(world) == shards_to(6)
 
 
-@pytest.mark.slow(1)
 @examples(25)
 @given(
     st.lists(st.tuples(st.integers(0, 11), st.sampled_from(["split", "led", "whole", "caught", "merge", "round"]))),

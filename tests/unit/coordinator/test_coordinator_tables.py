@@ -59,7 +59,6 @@ def test_a_name_is_free_once_every_shard_has_said_its_greatest_version(world: Wo
     assert world.state.shards[f"{successor.table_id}-0"].revision_base == 900
 
 
-@pytest.mark.slow(1)
 def test_the_whole_map_fits_into_a_message(world: World) -> None:
     for number in range(4):
         world.do(CreateTable(f"t{number}", 4096, 3, ""))

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import itertools
 
-import pytest
 from flotta_coordinator.core.commands import ClusterCommand
 from flotta_coordinator.core.commands.node_commands import DrainNode, RemoveNode
 from flotta_coordinator.core.commands.planner_commands import MoveShard
@@ -16,8 +15,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 from planner_world import POLICY, World
 from property_examples import examples
-
-pytestmark = pytest.mark.slow(4)
 
 NODES = [f"n{number}" for number in range(1, 8)]
 ZONES = ["a", "b", "c"]

@@ -83,7 +83,6 @@ def test_each_service_may_write_where_its_settings_say() -> None:
     assert " --data-dir /var/lib/flotta/node-%i\nStateDirectory=flotta/node-%i\n" in template
 
 
-@pytest.mark.slow(2)
 def test_a_wrong_setting_ends_a_service_with_the_code_after_which_systemd_starts_it_no_more(tmp_path: Path) -> None:
     file = tmp_path / "gateway.toml"
     file.write_text((UNITS / "gateway.toml").read_text().replace("coordinators", "cordinators"))

@@ -139,7 +139,6 @@ async def test_a_command_that_fails_harms_its_own_call_alone(
     assert await value(db, b"left") is None
 
 
-@pytest.mark.slow(2)
 @together
 async def test_one_that_hangs_outside_of_python_is_given_up(db: AsyncDatabase) -> None:
     hanging = asyncio.create_task(db.command("hangs"))

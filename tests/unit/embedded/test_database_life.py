@@ -16,7 +16,6 @@ from flotta_embedded import AsyncDatabase, CannotStart, CommandError, CommandTxn
 from scripts.free_ports import free_address
 
 
-@pytest.mark.slow(1)
 def test_a_forked_process_is_told_to_open_its_own(tmp_path: Path) -> None:
     program = """
         import os
@@ -316,7 +315,6 @@ async def test_a_database_that_was_closed_opens_again(tmp_path: Path) -> None:
         await db.close()
 
 
-@pytest.mark.slow(2)
 def test_databases_serve_threads_that_outlive_the_main_thread(tmp_path: Path) -> None:
     program = f"""
         import asyncio, threading

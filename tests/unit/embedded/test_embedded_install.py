@@ -5,8 +5,6 @@ from __future__ import annotations
 import subprocess
 import sys
 
-import pytest
-
 PROGRAM = """
 import importlib, pkgutil, sys
 
@@ -26,14 +24,12 @@ print(*names)
 """
 
 
-@pytest.mark.slow(1)
 def test_the_packages_of_servers_are_not_needed() -> None:
     imported = subprocess.run([sys.executable, "-c", PROGRAM], capture_output=True, timeout=60, text=True)
     assert imported.returncode == 0, imported.stderr
     assert {"flotta_consensus.group_host", "flotta_embedded.database.async_database"} <= {*imported.stdout.split()}
 
 
-@pytest.mark.slow(1)
 def test_the_sdk_alone_says_what_the_database_needs() -> None:
     code = PROGRAM.partition("names = []")[0].replace('"httptools"', '"httptools", "rocksdict", "flotta_native"')
     ended = subprocess.run(

@@ -158,6 +158,5 @@ asyncio.run(main())
 """
 
 
-@pytest.mark.slow(9)
 def test_an_entry_whose_caller_has_given_up_is_not_taken_for_the_next_one(tmp_path: Path) -> None:
     assert run(tmp_path, OVERTAKEN, FLOTTA_FAILPOINTS="raft.before_sync=sleep:400") == "unknown\nb'1' b'2'\n"

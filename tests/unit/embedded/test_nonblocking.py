@@ -190,7 +190,6 @@ def computes(txn: CommandTxn, steps: int) -> int:
     return count
 
 
-@pytest.mark.slow(1)
 async def test_a_plain_command_that_takes_long_goes_on_elsewhere(tmp_path: Path) -> None:
     registry, turns = Registry(), 0
     registry.command("computes")(computes)
@@ -206,7 +205,6 @@ async def test_a_plain_command_that_takes_long_goes_on_elsewhere(tmp_path: Path)
     assert turns > 10  # of the event loop, while it computed
 
 
-@pytest.mark.slow(1)
 async def test_what_a_command_does_after_its_time_was_up_does_not_count(tmp_path: Path) -> None:
     def gives_up(txn: CommandTxn, steps: int) -> str:
         try:

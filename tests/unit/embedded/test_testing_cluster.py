@@ -64,7 +64,6 @@ def test_the_example_runs_as_it_is() -> None:
     names["test_no_money_is_lost"]()
 
 
-@pytest.mark.slow(1)
 def test_the_same_seed_gives_the_same_run_and_another_one_another() -> None:
     def run(seed: int) -> tuple[list[object], str]:
         events: list[object] = []

@@ -208,7 +208,6 @@ def large(move: Move, monkeypatch: pytest.MonkeyPatch) -> Move:
     return move
 
 
-@pytest.mark.slow(1)
 async def test_a_copy_that_breaks_off_needs_nothing_that_armada_forgot(
     large: Move, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -227,7 +226,6 @@ async def test_a_copy_that_breaks_off_needs_nothing_that_armada_forgot(
     assert large.leader.copies == 4
 
 
-@pytest.mark.slow(2)
 async def test_a_shard_that_takes_no_steps_for_a_while_needs_no_new_copy(
     large: Move, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -299,7 +297,6 @@ async def test_a_copy_that_cannot_go_on_asks_for_no_rows(large: Move, monkeypatc
     assert large.leader.copies == 1
 
 
-@pytest.mark.slow(3)
 async def test_a_copy_that_does_not_begin_is_asked_for_again(move: Move, monkeypatch: pytest.MonkeyPatch) -> None:
     """Armada may write the same row to its disk until the call ends."""
     monkeypatch.setattr(client, "SNAPSHOT_BEGINS_S", 1.0)

@@ -5,13 +5,11 @@ import sys
 from pathlib import Path
 
 import flotta_native
-import pytest
 
 # The wheel is a package that re-exports its extension module; only the package is the interface.
 ALLOWED = r"flotta_native\.flotta_native"
 
 
-@pytest.mark.slow(4)
 def test_stub_matches_the_module(tmp_path: Path) -> None:
     allowlist = tmp_path / "allowlist"
     allowlist.write_text(ALLOWED + "\n")

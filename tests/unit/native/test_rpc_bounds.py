@@ -7,7 +7,6 @@ import socket
 
 import flotta_native as native
 import grpc
-import pytest
 import raw_http2 as h2
 from rpc_harness import PATIENCE_S, STREAM, UNARY, Served, call_unary, channel_to, code_of, served, until
 from rpc_raw import Raw, open_call, raw
@@ -116,7 +115,6 @@ def test_too_much_metadata_is_refused_by_gRPC_and_far_too_much_by_HTTP() -> None
         assert len(running.unary) == 1
 
 
-@pytest.mark.slow(1)
 def test_a_burst_of_cancels_is_no_attack() -> None:
     """h2's own bounds ended such connections."""
     with served(echo=False) as running, channel_to(running.address) as channel:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import select
 
 import flotta_native as native
-import pytest
 import raw_http2 as h2
 from rpc_harness import METHODS, call_unary, channel_to, served, until
 from rpc_raw import Raw, open_call, raw
@@ -70,7 +69,6 @@ def test_nobody_is_shown_a_call_that_ended_while_it_waited() -> None:
     server.stop(0)
 
 
-@pytest.mark.slow(1)
 def test_who_does_not_read_big_replies_is_sent_no_more_and_goes_on_when_it_reads() -> None:
     with served() as running, channel_to(running.address) as quiet, raw(running.port, window=0) as client:
         told(client)
@@ -89,7 +87,6 @@ def test_who_does_not_read_big_replies_is_sent_no_more_and_goes_on_when_it_reads
         assert running.server.stats().waiting_calls == 0
 
 
-@pytest.mark.slow(1)
 def test_many_calls_at_once_are_all_answered() -> None:
     with served() as running, raw(running.port) as client:
         for first in range(1, 12_001, 4_000):

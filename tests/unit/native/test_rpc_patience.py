@@ -7,7 +7,6 @@ import socket
 
 import flotta_native as native
 import grpc
-import pytest
 import raw_http2 as h2
 from rpc_harness import PATIENCE_S, STREAM, Served, call_unary, channel_to, served, until
 from rpc_raw import Raw, open_call, raw
@@ -48,7 +47,6 @@ def test_a_stream_that_is_silent_between_messages_is_left_alone() -> None:
         assert client.code(1) == 0
 
 
-@pytest.mark.slow(6)
 def test_a_reply_whose_client_makes_no_room_is_given_up_with_its_memory() -> None:
     with served(stall_ms=200) as running, raw(running.port, window=100) as client:
         client.send(open_call(1, STREAM))
@@ -119,7 +117,6 @@ def test_who_does_not_read_is_refused_when_replies_fill_their_room_and_others_ar
         until(lambda: running.server.stats().reply_bytes == 0)
 
 
-@pytest.mark.slow(2)
 def test_a_peer_that_answers_no_ping_is_given_up_and_one_that_does_is_kept() -> None:
     with (
         served(keepalive_ms=100, keepalive_timeout_ms=2_000) as running,

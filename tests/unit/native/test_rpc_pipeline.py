@@ -226,7 +226,6 @@ def test_who_goes_leaves_nothing_behind() -> None:
         assert running.server.stats().timers == 0
 
 
-@pytest.mark.slow(2)
 def test_nothing_is_sent_on_a_stream_that_ended_while_nobody_read() -> None:
     """A blocking client that is idle answers no pings, nor does a loop that is busy: these are there before the end."""
     with served(methods=ALL, keepalive_ms=500, keepalive_timeout_ms=500) as running:

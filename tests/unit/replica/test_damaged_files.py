@@ -51,7 +51,6 @@ def test_every_failed_read_is_remembered_for_its_space(tmp_path: Path, small: bo
     engine.close()
 
 
-@pytest.mark.slow(2)
 def test_a_compaction_that_meets_damage_needs_a_restart_and_then_everything_goes_on(tmp_path: Path) -> None:
     made(tmp_path / "db", small=False)
     engine = RocksEngine(tmp_path / "db")

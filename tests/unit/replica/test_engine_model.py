@@ -7,15 +7,12 @@ import shutil
 import tempfile
 from pathlib import Path
 
-import pytest
 from flotta_replica.api import FrozenView
 from flotta_replica.engine.rocks_engine import RocksEngine
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 from property_examples import examples
 from replica_harness import Crashable, rows_of
-
-pytestmark = pytest.mark.slow(4)
 
 SPACES = st.sampled_from(["a", "b"])
 KEYS = st.binary(max_size=3)

@@ -17,7 +17,6 @@ from flotta_replica.function_watch import FunctionWatch, Runs, TimeUp
 NEAR_S = 0.0002
 
 
-@pytest.mark.slow(1)
 @pytest.mark.parametrize("moment_s", [0, NEAR_S, 1])
 async def test_every_function_is_answered_once(moment_s: float) -> None:
     """Many end just when the loop ceases to wait for them."""
@@ -51,19 +50,22 @@ async def test_functions_run_again_after_a_close_over_one_that_hangs() -> None:
     threads.close()
 
 
-@pytest.mark.slow(1)
 def test_time_is_up_for_functions_alone(monkeypatch: pytest.MonkeyPatch) -> None:
     """Many end just when they are to be ended. What their thread does next must not be ended for them."""
     monkeypatch.setattr(function_watch, "LOOK_EVERY_S", 0.0002)
     watch, ended, outside = FunctionWatch(0.001), [0, 0], list[BaseException]()
+
+    def spin(until_s: float) -> None:
+        """A call, as in the product: Python 3.13.0 compiles the jump of a `while` loop outside the enclosing `try`."""
+        while time.monotonic() < until_s:
+            pass
 
     def one(runs: Runs, sleep_s: float) -> bool:
         until_s = time.monotonic() + sleep_s
         try:
             try:
                 runs.begin()
-                while time.monotonic() < until_s:
-                    pass
+                spin(until_s)
             finally:
                 runs.end()
         except TimeUp:

@@ -65,7 +65,6 @@ def engine(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
     engine.close()
 
 
-@pytest.mark.slow(1)
 @given(rng=st.randoms(use_true_random=True))
 def test_looks_find_what_is_there_whatever_was_looked_for_before(engine: Engine, rng: Random) -> None:
     rows = Rows(engine)

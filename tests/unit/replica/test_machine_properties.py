@@ -11,7 +11,6 @@ import tempfile
 from pathlib import Path
 from typing import Any
 
-import pytest
 from flotta_consensus.api import LogEntry, Members
 from flotta_embedded.testing import SimEngine
 from flotta_replica.codec import encode_value
@@ -165,7 +164,6 @@ def digest_of_fixed_log() -> str:
     return engine.digest.hexdigest()
 
 
-@pytest.mark.slow(1)
 def test_batches_results_and_snapshots_do_not_depend_on_the_hash_seed() -> None:
     seed = "1" if os.environ.get("PYTHONHASHSEED") == "0" else "0"
     other = subprocess.run(

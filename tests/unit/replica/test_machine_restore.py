@@ -274,7 +274,6 @@ class DieAt:
             raise Died(name)
 
 
-@pytest.mark.slow(1)
 def test_death_at_any_step_of_a_restore_leaves_the_old_state_or_the_new(
     crashable: Crashable, registry: Registry
 ) -> None:

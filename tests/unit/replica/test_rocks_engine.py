@@ -17,8 +17,6 @@ from flotta_replica.engine.rocks_engine import RocksEngine
 from flotta_replica.engine.rocks_views import RocksView
 from replica_harness import rows_of
 
-pytestmark = pytest.mark.slow(4)
-
 KILLED = """
 import os, signal, sys
 from flotta_replica.engine.rocks_engine import RocksEngine

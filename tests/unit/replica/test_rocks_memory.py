@@ -50,7 +50,6 @@ def test_too_little_is_refused() -> None:
         share_out(MEMORY_BYTES_MIN - 1)
 
 
-@pytest.mark.slow(1)
 def test_the_cache_grows_with_the_figure_and_no_further(tmp_path: Path) -> None:
     rows = [(b"%05d" % number, random.Random(number).randbytes(4000)) for number in range(6000)]  # 24 MB
     usage = {}

@@ -44,7 +44,6 @@ def filled(engine: RocksEngine, *names: str, rows: int = 2_000) -> None:
         engine.flush(name)
 
 
-@pytest.mark.slow(1)
 def test_nothing_that_is_written_meanwhile_is_lost(tmp_path: Path) -> None:
     crashable = Crashable("rocks", tmp_path)
     engine = crashable.own

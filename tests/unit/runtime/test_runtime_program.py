@@ -44,7 +44,6 @@ def run(code: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=90)
 
 
-@pytest.mark.slow(1)
 @pytest.mark.parametrize("program", PROGRAMS)
 def test_a_bare_install_says_in_one_line_what_is_missing(program: str) -> None:
     ended = run(f"{BARE}\nfrom {PROGRAMS[program]}.__main__ import main\nmain()")

@@ -14,8 +14,6 @@ import demo_service
 import forks
 import pytest
 
-pytestmark = pytest.mark.slow(3)
-
 
 def run(mode: str, *flags: str, signals: str = "", folder: Path | str = ".") -> forks.Ended:
     return forks.run(("demo_service",), "demo_service:main", [mode, signals, *flags], os.environ, folder)

@@ -244,7 +244,6 @@ async def test_a_stream_cut_by_a_stop_is_no_surprise(running: Running, capsys: p
     assert "unexpected error" not in capsys.readouterr().err
 
 
-@pytest.mark.slow(1)
 async def test_a_16_mib_value_passes_both_ways(running: Running) -> None:
     value = bytes(16 * 1024 * 1024)
     assert len((await running.get(value)).value) == len(value)

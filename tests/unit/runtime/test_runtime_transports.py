@@ -308,7 +308,6 @@ async def test_a_stream_whose_client_cancels_ends_its_handler_and_its_generator(
     await until(closed)
 
 
-@pytest.mark.slow(1)
 async def test_a_client_that_does_not_read_holds_its_handler_up(serve: Serve) -> None:
     """64 MiB at most are asked for; a few are under way while nobody reads, and all arrive once somebody does."""
     chunk, chunks = bytes(64 << 10), 1_000
@@ -336,7 +335,6 @@ async def test_a_client_that_does_not_read_holds_its_handler_up(serve: Serve) ->
     assert rest == chunks - 1
 
 
-@pytest.mark.slow(1)
 async def test_a_handler_that_does_not_read_holds_its_client_up(serve: Serve) -> None:
     chunk, chunks = bytes(64 << 10), 1_000
     go = asyncio.Event()

@@ -38,7 +38,6 @@ def test_an_answer_that_trickles_ends_at_the_limit(answer) -> None:
         fetch_url(server.url, limit_s=0.3, bytes_max=1 << 20)
 
 
-@pytest.mark.slow(2)
 def test_a_proxy_that_trickles_ends_at_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     with web_answers(endless(OK, b"X-More: 1\r\n", 0.02)) as proxy:
         monkeypatch.setenv("https_proxy", proxy.url)

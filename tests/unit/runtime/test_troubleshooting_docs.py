@@ -8,8 +8,6 @@ from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
 
-import pytest
-
 ROOT = Path(__file__).resolve().parents[3]
 FOLDERS = ("libs", "services", "clients")
 LITERAL_MIN = 20
@@ -38,7 +36,6 @@ def has(text: str, message: str) -> bool:
     return True
 
 
-@pytest.mark.slow(1)
 def test_the_messages_are_those_of_the_programs() -> None:
     page = (ROOT / "docs" / "troubleshooting.md").read_text("utf-8")
     cells = re.findall(r"^\| (`+)(.+?)\1 \|", page, re.MULTILINE)

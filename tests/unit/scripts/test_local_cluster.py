@@ -52,7 +52,6 @@ def test_local_nodes_take_little_memory_unless_the_user_chooses(tmp_path):
     assert run_part(tmp_path, used, FLOTTA_STORAGE_CONFIG="storage.toml") == ["None"]
 
 
-@pytest.mark.slow(1)
 def test_kvdb_s_scripts_find_the_token(tmp_path):
     ours, theirs = tmp_path / "internal-grpc-token", tmp_path / ".internal-grpc-token"
     used = "print(environment(layout)['KVDB_INTERNAL_GRPC_TOKEN'])"
@@ -86,7 +85,6 @@ print(*set(tokens))
     ]
 
 
-@pytest.mark.slow(1)
 def test_the_gateway_can_be_left_out_and_started_by_name(tmp_path):
     names = "print(*(member.name for member in expected(layout) if 'gateway' in member.name))"
     assert run_part(tmp_path, names, N_GATEWAYS="2") == ["gateway", "gateway-2"]

@@ -18,7 +18,6 @@ def make(folder, *words):
     return subprocess.run(command, cwd=folder, env=environ, capture_output=True, text=True, timeout=60, check=False)
 
 
-@pytest.mark.slow(1)
 def test_where_nothing_was_built_it_says_so(tmp_path):
     """In a fresh clone."""
     for name in ("Makefile", "scripts/local_cluster.py"):

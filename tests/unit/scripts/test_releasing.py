@@ -37,7 +37,6 @@ def run(command: str, folder: Path) -> subprocess.CompletedProcess[str]:
     return subprocess.run(["bash", "-c", command], cwd=folder, env=environ, capture_output=True, text=True, check=False)
 
 
-@pytest.mark.slow(2)
 def test_the_documented_commands_make_a_release(clone: Path) -> None:
     blocks = re.findall(r"^ *```sh\n(.*?)^ *```", PAGE, re.MULTILINE | re.DOTALL)
     commands = [line.strip() for block in blocks for line in block.splitlines()]
@@ -52,7 +51,6 @@ def test_the_documented_commands_make_a_release(clone: Path) -> None:
     assert re.search(r"## Unreleased\n\n## 0\.3\.0 - \d{4}-\d\d-\d\d\n\n- News\.\n\n## 0\.2\.0", changelog), changelog
 
 
-@pytest.mark.slow(2)
 def test_what_is_no_next_release_changes_nothing(clone: Path) -> None:
     before = run("git diff", clone).stdout
     for number in ("", "0.2", "0.2.0", "0.1.9", "v0.3.0", "0.3.0-rc1", "0.03.0"):

@@ -153,7 +153,6 @@ def test_a_repeat_is_answered_as_the_first_time_and_the_others_run_again() -> No
     assert shard.log(shard.round(), untimely).earlier[0][1].kind is TxnKind.DEDUP_UNTIMELY
 
 
-@pytest.mark.slow(1)
 def test_limits_are_of_each_function_and_a_full_round_ends() -> None:
     shard = Shard()
     txn = CallTxn(shard.round(value_bytes_max=3))

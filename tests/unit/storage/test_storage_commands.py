@@ -1,6 +1,5 @@
 from __future__ import annotations
 
-import pytest
 from flotta_consensus.api import Members
 from flotta_storage.core import keys
 from flotta_storage.core.rows import header_of, value_of
@@ -195,7 +194,6 @@ def expected(model: dict[bytes, tuple[bytes, int, int]], write: Write, now: int,
     return WriteKind.OK
 
 
-@pytest.mark.slow(1)
 @examples(60)
 @given(STEPS)
 def test_commands_do_what_a_plain_dict_would(steps: list[tuple[list[Write], int, bool]]) -> None:

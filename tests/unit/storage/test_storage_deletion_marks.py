@@ -104,7 +104,6 @@ def turns() -> Iterator[range]:
     return (range(first, first + TURN) for first in range(0, ROWS, TURN))
 
 
-@pytest.mark.slow(1)
 def test_request_ids_out_of_their_window_cost_what_is_removed(shard: Shard) -> None:
     for keys in turns():
         shard.write(keys, ids=True)
@@ -143,7 +142,6 @@ def test_the_history_of_a_merge_that_was_cancelled_costs_what_is_removed(shard: 
     assert shard.passed(end_history) < ROWS * MARKS_PER_ROW
 
 
-@pytest.mark.slow(1)
 @pytest.mark.parametrize("reverse", [False, True])
 def test_a_queue_is_looked_into_as_fast_after_many_jobs_as_after_few(shard: Shard, reverse: bool) -> None:
     neighbours = [b"a", b"z"]

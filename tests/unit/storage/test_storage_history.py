@@ -114,7 +114,6 @@ def difference(before: dict[bytes, Row], after: dict[bytes, Row]) -> dict[bytes,
     return {key: after.get(key) for key in before.keys() | after.keys() if before.get(key) != after.get(key)}
 
 
-@pytest.mark.slow(1)
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.parametrize(("shard_count", "stage"), [(1, Stage.SERVES), (1, Stage.SOURCE), (2, Stage.SERVES)])
 def test_each_entry_is_told_as_it_changed_the_rows(seed: int, shard_count: int, stage: Stage) -> None:
@@ -270,7 +269,6 @@ def test_the_longest_history_lets_go_first() -> None:
     assert histories.size == 0 or quiet.history.since == begin
 
 
-@pytest.mark.slow(1)
 @pytest.mark.parametrize("run", [1, 10, 200])
 def test_the_memory_of_a_history_is_counted(run: int) -> None:
     shard = Shard()

@@ -346,7 +346,6 @@ class Source:
         return step(before, after, *rows, *page, cleared=(at.key, after.key))
 
 
-@pytest.mark.slow(1)
 @pytest.mark.parametrize("seed", range(6))
 def test_steps_in_any_order_come_to_the_rows_of_the_source(seed: int) -> None:
     """Steps also come late, twice, of earlier copies and from gateways that know older progress. Each shard applies

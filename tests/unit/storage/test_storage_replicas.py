@@ -195,7 +195,6 @@ def random_maps(rng: Random) -> list[tuple[list[MappedShard], int, bool]]:
     ]
 
 
-@pytest.mark.slow(1)
 @examples(300)
 @given(generated(random_maps))
 def test_no_sequence_of_maps_makes_two_voters_or_brings_a_replica_back(

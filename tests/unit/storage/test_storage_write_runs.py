@@ -116,7 +116,6 @@ def logs(rng: Random) -> list[LogEntry]:
     return entries
 
 
-@pytest.mark.slow(1)
 @given(generated(logs), st.booleans(), st.randoms(use_true_random=True))
 @examples(120)
 def test_the_short_cut_comes_to_what_the_commands_come_to(entries: list[LogEntry], splits: bool, rng: Random) -> None:

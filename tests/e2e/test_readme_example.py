@@ -1,0 +1,36 @@
+"""`make dev` serves the README's Python example."""
+
+import os
+import re
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+from process_cluster import ROOT
+
+
+def test_the_first_command_of_the_readme_serves_its_lines_of_python(tmp_path: Path) -> None:
+    page = (ROOT / "README.md").read_text()
+    (command,), (program,) = (
+        re.findall(rf"^```{kind}\n(.*?)^```", page, re.MULTILINE | re.DOTALL) for kind in ("sh", "pycon")
+    )
+    assert "Order(total=30, paid=False)" in program
+    (tmp_path / "program").write_text(program)
+    environ = {name: value for name, value in os.environ.items() if not name.startswith(("FLOTTA_", "KVDB_", "MAKE"))}
+    environ |= {
+        "ARGS": f"--data {tmp_path / 'data'} --gateway-port 0 --admin-port 0 --regatta-port 0",
+        "FLOTTA_DATA": str(tmp_path / "data"),
+        "XDG_CONFIG_HOME": str(tmp_path),
+    }
+    with subprocess.Popen(
+        ["bash", "-c", command], cwd=ROOT, env=environ, stdout=subprocess.PIPE, text=True, start_new_session=True
+    ) as server:
+        try:
+            assert server.stdout is not None
+            assert any(line.startswith("Stop it") for line in server.stdout), "it did not start"
+            doctest = [sys.executable, "-m", "doctest", str(tmp_path / "program")]
+            done = subprocess.run(doctest, env=environ, capture_output=True, text=True, timeout=60, check=False)
+            assert done.returncode == 0, done.stdout + done.stderr
+        finally:
+            os.killpg(server.pid, signal.SIGINT)  # Ctrl-C
