@@ -1,9 +1,36 @@
-//! What is fuzzed: every decoder of bytes that come from outside the process, one function each.
+//! What is fuzzed: every decoder of bytes that come from outside the process, one function or module each.
 //!
 //! `cargo fuzz` runs them (`make fuzz`), and so does `tests/suite/fuzz_corpus.rs` in every test run, without a fuzzer.
 //! A target must neither panic nor take more memory than its input explains. Where a checksum stands before a
 //! decoder, the target makes a right one, or nothing would ever come past it.
 #![allow(dead_code)]
+
+#[path = "targets/cross_shard_entries.rs"]
+pub mod cross_shard_entries;
+#[path = "targets/input.rs"]
+mod input;
+#[path = "targets/kv_entries.rs"]
+pub mod kv_entries;
+#[path = "targets/kv_rows.rs"]
+pub mod kv_rows;
+#[path = "targets/plain_operations.rs"]
+pub mod plain_operations;
+#[path = "targets/plain_pages.rs"]
+pub mod plain_pages;
+#[path = "targets/plain_replies.rs"]
+pub mod plain_replies;
+#[path = "targets/raft_payloads.rs"]
+pub mod raft_payloads;
+#[path = "targets/rpc_headers.rs"]
+pub mod rpc_headers;
+#[path = "targets/rpc_pipeline.rs"]
+pub mod rpc_pipeline;
+#[path = "targets/tls_files.rs"]
+pub mod tls_files;
+
+#[allow(clippy::duplicate_mod)] // the test suite has it too, but the fuzzer is built without the suite
+#[path = "../tests/suite/common/host_options.rs"]
+mod host_options;
 
 use bytes::{Bytes, BytesMut};
 use flotta_native::cross_shard::messages::{read_finish, Decide, Part};
@@ -39,17 +66,22 @@ pub const ALL: &[(&str, Target)] = &[
     ("raft_log", raft_log),
     ("rpc_frames", rpc_frames),
     ("rpc_messages", rpc_messages),
+    ("cross_shard_entries", cross_shard_entries::check),
+    ("kv_entries", kv_entries::check),
+    ("kv_rows", kv_rows::check),
+    ("plain_operations", plain_operations::check),
+    ("plain_pages", plain_pages::check),
+    ("plain_replies", plain_replies::check),
+    ("raft_payloads", raft_payloads::check),
+    ("rpc_headers", rpc_headers::check),
+    ("rpc_pipeline", rpc_pipeline::check),
+    ("tls_files", tls_files::check),
 ];
 
 /// Log entries of a shard, `length u16 | entry` each. Folded as one run or one by one they leave the same rows and come
 /// to the same.
 pub fn kv_writes(input: &[u8]) {
-    let (mut rest, mut entries) = (input, Vec::new());
-    while let Some((head, tail)) = rest.split_first_chunk::<2>() {
-        let (entry, after) = tail.split_at(usize::from(u16::from_be_bytes(*head)).min(tail.len()));
-        entries.push(entry);
-        rest = after;
-    }
+    let entries = input::items(input);
     let mut whole = Shard::default();
     if let Some(outcomes) = whole.apply(&entries) {
         let mut cut = Shard::default();
@@ -145,6 +177,7 @@ fn link_frames(pieces: &[&[u8]]) -> Vec<Result<String, String>> {
 /// A frame from another host: as it is, and with its checksum made right.
 pub fn raft_wire(input: &[u8]) {
     let _ = wire::decode(&Bytes::copy_from_slice(input), NODE);
+    let sender = wire::sender(input);
     let mut frame = input.to_vec();
     if frame.len() >= wire::HEADER_BYTES {
         frame[8..12].copy_from_slice(&NODE.to_le_bytes());
@@ -153,6 +186,7 @@ pub fn raft_wire(input: &[u8]) {
         let length = frame.len();
         if let Ok(inbound) = wire::decode(&frame.into(), NODE) {
             assert!(inbound.messages.len() <= length);
+            assert_eq!(sender, Some(inbound.from_node));
         }
     }
 }

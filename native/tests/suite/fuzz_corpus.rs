@@ -7,6 +7,7 @@ use flotta_native::raft::mix;
 use std::fs;
 use std::panic;
 use std::path::PathBuf;
+use std::time::Instant;
 
 #[path = "../../fuzz/targets.rs"]
 mod targets;
@@ -17,6 +18,15 @@ const INTERESTING: [u8; 9] = [0, 1, 2, 4, 8, 0x7f, 0x80, 0xfe, 0xff];
 
 fn number(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |text| text.parse().expect("a whole number"))
+}
+
+/// Targets with a costly setup get fewer mutations, to keep the test short.
+fn default_rounds(target: &str) -> u64 {
+    match target {
+        "raft_payloads" | "tls_files" => 2_000,
+        "plain_replies" => 5_000,
+        _ => ROUNDS,
+    }
 }
 
 fn corpus(target: &str) -> Vec<Vec<u8>> {
@@ -71,23 +81,27 @@ fn hex(input: &[u8]) -> String {
     input.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
+/// The first input on which the target fails.
+fn first_failure(name: &str, target: targets::Target) -> Option<String> {
+    let (rounds, seed) = (number("FUZZ_ROUNDS", default_rounds(name)), number("FUZZ_SEED", 1));
+    let (kept, started) = (corpus(name), Instant::now());
+    assert!(kept.len() > 3, "{name} has hardly a corpus");
+    let run = |input: &[u8], what: String| {
+        panic::catch_unwind(|| target(input)).is_err().then(|| format!("{name}, {what}: {}", hex(input)))
+    };
+    let run_mutation = |round| run(&mutated(&kept, seed, round), format!("seed {seed} round {round}"));
+    let failure = (0..kept.len())
+        .find_map(|at| run(&kept[at], format!("input {at} of the corpus")))
+        .or_else(|| (0..rounds).find_map(run_mutation));
+    println!("{name}: {} inputs, {rounds} mutations, {:.2?}", kept.len(), started.elapsed());
+    failure
+}
+
 #[test]
 fn every_decoder_survives_its_corpus_and_seeded_mutations_of_it() {
-    let (rounds, seed) = (number("FUZZ_ROUNDS", ROUNDS), number("FUZZ_SEED", 1));
-    for (name, target) in targets::ALL {
-        let kept = corpus(name);
-        assert!(kept.len() > 3, "{name} has hardly a corpus");
-        let run = |input: &[u8], what: String| {
-            assert!(panic::catch_unwind(|| target(input)).is_ok(), "{name}, {what}: {}", hex(input));
-        };
-        for (at, input) in kept.iter().enumerate() {
-            run(input, format!("input {at} of the corpus"));
-        }
-        for round in 0..rounds {
-            run(&mutated(&kept, seed, round), format!("seed {seed} round {round}"));
-        }
-        println!("{name}: {} inputs, {rounds} mutations", kept.len());
-    }
+    let failures: Vec<_> =
+        targets::ALL.iter().filter_map(|(name, target)| first_failure(name, *target)).collect();
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
 #[test]

@@ -1,0 +1,71 @@
+//! The input is a key or a row from the storage engine, or a row that a storage node has serialised.
+
+use flotta_native::kv::armada::{self, Chunk};
+use flotta_native::kv::calls::{CallRows, Touched};
+use flotta_native::kv::scan::{self, Room, Wanted};
+use flotta_native::kv::stored::{id_by_time_key, split_id_by_time_key, Answer, Head, ROW_HEAD};
+use flotta_native::kv::txn::SimpleTxn;
+use flotta_native::plain::get_run::GetRun;
+use flotta_native::plain::message::{bytes_in, bytes_of, number_in};
+
+const NOW_MS: u64 = 1_000;
+/// An `OperationFrame` with a get of `k` and a read barrier.
+const GET: &[u8] = b"\x0a\x0a\x10\x01\x1a\x01s\x20\x07\x2a\x01k\x12\x00";
+/// A `Txn` that deletes `k` if it exists.
+const DELETE_IF_EXISTS: &[u8] = b"\x0a\x03\x0a\x01k\x12\x05\x1a\x03\x0a\x01k";
+
+/// Stored formats round-trip. Gets, scans, transactions and calls agree on whether a row is valid and has expired.
+pub fn check(row: &[u8]) {
+    assert!(Answer::of(row).is_none_or(|answer| answer.row() == row));
+    assert!(split_id_by_time_key(row).is_none_or(|(time_ms, tail)| id_by_time_key(time_ms, tail) == row));
+    if let Some(value) = armada_value(row) {
+        assert!(value.is_empty() || bytes_of(row, 2).any(|sent| sent == value));
+    }
+    let head = Head::of(row);
+    assert!(head.is_none_or(|head| head.row(&row[ROW_HEAD..]) == row));
+    let is_live = head.map(|head| !(1..=NOW_MS).contains(&head.expire_ms));
+    let expected = is_live.map(|is_live| is_live.then(|| row.to_vec()));
+    assert_eq!(read_by_get(row), expected);
+    assert_eq!(read_by_scan(row), expected);
+    let done = SimpleTxn::read(DELETE_IF_EXISTS).unwrap().run(&[Some(row)], 5, NOW_MS);
+    assert_eq!(done.map(|done| !done.rows.is_empty()), is_live);
+
+    let versions = &[head.filter(|_| is_live == Some(true)).map_or(0, |head| head.version)];
+    let mut calls =
+        CallRows::new(&Touched { read: &[b"k"], versions, read_after: &[], put: &[], deleted: &[] });
+    assert_eq!(calls.see([Some(row)].into_iter()), head.is_some());
+    assert_eq!(calls.after(&[], 5, NOW_MS, 0).is_some(), head.is_some());
+}
+
+/// The row as a client sees it. `None`: it is invalid. `Some(None)`: it has expired.
+fn read_by_get(row: &[u8]) -> Option<Option<Vec<u8>>> {
+    let replies = GetRun::of(GET).unwrap().parts[0].replies(&[Some(row)], 5, NOW_MS, Some(NOW_MS))?.remove(0);
+    let mut frame = vec![0; replies.bytes()];
+    replies.write_to(&mut frame);
+    Some((replies.absent == 0).then(|| rebuild_row(bytes_in(&frame, 1), 4)))
+}
+
+/// Like `read_by_get`.
+fn read_by_scan(row: &[u8]) -> Option<Option<Vec<u8>>> {
+    let wanted = Wanted { group_ms: NOW_MS, wall_ms: None, keys_only: false, count_only: false };
+    let room = Room { rows: 1, bytes: None, is_empty: true };
+    let taken = scan::take([(&b"dk"[..], row)].into_iter(), 1, &[], wanted, room)?;
+    let Some(entry) = bytes_of(&taken.block, 3).next() else { return Some(None) };
+    assert_eq!(armada_value(entry).as_deref(), Some(&row[ROW_HEAD..]));
+    Some(Some(rebuild_row(entry, 2)))
+}
+
+/// In both a `Reply` and a `KeyValue`, the version and the three times follow the value.
+fn rebuild_row(message: &[u8], value_field: u64) -> Vec<u8> {
+    let [version, create_ms, update_ms, expire_ms] =
+        [1, 2, 3, 4].map(|at| number_in(message, value_field + at));
+    Head { version, create_ms, update_ms, expire_ms }.row(bytes_in(message, value_field))
+}
+
+/// The value that an Armada client gets for a `KeyValue`.
+fn armada_value(entry: &[u8]) -> Option<Vec<u8>> {
+    let empty = Chunk { rows: 0, bytes: 0, limit: 0, bytes_max: 0 };
+    let (count, response, chunk) = armada::pack([entry].into_iter(), false, empty)?;
+    assert_eq!((count, chunk.bytes), (1, response.len()));
+    Some(bytes_in(bytes_in(&response, 3), 4).to_vec())
+}
