@@ -118,7 +118,7 @@ impl<'a, R: Deref<Target = [u8]>, F: FnMut(&[Vec<u8>]) -> Option<Vec<Option<R>>>
             [&self.now_ms.to_be_bytes(), fingerprint, &[1], &self.revision.to_be_bytes()].concat();
         put_number(&mut record, 2, 1);
         put_number(&mut record, 4, version);
-        let decisions = (number(self.ledger, DECISIONS_AT) + 1).to_be_bytes();
+        let decisions = number(self.ledger, DECISIONS_AT).checked_add(1)?.to_be_bytes();
         let ledger =
             self.new_ledger(&[&self.ledger[..DECISIONS_AT], &decisions, &self.ledger[LAST_REVISION_AT..]]);
         let mut others = done.index;
@@ -154,9 +154,10 @@ impl<'a, R: Deref<Target = [u8]>, F: FnMut(&[Vec<u8>]) -> Option<Vec<Option<R>>>
         Some(applied)
     }
 
-    /// The open parts. `None`: one of them has locked a range.
+    /// The open parts. `None`: one of them has locked a range, or is truncated.
     fn open(&self) -> Option<std::slice::ChunksExact<'a, u8>> {
         let open = self.ledger.get(OPEN_AT..)?.chunks_exact(OPEN_BYTES);
+        open.remainder().is_empty().then_some(())?;
         open.clone().all(|part| part[OPEN_BYTES - 1] == 0).then_some(open)
     }
 
