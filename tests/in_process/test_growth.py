@@ -128,7 +128,7 @@ def test_a_drop_cancels_an_automatic_split_or_waits_for_its_end(calm, monkeypatc
 
 def test_an_automatic_split_waits_quietly_for_a_backup_but_not_for_space_and_ends_with_the_option(calm, monkeypatch):
     (node,) = calm.world.storages
-    monkeypatch.setattr(node.backend.copies, "spare_bytes", lambda: -1)
+    monkeypatch.setattr(node.backend.disk_account, "spare_bytes", lambda: -1)
     create(calm, "undone")
     fill(calm, "undone", [b"order:%d" % number for number in range(150)])
 

@@ -80,18 +80,29 @@ def test_a_cancelled_split_frees_its_disk_space(calm):
     assert (job(calm, number).status, spaces(calm)) == ("CANCELLED", before)
 
 
-def test_without_disk_space_for_the_copies_an_operators_split_copies_at_its_entry(calm):
+def test_a_split_without_disk_space_waits_can_be_cancelled_and_resumes(calm):
+    account, before = calm.world.storages[0].backend.disk_account, spaces(calm)
     for node in calm.world.storages:
-        node.backend.copies.spare_bytes = lambda: -1
+        node.backend.copies.step_pause_s = 0
+    account.spare_bytes = lambda: -1
     number = reshard(calm)
     calm.wait(4_000)
+    assert "has no disk space" in job(calm, number).waits_for
+    assert list(account.waiting) == ["the split of shard-0"]
+    assert ask(calm, OperatorStub, "CancelJob", operator_pb2.CancelJobRequest(number=number)).success
+    calm.wait(1_000)
+    assert (spaces(calm), account.waiting) == (before, {})
+    number = reshard(calm)
+    calm.wait(1_000)
+    del account.spare_bytes
+    calm.wait(6_000)
     assert job(calm, number).left == 0
     assert {calm.call(KvGatewayStub, "Get", kv.GetRequest(key=key)).kv.value for key in KEYS} == {b"first"}
 
 
 def test_a_copy_that_has_filled_the_disk_is_not_begun_again_at_once(calm):
     node, before = calm.world.storages[0], spaces(calm)[0]
-    node.backend.copies.spare_bytes = lambda: 1 << 30 if node.durable.engine.spaces() == before else -1
+    node.backend.disk_account.spare_bytes = lambda: 10 if node.durable.engine.spaces() == before else -1
     reshard(calm)
     calm.wait(4_000)
     for _ in range(10):
@@ -99,3 +110,6 @@ def test_a_copy_that_has_filled_the_disk_is_not_begun_again_at_once(calm):
         assert spaces(calm)[0] == before
     why = ask(calm, ClusterStub, "ExplainShard", cluster_pb2.ExplainShardRequest(shard_id="shard-0"))
     assert sum("has no disk space" in line for line in why.now) == 1
+    del node.backend.disk_account.spare_bytes
+    calm.wait(2_500)
+    assert spaces(calm)[0] != before, "a larger disk ends the wait"

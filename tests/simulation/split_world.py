@@ -4,7 +4,8 @@ The shard's log and the versions of the map are drawn first. The node then gets 
 ahead. It loses power, installs snapshots, executes entries that never commit, and runs out of disk space.
 
 Checked: each child equals `child_rows` at the split entry, and nothing but its own log changes it afterwards; the
-parent keeps those rows until pruning begins; a replica reports READY only when it is up to date; no copy is left over.
+parent keeps those rows until pruning begins; a replica reports READY only when it is up to date; no copy is left over;
+no copy begins on a full disk, or continues there beyond its next check; no disk space stays reserved.
 A seed takes milliseconds, so this simulator finds what the simulator of whole clusters is too slow for.
 """
 
@@ -15,6 +16,7 @@ from functools import partial
 from random import Random
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import patch
 
 from cluster_sim.clears import few_rows_are_many
 from flotta_consensus.api import EntryKind, LogEntry, Members, NoFailpoints, replica_id
@@ -28,6 +30,7 @@ from flotta_embedded.testing.transcript import Transcript
 from flotta_proto.flotta.cluster_pb2 import SplitReadiness
 from flotta_proto.kvdb import coordinator_pb2 as pb
 from flotta_replica.machine import Machine
+from flotta_runtime.process.disk_account import DiskAccount
 from flotta_storage.clears.clear_command import clear_payload
 from flotta_storage.cluster.map_model import MapModel
 from flotta_storage.command_registry import new_registry
@@ -42,6 +45,7 @@ from flotta_storage.replicas.replica_manager import ReplicaManager, open_machine
 from flotta_storage.replicas.replica_spaces import group_of_space
 from flotta_storage.replicas.replica_table import Replica, ReplicaTable
 from flotta_storage.split.child_copies import ChildCopies
+from flotta_storage.split.early_copy import EarlyCopy
 from flotta_storage.split.open_splits import Child, decode_open_split
 from flotta_storage.split.split_commands import Split, prune_payload, split_payload
 from shard_sim.world import RunResult
@@ -51,6 +55,8 @@ PARENT, VOTER = 10, replica_id(1, 1)
 CANCELLED_GROUP, FIRST_GROUP = 20, 30
 KEYS = [b"{%d}%d" % (n % 7, n) + end for n in range(14) for end in (b"", b"\x00")]
 REGISTRY = new_registry()
+CHECK_BYTES = 100
+COPY_STEP = EarlyCopy.step
 
 
 class Process(Outsider):
@@ -82,7 +88,8 @@ class SplitWorld:
         self.known_groups: set[int] = set()
         self.live: dict[int, list[tuple[bytes, bytes]]] = {}  # the rows of each child after its own entry
         self.processes: list[Process] = []
-        self.map_at, self.spare_bytes = 0, 1.0
+        self.map_at, self.spare_bytes = 0, 1 << 30
+        self.overdrawn_bytes = 0  # copied since the disk filled
         self.is_behind = rng.random() < 0.2  # the leader never confirms that the replica is up to date
         self._start()
 
@@ -162,9 +169,11 @@ class SplitWorld:
         )
         records = NodeRecords.open(self.engine, node_id="node", node_num=1, cluster_id="c", formed=False)
         machines = open_machines(self.engine, records, REGISTRY, parts.failpoints)
-        self.copies = copies = ChildCopies(parts, self.engine, REGISTRY, None, self._confirm, lambda: None)
+        self.account = DiskAccount(None)
+        self.copies = copies = ChildCopies(parts, self.engine, REGISTRY, self.account, self._confirm, lambda: None)
         copies.step_rows, copies.step_pause_s = self.rng.choice((1, 3, 12)), self.rng.choice((0.0, 0.002, 0.02))
-        copies.spare_bytes = lambda: self.spare_bytes  # type: ignore[method-assign]
+        copies.check_bytes = CHECK_BYTES
+        self.account.spare_bytes = lambda: self.spare_bytes  # type: ignore[method-assign]
         host: Any = self
         self.manager = ReplicaManager(parts, self.engine, REGISTRY, records, host, host, copies)
         self._take_map()
@@ -217,6 +226,14 @@ class SplitWorld:
         machine.flush()()
         self.live[group] = list(machine.view().scan(b"", None))
 
+    def copy_step(self, copy: EarlyCopy, rows_max: int) -> None:
+        if self.overdrawn_bytes >= CHECK_BYTES:
+            raise SafetyViolation("a copy writes to a full disk")
+        before = copy.bytes_read
+        COPY_STEP(copy, rows_max)
+        if self.spare_bytes < 0:
+            self.overdrawn_bytes += copy.bytes_read - before
+
     # -- what happens to it -------------------------------------------------------------------------------------------
 
     def run(self) -> None:
@@ -228,6 +245,8 @@ class SplitWorld:
             parent, dice = self.replicas.of_group(PARENT), rng.random()
             if parent is None:
                 continue
+            if self.spare_bytes < 0 and rng.random() < 0.02:
+                self._fill_disk()
             at = parent.machine.applied_index()
             if at == last and self.map_at == len(self.maps) - 1:
                 break
@@ -248,7 +267,11 @@ class SplitWorld:
                 self._take_map()
             elif upto > at:
                 self._apply(parent.machine, upto)
+        if self.spare_bytes < 0:
+            self._fill_disk()
         self._pass_us(5_000_000)
+        if self.account.reserved or self.account.waiting:
+            raise SafetyViolation(f"the account still has {self.account.reserved | self.account.waiting}")
         if self.known_groups != {PARENT, *(child.group for child in self.children)}:
             raise SafetyViolation(f"the node has only the groups {sorted(self.known_groups)}")
         spaces = [space for space in self.engine.spaces() if group_of_space(space) is not None]
@@ -291,7 +314,7 @@ class SplitWorld:
     def _fill_disk(self) -> None:
         self.transcript.note("node", "its disk fills, or is freed")
         self.transcript.count("full_disks")
-        self.spare_bytes = -self.spare_bytes
+        self.spare_bytes, self.overdrawn_bytes = -self.spare_bytes, 0
         self.manager.map_changed()
 
     def _crash(self) -> None:
@@ -299,6 +322,8 @@ class SplitWorld:
         self.transcript.count("power_cuts")
         self.processes[-1].loop.kill()
         self.engine.crash()
+        if self.spare_bytes < 0:
+            self.overdrawn_bytes = CHECK_BYTES  # the next process must not even begin
         self.map_at = max(0, self.map_at - self.rng.choice((0, 0, 1, 2)))  # from a coordinator that is behind
         self._start()
 
@@ -307,7 +332,8 @@ def run_split(seed: int, echo: Callable[[str], None] | None = None) -> RunResult
     with muted_logs(), few_rows_are_many():
         world, violation = SplitWorld(seed, echo), ""
         try:
-            world.run()
+            with patch.object(EarlyCopy, "step", lambda copy, rows_max: world.copy_step(copy, rows_max)):
+                world.run()
         except Exception as error:
             violation = f"{type(error).__name__}: {error}"
             if echo is not None and not isinstance(error, SafetyViolation):

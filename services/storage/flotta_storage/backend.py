@@ -33,6 +33,7 @@ from flotta_runtime.errors import StartupError
 from flotta_runtime.logging import get_logger
 from flotta_runtime.notice_kinds import CATCHING_UP, DISK_FAILING, KEYS_BLOCKED, ROWS_UNREADABLE
 from flotta_runtime.process.descriptors import database_files_max
+from flotta_runtime.process.disk_account import DiskAccount
 from flotta_runtime.process.disk_space import segment_bytes
 from flotta_runtime.process.disk_watch import DiskWatch
 from flotta_runtime.process.tasks import Supervisor
@@ -113,6 +114,8 @@ class Backend:
             self.notices.add(DISK_FAILING, self.renewals.failing)
         self._upkeep = upkeep  # None: the engine shares no files
         self.disk = disk  # None: no disk is watched
+        self.disk_account = DiskAccount(disk)
+        self.notices.add("disk-space-needed", self.disk_account.notice)
         if disk is not None:
             add_notices(self.notices, disk)
         self._earlier_writes = EarlierWrites(parts.model, parts.replicas, host, lambda: self.heartbeats.news())
@@ -124,7 +127,8 @@ class Backend:
         )
         self.first_leaders = FirstLeaders(host, parts.replicas)
         catching_up = CatchingUp(host, parts.replicas, coming or {})
-        self.copies = ChildCopies(parts, engine, registry, disk, catching_up.confirm, self.heartbeats.news)
+        self.copies = ChildCopies(parts, engine, registry, self.disk_account, catching_up.confirm, self.heartbeats.news)
+        self.duties.splitting.has_space = self.copies.has_space
         self.manager = ReplicaManager(parts, engine, registry, records, host, self.first_leaders, self.copies)
         self.compactor = Compactor(parts.replicas)
         self.health = HealthMonitor(host, parts.replicas, parts.stamps, catching_up)

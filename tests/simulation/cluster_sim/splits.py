@@ -7,7 +7,6 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING
 from unittest.mock import patch
 
-from flotta_coordinator.core.state import Prepare
 from flotta_embedded.testing.checkers import SafetyViolation
 from flotta_embedded.testing.clock import stream
 from flotta_replica.machine import Machine
@@ -30,17 +29,14 @@ def slow_pruning() -> Iterator[None]:
 
 
 def pace(node: StorageProcess, copies: ChildCopies) -> None:
-    """Some nodes have no disk space for early copies, so they copy at the split entry. Tables that grow would wait."""
+    """Some nodes lack disk space for a few seconds at a time, so their copies wait, pause or are dropped."""
     if not node.cluster.profile.events:  # a calm cluster, whose tests set the pace themselves
         return
     rng = stream(node.world.seed, f"cluster/early copies/{node.number}")
     copies.step_rows, copies.step_pause_s = rng.choice((2, 8, 256)), rng.choice((0.0, 0.002, 0.01))
     if rng.random() < 0.2:
-        copies.spare_bytes = lambda: 1.0 if _must_prepare(node) else -1.0  # type: ignore[method-assign]
-
-
-def _must_prepare(node: StorageProcess) -> bool:
-    return any(one.preparing is Prepare.ALWAYS for one in node.cluster.map_rules.newest.operations.values())
+        scheduler, copies.check_bytes = node.world.scheduler, 100
+        copies._account.spare_bytes = lambda: -1 if scheduler.now_ms % 17_000 < 3_000 else 1 << 40  # type: ignore[method-assign]
 
 
 def check_new_replica(node: StorageProcess, group: int, machine: Machine) -> None:

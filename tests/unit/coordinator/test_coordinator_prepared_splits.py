@@ -70,7 +70,7 @@ def test_backups_and_moves_continue_and_the_switch_waits_for_them():
         (CopyState.BEHIND, Prepare.IF_POSSIBLE, False, ""),
         (CopyState.PRUNING, Prepare.IF_POSSIBLE, False, ""),
         (CopyState.DAMAGED, Prepare.IF_POSSIBLE, False, "has corrupt rows"),
-        (CopyState.NO_ROOM, Prepare.IF_POSSIBLE, True, ""),
+        (CopyState.NO_ROOM, Prepare.IF_POSSIBLE, False, "has no disk space"),
         (CopyState.NO_ROOM, Prepare.ALWAYS, False, "has no disk space"),
         ("an earlier release", Prepare.ALWAYS, True, ""),
         ("no heartbeat yet", Prepare.ALWAYS, False, ""),

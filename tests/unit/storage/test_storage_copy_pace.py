@@ -24,5 +24,5 @@ async def test_share_of_the_loop(turn_ms, share, monkeypatch):
     copies = child_copies.ChildCopies(parts, None, None, None, None, None)
     monkeypatch.setattr(child_copies, "asyncio", SimpleNamespace(sleep=sleep))
     while clock.monotonic_ms() < 60_000:
-        await copies._copy_slice(1, SimpleNamespace(is_valid=True, pending=True, step=step))
+        await copies._copy_slice(1, SimpleNamespace(is_valid=True, pending=True, bytes_read=0, step=step))
     assert 2 * len(steps) / clock.monotonic_ms() == pytest.approx(share, abs=0.02)

@@ -37,7 +37,7 @@ class DiskWatch:
     """`run()` is its only task. It calls `on_look` after each check."""
 
     def __init__(self, folder: Path, reserve_max_bytes: int, clock: Clock) -> None:
-        self._folder = folder
+        self.folder = folder
         self._reserve_max_bytes = reserve_max_bytes
         self._clock = clock
         self._syncs = SlowSyncs()
@@ -55,10 +55,13 @@ class DiskWatch:
     async def run(self, sync_times: SyncTimes, on_look: Callable[[], object] = lambda: None) -> None:
         while True:
             self.look(sync_times)
-            found = await to_thread(disk_space_of, self._folder, self._reserve_max_bytes)
-            self.room = replace(found, was_reserve=self.room.is_reserve)
+            await self.refresh()
             on_look()
             await asyncio.sleep(LOOK_MS / 1000)
+
+    async def refresh(self) -> None:
+        space = await to_thread(disk_space_of, self.folder, self._reserve_max_bytes)
+        self.room = replace(space, was_reserve=self.room.is_reserve)
 
     def look(self, sync_times: SyncTimes) -> None:
         counts, _, under_way_ns = sync_times()

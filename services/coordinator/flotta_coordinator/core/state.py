@@ -290,7 +290,7 @@ class Prepare(enum.IntEnum):
     """Whether replicas copy the rows of their children before they split. Without that, keys wait for the copy."""
 
     NO = 0
-    IF_POSSIBLE = 1  # replicas without the disk space for it do not hold up the split
+    IF_POSSIBLE = 1  # like ALWAYS, but a leader of an earlier release does not wait for disk space
     ALWAYS = 2
 
 

@@ -212,7 +212,8 @@ class ReplicaManager:
             parent = self._replicas.of_group(group)
             if parent is None:
                 continue
-            self._records.record_creation(records, 0)
+            known = self._records.state.replicas  # children that wait for disk space come here in every review
+            self._records.record_creation([one for one in records if known.get(one.group) != one], 0)
             self._unsettled.update(one.group for one in records)  # the child may have replaced this voter long ago
             try:
                 machines = await self._copies.finish(parent, records)

@@ -3,6 +3,9 @@ are ready, and turns them into children.
 
 A replica without a copy at the split entry makes the whole copy then, at full speed, while the children's keys wait.
 
+Every copy reserves its disk space first, and stops when the disk runs short. Before the switch it is then dropped.
+After the switch it only pauses, because the split can no longer be cancelled.
+
 Invariants: only the task of the `ReplicaManager` creates and drops spaces, so no copy shares its spaces with a replica.
 A child that has a record here is never prepared again, even if its parent replays its log from before the split.
 """
@@ -11,6 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Collection, Container, Iterable, Mapping, Sequence
 from typing import Final
 
@@ -21,7 +25,7 @@ from flotta_replica.engine.rocks_engine import RocksEngine
 from flotta_replica.machine import Machine
 from flotta_replica.registry import Registry
 from flotta_runtime.logging import get_logger
-from flotta_runtime.process.disk_watch import DiskWatch
+from flotta_runtime.process.disk_account import CHECK_BYTES, DiskAccount
 
 from flotta_storage.core.replica_decisions import LocalReplica
 from flotta_storage.node_parts import NodeParts
@@ -40,7 +44,7 @@ FLUSH_BYTES: Final = 4 << 20
 FLUSHED_FILES_MAX: Final = 20  # well below the number at which RocksDB delays writes, which would hold the GIL
 LARGE_CHILD_BYTES: Final = 32 << 20
 CHECK_S: Final = 0.5
-NO_ROOM_MS: Final = 600_000  # after copies have filled the disk; dropping them frees room that would fill again
+NO_ROOM_MS: Final = 600_000  # how long a copy that has filled the disk needs more than its estimate
 
 Confirm = Callable[[Iterable[Replica]], Awaitable[Mapping[str, str]]]
 """Asks the leaders what these replicas lack. The result is by shard id, without those that lack nothing."""
@@ -54,23 +58,27 @@ class ChildCopies:
         parts: NodeParts,
         engine: Engine,
         registry: Registry,
-        disk: DiskWatch | None,
+        account: DiskAccount,
         confirm: Confirm,
         on_change: Callable[[], None],
     ) -> None:
         self._model, self._replicas, self._failpoints = parts.model, parts.replicas, parts.failpoints
         self._now_ms = parts.clock.monotonic_ms
-        self._engine, self._registry, self._disk = engine, registry, disk
+        self._engine, self._registry, self._account = engine, registry, account
         self._confirm, self._on_change = confirm, on_change
-        self._copies: dict[int, EarlyCopy] = {}  # by the parent's group, like the next three
+        self._copies: dict[int, EarlyCopy] = {}  # by the parent's group, like the next four
         self._ready: set[int] = set()
-        self._no_room: set[int] = set()
+        self._jobs: dict[int, str] = {}  # keys in the account
+        self._late: dict[int, ChildPlan] = {}  # have split, and lacked disk space since the last review
         self._damaged: set[int] = set()
-        self._gave_way_ms: dict[int, int] = {}  # by the first child's group, which is new for each operation
+        # By the first child's group, which is new for each operation: the bytes that a retry needs, and until when.
+        self._retry_needs: dict[int, tuple[int, int]] = {}
+        self._unchecked_bytes = 0  # copied since the disk last had space
+        self._checking = asyncio.Lock()
         self._burst_ms = 0
         self._has_work, self._has_finished = asyncio.Event(), asyncio.Event()
         self._log = get_logger("storage.splits")
-        self.step_rows, self.step_pause_s = STEP_ROWS, 0.0
+        self.step_rows, self.step_pause_s, self.check_bytes = STEP_ROWS, 0.0, CHECK_BYTES
 
     def reports(self) -> list[SplitReadiness]:
         """For the heartbeat: the state of each replica that the map asks to prepare."""
@@ -84,7 +92,7 @@ class ChildCopies:
             elif group in self._damaged:
                 state = SplitReadiness.DAMAGED
             else:
-                state = SplitReadiness.NO_ROOM if group in self._no_room else SplitReadiness.COPYING
+                state = SplitReadiness.NO_ROOM if _job(replica) in self._account.waiting else SplitReadiness.COPYING
             if copy is not None and copy.plan != self._plan(replica):  # of an operation that was cancelled
                 state = SplitReadiness.COPYING
             if replica.open_split() is not None:
@@ -96,25 +104,24 @@ class ChildCopies:
     async def review(self, recorded: Container[int]) -> None:
         """Drop the copies that are invalid or no longer wanted, and begin new ones. `recorded`: the groups that have a
         replica here."""
-        is_full, now_ms = self.spare_bytes() < 0, self._now_ms()
-        self._gave_way_ms = {group: at for group, at in self._gave_way_ms.items() if now_ms - at < NO_ROOM_MS}
-        if is_full:
-            self._gave_way_ms |= {min(copy.plan.groups.values()): now_ms for copy in self._copies.values()}
-        await self.discard([group for group in self._copies if is_full or not self._is_wanted(group)])
-        self._no_room &= self._model.preparing.keys()
+        await self.discard([group for group in self._copies if not self._is_wanted(group)])
+        if self._account.spare_bytes() < 0:
+            await self._give_way()
         self._damaged &= self._model.preparing.keys()
         replicas = (self._replicas.of_group(group) for group in self._model.preparing if group not in self._copies)
         due = [(one, plan) for one in replicas if one is not None and (plan := self._plan(one)) is not None]
         due = [(one, plan) for one, plan in due if not any(group in recorded for group in plan.groups.values())]
-        sizes = await self._sizes() if due else {}
+        unprepared = self._unprepared()
+        is_copying = any(copy.pending for copy in self._copies.values())
+        sizes = await self._sizes() if due or unprepared or self._late or is_copying else {}
+        self._update_account([*unprepared, *due], sizes)
         for replica, plan in due:
-            promised = sum(_bytes_left(group, copy.plan, sizes) for group, copy in self._copies.items())
-            gave_way = min(plan.groups.values()) in self._gave_way_ms
-            if gave_way or promised + _bytes_left(replica.group, plan, sizes) > self.spare_bytes():
-                self._no_room.add(replica.group)
-            else:
-                self._no_room.discard(replica.group)
+            if self.has_space(replica):
                 await self._begin(replica, plan, sizes)
+
+    def has_space(self, parent: Replica) -> bool:
+        """Whether the replica's children are on the disk, or have their space reserved."""
+        return _job(parent) in self._account.reserved
 
     async def discard(self, groups: Collection[int]) -> None:
         """Drop the copies that have one of these groups as their parent or as a child."""
@@ -127,18 +134,24 @@ class ChildCopies:
                     await asyncio.to_thread(self._engine.drop, child.space)
 
     async def finish(self, parent: Replica, records: Sequence[LocalReplica]) -> list[Machine] | None:
-        """The machines of the children of a shard that has split. None if a snapshot or a prune has come in between.
-        Raises StateDamaged if rows cannot be read."""
+        """The machines of the children of a shard that has split. None if a snapshot or a prune has come in between, or
+        the disk lacks space. Raises StateDamaged if rows cannot be read."""
         plan = ChildPlan(records[0].table, records[0].shard_count, {one.shard_index: one.group for one in records})
         copy = self._copies.get(parent.group)
         if copy is None or copy.plan != plan or not copy.is_valid:
             await self.discard([parent.group])
-            copy = await self._begin(parent, plan, await self._sizes())
+            is_waiting = _job(parent) in self._account.waiting  # `review` retries, and reads the sizes once for all
+            if is_waiting or not self._reserve([(parent, plan)], sizes := await self._sizes()):
+                self._late[parent.group] = plan
+                return None
+            copy = await self._begin(parent, plan, sizes)
         prepared_rows = copy.rows_read
         while copy.is_valid and copy.pending:
+            if not await self._check_disk():
+                return None
             for _ in range(URGENT_STEPS):
-                if copy.pending:
-                    copy.step(self.step_rows)
+                if self._may_step(copy):
+                    self._step(copy)
             await asyncio.sleep(0)
         open_children = complete_children(copy, records, self._registry) if copy.is_valid else None
         if open_children is None:
@@ -146,13 +159,10 @@ class ChildCopies:
             return None
         del self._copies[parent.group]
         self._ready.discard(parent.group)
+        self._account.release(_job(parent))
         late_rows = copy.rows_read - prepared_rows
         self._log.info("children copied", shard=parent.shard_id, rows_before=prepared_rows, rows_after=late_rows)
         return await asyncio.to_thread(open_children)
-
-    def spare_bytes(self) -> float:
-        """The free space that copies may take. They give way before the node has to refuse puts."""
-        return float("inf") if self._disk is None else self._disk.room.free_bytes - self._disk.room.reserve_bytes * 1.25
 
     async def run(self) -> None:
         async with asyncio.TaskGroup() as tasks:
@@ -169,14 +179,94 @@ class ChildCopies:
         groups = {index: group for group, index in enumerate(indexes, shard.first_child_group)}
         return ChildPlan(state.table, shard.splits_to, groups)
 
+    def _unprepared(self) -> list[tuple[Replica, ChildPlan]]:
+        """The replicas that are about to split without a copy, as after a restart since the switch."""
+        parents = []
+        for replica in filter(None, map(self._replicas.of_shard, self._model.parents())):
+            if replica.group not in self._copies and (state := replica.state()) is not None:
+                children = [
+                    one for one in self._model.children(replica.shard_id) if one.shard_count > state.shard_count
+                ]
+                if groups := {child.shard_index: child.group for child in children}:
+                    parents.append((replica, ChildPlan(state.table, children[0].shard_count, groups)))
+        return parents
+
+    def _update_account(self, due: Iterable[tuple[Replica, ChildPlan]], sizes: Mapping[int, int]) -> None:
+        """Running copies get space first, then those that keys wait for. The others get it table by table, because a
+        table splits only when all its copies fit."""
+        for job in self._jobs.values():
+            self._account.release(job)
+        self._jobs = {group: self._jobs[group] for group in self._copies}
+        for group, copy in self._copies.items():
+            is_paused = bool(copy.pending) and self._account.spare_bytes() < 0
+            jobs = self._account.waiting if is_paused else self._account.reserved
+            jobs[self._jobs[group]] = _bytes_left(group, copy.plan, sizes) if copy.pending else 0
+        late, self._late = self._late, {}
+        for group, plan in late.items():
+            if (parent := self._replicas.of_group(group)) is not None:
+                self._reserve([(parent, plan)], sizes)
+        by_table = defaultdict(list)
+        for replica, plan in due:
+            by_table[plan.table].append((replica, plan))
+        for parents in by_table.values():
+            self._reserve(parents, sizes)
+
+    def _reserve(self, parents: Sequence[tuple[Replica, ChildPlan]], sizes: Mapping[int, int]) -> bool:
+        self._jobs |= {parent.group: _job(parent) for parent, _ in parents}
+        return self._account.reserve({_job(parent): self._need(parent.group, plan, sizes) for parent, plan in parents})
+
+    def _need(self, parent: int, plan: ChildPlan, sizes: Mapping[int, int]) -> int:
+        retry_bytes, until_ms = self._retry_needs.get(min(plan.groups.values()), (0, 0))
+        return max(_bytes_left(parent, plan, sizes), retry_bytes if self._now_ms() < until_ms else 0)
+
+    async def _give_way(self) -> None:
+        """Drop the copies whose splits can wait. That frees space which they would fill again, so each retry needs
+        twice as much."""
+        sizes, now_ms = await self._sizes() if self._copies else {}, self._now_ms()
+        self._retry_needs = {group: need for group, need in self._retry_needs.items() if now_ms < need[1]}
+        copies = {group: copy for group, copy in self._copies.items() if not self._has_switched(group)}
+        for group, copy in copies.items():
+            children = copy.plan.groups.values()
+            written_bytes = sum(sizes.get(child, 0) for child in children) or copy.bytes_read
+            need_bytes = 2 * max(written_bytes, self._need(group, copy.plan, {group: sizes.get(group, 0)}))
+            self._retry_needs[min(children)] = need_bytes, now_ms + NO_ROOM_MS
+        await self.discard(copies)
+
+    async def _check_disk(self) -> bool:
+        """Whether copies may continue."""
+        async with self._checking:  # no copy takes a step between a measurement and its use
+            if self._unchecked_bytes < self.check_bytes:
+                return True
+            spare_bytes = await self._account.measure()
+            spaces = [child.space for copy in self._copies.values() for child in copy.children.values()]
+            if 0 <= spare_bytes < sum(map(self._engine.bytes_unflushed, spaces)):  # only a flush shows their real size
+                for space in spaces:
+                    await self._flush_space(space)
+                spare_bytes = await self._account.measure()
+            if spare_bytes >= 0:
+                self._unchecked_bytes = 0
+            return spare_bytes >= 0
+
+    def _may_step(self, copy: EarlyCopy) -> bool:
+        return copy.is_valid and bool(copy.pending) and self._unchecked_bytes < self.check_bytes
+
+    def _step(self, copy: EarlyCopy) -> None:
+        before = copy.bytes_read
+        copy.step(self.step_rows)
+        self._unchecked_bytes += copy.bytes_read - before
+
+    def _has_switched(self, group: int) -> bool:
+        """The log may be ahead of this node's map, or behind it. The children stay on the map from the switch on."""
+        first, replica = min(self._copies[group].plan.groups.values()), self._replicas.of_group(group)
+        open_split = None if replica is None else replica.open_split()
+        return first in self._model.view.shards or (open_split is not None and open_split.child_of(first) is not None)
+
     def _is_wanted(self, group: int) -> bool:
         copy, replica = self._copies[group], self._replicas.of_group(group)
         if replica is None or not copy.is_valid:
             return False
-        # The log may be ahead of this node's map, or behind it. The children stay on the map from the switch on.
-        first, open_split = min(copy.plan.groups.values()), replica.open_split()
-        if first in self._model.view.shards or (open_split is not None and open_split.child_of(first) is not None):
-            state = replica.state()
+        if self._has_switched(group):
+            state, open_split = replica.state(), replica.open_split()
             has_split = state is not None and state.shard_count >= copy.plan.shard_count
             return not has_split or (open_split is not None and not open_split.cursor)
         return copy.plan == self._plan(replica)
@@ -201,19 +291,19 @@ class ChildCopies:
             self._has_work.clear()
             for group, copy in list(self._copies.items()):
                 await self._flush(copy)
-                while copy.is_valid and copy.pending:
+                while copy.is_valid and copy.pending and await self._check_disk():
                     await self._copy_slice(group, copy)
                     await self._flush(copy)
             await _wait(self._has_work, CHECK_S if self._copies else None)
 
     async def _copy_slice(self, group: int, copy: EarlyCopy) -> None:
         began_ms, own_ms = self._now_ms(), 0
-        while own_ms < SLICE_MS and copy.is_valid and copy.pending:
+        while own_ms < SLICE_MS and self._may_step(copy):
             step_ms = self._now_ms()
             try:
                 for _ in range(BURST_STEPS_MAX):
-                    copy.step(self.step_rows)
-                    if not copy.pending or self._now_ms() - step_ms >= self._burst_ms:
+                    self._step(copy)
+                    if not self._may_step(copy) or self._now_ms() - step_ms >= self._burst_ms:
                         break
             except StateDamaged:  # the next review begins again, by then perhaps from a repaired replica
                 copy.stop()
@@ -239,10 +329,13 @@ class ChildCopies:
         engine = self._engine
         for child in copy.children.values():
             if copy.is_valid and engine.bytes_unflushed(child.space) >= FLUSH_BYTES:
-                with contextlib.suppress(KeyError):  # the copy was dropped meanwhile
-                    await asyncio.to_thread(engine.flush, child.space)
+                await self._flush_space(child.space)
                 while _is_congested(engine, copy, child.space):  # noqa: ASYNC110 - RocksDB has no event for it
                     await asyncio.sleep(CHECK_S)
+
+    async def _flush_space(self, space: str) -> None:
+        with contextlib.suppress(KeyError):  # the copy was dropped meanwhile
+            await asyncio.to_thread(self._engine.flush, space)
 
     async def _check_readiness(self) -> None:
         """A replica that is behind its log would make its children late, however complete its copy is."""
@@ -256,6 +349,10 @@ class ChildCopies:
             before, self._ready = self._ready, {group for group in current if self._copies.get(group) is done[group]}
             if self._ready - before:
                 self._on_change()
+
+
+def _job(parent: Replica) -> str:
+    return f"the split of {parent.shard_id}"
 
 
 def _bytes_left(parent: int, plan: ChildPlan, sizes: Mapping[int, int]) -> int:

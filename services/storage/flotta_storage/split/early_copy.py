@@ -73,6 +73,7 @@ class EarlyCopy:
         for kind in row_kinds():
             self.pending.add(kind.low, kind.high)
         self.rows_read = 0
+        self.bytes_read = 0
         self._has_stale_rows = False  # whether the children may have rows in pending ranges
         parent.follower = self
 
@@ -94,6 +95,7 @@ class EarlyCopy:
             pages += [some_rows(one.engine.view(one.space), low, high, share) for one in self.children.values()]
         end = min(high if ended else rows[-1][0] + b"\x00" for rows, ended in pages)
         current, *stale = ([row for row in rows if row[0] < end] for rows, _ in pages)
+        self.bytes_read += sum(len(key) + len(row) for key, row in current)
         deletes = [(key, one) for rows in stale for key, row in rows for one in (key, kind.beside(key, row)) if one]
         self._store(kind, current, deletes)
         self.pending.remove_below(end)

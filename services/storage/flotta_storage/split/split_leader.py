@@ -62,6 +62,7 @@ class Splitting:
         self._stamp_ms, self._levels = parts.stamps.of, parts.levels
         self._leader_view = leader_view
         self._on_change = on_change
+        self.has_space: Callable[[Replica], bool] = lambda replica: True  # for its children; the owner sets it
         self._turn = 0  # the group whose turn it is to split
         self._turn_since_ms = 0
         self._campaigned_ms: dict[int, int] = {}
@@ -110,8 +111,10 @@ class Splitting:
         )
 
     def _is_ready(self, replica: Replica) -> bool:
-        """Whether the children would serve at once. They need their rows, and the coordinators to publish their
-        leaders."""
+        """Whether the children would serve at once. They need disk space, their rows, and the coordinators to publish
+        their leaders."""
+        if not self.has_space(replica):
+            return False
         now_ms = self._clock.monotonic_ms()
         if is_copying(replica.machine) and now_ms - self._copying_since_ms.setdefault(replica.group, now_ms) < TURN_MS:
             return False

@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 
 from flotta_coordinator.core.operations.split_transitions import PREPARE_LEVEL
 from flotta_coordinator.core.planner.quorum import has_quorum
-from flotta_coordinator.core.state import ClusterState, NodeStatus, Operation, Prepare, Shard
+from flotta_coordinator.core.state import ClusterState, NodeStatus, Operation, Shard
 
 
 class CopyState(enum.IntEnum):
@@ -69,8 +69,6 @@ class Preparation:
 def preparation(state: ClusterState, operation: Operation, nodes: Mapping[str, NodeReadiness]) -> Preparation:
     """The state of an operation that is preparing."""
     passing = {CopyState.READY, CopyState.OLD_RELEASE}
-    if operation.preparing is Prepare.IF_POSSIBLE:
-        passing.add(CopyState.NO_ROOM)
     ready = total = rows = 0
     obstacles = []
     for shard in (shard for shard in state.shards.values() if shard.table == operation.subject):
@@ -79,7 +77,7 @@ def preparation(state: ClusterState, operation: Operation, nodes: Mapping[str, N
             obstacles.append(f"most replicas of {shard.shard_id} do not respond")
         for node_id, copy in copies.items():
             ready, total, rows = ready + (copy.state in passing), total + 1, rows + copy.rows
-            if copy.state in (CopyState.NO_ROOM, CopyState.DAMAGED) and copy.state not in passing:
+            if copy.state in (CopyState.NO_ROOM, CopyState.DAMAGED):
                 obstacles.append(f"the replica of {shard.shard_id} on {node_id} {_WORDS[copy.state]}")
     progress = f"preparing the split: {ready} of {total} replicas are ready, {rows:,} rows read"
     return Preparation(ready == total and not obstacles, progress, min(obstacles, default=""))

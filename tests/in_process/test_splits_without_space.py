@@ -1,0 +1,50 @@
+"""Splits that cannot simply be cancelled also wait for disk space, and the table keeps serving."""
+
+from flotta_coordinator.api import operator_service
+from flotta_proto.kvdb import gateway_pb2 as kv
+from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
+from test_mirror_promises import sites  # noqa: F401 - a fixture
+from test_mirrored_splits import copy_of, values
+from test_prepared_splits import KEYS, calm, job, put, reshard, spaces  # noqa: F401 - `calm` is a fixture
+
+
+def test_a_mirror_serves_reads_until_its_split_has_space(sites):  # noqa: F811
+    sites.put_all(b"before")
+    sites.begin()
+    paris = sites.paris.world
+    account = paris.storages[0].backend.disk_account
+    account.spare_bytes = lambda: -1
+    sites.reshard(2)
+    sites.put_all(b"after")
+    sites.until(lambda: account.waiting)
+    sites.rome.wait(3_000)
+    assert any(operation.is_preparing for operation in paris.map_rules.newest.operations.values())
+    assert values(sites) == {b"before"}
+    del account.spare_bytes
+    sites.until_equal()
+    assert (copy_of(sites), values(sites)) == (1, {b"after"})
+
+
+def test_an_unprepared_split_waits_for_its_leader_and_a_full_follower_joins_later(calm, monkeypatch):  # noqa: F811
+    monkeypatch.setattr(operator_service, "PREPARE_LEVEL", 1_000)
+    nodes, before = calm.world.storages, spaces(calm)
+    for node in nodes:
+        node.backend.disk_account.spare_bytes = lambda: -1
+    number = reshard(calm)
+    calm.wait(3_000)
+    for key in KEYS:
+        put(calm, key, b"second")
+    assert spaces(calm) == before
+
+    follower = next(node for node in nodes if not node.backend.duties.leads(node.table.of_shard("shard-0")))
+    for node in nodes:
+        if node is not follower:
+            del node.backend.disk_account.spare_bytes
+    calm.wait(5_000)
+    assert {calm.call(KvGatewayStub, "Get", kv.GetRequest(key=key)).kv.value for key in KEYS} == {b"second"}
+    assert [len(node.table) for node in nodes] == [1 if node is follower else 3 for node in nodes]
+    assert list(follower.backend.disk_account.waiting) == ["the split of shard-0"]
+
+    del follower.backend.disk_account.spare_bytes
+    calm.wait(10_000)
+    assert (len(follower.table), job(calm, number).status) == (3, "DONE")
