@@ -48,6 +48,7 @@ class Measured(World):
         self.writes: dict[str, int] = {}  # by node
         self.parts, self.partial, self.busy = EVEN, False, 0.0
         self.used_gib: dict[str, int] = {}
+        self.disk_ids: dict[str, int] = {}
         self.silent = ""
         for node_id in ("a", "b", "c"):
             self.join(node_id)
@@ -60,6 +61,7 @@ class Measured(World):
             usage = NodeUsage(
                 disk_bytes=100 * GIB, disk_free_bytes=(100 - self.used_gib.get(node_id, 10)) * GIB, busy=self.busy
             )
+            usage.disk_id = self.disk_ids.get(node_id, 0)
             report = SizeReport(node_id=node_id, number=1, usage=usage)
             for shard in (shard for shard in self.state.shards.values() if shard.member_on(node_id)):
                 size, leads = self.bytes.get(shard.shard_index, 0), shard.leader == node_id
@@ -194,6 +196,24 @@ def test_nodes_that_share_a_full_disk_still_get_their_share_of_tiny_shards():
     world.join("d")
     world.converge(100)
     assert set(world.held().values()) == {3}
+
+
+def test_a_split_needs_space_for_all_nodes_of_a_disk():
+    apart, shared = Measured(), Measured()
+    apart.used_gib = shared.used_gib = dict.fromkeys("abc", 78)
+    apart.disk_ids, shared.disk_ids = {"a": 1}, {"a": 1, "b": 1}
+    assert [type(command) for command in apart.later()] == [GrowTable]
+    assert "a split would fill the disk of a, b beyond 85%" in shared.waits()
+
+
+def test_moves_to_nodes_of_one_disk_share_its_space():
+    world = Measured(4, grow=False, stall_ms=60_000)
+    world.join("d")
+    world.join("e")
+    world.used_gib, world.disk_ids = {"d": 70, "e": 70}, {"d": 1, "e": 1}
+    (move,) = (command for command in world.later() if isinstance(command, MoveShard))
+    world.do(move)
+    assert not any(isinstance(command, MoveShard) for command in world.later())
 
 
 def test_a_repair_prefers_a_node_with_disk_space():

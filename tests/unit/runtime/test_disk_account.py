@@ -19,7 +19,7 @@ def disk(monkeypatch):
 
 
 def account_with(reserve_mib):
-    return DiskAccount(DiskWatch(Path("/data"), reserve_mib * MIB, ManualClock()))
+    return DiskAccount(DiskWatch(Path("."), reserve_mib * MIB, ManualClock()))
 
 
 def test_jobs_share_the_spare_space(disk):
@@ -30,7 +30,7 @@ def test_jobs_share_the_spare_space(disk):
     assert not account.reserve(splits)
     assert account.reserved.keys() == {"a move"}
     assert account.notice() == (
-        "split a and 1 more need another 10MiB on the disk of /data (225MiB of 1000MiB free): enlarge it, or free space"
+        "split a and 1 more need another 10MiB on the disk of . (225MiB of 1000MiB free): enlarge it, or free space"
     )
     account.release("a move")
     assert account.reserve(splits) and not account.waiting

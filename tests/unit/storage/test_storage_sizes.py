@@ -209,6 +209,19 @@ def test_a_disk_is_as_full_as_df_says(tmp_path):
     assert (usage.disk_bytes, usage.disk_free_bytes) == (500, 200)
 
 
+def test_only_nodes_of_one_file_system_and_kernel_report_the_same_disk(tmp_path):
+    def disk_id(folder):
+        return UsageMeter(DiskWatch(folder, 0, ManualClock()), ManualClock())().disk_id
+
+    (other := tmp_path / "other").mkdir()
+    own = disk_id(tmp_path)
+    assert own == disk_id(other) != 0
+    with mock.patch("pathlib.Path.read_text", return_value="another boot id"):
+        assert disk_id(tmp_path) != own
+    with mock.patch("pathlib.Path.stat", return_value=SimpleNamespace(st_dev=-1)):
+        assert disk_id(tmp_path) != own
+
+
 async def test_reports_list_only_changes_and_all_for_a_new_leader():
     node = Node()
     for group in (1, 2, 3):

@@ -7,7 +7,9 @@ last answer.
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import os
+import socket
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
@@ -23,6 +25,7 @@ from flotta_runtime.process.slow_syncs import SLOW_MS, SlowSyncs
 from flotta_runtime.threads import to_thread
 
 LOOK_MS: Final = 500
+_BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
 _QUICK_SLOTS: Final = sum(bound_us <= SLOW_MS * 1_000 for bound_us in flotta_native.TIME_BOUNDS_US)
 
 
@@ -31,6 +34,13 @@ def disk_space_of(folder: Path, reserve_max_bytes: int) -> DiskSpace:
     found = os.statvfs(folder)
     free, total = found.f_bavail * found.f_frsize, found.f_blocks * found.f_frsize
     return DiskSpace(free, total, reserve_max_bytes, root_bytes=found.f_bfree * found.f_frsize - free)
+
+
+def disk_id_of(folder: Path) -> int:
+    """Identifies the file system across machines; blocking. Containers share their host's boot id and device numbers.
+    The file system's own id would not do, because disks made from one image share it."""
+    kernel = _BOOT_ID.read_text() if os.access(_BOOT_ID, os.R_OK) else socket.gethostname()
+    return int.from_bytes(hashlib.sha256(f"{kernel} {folder.stat().st_dev}".encode()).digest()[:8])
 
 
 class DiskWatch:
@@ -42,6 +52,7 @@ class DiskWatch:
         self._clock = clock
         self._syncs = SlowSyncs()
         self.room = disk_space_of(folder, reserve_max_bytes)
+        self.disk_id = disk_id_of(folder)
 
     def add_to(self, metrics: Metrics, *, free: str, total: str) -> None:
         """`free` and `total` are names of metrics."""

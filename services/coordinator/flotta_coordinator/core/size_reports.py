@@ -30,6 +30,7 @@ class NodeLoad:
     busy: float  # mean share of the event loop, from 0 to 1
     observed_ms: int  # how long the mean has been collected
     age_ms: int
+    disk_id: int  # equal for nodes that share a file system; 0: unknown
 
 
 @dataclass(frozen=True, slots=True)
@@ -142,7 +143,7 @@ class SizeReports:
             return None
         usage, busy = node.usage, node.busy
         observed_ms, age_ms = now_ms - busy.began_ms, now_ms - busy.set_ms
-        return NodeLoad(usage.disk_bytes, usage.disk_free_bytes, busy.at(now_ms), observed_ms, age_ms)
+        return NodeLoad(usage.disk_bytes, usage.disk_free_bytes, busy.at(now_ms), observed_ms, age_ms, usage.disk_id)
 
     def replica(self, shard: Shard, node_id: str, now_ms: int, *, latest: bool = False) -> ReplicaLoad | None:
         """`latest`: the rates of the last report instead of their means."""

@@ -52,7 +52,9 @@ class UsageMeter:
         now_ms, now_s = self._last = self._clock.monotonic_ms(), time.thread_time()
         space, busy = self._disk.room, (now_s - last_s) * 1000 / max(1, now_ms - last_ms)
         usable_bytes = space.total_bytes - space.root_bytes
-        return pb.NodeUsage(disk_bytes=usable_bytes, disk_free_bytes=space.free_bytes, busy=min(1.0, busy))
+        return pb.NodeUsage(
+            disk_bytes=usable_bytes, disk_free_bytes=space.free_bytes, busy=min(1.0, busy), disk_id=self._disk.disk_id
+        )
 
 
 class SizeReporter:

@@ -156,17 +156,19 @@ def choose_factor(shards: Sequence[StrainedShard], factor_max: int | None) -> in
 
 
 def _without_space(draft: PlanDraft, shards: Sequence[ShardView], factor: int) -> list[str]:
-    """Nodes that cannot hold the children of all their replicas, which exist before the parents shrink."""
+    """Nodes whose disks cannot hold the children of all their replicas, which exist before the parents shrink."""
     loads, percent = draft.view.loads, draft.policy.disk_percent_max + RELIEF_PERCENT
     needed: Counter[str] = Counter()
     for shard in shards:
         for node_id in shard.members:
             needed[node_id] += loads.of(shard.shard_id).disk_bytes * (factor - 1) // factor
-    return [
-        node_id
-        for node_id, size_bytes in sorted(needed.items())
-        if (disk := draft.disks.get(node_id)) and not (disk.fits(size_bytes, percent) or disk.is_negligible(size_bytes))
-    ]
+    full = []
+    for node_id in sorted(needed.keys() & draft.disks.keys()):
+        disk = draft.disks[node_id]
+        size_bytes = sum(needed[neighbour] for neighbour in disk.nodes)
+        if not (disk.fits(size_bytes, percent) or disk.is_negligible(size_bytes)):
+            full.append(node_id)
+    return full
 
 
 def _unrest(draft: PlanDraft, shards: Sequence[ShardView]) -> str:

@@ -17,7 +17,7 @@ from typing import Final
 
 from flotta_coordinator.core.planner.loads import LIGHT, Disk, Loads, ShardLoad, StrainedShard, StrainedTable
 from flotta_coordinator.core.planner.plan_view import Policy
-from flotta_coordinator.core.size_reports import SPLIT_FACTORS, SizeReports
+from flotta_coordinator.core.size_reports import SPLIT_FACTORS, NodeLoad, SizeReports
 from flotta_coordinator.core.state import COPIES, ClusterState, NodeStatus, OperationKind, OperationStatus, Shard
 from flotta_coordinator.core.tables.growing_tables import why_never_grows
 
@@ -173,13 +173,17 @@ class LoadMemory:
         moved: Counter[tuple[str, bool]] = Counter()
         for (node_id, _, arrives), (size_bytes, _) in self._transfers.items():
             moved[node_id, arrives] += size_bytes
-        return {
-            node_id: Disk(
-                load.disk_bytes, load.disk_bytes - load.disk_free_bytes, moved[node_id, True], moved[node_id, False]
-            )
-            for node_id in state.nodes
-            if (load := sizes.node(node_id, now_ms)) is not None
-        }
+        sharing: dict[int | str, dict[str, NodeLoad]] = defaultdict(dict)
+        for node_id in state.nodes:
+            if (load := sizes.node(node_id, now_ms)) is not None:
+                sharing[load.disk_id or node_id][node_id] = load
+        disks = {}
+        for loads in sharing.values():
+            nodes = tuple(loads)
+            arriving, leaving = (sum(moved[node_id, arrives] for node_id in nodes) for arrives in (True, False))
+            for node_id, load in loads.items():
+                disks[node_id] = Disk(nodes, load.disk_bytes, load.disk_bytes - load.disk_free_bytes, arriving, leaving)
+        return disks
 
 
 def _inherited_bytes(shard: Shard, before: list[int]) -> int:

@@ -26,6 +26,9 @@ LIGHT: Final = ShardLoad()
 
 @dataclass(frozen=True, slots=True)
 class Disk:
+    """A file system, as one of its nodes reports it. Moves count for all of them."""
+
+    nodes: tuple[str, ...]
     total_bytes: int  # 0: unknown
     used_bytes: int  # as reported
     arriving_bytes: int = 0  # of replicas that are moving here, or have come so recently that the report may lack them

@@ -94,11 +94,12 @@ class PlanDraft:
         self._replace(replace(shard, targets=tuple(nodes), purpose=purpose, target_leader=target_leader))
         size_bytes = self.view.loads.of(shard.shard_id).disk_bytes
         for node_id in self.disks.keys() & (set(nodes) ^ set(shard.members)):
-            disk = self.disks[node_id]
-            if node_id in nodes:
-                self.disks[node_id] = replace(disk, arriving_bytes=disk.arriving_bytes + size_bytes)
-            else:
-                self.disks[node_id] = replace(disk, leaving_bytes=disk.leaving_bytes + size_bytes)
+            for neighbour in self.disks[node_id].nodes:
+                disk = self.disks[neighbour]
+                if node_id in nodes:
+                    self.disks[neighbour] = replace(disk, arriving_bytes=disk.arriving_bytes + size_bytes)
+                else:
+                    self.disks[neighbour] = replace(disk, leaving_bytes=disk.leaving_bytes + size_bytes)
 
     def hand_over(self, shard: ShardView, node_id: str, reason: str) -> None:
         self.commands.append(HandOver(shard.shard_id, shard.epoch, node_id, reason))
