@@ -134,7 +134,7 @@ class Backend:
         self.health = HealthMonitor(host, parts.replicas, parts.stamps, catching_up)
         self.recovery = PartRecovery(parts, host)
         self._add_replica_notices()
-        self.sizes = SizeReporter(parts, self._leads, figures.bytes_of_spaces if figures else None)
+        self.sizes = SizeReporter(parts, self._leads, figures)
         host.on_role(self.heartbeats.role_changed)
         host.on_event(self._event)
 

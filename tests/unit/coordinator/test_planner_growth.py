@@ -49,6 +49,7 @@ class Measured(World):
         self.parts, self.partial, self.busy = EVEN, False, 0.0
         self.used_gib: dict[str, int] = {}
         self.disk_ids: dict[str, int] = {}
+        self.file_bytes, self.unattributed_bytes = 0, None
         self.silent = ""
         for node_id in ("a", "b", "c"):
             self.join(node_id)
@@ -62,13 +63,14 @@ class Measured(World):
                 disk_bytes=100 * GIB, disk_free_bytes=(100 - self.used_gib.get(node_id, 10)) * GIB, busy=self.busy
             )
             usage.disk_id = self.disk_ids.get(node_id, 0)
+            usage.MergeFrom(NodeUsage(unattributed_bytes=self.unattributed_bytes))
             report = SizeReport(node_id=node_id, number=1, usage=usage)
             for shard in (shard for shard in self.state.shards.values() if shard.member_on(node_id)):
                 size, leads = self.bytes.get(shard.shard_index, 0), shard.leader == node_id
                 parts = [int(size * share) for share in self.parts]
                 count = RowCount(bytes=size, largest_parts=parts, partial=self.partial, unchanged=True)
                 reads = self.reads.get(shard.shard_index, 0) * leads
-                about = {"group_id": shard.group_id, "shard_count": shard.shard_count}
+                about = {"group_id": shard.group_id, "shard_count": shard.shard_count, "disk_bytes": self.file_bytes}
                 about["writes_per_second"] = self.writes.get(node_id, 0)
                 report.replicas.append(ReplicaReport(**about, reads_per_second=reads, count=count if leads else None))
             self.sizes.take(report, self.now_ms)
@@ -214,6 +216,38 @@ def test_moves_to_nodes_of_one_disk_share_its_space():
     (move,) = (command for command in world.later() if isinstance(command, MoveShard))
     world.do(move)
     assert not any(isinstance(command, MoveShard) for command in world.later())
+
+
+@pytest.mark.parametrize(
+    ("file_bytes", "unattributed_bytes", "splits"),
+    [
+        pytest.param(GIB // 4, 9 * GIB, True, id="compressed in its own files"),
+        pytest.param(0, GIB // 2, True, id="compressed in shared files"),
+        pytest.param(0, 9 * GIB, False, id="large shared files"),
+        pytest.param(3 * GIB, 0, False, id="incompressible"),
+        pytest.param(GIB // 4, None, False, id="earlier release"),
+    ],
+)
+def test_a_split_needs_file_bytes(file_bytes, unattributed_bytes, splits):
+    world = Measured()
+    world.file_bytes, world.unattributed_bytes, world.used_gib = file_bytes, unattributed_bytes, {"b": 84}
+    assert any(isinstance(command, GrowTable) for command in world.later()) == splits
+
+
+@pytest.mark.parametrize(("used_gib", "moves"), [(76, True), (77, False)])
+def test_a_move_needs_file_bytes_and_an_uncompressed_snapshot(used_gib, moves):
+    world = Measured(4, grow=False)
+    world.join("d")
+    world.file_bytes, world.unattributed_bytes, world.used_gib = GIB // 4, 0, {"d": used_gib}
+    assert any(isinstance(command, MoveShard) for command in world.later()) == moves
+
+
+def test_a_split_that_is_being_prepared_keeps_its_space():
+    world = Measured()
+    world.used_gib["a"] = 76
+    assert world.view().loads.disks["a"].fits(GIB, 80)
+    world.do(SetShardCount("default", 6, prepare=True))
+    assert not world.view().loads.disks["a"].fits(GIB, 80)
 
 
 def test_a_repair_prefers_a_node_with_disk_space():

@@ -222,6 +222,17 @@ def test_only_nodes_of_one_file_system_and_kernel_report_the_same_disk(tmp_path)
         assert disk_id(tmp_path) != own
 
 
+async def test_a_report_has_the_bytes_that_belong_to_no_single_replica():
+    node = Node()
+    assert not (await node.report()).usage.HasField("unattributed_bytes")
+    node.add(1, numbered(1))
+    node.reporter._stats = SimpleNamespace(bytes={"table_bytes": 900, "memtable_bytes": 50})
+    node.counter.disk_bytes[1] = 700
+    assert (await node.report()).usage.unattributed_bytes == 250
+    node.counter.disk_bytes[1] = 2_000  # measured before a compaction
+    assert (await node.report()).usage.unattributed_bytes == 0
+
+
 async def test_reports_list_only_changes_and_all_for_a_new_leader():
     node = Node()
     for group in (1, 2, 3):

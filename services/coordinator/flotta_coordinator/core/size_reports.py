@@ -39,6 +39,7 @@ class ReplicaLoad:
     writes: float
     disk_bytes: int  # 0 if it has no files of its own, as is usual for small replicas
     observed_ms: int  # how long the means have been collected; a split or merge resets it
+    unattributed_bytes: int | None  # of its node: shared files and memtables; None: unknown
 
 
 @dataclass(frozen=True, slots=True)
@@ -149,10 +150,11 @@ class SizeReports:
         """`latest`: the rates of the last report instead of their means."""
         node = self._fresh(node_id, now_ms)
         replica = node.replicas.get(shard.group_id) if node else None
-        if replica is None or replica.shard_count != shard.shard_count:
+        if node is None or replica is None or replica.shard_count != shard.shard_count:
             return None
         reads, writes = (rate.value if latest else rate.at(now_ms) for rate in (replica.reads, replica.writes))
-        return ReplicaLoad(reads, writes, replica.disk_bytes, now_ms - replica.reads.began_ms)
+        unattributed = node.usage.unattributed_bytes if node.usage.HasField("unattributed_bytes") else None
+        return ReplicaLoad(reads, writes, replica.disk_bytes, now_ms - replica.reads.began_ms, unattributed)
 
     def shard(self, shard: Shard, now_ms: int) -> ShardSize | None:
         """The last count, however old."""

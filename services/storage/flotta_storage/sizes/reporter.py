@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from itertools import count
 from typing import Final, NamedTuple
 
@@ -19,6 +19,7 @@ from flotta_runtime.clock import Clock
 from flotta_runtime.logging import get_logger
 from flotta_runtime.process.disk_watch import DiskWatch
 
+from flotta_storage.metrics.engine_stats import EngineStats
 from flotta_storage.node_parts import NodeParts
 from flotta_storage.replicas.replica_spaces import group_of_space
 from flotta_storage.replicas.replica_table import Replica
@@ -58,13 +59,11 @@ class UsageMeter:
 
 
 class SizeReporter:
-    """`run()` and `counter.run()` are its tasks. `bytes_of_spaces` may block; None: the engine has no files."""
+    """`run()` and `counter.run()` are its tasks. Without `stats`, the engine has no files."""
 
-    def __init__(
-        self, parts: NodeParts, leads: Callable[[int], bool], bytes_of_spaces: Callable[[], Mapping[str, int]] | None
-    ) -> None:
+    def __init__(self, parts: NodeParts, leads: Callable[[int], bool], stats: EngineStats | None) -> None:
         self._parts = parts
-        self._bytes_of_spaces = bytes_of_spaces
+        self._stats = stats
         self.counter = RowCounter(parts.replicas, leads, parts.model.may_grow, parts.clock)
         self.usage: Callable[[], pb.NodeUsage] = pb.NodeUsage  # unknown, unless the owner sets a meter
         self._totals: dict[Replica, tuple[int, int]] = {}  # reads and writes at `_measured_ms`
@@ -80,8 +79,8 @@ class SizeReporter:
             await asyncio.sleep(period_s * 0.8)
             self.counter.plan()  # small shards are counted in time for this report
             await asyncio.sleep(period_s * 0.2)
-            if self._bytes_of_spaces is not None and turn % DISK_EVERY == 0:
-                spaces = await asyncio.to_thread(self._bytes_of_spaces)
+            if self._stats is not None and turn % DISK_EVERY == 0:
+                spaces = await asyncio.to_thread(self._stats.bytes_of_spaces)
                 self.counter.disk_bytes.clear()
                 for space, size in spaces.items():
                     self.counter.disk_bytes[group_of_space(space)] += size
@@ -89,6 +88,9 @@ class SizeReporter:
 
     async def report(self) -> None:
         values, usage = self._measure(), self.usage()
+        if self._stats is not None:
+            engine_bytes = self._stats.bytes["table_bytes"] + self._stats.bytes["memtable_bytes"]
+            usage.unattributed_bytes = max(0, engine_bytes - sum(replica.disk_bytes for replica in values.values()))
         try:
             if not (self._base and await self._send(values, usage)):
                 await self._send(values, usage)

@@ -161,7 +161,7 @@ def _without_space(draft: PlanDraft, shards: Sequence[ShardView], factor: int) -
     needed: Counter[str] = Counter()
     for shard in shards:
         for node_id in shard.members:
-            needed[node_id] += loads.of(shard.shard_id).disk_bytes * (factor - 1) // factor
+            needed[node_id] += loads.of(shard.shard_id).split_bytes(factor)
     full = []
     for node_id in sorted(needed.keys() & draft.disks.keys()):
         disk = draft.disks[node_id]

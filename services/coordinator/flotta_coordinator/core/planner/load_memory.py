@@ -17,7 +17,7 @@ from typing import Final
 
 from flotta_coordinator.core.planner.loads import LIGHT, Disk, Loads, ShardLoad, StrainedShard, StrainedTable
 from flotta_coordinator.core.planner.plan_view import Policy
-from flotta_coordinator.core.size_reports import SPLIT_FACTORS, NodeLoad, SizeReports
+from flotta_coordinator.core.size_reports import SPLIT_FACTORS, NodeLoad, ReplicaLoad, SizeReports
 from flotta_coordinator.core.state import COPIES, ClusterState, NodeStatus, OperationKind, OperationStatus, Shard
 from flotta_coordinator.core.tables.growing_tables import why_never_grows
 
@@ -26,6 +26,7 @@ WEIGHTS_PER_SHARD_MIN: Final = 8  # so that bytes count with a small `shard_byte
 WEIGHT_REQUESTS: Final = 1_000
 IGNORED_CHANGE: Final = 0.2
 HOT_REQUESTS_MIN: Final = 100  # a second; with fewer, something else keeps the node busy
+SHARED_BYTES_MAX: Final = 128 << 20  # in shared files and memtables, of a replica that also fills whole files
 SAMPLE_MS_PER_SHARD: Final = 2  # time between two readings of all reports, for each shard of the cluster
 
 
@@ -57,7 +58,7 @@ class LoadMemory:
         self._strained: list[str] = []
         self._ended: set[int] = set()  # reshards that had ended at the last view
         self._counted: dict[str, list[int]] = {}  # by table: the bytes of its shards when all were last counted
-        self._transfers: dict[tuple[str, str, bool], tuple[int, int]] = {}  # node, shard, arrives -> bytes, until when
+        self._transfers: dict[tuple[str, int, bool], tuple[int, int]] = {}  # node, group, arrives -> bytes, until when
 
     def view(self, state: ClusterState, sizes: SizeReports, policy: Policy, now_ms: int) -> Loads:
         if self._began_ms is None:
@@ -105,12 +106,13 @@ class LoadMemory:
             if not size.partial or size.bytes > policy.shard_bytes:
                 shares = (part / max(1, size.bytes) for part in size.largest_parts)
                 sample.parts = dict(zip(SPLIT_FACTORS, shares, strict=False))
-        sample.requests, write_rates, reads, file_bytes = {}, [], 0.0, 0
+        sample.requests, replicas, reads, file_bytes = {}, [], 0.0, 0
         for member in shard.members:
             if (replica := sizes.replica(shard, member.node_id, now_ms)) is not None:
                 sample.requests[member.node_id] = replica.reads + replica.writes
-                write_rates.append(replica.writes)
+                replicas.append(replica)
                 reads, file_bytes = reads + replica.reads, max(file_bytes, replica.disk_bytes)
+        write_rates = [replica.writes for replica in replicas]
         writes = median_low(write_rates or [0.0])  # a replica that catches up after a move applies many times more
         size_bytes = sample.bytes
         if not sample.is_counted:  # counting takes minutes after a split, or a restart of all nodes
@@ -118,7 +120,8 @@ class LoadMemory:
         unit_bytes = min(WEIGHT_BYTES, policy.shard_bytes / WEIGHTS_PER_SHARD_MIN)
         sample.replica_weight = _steady(sample.replica_weight, 1 + size_bytes / unit_bytes + writes / WEIGHT_REQUESTS)
         sample.leader_weight = _steady(sample.leader_weight, 1 + (reads + writes) / WEIGHT_REQUESTS)
-        return ShardLoad(int(sample.replica_weight), int(sample.leader_weight), max(size_bytes, file_bytes))
+        disk_bytes = max((_disk_bytes(replica, size_bytes) for replica in replicas), default=size_bytes)
+        return ShardLoad(int(sample.replica_weight), int(sample.leader_weight), disk_bytes, max(size_bytes, file_bytes))
 
     def _find_strained(self, state: ClusterState, sizes: SizeReports, policy: Policy, now_ms: int) -> None:
         nodes = ((node_id, sizes.node(node_id, now_ms)) for node_id in state.nodes)
@@ -163,13 +166,18 @@ class LoadMemory:
                 yield StrainedTable(table_id, table.name, table.num_shards, table.tags, grow, tuple(shards))
 
     def _disks(self, state: ClusterState, sizes: SizeReports, policy: Policy, now_ms: int) -> dict[str, Disk]:
-        """Reports lag behind a move, so it still counts for a while after it has ended."""
+        """Reports lag behind a move or split, so it still counts for a while after it has ended."""
         self._transfers = {key: value for key, value in self._transfers.items() if value[1] > now_ms}
-        for shard in (shard for shard in state.shards.values() if shard.targets):
-            members, targets = ({replica.node_id for replica in side} for side in (shard.members, shard.targets))
-            transfer = self._loads.get(shard.shard_id, LIGHT).disk_bytes, now_ms + policy.settle_ms
+        for shard in (shard for shard in state.shards.values() if shard.targets or shard.splits_to):
+            members = {replica.node_id for replica in shard.members}
+            targets = {replica.node_id for replica in shard.targets} or members
+            size, until_ms = self._loads.get(shard.shard_id, LIGHT), now_ms + policy.settle_ms
             for node_id in members ^ targets:
-                self._transfers[node_id, shard.shard_id, node_id in targets] = transfer
+                size_bytes = size.move_bytes if node_id in targets else size.disk_bytes
+                self._transfers[node_id, shard.group_id, node_id in targets] = size_bytes, until_ms
+            for node_id in members if shard.splits_to else ():
+                size_bytes = size.split_bytes(shard.splits_to // shard.shard_count)
+                self._transfers[node_id, shard.first_child_group, True] = size_bytes, until_ms
         moved: Counter[tuple[str, bool]] = Counter()
         for (node_id, _, arrives), (size_bytes, _) in self._transfers.items():
             moved[node_id, arrives] += size_bytes
@@ -184,6 +192,15 @@ class LoadMemory:
             for node_id, load in loads.items():
                 disks[node_id] = Disk(nodes, load.disk_bytes, load.disk_bytes - load.disk_free_bytes, arriving, leaving)
         return disks
+
+
+def _disk_bytes(replica: ReplicaLoad, row_bytes: int) -> int:
+    """The replica's own files, plus as much of its node's shared files as its uncompressed rows could fill."""
+    if (shared_bytes := replica.unattributed_bytes) is None:
+        shared_bytes = row_bytes
+    elif replica.disk_bytes:
+        shared_bytes = min(shared_bytes, SHARED_BYTES_MAX)
+    return max(replica.disk_bytes, min(row_bytes, replica.disk_bytes + shared_bytes))
 
 
 def _inherited_bytes(shard: Shard, before: list[int]) -> int:

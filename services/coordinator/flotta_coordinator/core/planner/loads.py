@@ -10,7 +10,6 @@ from dataclasses import dataclass, field
 from typing import Final
 
 RELIEF_PERCENT: Final = 5  # a disk is relieved once it is this far above `Policy.disk_percent_max`
-COPIES_IN_TRANSIT: Final = 2  # a node keeps the snapshot file of a new replica until it has installed it
 NEGLIGIBLE_PART: Final = 10_000  # this part of a disk counts as no space
 
 
@@ -18,7 +17,16 @@ NEGLIGIBLE_PART: Final = 10_000  # this part of a disk counts as no space
 class ShardLoad:
     replica_weight: int = 1
     leader_weight: int = 1
-    disk_bytes: int = 0  # of one replica; rather too many than too few
+    disk_bytes: int = 0  # of one replica's files; rather too many than too few
+    snapshot_bytes: int = 0  # snapshot files are not compressed
+
+    @property
+    def move_bytes(self) -> int:
+        """A node keeps the snapshot file of a new replica until it has installed it."""
+        return self.snapshot_bytes + self.disk_bytes
+
+    def split_bytes(self, factor: int) -> int:
+        return self.disk_bytes * (factor - 1) // factor
 
 
 LIGHT: Final = ShardLoad()
@@ -26,17 +34,17 @@ LIGHT: Final = ShardLoad()
 
 @dataclass(frozen=True, slots=True)
 class Disk:
-    """A file system, as one of its nodes reports it. Moves count for all of them."""
+    """A file system, as one of its nodes reports it. Moves and splits count for all of them."""
 
     nodes: tuple[str, ...]
     total_bytes: int  # 0: unknown
     used_bytes: int  # as reported
-    arriving_bytes: int = 0  # of replicas that are moving here, or have come so recently that the report may lack them
+    arriving_bytes: int = 0  # for moves and splits that run, or have ended so recently that the report may lack them
     leaving_bytes: int = 0  # likewise
 
     def fits(self, more_bytes: int, percent: int) -> bool:
         """Assumes the worst about arriving replicas."""
-        used_bytes = self.used_bytes + COPIES_IN_TRANSIT * self.arriving_bytes + more_bytes
+        used_bytes = self.used_bytes + self.arriving_bytes + more_bytes
         return not self.total_bytes or used_bytes * 100 <= self.total_bytes * percent
 
     def exceeds(self, percent: int) -> bool:

@@ -15,7 +15,6 @@ from typing import NamedTuple
 
 from flotta_coordinator.core.commands import ClusterCommand
 from flotta_coordinator.core.commands.planner_commands import HandOver, MoveShard
-from flotta_coordinator.core.planner.loads import COPIES_IN_TRANSIT
 from flotta_coordinator.core.planner.plan_view import ClusterView, NodeView, Policy, ShardView
 from flotta_coordinator.core.state import Purpose
 
@@ -92,14 +91,14 @@ class PlanDraft:
         self.commands.append(MoveShard(shard.shard_id, shard.epoch, tuple(nodes), purpose, reason))
         target_leader = shard.target_leader if shard.target_leader in nodes else ""
         self._replace(replace(shard, targets=tuple(nodes), purpose=purpose, target_leader=target_leader))
-        size_bytes = self.view.loads.of(shard.shard_id).disk_bytes
+        load = self.view.loads.of(shard.shard_id)
         for node_id in self.disks.keys() & (set(nodes) ^ set(shard.members)):
             for neighbour in self.disks[node_id].nodes:
                 disk = self.disks[neighbour]
                 if node_id in nodes:
-                    self.disks[neighbour] = replace(disk, arriving_bytes=disk.arriving_bytes + size_bytes)
+                    self.disks[neighbour] = replace(disk, arriving_bytes=disk.arriving_bytes + load.move_bytes)
                 else:
-                    self.disks[neighbour] = replace(disk, leaving_bytes=disk.leaving_bytes + size_bytes)
+                    self.disks[neighbour] = replace(disk, leaving_bytes=disk.leaving_bytes + load.disk_bytes)
 
     def hand_over(self, shard: ShardView, node_id: str, reason: str) -> None:
         self.commands.append(HandOver(shard.shard_id, shard.epoch, node_id, reason))
@@ -124,11 +123,11 @@ class PlanDraft:
     def has_space(self, node_id: str, shard: ShardView, leaving: str = "") -> bool:
         """Does a replica of the shard keep the node's disk within `disk_percent_max`? A tiny one may also move between
         disks that are equally full, as when the nodes share one."""
-        disk, size_bytes = self.disks.get(node_id), self.view.loads.of(shard.shard_id).disk_bytes
-        if disk is None or disk.fits(COPIES_IN_TRANSIT * size_bytes, self.policy.disk_percent_max):
+        disk, load = self.disks.get(node_id), self.view.loads.of(shard.shard_id)
+        if disk is None or disk.fits(load.move_bytes, self.policy.disk_percent_max):
             return True
         source = self.disks.get(leaving)
-        return source is not None and disk.is_negligible(size_bytes) and disk.percent <= source.percent + 1
+        return source is not None and disk.is_negligible(load.snapshot_bytes) and disk.percent <= source.percent + 1
 
     # --- choosing -------------------------------------------------------------------------------------------------
 
