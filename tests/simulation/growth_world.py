@@ -2,6 +2,10 @@
 
 The model knows the true sizes, rates and disks; the planner sees late and noisy reports. Each of its commands is judged
 by the truth. A run has a busy phase with faults, then the data stays as it is, and the planner must come to rest.
+
+Rows compress, nodes share disks, and the files of moved or pruned rows are freed late. Invariant: no split or balancing
+move begins if it would fill a disk beyond the planner's limit, and so into the reserve, together with the copies that
+are running. Repairs do not wait for space; the receiving node checks them.
 """
 
 from __future__ import annotations
@@ -9,7 +13,7 @@ from __future__ import annotations
 import hashlib
 import random
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 from functools import cache
 
@@ -22,7 +26,7 @@ from flotta_coordinator.core.commands.table_commands import CreateTable
 from flotta_coordinator.core.planner.plan_memory import PlanMemory
 from flotta_coordinator.core.planner.plan_view import ClusterView
 from flotta_coordinator.core.size_reports import SPLIT_FACTORS, SizeReports
-from flotta_coordinator.core.state import NodeStatus, Purpose, Shard, ShardPhase
+from flotta_coordinator.core.state import NodeStatus, PlacedReplica, Purpose, Shard, ShardPhase
 from flotta_proto.flotta.sizes_pb2 import NodeUsage, ReplicaReport, RowCount, SizeReport
 from planner_world import POLICY, World
 from shard_sim.world import RunResult
@@ -57,6 +61,7 @@ class ModelTable:
     bytes_per_step: int
     requests: int  # a second; half of them are writes
     has_hot_key: bool
+    compression: int  # bytes of rows for each byte of files
 
 
 class GrowthWorld(World):
@@ -69,6 +74,10 @@ class GrowthWorld(World):
         self.sizes = SizeReports()
         self.tables: dict[str, ModelTable] = {}
         self.disks: dict[str, int] = {}
+        self.storage = random.Random(f"storage {seed}")
+        self.is_plain = seed % 10 < 5  # no compression, shared disks or late freeing, as for the first corpus seeds
+        self.disk_ids: dict[str, int] = {}
+        self.garbage: list[tuple[str, str, int, int]] = []  # node, shard, bytes, when they are freed
         self.due_ms: dict[object, int] = {}  # when a move, a count or a step of a split is done
         self.cancelled_ms: dict[str, int] = {}
 
@@ -87,12 +96,34 @@ class GrowthWorld(World):
     def serving(self) -> list[Shard]:
         return [shard for shard in self.state.shards.values() if shard.phase is ShardPhase.ACTIVE]
 
-    def used(self, node_id: str) -> int:
-        return sum(self.size_of(shard) for shard in self.serving() if shard.member_on(node_id))
+    def files_of(self, shard: Shard) -> int:
+        return self.size_of(shard) // self.tables[shard.table].compression
 
-    def arriving(self, node_id: str) -> int:
-        moving = (shard for shard in self.serving() if node_id in {target.node_id for target in shard.targets})
-        return sum(self.size_of(shard) for shard in moving if not shard.member_on(node_id))
+    def on_disk(self, replicas: Iterable[PlacedReplica], node_id: str) -> int:
+        """How many of the replicas are on this node's disk."""
+        return sum(self.disk_ids[replica.node_id] == self.disk_ids[node_id] for replica in replicas)
+
+    def stored(self, shards: Iterable[Shard], node_id: str) -> int:
+        return sum(self.files_of(shard) * self.on_disk(shard.members, node_id) for shard in shards)
+
+    def used(self, node_id: str) -> int:
+        garbage = (size for owner, _, size, _ in self.garbage if self.disk_ids[owner] == self.disk_ids[node_id])
+        return self.stored(self.serving(), node_id) + sum(garbage)
+
+    def move_bytes(self, shard: Shard) -> int:
+        """Until the rows are counted, only the receiving node can check the size of their snapshot."""
+        is_counted = self.sizes.shard(shard, self.now_ms) is not None
+        return self.files_of(shard) + (self.size_of(shard) if is_counted else self.files_of(shard))
+
+    def arriving(self, node_id: str) -> float:
+        """What running moves and splits will write to this node's disk."""
+        total = 0.0
+        for shard in self.serving():
+            new = [target for target in shard.targets if not shard.member_on(target.node_id)]
+            total += self.on_disk(new, node_id) * self.move_bytes(shard)
+            if shard.splits_to:
+                total += self.stored([shard], node_id) * (1 - shard.shard_count / shard.splits_to)
+        return total
 
     def weight_on(self, node_id: str) -> float:
         shards = self.state.shards.values()
@@ -112,8 +143,14 @@ class GrowthWorld(World):
 
     def add_node(self) -> None:
         node_id = f"n{len(self.disks) + 1}"
-        self.disks[node_id] = self.rng.choice((12, 30, 200, 200)) * GIB
-        self.join(node_id, machine=self.hosts.choice(self.machines) if self.machines else "")
+        self.disks[node_id] = self.rng.choice((12, 30, 200, 200) if self.is_plain else (12, 20, 30, 60)) * GIB
+        self.disk_ids[node_id] = len(self.disks)
+        machine = self.hosts.choice(self.machines) if self.machines else ""
+        neighbour = next((node.node_id for node in self.state.nodes.values() if node.machine == machine), None)
+        if neighbour and not self.is_plain:
+            self.disks[node_id], self.disk_ids[node_id] = self.disks[neighbour], self.disk_ids[neighbour]
+            self.counts["disks_shared"] += 1
+        self.join(node_id, machine=machine)
 
     def add_table(self) -> None:
         rng, name = self.rng, f"table{len(self.tables)}"
@@ -124,6 +161,7 @@ class GrowthWorld(World):
             bytes_per_step=rng.choice((0, 20, 60, 100)) << 20,
             requests=rng.choice((0, 0, 3_000, 20_000)),
             has_hot_key=rng.random() < 0.3,
+            compression=1 if self.is_plain else self.storage.choice((1, 1, 2, 8)),
         )
         self.do(CreateTable(name, rng.choice((1, 1, 2, 3)), 3, "", tags=table.pattern == "one tag", grow=table.grow))
         self.tables[self.state.table_named(name).table_id] = table
@@ -167,7 +205,9 @@ class GrowthWorld(World):
             requests = sum(replica.reads_per_second + replica.writes_per_second for replica in replicas)
             total = self.disks[node_id]
             free, busy = max(0, total - self.used(node_id)), min(1, requests / NODE_REQUESTS_MAX)
-            usage = NodeUsage(disk_bytes=total, disk_free_bytes=free, busy=busy)
+            usage = NodeUsage(
+                disk_bytes=total, disk_free_bytes=free, busy=busy, disk_id=self.disk_ids[node_id], unattributed_bytes=0
+            )
             self.sizes.take(SizeReport(node_id=node_id, number=1, usage=usage, replicas=replicas), self.now_ms)
 
     def _replica_report(self, shard: Shard, node_id: str) -> ReplicaReport:
@@ -178,12 +218,13 @@ class GrowthWorld(World):
             parts = (shares(table.pattern, modulus * factor)[shard.shard_index :: modulus] for factor in SPLIT_FACTORS)
             largest = [int(table.bytes * max(part)) for part in parts]
             count = RowCount(rows=KEYS, bytes=self.size_of(shard), largest_parts=largest, unchanged=True)
+        garbage = sum(size for owner, name, size, _ in self.garbage if (owner, name) == (node_id, shard.shard_id))
         return ReplicaReport(
             group_id=shard.group_id,
             shard_count=modulus,
             reads_per_second=half * leads,
             writes_per_second=half,
-            disk_bytes=self.size_of(shard),
+            disk_bytes=self.files_of(shard) + garbage,
             count=count,
         )
 
@@ -197,12 +238,24 @@ class GrowthWorld(World):
             if self.has_quorum(child):
                 self.report(child.shard_id, leader=self.alive(members)[0], whole=self.alive(members) == members)
 
+    def free_late(self, before: Iterable[Shard]) -> None:
+        """Rows that have left a replica since `before` keep their files for a while."""
+        self.garbage = [files for files in self.garbage if files[-1] > self.now_ms]
+        for old in before:
+            new = self.state.shards[old.shard_id]
+            for node_id in (member.node_id for member in old.members if new is not old):
+                if size := self.files_of(old) - (self.files_of(new) if new.member_on(node_id) else 0):
+                    self.garbage.append((node_id, old.shard_id, size, self.now_ms + self.storage.randrange(90_000)))
+                    self.counts["files_freed_late"] += 1
+
     def step(self) -> tuple[ClusterCommand, ...]:
         self.send_reports()
         decided = self.round()
-        shards = self.state.shards
+        shards, before = self.state.shards, self.serving()
         self.progress(lambda name, _: self.is_due((shards[name].targets, shards[name].target_leader, name), 30_000))
         self.advance_splits()
+        if not self.is_plain:
+            self.free_late(before)
         self.tick(STEP_MS)
         return decided
 
@@ -239,7 +292,7 @@ class GrowthWorld(World):
         elif isinstance(command, MoveShard):
             self._check_move(command)
             self.counts["machines_separated"] += command.purpose is Purpose.ZONES
-            if command.purpose is Purpose.BALANCE:
+            if command.purpose in (Purpose.BALANCE, Purpose.ZONES):
                 self._check_balancing(command)
         elif isinstance(command, HandOver):
             self.counts["weighted_hand_overs"] += "by requests" in command.reason
@@ -260,16 +313,17 @@ class GrowthWorld(World):
         assert since_ms >= self.policy.grow_after_ms - STEP_MS, f"a cancelled split begins again at once: {command}"
         for node_id in {member.node_id for shard in shards for member in shard.members}:
             assert self.alive([node_id]), f"a split without {node_id}: {command}"
-            children = sum(self.size_of(shard) for shard in shards if shard.member_on(node_id)) * (1 - 1 / factor)
-            if children:  # empty shards may split even on a full disk
-                self._check_disk(node_id, self.used(node_id) + children, 85, command)
+            children = self.stored(shards, node_id) * (1 - 1 / factor)
+            self._check_disk(node_id, children, 85, command)
         self.counts.update(["splits", f"splits_by_{factor}", "splits_by_size" if is_large else "splits_by_load"])
 
     def _check_balancing(self, command: MoveShard) -> None:
         shard = self.state.shards[command.shard_id]
         members = {member.node_id for member in shard.members}
         (leaving,), (coming,) = members - set(command.nodes), set(command.nodes) - members
-        self._check_disk(coming, self.used(coming) + 2 * (self.arriving(coming) + self.size_of(shard)), 80, command)
+        self._check_disk(coming, self.move_bytes(shard), 80, command)
+        if command.purpose is Purpose.ZONES:
+            return
         if "disk" in command.reason:
             self.counts["disks_relieved"] += 1
             return
@@ -277,13 +331,21 @@ class GrowthWorld(World):
         assert self.weight_on(coming) < 2 * self.weight_on(leaving), f"a move to a much fuller node: {command}"
         self.counts["weighted_moves"] += "by size" in command.reason
 
-    def _check_disk(self, node_id: str, used: float, percent: int, command: ClusterCommand) -> None:
-        unreported = 4 * sum(table.bytes_per_step for table in self.tables.values())
-        total = self.disks[node_id]
-        assert used - 2 * unreported <= total * (percent + 1) / 100, f"{node_id} is {used / total:.0%} full: {command}"
+    def _check_disk(self, node_id: str, more_bytes: float, percent: int, command: ClusterCommand) -> None:
+        if not more_bytes:  # empty shards may split and move even on a full disk
+            return
+        replicas = min(3, list(self.disk_ids.values()).count(self.disk_ids[node_id]))
+        unreported = 4 * sum(
+            table.bytes_per_step * (1 + replicas / table.compression) for table in self.tables.values()
+        )
+        used, total = self.used(node_id) + self.arriving(node_id) + more_bytes, self.disks[node_id]
+        assert used - unreported <= total * (percent + 1) / 100, f"{node_id} is {used / total:.0%} full: {command}"
 
     def _check_at_rest(self) -> None:
+        loads = self.view().loads
         for shard in self.state.shards.values():
+            planned, real = loads.of(shard.shard_id).disk_bytes, self.files_of(shard)
+            assert planned == real, f"the planner takes {planned} bytes for {shard.shard_id}, whose files have {real}"
             table, name, size = self.tables[shard.table], self.state.tables[shard.table].name, self.size_of(shard)
             notes = [note for note in self.state.notes.values() if note.subject == name]
             if size > self.policy.shard_bytes * (1 if table.grow else 2):
@@ -292,11 +354,18 @@ class GrowthWorld(World):
                 reasons = [name for words, name in LASTING_REASONS.items() if words in note.text]
                 assert reasons, f"growth waits in a calm cluster: {note.text}"
                 self.counts[reasons[0]] += 1
+                if reasons[0] == "waits_for_disks" and shard.shard_index == 0:
+                    shards = [other for other in self.serving() if other.table == shard.table]
+                    needs = {node: self.stored(shards, node) * (1 - 1 / max(SPLIT_FACTORS)) for node in self.disks}
+                    is_full = any(
+                        need and self.used(node) + need > 0.84 * self.disks[node] for node, need in needs.items()
+                    )
+                    assert is_full, f"{name} waits for disk space that it does not need"
             weight = 1 + 4 * size / GIB + self.requests_of(shard) / 2_000
             lightest = min(self.weight_on(member.node_id) for member in shard.members)
             for leaving, coming in self.exchanges(shard):
                 gain = self.gain(shard, leaving, coming)
-                if gain >= 0 and self.used(coming) + 2 * size < 0.75 * self.disks[coming]:
+                if gain >= 0 and self.used(coming) + self.move_bytes(shard) < 0.75 * self.disks[coming]:
                     assert not gain, f"replicas of {shard.shard_id} share a machine needlessly: {coming} could take one"
                     is_lighter = 2 * (self.weight_on(coming) + weight) < lightest
                     assert not is_lighter, f"{coming} stays light, and could take {shard.shard_id}"
@@ -326,7 +395,7 @@ def run_growth(seed: int, echo: Callable[[str], None] | None = None) -> RunResul
 
 DEMANDED = (
     *("splits_by_size", "splits_by_load", "splits_by_2", "splits_by_3", "splits_cancelled", "weighted_moves"),
-    "machines_separated",
+    *("machines_separated", "disks_shared", "files_freed_late"),
     *("weighted_hand_overs", "disks_relieved", "coordinators_changed", "nodes_died", *LASTING_REASONS.values()),
 )
 SIMULATOR = Simulator(

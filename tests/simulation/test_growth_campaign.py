@@ -7,7 +7,7 @@ from growth_world import SIMULATOR
 
 
 def test_tables_split_only_when_they_must_and_the_planner_comes_to_rest() -> None:
-    campaign = run_campaign(SIMULATOR, [seed for seed, _ in read_corpus(SIMULATOR.corpus)], print)
+    campaign = run_campaign(SIMULATOR, [*(seed for seed, _ in read_corpus(SIMULATOR.corpus)), 5], print)
     assert not campaign.failures(), campaign.summary()
-    for event in ("splits", "splits_cancelled", "weighted_moves", "disks_relieved"):
+    for event in ("splits", "splits_cancelled", "weighted_moves", "disks_relieved", "disks_shared"):
         assert campaign.counts[event], campaign.summary()
