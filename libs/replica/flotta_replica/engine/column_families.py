@@ -18,15 +18,15 @@ DEFAULT_FAMILY = "default"  # RocksDB requires it. It is no space, and stays emp
 class ColumnFamilies:
     """Any thread may read and write. Only one thread at a time may create or drop families, or close the database."""
 
-    def __init__(self, path: str, database: Options, options: Callable[[], Options]) -> None:
-        """`database` are the options of RocksDB as a whole, `options` makes those of each family."""
+    def __init__(self, path: str, database: Options, options: Callable[[int], Options]) -> None:
+        """`database` are the options of RocksDB as a whole, `options` makes those of a family, given their number."""
         self._options = options
         self._unlogged = WriteOptions()
         self._unlogged.disable_wal = True  # type: ignore[assignment,method-assign]
         self._numbers = count(1)
         self._dropped: weakref.WeakSet[Family] = weakref.WeakSet()  # views may still use them
         names = names_in(path)
-        self._db: Rdict | None = Rdict(path, database, column_families={name: options() for name in names})
+        self._db: Rdict | None = Rdict(path, database, column_families={name: options(len(names)) for name in names})
         self._open = {name: self._handles(name) for name in names if name != DEFAULT_FAMILY}
 
     def db(self) -> Rdict:
@@ -39,7 +39,7 @@ class ColumnFamilies:
 
     def make(self, name: str) -> Family:
         """Holds the GIL, longer the more families there are."""
-        self.db().create_column_family(name, self._options())
+        self.db().create_column_family(name, self._options(len(self._open) + 2))  # with it and `default`
         family = self._open[name] = self._handles(name)
         return family
 

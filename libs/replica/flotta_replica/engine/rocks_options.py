@@ -17,7 +17,7 @@ class RocksTuning:
 
     write_buffer_bytes: int = 8 << 20  # for each column family; small spaces share a few families
     write_buffers_bytes: int = 48 << 20  # for all spaces; above it the oldest buffer is flushed
-    arena_block_bytes: int = 128 << 10  # the memory of a space with a single unflushed write
+    arena_block_bytes: int = 128 << 10  # a memtable grows in steps of at most this size
     block_cache_bytes: int = 32 << 20  # for all spaces, including index and filter blocks
     open_files_max: int = 512
     background_jobs: int = 2
@@ -28,8 +28,21 @@ class RocksTuning:
     target_file_bytes: int = 32 << 20
 
 
-def options_of(tuning: RocksTuning, cache: Cache) -> Options:
-    """The options of the database, and of each column family."""
+def memtable_overhead(tuning: RocksTuning, families: int) -> tuple[int, int]:
+    """The bytes of the bloom filter and of an arena block, for a column family that is opened as one of `families`.
+
+    RocksDB counts both against `write_buffers_bytes` even if a memtable is nearly empty, and flushes at every write
+    while 7/8 of that is used. So both shrink with the family's share of the budget. Older families keep their sizes
+    until the next start, which makes the total grow only with the logarithm of their number.
+    """
+    share_bytes = tuning.write_buffers_bytes // families
+    filter_bytes = min(tuning.write_buffer_bytes // 20, share_bytes // 50)  # a fiftieth: 16 bits per row of 100 bytes
+    return filter_bytes, min(tuning.arena_block_bytes, share_bytes // 16)
+
+
+def options_of(tuning: RocksTuning, cache: Cache, families: int = 1) -> Options:
+    """The options of the database, and of a column family that is opened as one of `families`."""
+    filter_bytes, arena_block_bytes = memtable_overhead(tuning, families)
     options = Options(raw_mode=True)
     options.create_if_missing(True)
     options.set_write_buffer_size(tuning.write_buffer_bytes)
@@ -39,10 +52,10 @@ def options_of(tuning: RocksTuning, cache: Cache) -> Options:
     options.set_level_zero_file_num_compaction_trigger(tuning.flushed_files_max)
     options.set_level_zero_slowdown_writes_trigger(48)
     options.set_level_zero_stop_writes_trigger(96)
-    options.set_arena_block_size(tuning.arena_block_bytes)
+    options.set_arena_block_size(arena_block_bytes)
     # Most request ids that are looked up do not exist. This filter over unflushed rows answers most of these reads.
     options.set_memtable_whole_key_filtering(True)
-    options.set_memtable_prefix_bloom_ratio(0.05)
+    options.set_memtable_prefix_bloom_ratio(filter_bytes / tuning.write_buffer_bytes)
     options.set_max_open_files(tuning.open_files_max)
     options.set_max_background_jobs(tuning.background_jobs)
     options.set_target_file_size_base(tuning.target_file_bytes)
@@ -75,7 +88,7 @@ BACKGROUND_JOBS_MAX = 8
 def share_out(memory_bytes: int, *, files_max: int = 0, cores: int = 0) -> RocksTuning:
     """Divide the memory for RocksDB between write buffers and the read cache.
 
-    Write buffers get three fifths: if a space has less than two arena blocks, every few writes cause a tiny flush. With
+    Write buffers get three fifths, because all spaces share them, and a small share causes many tiny flushes. With
     much memory they stop growing at the largest size that is ever filled, because the Raft log has a replica flushed
     after 16 MiB or 50,000 entries, and all replicas after 256 MiB. Small writes with request ids fill up to three
     times their size in the log, since each may add two rows and later two tombstones. A buffer that is flushed earlier
