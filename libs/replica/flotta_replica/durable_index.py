@@ -17,17 +17,21 @@ class DurableIndex:
     """The durable index of one space. Any thread may call `flushed`; only the machine's own thread calls `newest`."""
 
     def __init__(self, writes: Writes, index: int) -> None:
-        self._writes = writes
+        self._writes: Writes | None = writes
         self._index = index
         self._lock = threading.Lock()
         self._noted = (writes.last(), index)  # the number of a write, and the index that it brought the machine to
 
     def newest(self, applied_index: int) -> int:
         write, index = self._noted
-        if write <= self._writes.flushed():
+        if self._writes is not None and write <= self._writes.flushed():
             self.flushed(index)
             self._noted = (self._writes.last(), applied_index)
         return self._index
+
+    def release(self) -> None:
+        """Stop referring to the space, so that its files can be deleted."""
+        self._writes = None
 
     def flushed(self, index: int) -> None:
         with self._lock:

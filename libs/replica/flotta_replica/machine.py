@@ -27,7 +27,7 @@ from flotta_replica import keys
 from flotta_replica.api import Engine, FrozenView, LiveView, Row, View
 from flotta_replica.durable_index import DurableIndex
 from flotta_replica.engine.gaps import FrozenGapView, Gaps, GapView
-from flotta_replica.engine.read_errors import DamagedView
+from flotta_replica.engine.read_errors import DamagedView, RemovedView
 from flotta_replica.entry_execution import (
     RUN_ENTRIES,
     SLICE_ENTRIES,
@@ -448,6 +448,9 @@ class Machine:
         if self._sink is not None:
             self._sink.abort()
             self._sink = None
+        # Histories and statistics outlive a replica. They must not keep its files on disk through this machine.
+        self._view = RemovedView()
+        self._durable.release()
         drop(self._engine, self.name, generations(self._engine, self.name))
 
 

@@ -11,6 +11,7 @@ import errno
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager
 from itertools import islice
+from typing import NoReturn
 
 from flotta_consensus.api import StateDamaged
 
@@ -76,6 +77,16 @@ class ReadErrors:
     def reading(self, doing: str) -> AbstractContextManager[None]:
         """Applies `translated` to everything inside. Too slow to be used once per row."""
         return disk_errors(doing, self.translated)
+
+
+class RemovedView:
+    """The `LiveView` of a destroyed machine. A late read must not report rows as absent. It raises the error that
+    readers already handle by sending the request to another replica."""
+
+    def _refuse(self, *args: object, **kwargs: object) -> NoReturn:
+        raise StateDamaged(errno.EIO, "the replica was removed")
+
+    get = multi_get = scan = due = _refuse
 
 
 class DamagedView:
