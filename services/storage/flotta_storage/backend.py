@@ -130,7 +130,7 @@ class Backend:
         self.copies = ChildCopies(parts, engine, registry, self.disk_account, catching_up.confirm, self.heartbeats.news)
         self.duties.splitting.has_space = self.copies.has_space
         self.manager = ReplicaManager(parts, engine, registry, records, host, self.first_leaders, self.copies)
-        self.compactor = Compactor(parts.replicas)
+        self.compactor = Compactor(parts.replicas, engine.reclaim if isinstance(engine, RocksEngine) else None)
         self.health = HealthMonitor(host, parts.replicas, parts.stamps, catching_up)
         self.recovery = PartRecovery(parts, host)
         self._add_replica_notices()
@@ -278,7 +278,7 @@ def open_backend(parts: NodeParts, transport: LinkTransport) -> Backend:
         host,
         EngineStats(engine),
         disk,
-        SharedFiles(engine),
+        SharedFiles(engine, parts.clock),
         transport.meet,
         transport.snapshots_coming,
     )

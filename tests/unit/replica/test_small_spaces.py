@@ -282,3 +282,12 @@ def test_a_killed_process_leaves_the_last_flush_and_no_row_of_a_dropped_space(tm
     assert [key for key, _ in engine.view("a").scan(b"", None)] == [b"%03d" % number for number in range(61)]
     assert rows_of(engine.view("b")) == []
     engine.close()
+
+
+def test_dropped_spaces_are_reclaimed_with_little_free_space(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    engine = RocksEngine(tmp_path / "db")
+    engine.create("s", small=True)
+    engine.drop("s")
+    monkeypatch.setattr(engine, "_free_bytes", lambda: 12 << 20)
+    assert engine.reclaim() == 1
+    engine.close()

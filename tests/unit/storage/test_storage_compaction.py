@@ -162,3 +162,26 @@ async def test_an_order_during_the_compaction_of_a_replica_has_it_compacted_agai
     assert (compactor.done, machines[1].compacted) == (5, 2)
     task.cancel()
     await asyncio.gather(task, return_exceptions=True)
+
+
+async def test_request_is_not_done_until_removed_replicas_are_reclaimed() -> None:
+    table, _ = some(3)
+    left_during_reclaim: list[int] = []
+    compactor = Compactor(table, lambda: left_during_reclaim.append(compactor.left(())))
+    compactor.order(())
+    task = asyncio.create_task(compactor.run())
+    await until_idle(compactor, task)
+    assert left_during_reclaim == [1]
+    task.cancel()
+
+
+async def test_request_fails_without_space_to_reclaim_removed_replicas() -> None:
+    def reclaim() -> None:
+        raise OSError(errno.ENOSPC, "full")
+
+    compactor = Compactor(some(2)[0], reclaim)
+    compactor.order(())
+    task = asyncio.create_task(compactor.run())
+    await until_idle(compactor, task)
+    assert compactor.failure(()) == "full"
+    task.cancel()

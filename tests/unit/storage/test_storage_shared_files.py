@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
+from types import SimpleNamespace
 
 import pytest
 from flotta_consensus.api import StateDamaged
@@ -26,6 +27,8 @@ class Engine:
         self.left.remove(space)
         if space == "gone":
             raise KeyError(space)
+        if space == "huge":
+            raise OSError(errno.ENOSPC, "no room")
         self.done.append(space)
         return True
 
@@ -40,6 +43,12 @@ async def test_those_that_have_grown_move_before_room_is_given_back() -> None:
     engine = Engine("a", "gone", "b")
     await SharedFiles(engine).once()
     assert engine.done == ["a", "b", "reclaimed"]
+
+
+async def test_move_without_disk_space_does_not_prevent_reclaiming() -> None:
+    engine = Engine("huge")
+    await SharedFiles(engine).once()
+    assert engine.done == ["reclaimed"]
 
 
 async def test_a_full_disk_or_damaged_rows_put_it_off_and_a_failing_disk_ends_it() -> None:
@@ -58,3 +67,27 @@ async def test_a_grown_replica_moves_long_before_space_is_reclaimed(monkeypatch)
             await asyncio.sleep(0.001)
     task.cancel()
     assert engine.done == ["a"]
+
+
+@pytest.mark.parametrize(("takes_s", "starts_s"), [(0, [30, 60, 90]), (10, [30, 130, 230])])
+async def test_reclaiming_is_frequent_unless_it_is_slow(monkeypatch, takes_s: int, starts_s: list[int]) -> None:
+    now_s, started_s = 0, []
+
+    async def sleep(seconds: int) -> None:
+        nonlocal now_s
+        now_s += seconds
+
+    def reclaim() -> int:
+        nonlocal now_s
+        started_s.append(now_s)
+        now_s += takes_s
+        if len(started_s) == len(starts_s):
+            raise OSError(errno.EIO, "enough")
+        return 1
+
+    engine = Engine()
+    monkeypatch.setattr(engine, "reclaim", reclaim)
+    monkeypatch.setattr(shared_files, "asyncio", SimpleNamespace(sleep=sleep, to_thread=asyncio.to_thread))
+    with pytest.raises(OSError, match="enough"):
+        await SharedFiles(engine, SimpleNamespace(monotonic_ms=lambda: now_s * 1000)).run()
+    assert started_s == starts_s

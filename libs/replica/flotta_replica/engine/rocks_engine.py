@@ -261,11 +261,12 @@ class RocksEngine:
                 stretches = self._small.left()
             if not stretches:
                 return dropped
-            self._need_room("delete dropped spaces", 0)
+            families = {stretch.family for stretch in stretches}
+            self._need_room("delete dropped spaces", sum(map(_memtable_bytes, families)), buffers=1)
             self._failpoints.reach("engine.before_reclaim")
             for stretch in stretches:
                 self._families.write(stretch.deletion())
-            for family in {stretch.family for stretch in stretches}:
+            for family in families:
                 family.flush()
             for family, low, high, _ in stretches:
                 if self._closing:
@@ -348,9 +349,9 @@ class RocksEngine:
         room = os.statvfs(self._path)
         return room.f_bavail * room.f_frsize
 
-    def _need_room(self, to: str, file_bytes: int) -> None:
+    def _need_room(self, to: str, file_bytes: int, buffers: int = 4) -> None:
         """Require space for new files and memtables. A flush that fails would end the process."""
-        if self._free_bytes() < file_bytes + 4 * self._tuning.write_buffer_bytes:
+        if self._free_bytes() < file_bytes + buffers * self._tuning.write_buffer_bytes:
             raise self._no_room(to)
 
     def _no_room(self, to: str) -> OSError:
@@ -378,7 +379,7 @@ class RocksEngine:
         self._families.db()
         families = list(self._families.all().values())
         tables = sum(map(_table_bytes, families))
-        memtables = sum(_property(family.live(), "rocksdb.size-all-mem-tables") for family in families)
+        memtables = sum(map(_memtable_bytes, families))
         return {
             "memtable_bytes": memtables,
             "block_cache_bytes": self._cache.get_usage(),
@@ -425,6 +426,10 @@ class RocksEngine:
 
 def _table_bytes(family: Family) -> int:
     return _property(family.live(), "rocksdb.total-sst-files-size")
+
+
+def _memtable_bytes(family: Family) -> int:
+    return _property(family.live(), "rocksdb.size-all-mem-tables")
 
 
 def _property(rows: Rdict, name: str) -> int:

@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import errno
 import secrets
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 
 from flotta_consensus.api import StateDamaged
 from flotta_runtime.logging import get_logger
@@ -22,7 +22,9 @@ from flotta_storage.replicas.replica_table import ReplicaTable
 class Compactor:
     """`run()` is its one task. In all methods, no `shard_ids` stand for all shards."""
 
-    def __init__(self, replicas: ReplicaTable) -> None:
+    def __init__(self, replicas: ReplicaTable, reclaim: Callable[[], object] | None = None) -> None:
+        """`reclaim` frees the space of removed replicas, and blocks. None: the engine has no files."""
+        self._reclaim = reclaim
         self._replicas = replicas
         self._waiting: dict[int, None] = {}  # groups, in order
         self._failed: dict[int, str] = {}  # why groups were not compacted, until their next order
@@ -81,6 +83,8 @@ class Compactor:
             if replica is not None:
                 await asyncio.to_thread(replica.machine.compact())
                 self.done += 1
+            if self._reclaim is not None and len(self._waiting) == 1:  # while the caller still waits for a replica
+                await asyncio.to_thread(self._reclaim)
         except StateDamaged as damage:
             self._failed[group] = f"rows cannot be read: {damage.strerror}"
         except OSError as error:
