@@ -49,6 +49,7 @@ from flotta_storage.cross_shard.recovery import PartRecovery
 from flotta_storage.merge.source_pages import SourcePages
 from flotta_storage.metrics.engine_stats import EngineStats
 from flotta_storage.node_parts import NodeParts
+from flotta_storage.replicas.auto_compaction import AutoCompactor
 from flotta_storage.replicas.catching_up import CatchingUp, Coming, starved_notice
 from flotta_storage.replicas.compaction import Compactor
 from flotta_storage.replicas.first_leaders import FirstLeaders
@@ -170,6 +171,9 @@ class Backend:
         supervisor.spawn("heartbeats", self.heartbeats.run())
         supervisor.spawn("health", self.health.run())
         supervisor.spawn("compaction", self.compactor.run())
+        if isinstance(self.engine, RocksEngine) and (disk := self.disk) is not None:
+            auto_compactor = AutoCompactor(self.engine, self._parts.clock, lambda: disk.room.is_reserve)
+            supervisor.spawn("automatic compaction", auto_compactor.run())
         supervisor.spawn("size reports", self.sizes.run(), critical=False)
         supervisor.spawn("row counts", self.sizes.counter.run(), critical=False)
         for name, part in (("engine stats", self.figures), ("renewals", self.renewals), ("upkeep", self._upkeep)):

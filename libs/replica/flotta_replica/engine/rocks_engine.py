@@ -9,7 +9,7 @@ continues after such errors (`corrupt_files.py`).
 
 Invariants: `write` does not sync the disk. One thread writes a space; any thread may flush or compact it. Every failure
 of RocksDB itself becomes an OSError. After it the node must end, unless it is a StateDamaged, or an ENOSPC from
-`compact`, `reclaim` or `move_out`.
+`compact`, `compact_step`, `contents`, `reclaim` or `move_out`.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from flotta_consensus.api import Failpoints, NoFailpoints, StateDamaged
 from flotta_consensus.durable_files import make_directory
@@ -32,13 +32,21 @@ from rocksdict import (
     BottommostLevelCompaction,
     Cache,
     CompactOptions,
-    Rdict,
     WriteBatch,
 )
 
 from flotta_replica.api import Row
 from flotta_replica.engine.column_families import DEFAULT_FAMILY, ColumnFamilies
 from flotta_replica.engine.corrupt_files import DamagedFiles
+from flotta_replica.engine.garbage import Contents, Deletes, step_ranges
+from flotta_replica.engine.properties import (
+    contents_of,
+    files_of,
+    int_property,
+    live_table_bytes,
+    memtable_bytes,
+    table_bytes,
+)
 from flotta_replica.engine.read_errors import disk_errors, translated
 from flotta_replica.engine.rocks_options import RocksTuning, options_of
 from flotta_replica.engine.rocks_views import Family, RocksFrozenView, RocksView
@@ -46,6 +54,7 @@ from flotta_replica.engine.small_spaces import RESERVED, SHARED_FAMILY, SmallSpa
 from flotta_replica.engine.small_views import SmallView
 from flotta_replica.engine.space_moves import copy_space, exclusive_bytes
 from flotta_replica.engine.spaces import PreparedBatch, SmallSpace, Space
+from flotta_replica.keys import DEDUP
 
 ROOM_TRIES = 10  # a failed try takes a second, and RocksDB checks for free space every five seconds
 
@@ -203,6 +212,10 @@ class RocksEngine:
         self, space: str, puts: Sequence[Row], deletes: Sequence[bytes], cleared: Sequence[tuple[bytes, bytes]] = ()
     ) -> Callable[[], None]:
         found = self._space(space)
+        if deletes or cleared:
+            found.family.deletes += len(deletes) + len(cleared)
+            for low, _ in cleared:
+                found.family.range_deletes += low[:1] != DEDUP
         try:
             return partial(self._write, found, found.prepared(puts, deletes, cleared))
         except Exception as error:
@@ -251,6 +264,46 @@ class RocksEngine:
                 raise KeyError(f"space {space!r} was dropped while it was compacted") from None
             raise
 
+    def deletes(self) -> dict[str, Deletes]:
+        """The deletes of each column family that holds spaces."""
+        families = (space.family for space in list(self._spaces.values()))
+        return {family.name: Deletes(family.deletes, family.range_deletes) for family in families}
+
+    def contents(self, family_name: str, *, flush: bool) -> Contents:
+        """Count a family's rows and tombstones. Range tombstones count only after a flush. Blocks."""
+        with self._maintaining(family_name) as family:
+            if flush:
+                self._need_room(f"flush {family_name}", memtable_bytes(family), buffers=1)
+                family.flush()
+            return contents_of(family)
+
+    def compaction_steps(self, family_name: str) -> list[tuple[bytes | None, bytes | None]]:
+        """Key ranges for `compact_step` that cover the family. Blocks."""
+        with self._maintaining(family_name) as family:
+            return step_ranges(files_of(family))
+
+    def compact_step(self, family_name: str, low: bytes | None, high: bytes | None, output_bytes: int) -> int:
+        """Compact a range if the disk has space for `output_bytes`. Returns the size of the family's files. Blocks."""
+        with self._maintaining(family_name) as family:
+            self._need_room(f"compact {family_name}", output_bytes + memtable_bytes(family), buffers=1)
+            self._compact(family, f"compact {family_name}", low, high)
+            return live_table_bytes(family)
+
+    @contextmanager
+    def _maintaining(self, family_name: str) -> Iterator[Family]:
+        """KeyError if the family is dropped. StateDamaged if it is corrupt, since a compaction would stop RocksDB."""
+        family = self._families.all()[family_name]
+        try:
+            with self._at_compacting(f"compacting {family_name}"):
+                corrupt = [space.family for space in map(self._spaces.get, list(self.damaged)) if space]
+                if family in corrupt or family_name in self._small.left_out:
+                    raise StateDamaged(errno.EIO, f"files of {family_name} are corrupt")
+                yield family
+        except OSError:
+            if family.column is None:
+                raise KeyError(f"{family_name} was dropped while it was compacted") from None
+            raise
+
     def reclaim(self) -> int:
         """Delete the rows of dropped small spaces that no view shows any more, and free their disk space. Returns the
         number of spaces. Blocks, and may be called from any thread."""
@@ -262,7 +315,7 @@ class RocksEngine:
             if not stretches:
                 return dropped
             families = {stretch.family for stretch in stretches}
-            self._need_room("delete dropped spaces", sum(map(_memtable_bytes, families)), buffers=1)
+            self._need_room("delete dropped spaces", sum(map(memtable_bytes, families)), buffers=1)
             self._failpoints.reach("engine.before_reclaim")
             for stretch in stretches:
                 self._families.write(stretch.deletion())
@@ -298,7 +351,7 @@ class RocksEngine:
         if not isinstance(found, SmallSpace) or not found.location.is_shared:
             return False  # it was dropped, and a large space has taken its name
         with self._at_compacting(f"moving space {space}"):
-            self._need_room(f"move space {space}", _table_bytes(found.family))
+            self._need_room(f"move space {space}", table_bytes(found.family))
             with self._lock:
                 location = self._small.new_location(found.location)
             self._failpoints.reach("engine.before_move")
@@ -334,7 +387,7 @@ class RocksEngine:
             if self._background_errors() == errors:
                 return
             self._check_readable(family)
-            if self._closing or self._free_bytes() < _table_bytes(family):
+            if self._closing or self._free_bytes() < table_bytes(family):
                 break
         raise self._no_room(to)
 
@@ -360,7 +413,7 @@ class RocksEngine:
         )
 
     def _background_errors(self) -> int:
-        return _property(self._families.db(), "rocksdb.background-errors")
+        return int_property(self._families.db(), "rocksdb.background-errors")
 
     def bytes_unflushed(self, space: str) -> int:
         """The bytes written since the last explicit flush. A crash loses no more than that."""
@@ -378,8 +431,8 @@ class RocksEngine:
         """Sizes in bytes for metrics, and the number of background errors."""
         self._families.db()
         families = list(self._families.all().values())
-        tables = sum(map(_table_bytes, families))
-        memtables = sum(map(_memtable_bytes, families))
+        tables = sum(map(table_bytes, families))
+        memtables = sum(map(memtable_bytes, families))
         return {
             "memtable_bytes": memtables,
             "block_cache_bytes": self._cache.get_usage(),
@@ -394,7 +447,7 @@ class RocksEngine:
         return {
             name: sizes[space.location.prefix]
             if isinstance(space, SmallSpace) and space.location.is_shared
-            else _table_bytes(space.family)
+            else table_bytes(space.family)
             for name, space in list(self._spaces.items())
         }
 
@@ -422,16 +475,3 @@ class RocksEngine:
             self._families.db()
             raise KeyError(f"no space {space!r}")
         return found
-
-
-def _table_bytes(family: Family) -> int:
-    return _property(family.live(), "rocksdb.total-sst-files-size")
-
-
-def _memtable_bytes(family: Family) -> int:
-    return _property(family.live(), "rocksdb.size-all-mem-tables")
-
-
-def _property(rows: Rdict, name: str) -> int:
-    value: Any = rows.property_int_value(name)
-    return int(value or 0)

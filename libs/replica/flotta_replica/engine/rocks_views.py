@@ -27,7 +27,18 @@ class Family:
     done, every flush before it begins. So a completed flush covers all writes with lower numbers, whichever threads
     they came from. All families of an engine share one sequence of numbers."""
 
-    __slots__ = ("__weakref__", "_numbers", "column", "compacted", "flushed", "flushing", "name", "rows")
+    __slots__ = (
+        "__weakref__",
+        "_numbers",
+        "column",
+        "compacted",
+        "deletes",
+        "flushed",
+        "flushing",
+        "name",
+        "range_deletes",
+        "rows",
+    )
 
     def __init__(self, name: str, rows: Rdict, column: ColumnFamily, numbers: Iterator[int]) -> None:
         self.name = name
@@ -36,6 +47,7 @@ class Family:
         self.flushing = threading.Lock()  # after waiting for it, there may be nothing left to flush
         self.flushed = 0  # the number of the last completed flush
         self.compacted = 0  # the number of the last compaction that an operator ordered
+        self.deletes = self.range_deletes = 0  # see `garbage.Deletes`
         self._numbers = numbers
 
     def draw(self) -> int:

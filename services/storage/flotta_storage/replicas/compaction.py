@@ -1,6 +1,6 @@
 """Compacts replicas on an operator's order, one at a time, beside everything else.
 
-RocksDB compacts by itself. A manual compaction is for space that is needed at once, after many deletes. Invariants: the
+Space also comes back by itself (`auto_compaction.py`); this is for space that is needed at once. Invariants: the
 queue has a replica at most once. A replica that is requested while it is being compacted is compacted again, because
 rows may have been deleted since. Damaged rows end the order of their replica, a full disk ends all orders, and
 `failure` says so. Any other failure of the disk ends the process.

@@ -1,0 +1,114 @@
+"""Decides when a column family has enough deleted rows to be worth a compaction. Pure.
+
+RocksDB compacts when levels fill up, which tombstones alone rarely achieve. It does not know how many bytes they hide,
+so this module estimates that from their number, and backs off if a compaction shows that the estimate was wrong.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+CHECK_MS: Final = 30_000
+IDLE_MS: Final = 3_600_000
+FUTILE_MS_PER_MIB: Final = 1_000
+SETTLED_SHARE: Final = 0.01
+GARBAGE_SHARE: Final = 1 / 6  # files stay below 1.2 times their compacted size
+FULL_DISK_GARBAGE_SHARE: Final = 1 / 50
+GARBAGE_BYTES_MIN: Final = 256 << 10
+# RocksDB compacts by itself once flushed range tombstones hide its `max_bytes_for_level_base`.
+UNCOUNTED_BYTES: Final = 256 << 20
+STEP_BYTES: Final = 256 << 20
+# A step also rewrites the files that overlap its own. RocksDB aims to keep these below 25 files of 32 MiB.
+STEP_INPUT_BYTES: Final = 1 << 30
+
+
+class Deletes(NamedTuple):
+    """Counts for a family since the engine was opened."""
+
+    total: int = 0  # keys and ranges
+    ranges: int = 0  # without ranges of request ids, which every busy replica deletes all the time
+
+
+class Contents(NamedTuple):
+    file_bytes: int
+    rows: int  # including deleted rows that are still stored
+    tombstones: int
+
+    @property
+    def deleted_share(self) -> float:
+        return min(1.0, self.tombstones / max(1, self.rows))
+
+    @property
+    def step_output_bytes(self) -> int:
+        """An estimate of the space that a step takes before it frees any."""
+        return int(min(self.file_bytes, STEP_INPUT_BYTES) * (1 - self.deleted_share))
+
+
+class Check(NamedTuple):
+    """The circumstances in which a family's contents are examined."""
+
+    deletes: Deletes
+    is_idle: bool
+    is_disk_full: bool
+
+
+@dataclass(slots=True)
+class Schedule:
+    """When to examine one family. The first check needs no deletes, because an earlier process may have left some."""
+
+    checked_ms: int
+    changed_ms: int
+    backoff_until_ms: int = 0
+    seen_total: int = 0
+    finished: Check | None = None
+
+    def poll(self, deletes: Deletes, now_ms: int, *, is_disk_full: bool) -> Check | None:
+        """The check that is due, if any. It becomes due again until `finish` is called."""
+        recent, self.seen_total = deletes.total - self.seen_total, deletes.total
+        if recent:
+            self.changed_ms = now_ms
+        check = Check(deletes, now_ms - self.changed_ms >= IDLE_MS, is_disk_full)
+        if check == self.finished or now_ms < self.checked_ms + CHECK_MS:
+            return None
+        # Waiting for the end of a bulk delete spares rewriting rows that are about to go. Steady deletes pass this
+        # test at every hundredth poll.
+        is_settled = recent <= (deletes.total - self._handled().total) * SETTLED_SHARE
+        if not is_disk_full and (not is_settled or now_ms < self.backoff_until_ms):
+            return None
+        self.checked_ms = now_ms
+        return check
+
+    def has_new_ranges(self, check: Check) -> bool:
+        return check.deletes.ranges != self._handled().ranges
+
+    def gain_bytes(self, check: Check, contents: Contents) -> int:
+        """What a compaction may free; 0 if that is not worth it."""
+        garbage = int(contents.file_bytes * contents.deleted_share)
+        # One tombstone can hide a whole range, or a row far above the average size.
+        if contents.tombstones and (self.has_new_ranges(check) or check.is_idle or check.is_disk_full):
+            garbage = min(contents.file_bytes, garbage + UNCOUNTED_BYTES)
+        share = FULL_DISK_GARBAGE_SHARE if check.is_disk_full else GARBAGE_SHARE
+        return garbage if garbage >= max(GARBAGE_BYTES_MIN, contents.file_bytes * share) else 0
+
+    def finish(self, check: Check) -> None:
+        self.finished = check
+
+    def compacted(self, before_bytes: int, after_bytes: int, now_ms: int) -> None:
+        is_futile = after_bytes > before_bytes * (1 - GARBAGE_SHARE / 2)
+        self.backoff_until_ms = now_ms + (after_bytes >> 20) * FUTILE_MS_PER_MIB if is_futile else 0
+
+    def _handled(self) -> Deletes:
+        return self.finished.deletes if self.finished else Deletes()
+
+
+def step_ranges(files: Iterable[tuple[bytes, int]]) -> list[tuple[bytes | None, bytes | None]]:
+    """Divide all keys into ranges of about `STEP_BYTES`, given the first key and the size of each file."""
+    cuts, step_bytes = list[bytes](), 0
+    for first_key, size in sorted(files):
+        if step_bytes >= STEP_BYTES:
+            cuts.append(first_key)
+            step_bytes = 0
+        step_bytes += size
+    return list(zip([None, *cuts], [*cuts, None], strict=True))

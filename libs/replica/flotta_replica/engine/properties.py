@@ -1,0 +1,51 @@
+"""Reads RocksDB's statistics of a column family. rocksdict offers some of them only as text."""
+
+from __future__ import annotations
+
+import errno
+import re
+
+from flotta_consensus.api import StateDamaged
+from rocksdict import Rdict
+
+from flotta_replica.engine.garbage import Contents
+from flotta_replica.engine.rocks_views import Family
+
+_COUNTS = re.compile(r"# entries=(\d+); # deletions=(\d+);")  # both include range tombstones
+_FILE = re.compile(r"^ \d+:(\d+)\[[^]]*\]\['([0-9A-F]*)'", re.MULTILINE)  # number:size[sequences]['first key'
+
+
+def int_property(rows: Rdict, name: str) -> int:
+    return rows.property_int_value(name) or 0
+
+
+def table_bytes(family: Family) -> int:
+    return int_property(family.live(), "rocksdb.total-sst-files-size")
+
+
+def live_table_bytes(family: Family) -> int:
+    """Without replaced files that open views still read."""
+    return int_property(family.live(), "rocksdb.live-sst-files-size")
+
+
+def memtable_bytes(family: Family) -> int:
+    return int_property(family.live(), "rocksdb.size-all-mem-tables")
+
+
+def contents_of(family: Family) -> Contents:
+    """Memtables are read before files, so that a concurrent flush cannot hide tombstones."""
+    rows, entries, tombstones = family.live(), 0, 0
+    for memtables in ("active-mem-table", "imm-mem-tables"):
+        entries += int_property(rows, f"rocksdb.num-entries-{memtables}")
+        tombstones += int_property(rows, f"rocksdb.num-deletes-{memtables}")
+    counts = _COUNTS.search(rows.property_value("rocksdb.aggregated-table-properties") or "")
+    if counts is None:
+        raise StateDamaged(errno.EIO, f"RocksDB cannot read the file properties of {family.name}")
+    tombstones += int(counts[2])
+    return Contents(live_table_bytes(family), entries + int(counts[1]) - tombstones, tombstones)
+
+
+def files_of(family: Family) -> list[tuple[bytes, int]]:
+    """The first key and the size of each file."""
+    listing = family.live().property_value("rocksdb.sstables") or ""
+    return [(bytes.fromhex(key), int(size)) for size, key in _FILE.findall(listing)]

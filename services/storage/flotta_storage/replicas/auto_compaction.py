@@ -1,0 +1,80 @@
+"""Frees the disk space of deleted, expired and pruned rows, as `flotta_replica.engine.garbage` decides.
+
+Invariants: one step runs at a time, in a thread, and a rest follows it. Corruption or a lack of space postpones a
+column family. Any other failure of the disk ends the process.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import Final
+
+from flotta_consensus.api import StateDamaged
+from flotta_replica.engine.garbage import Contents, Schedule
+from flotta_replica.engine.rocks_engine import RocksEngine
+from flotta_runtime.clock import Clock
+from flotta_runtime.logging import get_logger
+
+POLL_S: Final = 5
+REST_PER_WORK: Final = 4
+FULL_DISK_REST_PER_WORK: Final = 1
+REST_S_MAX: Final = 60  # a step that seems to need more has mostly waited for another compaction
+
+
+class AutoCompactor:
+    """`run()` is its one task."""
+
+    def __init__(self, engine: RocksEngine, clock: Clock, is_disk_full: Callable[[], bool]) -> None:
+        self._engine = engine
+        self._now_ms = clock.monotonic_ms
+        self._is_disk_full = is_disk_full
+        self._schedules: dict[str, Schedule] = {}  # by column family
+        self._log = get_logger("storage.compaction")
+
+    async def run(self) -> None:
+        while True:
+            await asyncio.sleep(POLL_S)
+            await self.once()
+
+    async def once(self) -> None:
+        """Compact the families that are due, those with the most to free first."""
+        deletes, now_ms = self._engine.deletes(), self._now_ms()
+        self._schedules = {family: self._schedules.get(family) or Schedule(now_ms, now_ms) for family in deletes}
+        due = []
+        for family, schedule in self._schedules.items():
+            if check := schedule.poll(deletes[family], now_ms, is_disk_full=self._is_disk_full()):
+                with self._postponing(family):
+                    flush = schedule.has_new_ranges(check)
+                    contents = await asyncio.to_thread(self._engine.contents, family, flush=flush)
+                    if gain_bytes := schedule.gain_bytes(check, contents):
+                        due.append((gain_bytes, family, check, contents))
+                    else:
+                        schedule.finish(check)
+        for _, family, check, contents in sorted(due, reverse=True):
+            with self._postponing(family):
+                await self._compact(family, contents)
+                self._schedules[family].finish(check)
+
+    async def _compact(self, family: str, contents: Contents) -> None:
+        left = contents.file_bytes
+        for low, high in await asyncio.to_thread(self._engine.compaction_steps, family):
+            began_ms = self._now_ms()
+            left = await asyncio.to_thread(self._engine.compact_step, family, low, high, contents.step_output_bytes)
+            rest_per_work = FULL_DISK_REST_PER_WORK if self._is_disk_full() else REST_PER_WORK
+            await asyncio.sleep(min(REST_S_MAX, (self._now_ms() - began_ms) * rest_per_work / 1000))
+        self._schedules[family].compacted(contents.file_bytes, left, self._now_ms())
+        self._log.info("files compacted", family=family, before_bytes=contents.file_bytes, after_bytes=left)
+
+    @contextmanager
+    def _postponing(self, family: str) -> Iterator[None]:
+        try:
+            yield
+        except KeyError:
+            self._log.debug("files were dropped before their compaction", family=family)
+        except OSError as error:
+            if error.errno != errno.ENOSPC and not isinstance(error, StateDamaged):
+                raise
+            self._log.warning("deleted rows stay on disk for now", family=family, reason=str(error))

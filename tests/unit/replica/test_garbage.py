@@ -1,0 +1,62 @@
+"""When deleted rows are worth a compaction."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import pytest
+from flotta_replica.engine.garbage import Check, Contents, Deletes, Schedule, step_ranges
+
+MIB = 1 << 20
+
+
+def check_times_s(schedule: Schedule, deletes_at: Callable[[int], int], end_s: int, *, full: bool = False) -> list[int]:
+    times_s = []
+    for now_s in range(0, end_s, 5):
+        if check := schedule.poll(Deletes(deletes_at(now_s)), now_s * 1000, is_disk_full=full):
+            schedule.finish(check)
+            times_s.append(now_s)
+    return times_s
+
+
+def test_quiet_family_is_checked_after_the_start_and_once_when_idle() -> None:
+    assert check_times_s(Schedule(0, 0), lambda _: 0, 10_000) == [30, 3600]
+
+
+def test_check_waits_for_the_end_of_a_bulk_delete_but_not_for_a_trickle() -> None:
+    assert check_times_s(Schedule(0, 0), lambda now_s: min(now_s, 100) * 1000 + now_s, 200) == [105]
+
+
+def test_steady_deletes_are_checked_rarely_unless_the_disk_is_full() -> None:
+    assert check_times_s(Schedule(0, 0), lambda now_s: now_s, 1100) == [500, 1000]
+    assert check_times_s(Schedule(0, 0), lambda now_s: now_s, 100, full=True) == [30, 60, 90]
+
+
+@pytest.mark.parametrize(("after_mib", "full", "next_s"), [(990, False, 990), (990, True, 30), (500, False, 30)])
+def test_futile_compaction_causes_a_backoff(after_mib: int, full: bool, next_s: int) -> None:
+    schedule = Schedule(0, 0)
+    schedule.compacted(1000 * MIB, after_mib * MIB, 0)
+    assert check_times_s(schedule, lambda _: 1, 1000, full=full) == [next_s]
+
+
+@pytest.mark.parametrize(
+    ("file_mib", "tombstones", "circumstance", "is_worthwhile"),
+    [
+        (10_000, 170, "", True),
+        (100, 160, "", False),
+        (0, 1000, "", False),
+        (1000, 1, "range", True),
+        (10_000, 1, "range", False),
+        (1000, 1, "idle", True),
+        (10_000, 1, "full", True),
+        (100, 0, "full", False),
+    ],
+)
+def test_gain_must_justify_the_rewrite(file_mib: int, tombstones: int, circumstance: str, is_worthwhile: bool) -> None:
+    check = Check(Deletes(tombstones, int(circumstance == "range")), circumstance == "idle", circumstance == "full")
+    assert bool(Schedule(0, 0).gain_bytes(check, Contents(file_mib * MIB, 1000, tombstones))) == is_worthwhile
+
+
+def test_steps_cover_all_keys() -> None:
+    assert step_ranges([]) == [(None, None)]
+    assert step_ranges((bytes([key]), 128 * MIB) for key in b"edcba") == [(None, b"c"), (b"c", b"e"), (b"e", None)]

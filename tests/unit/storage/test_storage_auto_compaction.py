@@ -1,0 +1,152 @@
+"""The files of a real RocksDB shrink after deletes, without further writes."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import os
+from collections.abc import Iterator
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+from flotta_replica.engine import garbage
+from flotta_replica.engine.rocks_engine import RocksEngine
+from flotta_replica.engine.rocks_options import RocksTuning
+from flotta_storage.replicas import auto_compaction
+from flotta_storage.replicas.auto_compaction import AutoCompactor
+
+KEYS = [b"d%03d" % number for number in range(200)]
+VALUE_BYTES = 5_000
+
+
+class Node:
+    """An engine and its compactor, for which it is also the clock."""
+
+    def __init__(self, path: Path) -> None:
+        self.path, self.now_ms, self.is_disk_full = path, 0, False
+        self.start()
+
+    def start(self) -> None:
+        self.engine = RocksEngine(self.path, tuning=RocksTuning(target_file_bytes=200_000))
+        self.compactor = AutoCompactor(self.engine, self, lambda: self.is_disk_full)
+
+    def monotonic_ms(self) -> int:
+        return self.now_ms
+
+    def fill(self, space: str = "s", *, small: bool = False, deleted: int = 0) -> None:
+        self.engine.create(space, small=small)
+        self.engine.write(space, [(key, os.urandom(VALUE_BYTES)) for key in KEYS], ())
+        self.engine.compact(space)
+        self.engine.write(space, (), KEYS[:deleted])
+
+    def files(self) -> set[Path]:
+        return set(self.path.glob("*.sst"))
+
+    def stored_rows(self) -> float:
+        return self.engine.statistics()["table_bytes"] / VALUE_BYTES
+
+    async def wait_a_minute(self) -> None:
+        for _ in range(12):
+            self.now_ms += 5_000
+            await self.compactor.once()
+
+
+@pytest.fixture
+def node(tmp_path: Path) -> Iterator[Node]:
+    node = Node(tmp_path)
+    yield node
+    node.engine.close()
+
+
+@pytest.mark.parametrize("small", [False, True])
+@pytest.mark.parametrize("how", ["keys", "range", "keys before a restart"])
+async def test_space_comes_back_without_writes(node: Node, how: str, small: bool) -> None:
+    node.fill(small=small)
+    await node.wait_a_minute()
+    if how == "range":
+        node.engine.write("s", (), (), [(KEYS[0], KEYS[180])])
+    else:
+        node.engine.write("s", (), KEYS[:180])
+    if "restart" in how:
+        node.engine.close()
+        node.start()
+    assert node.stored_rows() > 200
+    await node.wait_a_minute()
+    assert node.stored_rows() < 24
+    assert [key for key, _ in node.engine.view("s").scan(b"", None)] == KEYS[180:]
+    files = node.files()
+    node.now_ms += garbage.IDLE_MS
+    await node.wait_a_minute()
+    assert node.files() == files
+
+
+async def test_few_deletes_and_expired_request_ids_stay_until_the_disk_is_full(node: Node) -> None:
+    node.fill(deleted=20)
+    node.engine.write("s", (), (), [(b"qa", b"qb")])
+    await node.wait_a_minute()
+    assert node.stored_rows() > 200
+    node.is_disk_full = True
+    await node.wait_a_minute()
+    assert node.stored_rows() < 190
+
+
+async def test_compaction_waits_for_space_for_the_rows_that_it_keeps(node: Node, monkeypatch) -> None:
+    node.fill("half", deleted=100)
+    node.fill("empty", deleted=200)
+    with monkeypatch.context() as patch:
+        needed = RocksTuning().write_buffer_bytes + 100 * VALUE_BYTES
+        patch.setattr(node.engine, "_free_bytes", lambda: needed + 100_000)  # but memtables need more than that
+        await node.wait_a_minute()
+    assert 200 < node.stored_rows() < 210
+    await node.wait_a_minute()
+    assert node.stored_rows() < 110
+
+
+async def test_corrupt_family_is_left_alone(node: Node) -> None:
+    node.fill("corrupt", deleted=200)
+    node.fill("healthy", deleted=200)
+    node.engine.damaged["corrupt"] = "wrong checksum"
+    await node.wait_a_minute()
+    sizes = node.engine.bytes_of_spaces()
+    assert sizes["healthy"] == 0 < sizes["corrupt"]
+
+
+async def test_drop_during_a_compaction_is_harmless(node: Node, monkeypatch) -> None:
+    node.fill(deleted=100)
+    monkeypatch.setattr(garbage, "STEP_BYTES", 300_000)
+    monkeypatch.setattr(node.engine, "_need_room", lambda *_, **__: node.engine.drop("s"))
+    await node.wait_a_minute()
+    assert not node.files()
+
+
+async def test_disk_failure_is_raised(node: Node, monkeypatch) -> None:
+    def fail(*_: object) -> int:
+        raise OSError(errno.EIO, "bad block")
+
+    node.fill(deleted=100)
+    monkeypatch.setattr(node.engine, "compact_step", fail)
+    with pytest.raises(OSError, match="bad block"):
+        await node.wait_a_minute()
+
+
+@pytest.mark.parametrize(("is_disk_full", "rest_s"), [(False, 4), (True, 1)])
+async def test_large_family_is_compacted_in_steps_with_rests(node: Node, monkeypatch, is_disk_full, rest_s) -> None:
+    rests_s, compact_step = [], node.engine.compact_step
+
+    def slow_step(*args) -> int:
+        node.now_ms += 1_000
+        return compact_step(*args)
+
+    async def sleep(seconds: float) -> None:
+        rests_s.append(seconds)
+
+    node.is_disk_full = is_disk_full
+    node.fill()
+    node.engine.write("s", (), KEYS[::2])
+    monkeypatch.setattr(garbage, "STEP_BYTES", 300_000)
+    monkeypatch.setattr(node.engine, "compact_step", slow_step)
+    monkeypatch.setattr(auto_compaction, "asyncio", SimpleNamespace(sleep=sleep, to_thread=asyncio.to_thread))
+    await node.wait_a_minute()
+    assert rests_s == [rest_s] * 3
+    assert node.stored_rows() < 110
