@@ -9,14 +9,14 @@ from __future__ import annotations
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cache
 from itertools import count as numbers
 from itertools import islice
 from pathlib import Path
 
 from archive_world import run_archive
-from cluster_sim.profile import ClusterProfile, draw_cluster
+from cluster_sim.profile import ClusterProfile, draw_cluster, draw_site, has_cross_shard, has_watched_splits
 from cluster_sim.world import run_cluster
 from commit_sim.world import run_commits
 from lock_world import run_locks
@@ -41,6 +41,10 @@ class Simulator:
 
     def reproduce(self, seed: int) -> str:
         return f"make {self.target} SEED={seed}"
+
+    def without(self, counts: Sequence[str]) -> Simulator:
+        """The same simulator, for seeds that cannot trigger these events."""
+        return replace(self, demanded={name: label for name, label in self.demanded.items() if name not in counts})
 
 
 _COMMON = {
@@ -133,6 +137,14 @@ CLUSTER = Simulator(
         "cross_shard_checked", "cross_shard_ranges", "cross_shard_removals", "commits_interrupted",
     ),
 )  # fmt: skip
+_MIRRORS = ("mirror_writes", "mirrors_compared", "splits_mirrored", "promotions_planned", "promotions_unsafe")
+_WATCHES = ("changes_watched", "splits_followed", "watches_compared")
+# Filters for cluster seeds, each with the events that `draw_cluster` rules out for its seeds.
+SEED_FILTERS: Mapping[str, tuple[Callable[[int], object], Sequence[str]]] = {
+    "mirrored": (draw_site, (*_WATCHES, "copies_refused", "cross_shard_commits")),
+    "watched_splits": (has_watched_splits, (*_MIRRORS, "copies_refused", "cross_shard_commits")),
+    "cross_shard": (has_cross_shard, (*_MIRRORS, *_WATCHES, "copies_refused", "nodes_destroyed")),
+}
 SPLIT = Simulator(
     "sim-split",
     HERE / "split_corpus.txt",

@@ -22,6 +22,7 @@ from campaign import (
     COMMITS,
     LOCKS,
     SDK,
+    SEED_FILTERS,
     SHARDS,
     SPLIT,
     Simulator,
@@ -29,7 +30,6 @@ from campaign import (
     read_corpus,
     run_campaign,
 )
-from cluster_sim.profile import draw_site, has_cross_shard, has_watched_splits
 from growth_world import SIMULATOR as GROWTH
 
 SEED_SPACE = 1 << 40
@@ -79,8 +79,9 @@ def main() -> int:
     base = options.base if options.base is not None else int(time.time() * 1_000) % SEED_SPACE
     corpus = [] if options.no_corpus else [seed for seed, _ in read_corpus(simulator.corpus)]
     print(f"{len(corpus)} seeds of the corpus, then {options.seeds} from {base} on", flush=True)
-    filters = {"mirrored": draw_site, "watched_splits": has_watched_splits, "cross_shard": has_cross_shard}
-    is_wanted = next((wanted for flag, wanted in filters.items() if getattr(options, flag)), None)
+    is_wanted, impossible = next((entry for flag, entry in SEED_FILTERS.items() if getattr(options, flag)), (None, ()))
+    if simulator is CLUSTER:
+        simulator = simulator.without(impossible)
     fresh = fresh_seeds(options.seeds, base, is_wanted=is_wanted)
     seeds = [*corpus, *fresh]
     failures_max = 1 if options.first_failure else 5
