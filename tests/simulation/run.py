@@ -55,6 +55,7 @@ def main() -> int:
     parser.add_argument("--seed", type=int, help="replay this one and print its transcript")
     parser.add_argument("--base", type=int, help="the first fresh seed (default: from the time of day)")
     parser.add_argument("--no-corpus", action="store_true", help="fresh seeds only")
+    parser.add_argument("--allow-vacuous", action="store_true", help="pass even if a required event never occurs")
     parser.add_argument("--first-failure", action="store_true", help="stop at the first seed that fails")
     parser.add_argument("--quiet", action="store_true", help="with --seed: no transcript, only its hash and counts")
     parser.add_argument("--once", action="store_true", help="with --seed: not a second time, to compare")
@@ -87,10 +88,12 @@ def main() -> int:
     failures_max = 1 if options.first_failure else 5
     campaign = run_campaign(simulator, seeds, lambda line: print(line, flush=True), failures_max)
     print(campaign.summary())
+    if campaign.missing():
+        print(f"{len(campaign.missing())} of {len(simulator.demanded)} required events never occurred")
     for failure in campaign.failures():
         print(f"add to tests/simulation/{simulator.corpus.name}: {failure.seed}  # {failure.violation[:80]}")
         print(f"reproduce with: {simulator.reproduce(failure.seed)}")
-    return 1 if campaign.failures() or campaign.missing() else 0
+    return 1 if campaign.failures() or (campaign.missing() and not options.allow_vacuous) else 0
 
 
 if __name__ == "__main__":

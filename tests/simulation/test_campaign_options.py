@@ -18,3 +18,10 @@ def test_cross_shard_campaign_requires_only_events_that_its_seeds_can_trigger():
     assert [
         word for word in ("mirror", "promotions", "watches", "copies refused", "destroyed") if word in missing
     ] == []
+
+
+def test_allow_vacuous_reports_missing_events_without_failing():
+    campaign = run_empty_campaign("--cluster", "--allow-vacuous")
+    assert campaign.returncode == 0
+    assert "VACUOUS: no writes through mirrors" in campaign.stdout
+    assert "required events never occurred" in campaign.stdout
