@@ -2,7 +2,9 @@
 
 Each bug is a source patch under `planted/`, applied to a copy of the tree under build/planted; a patch that touches
 Rust makes a new native module there, with a target folder that all patches share. Fails loudly if a patch no longer
-applies, if a bug is not found within its bound, or if a check that is not the tree's own fault fires without a bug.
+applies, or if a bug is not found within its bound. A bug counts as found only if the seed or test that fails with the
+patch passes without it: that is the control run.
+
 The first lines of a patch say what it breaks: `# what` and, if it needs more than the usual, `# seeds: n`. After
 `# mirrored`, only seeds with a second cluster count; after `# watched-splits`, only those with watches and reshards;
 after `# cross-shard`, only those with transactions across shards. A bug that no simulator can reach names the test that
@@ -13,6 +15,8 @@ from __future__ import annotations
 
 import argparse
 import os
+import random
+import re
 import shutil
 import subprocess
 import sys
@@ -39,12 +43,6 @@ PACKAGES = (
     "libs/backup", "services/admin_api",
 )  # fmt: skip
 SEEDS_MAX = 150
-QUICK_BUILD = {
-    # The same code with fewer optimisations: what counts here is the time from a patch to its module.
-    "CARGO_PROFILE_RELEASE_LTO": "off",
-    "CARGO_PROFILE_RELEASE_OPT_LEVEL": "1",
-    "CARGO_PROFILE_RELEASE_CODEGEN_UNITS": "16",
-}
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,8 +54,12 @@ class Patch:
     test: str = ""
 
     @property
+    def files(self) -> list[str]:
+        return re.findall(r"^\+\+\+ b/(\S+)", self.path.read_text(), re.MULTILINE)
+
+    @property
     def native(self) -> bool:
-        return "+++ b/native/" in self.path.read_text()
+        return any(name.startswith("native/") for name in self.files)
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,18 +88,22 @@ def read_patches(names: list[str], folder: Path | None = None) -> list[Patch]:
     return patches
 
 
+def sample_patches(patches: Sequence[Patch], count: int, seed: int) -> list[Patch]:
+    return random.Random(seed).sample(patches, min(count, len(patches)))
+
+
 class Garden:
-    """A copy of the tree to plant bugs in."""
+    """A copy of the tree to plant bugs in. `site` exists only while a native bug is planted; at all other times the
+    installed native module is used."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
         self.tree = folder / "tree"
         self.site = folder / "site"
-        self._module_is_clean = False
 
     def dig(self, *, native: bool = True) -> None:
         """A fresh copy; the target folder of earlier runs stays, since a cold build takes minutes. Without `native`
-        the installed module serves, and nothing is built."""
+        only Python bugs can be planted."""
         shutil.rmtree(self.tree, ignore_errors=True)
         shutil.rmtree(self.site, ignore_errors=True)  # of an earlier run
         ignore = shutil.ignore_patterns("target", ".mypy_cache", ".ruff_cache")
@@ -107,20 +113,21 @@ class Garden:
             copy = shutil.copy if part == "native" else shutil.copy2
             if native or part != "native":
                 shutil.copytree(ROOT / part, self.tree / part, ignore=ignore, copy_function=copy)
-        if native:
-            self.build()
-        self._module_is_clean = True
 
     def build(self) -> None:
         """The tree's native module, into `site`."""
+        # A copy of the libraries of `make build`. Sharing its target folder could leave a bug in the real module.
+        libraries, target = ROOT / "native/target/quick", self.folder / "target"
+        if libraries.exists() and not (target / "quick").exists():
+            shutil.copytree(libraries, target / "quick", ignore=shutil.ignore_patterns("*flotta*"))
         wheels = self.folder / "wheels"
         shutil.rmtree(wheels, ignore_errors=True)
         command = [
-            str(Path(sys.executable).with_name("maturin")), "build", "--quiet", "--release", "--locked",
+            str(Path(sys.executable).with_name("maturin")), "build", "--quiet", "--profile", "quick", "--locked",
             "--manifest-path", str(self.tree / "native/Cargo.toml"), "--interpreter", sys.executable,
             "--out", str(wheels),
         ]  # fmt: skip
-        environment = {**os.environ, **QUICK_BUILD, "CARGO_TARGET_DIR": str(self.folder / "target")}
+        environment = {**os.environ, "CARGO_TARGET_DIR": str(target)}
         done = subprocess.run(command, env=environment, capture_output=True, text=True)
         if done.returncode:
             raise SystemExit(f"the native module does not build:\n{done.stderr[-4000:]}")
@@ -133,16 +140,11 @@ class Garden:
         self._patch(patch, [])
         if patch.native:
             self.build()
-            self._module_is_clean = False
 
     def weed(self, patch: Patch) -> None:
         self._patch(patch, ["--reverse"])
-
-    def clean_module(self) -> None:
-        """Before a bug that is all Python: the module must not hold the last one's."""
-        if not self._module_is_clean:
-            self.build()
-            self._module_is_clean = True
+        if patch.native:
+            shutil.rmtree(self.site)
 
     def _patch(self, patch: Patch, flags: list[str]) -> None:
         command = ["patch", "--strip=1", "--forward", "--fuzz=0", "--no-backup-if-mismatch", *flags]
@@ -151,6 +153,10 @@ class Garden:
         done = subprocess.run(command, cwd=self.tree, input=patch.path.read_text(), capture_output=True, text=True)
         if done.returncode:
             raise SystemExit(f"{patch.path.name} no longer applies; make it anew:\n{done.stdout}{done.stderr}")
+        # Python would trust stale bytecode after a change of equal size within one second.
+        for source in (self.tree / name for name in patch.files):
+            for bytecode in source.parent.glob(f"__pycache__/{source.stem}.*.pyc"):
+                bytecode.unlink()
 
     def _python(self, arguments: Sequence[str]) -> subprocess.CompletedProcess[str]:
         paths = [self.site, *(self.tree / package for package in PACKAGES)]
@@ -178,10 +184,33 @@ class Garden:
         return Found(0, "") if verdict.startswith("ok ") else Found(len(lines), verdict, seed)
 
 
+def check_patch(garden: Garden, patch: Patch, base: int, flags: Sequence[str]) -> bool:
+    """Prints the outcome, and returns whether the bug was found."""
+    began = time.monotonic()
+    flags = [*flags, *patch.flags]
+    garden.plant(patch)
+    failure = garden.run_test(patch.test) if patch.test else garden.run(patch.seeds_max, base, flags)
+    garden.weed(patch)
+    if not failure.seeds:
+        tried = patch.test or f"{patch.seeds_max} seeds"
+        print(f"{patch.path.stem}: NOT FOUND in {tried} ({time.monotonic() - began:.0f} s)", flush=True)
+        return False
+    control = garden.run_test(patch.test) if patch.test else garden.run(1, int(failure.seed), flags)
+    if control.seeds:
+        print(f"{patch.path.stem}: CONTROL FAILED: {patch.test or f'seed {failure.seed}'} also fails without the patch")
+        print(f"    {control.how[:200]}", flush=True)
+        return False
+    finder = patch.test or f"seed number {failure.seeds}, {failure.seed}"
+    print(f"{patch.path.stem}: found by {finder} ({time.monotonic() - began:.0f} s)")
+    print(f"    {patch.what}\n    {failure.how[:200]}", flush=True)
+    return True
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("names", nargs="*", help="patches to plant, without .patch (default: all)")
     parser.add_argument("--base", type=int, help="the first seed (default: from the time of day)")
+    parser.add_argument("--sample", type=int, help="plant at most this many patches, chosen by the first seed")
     parser.add_argument("--folder", type=Path, default=ROOT / "build/planted", help="where to work")
     parser.add_argument("--cluster", action="store_true", help="the bugs for the simulator of whole clusters")
     parser.add_argument("--locks", action="store_true", help="the bugs for the simulator of lock clients")
@@ -191,6 +220,8 @@ def main() -> int:
     parser.add_argument("--growth", action="store_true", help="the bugs for the simulator of growing tables")
     parser.add_argument("--commits", action="store_true", help="the bugs for the simulator of commits across shards")
     options = parser.parse_args()
+    if options.sample is not None and options.sample < 1:
+        parser.error("--sample must be at least 1")
     base = options.base if options.base is not None else int(time.time() * 1_000) % (1 << 40)
     folder, flags = (CLUSTER_PATCHES, ["--cluster"]) if options.cluster else (PATCHES, [])
     if options.locks:
@@ -205,27 +236,15 @@ def main() -> int:
         folder, flags = GROWTH_PATCHES, ["--growth"]
     if options.commits:
         folder, flags = COMMIT_PATCHES, ["--commits"]
-    patches = sorted(read_patches(options.names, folder), key=lambda patch: patch.native)
+    patches = read_patches(options.names, folder)
+    if options.sample:
+        patches = sample_patches(patches, options.sample, base)
     garden = Garden(options.folder.resolve())
     print(f"copying the tree; seeds from {base} on", flush=True)
     garden.dig(native=any(patch.native for patch in patches))
-    missed = []
-    for patch in patches:
-        began = time.monotonic()
-        garden.plant(patch)
-        if not patch.native:
-            garden.clean_module()
-        found = garden.run_test(patch.test) if patch.test else garden.run(patch.seeds_max, base, [*flags, *patch.flags])
-        garden.weed(patch)
-        took = f"{time.monotonic() - began:.0f} s"
-        if found.seeds:
-            finder = patch.test or f"seed number {found.seeds}, {found.seed}"
-            print(f"{patch.path.stem}: found by {finder} ({took})", flush=True)
-            print(f"    {patch.what}\n    {found.how[:200]}", flush=True)
-        else:
-            missed.append(patch.path.stem)
-            tried = patch.test or f"{patch.seeds_max} seeds"
-            print(f"{patch.path.stem}: NOT FOUND in {tried} ({took})", flush=True)
+    missed = [patch.path.stem for patch in patches if not check_patch(garden, patch, base, flags)]
+    if missed:
+        print("reproduce with: .venv/bin/python tests/simulation/planted.py", *flags, "--base", base, *missed)
     print(f"{len(patches) - len(missed)} of {len(patches)} planted bugs found")
     return 1 if missed else 0
 

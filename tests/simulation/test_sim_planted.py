@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-import re
 import shutil
 import subprocess
 from pathlib import Path
@@ -25,7 +24,7 @@ ALL_PATCHES = [patch for folder in sorted(planted.HERE.glob("planted*/")) for pa
 )
 def test_every_patch_applies_and_leaves_valid_sources(patch: planted.Patch, tmp_path: Path) -> None:
     text = patch.path.read_text()
-    touched = re.findall(r"^\+\+\+ b/(\S+)", text, re.MULTILINE)
+    touched = patch.files
     for name in touched:
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(planted.ROOT / name, tmp_path / name)

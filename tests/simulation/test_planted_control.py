@@ -1,0 +1,64 @@
+"""A planted bug counts as found only if its seed or test passes without it. A toy simulator keeps these tests cheap."""
+
+import shutil
+
+import planted
+import pytest
+
+SIMULATOR = """
+import sys
+from toy import BAD_SEEDS
+base, count = (int(sys.argv[sys.argv.index(flag) + 1]) for flag in ("--base", "--seeds"))
+for seed in range(base, base + count):
+    print(f"seed {seed}: {'lost a write' if seed in BAD_SEEDS else 'ok'} (0.0 s)")
+    if seed in BAD_SEEDS:
+        sys.exit(1)
+"""
+TEST = "from toy import BAD_SEEDS\ndef test_seed():\n    assert 3 not in BAD_SEEDS\n"
+PYTHON_SOURCE, NATIVE_SOURCE = "libs/cluster/toy.py", "native/toy.py"
+
+
+class ToyGarden(planted.Garden):
+    def build(self):
+        """Like the real module, the result hides the installed one."""
+        shutil.copytree(self.tree / "native", self.site, dirs_exist_ok=True)
+
+
+@pytest.mark.system
+@pytest.mark.parametrize("finder", ["seed", "test"])
+@pytest.mark.parametrize(
+    ("source", "before", "after", "outcome"),
+    [
+        (PYTHON_SOURCE, [4], [3], "found by"),
+        (NATIVE_SOURCE, [4], [3], "found by"),
+        (PYTHON_SOURCE, [3], [3, 4], "CONTROL FAILED"),
+        (PYTHON_SOURCE, [], [9], "NOT FOUND"),
+    ],
+)
+def test_bug_is_found_only_if_the_control_passes(tmp_path, capsys, monkeypatch, finder, source, before, after, outcome):
+    monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")  # for speed
+    monkeypatch.delenv("PYTHONDONTWRITEBYTECODE", raising=False)
+    garden = ToyGarden(tmp_path)
+    original = f"BAD_SEEDS = {before}\n"
+    files = {
+        PYTHON_SOURCE: original,
+        NATIVE_SOURCE: original,
+        "tests/simulation/run.py": SIMULATOR,
+        "test_toy.py": TEST,
+    }
+    for name, text in files.items():
+        (garden.tree / name).parent.mkdir(parents=True, exist_ok=True)
+        (garden.tree / name).write_text(text)
+    path = tmp_path / "bug.patch"
+    path.write_text(f"--- a/{source}\n+++ b/{source}\n@@ -1 +1 @@\n-{original}+BAD_SEEDS = {after}\n")
+    patch = planted.Patch(path, "Loses a write.", 5, test=str(garden.tree / "test_toy.py") if finder == "test" else "")
+    assert planted.check_patch(garden, patch, 1, []) == (outcome == "found by")
+    assert capsys.readouterr().out.startswith(f"bug: {outcome}")
+
+
+def test_sample_is_determined_by_the_seed():
+    patches = planted.read_patches([])
+    sample = planted.sample_patches(patches, 3, seed=1)
+    assert len(set(sample)) == 3
+    assert sample == planted.sample_patches(patches, 3, seed=1) != planted.sample_patches(patches, 3, seed=2)
+    assert set(planted.sample_patches(patches, 1_000, seed=1)) == set(patches)
