@@ -1,0 +1,281 @@
+"""Runs the long tests of `make nightly` one after another, and ends with one table. See docs/nightly.md.
+
+Each part is a shell command with a deadline and a log file. A part that fails does not stop the others, and no process
+outlives its part. To add a part, add a line to `list_parts`.
+"""
+
+from __future__ import annotations
+
+import argparse
+import ctypes
+import os
+import re
+import shlex
+import shutil
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager, nullcontext
+from dataclasses import dataclass
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[1]
+# Relative to ROOT, so that the commands in the table also work in another checkout.
+PYTHON = ".venv/bin/python"
+OUTPUT = Path("build/nightly")
+OTHER_RELEASE = OUTPUT / "other-release"
+FUZZ_CORPUS = Path("native/fuzz/corpus")
+
+SIMULATORS = ("shards", "cluster", "locks", "sdk", "archive", "split", "growth", "commits")  # of run.py and planted.py
+FULL_CAMPAIGN_SEEDS = 200
+STOP_GRACE_S = 10
+POLL_S = 0.05
+PR_SET_CHILD_SUBREAPER = 36
+# Make passes its variables on, both in MAKEFLAGS and by name, and ONLY means something else to `make test-frameworks`.
+# PYTEST_ADDOPTS could leave out tests.
+NOT_INHERITED = ("MAKEFLAGS", "MFLAGS", "MAKELEVEL", "MAKEOVERRIDES", "ONLY", "PYTEST_ADDOPTS")
+
+
+@dataclass(frozen=True, slots=True)
+class Part:
+    name: str
+    command: str
+    deadline_minutes: float  # catches hangs, so it is generous
+    measured: str  # a regular expression; the table shows its matches in the log
+    context: Callable[[], AbstractContextManager[object]] = nullcontext
+
+
+@dataclass(frozen=True, slots=True)
+class Row:
+    part: str
+    result: str
+    time: str = ""
+    details: Sequence[str] = ()
+
+
+def list_parts(options: argparse.Namespace) -> list[Part]:
+    seeds, minutes, base, bugs = options.seeds, options.minutes, options.base, options.planted
+    flags = {name: "" if name == "shards" else f" --{name}" for name in SIMULATORS}
+    sim = f"{PYTHON} tests/simulation/run.py --base {base} --seeds {seeds}"
+    if seeds < FULL_CAMPAIGN_SEEDS:  # too few to demand every rare event
+        sim += " --no-corpus --allow-vacuous"
+    campaign = r"^\d+ seeds, .*|^\d+ of \d+ required events.*"
+    plant = f"{PYTHON} tests/simulation/planted.py --base {base} --sample {bugs}"
+    fuzz_minutes = len(list(FUZZ_CORPUS.glob("*/"))) * options.fuzz_seconds / 60
+    fuzz = f"scripts/fuzz.sh {options.fuzz_seconds}"
+    bank = f"BANK_SEED={base} make bank-cross-shard MINUTES={minutes}"
+    mixed = f"make mixed-releases OTHER={shlex.quote(str(options.other or OTHER_RELEASE))}"
+    if not options.other:
+        mixed = f"{PYTHON} scripts/nightly.py --build-other-release && {mixed}"
+    # `make soak` would replace the installed native module and the benchmark's record.
+    soak = f"{PYTHON} -m bench soak --minutes {minutes} --results {OUTPUT}/soak"
+    return [
+        *(Part(f"sim-{name}", sim + flag, 20 + seeds, campaign) for name, flag in flags.items()),
+        Part("sim-embedded", f"SIM_BASE={base} make sim-embedded SEEDS={seeds}", 20 + seeds, r"^\d+ passed"),
+        *(Part(f"planted-{name}", plant + flag, 60 + 30 * bugs, r"^\d+ of .* found") for name, flag in flags.items()),
+        Part("fuzz", fuzz, 60 + 2 * fuzz_minutes, r"^\S+: \d+ runs", preserve_fuzz_corpus),
+        Part("bank-cross-shard", bank, 15 + minutes, r"\d+ requests in serial order"),
+        Part("growth", "make growth", 35, r"[\d,]+ rows, \d+ transfers, .* restores"),
+        Part("frameworks", "make test-frameworks", 120, r"^.+: \d+ passed(?=, \d+ failed, .* left out$)"),
+        Part("mixed-releases", mixed, 60, r"^other release: .*|^a live copy has all \d+ rows"),
+        Part("soak", soak, 15 + 2 * minutes, r"\d+ calls, \d+ failed|\d+ keys read back"),
+    ]
+
+
+def select_parts(parts: Sequence[Part], only: str) -> list[Part]:
+    """`only` lists parts, or their first words: `sim` selects every `sim-*`. An empty list selects all."""
+    names = only.replace(",", " ").split()
+    selected: set[Part] = set()
+    for name in names:
+        matches = {part for part in parts if name in (part.name, part.name.partition("-")[0])}
+        if not matches:
+            raise ValueError(f"unknown part {name!r}; the parts are {', '.join(part.name for part in parts)}")
+        selected |= matches
+    return [part for part in parts if part in selected or not names]
+
+
+@contextmanager
+def preserve_fuzz_corpus() -> Iterator[None]:
+    """Moves the inputs that fuzzing adds out of the corpus, which git tracks."""
+    before = set(FUZZ_CORPUS.glob("*/*"))
+    try:
+        yield
+    finally:
+        for path in set(FUZZ_CORPUS.glob("*/*")) - before:
+            folder = OUTPUT / "fuzz-inputs" / path.parent.name
+            folder.mkdir(parents=True, exist_ok=True)
+            shutil.move(path, folder / path.name)
+
+
+def git(*arguments: str | Path) -> str:
+    return subprocess.check_output(["git", *arguments], text=True).strip()
+
+
+def build_other_release() -> None:
+    """Builds the last release before HEAD, in a clone: a worktree would stay registered after `make clean`."""
+    # In a shallow clone, the oldest commit appears to set the version.
+    has_history = Path(".git").exists() and git("rev-parse", "--is-shallow-repository") == "false"
+    commit = git("log", "-1", "--format=%h", "-G^RELEASE = ", "HEAD^", "--", "version.py") if has_history else ""
+    if not commit:
+        raise SystemExit("error: found no earlier release; fetch the full git history, or set OTHER=/path")
+    if not (OTHER_RELEASE / ".git").exists():
+        git("clone", "--quiet", "--shared", "--no-checkout", ".", OTHER_RELEASE)
+    git("-C", OTHER_RELEASE, "--git-dir=.git", "checkout", "--quiet", "--force", "--detach", commit)
+    print(f"other release: {commit}", flush=True)
+    libraries = Path("native/target/quick")
+    if libraries.exists() and not (OTHER_RELEASE / libraries).exists():  # saves a cold build of the dependencies
+        shutil.copytree(libraries, OTHER_RELEASE / libraries, ignore=shutil.ignore_patterns("*flotta*"))
+    subprocess.run(["make", "setup", "build"], cwd=OTHER_RELEASE, check=True)
+
+
+def child_pids() -> set[int]:
+    pids = set()
+    for pid in filter(str.isdigit, os.listdir("/proc")):
+        try:
+            status = Path("/proc", pid, "status").read_bytes()
+        except (FileNotFoundError, ProcessLookupError, PermissionError):  # it has exited, or is another user's
+            continue
+        if b"\nPPid:\t%d\n" % os.getpid() in status:
+            pids.add(int(pid))
+    return pids
+
+
+class Supervisor:
+    """Runs one command at a time, and owns this process's signals and children.
+
+    A cluster's services are daemons with sessions of their own, so killing a process group would miss them. As a
+    subreaper, this process inherits them instead of init.
+    """
+
+    def __init__(self) -> None:
+        self.interrupted = False
+        self._unrelated = child_pids()  # such as the shell's `> >(tee file)`
+        if ctypes.CDLL(None, use_errno=True).prctl(PR_SET_CHILD_SUBREAPER, ctypes.c_ulong(1)):
+            raise OSError(ctypes.get_errno(), "cannot become a subreaper")
+        signal.signal(signal.SIGINT, self._interrupt)
+        signal.signal(signal.SIGTERM, self._interrupt)
+        if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:  # nohup ignores it
+            signal.signal(signal.SIGHUP, self._interrupt)
+
+    def _interrupt(self, *_: object) -> None:
+        self.interrupted = True  # no exception, so a second Ctrl-C cannot abort the cleanup
+
+    def run(self, command: str, log: Path, timeout_s: float) -> str:
+        """Returns the result for the table."""
+        environment = {name: value for name, value in os.environ.items() if name not in NOT_INHERITED}
+        environment["PYTHONUNBUFFERED"] = "1"  # the log of a killed part must be complete
+        script = f"exec </dev/null >{shlex.quote(str(log))} 2>&1; {command}"
+        pid = os.posix_spawnp("bash", ["bash", "-c", script], environment, setpgroup=0, setsigdef=[signal.SIGPIPE])
+        try:
+            status = self._wait(pid, timeout_s, interruptible=True)
+            if status is not None:
+                return "FAILED" if status else "passed"
+            result = "INTERRUPTED" if self.interrupted else "TIMED OUT"
+            os.killpg(pid, signal.SIGINT)  # Python then logs a traceback and deletes its temporary files
+            self._wait(pid, STOP_GRACE_S, interruptible=False)
+            return result
+        finally:
+            while children := child_pids() - self._unrelated:  # the children of a killed child are inherited in turn
+                for child in children:
+                    os.kill(child, signal.SIGKILL)
+                    os.waitpid(child, 0)
+
+    def _wait(self, pid: int, timeout_s: float, *, interruptible: bool) -> int | None:
+        """Also reaps inherited processes, because tests wait for a killed service to disappear."""
+        deadline = time.monotonic() + timeout_s
+        while time.monotonic() < deadline and not (interruptible and self.interrupted):
+            exited, status = os.waitpid(-1, os.WNOHANG)
+            if exited == pid:
+                return status
+            if not exited:
+                time.sleep(POLL_S)
+        return None
+
+
+def run_part(part: Part, log: Path, supervisor: Supervisor) -> Row:
+    print(f"==> {part.name}: {part.command}", flush=True)
+    log.touch()
+    started = time.monotonic()
+    with part.context():
+        result = supervisor.run(part.command, log, part.deadline_minutes * 60)
+    minutes, seconds = divmod(round(time.monotonic() - started), 60)
+    print(f"    {result}", flush=True)
+    output = log.read_text(errors="replace")
+    details = [match.group() for match in re.finditer(part.measured, output, re.MULTILINE)]
+    if result != "passed":
+        commands = re.findall(r"^reproduce with: (.*)", output, re.MULTILINE) or [part.command]
+        details += [*(f"reproduce: {command}" for command in commands), f"log: {log}"]
+    return Row(part.name, result, f"{minutes}:{seconds:02}", details)
+
+
+def format_table(rows: Sequence[Row]) -> str:
+    width = max(len("part"), *(len(row.part) for row in rows))
+    lines = []
+    for row in (Row("part", "result", "time", ["measured, or how to reproduce"]), *rows):
+        cells = f"{row.part:<{width}}  {row.result:<11}  {row.time:>6}  "
+        lines.append((cells + ("\n" + " " * len(cells)).join(row.details)).rstrip())
+    return "\n".join(lines)
+
+
+def run_parts(parts: Sequence[Part], logs: Path) -> int:
+    """Returns the exit status."""
+    logs.mkdir(parents=True, exist_ok=True)
+    print(f"logs are in {logs}", flush=True)
+    supervisor = Supervisor()
+    rows = [
+        Row(part.name, "not run") if supervisor.interrupted else run_part(part, logs / f"{part.name}.log", supervisor)
+        for part in parts
+    ]
+    table = format_table(rows)
+    (logs / "table.txt").write_text(table + "\n")
+    print(f"\n{table}")
+    return int(any(row.result != "passed" for row in rows))
+
+
+def positive(text: str) -> int:
+    if not text.isdecimal() or int(text) < 1:
+        raise argparse.ArgumentTypeError(f"must be an integer of at least 1, not {text!r}")
+    return int(text)
+
+
+def built_checkout(text: str) -> Path:
+    path = Path(text).expanduser().resolve()
+    if not (path / PYTHON).exists():
+        raise argparse.ArgumentTypeError(f"{text} is not a built checkout; run `make setup build` there")
+    return path
+
+
+def argument_parser() -> argparse.ArgumentParser:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--only", default="", help="parts, separated by commas (default: all)")
+    parser.add_argument("--seeds", type=positive, default=FULL_CAMPAIGN_SEEDS, help="fresh seeds per simulator")
+    parser.add_argument("--planted", type=positive, default=5, help="planted bugs per simulator")
+    parser.add_argument("--minutes", type=positive, default=20, help="length of the bank and of the soak")
+    parser.add_argument("--fuzz-seconds", type=positive, default=60, help="per fuzz target")
+    parser.add_argument("--base", type=positive, default=time.time_ns() // 10**6 % 2**40, help="the first seed")
+    parser.add_argument("--other", type=built_checkout, help="the other release (default: built from git history)")
+    parser.add_argument("--build-other-release", action="store_true", help=f"only build {OTHER_RELEASE}")
+    return parser
+
+
+def main() -> int:
+    parser = argument_parser()
+    options = parser.parse_args()
+    os.chdir(ROOT)
+    if options.build_other_release:
+        build_other_release()
+        return 0
+    try:
+        parts = select_parts(list_parts(options), options.only)
+    except ValueError as error:
+        parser.error(str(error))
+    # Not a prerequisite in the Makefile, so that a wrong option is reported before minutes of compiling.
+    if subprocess.run([sys.executable, "scripts/build.py"], check=False).returncode:
+        return 1
+    return run_parts(parts, OUTPUT / "logs" / time.strftime("%Y%m%d-%H%M%S"))
+
+
+if __name__ == "__main__":
+    sys.exit(main())
