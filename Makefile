@@ -27,7 +27,7 @@ COLLECT := $(PYTHON) -m pytest --collect-only --quiet --quiet
 	bank-cross-shard bank-mirrored bank-embedded self-care overload fuzz bench-tools bench bench-full soak profile k6-gateway-bench \
 	k6-admin-bench ghz-gateway-bench vegeta-admin-bench docs site console-pictures release help sim-archive \
 	sim-archive-planted sim-sdk sim-sdk-planted test-frameworks kubernetes-test alerts-test growth \
-	sim-split sim-split-planted sim-growth sim-growth-planted sim-commits sim-commits-planted
+	sim-split sim-split-planted sim-growth sim-growth-planted sim-commits sim-commits-planted nightly
 
 ##@ Every day
 
@@ -203,6 +203,10 @@ sim-archive-planted: build ## plant bugs for the archive simulator
 	$(PYTHON) tests/simulation/planted.py --archive
 
 ##@ Long tests
+
+nightly: ## run simulators, planted bugs, fuzzing and long tests (hours); ONLY=sim,soak selects parts; see docs/nightly.md
+	@exec python3 scripts/nightly.py --only "$(ONLY)" $(SEEDS:%=--seeds %) $(PLANTED:%=--planted %) $(MINUTES:%=--minutes %) \
+		$(FUZZ_SECONDS:%=--fuzz-seconds %) $(SIM_BASE:%=--base %) $(if $(OTHER),--other "$(OTHER)")
 
 bank: build ## check bank transfers while nodes are killed, paused and wiped; MINUTES=5
 	BANK_SECONDS=$$(($(or $(MINUTES),5) * 60)) $(PYTHON) -m pytest -q -s tests/robustness/test_bank.py
