@@ -65,7 +65,9 @@ def list_parts(options: argparse.Namespace) -> list[Part]:
     plant = f"{PYTHON} tests/simulation/planted.py --base {base} --sample {bugs}"
     fuzz_minutes = len(list(FUZZ_CORPUS.glob("*/"))) * options.fuzz_seconds / 60
     fuzz = f"scripts/fuzz.sh {options.fuzz_seconds}"
-    bank = f"BANK_SEED={base} make bank-cross-shard MINUTES={minutes}"
+    # In pytest's default directory, the next part would delete the logs and data of a failed cluster.
+    keep_files = "PYTEST_ADDOPTS=--basetemp=build/nightly"
+    bank = f"{keep_files}-bank BANK_SEED={base} make bank-cross-shard MINUTES={minutes}"
     mixed = f"make mixed-releases OTHER={shlex.quote(str(options.other or OTHER_RELEASE))}"
     if not options.other:
         mixed = f"{PYTHON} scripts/nightly.py --build-other-release && {mixed}"
@@ -77,7 +79,7 @@ def list_parts(options: argparse.Namespace) -> list[Part]:
         *(Part(f"planted-{name}", plant + flag, 60 + 30 * bugs, r"^\d+ of .* found") for name, flag in flags.items()),
         Part("fuzz", fuzz, 60 + 2 * fuzz_minutes, r"^\S+: \d+ runs", preserve_fuzz_corpus),
         Part("bank-cross-shard", bank, 15 + minutes, r"\d+ requests in serial order"),
-        Part("growth", "make growth", 35, r"[\d,]+ rows, \d+ transfers, .* restores"),
+        Part("growth", f"{keep_files}-growth make growth", 35, r"[\d,]+ rows, \d+ transfers, .* restores"),
         Part("frameworks", "make test-frameworks", 120, r"^.+: \d+ passed(?=, \d+ failed, .* left out$)"),
         Part("mixed-releases", mixed, 60, r"^other release: .*|^a live copy has all \d+ rows"),
         Part("soak", soak, 15 + 2 * minutes, r"\d+ calls, \d+ failed|\d+ keys read back"),
