@@ -139,11 +139,12 @@ CLUSTER = Simulator(
 )  # fmt: skip
 _MIRRORS = ("mirror_writes", "mirrors_compared", "splits_mirrored", "promotions_planned", "promotions_unsafe")
 _WATCHES = ("changes_watched", "splits_followed", "watches_compared")
-# Filters for cluster seeds, each with the events that `draw_cluster` rules out for its seeds.
+# Filters for cluster seeds, each with the events that its seeds rule out.
 SEED_FILTERS: Mapping[str, tuple[Callable[[int], object], Sequence[str]]] = {
     "mirrored": (draw_site, (*_WATCHES, "copies_refused", "cross_shard_commits")),
     "watched_splits": (has_watched_splits, (*_MIRRORS, "copies_refused", "cross_shard_commits")),
-    "cross_shard": (has_cross_shard, (*_MIRRORS, *_WATCHES, "copies_refused", "nodes_destroyed")),
+    # `children_checked` needs a split while the default table is the only one, and these seeds create two more.
+    "cross_shard": (has_cross_shard, (*_MIRRORS, *_WATCHES, "copies_refused", "nodes_destroyed", "children_checked")),
 }
 SPLIT = Simulator(
     "sim-split",

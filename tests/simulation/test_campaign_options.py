@@ -15,6 +15,7 @@ def test_cross_shard_campaign_requires_only_events_that_its_seeds_can_trigger():
     missing = "\n".join(line for line in campaign.stdout.splitlines() if line.startswith("VACUOUS"))
     assert campaign.returncode == 1
     assert "commits across shards" in missing
+    assert "shards made by splits" not in missing
     assert [
         word for word in ("mirror", "promotions", "watches", "copies refused", "destroyed") if word in missing
     ] == []
