@@ -16,8 +16,7 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -44,7 +43,6 @@ class Part:
     command: str
     deadline_minutes: float  # catches hangs, so it is generous
     measured: str  # a regular expression; the table shows its matches in the log
-    context: Callable[[], AbstractContextManager[object]] = nullcontext
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,7 +62,7 @@ def list_parts(options: argparse.Namespace) -> list[Part]:
     campaign = r"^\d+ seeds, .*|^\d+ of \d+ required events.*"
     plant = f"{PYTHON} tests/simulation/planted.py --base {base} --sample {bugs}"
     fuzz_minutes = len(list(FUZZ_CORPUS.glob("*/"))) * options.fuzz_seconds / 60
-    fuzz = f"scripts/fuzz.sh {options.fuzz_seconds}"
+    fuzz = f"FUZZ_KEEP=0 scripts/fuzz.sh {options.fuzz_seconds}"
     # In pytest's default directory, the next part would delete the logs and data of a failed cluster.
     keep_files = "PYTEST_ADDOPTS=--basetemp=build/nightly"
     bank = f"{keep_files}-bank BANK_SEED={base} make bank-cross-shard MINUTES={minutes}"
@@ -77,7 +75,7 @@ def list_parts(options: argparse.Namespace) -> list[Part]:
         *(Part(f"sim-{name}", sim + flag, 20 + seeds, campaign) for name, flag in flags.items()),
         Part("sim-embedded", f"SIM_BASE={base} make sim-embedded SEEDS={seeds}", 20 + seeds, r"^\d+ passed"),
         *(Part(f"planted-{name}", plant + flag, 60 + 30 * bugs, r"^\d+ of .* found") for name, flag in flags.items()),
-        Part("fuzz", fuzz, 60 + 2 * fuzz_minutes, r"^\S+: \d+ runs", preserve_fuzz_corpus),
+        Part("fuzz", fuzz, 60 + 2 * fuzz_minutes, r"^\S+: \d+ runs"),
         Part("bank-cross-shard", bank, 15 + minutes, r"\d+ requests in serial order"),
         Part("growth", f"{keep_files}-growth make growth", 35, r"[\d,]+ rows, \d+ transfers, .* restores"),
         Part("frameworks", "make test-frameworks", 120, r"^.+: \d+ passed(?=, \d+ failed, .* left out$)"),
@@ -96,19 +94,6 @@ def select_parts(parts: Sequence[Part], only: str) -> list[Part]:
             raise ValueError(f"unknown part {name!r}; the parts are {', '.join(part.name for part in parts)}")
         selected |= matches
     return [part for part in parts if part in selected or not names]
-
-
-@contextmanager
-def preserve_fuzz_corpus() -> Iterator[None]:
-    """Moves the inputs that fuzzing adds out of the corpus, which git tracks."""
-    before = set(FUZZ_CORPUS.glob("*/*"))
-    try:
-        yield
-    finally:
-        for path in set(FUZZ_CORPUS.glob("*/*")) - before:
-            folder = OUTPUT / "fuzz-inputs" / path.parent.name
-            folder.mkdir(parents=True, exist_ok=True)
-            shutil.move(path, folder / path.name)
 
 
 def git(*arguments: str | Path) -> str:
@@ -200,8 +185,7 @@ def run_part(part: Part, log: Path, supervisor: Supervisor) -> Row:
     print(f"==> {part.name}: {part.command}", flush=True)
     log.touch()
     started = time.monotonic()
-    with part.context():
-        result = supervisor.run(part.command, log, part.deadline_minutes * 60)
+    result = supervisor.run(part.command, log, part.deadline_minutes * 60)
     minutes, seconds = divmod(round(time.monotonic() - started), 60)
     print(f"    {result}", flush=True)
     output = log.read_text(errors="replace")

@@ -103,17 +103,6 @@ def test_interrupt_stops_all_processes_and_prints_the_table(tmp_path, signal):
     assert not Path("/proc", (tmp_path / "daemon.pid").read_text().strip()).exists()
 
 
-def test_new_fuzz_inputs_are_moved_out_of_the_corpus(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
-    corpus = nightly.FUZZ_CORPUS / "frame"
-    corpus.mkdir(parents=True)
-    (corpus / "old").touch()
-    (fuzz,) = nightly.select_parts(parts(), "fuzz")
-    with fuzz.context():
-        (corpus / "new").touch()
-    assert (os.listdir(corpus), os.listdir(nightly.OUTPUT / "fuzz-inputs/frame")) == (["old"], ["new"])
-
-
 @pytest.mark.system
 def test_other_release_is_the_last_one_before_head(tmp_path, monkeypatch):
     def commit(version_file):
