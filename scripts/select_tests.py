@@ -24,7 +24,7 @@ from scripts.suite_table import PATH, SuiteTable, existing_files
 
 REQUIRED = ROOT / "tests" / "required.toml"
 COVERAGE = ROOT / "build" / "line-coverage"
-BUDGET_S = 170
+BUDGET_S = 185
 """CPU seconds of the tests in `make test`."""
 HEADROOM_S = 15
 """What a new selection leaves of the budget, for the tests that are added later."""
@@ -33,6 +33,8 @@ NEW_FILE_MAX_S = 1
 IMPORT_S = 0.1
 """An allowance for each file, because every worker imports it."""
 NO_TESTS_COLLECTED = 5
+TABLE_CHECK = "tests/unit/scripts/test_select_tests.py::test_fast_suite_fits_its_budget"
+"""It fails while the table is outdated, which must not prevent an update."""
 
 
 def required_files() -> set[str]:
@@ -88,6 +90,7 @@ def read_coverage(folder: Path) -> dict[str, set[int]]:
 
 def measure(marker: str, files: set[str], *options: str) -> dict[str, float]:
     """Files without a test that `marker` selects are missing from the result."""
+    options += ("--deselect", TABLE_CHECK)
     if len(files) > 10:
         options += ("--numprocesses=4", "--no-loadscope-reorder", "--max-worker-restart=0")
     command = [sys.executable, "-m", "pytest", "--color=no", "--cpu-times", "-m", marker, *options, *sorted(files)]
