@@ -135,13 +135,14 @@ def say(text: str) -> None:
 class Native:
     """Compiles the native half with maturin, in a separate process."""
 
-    def __init__(self, kind: str, crates: int) -> None:
+    def __init__(self, kind: str) -> None:
         self._kind = kind
         self._began = time.monotonic()
         self._compiled = 0
         self._said: list[str] = []
         self._over = threading.Event()
-        self._total = crates
+        self.libraries_done = threading.Event()
+        self._total = self._crates()
         WHEELS[kind].mkdir(parents=True, exist_ok=True)
         for old in WHEELS[kind].glob("*.whl"):
             old.unlink()
@@ -162,8 +163,8 @@ class Native:
             thread.start()
 
     @staticmethod
-    def fetch_crates() -> int:
-        """Downloads the missing crates. Returns how many a first build compiles."""
+    def _crates() -> int:
+        """The number of crates that a first build compiles."""
         words = ["cargo", "tree", "--locked", "--manifest-path", str(MANIFEST), "--edges", "normal,build"]
         done = subprocess.run([*words, "--prefix", "none"], cwd=ROOT, capture_output=True, text=True, check=False)
         if done.returncode != 0:
@@ -175,6 +176,9 @@ class Native:
             for line in self._process.stdout:
                 self._said.append(line)
                 self._compiled += line.lstrip().startswith("Compiling ")
+                if "Compiling flotta-native" in line:
+                    self.libraries_done.set()
+        self.libraries_done.set()
 
     def _report_progress(self) -> None:
         while not self._over.wait(PROGRESS_EVERY_S):
@@ -210,6 +214,12 @@ def install_packages() -> None:
     say(f"Python packages: installed after {time.monotonic() - began:.0f} s")
 
 
+def compile_bytecode() -> None:
+    """Shortens the first start. A source with a syntax error is reported, but does not fail the build."""
+    run(PYTHON, "-c", "import fastapi, grpc.aio, jinja2, prometheus_client, structlog, typer, uvicorn")
+    subprocess.run([PYTHON, "-m", "compileall", "-q", "libs", "services", "clients/python"], cwd=ROOT, check=False)
+
+
 def install_build_tools() -> None:
     if not PYTHON.exists():
         run(sys.executable, "-m", "venv", VENV)
@@ -227,10 +237,12 @@ def build(kind: str) -> None:
     try:
         if native_due:
             NATIVE_STAMP.unlink(missing_ok=True)
-            with ThreadPoolExecutor() as pool:
-                crates = pool.submit(Native.fetch_crates)
+            with ThreadPoolExecutor() as pool:  # compile a first library until maturin is installed
+                options = ("--profile", kind, "--locked", "--manifest-path", MANIFEST, "--package", "protobuf")
+                library = pool.submit(run, "cargo", "build", *options)
                 install_build_tools()
-            compiling = Native(kind, crates.result())
+                library.result()
+            compiling = Native(kind)
         elif packages_due:
             install_build_tools()
         if packages_due:
@@ -238,6 +250,8 @@ def build(kind: str) -> None:
             install_packages()
             PACKAGES_STAMP.write_text(packages + "\n")
         if compiling is not None:
+            compiling.libraries_done.wait()  # the last crate begins on a single core
+            compile_bytecode()
             compiling.finish()
             NATIVE_STAMP.write_text(f"{kind} {native}\n")
     except BaseException:
