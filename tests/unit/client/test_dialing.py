@@ -15,6 +15,7 @@ from flotta_proto.kvdb.gateway_pb2 import PutResponse, Status
 from http2_peer import listening, serving
 
 both = pytest.mark.parametrize("kind", [ByTasks, ByThreads], ids=["tasks", "threads"])
+IPV6 = pytest.param("ipv6:", marks=pytest.mark.system)  # `make test` does not require IPv6 on loopback
 
 
 def stored(peer, stream):
@@ -58,7 +59,7 @@ def refusing():
 
 
 @both
-@pytest.mark.parametrize("scheme", ["dns:///", "ipv4:", "ipv6:", "unix://"])
+@pytest.mark.parametrize("scheme", ["dns:///", "ipv4:", IPV6, "unix://"])
 def test_each_kind_of_target_is_reached(kind, scheme, tmp_path):
     family, place = {
         "ipv6:": (socket.AF_INET6, ("::1", 0)),

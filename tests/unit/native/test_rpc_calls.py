@@ -227,6 +227,7 @@ def test_unix_sockets_are_served_and_a_leftover_one_is_replaced(
         left.close()
 
 
+@pytest.mark.system  # needs IPv6 on loopback, which `make test` does not require
 def test_all_addresses_of_a_name_are_served() -> None:
     addresses = {info[4][0] for info in socket.getaddrinfo("localhost", 0, type=socket.SOCK_STREAM)}
     with served(listen="localhost:0") as running:
