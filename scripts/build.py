@@ -38,7 +38,7 @@ PROGRESS_EVERY_S = 10
 UV_FLAGS = {"cert": "--cert", "find-links": "--find-links", "index-url": "--default-index"}
 IRRELEVANT_PIP_SETTINGS = {
     *("break-system-packages", "cache-dir", "compile", "default-timeout", "disable-pip-version-check", "no-cache-dir"),
-    *("progress-bar", "require-virtualenv", "retries", "root-user-action", "timeout"),
+    *("progress-bar", "quiet", "require-virtualenv", "retries", "root-user-action", "timeout"),
 }
 
 
@@ -114,7 +114,8 @@ def uv_options(pip_config: str) -> list[str] | None:
 
 @functools.cache
 def pip_config() -> str:
-    return run(PYTHON, "-m", "pip", "config", "list")
+    """Overrides the setting `quiet`, with which pip would list nothing."""
+    return run("env", "PIP_QUIET=0", PYTHON, "-m", "pip", "config", "list")
 
 
 def install(*words: str | Path) -> None:

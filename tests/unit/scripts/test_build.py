@@ -9,6 +9,7 @@ from scripts import build
     ("config", "options"),
     [
         ("", []),
+        (":env:.quiet='0'\n", []),
         ("global.timeout='60'\ndownload.dest='x'\n", []),
         (
             ":env:.index-url='https://b.example'\nglobal.index-url='https://a.example'\n",
@@ -40,3 +41,9 @@ def test_pip_takes_over_when_uv_fails(monkeypatch, capsys):
     build.install("package")
     assert programs == [("uv", "package"), ("python", "package")]
     assert "unknown issuer" in capsys.readouterr().out
+
+
+def test_quiet_pip_still_lists_its_settings(monkeypatch):
+    monkeypatch.setenv("PIP_QUIET", "1")
+    monkeypatch.setenv("PIP_NO_INDEX", "1")
+    assert ":env:.no-index='1'" in build.pip_config.__wrapped__()
