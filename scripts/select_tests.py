@@ -76,7 +76,7 @@ def admit(table: SuiteTable, files: Iterable[str], required: set[str]) -> None:
 
 
 def parse_times(output: str) -> dict[str, float]:
-    rows = re.findall(r"^ *(\d+\.\d+)  (\S+)$", output.rpartition(" CPU seconds: ")[2], re.MULTILINE)
+    rows = re.findall(r"^ *(\d+\.\d+)  (\S.*\.py)$", output.rpartition(" CPU seconds: ")[2], re.MULTILINE)
     return {file: float(seconds) for seconds, file in rows}
 
 

@@ -5,7 +5,7 @@ import tomllib
 
 import pytest
 
-from scripts.select_tests import BUDGET_S, REQUIRED, ROOT, admit, choose, cost, required_files
+from scripts.select_tests import BUDGET_S, REQUIRED, ROOT, admit, choose, cost, parse_times, required_files
 from scripts.suite_table import PATH, SuiteTable, existing_files
 
 
@@ -57,3 +57,9 @@ def test_table_round_trips_and_names_a_bad_line(tmp_path):
     path.write_text("# header\n<<<<<<< HEAD\n")
     with pytest.raises(ValueError, match=r"suites\.txt line 2"):
         SuiteTable.read(tmp_path)
+
+
+def test_file_name_with_a_space_is_recorded(tmp_path):
+    (tmp_path / PATH).parent.mkdir()
+    SuiteTable(parse_times("= CPU seconds: 0.5 =\n   0.50  tests/test_a copy.py\n")).write(tmp_path)
+    assert SuiteTable.read(tmp_path).seconds == {"tests/test_a copy.py": 0.5}
