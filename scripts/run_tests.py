@@ -100,7 +100,7 @@ def run_stage(stage: Stage) -> list[Step]:
     print(f"\n==> {', '.join(stage)}", flush=True)
     with ThreadPoolExecutor(len(stage)) as pool:
         running = [pool.submit(run_step, *step, show=number == 0) for number, step in enumerate(stage.items())]
-    steps = [future.result() for future in running]
+        steps = [future.result() for future in running]  # after Ctrl-C here, the pool still waits for the steps
     for step in steps[1:]:
         print(f"\n==> output of {step.name}\n{step.output}", end="", flush=True)
     return steps
@@ -129,7 +129,11 @@ def main() -> int:
     os.environ["PIP_COMPILE"] = "0"  # most installed files are never imported; the others are compiled when they are
     if sys.platform == "linux" and os.sched_getscheduler(0) == os.SCHED_OTHER:
         os.sched_setscheduler(0, os.SCHED_BATCH, os.sched_param(0))  # fewer context switches between many processes
-    return 0 if run_suite(suite, SUITES[suite]) else 1
+    try:
+        return 0 if run_suite(suite, SUITES[suite]) else 1
+    except KeyboardInterrupt:
+        print(f"make {suite} was interrupted", file=sys.stderr)
+        return 130
 
 
 if __name__ == "__main__":
