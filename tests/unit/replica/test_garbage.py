@@ -32,11 +32,13 @@ def test_steady_deletes_are_checked_rarely_unless_the_disk_is_full() -> None:
     assert check_times_s(Schedule(0, 0), lambda now_s: now_s, 100, full=True) == [30, 60, 90]
 
 
-@pytest.mark.parametrize(("after_mib", "full", "next_s"), [(990, False, 990), (990, True, 30), (500, False, 30)])
-def test_futile_compaction_causes_a_backoff(after_mib: int, full: bool, next_s: int) -> None:
+@pytest.mark.parametrize(
+    ("after_mib", "full", "times_s"), [(990, False, [990]), (990, True, [30, 990]), (500, False, [30])]
+)
+def test_futile_compaction_causes_a_backoff(after_mib: int, full: bool, times_s: list[int]) -> None:
     schedule = Schedule(0, 0)
     schedule.compacted(1000 * MIB, after_mib * MIB, 0)
-    assert check_times_s(schedule, lambda _: 1, 1000, full=full) == [next_s]
+    assert check_times_s(schedule, lambda _: 1, 1000, full=full) == times_s
 
 
 @pytest.mark.parametrize(
@@ -55,6 +57,18 @@ def test_futile_compaction_causes_a_backoff(after_mib: int, full: bool, next_s: 
 def test_gain_must_justify_the_rewrite(file_mib: int, tombstones: int, circumstance: str, is_worthwhile: bool) -> None:
     check = Check(Deletes(tombstones, int(circumstance == "range")), circumstance == "idle", circumstance == "full")
     assert bool(Schedule(0, 0).gain_bytes(check, Contents(file_mib * MIB, 1000, tombstones))) == is_worthwhile
+
+
+@pytest.mark.parametrize(("tombstones", "expected_s"), [(1, [30, 150]), (30, [30, 60, 90, 120, 150])])
+def test_full_disk_repeats_a_futile_compaction_only_for_counted_garbage(tombstones: int, expected_s: list[int]) -> None:
+    schedule, times_s = Schedule(0, 0), []
+    for now_s in range(0, 160, 5):
+        if check := schedule.poll(Deletes(now_s), now_s * 1000, is_disk_full=True):
+            if schedule.gain_bytes(check, Contents(100 * MIB, 1000, tombstones)):
+                schedule.compacted(100 * MIB, 100 * MIB, now_s * 1000)
+                times_s.append(now_s)
+            schedule.finish(check)
+    assert times_s == expected_s
 
 
 def test_steps_cover_all_keys() -> None:

@@ -52,6 +52,7 @@ class Check(NamedTuple):
     deletes: Deletes
     is_idle: bool
     is_disk_full: bool
+    is_backing_off: bool = False
 
 
 @dataclass(slots=True)
@@ -69,13 +70,13 @@ class Schedule:
         recent, self.seen_total = deletes.total - self.seen_total, deletes.total
         if recent:
             self.changed_ms = now_ms
-        check = Check(deletes, now_ms - self.changed_ms >= IDLE_MS, is_disk_full)
+        check = Check(deletes, now_ms - self.changed_ms >= IDLE_MS, is_disk_full, now_ms < self.backoff_until_ms)
         if check == self.finished or now_ms < self.checked_ms + CHECK_MS:
             return None
         # Waiting for the end of a bulk delete spares rewriting rows that are about to go. Steady deletes pass this
         # test at every hundredth poll.
         is_settled = recent <= (deletes.total - self._handled().total) * SETTLED_SHARE
-        if not is_disk_full and (not is_settled or now_ms < self.backoff_until_ms):
+        if not is_disk_full and (not is_settled or check.is_backing_off):
             return None
         self.checked_ms = now_ms
         return check
@@ -87,7 +88,8 @@ class Schedule:
         """What a compaction may free; 0 if that is not worth it."""
         garbage = int(contents.file_bytes * contents.deleted_share)
         # One tombstone can hide a whole range, or a row far above the average size.
-        if contents.tombstones and (self.has_new_ranges(check) or check.is_idle or check.is_disk_full):
+        suspects_large_rows = (check.is_idle or check.is_disk_full) and not check.is_backing_off
+        if contents.tombstones and (self.has_new_ranges(check) or suspects_large_rows):
             garbage = min(contents.file_bytes, garbage + UNCOUNTED_BYTES)
         share = FULL_DISK_GARBAGE_SHARE if check.is_disk_full else GARBAGE_SHARE
         return garbage if garbage >= max(GARBAGE_BYTES_MIN, contents.file_bytes * share) else 0
