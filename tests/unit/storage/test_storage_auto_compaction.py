@@ -103,6 +103,30 @@ async def test_compaction_waits_for_space_for_the_rows_that_it_keeps(node: Node,
     assert node.stored_rows() < 110
 
 
+@pytest.mark.parametrize("small", [False, True])
+async def test_tombstones_of_short_lived_rows_do_not_hide_a_lack_of_space(node: Node, monkeypatch, small: bool) -> None:
+    node.fill(small=small)
+    sessions = [key + b"/session" for key in KEYS]
+    node.engine.write("s", [(key, b"") for key in sessions], ())
+    node.engine.write("s", (), sessions)
+    node.engine.flush("s")
+    files = node.files()
+    monkeypatch.setattr(node.engine, "_free_bytes", lambda: RocksTuning().write_buffer_bytes + 150 * VALUE_BYTES)
+    await node.wait_a_minute()
+    assert node.files() == files
+
+
+async def test_kept_rows_need_only_their_compressed_size(node: Node, monkeypatch) -> None:
+    node.engine.create("s")
+    node.engine.write("s", [(key, os.urandom(VALUE_BYTES) * 10) for key in KEYS], ())
+    node.engine.compact("s")
+    node.engine.write("s", (), KEYS[:170])
+    node.engine.flush("s")
+    monkeypatch.setattr(node.engine, "_free_bytes", lambda: RocksTuning().write_buffer_bytes + 150 * VALUE_BYTES)
+    await node.wait_a_minute()
+    assert node.stored_rows() < 40
+
+
 async def test_corrupt_family_is_left_alone(node: Node) -> None:
     node.fill("corrupt", deleted=200)
     node.fill("healthy", deleted=200)

@@ -9,9 +9,10 @@ from flotta_consensus.api import StateDamaged
 from rocksdict import Rdict
 
 from flotta_replica.engine.garbage import Contents
-from flotta_replica.engine.rocks_views import Family
+from flotta_replica.engine.rocks_views import Family, below
 
 _COUNTS = re.compile(r"# entries=(\d+); # deletions=(\d+);")  # both include range tombstones
+_RAW_BYTES = re.compile(r"raw (?:key|value) size=(\d+);")
 _FILE = re.compile(r"^ \d+:(\d+)\[[^]]*\]\['([0-9A-F]*)'", re.MULTILINE)  # number:size[sequences]['first key'
 
 
@@ -43,6 +44,18 @@ def contents_of(family: Family) -> Contents:
         raise StateDamaged(errno.EIO, f"RocksDB cannot read the file properties of {family.name}")
     tombstones += int(counts[2])
     return Contents(live_table_bytes(family), entries + int(counts[1]) - tombstones, tombstones)
+
+
+def kept_bytes(family: Family, low: bytes | None, high: bytes | None, bytes_max: int) -> int:
+    """The size of the live rows in a range, at the family's compression ratio. Reads them, up to `bytes_max`."""
+    properties = family.live().property_value("rocksdb.aggregated-table-properties") or ""
+    ratio = min(1.0, live_table_bytes(family) / max(1, sum(map(int, _RAW_BYTES.findall(properties)))))
+    rows, size = family.live().iter(below(high)), 0.0
+    rows.seek(low or b"")
+    while rows.valid() and size <= bytes_max:  # the compaction reports a corrupt block
+        size += (len(rows.key()) + len(rows.value())) * ratio
+        rows.next()
+    return int(size)
 
 
 def files_of(family: Family) -> list[tuple[bytes, int]]:

@@ -38,11 +38,12 @@ from rocksdict import (
 from flotta_replica.api import Row
 from flotta_replica.engine.column_families import DEFAULT_FAMILY, ColumnFamilies
 from flotta_replica.engine.corrupt_files import DamagedFiles
-from flotta_replica.engine.garbage import Contents, Deletes, step_ranges
+from flotta_replica.engine.garbage import STEP_BYTES, Contents, Deletes, step_ranges
 from flotta_replica.engine.properties import (
     contents_of,
     files_of,
     int_property,
+    kept_bytes,
     live_table_bytes,
     memtable_bytes,
     table_bytes,
@@ -285,6 +286,10 @@ class RocksEngine:
     def compact_step(self, family_name: str, low: bytes | None, high: bytes | None, output_bytes: int) -> int:
         """Compact a range if the disk has space for `output_bytes`. Returns the size of the family's files. Blocks."""
         with self._maintaining(family_name) as family:
+            spare_bytes = self._free_bytes() - memtable_bytes(family) - self._tuning.write_buffer_bytes
+            range_bytes = min(live_table_bytes(family), STEP_BYTES + self._tuning.target_file_bytes)
+            if output_bytes <= spare_bytes < range_bytes:  # it fits only if the tombstones hide as much as estimated
+                output_bytes = kept_bytes(family, low, high, spare_bytes)
             self._need_room(f"compact {family_name}", output_bytes + memtable_bytes(family), buffers=1)
             self._compact(family, f"compact {family_name}", low, high)
             return live_table_bytes(family)
