@@ -71,6 +71,14 @@ def test_full_disk_repeats_a_futile_compaction_only_for_counted_garbage(tombston
     assert times_s == expected_s
 
 
+def test_backoff_doubles_up_to_a_limit_until_a_compaction_frees_space() -> None:
+    schedule, waits_s = Schedule(0, 0), []
+    for after_mib in (*[10] * 6, 5, 10):
+        schedule.compacted(10 * MIB, after_mib * MIB, 0)
+        waits_s.append(schedule.backoff_until_ms // 1000)
+    assert waits_s == [10, 20, 40, 80, 160, 160, 0, 10]
+
+
 def test_steps_cover_all_keys() -> None:
     assert step_ranges([]) == [(None, None)]
     assert step_ranges((bytes([key]), 128 * MIB) for key in b"edcba") == [(None, b"c"), (b"c", b"e"), (b"e", None)]

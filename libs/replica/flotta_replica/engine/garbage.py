@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 CHECK_MS: Final = 30_000
 IDLE_MS: Final = 3_600_000
 FUTILE_MS_PER_MIB: Final = 1_000
+FUTILE_MS_PER_MIB_MAX: Final = 16_000  # expiring request ids mislead the estimate for as long as writes continue
 SETTLED_SHARE: Final = 0.01
 GARBAGE_SHARE: Final = 1 / 6  # files stay below 1.2 times their compacted size
 FULL_DISK_GARBAGE_SHARE: Final = 1 / 50
@@ -62,6 +63,7 @@ class Schedule:
     checked_ms: int
     changed_ms: int
     backoff_until_ms: int = 0
+    backoff_ms_per_mib: int = 0
     seen_total: int = 0
     finished: Check | None = None
 
@@ -99,7 +101,9 @@ class Schedule:
 
     def compacted(self, before_bytes: int, after_bytes: int, now_ms: int) -> None:
         is_futile = after_bytes > before_bytes * (1 - GARBAGE_SHARE / 2)
-        self.backoff_until_ms = now_ms + (after_bytes >> 20) * FUTILE_MS_PER_MIB if is_futile else 0
+        doubled = min(FUTILE_MS_PER_MIB_MAX, 2 * self.backoff_ms_per_mib or FUTILE_MS_PER_MIB)
+        self.backoff_ms_per_mib = doubled if is_futile else 0
+        self.backoff_until_ms = now_ms + (after_bytes >> 20) * self.backoff_ms_per_mib
 
     def _handled(self) -> Deletes:
         return self.finished.deletes if self.finished else Deletes()
