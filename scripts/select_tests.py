@@ -38,7 +38,10 @@ TABLE_CHECK = "tests/unit/scripts/test_select_tests.py::test_fast_suite_fits_its
 
 
 def required_files() -> set[str]:
-    sections = tomllib.loads(REQUIRED.read_text("utf-8")).values()
+    try:
+        sections = tomllib.loads(REQUIRED.read_text("utf-8-sig")).values()
+    except tomllib.TOMLDecodeError as error:
+        sys.exit(f"error: {REQUIRED.name}: {error}")
     return {f"tests/{file}" for section in sections for files in section.values() for file in files}
 
 
@@ -116,6 +119,8 @@ def record_times(table: SuiteTable, files: set[str]) -> None:
     admit(table, measured, required_files())
     for file in sorted(measured):
         print(f"{file} runs in `make {'test' if file in table.fast else 'test-full'}`")
+    for file in sorted(files - measured.keys()):
+        print(f"{file} has only system tests, or none; after adding others, run `make test-times FILES={file}`")
 
 
 def select(table: SuiteTable, files: set[str], *, reuse: bool) -> None:
