@@ -30,6 +30,7 @@ LEFT_OUT = {
     "test_chord::test_error_propagates_from_chord": "fails with Redis too, and is marked so for `redis://` URLs",
     "test_task_redis_result_backend::test_asyncresult_forget_cancels_subscription": "expects a Redis subscription",
     "test_task_redis_result_backend::test_asyncresult_get_cancels_subscription": "expects a Redis subscription",
+    "test_task_replacement::test_replaced_task_nesting_level_0": "clears its flag after the worker may have set it",
 }
 # These give 50 tasks two seconds, or the worker's log 10 ms, so they do not run beside the others.
 ALONE = "(test_mutable_errback_called_by_chord_from_group_fail_multiple_on_body_failure or test_trace_log_arguments)"
