@@ -27,14 +27,14 @@ COVERAGE = ROOT / "build" / "line-coverage"
 BUDGET_S = 185
 """CPU seconds of the tests in `make test`."""
 HEADROOM_S = 15
-"""What a new selection leaves of the budget, for the tests that are added later."""
+"""A new selection leaves this much of the budget for the tests that are added later."""
 NEW_FILE_MAX_S = 1
 """Without evidence of its coverage, a file may take only this much of the headroom."""
 IMPORT_S = 0.1
 """An allowance for each file, because every worker imports it."""
 NO_TESTS_COLLECTED = 5
 TABLE_CHECK = "tests/unit/scripts/test_select_tests.py::test_fast_suite_fits_its_budget"
-"""It fails while the table is outdated, which must not prevent an update."""
+"""An outdated table fails this test, which must not prevent an update."""
 
 
 def required_files() -> set[str]:

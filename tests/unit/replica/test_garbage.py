@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 import pytest
-from flotta_replica.engine.garbage import Check, Contents, Deletes, Schedule, step_ranges
+from flotta_replica.engine.garbage import Contents, Deletes, GarbageCheck, Schedule, step_ranges
 
 MIB = 1 << 20
 
@@ -55,7 +55,9 @@ def test_futile_compaction_causes_a_backoff(after_mib: int, full: bool, times_s:
     ],
 )
 def test_gain_must_justify_the_rewrite(file_mib: int, tombstones: int, circumstance: str, is_worthwhile: bool) -> None:
-    check = Check(Deletes(tombstones, int(circumstance == "range")), circumstance == "idle", circumstance == "full")
+    check = GarbageCheck(
+        Deletes(tombstones, int(circumstance == "range")), circumstance == "idle", circumstance == "full"
+    )
     assert bool(Schedule(0, 0).gain_bytes(check, Contents(file_mib * MIB, 1000, tombstones))) == is_worthwhile
 
 

@@ -47,7 +47,7 @@ class Contents(NamedTuple):
         return int(min(self.file_bytes, STEP_INPUT_BYTES) * (1 - self.deleted_share))
 
 
-class Check(NamedTuple):
+class GarbageCheck(NamedTuple):
     """The circumstances in which a family's contents are examined."""
 
     deletes: Deletes
@@ -65,14 +65,14 @@ class Schedule:
     backoff_until_ms: int = 0
     backoff_ms_per_mib: int = 0
     seen_total: int = 0
-    finished: Check | None = None
+    finished: GarbageCheck | None = None
 
-    def poll(self, deletes: Deletes, now_ms: int, *, is_disk_full: bool) -> Check | None:
+    def poll(self, deletes: Deletes, now_ms: int, *, is_disk_full: bool) -> GarbageCheck | None:
         """The check that is due, if any. It becomes due again until `finish` is called."""
         recent, self.seen_total = deletes.total - self.seen_total, deletes.total
         if recent:
             self.changed_ms = now_ms
-        check = Check(deletes, now_ms - self.changed_ms >= IDLE_MS, is_disk_full, now_ms < self.backoff_until_ms)
+        check = GarbageCheck(deletes, now_ms - self.changed_ms >= IDLE_MS, is_disk_full, now_ms < self.backoff_until_ms)
         if check == self.finished or now_ms < self.checked_ms + CHECK_MS:
             return None
         # Waiting for the end of a bulk delete spares rewriting rows that are about to go. Steady deletes pass this
@@ -83,11 +83,11 @@ class Schedule:
         self.checked_ms = now_ms
         return check
 
-    def has_new_ranges(self, check: Check) -> bool:
+    def has_new_ranges(self, check: GarbageCheck) -> bool:
         return check.deletes.ranges != self._handled().ranges
 
-    def gain_bytes(self, check: Check, contents: Contents) -> int:
-        """What a compaction may free; 0 if that is not worth it."""
+    def gain_bytes(self, check: GarbageCheck, contents: Contents) -> int:
+        """The bytes that a compaction may free; 0 if that is not worth it."""
         garbage = int(contents.file_bytes * contents.deleted_share)
         # One tombstone can hide a whole range, or a row far above the average size.
         suspects_large_rows = (check.is_idle or check.is_disk_full) and not check.is_backing_off
@@ -96,7 +96,7 @@ class Schedule:
         share = FULL_DISK_GARBAGE_SHARE if check.is_disk_full else GARBAGE_SHARE
         return garbage if garbage >= max(GARBAGE_BYTES_MIN, contents.file_bytes * share) else 0
 
-    def finish(self, check: Check) -> None:
+    def finish(self, check: GarbageCheck) -> None:
         self.finished = check
 
     def compacted(self, before_bytes: int, after_bytes: int, now_ms: int) -> None:

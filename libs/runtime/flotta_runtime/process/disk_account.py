@@ -52,7 +52,7 @@ class DiskAccount:
         self.waiting.pop(job, None)
 
     def notice(self) -> str:
-        """What waits, for which disk and for how much space; empty if nothing does."""
+        """Names the waiting jobs, the disk and the missing space; empty if no job waits."""
         missing_bytes = sum(self.waiting.values()) + sum(self.reserved.values()) - self.spare_bytes()
         if self._disk is None or not self.waiting or missing_bytes <= 0:
             return ""
