@@ -19,7 +19,7 @@ MARKER := not system
 SLOWEST := --durations 15 --durations-min 5
 COLLECT := $(PYTHON) -m pytest --collect-only --quiet --quiet
 
-.PHONY: test-full test-rest test-times test-select
+.PHONY: test-full test-rest test-times test-select sim-network sim-network-planted
 .PHONY: dev up stop test-quick test format run-cluster run-gateway bootstrap-cluster smoke-test cluster-status \
 	logs wipe-data setup build build-release built wheels proto sync-client clean test-system lint test-native \
 	test-python test-python-system compile-tests container-engine compose-test installing kvdb-sequences \
@@ -180,6 +180,9 @@ sim-locks: build ## simulate the SDK's lock client; SEEDS=n or SEED=k
 sim-sdk: build ## simulate the SDK on faulty networks; SEEDS=n or SEED=k
 	$(PYTHON) tests/simulation/run.py --sdk $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),50))
 
+sim-network: build ## simulate the SDK against three hosts with silent and partial partitions; SEEDS=n or SEED=k
+	$(PYTHON) tests/simulation/run.py --network $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),50))
+
 sim-archive: build ## simulate archivers and restores; SEEDS=n or SEED=k
 	$(PYTHON) tests/simulation/run.py --archive $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),50))
 
@@ -198,6 +201,9 @@ sim-locks-planted: build ## plant bugs for the lock simulator
 
 sim-sdk-planted: build ## plant bugs for the SDK simulator
 	$(PYTHON) tests/simulation/planted.py --sdk
+
+sim-network-planted: build ## plant bugs for the network simulator
+	$(PYTHON) tests/simulation/planted.py --network
 
 sim-archive-planted: build ## plant bugs for the archive simulator
 	$(PYTHON) tests/simulation/planted.py --archive

@@ -34,6 +34,7 @@ __all__ = [
     "LINK_HELLO",
     "LINK_NOT_SPOKEN",
     "LINK_REFUSED",
+    "LINK_SILENT",
     "LINK_UP",
     "ROLE_CANDIDATE",
     "ROLE_FOLLOWER",
@@ -556,6 +557,8 @@ class PlainRouter:
         """Use this link of the hub for requests to the address."""
     def leave_link(self, link: int) -> None:
         """Send nothing more by this link."""
+    def suspect_link(self, link: int, now_us: int | None = None) -> None:
+        """Like `leave_link`, and end the attempts on it that may be retried. `add_link` undoes the former."""
     def remove_link(self, link: int) -> bool:
         """Forget a link that is down. Returns whether the node has answered a request of the router on it."""
     def allow_everybody(self, everybody: bool) -> None:
@@ -787,6 +790,7 @@ LINK_HELLO: Final[int]  # (purpose: str, hello: bytes, peer: RpcPeer); accept or
 LINK_UP: Final[int]  # greeting: bytes; an outgoing link was accepted
 LINK_REFUSED: Final[int]  # reason: str; LINK_DOWN follows
 LINK_FRAME: Final[int]  # bytes
+LINK_SILENT: Final[int]  # bool; True after `suspect_ms` of silence, False once the peer answers again
 LINK_DOWN: Final[int]  # reason: str; the last event of every link
 LINK_NOT_SPOKEN: Final[str]
 """The reason in LINK_DOWN if the peer did not answer as a link does: another kind of server listens there, or the peer
@@ -829,6 +833,7 @@ class LinkHub:
         hello_timeout_ms: int = 5_000,
         keepalive_ms: int = 10_000,
         keepalive_timeout_ms: int = 5_000,
+        suspect_ms: int | None = None,
     ) -> LinkHub:
         """ValueError names an invalid option."""
     def notify_fd(self) -> int:

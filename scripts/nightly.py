@@ -27,7 +27,8 @@ OUTPUT = Path("build/nightly")
 OTHER_RELEASE = OUTPUT / "other-release"
 FUZZ_CORPUS = Path("native/fuzz/corpus")
 
-SIMULATORS = ("shards", "cluster", "locks", "sdk", "archive", "split", "growth", "commits")  # of run.py and planted.py
+# The simulators of run.py and planted.py.
+SIMULATORS = ("shards", "cluster", "locks", "sdk", "network", "archive", "split", "growth", "commits")
 FULL_CAMPAIGN_SEEDS = 200
 STOP_GRACE_S = 10
 POLL_S = 0.05

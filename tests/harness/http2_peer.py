@@ -15,7 +15,8 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from flotta.transport.calls import Kind, Metadata, Rpc
-from flotta.transport.core import TICK_S, Core
+from flotta.transport.core import Core
+from flotta.transport.liveness import TICK_S
 from flotta.transport.methods import HEALTH
 from flotta.transport.pipeline import PIPELINE
 from flotta.transport.status import RpcError
@@ -65,7 +66,8 @@ class Peer:
         self.requests: dict[int, tuple[PeerStream, Request]] = {}  # open on pipelines, by number
         self.frames: list[RequestFrame] = []
         self.cancelled: list[int] = []
-        self.pings = 0
+        self.pings = self.health_checks = 0
+        self.health_trailers: Metadata | None = ()  # None: health checks get no answer
         self._streams: dict[int, PeerStream] = {}
         self._output = b""
 
@@ -164,7 +166,10 @@ class Peer:
     def _half_close(self, stream: PeerStream) -> None:
         stream.is_half_closed = True
         if stream.headers[":path"] == HEALTH.path:
-            self.reply(stream, b"")
+            self.health_checks += 1
+            if self.health_trailers is not None:
+                self.reply(stream, b"")
+                stream.trailers += self.health_trailers
         elif stream.headers[":path"] == PIPELINE:
             self._end_if_drained(stream)
         else:

@@ -27,6 +27,7 @@ from cluster_sim.profile import (
 from cluster_sim.world import run_cluster
 from commit_sim.world import run_commits
 from lock_world import run_locks
+from network_world import FAULTS, run_network
 from sdk_sim.world import run_sdk
 from shard_sim.catch_up import CatchUpWorld, is_catch_up
 from shard_sim.world import RunResult, run_seed, run_world
@@ -217,6 +218,13 @@ LOCKS = Simulator(
         "moves_cancelled": "cancelled moves",
     },
     (),
+)
+NETWORK = Simulator(
+    "sim-network",
+    HERE / "network_corpus.txt",
+    run_network,
+    {name: name.replace("_", " ") for name in (*FAULTS, "calls", "cut_off_reports", "commits_without_python")},
+    ("calls_over_2_s", "calls_over_3.5_s"),
 )
 SDK = Simulator(
     "sim-sdk",

@@ -32,6 +32,7 @@ PATCHES = HERE / "planted"
 CLUSTER_PATCHES = HERE / "planted_cluster"
 LOCK_PATCHES = HERE / "planted_locks"
 SDK_PATCHES = HERE / "planted_sdk"
+NETWORK_PATCHES = HERE / "planted_network"
 ARCHIVE_PATCHES = HERE / "planted_archive"
 SPLIT_PATCHES = HERE / "planted_split"
 GROWTH_PATCHES = HERE / "planted_growth"
@@ -216,6 +217,7 @@ def main() -> int:
     parser.add_argument("--folder", type=Path, default=ROOT / "build/planted", help="where to work")
     parser.add_argument("--cluster", action="store_true", help="the bugs for the simulator of whole clusters")
     parser.add_argument("--locks", action="store_true", help="the bugs for the simulator of lock clients")
+    parser.add_argument("--network", action="store_true", help="the bugs for the simulator of network faults")
     parser.add_argument("--sdk", action="store_true", help="the bugs for the simulator of the SDK's transport")
     parser.add_argument("--archive", action="store_true", help="the bugs for the simulator of archives")
     parser.add_argument("--split", action="store_true", help="the bugs for the simulator of splits")
@@ -228,6 +230,8 @@ def main() -> int:
     folder, flags = (CLUSTER_PATCHES, ["--cluster"]) if options.cluster else (PATCHES, [])
     if options.locks:
         folder, flags = LOCK_PATCHES, ["--locks"]
+    if options.network:
+        folder, flags = NETWORK_PATCHES, ["--network"]
     if options.sdk:
         folder, flags = SDK_PATCHES, ["--sdk"]
     if options.archive:

@@ -2,7 +2,8 @@
 `make sim-cluster` (here `--cluster`) does the same with whole clusters, `make sim-locks` (`--locks`) with the SDK's
 lock client, `make sim-sdk` (`--sdk`) with its transport, `make sim-archive` (`--archive`) with the archiver, and
 `make sim-split` (`--split`) with one node's early copy. `make sim-growth` (`--growth`) runs the planner over tables
-that fill up, and `make sim-commits` (`--commits`) transactions across shards without Raft.
+that fill up, and `make sim-commits` (`--commits`) transactions across shards without Raft. `make sim-network`
+(`--network`) runs the SDK against three hosts with network faults.
 
 A replay runs the seed twice, the second time in silence, and fails if the two transcripts differ; `--once` does not.
 """
@@ -21,6 +22,7 @@ from campaign import (
     CLUSTER,
     COMMITS,
     LOCKS,
+    NETWORK,
     SDK,
     SEED_FILTERS,
     SHARDS,
@@ -62,6 +64,7 @@ def main() -> int:
     parser.add_argument("--cluster", action="store_true", help="whole clusters instead of bare shards")
     parser.add_argument("--locks", action="store_true", help="the SDK's lock client against a cluster")
     parser.add_argument("--sdk", action="store_true", help="the SDK against faulty networks, proxies and gateways")
+    parser.add_argument("--network", action="store_true", help="the SDK against three hosts with network faults")
     parser.add_argument("--archive", action="store_true", help="archivers and restores of a cluster")
     parser.add_argument("--split", action="store_true", help="one node whose shard splits")
     parser.add_argument("--growth", action="store_true", help="the planner over tables that fill up")
@@ -74,7 +77,7 @@ def main() -> int:
     gc.freeze()  # the modules live to the end
     gc.set_threshold(50_000, 20, 20)
     simulators = {"cluster": CLUSTER, "locks": LOCKS, "sdk": SDK, "archive": ARCHIVE, "split": SPLIT, "growth": GROWTH}
-    simulators["commits"] = COMMITS
+    simulators |= {"commits": COMMITS, "network": NETWORK}
     simulator = next((simulator for flag, simulator in simulators.items() if getattr(options, flag)), SHARDS)
     if options.seed is not None:
         return replay(simulator, options.seed, quiet=options.quiet, once=options.once)

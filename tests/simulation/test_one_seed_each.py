@@ -4,7 +4,7 @@ The embedded simulator is in test_embedded_nemesis.py.
 """
 
 import pytest
-from campaign import ARCHIVE, CLUSTER, COMMITS, LOCKS, SDK, SHARDS, SPLIT
+from campaign import ARCHIVE, CLUSTER, COMMITS, LOCKS, NETWORK, SDK, SHARDS, SPLIT
 from growth_world import SIMULATOR as GROWTH
 
 RUNS = [
@@ -12,6 +12,7 @@ RUNS = [
     (CLUSTER, 105, ("elections", "crashes")),
     (LOCKS, 102, ("locks_acquired", "calls_disturbed")),
     (SDK, 101, ("pipelined_calls", "changes_watched")),
+    (NETWORK, 101, ("calls", "cut_off_reports")),
     (ARCHIVE, 101, ("restores_compared", "archivers_killed")),
     (SPLIT, 101, ("children_checked",)),
     (GROWTH, 101, ("splits",)),

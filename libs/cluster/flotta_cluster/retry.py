@@ -10,7 +10,8 @@ Invariants:
 - `decide` sends a request again only after UNAVAILABLE, NOT_LEADER, SHARD_MOVED or TIMEOUT. A write in doubt with a
   request id is also sent again after RATE_LIMITED.
 - Another replica is asked at once if a node names it as the leader, if the last attempt was not sent, or if a read got
-  UNAVAILABLE. If there is none that was not tried, and in all other cases, there is a pause first.
+  UNAVAILABLE. After a pause, NOT_LEADER has that effect too: the node may be cut off, and know no better. If there is
+  no replica that was not tried, and in all other cases, there is a pause first.
 - No attempt starts after the caller's deadline, and there are at most `attempts_max`.
 """
 
@@ -29,7 +30,7 @@ from flotta_cluster.errors import KvCode, ServiceError
 
 BACKOFF_MS = 25
 BACKOFF_MS_MAX = 1000
-ATTEMPTS_MAX = 64
+ATTEMPTS_MAX = 192  # enough to ask three replicas every second for a minute
 # The backoff that is returned to clients after UNAVAILABLE, NOT_LEADER and SHARD_MOVED, unless the node has named one.
 RETRY_AFTER_MS = 100
 PAUSE_MS_MIN = 2  # a pause leaves at least this time for the next attempt
@@ -75,6 +76,7 @@ class Failure:
     decided: bool = False  # the shard logged this answer under the request id, so it holds for every attempt
     mirrored: bool = False  # the table follows one of another cluster, which takes the writes
     locked: bool = False  # a transaction across shards has locked a key
+    cut_off: bool = False  # the sender cannot reach the shard, but another gateway may
 
 
 def failure_of_reply(reply: Reply, address: str, shard_count: int) -> Failure:
@@ -187,8 +189,10 @@ def decide(
 
     if failure.code == KvCode.NOT_LEADER and failure.leader_hint and failure.leader_hint not in history.tried:
         return Resend(history, to=failure.leader_hint)
-    if failure.fate is Fate.NOT_SENT or (failure.code == KvCode.UNAVAILABLE and not write):
-        for address in alternatives:
+    is_leaderless = failure.code == KvCode.NOT_LEADER and history.pauses > 0
+    if failure.fate is Fate.NOT_SENT or is_leaderless or (failure.code == KvCode.UNAVAILABLE and not write):
+        # The order alternates, because a follower without a leader holds a read until its attempt times out.
+        for address in alternatives[::-1] if history.pauses % 2 else alternatives:
             if address not in history.tried:
                 return Resend(history, to=address, refresh=failure.fate is Fate.NOT_SENT)
     delay_ms = min(pause_ms(history.pauses, jitter), int(remaining_ms / 2))
@@ -249,5 +253,6 @@ def status_of(failure: Failure) -> Status:
         message=failure.message,
         leader_hint=failure.leader_hint or failure.new_node_hint,
         shard_id=failure.shard_id,
+        cut_off=failure.cut_off,
         retry_after_ms=failure.retry_after_ms or (RETRY_AFTER_MS if failure.code in _CERTAINLY_NOT else 0),
     )

@@ -63,6 +63,10 @@ class LinkOwner(Protocol):
         """The peer sent a frame."""
         ...
 
+    def set_silent(self, is_silent: bool) -> None:
+        """The peer has stopped answering pings, or answers again. Only in a process with `suspect_ms`."""
+        raise RuntimeError("silence is not reported for this link")
+
     def down(self, reason: str) -> None:
         """The link ended or could not be made. `reason` is the peer's own text if it refused."""
         ...
@@ -101,11 +105,16 @@ def open_links(
     keepalive_ms: int,
     tls: flotta_native.ClientTls | None,
     report: Callable[[str], None],
+    suspect_ms: int | None = None,
 ) -> Links:
     """The links of a service. `unsent_bytes_max` applies to each link. A silent peer is pinged after `keepalive_ms`,
-    and given up after as long again. Silence does not count while this side reads nothing."""
+    and given up after as long again. Silence does not count while this side reads nothing. With `suspect_ms`, pings
+    begin earlier, and the owner learns of so much silence."""
     hub = flotta_native.LinkHub(
-        unsent_bytes_max=unsent_bytes_max, keepalive_ms=keepalive_ms, keepalive_timeout_ms=keepalive_ms
+        unsent_bytes_max=unsent_bytes_max,
+        keepalive_ms=keepalive_ms,
+        keepalive_timeout_ms=keepalive_ms,
+        suspect_ms=suspect_ms,
     )
     return Links(hub, turns, tls=tls, report=report)
 
@@ -224,6 +233,9 @@ class Links:
             self._addresses.pop(link, None)
             if (owner := self._owners.get(link)) is not None:
                 self._guard(link, owner.up, data)
+        elif kind == flotta_native.LINK_SILENT:
+            if (owner := self._owners.get(link)) is not None:
+                self._guard(link, owner.set_silent, data)
         elif kind == flotta_native.LINK_REFUSED:
             self._refusals[link] = data
         elif kind == flotta_native.LINK_DOWN:

@@ -4,7 +4,8 @@
 //! closes writes its queued frames first, for at most `keepalive_timeout`, unless the peer has yet to accept it
 //! or the process is ending. Any other end drops them. The task sends a PING to a silent peer, and ends the link
 //! if the peer stays silent or reads nothing. While the application or the peer lags far behind with reading, the
-//! task reads nothing, and so does not suspect a silent peer.
+//! task reads nothing, and so does not suspect a silent peer. A PING can be stuck behind unread or large frames, so the
+//! task then sends PONGs by itself: a slow peer must not look silent.
 
 use super::endpoint::{Link, Phase, Role};
 use super::hub::{Event, EventKind, Hub};
@@ -16,6 +17,7 @@ use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{sleep_until, Instant, Sleep};
 
@@ -23,6 +25,7 @@ use tokio::time::{sleep_until, Instant, Sleep};
 const WRITE_BYTES: usize = 256 << 10;
 /// Bound for the answers to PINGs of a peer that does not read.
 const CONTROL_BYTES_MAX: usize = 1 << 10;
+const BUSY_PONG_EVERY: Duration = Duration::from_millis(200);
 
 /// The frames that the peer may send next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -68,6 +71,9 @@ pub struct Connection<IO> {
     heard_at: Instant,
     /// When a PING was sent, if the peer has sent nothing since.
     asked_at: Option<Instant>,
+    is_silent: bool,
+    /// The start of a pause or of an incomplete frame, or the last PONG since.
+    busy_since: Option<Instant>,
     wrote_at: Instant,
     paused: bool,
     /// The time limit of the handshake, and later of closing the link.
@@ -94,6 +100,8 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Connection<IO> {
             closing: false,
             heard_at: now,
             asked_at: None,
+            is_silent: false,
+            busy_since: None,
             wrote_at: now,
             paused: false,
             deadline: Some(deadline),
@@ -283,6 +291,9 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Connection<IO> {
         self.hub.counters.bytes_in.add(bytes as u64);
         self.heard_at = Instant::now();
         self.asked_at = None;
+        if std::mem::take(&mut self.is_silent) {
+            self.tell(EventKind::Silent(false));
+        }
         self.take_frames()?;
         Ok(true)
     }
@@ -358,12 +369,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Connection<IO> {
                 // Log entries live long. A copy does not keep the whole read buffer in memory.
                 self.steps.push(Bytes::copy_from_slice(&frame));
             }
-            (Stage::Greeting | Stage::Up, Frame::Ping) => {
-                let mut state = self.link.lock();
-                if state.queue.control_bytes() < CONTROL_BYTES_MAX {
-                    state.queue.put_control(Kind::Pong, b"");
-                }
-            }
+            (Stage::Greeting | Stage::Up, Frame::Ping) => self.pong(),
             (Stage::Greeting | Stage::Up, Frame::Pong) => {}
             (Stage::Greeting | Stage::Up, Frame::Bye(reason)) => {
                 return Err(Ended::there(format!("the peer closed the link: {reason}")))
@@ -374,6 +380,24 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Connection<IO> {
             }
         }
         Ok(())
+    }
+
+    fn pong(&self) {
+        let mut state = self.link.lock();
+        if state.queue.control_bytes() < CONTROL_BYTES_MAX {
+            state.queue.put_control(Kind::Pong, b"");
+        }
+    }
+
+    /// A frame that has stopped arriving earns no PONG: its sender must notice that the path is broken.
+    fn pong_if_busy(&mut self, now: Instant) {
+        let since = *self.busy_since.get_or_insert(now);
+        if !self.paused && self.pipe.inbox.is_empty() {
+            self.busy_since = None;
+        } else if (if self.paused { now } else { self.heard_at }) >= since + BUSY_PONG_EVERY {
+            self.busy_since = Some(now);
+            self.pong();
+        }
     }
 
     fn tell(&mut self, what: EventKind) {
@@ -394,7 +418,6 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Connection<IO> {
     /// Send a PING to a silent peer, and end the link to a dead one. Returns when to look again.
     fn mind_the_time(&mut self) -> Result<Instant, Ended> {
         let now = Instant::now();
-        let options = &self.hub.options;
         if let Some(deadline) = self.deadline {
             if now < deadline {
                 return Ok(deadline);
@@ -406,7 +429,9 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Connection<IO> {
                 _ => Ended::here("the peer sent no HELLO in time"),
             });
         }
-        let silence_max = options.silence_max();
+        self.pong_if_busy(now);
+        let options = &self.hub.options;
+        let (silence_max, ping_after) = (options.silence_max(), options.ping_after());
         let mut next = now + options.keepalive;
         if !self.pipe.outgoing.is_empty() {
             let given_up_at = self.wrote_at + silence_max;
@@ -419,26 +444,29 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Connection<IO> {
             next = next.min(given_up_at);
         }
         if self.paused {
-            return Ok(next);
+            return Ok(next.min(self.busy_since.unwrap_or(now) + BUSY_PONG_EVERY));
         }
-        match self.asked_at {
-            None if now < self.heard_at + options.keepalive => next = self.heard_at + options.keepalive,
-            None => {
-                self.asked_at = Some(now);
-                self.link.lock().queue.put_control(Kind::Ping, b"");
-                next = next.min(now + options.keepalive_timeout);
+        if self.asked_at.is_none() {
+            if now < self.heard_at + ping_after {
+                return Ok(next.min(self.heard_at + ping_after));
             }
-            Some(asked_at) if now < asked_at + options.keepalive_timeout => {
-                next = next.min(asked_at + options.keepalive_timeout);
-            }
-            Some(_) => {
-                return Err(Ended::here(format!(
-                    "the peer has sent nothing for {} ms",
-                    silence_max.as_millis()
-                )));
-            }
+            self.link.lock().queue.put_control(Kind::Ping, b"");
         }
-        Ok(next)
+        // Both limits count from the PING, so an earlier pause of this process is not held against the peer.
+        let asked_at = *self.asked_at.get_or_insert(now);
+        let dead_at = asked_at + (silence_max - ping_after);
+        if now >= dead_at {
+            return Err(Ended::here(format!("the peer has sent nothing for {} ms", silence_max.as_millis())));
+        }
+        match options.suspect_after.map(|after| asked_at + (after - ping_after)) {
+            Some(silent_at) if now < silent_at => next = next.min(silent_at),
+            Some(_) if !self.is_silent => {
+                self.is_silent = true;
+                self.tell(EventKind::Silent(true));
+            }
+            _ => {}
+        }
+        Ok(next.min(dead_at))
     }
 }
 
@@ -461,7 +489,6 @@ mod tests {
     use std::io::Read;
     use std::os::unix::net::UnixStream;
     use std::task::Waker;
-    use std::time::Duration;
     use tokio::io::ReadBuf;
 
     impl Default for Options {
@@ -474,6 +501,7 @@ mod tests {
                 hello_timeout: Duration::from_secs(5),
                 keepalive: Duration::from_secs(10),
                 keepalive_timeout: Duration::from_secs(5),
+                suspect_after: None,
             }
         }
     }
@@ -545,6 +573,8 @@ mod tests {
             closing: false,
             heard_at: now,
             asked_at: None,
+            is_silent: false,
+            busy_since: None,
             wrote_at: now,
             paused: false,
             deadline: None,

@@ -32,6 +32,8 @@ pub enum EventKind {
     Up(Bytes),
     Refused(String),
     Frame(Bytes),
+    /// The peer has become silent, or has answered again.
+    Silent(bool),
     /// The last event of a link, except for a frame that is handed on at the same moment (`hand_on`).
     Down(String),
 }

@@ -21,6 +21,8 @@ pub struct Options {
     pub keepalive: Duration,
     /// Time limit for the answer to a PING, and for closing a link.
     pub keepalive_timeout: Duration,
+    /// A peer that is silent for this long, despite a PING, is reported. The link stays up.
+    pub suspect_after: Option<Duration>,
 }
 
 impl Options {
@@ -34,8 +36,13 @@ impl Options {
             ("hello_timeout_ms", ms(self.hello_timeout), 1, 600_000),
             ("keepalive_ms", ms(self.keepalive), 1, 3_600_000),
             ("keepalive_timeout_ms", ms(self.keepalive_timeout), 1, 3_600_000),
+            ("suspect_ms", self.suspect_after.map_or(1, ms), 1, 3_600_000),
         ];
         check_ranges(&bounds)
+    }
+
+    pub fn ping_after(&self) -> Duration {
+        self.suspect_after.map_or(self.keepalive, |after| self.keepalive.min(after / 3))
     }
 
     /// A peer that reads nothing for this long counts as dead, or that sends nothing while this side reads.

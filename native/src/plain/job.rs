@@ -56,6 +56,8 @@ pub struct Job<T> {
     pub held: Option<T>,
     pub method: usize,
     pub is_batch: bool,
+    /// Its requests may be sent again.
+    pub is_repeatable: bool,
     /// Set for a scan, which has one part.
     pub page: Option<Box<Page>>,
     /// Set for a transaction across shards. `parts` are the requests of its present stage.
@@ -80,6 +82,7 @@ impl<T> Job<T> {
             held: None,
             method,
             is_batch: false,
+            is_repeatable: true,
             page: None,
             commit: None,
             began_us: now_us,

@@ -42,10 +42,11 @@ pub struct Links {
 }
 
 impl Links {
+    /// Also undoes `leave`.
     pub fn add(&mut self, number: u64, address: &str) {
         let address: Arc<str> = address.into();
         self.by_address.insert(address.clone(), number);
-        self.by_number.insert(number, Link { address, ..Link::default() });
+        self.by_number.entry(number).or_insert(Link { address, ..Link::default() });
     }
 
     /// Choose this link for no further request. It keeps its next frame.

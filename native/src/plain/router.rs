@@ -173,7 +173,8 @@ impl<T> Router<T> {
                 fate: None,
             });
         }
-        let attempt_us = if requests.first()?.is_repeatable() { self.bounds.attempt_us } else { u64::MAX };
+        let is_repeatable = requests.first()?.is_repeatable();
+        let attempt_us = if is_repeatable { self.bounds.attempt_us } else { u64::MAX };
         if !are_admitted(&mut self.rates, &requests, now_us) {
             return None;
         }
@@ -191,6 +192,7 @@ impl<T> Router<T> {
         self.bytes += bytes;
         Some(Job {
             is_batch: method.is_batch(),
+            is_repeatable,
             page,
             until_us: now_us + time_us,
             left: parts.len(),
@@ -352,6 +354,14 @@ impl<T> Router<T> {
             let why = why.clone();
             let fate = if unsent.contains(&number) { Fate::NotSent(why) } else { Fate::Lost(why) };
             self.settle(number, fate, now_us);
+        }
+    }
+
+    /// Stop using a silent link, and end the attempts on it that may be retried. The others can only wait.
+    pub fn suspect_link(&mut self, link: u64, now_us: u64) {
+        self.links.leave(link);
+        for (number, address) in self.open_parts(|job, part| job.is_repeatable && part.link == link) {
+            self.settle(number, Fate::Lost(format!("storage node {address} is silent").into()), now_us);
         }
     }
 

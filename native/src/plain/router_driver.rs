@@ -86,6 +86,14 @@ impl RouterDriver {
         has_answered
     }
 
+    pub fn suspect_link(&self, link: u64, now_us: u64) {
+        let mut router = self.lock();
+        router.suspect_link(link, now_us);
+        if self.server.get().is_some() {
+            self.tell(&mut router);
+        }
+    }
+
     pub fn forget(&self, call: u64) {
         self.lock().forget(call, self.now_us());
     }

@@ -7,7 +7,7 @@ use crate::link::options::Options;
 use crate::link::{dial, wire};
 use pyo3::exceptions::{PyRuntimeError, PyValueError};
 use pyo3::prelude::*;
-use pyo3::types::{PyBytes, PyList, PyString, PyTuple};
+use pyo3::types::{PyBool, PyBytes, PyList, PyString, PyTuple};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,6 +16,7 @@ pub const LINK_UP: u8 = 1;
 pub const LINK_REFUSED: u8 = 2;
 pub const LINK_FRAME: u8 = 3;
 pub const LINK_DOWN: u8 = 4;
+pub const LINK_SILENT: u8 = 5;
 
 #[pyclass(frozen, module = "flotta_native")]
 pub struct LinkHub {
@@ -54,6 +55,7 @@ fn event_tuple<'py>(py: Python<'py>, event: &Event) -> PyResult<Bound<'py, PyTup
         EventKind::Up(greeting) => (LINK_UP, PyBytes::new(py, greeting).into_any()),
         EventKind::Refused(reason) => (LINK_REFUSED, PyString::new(py, reason).into_any()),
         EventKind::Frame(body) => (LINK_FRAME, PyBytes::new(py, body).into_any()),
+        EventKind::Silent(is_silent) => (LINK_SILENT, PyBool::new(py, *is_silent).to_owned().into_any()),
         EventKind::Down(reason) => (LINK_DOWN, PyString::new(py, reason).into_any()),
     };
     (kind, event.link.number, data).into_pyobject(py)
@@ -64,8 +66,9 @@ impl LinkHub {
     #[new]
     #[pyo3(signature = (
         *, frame_bytes_max=64 << 20, unsent_bytes_max=64 << 20, unread_bytes_max=32 << 20, connections_max=1_024,
-        hello_timeout_ms=5_000, keepalive_ms=10_000, keepalive_timeout_ms=5_000,
+        hello_timeout_ms=5_000, keepalive_ms=10_000, keepalive_timeout_ms=5_000, suspect_ms=None,
     ))]
+    #[allow(clippy::too_many_arguments)]
     fn new(
         frame_bytes_max: usize,
         unsent_bytes_max: usize,
@@ -74,6 +77,7 @@ impl LinkHub {
         hello_timeout_ms: u64,
         keepalive_ms: u64,
         keepalive_timeout_ms: u64,
+        suspect_ms: Option<u64>,
     ) -> PyResult<Self> {
         let options = Options {
             frame_bytes_max,
@@ -83,6 +87,7 @@ impl LinkHub {
             hello_timeout: Duration::from_millis(hello_timeout_ms),
             keepalive: Duration::from_millis(keepalive_ms),
             keepalive_timeout: Duration::from_millis(keepalive_timeout_ms),
+            suspect_after: suspect_ms.map(Duration::from_millis),
         };
         options.check().map_err(PyValueError::new_err)?;
         Ok(LinkHub { hub: Hub::new(options)? })

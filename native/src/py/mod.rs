@@ -94,6 +94,7 @@ fn flotta_native(module: &Bound<'_, PyModule>) -> PyResult<()> {
         ("LINK_REFUSED", link::LINK_REFUSED),
         ("LINK_FRAME", link::LINK_FRAME),
         ("LINK_DOWN", link::LINK_DOWN),
+        ("LINK_SILENT", link::LINK_SILENT),
     ];
     for (name, number) in numbers {
         module.add(name, number)?;

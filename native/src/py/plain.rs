@@ -148,6 +148,11 @@ impl PlainRouter {
         self.driver.lock().links.leave(link);
     }
 
+    #[pyo3(signature = (link, now_us=None))]
+    fn suspect_link(&self, link: u64, now_us: Option<u64>) {
+        self.driver.suspect_link(link, now_us.unwrap_or_else(|| self.driver.now_us()));
+    }
+
     fn remove_link(&self, link: u64) -> bool {
         self.driver.remove_link(link)
     }

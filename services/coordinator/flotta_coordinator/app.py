@@ -123,7 +123,7 @@ class CoordinatorApp:
             settings.policy(),
             period_ms=settings.plan_every_ms,
         )
-        self._forwarder = Forwarder(self.node.dial, "coordinator")
+        self._forwarder = Forwarder(self.node.dial, "coordinator", lambda: self._role.leader_address)
         self._address_probe = AddressProbe(self.store, self._pipeline, self._leadership, self.node.dial, clock)
         self._starts = NodeStarts(self.store, self._pipeline, self._leadership, self._identify, self.node.level, clock)
         self._http: HttpServer | None = None

@@ -81,6 +81,7 @@ class Gateway:
             # the router share that bound, but both may exceed it in the same moment.
             unsent_bytes_max=2 * settings.node_bytes_max + settings.node_bytes_max // 4 + MESSAGE_BYTES_MAX,
             keepalive_ms=settings.keepalive_ms,
+            suspect_ms=settings.node_silence_ms,
             tls=client_tls(self._tls),
             report=lambda text: log.warning("link closed", reason=text),
         )
@@ -204,6 +205,7 @@ class Gateway:
         self._supervisor.spawn("health", follow_readiness(self._server, self._server.services, self.core.readiness))
         self._supervisor.spawn("coordinators", self._coordinators.run())
         self._supervisor.spawn("figures", self._figures.run(), critical=False)
+        self._supervisor.spawn("partitions", self.core.detect_partitions(self._server.report_cut_off))
         self._supervisor.spawn("cluster", self._follow())
         if self._settings.shared_port is not None:
             self._supervisor.spawn("shared port", self._share(self._settings.shared_port))

@@ -1,6 +1,6 @@
 """Calls of faces and mirrors to the coordinators. Any coordinator will do: followers forward calls to the leader.
 
-These calls must be idempotent, because they are retried after a broken connection.
+These calls must be idempotent, because they are retried after a broken or silent connection.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ from typing import Any
 
 from flotta_cluster.errors import ConnectionLost, NotLeader, Unavailable, Unfinished
 from flotta_runtime.clock import Clock
+from flotta_runtime.connection_check import unless_silent
 from flotta_runtime.rpc.coordinator_link import CoordinatorLink, NotServed
 from flotta_runtime.rpc.server import Channel, Dial
 from flotta_runtime.security.requested_by import REQUESTED_BY
@@ -39,7 +40,8 @@ class CoordinatorChannels:
         REQUESTED_BY.set(self._client())
 
         async def send(channel: Channel, timeout_s: float) -> Any:
-            return await getattr(stub(channel.grpc), method)(request, timeout=timeout_s, metadata=channel.metadata)
+            call = getattr(stub(channel.grpc), method)(request, timeout=timeout_s, metadata=channel.metadata)
+            return await unless_silent(call, channel.grpc, lambda: len(self._link.in_order()) > 1)
 
         def left_s() -> float:
             return (deadline_ms - self._clock.monotonic_ms()) / 1000

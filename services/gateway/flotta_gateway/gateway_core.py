@@ -3,6 +3,7 @@ network and random numbers are given to them."""
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial
 
@@ -20,6 +21,7 @@ from flotta_runtime.security.credentials import Credentials
 
 from flotta_gateway.coordinators import CoordinatorChannels
 from flotta_gateway.core.deadlines import DeadlineLimits
+from flotta_gateway.core.partition import CHECK_MS
 from flotta_gateway.dispatch.attempt_failures import NO_SHARDS
 from flotta_gateway.dispatch.call import CallObserver, RateLimiter, Traces
 from flotta_gateway.dispatch.dispatcher import Dispatcher
@@ -69,7 +71,7 @@ class GatewayCore:
         router: PlainRouter | None = None,
         dial_source: Dial | None = None,
     ) -> None:
-        self._supervisor = supervisor
+        self._supervisor, self._clock = supervisor, clock
         self._cluster_id = ""  # in the greeting to storage nodes
         self.credentials = credentials or Credentials(clock)
         self._follow = partial(follow_credentials, self.credentials, settings.coordinators, dial)
@@ -141,6 +143,15 @@ class GatewayCore:
         self._supervisor.spawn("map refresh", self.maps.refresh())
         if self.mirrors is not None:
             self._supervisor.spawn("mirrors", self.mirrors.run())
+
+    async def detect_partitions(self, publish: Callable[[str], None]) -> None:
+        """Runs until cancelled. `publish` gets the text for health checks."""
+        partition = self.dispatcher.partition
+        while True:
+            await asyncio.sleep(CHECK_MS / 1000)
+            unreachable = {link.address: link.is_silent for link in self.links.links() if not link.is_up}
+            partition.update(unreachable, self.maps.current, self._clock.monotonic_ms())
+            publish(partition.report)
 
     async def _watch(self) -> None:
         await self.credentials.known()

@@ -136,8 +136,13 @@ class GatewaySettings(TracedSettings, SignedTokenSettings, MirrorSettings):
     )
     keepalive_ms: DurationMs = Field(
         default=2_000,
-        description="A connection to a storage node is pinged after this time without traffic. It is closed if no "
-        "answer comes within the same time.",
+        description="A connection to a storage node is closed after twice this time without traffic, despite a ping.",
+    )
+    node_silence_ms: DurationMs = Field(
+        default=750,
+        le=3_600_000,
+        description="After this time without traffic from a storage node, despite a ping, its requests are retried at "
+        "other replicas. Keep it above twice the round-trip time.",
     )
     connect_timeout_ms: DurationMs = Field(
         default=1_000, description="A storage node counts as unreachable if connecting to it takes longer."

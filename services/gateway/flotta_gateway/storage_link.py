@@ -11,6 +11,7 @@ Invariants:
   without requests takes one of any size.
 - Requests wait for the first connection. If it fails, or any connection ends, requests are refused at once until the
   link has connected again.
+- A silent node gets no new requests. Those that may be retried are given up at once; the others wait for their reply.
 - A node that is being shut down says so. It gets no new requests, and the link waits for its answers.
 """
 
@@ -52,6 +53,7 @@ class Attempt(Generic[OwnerT]):
     number: int  # unique on this gateway
     payload: bytes  # the serialised request; empty once it is in a frame
     owner: OwnerT
+    is_repeatable: bool = False
     size: int = 0
     dropped: bool = False  # no caller waits for it any more
 
@@ -85,6 +87,7 @@ class LinkEvents(Protocol[OwnerT]):
 class _LinkState(enum.Enum):
     CONNECTING = "connecting"
     UP = "up"
+    SILENT = "silent"
     LEAVING = "leaving"
     DOWN = "down"
     CLOSED = "closed"
@@ -123,6 +126,7 @@ class StorageLink(Generic[OwnerT]):
         self._bytes = 0
         self._got_reply = False
         self._log = get_logger("gateway.link", node=address)
+        self.is_silent = False  # until the node answers again, also on a later connection
         self.frames_sent = 0
         self.requests_sent = 0
 
@@ -205,17 +209,26 @@ class StorageLink(Generic[OwnerT]):
             self._end_routed()
             self._state = _LinkState.CLOSED
             self._why_down = "the gateway has closed this connection"
-            self._fail_all()
+            self._fail(list(self._waiting.values()))
 
     # Called by the connection
 
     def up(self, greeting: bytes) -> None:
-        self._state = _LinkState.UP
+        self._state, self.is_silent = _LinkState.UP, False
         self._log.info("storage node connected")
         if self._connection is not None:
             self._routed = self._connection
             self._router.add_link(self._connection, self.address)
             self._links.wake(self._connection)  # for requests that came before
+
+    def set_silent(self, is_silent: bool) -> None:
+        if self._state is _LinkState.SILENT and not is_silent:
+            self.up(b"")
+        elif self._state is _LinkState.UP and is_silent and self._routed is not None:
+            self._log.warning("storage node is silent")
+            self._state, self.is_silent, self._why_down = _LinkState.SILENT, True, "it does not answer pings"
+            self._router.suspect_link(self._routed)
+            self._fail([attempt for attempt in self._waiting.values() if attempt.is_repeatable])
 
     def frame(self, data: bytes) -> None:
         """Take replies. Some may answer attempts that were forgotten."""
@@ -306,7 +319,7 @@ class StorageLink(Generic[OwnerT]):
             self._log.warning("storage node disconnected", reason=why)
         self._state = _LinkState.DOWN
         self._why_down = why
-        self._fail_all()
+        self._fail(list(self._waiting.values()))
 
     def _end_routed(self) -> bool:
         """Take the connection from the native router, and keep its counts. Returns whether the node has ever answered
@@ -317,9 +330,10 @@ class StorageLink(Generic[OwnerT]):
         routed, self._routed = self._routed, None
         return self._router.remove_link(routed)
 
-    def _fail_all(self) -> None:
-        sent = list(self._waiting.values())
-        self._waiting.clear()
+    def _fail(self, sent: Sequence[Attempt[OwnerT]]) -> None:
+        """Give up these sent attempts, and all unsent ones."""
+        for attempt in sent:
+            del self._waiting[attempt.number]
         self._bytes -= sum(attempt.size for attempt in sent)
         if sent:
             self._events.unanswered(self.address, Unanswered(sent, Reason.LOST, self._why()))

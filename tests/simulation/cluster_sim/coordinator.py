@@ -142,7 +142,8 @@ class CoordinatorNode(ClusterNode):
         caretaker = Caretaker(store, pipeline, leadership, clock, settings.policy(), period_ms=settings.plan_every_ms)
         member = CoordinatorMember(
             self.members, role, group, store, pipeline, leadership, caretaker, watchers,
-            Forwarder(self.dial(), "coordinator"), messages, clock, WaitLimits(), lambda: LEVEL,
+            Forwarder(self.dial(), "coordinator", lambda: role.leader_address),
+            messages, clock, WaitLimits(), lambda: LEVEL,
         )  # fmt: skip
         add = coordinator_pb2_grpc.add_CoordinatorServicer_to_server
         add(service.CoordinatorService(member), self.server)

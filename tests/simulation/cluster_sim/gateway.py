@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Any
 
+import grpc
+from flotta_cluster.health.health_call import CHECK, CUT_OFF, SERVING
 from flotta_embedded.testing.checkers import SafetyViolation
 from flotta_embedded.testing.cluster_node import ClusterNode, supervised
 from flotta_embedded.testing.loop import SimLoop
@@ -17,6 +19,7 @@ from flotta_proto.flotta.gateways_pb2 import Gateway
 from flotta_runtime.rpc.map_watch import MapWatch
 from flotta_runtime.rpc.server import Dial
 from flotta_runtime.security.credentials import Credentials
+from flotta_runtime.security.method_access import OpenService
 
 from cluster_sim.links import SimLinks
 from cluster_sim.plain import PlainWay
@@ -66,6 +69,20 @@ class GatewayProcess(ClusterNode):
         """Makes connections to the cluster that this one mirrors."""
         return self.dial(None)
 
+    async def _serve_health(self, core: GatewayCore) -> None:
+        trailers: dict[str, str] = {}
+
+        async def check(request: bytes, context: Any) -> bytes:
+            self.world.transcript.count("cut_off_reports", bool(trailers.get(CUT_OFF)))
+            context.set_trailing_metadata(trailers.items())
+            return SERVING
+
+        _, service, method = CHECK.split("/")
+        self.server.allow({service: OpenService()})
+        handler = grpc.unary_unary_rpc_method_handler(check, bytes, bytes)
+        self.server.add_registered_method_handlers(service, {method: handler})
+        await core.detect_partitions(lambda report: trailers.update({CUT_OFF: report}))
+
     async def main(self, loop: SimLoop) -> None:
         supervisor = await supervised("gateway", self)
         links = SimLinks(self.cluster.wires, self)
@@ -95,6 +112,7 @@ class GatewayProcess(ClusterNode):
         self.credentials = core.credentials
         self.mirrors = core.mirrors
         core.follow_map()
+        supervisor.spawn("partitions", self._serve_health(core))
         if core.mirrors is not None:
             own = Gateway(gateway_id=f"{self.name}-{self.incarnation}", address=self.address)
             supervisor.spawn("other gateways", core.other_gateways.follow(own, mirrors=core.mirrors), critical=False)

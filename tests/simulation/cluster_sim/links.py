@@ -16,6 +16,7 @@ from flotta_storage.requests.request_handler import RequestHandler
 
 LINK = "link"
 ACCEPTED = b"accepted"
+PING_S, PINGS_UNTIL_SILENT = 0.25, 3  # as with the default `node_silence_ms`
 
 
 class GatewayLink:
@@ -81,6 +82,19 @@ class SimLinks:
         self._process = process
         self._links: dict[int, _MadeLink] = {}
         self._number = 0
+        self._ping()
+
+    def _ping(self) -> None:
+        """Models the native pings without sending packets, which would be most of all events."""
+        reaches, own = self._wires.world.network.reaches, self._process.number
+        for number, link in list(self._links.items()):
+            if link.end is None:
+                del self._links[number]
+            elif link.is_up:
+                node = link.end.peer.owner
+                is_running = link.end.peer.open and not node.paused
+                link.pinged(is_answered=is_running and reaches(own, node.number) and reaches(node.number, own))
+        asyncio.get_running_loop().call_later(PING_S, self._ping)
 
     def connect(self, address: str, purpose: str, hello: bytes, owner: LinkOwner, timeout_ms: int) -> int:
         self._number += 1
@@ -89,44 +103,56 @@ class SimLinks:
         return self._number
 
     def wake(self, link: int) -> None:
-        self._links[link].wake()
+        if link in self._links:
+            self._links[link].wake()
 
     def close(self, link: int, reason: str) -> None:
-        self._links.pop(link).close(reason)
+        if link in self._links:
+            self._links.pop(link).close(reason)
 
 
 class _MadeLink:
     def __init__(self, end: End, owner: LinkOwner, timeout_ms: int) -> None:
-        self._end: End | None = end  # while it is there
+        self.end: End | None = end  # while it is there
         self._owner = owner
         self._loop = asyncio.get_running_loop()
         self._woken = False
+        self.is_up = False
+        self._unanswered = 0
         self._late = self._loop.call_later(timeout_ms / 1000, self.close, f"no connection within {timeout_ms} ms")
         end.on_message, end.on_end = self._message, self._down
 
     def wake(self) -> None:
-        if not self._woken and self._end is not None:
+        if not self._woken and self.end is not None:
             self._woken = True
             self._loop.call_soon(self._flush)
 
+    def pinged(self, *, is_answered: bool) -> None:
+        was_silent = self._unanswered >= PINGS_UNTIL_SILENT
+        self._unanswered = 0 if is_answered else self._unanswered + 1
+        if was_silent != (self._unanswered >= PINGS_UNTIL_SILENT):
+            self._owner.set_silent(not was_silent)
+
     def close(self, reason: str) -> None:
-        if self._end is not None:
-            self._end.close()
+        if self.end is not None:
+            self.end.close()
             self._down(reason)
 
     def _flush(self) -> None:
         self._woken = False
-        while self._end is not None and (frame := self._owner.next_frame()):
-            self._end.send(frame)
+        while self.end is not None and (frame := self._owner.next_frame()):
+            self.end.send(frame)
 
     def _message(self, data: bytes) -> None:
         if data == ACCEPTED:
             self._late.cancel()
+            self.is_up = True
             self._owner.up(b"")
         else:
+            self.pinged(is_answered=True)
             self._owner.frame(data)
 
     def _down(self, reason: str) -> None:
         self._late.cancel()
-        self._end = None
+        self.end = None
         self._owner.down("the connection was refused" if reason == REFUSED else reason)

@@ -204,6 +204,12 @@ class _Routed:
         if rest:
             self._owner.frame(rest)
 
+    def set_silent(self, is_silent: bool) -> None:
+        if is_silent:  # first, because the owner would use the router's own clock
+            self._way.router.suspect_link(self.number, self._way.now_us())
+            self._way.soon()
+        self._owner.set_silent(is_silent)
+
     def down(self, reason: str) -> None:
         self._way.router.lose_link(self.number, reason, self._way.now_us())
         self._way.soon()

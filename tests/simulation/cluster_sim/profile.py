@@ -62,6 +62,7 @@ class ClusterProfile:
     copy_every_ms: int = 1_000
     coordinators: int = 3
     slowdown: int = 1  # multiplies the periods of heartbeats and other background work of services
+    has_default_times: bool = False  # services use the default settings, not the short times of `settings.py`
     site: int = 0  # coordinators of a second cluster, which mirrors this one; 0: there is none
     lasting_fault: str = ""  # of the liveness phase; empty: there is no such phase
 

@@ -60,3 +60,8 @@ def storage_settings(
 
 def gateway_settings(coordinators: Sequence[str], **others: Any) -> GatewaySettings:
     return GatewaySettings(coordinators=coordinators, internal_token=TOKEN, attempt_ms=800, map_idle_ms=3_000, **others)
+
+
+def with_default_times(settings: Any) -> Any:
+    fields = type(settings).model_fields
+    return settings.model_copy(update={name: fields[name].default for name in fields if name.endswith("_ms")})

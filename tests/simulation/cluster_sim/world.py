@@ -56,7 +56,13 @@ from cluster_sim.profile import ClusterProfile
 from cluster_sim.reshaped import check_versions
 from cluster_sim.rest import unsettled
 from cluster_sim.scans import ScanClient
-from cluster_sim.settings import coordinator_settings, gateway_settings, peers_named, storage_settings
+from cluster_sim.settings import (
+    coordinator_settings,
+    gateway_settings,
+    peers_named,
+    storage_settings,
+    with_default_times,
+)
 from cluster_sim.site import MirrorSite, site_numbers
 from cluster_sim.splits import check_indexes, slow_pruning
 from cluster_sim.storage import StorageProcess
@@ -105,6 +111,8 @@ class Cluster:
             for n in storages
         ]
         self.gateways = [GatewayProcess(self, n, f"gateway-{n}", gateway_settings(known)) for n in gateways]
+        for node in (*self.coordinators, *self.storages, *self.gateways) if profile.has_default_times else ():
+            node.settings = with_default_times(node.settings)
         self.map_rules, self.shard_rules, self.views = MapRules(self), ShardRules(self), Views(self)
         self.coordination.on_applied = self.map_rules.applied
         self.observer.on_applied = self.shard_rules.applied

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from flotta_embedded.testing.checkers import LivenessViolation
@@ -21,7 +21,6 @@ class _Fault:
     processes: Sequence[ClientProcess]
     until_us: float
     lag_until_us: float
-    may_fail: Callable[[Operation], bool]
     charged: set[str] = field(default_factory=set)  # the callers that have lost their one call
 
 
@@ -30,20 +29,18 @@ class Costs:
         self._world = world
         self._faults: list[_Fault] = []
 
-    def allow(
-        self, processes: Sequence[ClientProcess], for_s: float, lag_s: float, may_fail: Callable[[Operation], bool]
-    ) -> None:
-        """A fault begins, and lasts `for_s`. It may cost each caller one call for which `may_fail` is true, and stall
+    def allow(self, processes: Sequence[ClientProcess], for_s: float, lag_s: float) -> None:
+        """A fault begins, and lasts `for_s`. It may cost each caller one write without a request id, and stall
         watches for `lag_s` from now."""
         now_us = self._world.scheduler.now_us
         until_us, lag_until_us = now_us + (for_s + LINGERING_S) * US_PER_S, now_us + (lag_s + LAG_S) * US_PER_S
-        self._faults.append(_Fault(processes, until_us, lag_until_us, may_fail))
+        self._faults.append(_Fault(processes, until_us, lag_until_us))
 
     def charge(self, process: ClientProcess, failed: Operation) -> None:
         self._world.transcript.count("calls_lost")
         for fault in self._faults:
             is_hit = process in fault.processes and failed.called_us <= fault.until_us
-            if is_hit and fault.may_fail(failed) and failed.caller not in fault.charged:
+            if is_hit and not failed.is_repeatable and failed.caller not in fault.charged:
                 fault.charged.add(failed.caller)
                 return
         raise LivenessViolation(f"no fault explains the failure of {failed}")

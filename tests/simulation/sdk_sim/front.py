@@ -58,10 +58,13 @@ class Front:
         self.knows_pipelines = True
         self.is_leaving = False
         self.is_listening = True
+        self.is_unplugged = False
         self.refuses_next = False  # the next stream gets REFUSED_STREAM
 
     def accept(self, tcp: Tcp, client: Any) -> None:
-        if self.process.loop is not None and self.is_listening:
+        if self.is_unplugged:
+            tcp.is_forgotten = True
+        elif self.process.loop is not None and self.is_listening:
             Session(self, tcp, client)
         elif self.process.powered:
             self.gateway.world.scheduler.after(1_000, tcp.reset)
@@ -74,6 +77,11 @@ class Front:
         end = SimChannel(self.gateway.cluster.wires, self.process, self.address, None).open(path, *request)
         end.on_message, end.on_end = take, lambda reason: take(("broken",))
         return end.close
+
+    def unplug(self) -> None:
+        self.is_unplugged = True
+        for session in self.sessions:
+            session.tcp.is_forgotten = True
 
     def leave(self) -> None:
         """The first step of a graceful stop: announce it on all pipelines."""
@@ -99,7 +107,7 @@ class Session:
         self.client = client
         self.streams: dict[int, ServerStream] = {}
         self.h2 = H2Connection(H2Configuration(client_side=False, header_encoding="latin-1"))
-        self._tcp = tcp
+        self.tcp = tcp
         self._loop = front.process.loop
         self._last_id: int | None = None  # of its GOAWAY
         self._is_flushing = False
@@ -112,20 +120,20 @@ class Session:
     def abandoned(self, *, silently: bool) -> None:
         """The process is dead. It calls this for all its `ends`."""
         self._close()
-        self._tcp.is_forgotten |= silently
-        self._tcp.reset()
+        self.tcp.is_forgotten |= silently
+        self.tcp.reset()
 
     def go_away(self, last_id: int) -> None:
         """h2 would send nothing after its own GOAWAY, so the frame bypasses it."""
         if self._last_id is None:
             self._last_id = last_id
             self.front.transcript.count("goaways")
-            self.front.transcript.note(self._tcp.name, f"GOAWAY, last stream {last_id}")
-            self._tcp.reply(self.h2.data_to_send() + GoAwayFrame(last_stream_id=last_id).serialize())
+            self.front.transcript.note(self.tcp.name, f"GOAWAY, last stream {last_id}")
+            self.tcp.reply(self.h2.data_to_send() + GoAwayFrame(last_stream_id=last_id).serialize())
 
     def reset(self, number: int, code: ErrorCodes) -> None:
         if number in self.streams:
-            self.front.transcript.note(self._tcp.name, f"stream {number} is reset with {code.name}")
+            self.front.transcript.note(self.tcp.name, f"stream {number} is reset with {code.name}")
             self.h2.reset_stream(number, code)
             self.forget(number)
 
@@ -146,9 +154,9 @@ class Session:
         if self not in self.front.sessions:
             return
         if data := self.h2.data_to_send():
-            self._tcp.reply(data)
+            self.tcp.reply(data)
         if self._last_id is not None and not self.streams:
-            self._tcp.reply(b"")
+            self.tcp.reply(b"")
             self._close()
 
     def _close(self) -> None:
@@ -164,7 +172,7 @@ class Session:
         try:
             received = self.h2.receive_data(data)
         except ProtocolError as error:
-            raise SafetyViolation(f"{self._tcp.name} broke HTTP/2: {error!r}") from error
+            raise SafetyViolation(f"{self.tcp.name} broke HTTP/2: {error!r}") from error
         cancelled = {event.stream_id for event in received if isinstance(event, events.StreamReset)}
         for event in received:
             if isinstance(event, events.DataReceived):
@@ -182,7 +190,7 @@ class Session:
             self.streams[event.stream_id].end_requests()
         elif isinstance(event, events.DataReceived) and (server_stream := self.streams.get(event.stream_id)):
             if self.front.profile.is_proxy and server_stream.received_bytes + len(event.data) > STREAM_BYTES_MAX:
-                raise LivenessViolation(f"{self._tcp.name} sent more on stream {event.stream_id} than a proxy allows")
+                raise LivenessViolation(f"{self.tcp.name} sent more on stream {event.stream_id} than a proxy allows")
             server_stream.receive(event.data)
 
     def _open(self, number: int, headers: dict[str, str]) -> None:

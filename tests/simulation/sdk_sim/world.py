@@ -22,17 +22,18 @@ from shard_sim.world import RunResult
 
 from sdk_sim.costs import Costs
 from sdk_sim.front import Front, FrontProfile
-from sdk_sim.history import Operation, SdkHistory
+from sdk_sim.history import SdkHistory
 from sdk_sim.process import ClientProcess, simulated_sdk
-from sdk_sim.programs import PATIENT_S, Program
+from sdk_sim.programs import Program
 from sdk_sim.tcp import PathProfile
 
 PROCESSES = 2
 NAMESPACE = "locks"
 CHECK_MS = 250
 RUN_S, LONG_RUN_S = 80, 200  # the second outlasts the pause after a gateway without pipelines
-PING_S = 16  # until the SDK gives up a silent connection
+PING_S = 4  # until a watch leaves a silent connection
 WATCH_S = 31  # until the SDK or the gateway gives up a silent watch
+CUT_OFF_S = 8  # until a gateway without storage ends its watches
 SEARCH_S = 5  # for a watch to find another gateway
 LEASE_S = 10
 RESET_S = 5  # a connection that has not carried its last bytes by then is reset while it is idle
@@ -56,14 +57,6 @@ def _draw_path(rng: random.Random) -> PathProfile:
         buffer_bytes=rng.choice((30_000, 1 << 20)),
         nat_idle_s=rng.choice((35, 3_600)),
     )
-
-
-def _is_unrepeatable(operation: Operation) -> bool:
-    return not operation.is_repeatable
-
-
-def _cannot_outlast_a_ping(operation: Operation) -> bool:
-    return not operation.is_repeatable or operation.timeout_s < PATIENT_S
 
 
 class SdkWorld:
@@ -155,12 +148,10 @@ class SdkWorld:
         self._world.transcript.count(fault)
         self._world.transcript.note("faults", f"{fault}: {where}, {for_s:.3f} s")
 
-    def _allow(
-        self, processes: Sequence[ClientProcess], for_s: float, lag_s: float, may_fail: Callable[[Operation], bool]
-    ) -> None:
+    def _allow(self, processes: Sequence[ClientProcess], for_s: float, lag_s: float) -> None:
         """No single fault may cost a lock. Two within one lease may."""
         now_us = self._world.scheduler.now_us
-        self._costs.allow(processes, for_s, lag_s + SEARCH_S, may_fail)
+        self._costs.allow(processes, for_s, lag_s + SEARCH_S)
         for process in self._processes if now_us - self._last_fault_us < LEASE_S * US_PER_S else ():
             self._locks.excuse(process, NAMESPACE, now_us + LEASE_S * US_PER_S)
         self._last_fault_us = now_us + int(for_s * US_PER_S)
@@ -175,7 +166,7 @@ class SdkWorld:
         connections, rng = program.process.connections(), program.process.rng
         connections = rng.choice((connections, rng.sample(connections, min(1, len(connections)))))
         self._note("connections_forgotten", " ".join(tcp.name for tcp in connections))
-        self._allow([program.process], 0, PING_S, _cannot_outlast_a_ping)
+        self._allow([program.process], 0, PING_S)
         for tcp in connections:
             tcp.is_forgotten = True
 
@@ -187,7 +178,7 @@ class SdkWorld:
             connections = [tcp for tcp in process.connections() if rng.random() < 0.7]
             for tcp in connections:
                 tcp.reset_after_bytes = rng.randint(1, rng.choice((200, 500, 100_000)))
-                self._costs.allow([process], RESET_S, RESET_S, _is_unrepeatable)
+                self._costs.allow([process], RESET_S, RESET_S)
             await asyncio.sleep(RESET_S)
             for tcp in connections:
                 tcp.reset()
@@ -197,17 +188,14 @@ class SdkWorld:
         self._note("refusing_periods", front.address, for_s)
         for _ in range(int(for_s / 2) + 1):
             front.refuses_next = True
-            self._costs.allow(self._processes, 2, 2, _is_unrepeatable)
+            self._costs.allow(self._processes, 2, 2)
             await asyncio.sleep(2)
         front.refuses_next = False
 
     async def _freeze(self, program: Program, front: Front, for_s: float) -> None:
         """A gateway hangs. A proxy in front of it still answers pings."""
         self._note("pings_for_the_dead" if front.profile.is_proxy else "gateways_frozen", front.address, for_s)
-        if front.profile.is_proxy:
-            self._allow(self._processes, for_s, min(for_s, WATCH_S), lambda operation: True)
-        else:
-            self._allow(self._processes, for_s, min(for_s, PING_S), _cannot_outlast_a_ping)
+        self._allow(self._processes, for_s, min(for_s, WATCH_S if front.profile.is_proxy else PING_S))
         front.gateway.pause()
         await asyncio.sleep(for_s)
         front.gateway.resume()
@@ -216,7 +204,7 @@ class SdkWorld:
     async def _cut_off(self, program: Program, front: Front, for_s: float) -> None:
         """A gateway answers its clients, but reaches no storage node."""
         self._note("gateways_cut_off", front.address, for_s)
-        self._allow(self._processes, for_s, min(for_s + SEARCH_S, WATCH_S), lambda operation: True)
+        self._allow(self._processes, for_s, min(for_s + SEARCH_S, CUT_OFF_S))
         for storage in self._cluster.storages:
             self._world.network.part(front.gateway.number, storage.number)
         await asyncio.sleep(for_s)
@@ -226,7 +214,7 @@ class SdkWorld:
     async def _stop(self, program: Program, front: Front, for_s: float) -> None:
         """A graceful stop. A request may cross the end of its pipeline."""
         self._note("gateways_stopped", front.address, for_s)
-        self._allow(self._processes, for_s + 3, 3, _is_unrepeatable)
+        self._allow(self._processes, for_s + 3, 3)
         front.leave()
         await asyncio.sleep(self._rng.random())
         front.drain()
@@ -236,7 +224,7 @@ class SdkWorld:
     async def _crash(self, program: Program, front: Front, for_s: float) -> None:
         power = self._rng.random() < 0.5
         self._note("gateways_crashed", front.address, for_s)
-        self._allow(self._processes, for_s, PING_S * power, _cannot_outlast_a_ping if power else _is_unrepeatable)
+        self._allow(self._processes, for_s, PING_S * power)
         await self._restart(front, for_s, power=power)
 
     async def _restart(self, front: Front, after_s: float, *, power: bool) -> None:

@@ -6,22 +6,20 @@ from types import SimpleNamespace
 import pytest
 from flotta.transport import wire
 from flotta.transport.calls import Kind
-from flotta.transport.core import TICK_S
+from flotta.transport.liveness import TICK_S
 from flotta.transport.status import Code
 from http2_peer import Wired
 
 
 @pytest.mark.parametrize("kind", list(Kind))
-def test_a_silent_server_gets_a_ping_after_10_s_and_is_given_up_after_15_s(kind):
+def test_a_silent_server_gets_one_ping_and_is_given_up_after_15_s(kind):
     wired = Wired(kind)
     call, _ = wired.start(timeout_s=60)
-    begun_s, sent_s = wired.now_s, []
+    begun_s = wired.now_s
     while not wired.core.ended and wired.now_s < begun_s + 60:
         wired.now_s += TICK_S
-        if data := wired.output():
-            wired.peer.receive(data)
-            sent_s.append(wired.now_s - begun_s)
-    assert (sent_s, wired.peer.pings, wired.now_s - begun_s) == ([10], 1, 15)
+        wired.peer.receive(wired.output())
+    assert (wired.peer.pings, round(wired.now_s - begun_s)) == (1, 15)
     failure = wired.core.abandon(call, wired.now_s)
     assert (str(failure), failure.was_sent) == ("UNAVAILABLE: the server does not answer", True)
 
@@ -30,7 +28,7 @@ def test_a_quiet_stream_lives_as_long_as_pings_are_answered():
     wired = Wired(Kind.STREAM)
     wired.start()
     wired.wait(100)
-    assert wired.peer.pings == 10
+    assert (wired.peer.pings, wired.peer.health_checks) == (50, 1)
     assert wired.core.is_usable()
 
 
@@ -80,8 +78,9 @@ def test_the_time_of_a_long_call_is_not_idle_time():
 def test_a_timeout_retires_the_connection_although_a_proxy_answers_pings():
     wired = Wired(Kind.ALONE)
     (first, _), (second, stream) = wired.start(), wired.start()
+    wired.peer.health_trailers = None
     wired.wait(10)
-    assert wired.peer.pings == 1
+    assert wired.peer.pings
     failure = wired.give_up(first)
     assert (failure.code, failure.was_sent, failure.others_answered) == (Code.DEADLINE_EXCEEDED, True, False)
     assert wired.core.is_unresponsive and not wired.core.is_usable()

@@ -205,3 +205,18 @@ async def test_a_link_that_ends_for_good_says_so(setup: Setup) -> None:
     assert link in setup.hub.closed and setup.lost_for["a"][0] is Reason.LOST
     refused = setup.submit("late")
     assert refused is not None and "closed this connection" in refused.message
+
+
+async def test_silence_gives_up_only_requests_that_can_be_retried(setup: Setup) -> None:
+    link = await setup.up()
+    without_id, with_id = setup.attempt("without id"), setup.attempt("with id")
+    with_id.is_repeatable = True
+    with setup.turns:
+        setup.link.submit([without_id, with_id])
+    setup.link.set_silent(True)
+    assert setup.lost_for == {"with id": (Reason.LOST, "storage node node:1: it does not answer pings")}
+    assert setup.submit("new").reason is Reason.NOT_SENT
+    setup.link.set_silent(False)
+    await setup.answer(link, without_id.number, with_id.number)
+    assert setup.answered == ["without id"]
+    assert setup.submit("later") is None and len(setup.hub.connects) == 1

@@ -264,6 +264,42 @@ def test_a_peer_that_answers_pings_stays_and_pings_are_answered() -> None:
         assert client.frames(peer.link, 1) == [b"here"]
 
 
+def test_silence_is_reported_and_revoked_without_closing_the_link() -> None:
+    client = End(native.LinkHub(suspect_ms=30, keepalive_ms=PATIENCE_MS))
+    peer = HalfOpen(client)
+
+    def reports(count):
+        while len(seen := [event[2] for event in client.events if event[0] == native.LINK_SILENT]) < count:
+            assert select.select([client.hub.notify_fd()], [], [], PATIENCE_S)[0]
+            client.events += client.hub.poll()
+        return seen[:count]
+
+    with peer.socket:
+        assert reports(1) == [True]
+        peer.socket.sendall(framed(DATA, b"back"))
+        assert reports(2) == [True, False]
+        assert client.frames(peer.link, 1) == [b"back"]
+
+
+def test_a_slowly_arriving_frame_earns_pongs() -> None:
+    peer = HalfOpen(client := End(native.LinkHub(keepalive_ms=PATIENCE_MS)))
+    with peer.socket:
+        for byte in framed(DATA, bytes(1_000))[:-1]:
+            peer.socket.sendall(bytes([byte]))
+            if select.select([peer.socket], [], [], 0.02)[0]:
+                break
+        assert peer.read(5) == framed(PONG)
+    client.hub.shut_down()
+
+
+def test_a_link_that_applies_backpressure_sends_pongs() -> None:
+    peer = HalfOpen(client := End(native.LinkHub(unread_bytes_max=10, keepalive_ms=PATIENCE_MS)))
+    with peer.socket:
+        peer.socket.sendall(framed(DATA, bytes(100)))
+        assert peer.read(10) == 2 * framed(PONG)
+    client.hub.shut_down()
+
+
 def test_a_peer_that_takes_nothing_is_given_up() -> None:
     # The peer must not fall silent before the socket is full, so little happens between the handshake and its PONGs.
     frame = bytes(16 << 20)

@@ -67,15 +67,19 @@ class AsyncChannels:
         return self._closed.is_set()
 
     async def call(
-        self, address: str, call: Rpc, share: float = 1.0, before_sending: Callable[[], None] | None = None
+        self,
+        address: str,
+        call: Rpc,
+        reach_s: Callable[[float], float] = float,
+        before_sending: Callable[[], None] | None = None,
     ) -> Rpc:
-        """The attempt that has a reply. `share`: the part of the call's time that connecting may take."""
+        """The attempt that has a reply. `reach_s`: how long connecting may take, given the time that is left."""
         if len(call.message) > MESSAGE_BYTES_MAX:
             raise too_long(len(call.message), MESSAGE_BYTES_MAX)
         resends = 0
         while True:
             connection = self._usable(address, call.kind) or await self._connect(
-                address, call.kind, (call.deadline_s - time.monotonic()) * share
+                address, call.kind, reach_s(call.deadline_s - time.monotonic())
             )
             if before_sending is not None:
                 before_sending()
@@ -87,7 +91,12 @@ class AsyncChannels:
                 self._give_up(connection, call)
                 raise
             failure = self._give_up(connection, call)
-            if failure.was_sent or failure.code is not Code.UNAVAILABLE or resends == RESENDS_MAX:
+            if (
+                failure.was_sent
+                or failure.is_failover
+                or failure.code is not Code.UNAVAILABLE
+                or resends == RESENDS_MAX
+            ):
                 raise failure
             call, resends = call.again(), resends + 1
 
@@ -126,7 +135,7 @@ class AsyncChannels:
         failure = call.failure or connection.cancel(call)
         if connection.core.is_unresponsive:  # what has silenced it has probably silenced the others
             connection.core.is_unresponsive = False
-            self._retire(Kind.SHORT, Kind.ALONE)
+            self.retire(Kind.SHORT, Kind.ALONE, Kind.WAITING)
         return failure
 
     def _usable(self, address: str, kind: Kind) -> AsyncConnection | None:
@@ -174,7 +183,8 @@ class AsyncChannels:
             dialing.valid_until_s = time.monotonic() + REDIAL_S if pool.failure else 0.0
             dialing.done.set()
 
-    def _retire(self, *kinds: Kind) -> None:
+    def retire(self, *kinds: Kind) -> None:
+        """Give new calls of these kinds new connections."""
         for (_, kind), pool in list(self._pools.items()):
             for connection in pool.connections.copy() if kind in kinds else ():
                 connection.retire()
@@ -190,7 +200,7 @@ class AsyncChannels:
         except TlsError as error:
             _LOG.error("the replaced TLS files cannot be used; keeping the old ones: %s", error)
         if (generation := tls.generation) != self._generation:  # another client may have refreshed the same files
-            self._retire(*Kind)
+            self.retire(*Kind)
             self._generation = generation
 
 

@@ -22,7 +22,7 @@ import weakref
 from collections.abc import Callable
 
 from flotta.transport.calls import Kind, Rpc
-from flotta.transport.core import TICK_S
+from flotta.transport.liveness import TICK_S
 from flotta.transport.wire import BaseConnection, Job, Wire
 
 

@@ -1,4 +1,4 @@
-"""Requests through gateways: to one at a time, and to the next one when that one does not answer or will stop.
+"""Requests through gateways: to one at a time, and to the next one when that one is silent, cut off or stopping.
 
 `call` makes the message, and `exchange` chooses the gateway and decides whether to retry. `channels` sends each
 attempt.
@@ -7,6 +7,7 @@ attempt.
 from __future__ import annotations
 
 import math
+import time
 from collections.abc import Sequence
 from functools import partial
 from itertools import pairwise
@@ -33,6 +34,9 @@ from flotta.transport.methods import HEALTH, Method, service
 from flotta.transport.pipeline import CALL_BYTES_MAX
 from flotta.transport.status import Code, RpcError
 
+REACH_S = 1.5  # then the next gateway is tried, while connecting continues in the background
+FAILOVER_REACH_S = 0.25  # the same soon after a failover: calls have lost time, and the next gateway may be dead too
+FAILOVER_LASTS_S = 5.0
 _METHODS: dict[type[Request], str] = {pb.GetRequest: "Get", pb.PutRequest: "Put", pb.DeleteRequest: "Delete"}
 _DEFAULT_TABLE = service(pb, "KvGateway") | service(kv_pb2, "Kv")
 _NAMED_TABLE = service(kv_tables_pb2, "Kv", "tables")
@@ -47,6 +51,7 @@ class AsyncGateways:
         self._channels = AsyncChannels(tls)
         self.rest, self.close = self._channels.rest, self._channels.close
         self._address, self._successors = addresses[0], dict(pairwise([*dict.fromkeys(addresses), addresses[0]]))
+        self._failover_s = -math.inf
         self.queues: dict[Any, Any] = {}  # of `turns`
         self.expiries: dict[object, int] = {}  # of `update`
         self.hot_keys: dict[object, int] = {}  # of `reservations`: how long to reserve each
@@ -120,21 +125,27 @@ class AsyncGateways:
         kind = Kind.WAITING if waits else Kind.ALONE if len(data) > CALL_BYTES_MAX else Kind.SHORT
         lane, metadata = "" if table == DEFAULT_TABLE else table, metadata + trace
         check_age = partial(_check_age, requests, attempts)
+        is_safe, failovers = safe and all(map(is_repeatable, requests)), 0
         while True:
             if len(self._addresses) > 1 and self._channels.must_leave(self._address):
                 self.turn_from(self._address)
             address = self._address
             body = data + retry_fields if attempts.in_doubt else data
             call = Rpc(kind, method.path, body, attempts.deadline_s, shown(self._token), metadata, lane)
+            call.may_fail_over = is_safe and failovers <= len(self._addresses)
             try:
-                # Connecting to each gateway gets a part of the time, so that the last one has its turn. A gateway that
-                # is reached, and then does not answer, may use up the rest.
-                call = await self._channels.call(address, call, 1 / len(self._addresses), check_age)
+                call = await self._channels.call(address, call, self._reach_s, check_age)
                 reply = method.parse(call.reply or b"")
-                if len(self._addresses) > 1 and _may_be_cut_off(reply):
+                if isinstance(status := getattr(reply, "status", None), pb.Status) and status.cut_off:
+                    self._channels.retire(kind)  # behind a load balancer, a new connection may reach another gateway
+                    self.turn_from(address, is_failover=True)
+                    if await self.rest(attempts):
+                        continue
+                elif len(self._addresses) > 1 and _may_be_cut_off(reply):
                     self.turn_from(address)
                 return reply
             except RpcError as error:
+                failovers += error.is_failover
                 is_refused = error.code is Code.UNAUTHENTICATED and isinstance(self._token, TokenFile)
                 if is_refused and cast("TokenFile", self._token).is_new() and await self.rest(attempts):
                     continue  # nothing was done, and the gateway may know the token soon
@@ -142,14 +153,14 @@ class AsyncGateways:
                     kind_of_error = OutcomeUnknownError if error.was_sent or attempts.in_doubt else UnavailableError
                     raise kind_of_error(CLOSED) from error
                 if error.code in UNANSWERED and not error.others_answered:
-                    self.turn_from(address)
+                    self.turn_from(address, is_failover=error.is_failover)
                 if error.code in LOST and not error.was_sent:
                     if await self.rest(attempts):
                         continue
                     raise self._not_reached(address, error, attempts.in_doubt) from None
                 if not error.was_sent and not attempts.in_doubt:
                     raise UnavailableError(f"the gateway at {address} did not accept the request in time") from error
-                if not (safe and all(map(is_repeatable, requests)) and error.code in LOST):
+                if not (is_safe and error.code in LOST):
                     if (attempts.in_doubt or outlasts_overload) and is_overload(error) and await self.rest(attempts):
                         continue  # only an answer ends the doubt
                     raise_transport(error, address, later=method.feature, in_doubt=attempts.in_doubt, changes=changes)
@@ -163,17 +174,27 @@ class AsyncGateways:
         while True:
             address = self._address
             call = Rpc(Kind.STREAM, method.path, message.SerializeToString(), math.inf, shown(self._token))
+            call.may_fail_over = True
             try:
-                return address, await self._channels.stream(address, call, self.share_s(attempts))
+                return address, await self._channels.stream(address, call, self._reach_s(attempts.left_s()))
             except RpcError as error:
                 self.turn_from(address)
                 if not await self.rest(attempts):
                     raise self._not_reached(address, error, False) from None
 
-    def turn_from(self, address: str) -> None:
+    def turn_from(self, address: str, *, is_failover: bool = False) -> None:
         """Use the next gateway, unless another call has turned from this one already."""
         if self._address == address:
             self._address = self._successors[address]
+        if is_failover:
+            self._failover_s = time.monotonic()
+
+    def _reach_s(self, left_s: float) -> float:
+        """The time for connecting to one gateway, so that the last one has its turn."""
+        if len(self._addresses) == 1:
+            return left_s
+        is_urgent = time.monotonic() - self._failover_s < FAILOVER_LASTS_S
+        return min(left_s / len(self._addresses), FAILOVER_REACH_S if is_urgent else REACH_S)
 
     def share_s(self, attempts: Attempts) -> float:
         """The part of the time that each gateway gets."""

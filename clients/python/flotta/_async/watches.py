@@ -229,8 +229,8 @@ class AsyncWatch(Generic[V]):
             if self._is_over():
                 return UnavailableError("the watch is closed")
             trouble = passing_trouble(error, address, has_answered=self._has_heard)
-            if self._has_heard or not error.was_sent:  # perhaps only a proxy's doing, so this gateway gets another try
-                return trouble
+            if (self._has_heard or not error.was_sent) and not error.is_failover:
+                return trouble  # perhaps only a proxy's doing, so this gateway gets another try
         else:
             if message is not None:
                 self._has_heard, self._heard_s = True, time.monotonic()

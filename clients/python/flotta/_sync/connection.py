@@ -28,7 +28,7 @@ from functools import partial
 
 from flotta._core.threads import Waiter, new_waiter, start_thread, wake
 from flotta.transport.calls import Kind, Rpc
-from flotta.transport.core import TICK_S
+from flotta.transport.liveness import TICK_S
 from flotta.transport.wire import BaseConnection, Job, Wire
 
 _WORKER, _POLLER = 0, 1

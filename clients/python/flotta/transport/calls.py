@@ -35,6 +35,8 @@ class Rpc:
     number = 0  # unique on its connection
     stream: Stream | None = None  # set once a server may have the request
     is_abandoned = False
+    may_fail_over = False  # its caller can retry it at another gateway, even after it was sent
+    submitted_s = 0.0
     parts: list[bytes] | None = None  # of a long reply
     reply: bytes | None = None
     trailers: Mapping[str, str] = {}
@@ -65,7 +67,9 @@ class Rpc:
 
     def again(self) -> Rpc:
         """The next attempt."""
-        return Rpc(self.kind, self.path, self.message, self.deadline_s, self.authorization, self.metadata, self.lane)
+        call = Rpc(self.kind, self.path, self.message, self.deadline_s, self.authorization, self.metadata, self.lane)
+        call.may_fail_over = self.may_fail_over
+        return call
 
 
 class CallQueue:

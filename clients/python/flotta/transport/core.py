@@ -7,21 +7,24 @@ Invariants:
 - A call fails as "not sent" only if no server can have begun it.
 - Once `ended` is set, no method needs to be called again, so a core that was interrupted can simply be left behind.
 - A ping proves the connection, but not the gateway, since a proxy answers it. Only answers to calls prove the gateway.
+- A call that was sent is given up early only if it `may_fail_over`, and has time left for that.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
+from flotta_cluster.health.health_call import CHECK, CUT_OFF
 from google.protobuf.message import DecodeError
 from h2.exceptions import ProtocolError
 
 from flotta.transport.calls import CallQueue, Kind, Rpc
 from flotta.transport.http2 import Http2, Stream
+from flotta.transport.liveness import DEAD_S, SLOW_S, ServerLiveness
 from flotta.transport.pipeline import PIPELINE, CallPipeline
 from flotta.transport.status import Code, RpcError, lost, not_sent
 
-TICK_S = 0.5  # while the connection is not idle, `tick` must be called about this often
-SILENCE_S = 10.0  # afterwards the server gets a ping
-PING_TIMEOUT_S = 5.0
+FAILOVER_S = 0.4  # a call with less time left stays where it is
 IDLE_S = 30.0  # a NAT may have forgotten a connection that was unused for longer, so it takes no more calls
 UNANSWERED_S = 0.2  # a call that is given up after so long without any answer retires the connection
 _RECENTLY_S = 1.0  # a server that has answered within this time is slow only with some calls
@@ -50,9 +53,10 @@ class Core:
         self._sending: dict[Rpc, None] = {}  # those whose `source` may have requests
         self._asked = 0  # the number of the newest call
         self._asked_then = 0  # the same at the last answer
-        self._answered_s = self._heard_s = self._used_s = now_s
+        self._answered_s = self._used_s = now_s
         self._owed_s = 0.0  # since when the server owes an answer and has given none; 0: it owes none
-        self._pinged_s = 0.0
+        self._liveness = ServerLiveness(kind, now_s)
+        self._check: Stream | None = None  # the open health check
 
     @property
     def is_idle(self) -> bool:
@@ -71,6 +75,7 @@ class Core:
             self.is_retired = True
         self._asked = call.number = self._asked + 1
         self._owed_s, self._used_s = self._owed_s or now_s, now_s
+        call.submitted_s = now_s
         self._queue.add(call)
 
     def abandon(self, call: Rpc, now_s: float) -> RpcError:
@@ -116,14 +121,42 @@ class Core:
         if self.is_idle:
             if self.is_retired or now_s - self._used_s > IDLE_S:
                 self.end("the connection is no longer needed")
+            self._liveness.reset(now_s)
             return
         self._used_s = now_s
-        if not self._pinged_s and now_s - self._heard_s >= SILENCE_S:
-            self._pinged_s = now_s
-            self.http2.ping()
-        elif self._pinged_s and now_s - self._pinged_s >= PING_TIMEOUT_S:
+        self._probe(now_s)
+
+    def _probe(self, now_s: float) -> None:
+        liveness, http2 = self._liveness, self.http2
+        if liveness.tick(now_s):
+            http2.ping()
+        if liveness.silent_s >= DEAD_S:
             self.is_unresponsive = True
             self.end("the server does not answer")
+        elif problem := liveness.problem():
+            self._fail_over(problem, now_s, now_s)
+        elif self._asked > 1 and http2.room > 0:  # 1 is the probe
+            oldest = (next(iter(calls.values()), None) for calls in (self._pipeline.open, self._alone))
+            oldest_s = min((call.submitted_s for call in oldest if call is not None), default=now_s)
+            if liveness.begins_check(oldest_s, now_s):
+                self._check = http2.open(CHECK, ())
+                http2.write(self._check, b"")
+                http2.close(self._check)
+
+    def _fail_over(self, reason: str, submitted_s: float, now_s: float) -> None:
+        """End the calls that were submitted by then, and can continue at another gateway."""
+        for call in list(self._calls()):
+            is_movable = call.may_fail_over or call.stream is None
+            if is_movable and call.submitted_s <= submitted_s and call.deadline_s - now_s > FAILOVER_S:
+                failure = RpcError(Code.UNAVAILABLE, reason, was_sent=call.stream is not None)
+                failure.is_failover = self.is_retired = self.is_unresponsive = True
+                call.failure = failure
+                self.forget(call, now_s)
+                self.finished.append(call)
+
+    def _calls(self) -> Iterator[Rpc]:
+        for calls in (self._pipeline.open.values(), self._alone.values(), *self._queue.lanes.values()):
+            yield from calls
 
     def to_send(self, now_s: float) -> bytes:
         """Bytes for the server, with the calls that it takes now. Empty: there is nothing more."""
@@ -146,7 +179,8 @@ class Core:
         return http2.to_send() if http2.has_bytes else b""
 
     def received(self, data: bytes, now_s: float) -> None:
-        self._heard_s, self._pinged_s = now_s, 0.0
+        liveness = self._liveness
+        liveness.silent_s = 0.0
         changed: list[Stream] = []
         finished_before = len(self.finished)
         try:
@@ -159,9 +193,17 @@ class Core:
                 self.http2.acknowledge(stream)
         except (ProtocolError, DecodeError) as error:
             self.end(f"the server violated the protocol: {error}")
+        if changed or self.http2.has_uploaded:
+            liveness.unchecked_s, self.http2.has_uploaded = 0.0, False
         if len(self.finished) > finished_before:
+            if self._asked == 1:
+                liveness.round_trip_s = now_s - self.finished[-1].submitted_s
             self._answered_s, self._asked_then = now_s, self._asked
             self._owed_s = 0.0 if self._kind is Kind.STREAM or self.is_idle else now_s
+        if self._check is not None and (status := self._check.status) is not None:
+            self._check, liveness.is_checking = None, False
+            if reason := status.trailers.get(CUT_OFF):
+                self._fail_over(reason, now_s - SLOW_S, now_s)
         if self.http2.is_leaving or self._pipeline.is_leaving:
             # A GOAWAY is no reason to fail over: proxies send it routinely.
             self.is_leaving, self.is_retired = self._pipeline.is_leaving, True
@@ -205,7 +247,7 @@ class Core:
         call.trailers = status.trailers
         replies = stream.messages or call.parts
         if status.code or call.kind is Kind.STREAM:
-            call.failure = RpcError(status.code, status.details, status.trailers, status.was_sent)
+            call.failure = call.failure or RpcError(status.code, status.details, status.trailers, status.was_sent)
         elif replies:
             call.reply = replies[-1]
         else:

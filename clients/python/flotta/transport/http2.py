@@ -6,6 +6,7 @@ needs 40 µs for the frames of one request and its reply.
 Invariants:
 - Never more is sent than the flow-control windows allow, and streams with large messages take turns.
 - A stream that is not being read holds at most one window and one message, and delays no other stream.
+- Pings are mixed into large uploads, so that the server is heard even while a slow link is still carrying them.
 - A stream's status says "not sent" only if a GOAWAY has declared that the server never began the stream.
 """
 
@@ -38,6 +39,8 @@ _SEND_BYTES = 256 << 10  # `to_send` adds no DATA frame beyond this
 _STREAM_ID_MAX = 1 << 30  # the protocol ends at twice as much
 _HEADER_BYTES = 9
 _PREFIX_BYTES = 5  # before each gRPC message: whether it is compressed, and its length
+_UPLOAD_PING_BYTES = 64 << 10
+_UPLOAD_PING, _UPLOAD_PONG = (b"\0\0\x08\x06%c\0\0\0\0uploaded" % flags for flags in (0, 1))
 _DATA, _WINDOW_UPDATE = 0, 8
 _END_STREAM, _PADDED = 1, 8
 _OF_PROXIES = {
@@ -73,6 +76,8 @@ class Http2:
         self.streams: dict[int, Stream] = {}
         self.is_leaving = False  # the connection takes no further streams
         self.has_bytes = True  # whether `to_send` may return some
+        self.has_uploaded = False  # the server has confirmed a part of an upload; the owner resets this
+        self._unpinged_bytes = 0
         self._window_bytes = window_bytes
         self._window = self._initial_window = _INITIAL_WINDOW_BYTES
         self._unacknowledged = 0
@@ -119,6 +124,7 @@ class Http2:
             self._window -= size
             stream.window -= size
             self._frames.append(_header(size, _DATA, stream.number) + len(message).to_bytes(5, "big") + message)
+            self._count_upload(size)
         else:
             stream.unsent = memoryview(len(message).to_bytes(5, "big") + message)
             self._writing[stream] = None
@@ -163,6 +169,7 @@ class Http2:
                 self._window -= size
                 stream.window -= size
                 room -= size
+                self._count_upload(size)
             del self._writing[stream]
             if stream.unsent:
                 self._writing[stream] = None
@@ -172,6 +179,12 @@ class Http2:
                 break
         data, self._frames, self.has_bytes = b"".join(self._frames), [], not room
         return data
+
+    def _count_upload(self, size: int) -> None:
+        self._unpinged_bytes += size
+        if self._unpinged_bytes >= _UPLOAD_PING_BYTES:
+            self._unpinged_bytes = 0
+            self._frames.append(_UPLOAD_PING)
 
     def receive(self, data: bytes, changed: list[Stream]) -> None:
         """Take bytes from the server, and add the streams with news to `changed`. Raises h2's ProtocolError."""
@@ -211,6 +224,8 @@ class Http2:
             elif not number:
                 self._window += size
             self.has_bytes = True
+        elif frame == _UPLOAD_PONG:
+            self.has_uploaded = True
         else:
             for event in self._h2.receive_data(frame):
                 self._see(event, stream, changed)
@@ -264,7 +279,7 @@ class Http2:
     def _take_settings(self) -> None:
         settings = self._h2.remote_settings
         self._streams_max = min(STREAMS_MAX, settings.max_concurrent_streams)
-        self._frame_bytes_max = settings.max_frame_size
+        self._frame_bytes_max = min(settings.max_frame_size, _UPLOAD_PING_BYTES)
         for stream in self.streams.values():  # section 6.9.2
             stream.window += settings.initial_window_size - self._initial_window
         self._initial_window = settings.initial_window_size

@@ -33,9 +33,10 @@ class Code(IntEnum):
 class RpcError(Exception):
     """`was_sent`: a server may have the request; otherwise it may always be retried. `others_answered`: the server has
     answered other requests meanwhile, so there is no reason to fail over. `certificate`: the certificate problem that
-    prevents a connection, if one is known."""
+    prevents a connection, if one is known. `is_failover`: the gateway is silent or cut off, and the call should move to
+    another one."""
 
-    others_answered = False
+    others_answered = is_failover = False
     certificate = ""
 
     def __init__(

@@ -14,6 +14,7 @@ REMARK = "x-flotta-remark"  # something that an operator should know, though not
 PROBLEM = "x-flotta-problem"  # what the process says is wrong with it
 RELEASE = "x-flotta-release"  # the release of the process
 NOT_READY = "x-flotta-not-ready"  # why the process cannot do its work
+CUT_OFF = "x-flotta-cut-off"  # why slow calls at this gateway should move to another one
 ADDRESS = "x-flotta-address"  # the address that a gateway reports to the coordinators
 CREDENTIALS = "x-flotta-credentials"  # "none": no credential exists yet, so tokens are not checked
 

@@ -187,9 +187,12 @@ class Network:
         links = ((source, target) for source in self._members for target in self._members)
         self._cut = {(source, target) for source, target in links if side_of[source] != side_of[target]}
 
-    def part(self, one: int, other: int) -> None:
-        """Cut the link between two endpoints until all partitions end."""
-        self._cut |= {(one, other), (other, one)}
+    def part(self, one: int, other: int, *, symmetric: bool = True) -> None:
+        """Cut the link between two endpoints until all partitions end. If not `symmetric`, only from `one`."""
+        self._cut |= {(one, other), (other, one)} if symmetric else {(one, other)}
+
+    def reaches(self, source: int, target: int) -> bool:
+        return (source, target) not in self._cut
 
     def pause(self) -> None:
         """End partitions and slow links, and begin none before `go_on`. Losses and delays continue."""

@@ -7,12 +7,14 @@ an error that says so.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any, Protocol, TypeVar
 
 import grpc
 import grpc.aio
 from flotta_cluster.errors import NotLeader, PreconditionFailed, ServiceError, Timeout, Unavailable
 from flotta_cluster.grpc_errors import from_rpc_error
+from flotta_runtime.connection_check import unless_silent
 from flotta_runtime.rpc.server import Channels, Dial
 
 FORWARDED = "x-flotta-forwarded"
@@ -26,10 +28,11 @@ R = TypeVar("R")
 
 
 class Forwarder:
-    """Keeps channels to the other members. `one` is what a member is called in messages."""
+    """Keeps channels to the other members. `one` is what a member is called in messages. With `leader`, which
+    returns the current leader's address, a call does not wait for a former leader that is silent."""
 
-    def __init__(self, dial: Dial, one: str) -> None:
-        self._one = one
+    def __init__(self, dial: Dial, one: str, leader: Callable[[], str | None] | None = None) -> None:
+        self._one, self._leader = one, leader
         self._channels = Channels(dial)
 
     async def call(self, address: str, method: str, request: Message, reply: type[R], timeout_ms: int) -> R:
@@ -47,7 +50,10 @@ class Forwarder:
         )
         metadata = (*target.metadata, (FORWARDED, "1"))
         try:
-            answer: R = await invoke(request, timeout=timeout_ms / 1000, metadata=metadata)
+            call = invoke(request, timeout=timeout_ms / 1000, metadata=metadata)
+            if (leader := self._leader) is not None:
+                call = unless_silent(call, target.grpc, lambda: leader() != address)
+            answer: R = await call
         except grpc.aio.AioRpcError as error:
             raise _translated(error, f"{self._one} {address}") from error
         return answer

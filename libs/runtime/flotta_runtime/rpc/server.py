@@ -61,6 +61,7 @@ REMARK = "x-flotta-remark"
 PROBLEM = "x-flotta-problem"
 RELEASE = "x-flotta-release"
 NOT_READY = "x-flotta-not-ready"
+CUT_OFF = "x-flotta-cut-off"
 ADDRESS = "x-flotta-address"
 CREDENTIALS = "x-flotta-credentials"
 
@@ -342,6 +343,9 @@ class GrpcServer:
     def report_problem(self, text: str) -> None:
         """Report a problem of the process in health checks; empty: there is none."""
         self._health.tell(PROBLEM, text)
+
+    def report_cut_off(self, reason: str) -> None:
+        self._health.tell(CUT_OFF, reason)
 
     def report_address(self, address: str) -> None:
         """Identify this process in health checks that arrive through a shared port or a proxy."""

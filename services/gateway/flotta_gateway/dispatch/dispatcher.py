@@ -34,6 +34,7 @@ from flotta_runtime.clock import Clock
 from flotta_runtime.rpc.turn_service import NativeAttempt as RouterAttempt
 
 from flotta_gateway.core import routing
+from flotta_gateway.core.partition import PartitionDetector
 from flotta_gateway.dispatch.attempt_failures import OVERLOAD_RETRY_AFTER_MS, SOURCE, late, no_node, no_reply
 from flotta_gateway.dispatch.call import AttemptLink, CallObserver, GatewayCall, Maps, RateLimiter, StorageLinks, Traces
 from flotta_gateway.dispatch.intake import TOO_MANY, Intake
@@ -83,6 +84,7 @@ class Dispatcher:
         self.permissions = permissions or Permissions()
         self._plain = plain
         self.source: forwarding.SourceLink | None = None  # None: this gateway has no `mirror_source`
+        self.partition = PartitionDetector()
         self._open = OpenCalls(clock, self._due, self._resume)
         room = settings.requests_max, settings.request_bytes_max
         self._intake = Intake(self._open, self._limits, *room, admission, traces, self.permissions, plain)
@@ -221,7 +223,9 @@ class Dispatcher:
             self._maps.refresh_soon()
         if not decision.delay_ms:
             return decision
-        if call.accepts_backoff(failure):
+        if call.fails_fast and not call.history.in_doubt and (cut_off := self.partition.explain(failure, call.route)):
+            self.refuse(call, cut_off)
+        elif call.accepts_backoff(failure):
             self._open.wait(call, decision)
         else:
             self.refuse(call, retry.final_answer(call.history, failure).failure)
@@ -239,10 +243,9 @@ class Dispatcher:
     ) -> None:
         """Put an attempt into `outgoing`. `to` is the address of its node if the last failure has named it."""
         kind = KINDS[call.kind]
-        repeatable = (not kind.is_write or bool(node_request.request_id)) and not call.is_patient
-        expires_ms = (
-            min(call.deadline_ms, now_ms + self._attempt_ms + call.extra_ms) if repeatable else call.deadline_ms
-        )
+        repeatable, expires_ms = not kind.is_write or bool(node_request.request_id), call.deadline_ms
+        if repeatable and not call.is_patient:
+            expires_ms = min(expires_ms, now_ms + self._attempt_ms + call.extra_ms)
         # A function waits at the node for its turn, and a repeated call finds it there. So the node has all the time.
         until_ms = call.deadline_ms if kind.waits_for_turn else expires_ms
         self._number += 2  # the native router has the odd numbers
@@ -251,7 +254,7 @@ class Dispatcher:
         head = route.request_head
         if to and call.last is not None and call.last.code == KvCode.SHARD_MOVED:
             head = Operation(shard_id=route.shard_id).SerializeToString()  # without the map's epoch, which is wrong
-        attempt = Attempt(self._number, head + node_request.SerializeToString(), call)
+        attempt = Attempt(self._number, head + node_request.SerializeToString(), call, repeatable)
         if call.attempt is not None:
             self._open.give_up_attempt(call)
         call.attempt, call.link = attempt, link

@@ -16,6 +16,8 @@ from flotta_gateway.dispatch.call import Caller, GatewayCall
 class KvCall(GatewayCall):
     """`done` takes the serialised response."""
 
+    fails_fast = True
+
     def __init__(self, kind: int, request: KeyRequest, deadline_ms: float, done: Callable[[bytes], None]) -> None:
         # The same as `GatewayCall.__init__`, without the time that another Python call would take for each request.
         self.kind = kind

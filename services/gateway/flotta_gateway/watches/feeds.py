@@ -10,8 +10,9 @@ Watchers that catch up from different positions have a request each, and each an
 only a few of these requests run at a time.
 
 After a request has failed, the feed cannot know whether the shard has changed. It retries with probes, which the shard
-answers at once. If the shard stays silent for `SILENT_MS_MAX`, the watches end, so that clients try another gateway.
-They continue if the shard has lost its quorum: it cannot change then, and no other gateway would accept them.
+answers at once. If the shard stays silent for `SILENT_MS_MAX`, or this gateway is cut off from it, the watches end, so
+that clients try another gateway. They continue if the shard has lost its quorum: it cannot change then, and no other
+gateway would accept them.
 """
 
 from __future__ import annotations
@@ -260,7 +261,10 @@ class Feed(Generic[W]):
             text = f"no replica of {failure.shard_id or 'a shard'} can return its changes: {failure.message}"
             self._ask_another(request, request.address or failure.address, Unavailable(text))
             return
-        self._retry(request, failure.shard_id, failure.message)
+        if failure.cut_off:
+            self._end_all(Unavailable(f"{failure.message}; resume there, from your last position"))
+        else:
+            self._retry(request, failure.shard_id, failure.message)
 
     def _retry(self, request: _FeedRequest[W], shard_id: str, reason: str) -> None:
         self._maps.refresh_soon()

@@ -43,6 +43,7 @@ class WatchedTable:
 class _WatchCall(ShardCall):
     presented = ALL_ALLOWED  # the gateway checks each watcher itself
     is_patient = True  # while thousands of watches begin at once, answers are taken late
+    fails_fast = True
 
     def __init__(
         self,

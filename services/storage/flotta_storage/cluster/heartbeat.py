@@ -219,7 +219,9 @@ class Heartbeats:
             planned_restart=self._parts.directory.start.follows_clean_stop and not self.accepted,
         )
         try:
-            answer = await self._parts.link.call(ClusterStub, lambda stub: stub.NodeHeartbeat, request)
+            answer = await self._parts.link.call(
+                ClusterStub, lambda stub: stub.NodeHeartbeat, request, hedge_ms=self._heartbeat_ms
+            )
         except ServiceError as error:
             self._log_failure(error.message)
             account.neighbour_bytes = 0  # a stale reservation must not block compactions and catching up

@@ -15,7 +15,7 @@ from typing import Final
 
 from flotta_cluster.hashing import table_of
 from flotta_cluster.wording import name_some
-from flotta_consensus.api import Committed, StateDamaged
+from flotta_consensus.api import Committed, StateDamaged, node_of
 from flotta_consensus.groups import Groups
 from flotta_proto.flotta import cross_shard_pb2 as pb
 from flotta_replica.keys import prefix_end
@@ -35,6 +35,7 @@ REPORT_AFTER_MS: Final = 5_000
 FORGET_EVERY_MS: Final = 1_000
 FORGET_MAX: Final = 2_048  # decisions in one step
 ASK_TIMEOUT_MS: Final = 1_000
+HEDGE_MS: Final = 100
 KEYS_SHOWN: Final = 3
 
 
@@ -48,6 +49,7 @@ class _Watched:
     asking: set[int] = field(default_factory=set)  # groups of homes; one without a quorum delays no other
     attempts: dict[int, pb.Attempt] = field(default_factory=dict)  # by vote, of old parts
     is_forgetting: bool = False
+    failed_steps: int = 0  # in a row; each makes the next step ask other replicas of the participants
 
 
 class PartRecovery:
@@ -123,7 +125,7 @@ class PartRecovery:
     ) -> None:
         decisions: Sequence[pb.Decision] | None = ()
         if not is_gone:
-            decisions = await self._resolve(pb.ResolveRequest(group=home, attempts=attempts))
+            decisions = await self._resolve(pb.ResolveRequest(group=home, attempts=attempts, relay=True))
         if decisions is not None:
             by_id = {decision.attempt.id: decision for decision in decisions}
             stamp_ms = upkeep_stamp_ms(self._stamp_ms, replica)
@@ -133,18 +135,30 @@ class PartRecovery:
         watched.asking.discard(home)
 
     async def _resolve(self, request: pb.ResolveRequest) -> Sequence[pb.Decision] | None:
-        """The decisions of the attempts that have committed; None: the home does not answer."""
-        for address in self._addresses(request.group):
-            answer = await self._nodes.ask(address, lambda stub: stub.Resolve, request, ASK_TIMEOUT_MS)
-            if answer is not None and answer.known:
-                return answer.decisions
+        """The decisions of the attempts that have committed; None: the home does not answer. Its replicas are asked
+        `HEDGE_MS` apart, because keys stay locked while a silent one is awaited."""
+
+        async def ask(position: int, address: str) -> pb.ResolveResponse | None:
+            await asyncio.sleep(position * HEDGE_MS / 1000)
+            return await self._nodes.ask(address, lambda stub: stub.Resolve, request, ASK_TIMEOUT_MS)
+
+        async with asyncio.TaskGroup() as tasks:
+            questions = [tasks.create_task(ask(*numbered)) for numbered in enumerate(self._addresses(request.group))]
+            while questions:
+                await asyncio.wait(questions, return_when=asyncio.FIRST_COMPLETED)
+                for question in questions:
+                    if question.done() and (answer := question.result()) is not None and answer.known:
+                        for other in questions:
+                            other.cancel()
+                        return answer.decisions
+                questions = [question for question in questions if not question.done()]
         return None
 
     async def _forget(self, replica: Replica, watched: _Watched, decisions: Sequence[pb.Decision]) -> None:
         by_node: dict[str, list[int]] = {}
         for group in sorted({vote.group for decision in decisions for vote in decision.votes}):
-            for address in self._addresses(group)[:1]:
-                by_node.setdefault(address, []).append(group)
+            if addresses := self._addresses(group):
+                by_node.setdefault(addresses[watched.failed_steps % len(addresses)], []).append(group)
         answers = await asyncio.gather(
             *(
                 self._nodes.ask(address, lambda stub: stub.OpenParts, pb.OpenPartsRequest(groups=some), ASK_TIMEOUT_MS)
@@ -152,6 +166,7 @@ class PartRecovery:
             )
         )
         shards = {group: shard for answer in answers if answer is not None for group, shard in answer.shards.items()}
+        watched.failed_steps = watched.failed_steps + 1 if None in answers else 0
         done = []
         for decision in decisions:
             if self._is_finished(decision, shards):
@@ -183,6 +198,12 @@ class PartRecovery:
 
     async def resolve(self, request: pb.ResolveRequest) -> pb.ResolveResponse:
         """The home's answer to another shard."""
+        role = self._groups.role(request.group)
+        if request.relay and role is not None and not role.is_leader:
+            request.relay = False
+            leader = self._model.address(self._model.view.numbers.get(node_of(role.leader), ""))
+            answer = await self._nodes.ask(leader, lambda stub: stub.Resolve, request, ASK_TIMEOUT_MS)
+            return answer or pb.ResolveResponse()
         payload = fence_payload(NO_STAMP, pb.Fence(attempts=request.attempts).SerializeToString())
         outcome = await self._groups.propose(request.group, payload, ASK_TIMEOUT_MS)
         if not isinstance(outcome, Committed):

@@ -47,6 +47,10 @@ _FINAL: Final = frozenset(
 )
 
 
+class _ItemCall(KvCall):
+    fails_fast = False
+
+
 class Batch:
     """One batch, with its calls and the results so far.
 
@@ -77,7 +81,7 @@ class Batch:
             if name is None:
                 raise InvalidArgument(f"items[{position}] names no request; set get, put or delete")
             kind = _KINDS[name]
-            self.calls.append(KvCall(kind, getattr(item, name), deadline_ms, partial(self._put, position, kind)))
+            self.calls.append(_ItemCall(kind, getattr(item, name), deadline_ms, partial(self._put, position, kind)))
         self._next: dict[int, int] = {}  # position of an item → position of the item that waits for it
         # Items that have waited: submit them, or refuse them with this failure.
         self._ready: list[tuple[KvCall, Failure | None]] = []

@@ -53,6 +53,7 @@ class RequestCall(GatewayCall):
 
 class TxnCall(RequestCall):
     response = CommitResponse
+    fails_fast = True
 
     def __init__(self, request: CommitRequest, deadline_ms: float, done: Callable[[bytes], None]) -> None:
         kind = TXN if txn_checks.writes_rows(request.txn) else READ_TXN

@@ -1,0 +1,39 @@
+"""What a client without the SDK sees at a gateway that is cut off from a leader."""
+
+import pytest
+from calm_cluster import calm_cluster
+from flotta_proto.kvdb.gateway_pb2 import STRONG, GetRequest, PutRequest, Status
+from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
+
+
+def leader_of(cluster):
+    (shard,) = cluster.world.gateways[0].maps.current.shards.values()
+    return next(node for node in cluster.world.storages if node.name == shard.leader)
+
+
+def test_a_lasting_partition_fails_writes_at_once_and_names_the_node():
+    with calm_cluster(shards=1) as cluster:
+        world, leader = cluster.world.world, leader_of(cluster)
+        world.network.part(cluster.world.gateways[0].number, leader.number)
+        cluster.wait(7_000)
+        began_ms = world.scheduler.now_ms
+        status = cluster.call(KvGatewayStub, "Put", PutRequest(key=b"k", value=b"v")).status
+        assert (status.code, status.cut_off) == (Status.UNAVAILABLE, True)
+        assert f"cut off from {leader.address}" in status.message
+        assert world.scheduler.now_ms - began_ms < 50  # virtual time
+        read = cluster.call(KvGatewayStub, "Get", GetRequest(key=b"k", options={"consistency": STRONG}))
+        assert read.status.code == Status.NOT_FOUND
+        world.network.heal()
+        cluster.wait(2_000)
+        assert cluster.call(KvGatewayStub, "Put", PutRequest(key=b"k", value=b"v")).status.code == Status.OK
+
+
+@pytest.mark.parametrize("power", [False, True])
+def test_a_dead_node_is_not_a_partition(power):
+    with calm_cluster(shards=1, factor=1) as cluster:
+        leader = leader_of(cluster)
+        leader.on_crash = None
+        leader.crash(power=power, why="a test")
+        cluster.wait(7_000)
+        status = cluster.call(KvGatewayStub, "Put", PutRequest(key=b"k", value=b"v"), timeout=0.5).status
+        assert (status.code, status.cut_off) == (Status.UNAVAILABLE, False)

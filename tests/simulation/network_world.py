@@ -1,0 +1,145 @@
+"""The SDK simulator's clients against the cluster simulator's processes, under network faults at one host.
+
+Each of three hosts has a coordinator, a storage node and a gateway. All timeouts are the defaults, and each client
+knows all gateways. No call may fail, and no write may be lost or applied twice.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from dataclasses import replace
+from functools import partial
+from itertools import product
+from typing import Any
+
+from calm_cluster import LEAP_MS, calm
+from cluster_sim.world import Cluster, run_to_result
+from flotta import AsyncClient, FlottaError
+from flotta_embedded.testing.checkers import LivenessViolation, SafetyViolation
+from flotta_embedded.testing.clock import US_PER_S, stream
+from flotta_embedded.testing.muted_logs import muted_logs
+from flotta_embedded.testing.network import NetworkProfile
+from flotta_embedded.testing.world import RaftProfile
+from sdk_sim.front import Front, FrontProfile
+from sdk_sim.process import ClientProcess, simulated_sdk
+from sdk_sim.tcp import PathProfile
+from shard_sim.world import RunResult
+
+HOSTS = 3
+FAULTS = ("unplugged", "cut_from_peers", "cut_from_one_peer", "hears_no_peer", "unheard_by_one_peer", "flapping")
+BUSY_US = 40_000  # before a fault, callers make no pauses, so that it meets requests at every step
+
+
+class NetworkWorld:
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster, self._world = cluster, cluster.world
+        self._rng = stream(self._world.seed, "network/faults")
+        self._hosts = list(zip(cluster.coordinators, cluster.storages, cluster.gateways, strict=True))
+        self._fronts = [Front(gateway, FrontProfile()) for gateway in cluster.gateways]
+        self._processes = [ClientProcess(cluster, number, self._fronts, PathProfile()) for number in range(HOSTS)]
+        self._fault_us = 0
+        self._is_over = False
+
+    def run(self) -> None:
+        cluster, rng = self._cluster, self._rng
+        cluster.operator.stop()
+        cluster.scans.stop()
+        cluster.settle(idle=False)
+        with simulated_sdk(cluster, self._processes):
+            tasks = [process.loop.create_task(self._program(process)) for process in self._processes]
+            calm_ms = rng.randrange(500, 1_000)
+            self._fault_us = self._world.scheduler.now_us + calm_ms * 1_000
+            cluster.pass_ms(calm_ms)
+            fault, hosts = rng.choice(FAULTS), rng.sample(range(HOSTS), HOSTS)
+            for _ in range(3 if fault == "flapping" else 1):
+                self._begin(fault, *hosts)
+                cluster.pass_ms(
+                    rng.randrange(300, 3_000) if fault == "flapping" else rng.choice((2_000, 6_000, 12_000))
+                )
+                self._world.network.heal()
+                self._fronts[hosts[0]].is_unplugged = False
+                cluster.pass_ms(rng.randrange(500, 2_000))
+            self._is_over = True
+            cluster.pass_until(lambda: "" if all(task.done() for task in tasks) else "calls", "open")
+            for task in tasks:
+                task.result()
+
+    def _begin(self, fault: str, host: int, *peers: int) -> None:
+        self._world.transcript.count(fault)
+        self._world.transcript.note("faults", f"host {host + 1}: {fault}; first peer: {peers[0] + 1}")
+        for peer in peers[:1] if fault.endswith("one_peer") else peers:
+            for near, far in product(self._hosts[host], self._hosts[peer]):
+                source, target = (far, near) if fault == "hears_no_peer" else (near, far)
+                self._world.network.part(source.number, target.number, symmetric="hear" not in fault)
+        if fault in ("unplugged", "flapping"):
+            self._fronts[host].unplug()
+
+    async def _program(self, process: ClientProcess) -> None:
+        async with AsyncClient(*(front.address for front in process.rng.sample(self._fronts, HOSTS))) as client:
+            workloads = process.rng.sample((_put_and_get, _put_and_get, _transfer, _transfer, _batch_and_scan), 2)
+            await asyncio.gather(*(self._repeat(process, client, workload) for workload in workloads))
+
+    async def _repeat(self, process: ClientProcess, client: AsyncClient, workload: Any) -> None:
+        """Each caller has keys of its own, so it knows what each read must return."""
+        prefix, scheduler, step = f"{process.rng.getrandbits(32):08x}/", self._world.scheduler, 0
+        while not self._is_over:
+            await workload(client, partial(self._demand, f"{process.name}{workload.__name__}"), prefix, step)
+            step += 1
+            pause_s, until_fault_us = process.rng.random(), self._fault_us - scheduler.now_us
+            await asyncio.sleep(pause_s if until_fault_us < 0 else min(pause_s, (until_fault_us - BUSY_US) / US_PER_S))
+
+    async def _demand(self, caller: str, call: Awaitable[Any]) -> Any:
+        scheduler, transcript = self._world.scheduler, self._world.transcript
+        began_us = scheduler.now_us
+        try:
+            result = await call
+        except FlottaError as error:
+            raise LivenessViolation(f"{caller} at {began_us / US_PER_S:.3f} s failed: {error!r}") from error
+        took_s = (scheduler.now_us - began_us) / US_PER_S
+        transcript.note(caller, f"took {took_s:.3f} s")
+        transcript.count("calls")
+        transcript.count("calls_over_2_s", took_s > 2)
+        transcript.count("calls_over_3.5_s", took_s > 3.5)
+        return result
+
+
+def _expect(read: Any, expected: Any) -> None:
+    if read != expected:
+        raise SafetyViolation(f"a caller read {read} instead of {expected}")
+
+
+async def _put_and_get(client: AsyncClient, demand: Any, prefix: str, step: int) -> None:
+    """A second application of the put would be refused."""
+    version = await demand(client.put(f"{prefix}{step}", "x", if_absent=True))
+    entry = await demand(client.get(f"{prefix}{step}"))
+    _expect(entry and entry.version, version)
+
+
+async def _transfer(client: AsyncClient, demand: Any, prefix: str, step: int) -> None:
+    async def count(t: Any) -> list[int]:
+        entries = [await t.get(prefix + name) for name in "ab"]
+        for name in "ab":
+            t.put(prefix + name, str(step + 1))
+        return [int(entry.value) if entry else 0 for entry in entries]
+
+    _expect(await demand(client.transact(count)), [step, step])
+
+
+async def _batch_and_scan(client: AsyncClient, demand: Any, prefix: str, step: int) -> None:
+    await demand(client.put_many({f"{prefix}{step}{name}": "x" for name in "abc"}, atomic=False))
+    _expect(await demand(client.count(prefix)), 3 * (step + 1))
+
+
+def run_network(seed: int, echo: Callable[[str], None] | None = None) -> RunResult:
+    """Run one seed to its end, or to the step that broke something."""
+    profile = replace(
+        calm(HOSTS, HOSTS, HOSTS, LEAP_MS, HOSTS),
+        seed=seed,
+        has_default_times=True,
+        raft=RaftProfile(tick_ms=50, election_ticks=10, heartbeat_ticks=2),
+        network=NetworkProfile(tick_us=3_600 * US_PER_S),  # it neither draws faults nor heals them
+    )
+    with muted_logs():
+        cluster = Cluster(profile, echo)
+        return run_to_result(cluster, NetworkWorld(cluster).run, echo)
