@@ -189,16 +189,19 @@ class StorageLink(Generic[OwnerT]):
 
     async def run(self) -> None:
         """Connect again whenever the connection has ended, until cancelled."""
-        options = self._options
+        options, loop = self._options, asyncio.get_running_loop()
         retries = 0
         try:
             while True:
                 self._got_reply = False
-                self._ended = asyncio.get_running_loop().create_future()
+                self._ended, began_s = loop.create_future(), loop.time()
                 self._connection = self._links.connect(
                     self.address, PURPOSE, self._hello, self, options.connect_timeout_ms
                 )
-                self._lost(await self._ended)
+                reason = await self._ended
+                if self._routed is None and (loop.time() - began_s) * 1000 > options.connect_timeout_ms / 2:
+                    self.is_silent = True  # a refusal would have come at once
+                self._lost(reason)
                 if self._got_reply:
                     retries = 0
                 pause_ms = backoff(retries, options.reconnect_ms, options.reconnect_ms_max, self._jitter())

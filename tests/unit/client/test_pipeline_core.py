@@ -3,6 +3,7 @@
 import random
 
 import pytest
+from flotta.transport.liveness import TICK_S
 from flotta.transport.pipeline import CALL_BYTES_MAX, GREETING_S, PAUSE_S, SOON_S, STALL_S, UNKNOWN_PAUSE_S
 from flotta.transport.status import Code
 from flotta_proto.flotta.pipeline_pb2 import Header, Reply, ReplyFrame, RequestFrame
@@ -205,7 +206,7 @@ def test_without_a_greeting_calls_go_alone_and_the_pipeline_is_tried_again_later
     (stream,) = wired.peer.pipelines
     assert call.stream is None, "it waits for the greeting"
     if how == "silent":
-        wired.wait(GREETING_S + 0.5)
+        wired.wait(GREETING_S + TICK_S)
         assert stream.is_reset
     elif how == "leaving":
         wired.peer.send(stream, ReplyFrame(leaving=True))
@@ -294,6 +295,7 @@ def test_a_new_token_gets_a_new_stream_and_the_old_one_delivers_its_replies(wire
 def test_each_call_is_sent_once_under_its_own_token_and_gets_its_own_reply(seed, requests_max):
     """Calls, tokens, cancellations and time are random, and both directions are split at random bytes."""
     chance, wired = random.Random(seed), Wired(peer=Peer(requests_max))
+    wired.core._liveness.round_trip_s = 60  # bytes are held back for long, which must not cause a failover here
     peer, calls, token = wired.peer, [], "a"
     outgoing = incoming = b""
 

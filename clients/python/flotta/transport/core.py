@@ -57,6 +57,7 @@ class Core:
         self._owed_s = 0.0  # since when the server owes an answer and has given none; 0: it owes none
         self._liveness = ServerLiveness(kind, now_s)
         self._check: Stream | None = None  # the open health check
+        self._cut_off = ""  # by the last one
 
     @property
     def is_idle(self) -> bool:
@@ -135,13 +136,19 @@ class Core:
             self.end("the server does not answer")
         elif problem := liveness.problem():
             self._fail_over(problem, now_s, now_s)
-        elif self._asked > 1 and http2.room > 0:  # 1 is the probe
+        elif self._asked > 1 and self._check is None:  # 1 is the probe
             oldest = (next(iter(calls.values()), None) for calls in (self._pipeline.open, self._alone))
             oldest_s = min((call.submitted_s for call in oldest if call is not None), default=now_s)
-            if liveness.begins_check(oldest_s, now_s):
+            # A full connection has no stream for a check, so a reply to any call has to do. Lock waits owe none.
+            is_owed = http2.room > 0 or self._kind is not Kind.WAITING
+            liveness.is_checking = is_owed and liveness.is_check_due(oldest_s, now_s)
+            if liveness.is_checking and http2.room > 0:
+                liveness.checked_s = now_s
                 self._check = http2.open(CHECK, ())
                 http2.write(self._check, b"")
                 http2.close(self._check)
+            elif liveness.is_checking and self._cut_off:
+                self._fail_over(self._cut_off, now_s - SLOW_S, now_s)
 
     def _fail_over(self, reason: str, submitted_s: float, now_s: float) -> None:
         """End the calls that were submitted by then, and can continue at another gateway."""
@@ -198,12 +205,13 @@ class Core:
         if len(self.finished) > finished_before:
             if self._asked == 1:
                 liveness.round_trip_s = now_s - self.finished[-1].submitted_s
+                self._cut_off = self.finished[-1].trailers.get(CUT_OFF, "")
             self._answered_s, self._asked_then = now_s, self._asked
             self._owed_s = 0.0 if self._kind is Kind.STREAM or self.is_idle else now_s
         if self._check is not None and (status := self._check.status) is not None:
-            self._check, liveness.is_checking = None, False
-            if reason := status.trailers.get(CUT_OFF):
-                self._fail_over(reason, now_s - SLOW_S, now_s)
+            self._check, liveness.is_checking, self._cut_off = None, False, status.trailers.get(CUT_OFF, "")
+            if self._cut_off:
+                self._fail_over(self._cut_off, now_s - SLOW_S, now_s)
         if self.http2.is_leaving or self._pipeline.is_leaving:
             # A GOAWAY is no reason to fail over: proxies send it routinely.
             self.is_leaving, self.is_retired = self._pipeline.is_leaving, True

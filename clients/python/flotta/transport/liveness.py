@@ -33,7 +33,7 @@ class ServerLiveness:
         self.is_checking = False
         self._ping_after_s, self._check_every_s = _INTERVALS_S.get(kind, (SLOW_S, TICK_S))
         self._pinged_s = math.inf  # `silent_s` at the ping
-        self._ticked_s = self._checked_s = now_s
+        self._ticked_s = self.checked_s = now_s
 
     def reset(self, now_s: float) -> None:
         """The connection is idle, so the server owes nothing."""
@@ -51,12 +51,8 @@ class ServerLiveness:
             return True
         return False
 
-    def begins_check(self, oldest_call_s: float, now_s: float) -> bool:
-        """Whether to send a health check."""
-        if self.is_checking or now_s - oldest_call_s < SLOW_S or now_s - self._checked_s < self._check_every_s:
-            return False
-        self.is_checking, self._checked_s = True, now_s
-        return True
+    def is_check_due(self, oldest_call_s: float, now_s: float) -> bool:
+        return now_s - oldest_call_s >= SLOW_S and now_s - self.checked_s >= self._check_every_s
 
     def problem(self) -> str:
         """Why calls should move to another gateway; empty if they should not."""
