@@ -27,7 +27,7 @@ COLLECT := $(PYTHON) -m pytest --collect-only --quiet --quiet
 	bank-cross-shard bank-mirrored bank-embedded self-care overload fuzz bench-tools bench bench-full soak profile k6-gateway-bench \
 	k6-admin-bench ghz-gateway-bench vegeta-admin-bench docs site console-pictures release help sim-archive \
 	sim-archive-planted sim-sdk sim-sdk-planted test-frameworks kubernetes-test alerts-test growth limits \
-	sim-split sim-split-planted sim-growth sim-growth-planted sim-commits sim-commits-planted nightly
+	sim-split sim-split-planted sim-growth sim-growth-planted sim-commits sim-commits-planted nightly network-test
 
 ##@ Every day
 
@@ -255,6 +255,10 @@ self-care: build ## test self-healing under load with lost, added and drained no
 
 kubernetes-test: build ## test the Helm chart on a real kubelet under write load (needs root and micromamba); ARGS=--help lists the steps
 	$(PYTHON) tests/kubernetes/run.py $(ARGS)
+
+network-test: build ## check that no call fails while a host has a network fault (needs root); ARGS=--help lists the faults
+	scripts/setup_network.sh
+	$(PYTHON) tests/network/run.py $(ARGS)
 
 alerts-test: build ## check which alerts Prometheus fires for real outages; ARGS=--help lists the outages
 	$(PYTHON) tests/alerts/run.py $(ARGS)

@@ -80,6 +80,7 @@ def list_parts(options: argparse.Namespace) -> list[Part]:
         Part("bank-cross-shard", bank, 15 + minutes, r"\d+ requests in serial order"),
         Part("growth", f"{keep_files}-growth make growth", 35, r"[\d,]+ rows, \d+ transfers, .* restores"),
         Part("limits", "make limits", 90, r"^\d+ limits hold.*"),
+        Part("network", "make network-test", 45, r"^\d+ faults, .*"),
         Part("frameworks", "make test-frameworks", 120, r"^.+: \d+ passed(?=, \d+ failed, .* left out$)"),
         Part("mixed-releases", mixed, 60, r"^other release: .*|^a live copy has all \d+ rows"),
         Part("soak", soak, 15 + 2 * minutes, r"\d+ calls, \d+ failed|\d+ keys read back"),

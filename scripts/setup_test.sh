@@ -23,6 +23,7 @@ want docker-compose docker-compose
 want mmdebstrap mmdebstrap
 want iptables iptables
 want ip iproute2
+want nft nftables
 want mkfs.ext4 e2fsprogs
 want xfs_io xfsprogs
 want faketime faketime

@@ -1,0 +1,20 @@
+#!/usr/bin/env bash
+# Installs what `make network-test` needs. With --bench, also the delay lines and etcd for `python -m bench network`.
+set -euo pipefail
+packages=()
+want() { command -v "$1" >/dev/null 2>&1 || packages+=("$2"); }
+want ip iproute2
+want nft nftables
+if [ "${1:-}" = --bench ]; then
+    want vde_switch vde-switch
+    want wirefilter vde-wirefilter
+    want etcd etcd-server
+fi
+if [ ${#packages[@]} -gt 0 ]; then
+    if [ "$(id -u)" != 0 ] || ! command -v apt-get >/dev/null 2>&1; then
+        echo "network tests need root, and these Debian packages: ${packages[*]}" >&2
+        exit 1
+    fi
+    apt-get update -qq
+    DEBIAN_FRONTEND=noninteractive RUNLEVEL=1 apt-get install -y -qq --no-install-recommends "${packages[@]}" >/dev/null
+fi
