@@ -31,6 +31,7 @@ COMMANDS = {
     "table-lifecycle": Command("bench.cluster.table_lifecycle", "create, back up, drop and restore many tables"),
     "growth": Command("bench.cluster.growth", "the pause of a split, the cost of history files, the time of a move"),
     "scale-out": Command("bench.cluster.scale_out", "puts with 3, 6 and 9 nodes that each have a fixed CPU quota"),
+    "network": Command("bench.network.run", "silent loss of a host and distance, compared with etcd; needless retries"),
     "console": Command("bench.cluster.console", "load time and size of the console's first page for a large cluster"),
     "archive-loss": Command("bench.backups.archive_loss", "the writes that an archive lacks after all disks are lost"),
     "archive-restore": Command("bench.backups.archive_restore", "restore times of a full backup and of an archive"),

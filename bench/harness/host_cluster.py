@@ -39,7 +39,6 @@ async def flotta_on_hosts(
 ) -> AsyncIterator[None]:
     """A healthy cluster. `program` returns the command for a service on a host."""
     token = secrets.token_hex(24)
-    data.mkdir(parents=True, exist_ok=True)
     (data / "token").write_text(token)
     peers = ",".join(f"coordinator-{host}={COORDINATORS[host - 1]}" for host in HOSTS)
     commands = {}

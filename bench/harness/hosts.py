@@ -98,11 +98,11 @@ def dropping(rules: Mapping[int, str]) -> Iterator[None]:
 
 
 @contextmanager
-def delayed(host: int, round_trip_ms: int, folder: Path) -> Iterator[None]:
+def delayed(host: int, round_trip_ms: int) -> Iterator[None]:
     """Puts a delay line between a host and the bridge. It runs in user space, since some kernels lack netem."""
     side, near, far = (f"{name}{host}" for name in ("side", "near", "far"))
-    hub = folder / f"hub-{host}-{round_trip_ms}"
     with ExitStack() as undo:
+        hub = Path(tempfile.mkdtemp(dir=os.environ[FOLDER_VARIABLE]))
         _run(f"ip link add {side} up type bridge")
         undo.callback(_run, f"ip link delete {side}")
         for tap, bridge in ((near, side), (far, "lan")):

@@ -1,0 +1,1 @@
+"""Benchmarks on hosts in network namespaces."""
