@@ -16,15 +16,16 @@ from flotta_cluster.health.mirror_reports import mirrors_on_map, report_of_json,
 from flotta_cluster.health.overview import Overview, node_rows, shard_row
 from flotta_cluster.health.process_findings import (
     AddressAdvice,
+    CoordinatorAnswers,
     collect_answers,
     findings_of,
     gateway_peers,
     newest_map,
 )
-from flotta_cluster.health.processes import GatewayAnswer, Peer
+from flotta_cluster.health.processes import CoordinatorAnswer, GatewayAnswer, Peer
 from flotta_runtime.security.loopback import is_loopback
 from flotta_runtime.security.silent_processes import of_silent_processes
-from flotta_runtime.tls.process_tls import TlsFiles
+from flotta_runtime.tls.process_tls import Tls, TlsFiles
 
 from flotta._core.addresses import GRPC_TARGETS
 from flotta._core.arguments import tls_of
@@ -54,19 +55,9 @@ async def gather(
     """Ask all named processes at once, then the other gateways that the coordinators know; without `gateways`, only the
     coordinators. Probe the ports of silent processes, too. `timeout_ms` limits each request, and a
     process may get several, one after the other. `has_token`: commands here send a credential's token."""
-    timeout_s = timeout_ms / 1000
     loaded = tls_of(tls)
-    asked_gateways = asyncio.gather(*(ask_gateway(address, timeout_s, loaded) for address in gateways))
-    asked_coordinators = asyncio.gather(*(ask_coordinator(address, timeout_s, loaded) for address in coordinators))
-    named, all_answers = await asked_gateways, await asked_coordinators
-    told = collect_answers(all_answers)
-    identified = (_with_own_address(answer, list(told.gateways)) for answer in named)
-    named = list({answer.peer: answer for answer in identified}.values())
-    reached = [answer.peer.address for answer in named]
-    others = sorted(address for address in told.gateways if not _among(address, reached))
-    asked = others[:OTHERS_MAX] if gateways else []
-    found = await asyncio.gather(*(ask_gateway(address, timeout_s, loaded) for address in asked))
-    peers = gateway_peers(told, named, found, others[len(asked) :])
+    told, named, found, unasked = await _ask_processes(gateways, coordinators, timeout_ms / 1000, loaded)
+    peers = gateway_peers(told, named, found, unasked)
     silent = sorted(told.silent - {peer.address for peer in peers})
     state = newest_map(told.answers)
     shards = None if state is None else survey(state)
@@ -95,6 +86,38 @@ async def gather(
         admins=told.admins,
         mirrors=tuple(mirrors_on_map(state)),
     )
+
+
+async def _ask_processes(
+    gateways: Sequence[str], coordinators: Sequence[str], timeout_s: float, tls: Tls | None
+) -> tuple[CoordinatorAnswers, list[GatewayAnswer], list[GatewayAnswer], list[str]]:
+    """The answers of the coordinators, the named gateways and the other ones, and the gateways that were not asked.
+    A gateway is asked as soon as any coordinator lists it, so that the timeouts for a silent host overlap."""
+    queries: dict[str, asyncio.Task[GatewayAnswer]] = {}
+    others_max = OTHERS_MAX if gateways else 0
+
+    def query(addresses: Sequence[str]) -> list[asyncio.Task[GatewayAnswer]]:
+        for address in set(addresses) - queries.keys():
+            queries[address] = asyncio.create_task(ask_gateway(address, timeout_s, tls))
+        return [queries[address] for address in addresses]
+
+    async def query_coordinator(address: str) -> CoordinatorAnswer:
+        answer = await ask_coordinator(address, timeout_s, tls)
+        query([other for other in collect_answers([answer]).gateways if not _among(other, gateways)][:others_max])
+        return answer
+
+    try:
+        query(gateways)
+        told = collect_answers(await asyncio.gather(*map(query_coordinator, coordinators)))
+        identified = [_with_own_address(await task, list(told.gateways)) for task in query(gateways)]
+        named = list({answer.peer: answer for answer in identified}.values())
+        reached = [answer.peer.address for answer in named]
+        others = sorted(address for address in told.gateways if not _among(address, reached))
+        return told, named, await asyncio.gather(*query(others[:others_max])), others[others_max:]
+    finally:
+        for task in queries.values():
+            task.cancel()
+        await asyncio.gather(*queries.values(), return_exceptions=True)
 
 
 def open_to_all(gateways: Sequence[Peer], tls: TlsFiles | None) -> list[str]:
