@@ -104,6 +104,15 @@ groups:
       description: >-
         `flotta status` lists them. Grow their disks, or delete rows and run `flotta compact --node NODE`.
 
+  - alert: FlottaLinkBroken
+    expr: max by (namespace, flotta_cluster) (flotta_coordinator_problems{kind="link-broken"}) > 0
+    for: 2m
+    labels: {severity: warning}
+    annotations:
+      summary: 'Pairs of hosts whose running processes cannot connect: {{ $value }}.'
+      description: >-
+        One more failure may stop shards. `flotta status` shows the processes and the direction. Check firewalls and routes.
+
   # No wait: the mirror of a dropped table is itself dropped after five minutes.
   - alert: FlottaMirrorOnlyCopy
     expr: max by (namespace, flotta_cluster, table) (flotta_gateway_mirror_only_copy) > 0
@@ -201,7 +210,7 @@ groups:
     expr: |-
       max by (namespace, flotta_cluster, kind) (flotta_coordinator_problems{
         kind!~"node-away|no-leader|quorum-lost|quorum-in-doubt|replicas-missing",
-        kind!~"certificate-ends|disk-nearly-full|mirror-stopped"
+        kind!~"certificate-ends|disk-nearly-full|link-broken|mirror-stopped"
       }) > 0
     for: 15m
     labels: {severity: warning}

@@ -34,6 +34,7 @@ from flotta_consensus.transport import AddressBook, Receiver
 
 LINK_KEEPALIVE_MS = 2_000  # a peer that is silent for this long gets a ping, and after as long again the link ends
 _CLOCKS_SECONDS = 0.25
+CHECK_SECONDS = 2.0
 
 
 class LinkTransport:
@@ -76,6 +77,7 @@ class LinkTransport:
         self.starts.is_linked = lambda node_num: any(one.node_num == node_num for one in self._incoming.values())
         self._guard = PeerGuard(directory, (token, *tokens_also), self.starts.admit)
         self.levels = self._guard.levels
+        self.unreachable_addresses = links.unreachable
         received = SnapshotReceiver(
             failpoints or NoFailpoints(), streams_max=snapshot_streams_max, account=disk_account
         )
@@ -120,6 +122,14 @@ class LinkTransport:
         for node_num in node_nums:
             if node_num not in self._peers and node_num != self._directory.identity.node_num:
                 self._peer(node_num).connect()
+
+    async def check_links(self, members: Callable[[], Iterable[int]]) -> None:
+        """Reconnect idle links to members, until cancelled. Otherwise a broken link between two followers would go
+        unnoticed until an election needs it."""
+        while True:
+            await asyncio.sleep(CHECK_SECONDS)
+            for node_num in self._peers.keys() & members():
+                self._peers[node_num].connect()
 
     def _peer(self, node_num: int) -> PeerLink:
         peer = self._peers.get(node_num)

@@ -121,13 +121,16 @@ class PeerLink:
         while True:
             await self._wanted.wait()
             self._bound = False
+            is_check = self._has_met and not self._queue.bytes
             problem = await self._serve_once()
-            attempt = 0 if self._bound else attempt + 1
             self._report_once(problem)
             self._queue.clear()
             if self._has_met:  # otherwise connect again: the peer does not know the level of this release yet
                 self._wanted.clear()
             self._unreachable(self.node_num)
+            if is_check and not self._bound:  # a backoff would delay the votes of the next election
+                continue
+            attempt = 0 if self._bound else attempt + 1
             longest_ms = backoff(attempt, options.backoff_first_ms, options.backoff_longest_ms)
             await asyncio.sleep((1 + self._options.draw()) / 2 * longest_ms / 1000)
 

@@ -31,6 +31,8 @@ LINK_NOT_SPOKEN = flotta_native.LINK_NOT_SPOKEN
 """Reason of LINK_DOWN when the peer answered in another protocol. Owners get `links_missing_text` instead."""
 NOT_SPOKEN_SECONDS = 5.0
 """Time in which a peer that is being upgraded may be replaced."""
+UNREACHABLE_SECONDS = 8.0
+"""How long a failed attempt to connect is reported. An owner that still needs the peer retries sooner."""
 
 
 def links_missing_text(address: str) -> str:
@@ -141,6 +143,7 @@ class Links:
         self._awake: dict[int, None] = {}
         self._addresses: dict[int, str] = {}  # addresses of links that are being made
         self._has_linked = False
+        self._failed_s: dict[str, float] = {}  # by address: the time of the last attempt, if that failed
         self._not_spoken_s: dict[str, float] = {}  # since when an address has answered in another protocol
         self._failure: asyncio.Future[None] | None = None
 
@@ -205,6 +208,12 @@ class Links:
         owner gets `down` later."""
         self.hub.close(link, reason)
 
+    def unreachable(self) -> list[str]:
+        """The addresses at which the last attempt to connect got no answer. A peer that refuses a link has answered."""
+        oldest_s = asyncio.get_running_loop().time() - UNREACHABLE_SECONDS
+        self._failed_s = {address: time_s for address, time_s in self._failed_s.items() if time_s > oldest_s}
+        return list(self._failed_s)
+
     def shut_down(self) -> None:
         """End all links at once, without further events."""
         self.hub.shut_down()
@@ -230,7 +239,7 @@ class Links:
             self._hello(link, *data)
         elif kind == flotta_native.LINK_UP:
             self._has_linked = True
-            self._addresses.pop(link, None)
+            self._failed_s.pop(self._addresses.pop(link, ""), None)
             if (owner := self._owners.get(link)) is not None:
                 self._guard(link, owner.up, data)
         elif kind == flotta_native.LINK_SILENT:
@@ -241,8 +250,11 @@ class Links:
         elif kind == flotta_native.LINK_DOWN:
             self._pending.discard(link)
             self._awake.pop(link, None)
-            reason = with_readable_date(self._refusals.pop(link, data))
             address = self._addresses.pop(link, "")
+            self._failed_s.pop(address, None)
+            if address and link not in self._refusals:
+                self._failed_s[address] = asyncio.get_running_loop().time()
+            reason = with_readable_date(self._refusals.pop(link, data))
             if reason == LINK_NOT_SPOKEN:
                 reason = links_missing_text(address)
                 self._check_spoken(address)

@@ -56,6 +56,7 @@ from flotta_coordinator.group import GROUP
 from flotta_coordinator.leadership import Leadership
 from flotta_coordinator.member import CoordinatorMember, WaitLimits
 from flotta_coordinator.node_starts import NodeStarts
+from flotta_coordinator.peer_reports import poll_peers
 from flotta_coordinator.pipeline import Pipeline
 from flotta_coordinator.recovery.coordinator_recovery import QuorumRecovery
 from flotta_coordinator.recovery.founding import COORDINATOR, check_members
@@ -264,6 +265,7 @@ class CoordinatorApp:
         disk = DiskWatch(directory.path, 0, self._clock)
         disk.add_to(self.metrics, free="flotta_coordinator_disk_free_bytes", total="flotta_coordinator_disk_bytes")
         self.member.notices = lambda: self._own_notices(disk)
+        self.member.unreachable = self.node.transport.unreachable_addresses
         tasks.spawn("disk", disk.run(host.sync_times))
         figures = CoordinatorStats(lambda: self.is_leader, self.node.group)
         self._figures.watch(figures.measure)
@@ -276,6 +278,8 @@ class CoordinatorApp:
         tasks.spawn("leadership", self._leadership.run())
         tasks.spawn("caretaker", self._caretaker.run())
         tasks.spawn("addresses", self._address_probe.run())
+        tasks.spawn("idle links", self.node.transport.check_links(lambda: self.node.machine.members().nodes()))
+        tasks.spawn("peer reports", poll_peers(self.member))
         tasks.spawn("starts", self._starts.run())
         changes = MemberChanges(host, GROUP, partial(wanted, self.member), self._coordinators, "coordinator")
         tasks.spawn("member changes", changes.run())
@@ -303,6 +307,7 @@ class CoordinatorApp:
             notes += [finding_of_notice(notice.kind, address, notice.text) for address, notice in others]
             listed = GatewayList(gateways=session.gateways.there(now_ms), admins=session.admins.there(now_ms))
             notes += outdated_admins([listed])
+            notes += session.links.findings(now_ms)
             notes += self.member.caretaker.advise(state)
         return self._map(), notes
 

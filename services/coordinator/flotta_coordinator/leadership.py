@@ -19,6 +19,7 @@ from flotta_runtime.clock import Clock
 from flotta_runtime.logging import get_logger
 from flotta_runtime.security.unused_codes import UnusedCodes
 
+from flotta_coordinator.core.broken_links import BrokenLinks
 from flotta_coordinator.core.commands import ClusterCommand, with_known_author
 from flotta_coordinator.core.commands.coordinator_commands import FoundCluster
 from flotta_coordinator.core.commands.copy_commands import RestoreTables
@@ -52,6 +53,7 @@ class LeaderSession:
         self.new_mirrors: dict[str, int] = {}  # by table id: when a mirror was made whose reports may not be here yet
         self.failure_detector = liveness
         self.addresses = NodeAddresses()
+        self.links = BrokenLinks()
         self.memory = PlanMemory()
         self.sizes = SizeReports()
         self.levels: dict[str, int] = {}  # release levels of storage nodes, from their heartbeats

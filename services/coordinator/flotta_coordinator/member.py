@@ -100,6 +100,7 @@ class CoordinatorMember:
     patience: WaitLimits
     level: Callable[[], int]  # the release level that all coordinators know
     notices: Callable[[], Iterable[ReportedNotice]] = tuple  # problems of this process
+    unreachable: Callable[[], Iterable[str]] = tuple  # addresses of the peers that it cannot connect to
 
     async def at_leader(
         self,

@@ -217,8 +217,11 @@ class Gateway:
             cross_shard_transactions=self._settings.cross_shard_transactions,
         )
         self._server.report_address(own_record.address)
-        following = self.core.other_gateways.follow(own_record, self._notices, self.core.mirrors)
+        following = self.core.other_gateways.follow(own_record, self._notices, self.core.mirrors, self._unreachable)
         self._supervisor.spawn("other gateways", following, critical=False)  # no request depends on it
+
+    def _unreachable(self) -> list[str]:
+        return [*self._native.unreachable(), *self._coordinators.unreachable]
 
     def _notices(self) -> list[NodeNotice]:
         """The problems of this gateway that `flotta status` shows."""

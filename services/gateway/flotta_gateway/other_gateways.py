@@ -60,6 +60,7 @@ class OtherGateways:
         own: Gateway,
         notices: Callable[[], Iterable[NodeNotice]] = tuple,
         mirrors: ReportsMirrors | None = None,
+        unreachable: Callable[[], Iterable[str]] = tuple,
     ) -> None:
         """Announce this gateway again and again, until cancelled. `notices` gives its present problems. No request
         waits for this, so a repeated failure is logged once, and the next announcement follows as usual."""
@@ -73,7 +74,7 @@ class OtherGateways:
                 del own.mirrors[:]
                 own.mirrors.extend(mirrors.statuses())
             try:
-                request = AnnounceRequest(gateway=own)
+                request = AnnounceRequest(gateway=own, unreachable=unreachable())
                 self._remember(await self._coordinators.call(GatewaysStub, "Announce", request, next_ms))
                 refused = ""
             except ServiceError as error:

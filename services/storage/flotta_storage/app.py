@@ -194,6 +194,8 @@ class StorageNode:
                 *(self._stamps, self._failpoints, self._turns, self.address, self._transport.levels.least),
                 self.handler.close_lanes,
                 self._account,
+                unreachable=lambda: (*self._links.unreachable(), *self._list.unreachable),
+                reached_coordinators=lambda: self._list.reached,
             )
             self.backend = await asyncio.to_thread(open_backend, parts, self._transport, self._disk)
             if known:
@@ -205,6 +207,9 @@ class StorageNode:
             if known:
                 self._supervisor.spawn("hello", self._unless_copy(self._join()))
             self._supervisor.spawn("start", starts.keep(lambda: self.model.present(peers.numbers())))
+            self._supervisor.spawn(
+                "idle links", self._transport.check_links(lambda: self.model.present(peers.numbers()))
+            )
         except BaseException:
             await self._take_down()
             raise

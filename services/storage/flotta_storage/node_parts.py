@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 
 from flotta_consensus.api import Failpoints
@@ -35,3 +35,5 @@ class NodeParts:
     levels: Levels
     map_changed: Callable[[], None] = lambda: None  # called for every new map, which may have other rules for tables
     disk_account: DiskAccount = field(default_factory=DiskAccount)
+    unreachable: Callable[[], Iterable[str]] = tuple  # addresses that this node cannot connect to
+    reached_coordinators: Callable[[], Iterable[str]] = tuple

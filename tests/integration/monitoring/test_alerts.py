@@ -81,6 +81,11 @@ FIRES: Final = (
         N1 | {"job": "flotta"},
     ),
     Fires(
+        "FlottaLinkBroken",
+        {'flotta_coordinator_problems{kind="link-broken"}': "2"},
+        "Pairs of hosts whose running processes cannot connect: 2.",
+    ),
+    Fires(
         "FlottaNodeRefusesPuts",
         {'flotta_coordinator_problems{kind="disk-nearly-full"}': "2"},
         "Storage nodes refusing puts for lack of disk space: 2.",
@@ -488,6 +493,7 @@ def test_a_rolling_upgrade_fires_no_alert(tmp_path: Path) -> None:
         "FlottaBackupOld",
         "FlottaCertificateEnds",
         "FlottaClusterUnreachable",
+        "FlottaLinkBroken",
         "FlottaMirrorOnlyCopy",
         "FlottaMirrorSourceUnreachable",
         "FlottaNoGatewayReady",

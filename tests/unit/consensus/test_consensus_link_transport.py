@@ -136,6 +136,21 @@ async def test_whoever_else_answers_is_sent_nothing(
     assert setup.inbox.lost == [2]
 
 
+async def test_idle_link_is_checked_without_backoff(setup: Setup, monkeypatch: pytest.MonkeyPatch) -> None:
+    setup.transport.meet([2])
+    link = await setup.connecting()
+    setup.hub.up(link, setup.greeting())
+    await wait_until(lambda: len(setup.hub.raft) > 1)
+    setup.hub.down(link, "no answer")
+    await wait_until(lambda: bool(setup.inbox.lost))
+    monkeypatch.setattr("flotta_consensus.peer_link.backoff", lambda *_: 3_600_000)
+    monkeypatch.setattr("flotta_consensus.link_transport.CHECK_SECONDS", 0.001)
+    setup.tasks.append(asyncio.create_task(setup.transport.check_links(lambda: [1, 2])))
+    setup.hub.down(await setup.connecting(2), "no answer")
+    await setup.connecting(3)
+    assert setup.transport.unreachable_addresses() == ["b:2"]
+
+
 async def test_a_problem_is_reported_once_and_tried_again(setup: Setup) -> None:
     for attempt in range(1, 4):
         setup.transport.send(2, b"x")

@@ -83,6 +83,25 @@ async def test_a_refusal_is_what_the_owner_hears(setup: Setup) -> None:
     assert owner.heard == [("down", "another cluster")]
 
 
+@pytest.mark.parametrize("ending", ["accepted", "refused", "expired"])
+async def test_address_is_unreachable_until_it_answers_or_is_no_longer_tried(
+    setup: Setup, monkeypatch: pytest.MonkeyPatch, ending: str
+) -> None:
+    setup.hub.down(setup.links.connect("b:1", "raft", b"", Owner(), 500), "no answer")
+    await setup.settle()
+    link = setup.links.connect("b:1", "raft", b"", Owner(), 500)
+    assert setup.links.unreachable() == ["b:1"]
+    if ending == "accepted":
+        setup.hub.up(link, b"")
+        setup.hub.down(link, "bye")
+    elif ending == "refused":
+        setup.hub.refusal(link, "not ready")
+    else:
+        monkeypatch.setattr("flotta_runtime.links.UNREACHABLE_SECONDS", 0)
+    await setup.settle()
+    assert setup.links.unreachable() == []
+
+
 async def test_links_come_to_whoever_serves_their_purpose(setup: Setup) -> None:
     requests: list[tuple[int, bytes]] = []
     setup.links.serve("raft", lambda link, hello, peer: requests.append((link, hello)))

@@ -62,6 +62,8 @@ class CoordinatorList:
         self._has_answered = False
         self._warn_s = math.inf  # when the next warning about the whole list is due
         self._log = get_logger("coordinators")
+        self.reached: set[str] = set()  # addresses that answered the last check
+        self.unreachable: set[str] = set()
 
     async def run(self) -> None:
         """Ask again and again, until cancelled. Raises StartupError if the process must end."""
@@ -135,6 +137,8 @@ class CoordinatorList:
                 GetCoordinatorLeaderRequest(), timeout=ASK_S
             )
             self._has_answered = True
+            self.reached.add(address)
+            self.unreachable.discard(address)
             self._named.update(leader.peers)
             if leader.cluster_id:
                 return str(leader.cluster_id)
@@ -142,6 +146,8 @@ class CoordinatorList:
                 CoordinatorStatusRequest(), timeout=ASK_S, metadata=channel.metadata
             )
         except grpc.aio.AioRpcError as error:
+            self.reached.discard(address)
+            self.unreachable.add(address)
             is_other = error.code() is grpc.StatusCode.UNIMPLEMENTED
             self._failures[address] = "it is not a coordinator" if is_other else error.details() or error.code().name
             return "" if error.code() in _SILENT else None

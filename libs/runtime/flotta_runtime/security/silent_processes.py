@@ -43,7 +43,8 @@ async def of_silent_processes(
         if name in dead and (probe := probe_port(tls, address)).answers:
             text = (
                 f"{name} is DEAD for the coordinators, but a process at {address} {probe.mismatch or 'answers'}: check "
-                "the node's log, and compare its TLS settings and internal token with those of the coordinators"
+                "the node's log and the network between it and the coordinators, and compare their TLS settings and "
+                "internal tokens"
             )
             return ClusterFinding(NODE_CUT_OFF, name, text)
         return None

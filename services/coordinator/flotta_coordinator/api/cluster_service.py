@@ -16,6 +16,7 @@ from flotta_proto.flotta import cluster_pb2_grpc
 from flotta_coordinator.address_probe import AddressProbe
 from flotta_coordinator.api import split_switch, wire
 from flotta_coordinator.core import checks, credentials, mirrors
+from flotta_coordinator.core.broken_links import LinkEnd
 from flotta_coordinator.core.commands import node_commands, shard_commands
 from flotta_coordinator.core.results import Applied, CommandRefused
 from flotta_coordinator.core.shard_transitions import shard_after_report
@@ -27,6 +28,7 @@ DECISIONS_DEFAULT = 100
 ID_CHARS_SHOWN = 128
 DECISIONS_MAX = 1_000
 RELEASE_CHARS_MAX = 100
+COORDINATORS_MAX = 16  # addresses that are taken from a heartbeat
 
 
 def _check_heartbeat(request: pb.NodeHeartbeatRequest) -> None:
@@ -104,6 +106,7 @@ class ClusterService(cluster_pb2_grpc.ClusterServicer):
         session.releases[node.node_id] = request.release[:RELEASE_CHARS_MAX]
         session.map_versions[node.node_id] = request.map_version
         session.advice[node.node_id] = wire.notices(request.advice)
+        self._take_links(LinkEnd(node.node_id, node.address), request)
         place = wire.place(request, self._member.level())
         planned = request.planned_restart and self._member.level() >= node_commands.PLANNED_RESTART_LEVEL
         if await self._member.leadership.heard(node.node_id, wire.notices(request.notices), place, planned=planned):
@@ -144,6 +147,8 @@ class ClusterService(cluster_pb2_grpc.ClusterServicer):
         session = self._member.leadership.require()
         told = session.notices_of_others(self._member.clock.monotonic_ms())
         notes += [pb.Note(kind=notice.kind, subject=address, text=notice.text) for address, notice in told]
+        broken = session.links.findings(self._member.clock.monotonic_ms())
+        notes += [pb.Note(kind=link.kind, subject=link.subject, text=link.text) for link in broken]
         advice = [note for note in notes if note.kind in ADVICE_KINDS]
         capacity = self._member.caretaker.advise(state)
         advice += [pb.Note(kind=note.kind, subject=note.subject, text=note.text) for note in capacity]
@@ -167,6 +172,15 @@ class ClusterService(cluster_pb2_grpc.ClusterServicer):
             map_version=state.map_version,
             partitioning=None if table is None else wire.table_config(table),
         )
+
+    def _take_links(self, node: LinkEnd, request: pb.NodeHeartbeatRequest) -> None:
+        links, now_ms = self._member.leadership.require().links, self._member.clock.monotonic_ms()
+        names = {address: name for name, address in self._member.coordinators.members}
+        reached = request.reached_coordinators[:COORDINATORS_MAX]
+        links.saw_running(
+            [node, *(LinkEnd(names.get(address, "a coordinator"), address) for address in reached)], now_ms
+        )
+        links.report(node, request.unreachable, now_ms)
 
     async def _take_reports(self, node: Node, reports: Sequence[pb.ShardReport]) -> None:
         """Log the reports that have something new; most have not. The progress of moves is kept only in memory."""

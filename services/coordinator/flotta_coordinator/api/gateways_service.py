@@ -8,6 +8,7 @@ from flotta_proto.flotta import gateways_pb2 as pb
 from flotta_proto.flotta import gateways_pb2_grpc
 
 from flotta_coordinator.api import wire
+from flotta_coordinator.core.broken_links import LinkEnd
 from flotta_coordinator.core.checks import TABLES_MAX
 from flotta_coordinator.core.known_gateways import KnownGateways, T
 from flotta_coordinator.member import Context, MemberService, at_leader, require_text
@@ -19,8 +20,10 @@ NOTICES_MAX = 10
 class GatewaysService(MemberService, gateways_pb2_grpc.GatewaysServicer):
     @at_leader(check=lambda request: _check_gateway(request.gateway))
     async def Announce(self, request: pb.AnnounceRequest, context: Context) -> pb.GatewayList:
-        gateway = request.gateway
-        self._take(self._member.leadership.require().gateways, gateway.gateway_id, gateway, leaving=request.leaving)
+        gateway, session = request.gateway, self._member.leadership.require()
+        self._take(session.gateways, gateway.gateway_id, gateway, leaving=request.leaving)
+        source = LinkEnd(f"gateway {gateway.address}", gateway.address)
+        session.links.report(source, request.unreachable, self._member.clock.monotonic_ms())
         return self._there()
 
     @at_leader()

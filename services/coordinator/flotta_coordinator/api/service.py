@@ -62,6 +62,7 @@ class CoordinatorService(MemberService, coordinator_pb2_grpc.CoordinatorServicer
             notices=wire.notice_messages(self._member.notices()),
             cluster_id=self._member.store.state().cluster_id,
             peers=[address for _, address in self._member.coordinators.members],
+            unreachable=self._member.unreachable(),
             release=release(),
         )
 

@@ -211,6 +211,8 @@ class Heartbeats:
             release=release(),
             splits=self._splits(),
             advice=self._advice(),
+            unreachable=self._parts.unreachable(),
+            reached_coordinators=self._parts.reached_coordinators(),
             disk=pb.DiskReport(
                 disk_id=account.disk.disk_id if account.disk else 0,
                 reserved_bytes=sum(account.reserved.copy().values()),
