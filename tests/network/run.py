@@ -4,6 +4,7 @@ the history must be consistent. Needs root. See docs/testing.md."""
 import argparse
 import asyncio
 import json
+import re
 import sys
 import time
 from collections import Counter
@@ -14,10 +15,13 @@ from pathlib import Path
 TESTS = Path(__file__).resolve().parents[1]
 sys.path[1:1] = [str(TESTS.parent), *(str(TESTS / name) for name in ("harness", "robustness", "simulation"))]
 import host_forks  # noqa: E402
+from flotta_cluster.health.findings import LINK_BROKEN  # noqa: E402
 from network_faults import FLAP_S, faults_at  # noqa: E402
 
 from bench.harness import host_cluster  # noqa: E402
-from bench.harness.hosts import HOSTS, NAMESPACES, create_hosts, dropping, enter_sandbox  # noqa: E402
+from bench.harness.hosts import HOSTS, NAMESPACES, create_hosts, dropping, enter_sandbox, ip_of  # noqa: E402
+from bench.harness.systems import counter  # noqa: E402
+from scripts.free_ports import HTTP_OFFSET  # noqa: E402
 
 ROW = "{:20} {:>4} {:>6} {:>6} {:>13} {:>9} {:>7} {:>7}"
 WAIT_COLUMNS = (("put", "get"), ("transact",), ("lock",), ("watch",))
@@ -44,7 +48,20 @@ def wall_time(monotonic_s):
     return datetime.fromtimestamp(time.time() - time.monotonic() + monotonic_s, UTC).isoformat(timespec="milliseconds")
 
 
+def broken_links(status):
+    return [finding.text for finding in status.findings if finding.kind == LINK_BROKEN]
+
+
+def alerting_links():
+    urls = (f"http://{ip_of(host)}:{host_cluster.COORDINATOR_PORT + HTTP_OFFSET}/metrics" for host in HOSTS)
+    return sum(counter(url, f'flotta_coordinator_problems{{kind="{LINK_BROKEN}"}}') for url in urls)
+
+
 async def inject(fault, seconds, log):
+    def names_link(status):
+        texts = broken_links(status)
+        return len(texts) == 1 and all(re.search(pattern, texts[0]) for pattern in fault.broken_link)
+
     if fault.flaps:
         for _ in range(max(1, round(seconds / FLAP_S / 2))):
             with dropping(fault.rules):
@@ -53,8 +70,12 @@ async def inject(fault, seconds, log):
         return
     with dropping(fault.rules):
         await asyncio.sleep(seconds)
+        if fault.broken_link:
+            await host_cluster.wait_for_status(f"a finding with {fault.broken_link}", names_link)
+            assert await asyncio.to_thread(alerting_links), "no coordinator has the metric of FlottaLinkBroken"
         began_s, status = time.monotonic(), await host_cluster.read_status()
         log(f"status took {time.monotonic() - began_s:.1f} s", *status.problems)
+        assert not (fault.is_dead and broken_links(status)), status.problems
 
 
 async def run_fault(load, name, options, log):
