@@ -25,6 +25,8 @@ use tokio::time::{sleep_until, Instant, Sleep};
 const WRITE_BYTES: usize = 256 << 10;
 /// Bound for the answers to PINGs of a peer that does not read.
 const CONTROL_BYTES_MAX: usize = 1 << 10;
+const MTU_PROBE_BYTES: usize = 1_500;
+const MTU_PROBE_EVERY: Duration = Duration::from_millis(500);
 const BUSY_PONG_EVERY: Duration = Duration::from_millis(200);
 
 /// The frames that the peer may send next.
@@ -74,6 +76,7 @@ pub struct Connection<IO> {
     is_silent: bool,
     /// The start of a pause or of an incomplete frame, or the last PONG since.
     busy_since: Option<Instant>,
+    mtu_probe_at: Instant,
     wrote_at: Instant,
     paused: bool,
     /// The time limit of the handshake, and later of closing the link.
@@ -102,6 +105,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Connection<IO> {
             asked_at: None,
             is_silent: false,
             busy_since: None,
+            mtu_probe_at: now,
             wrote_at: now,
             paused: false,
             deadline: Some(deadline),
@@ -389,6 +393,19 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Connection<IO> {
         }
     }
 
+    /// Make a path that drops large packets (an MTU black hole) stall a Raft link. Otherwise small heartbeats would
+    /// keep a leader that no large request can reach. Every release ignores PONGs. Returns when the next probe is due.
+    fn probe_mtu(&mut self, now: Instant) -> Instant {
+        if now >= self.mtu_probe_at {
+            self.mtu_probe_at = now + MTU_PROBE_EVERY;
+            let mut state = self.link.lock();
+            while state.queue.control_bytes() < MTU_PROBE_BYTES {
+                state.queue.put_control(Kind::Pong, b"");
+            }
+        }
+        self.mtu_probe_at
+    }
+
     /// A frame that has stopped arriving earns no PONG: its sender must notice that the path is broken.
     fn pong_if_busy(&mut self, now: Instant) {
         let since = *self.busy_since.get_or_insert(now);
@@ -430,9 +447,10 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Connection<IO> {
             });
         }
         self.pong_if_busy(now);
+        let probe_at = matches!(self.role, Role::RaftTo(_)).then(|| self.probe_mtu(now));
         let options = &self.hub.options;
         let (silence_max, ping_after) = (options.silence_max(), options.ping_after());
-        let mut next = now + options.keepalive;
+        let mut next = probe_at.unwrap_or(now + options.keepalive);
         if !self.pipe.outgoing.is_empty() {
             let given_up_at = self.wrote_at + silence_max;
             if now >= given_up_at {
@@ -575,6 +593,7 @@ mod tests {
             asked_at: None,
             is_silent: false,
             busy_since: None,
+            mtu_probe_at: now,
             wrote_at: now,
             paused: false,
             deadline: None,
