@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import re
 import shutil
+import signal
 import subprocess
 import sys
 import tempfile
@@ -45,6 +46,7 @@ def enter_sandbox(*programs: str) -> Path:
         raise SystemExit(f"error: not installed: {', '.join(missing)}; run scripts/setup_network.sh --bench")
     unshare = "setpriv --pdeathsig KILL unshare --net --mount --pid --kill-child --mount-proc"
     environment = {name: value for name, value in os.environ.items() if not name.lower().endswith("_proxy")}
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))  # so that the directory is removed
     with tempfile.TemporaryDirectory(prefix="flotta-hosts-", ignore_cleanup_errors=True) as folder:
         command = [*unshare.split(), sys.executable, "-u", *sys.orig_argv[1:]]
         raise SystemExit(subprocess.call(command, env=environment | {FOLDER_VARIABLE: folder}))
@@ -103,6 +105,7 @@ def delayed(host: int, round_trip_ms: int) -> Iterator[None]:
     side, near, far = (f"{name}{host}" for name in ("side", "near", "far"))
     with ExitStack() as undo:
         hub = Path(tempfile.mkdtemp(dir=os.environ[FOLDER_VARIABLE]))
+        log = undo.enter_context((hub / "log").open("w"))
         _run(f"ip link add {side} up type bridge")
         undo.callback(_run, f"ip link delete {side}")
         for tap, bridge in ((near, side), (far, "lan")):
@@ -114,14 +117,14 @@ def delayed(host: int, round_trip_ms: int) -> Iterator[None]:
 
         def start(*command: str) -> None:
             """Both programs exit when their input closes."""
-            process = undo.enter_context(subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL))
+            process = undo.enter_context(subprocess.Popen(command, stdin=subprocess.PIPE, stdout=log, stderr=log))
             undo.callback(process.kill)
 
         start("vde_switch", "--hub", "--tap", near, "--sock", str(hub))
         deadline = time.monotonic() + 30
         while not (hub / "ctl").exists():
             if time.monotonic() > deadline:
-                raise SystemExit("error: vde_switch did not start")
+                raise SystemExit(f"error: vde_switch did not start: {(hub / 'log').read_text()}")
             time.sleep(0.05)
         start("wirefilter", "-v", f"{hub}:tap://{far}", "-d", str(round_trip_ms / 2))
         yield

@@ -16,8 +16,8 @@ class NetworkFault(NamedTuple):
     is_dead: bool = False  # no link may be reported
 
 
-def _cannot_connect(source, target):
-    return f"{source}[^;]* cannot connect to [^;]*{target}"
+def _cannot_reach(source, target):
+    return f"{source}[^;]* cannot reach [^;]*{target}"
 
 
 def faults_at(host):
@@ -26,12 +26,12 @@ def faults_at(host):
     low, high = sorted((host, peer))
     both_ways = (
         f"in both directions between {ip_of(low)} and {ip_of(high)}",
-        _cannot_connect(f"node-{host}", f"node-{peer}"),
-        _cannot_connect(f"node-{peer}", f"coordinator-{host}"),
-        _cannot_connect("coordinator-", "coordinator-"),
-        _cannot_connect("gateway", "node-"),
+        _cannot_reach(f"node-{host}", f"node-{peer}"),
+        _cannot_reach(f"node-{peer}", f"coordinator-{host}"),
+        _cannot_reach("coordinator-", "coordinator-"),
+        _cannot_reach("gateway", "node-"),
     )
-    one_way = (f"from {ip_of(peer)} to {ip_of(host)}", _cannot_connect(f"gateway .*, node-{peer}", f"node-{host}"))
+    one_way = (f"from {ip_of(peer)} to {ip_of(host)}", _cannot_reach(f"gateway .*, node-{peer}", f"node-{host}"))
     return {
         "unplugged": NetworkFault(between(host, *others), is_dead=True),
         "cut-from-peers": NetworkFault(between(host, *peers)),

@@ -70,6 +70,10 @@ class NetworkLoad:
                 watch.cancel()
         await self._check(client)
 
+    def use_clients(self, clients):
+        """For all later calls. The watches keep their clients."""
+        self._clients = clients
+
     async def wait_for_progress(self):
         """Returns once all earlier calls have finished, and every caller has succeeded again."""
         since_s = time.monotonic()

@@ -131,8 +131,11 @@ async def run(options, data):
         def log(*lines):
             print(wall_time(time.monotonic()), "\n    ".join(lines), file=events)
 
+        async def new_clients():
+            return {host: await stack.enter_async_context(host_cluster.client_of(host)) for host in HOSTS}
+
         await stack.enter_async_context(host_cluster.flotta_on_hosts(data, options.logs, forked))
-        clients = {host: await stack.enter_async_context(host_cluster.client_of(host)) for host in HOSTS}
+        clients = await new_clients()
         load = NetworkLoad(clients, await host_cluster.key_per_shard(clients[1]), options.pause)
         stack.callback(save_calls, load.calls, options.logs / "calls.jsonl")
         async with load.running():
@@ -141,6 +144,7 @@ async def run(options, data):
             print(ROW.format("fault", "host", "calls", "failed", *(", ".join(kinds) for kinds in WAIT_COLUMNS)))
             print_row("none", "", load.calls)
             for name in options.faults:
+                load.use_clients(await new_clients())  # the last fault has driven the old ones away from its host
                 await run_fault(load, name, options, log)
     calls, failed = count_calls(load.calls)
     print(f"{len(options.faults)} faults, {calls} calls, {failed} failed; the history is consistent")

@@ -32,7 +32,7 @@ LINK_NOT_SPOKEN = flotta_native.LINK_NOT_SPOKEN
 NOT_SPOKEN_SECONDS = 5.0
 """Time in which a peer that is being upgraded may be replaced."""
 UNREACHABLE_SECONDS = 8.0
-"""How long a failed attempt to connect is reported. An owner that still needs the peer retries sooner."""
+"""How long a failed or lost link is reported. An owner that still needs the peer retries sooner."""
 
 
 def links_missing_text(address: str) -> str:
@@ -143,7 +143,8 @@ class Links:
         self._awake: dict[int, None] = {}
         self._addresses: dict[int, str] = {}  # addresses of links that are being made
         self._has_linked = False
-        self._failed_s: dict[str, float] = {}  # by address: the time of the last attempt, if that failed
+        self._connected: dict[int, str] = {}  # addresses of links that were made here
+        self._failures: dict[str, tuple[float, bool]] = {}  # by address: the time, and whether the link had been up
         self._not_spoken_s: dict[str, float] = {}  # since when an address has answered in another protocol
         self._failure: asyncio.Future[None] | None = None
 
@@ -209,10 +210,11 @@ class Links:
         self.hub.close(link, reason)
 
     def unreachable(self) -> list[str]:
-        """The addresses at which the last attempt to connect got no answer. A peer that refuses a link has answered."""
+        """The addresses at which the last attempt to connect got no answer, or a link was lost lately. Reconnecting
+        does not clear a loss, because a path that drops only large packets lets every handshake through."""
         oldest_s = asyncio.get_running_loop().time() - UNREACHABLE_SECONDS
-        self._failed_s = {address: time_s for address, time_s in self._failed_s.items() if time_s > oldest_s}
-        return list(self._failed_s)
+        self._failures = {address: last for address, last in self._failures.items() if last[0] > oldest_s}
+        return list(self._failures)
 
     def shut_down(self) -> None:
         """End all links at once, without further events."""
@@ -239,7 +241,10 @@ class Links:
             self._hello(link, *data)
         elif kind == flotta_native.LINK_UP:
             self._has_linked = True
-            self._failed_s.pop(self._addresses.pop(link, ""), None)
+            address = self._connected[link] = self._addresses.pop(link, "")
+            _, was_up = self._failures.get(address, (0, False))
+            if not was_up:
+                self._failures.pop(address, None)
             if (owner := self._owners.get(link)) is not None:
                 self._guard(link, owner.up, data)
         elif kind == flotta_native.LINK_SILENT:
@@ -250,10 +255,11 @@ class Links:
         elif kind == flotta_native.LINK_DOWN:
             self._pending.discard(link)
             self._awake.pop(link, None)
-            address = self._addresses.pop(link, "")
-            self._failed_s.pop(address, None)
-            if address and link not in self._refusals:
-                self._failed_s[address] = asyncio.get_running_loop().time()
+            address, lost = self._addresses.pop(link, ""), self._connected.pop(link, "")
+            if link in self._refusals:  # the peer has answered
+                self._failures.pop(address, None)
+            elif address or lost:
+                self._failures[address or lost] = asyncio.get_running_loop().time(), bool(lost)
             reason = with_readable_date(self._refusals.pop(link, data))
             if reason == LINK_NOT_SPOKEN:
                 reason = links_missing_text(address)

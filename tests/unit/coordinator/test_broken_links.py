@@ -27,7 +27,7 @@ def test_lasting_failure_is_reported_in_its_direction_until_repaired():
     reports, failures = Reports(), {NODE_A: [NODE_B], GATEWAY_A: [NODE_B], NODE_B: []}
     assert not reports.run(10, failures)
     assert reports.run(1, failures) == {
-        "connections fail from a to b: gateway a:7000, node-1 cannot connect to node-2 (b:8001)"
+        "connections fail from a to b: gateway a:7000, node-1 cannot reach node-2 (b:8001)"
     }
     assert not reports.run(1, {NODE_A: [], GATEWAY_A: []})
     assert not reports.run(10, failures)
@@ -35,8 +35,8 @@ def test_lasting_failure_is_reported_in_its_direction_until_repaired():
 
 def test_pair_of_hosts_has_one_finding():
     assert Reports().run(11, {NODE_A: [NODE_B, COORDINATOR_B], COORDINATOR_B: [NODE_A]}) == {
-        "connections fail in both directions between a and b: coordinator-2 cannot connect to node-1 (a:8001); "
-        "node-1 cannot connect to node-2 (b:8001), coordinator-2 (b:9001)"
+        "connections fail in both directions between a and b: coordinator-2 cannot reach node-1 (a:8001); "
+        "node-1 cannot reach node-2 (b:8001), coordinator-2 (b:9001)"
     }
 
 

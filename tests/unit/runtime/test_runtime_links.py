@@ -93,13 +93,21 @@ async def test_address_is_unreachable_until_it_answers_or_is_no_longer_tried(
     assert setup.links.unreachable() == ["b:1"]
     if ending == "accepted":
         setup.hub.up(link, b"")
-        setup.hub.down(link, "bye")
     elif ending == "refused":
         setup.hub.refusal(link, "not ready")
     else:
         monkeypatch.setattr("flotta_runtime.links.UNREACHABLE_SECONDS", 0)
     await setup.settle()
     assert setup.links.unreachable() == []
+
+
+async def test_lost_link_is_reported_although_it_reconnects(setup: Setup) -> None:
+    link = setup.links.connect("b:1", "raft", b"", Owner(), 500)
+    setup.hub.up(link, b"")
+    setup.hub.down(link, "the peer has sent nothing")
+    setup.hub.up(setup.links.connect("b:1", "raft", b"", Owner(), 500), b"")
+    await setup.settle()
+    assert setup.links.unreachable() == ["b:1"]
 
 
 async def test_links_come_to_whoever_serves_their_purpose(setup: Setup) -> None:

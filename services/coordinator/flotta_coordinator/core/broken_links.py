@@ -67,6 +67,6 @@ def _describe(links: Mapping[LinkEnd, list[LinkEnd]]) -> ClusterFinding:
     sources = defaultdict[str, list[str]](list)
     for source, targets in links.items():
         sources[name_some([f"{target.name} ({target.address})" for target in targets])].append(source.name)
-    failures = "; ".join(f"{name_some(names)} cannot connect to {targets}" for targets, names in sources.items())
-    advice = "these processes are running, so check the firewalls, routes and TLS settings of both sides"
+    failures = "; ".join(f"{name_some(names)} cannot reach {targets}" for targets, names in sources.items())
+    advice = "these processes are running, so check the firewalls, routes, MTUs and TLS settings of both sides"
     return ClusterFinding(LINK_BROKEN, "", f"connections fail {where}: {failures}; {advice}")
