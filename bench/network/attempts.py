@@ -62,7 +62,7 @@ def _program(number: int, seconds: int) -> tuple[list[float], Counter[str]]:
 
 
 async def _saturate(number: int, seconds: int) -> tuple[list[float], Counter[str]]:
-    times_ms, errors, end_s = [], Counter[str](), time.monotonic() + seconds
+    times_ms, errors, end_s = list[float](), Counter[str](), time.monotonic() + seconds
 
     async def caller(key: str) -> None:
         writes = True

@@ -101,6 +101,7 @@ async def test_every_heartbeat_has_the_notices_of_its_moment() -> None:
     )
     parts.directory, parts.disk_account = directory, DiskAccount()
     groups, duties = cast(Any, SimpleNamespace(led=lambda: ())), cast(Any, None)
+    parts.unreachable = parts.reached_coordinators = tuple
     heartbeats = Heartbeats(parts, groups, duties, notices.now, lambda version: None, map_version=lambda: 1)
     beating = asyncio.create_task(heartbeats.run())
     first = await link.taken.get()
