@@ -711,6 +711,7 @@ class RpcServer:
         keepalive_timeout_ms: int = 10_000,
         stall_ms: int = 20_000,
         stream_window_bytes: int = 1 << 20,
+        receive_window_bytes: int = 0,
         value_bytes_max: int = 0,
         tls: ServerTls | None = None,
         links: LinkHub | None = None,

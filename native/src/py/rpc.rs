@@ -103,7 +103,7 @@ impl RpcServer {
         request_bytes_max=256 << 20, reply_bytes_max=256 << 20, connections_max=10_000,
         streams_per_connection_max=1_000, resets_per_second_max=5_000, idle_frames_per_second_max=20_000,
         keepalive_ms=30_000, keepalive_timeout_ms=10_000, stall_ms=20_000, stream_window_bytes=1 << 20,
-        value_bytes_max=0, tls=None, links=None, plain=None,
+        receive_window_bytes=0, value_bytes_max=0, tls=None, links=None, plain=None,
     ))]
     #[allow(clippy::too_many_arguments)] // the keyword options of the contract
     fn new(
@@ -121,6 +121,7 @@ impl RpcServer {
         keepalive_timeout_ms: u64,
         stall_ms: u64,
         stream_window_bytes: usize,
+        receive_window_bytes: usize,
         value_bytes_max: usize,
         tls: Option<&Bound<'_, ServerTls>>,
         links: Option<&Bound<'_, LinkHub>>,
@@ -141,6 +142,7 @@ impl RpcServer {
             keepalive_timeout: Duration::from_millis(keepalive_timeout_ms),
             stall: Duration::from_millis(stall_ms),
             stream_window_bytes,
+            receive_window_bytes,
         };
         options.check().map_err(PyValueError::new_err)?;
         let links = links.map(|links| links.get().hub.clone());

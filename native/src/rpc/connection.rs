@@ -211,7 +211,7 @@ pub async fn serve<T: AsyncRead + AsyncWrite + Unpin>(io: T, conn: Arc<Conn>) {
     let wire = Wire::new(io, conn.clone());
     let mut builder = h2::server::Builder::new();
     builder
-        .initial_window_size(options.stream_window_bytes as u32)
+        .initial_window_size(options.stream_window_bytes.max(options.receive_window_bytes) as u32)
         .initial_connection_window_size(options.connection_window_bytes())
         .max_concurrent_streams(options.streams_per_connection_max)
         .max_frame_size(FRAME_BYTES_MAX)

@@ -40,6 +40,8 @@ pub struct Options {
     /// A handler with this many unconsumed bytes of its stream gets no further message. As many more may wait here.
     /// Also how many bytes are queued for the client before the handler has to wait.
     pub stream_window_bytes: usize,
+    /// Raises the window that a client gets for each stream above `stream_window_bytes`, but not the queues.
+    pub receive_window_bytes: usize,
 }
 
 impl Options {
@@ -58,6 +60,7 @@ impl Options {
             ("keepalive_timeout_ms", self.keepalive_timeout.as_millis() as u64, 1, 1 << 40),
             ("stall_ms", self.stall.as_millis() as u64, 1, 1 << 40),
             ("stream_window_bytes", self.stream_window_bytes as u64, 65_535, (1 << 30) - 1),
+            ("receive_window_bytes", self.receive_window_bytes as u64, 0, (1 << 30) - 1),
         ];
         check_ranges(&counts)
     }
@@ -171,6 +174,7 @@ mod tests {
                 keepalive_timeout: Duration::from_secs(10),
                 stall: Duration::from_secs(20),
                 stream_window_bytes: 1 << 20,
+                receive_window_bytes: 0,
             }
         }
     }

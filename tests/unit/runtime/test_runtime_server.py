@@ -9,6 +9,7 @@ from typing import Any
 import grpc
 import grpc.aio
 import pytest
+import raw_http2
 from flotta_cluster import errors, grpc_errors
 from flotta_proto.kvdb import coordinator_pb2, coordinator_pb2_grpc, kvstore_pb2, kvstore_pb2_grpc
 from flotta_runtime.config.setting_types import Transport
@@ -352,3 +353,17 @@ async def test_a_service_under_a_wrong_name_is_refused_at_start() -> None:
 def test_an_empty_token_is_refused() -> None:
     with pytest.raises(ValueError, match="must not be empty"):
         build_server([], listen="127.0.0.1:0", token=" ")
+
+
+async def test_large_request_needs_no_window_update() -> None:
+    server, connection = Running("native").server, raw_http2.Connection()
+    reader, writer = await asyncio.open_connection("127.0.0.1", await server.start())
+    try:
+        writer.write(raw_http2.PREFACE + raw_http2.frame(raw_http2.SETTINGS, 0, 0, b""))
+        async with asyncio.timeout(20):
+            while connection.window < 4 << 20:
+                connection.feed(await reader.readexactly(1))
+        assert connection.stream_window(1) >= 4 << 20
+    finally:
+        writer.close()
+        await server.stop(0)

@@ -55,6 +55,7 @@ RESOLVE_MS = 500
 CALLS_MAX = 50_000  # open calls on a port; services have lower limits, whose errors explain more
 LASTING_MAX = 10_000  # open streams of health and reflection: one watch for each possible connection
 REQUEST_BYTES_MAX = 512 * 1024 * 1024
+RECEIVE_WINDOW_BYTES = 4 << 20  # per stream; a longer request takes another round trip for each window
 REFLECTION_SERVICES = ("grpc.reflection.v1alpha.ServerReflection", "grpc.reflection.v1.ServerReflection")
 HEALTH_SERVICE = "grpc.health.v1.Health"
 REMARK = "x-flotta-remark"
@@ -444,6 +445,7 @@ def build_server(
                 "calls_max": calls_max,
                 "request_bytes_max": request_bytes_max,
                 "reply_bytes_max": REQUEST_BYTES_MAX,
+                "receive_window_bytes": RECEIVE_WINDOW_BYTES,
             },
             access=access,
             tls=tls,
