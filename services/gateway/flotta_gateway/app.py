@@ -51,6 +51,7 @@ from flotta_gateway.face_context import Face, rules_of
 from flotta_gateway.faces.regatta.tokens import holders
 from flotta_gateway.gateway_core import GatewayCore
 from flotta_gateway.mirrors.mirror_metrics import MirrorMetrics
+from flotta_gateway.own_zone import zone_of_host
 from flotta_gateway.settings import GatewaySettings
 from flotta_gateway.stats import GatewayStats
 from flotta_gateway.telemetry import Telemetry
@@ -109,6 +110,7 @@ class Gateway:
             self._credentials,
             router,
             dialer(None, self._source_tls),  # the internal token is for this cluster alone
+            zone_of_host,
         )
         core.plain.router.send_by(self._native.hub)
         self._figures = StatsRecorder()

@@ -35,6 +35,7 @@ from flotta_gateway.mirrors.mirrors import Mirrors
 from flotta_gateway.mirrors.promoted_shards import still_follows
 from flotta_gateway.mirrors.replication.table_sources import open_source
 from flotta_gateway.other_gateways import OtherGateways
+from flotta_gateway.own_zone import InferZone, OwnZone
 from flotta_gateway.permissions import Permissions
 from flotta_gateway.scanner import Scanner
 from flotta_gateway.settings import GatewaySettings
@@ -70,8 +71,10 @@ class GatewayCore:
         credentials: Credentials | None = None,
         router: PlainRouter | None = None,
         dial_source: Dial | None = None,
+        infer_zone: InferZone = lambda nodes: "",
     ) -> None:
         self._supervisor, self._clock = supervisor, clock
+        self._zone = OwnZone(settings.zone, infer_zone)
         self._cluster_id = ""  # in the greeting to storage nodes
         self.credentials = credentials or Credentials(clock)
         self._follow = partial(follow_credentials, self.credentials, settings.coordinators, dial)
@@ -171,6 +174,7 @@ class GatewayCore:
         if shard_map.cluster_id != self._cluster_id:
             self._cluster_id = shard_map.cluster_id
             self.links.belong_to(shard_map.cluster_id)
-        self.plain.map_changed(shard_map)
+        self.dispatcher.local_nodes = self._zone.addresses(shard_map.nodes)
+        self.plain.map_changed(shard_map, self.dispatcher.local_nodes)
         self.links.keep(shard_map.addresses())
         self.dispatcher.map_changed()

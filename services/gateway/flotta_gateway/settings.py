@@ -44,6 +44,12 @@ class GatewaySettings(TracedSettings, SignedTokenSettings, MirrorSettings):
         "each needs its own `listen` and `advertise`.",
     )
     coordinators: AddressList = COORDINATORS
+    zone: str = Field(
+        default="",
+        max_length=128,
+        description="Rack or data centre of this gateway. EVENTUAL and session reads prefer replicas in it. Empty: the "
+        "zone of the storage nodes on this host, if there are any.",
+    )
     value_bytes_max: SizeBytes = Field(
         default=VALUE_BYTES_MAX,
         le=VALUE_BYTES_MAX,

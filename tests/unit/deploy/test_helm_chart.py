@@ -123,6 +123,10 @@ def test_services_take_their_settings(tmp_path: Path, values: dict[str, Any], mo
             assert machine in variables
             assert loaded.memory_bytes + loaded.operation_bytes_max + (300 << 20) < limit
             assert loaded.advertise == "flotta-storage-0.flotta-storage.data.svc:8001"
+        if name == "gateway":
+            variables = found[kind, f"flotta-{name}"]["spec"]["template"]["spec"]["containers"][0]["env"]
+            label = {"fieldRef": {"fieldPath": "metadata.labels['topology.kubernetes.io/zone']"}}
+            assert {"name": "FLOTTA_GATEWAY_ZONE", "valueFrom": label} in variables
         if isinstance(loaded, CoordinatorSettings):
             assert dict(loaded.peers)[loaded.node_id] == "flotta-coordinator-0.flotta-coordinator.data.svc:9001"
             assert len(loaded.peers) == (5 if values else 3)

@@ -230,9 +230,10 @@ def test_only_reads_that_said_so_leave_the_leader() -> None:
 
 def test_the_quickest_replica_is_the_one_with_least_to_do() -> None:
     work = {"a:1": (False, 4), "b:1": (False, 2), "c:1": (True, 0)}
-    assert {least_busy(ROUTE, spread, work.__getitem__) for spread in range(6)} == {"b:1"}, "c:1 cannot be reached"
-    assert [least_busy(ROUTE, spread, lambda _: (False, 0)) for spread in range(3)] == ["a:1", "b:1", "c:1"]
-    assert least_busy(Route("shard-0", 1, "b:1", ()), 5, work.__getitem__) == "b:1"
+    assert {least_busy(ROUTE.replicas, spread, work.__getitem__) for spread in range(6)} == {"b:1"}, (
+        "c:1 cannot be reached"
+    )
+    assert [least_busy(ROUTE.replicas, spread, lambda _: (False, 0)) for spread in range(3)] == ["a:1", "b:1", "c:1"]
 
 
 def test_further_attempts_go_to_those_not_asked() -> None:

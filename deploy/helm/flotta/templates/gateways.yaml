@@ -88,6 +88,11 @@ spec:
           command: [flotta-gateway]
           env:
             {{- include "flotta.variables" . | nindent 12 }}
+            # Kubernetes gives pods this label from version 1.35.
+            - name: FLOTTA_GATEWAY_ZONE
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.labels['topology.kubernetes.io/zone']
             {{- include "flotta.settings" (dict "service" "gateway" "chosen" $chosen "given" .Values.gateways.settings) | nindent 12 }}
           {{- include "flotta.container" (dict "root" . "values" .Values.gateways) | nindent 10 }}
           ports:

@@ -6,9 +6,9 @@ that node cannot serve the request, it refuses with SHARD_MOVED or NOT_LEADER, a
 gateway then sends the request again: `flotta_cluster.retry` decides where and when. Meanwhile it fetches the newest
 map. The client only waits longer.
 
-Reads that asked for EVENTUAL consistency may go to any replica. Scans of a snapshot go to the node that keeps it. Every
-other request goes to the leader. While no leader is known, or after the known one has failed, it goes to another
-replica.
+Reads that asked for EVENTUAL consistency may go to any replica; their first attempt prefers the gateway's zone. Scans
+of a snapshot go to the node that keeps it. Every other request goes to the leader. While no leader is known, or after
+the known one has failed, it goes to another replica.
 
 A replica that does not lead answers STRONG gets and scans, too. It first asks the leader for a read barrier, so the
 answer is as new as the leader's. It refuses writes with NOT_LEADER, and can name the leader.
@@ -38,6 +38,11 @@ def make_strong(request: Operation) -> None:
     request.consistency, request.read_mode, request.session_revision = STRONG, READ_MODE_UNSPECIFIED, 0
 
 
+def nearest_replicas(route: Route, local: Collection[str]) -> tuple[str, ...]:
+    """The replicas with a `local` address, or all replicas if there are none."""
+    return tuple(address for address in route.replicas if address in local) or route.replicas
+
+
 def first_address(route: Route, any_replica: bool, spread: int) -> str:
     """Where the first attempt goes; empty if the map names no node. `spread` deals reads out over the replicas."""
     if any_replica and route.replicas:
@@ -45,10 +50,10 @@ def first_address(route: Route, any_replica: bool, spread: int) -> str:
     return route.leader or (route.replicas[0] if route.replicas else "")
 
 
-def least_busy(route: Route, spread: int, work: Callable[[str], tuple[bool, int]]) -> str:
+def least_busy(replicas: tuple[str, ...], spread: int, work: Callable[[str], tuple[bool, int]]) -> str:
     """The replica with the least `work`: (cannot be reached, open requests). `spread` decides between equals."""
-    start = spread % max(1, len(route.replicas))
-    return min((*route.replicas[start:], *route.replicas[:start]), key=work, default=route.leader)
+    start = spread % len(replicas)
+    return min((*replicas[start:], *replicas[:start]), key=work)
 
 
 def next_address(route: Route, any_replica: bool, spread: int, tried: Collection[str]) -> str:

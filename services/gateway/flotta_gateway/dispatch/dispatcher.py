@@ -83,6 +83,7 @@ class Dispatcher:
         self._attempt_ms = settings.attempt_ms
         self.permissions = permissions or Permissions()
         self._plain = plain
+        self.local_nodes: frozenset[str] = frozenset()  # addresses that reads prefer (`own_zone.py`)
         self.source: forwarding.SourceLink | None = None  # None: this gateway has no `mirror_source`
         self.partition = PartitionDetector()
         self._open = OpenCalls(clock, self._due, self._resume)
@@ -175,8 +176,8 @@ class Dispatcher:
                     self._attempt(call, node_request, route, self.source, now_ms, outgoing)
                     return
                 address = to or routing.next_address(route, call.any_replica, self._spread, call.history.tried)
-                if not to and call.any_replica and not call.history.tried and node_request.read_mode == LOW_LATENCY:
-                    address = self._least_busy(route, outgoing)
+                if not to and call.any_replica and not call.history.tried and route.replicas:
+                    address = self._read_replica(route, node_request, call.last, outgoing)
                 if address:
                     self._attempt(call, node_request, route, self._links.link_to(address), now_ms, outgoing, to)
                     return
@@ -277,12 +278,19 @@ class Dispatcher:
             self._plain.allow(call)
         return None
 
-    def _least_busy(self, route: Route, outgoing: _Outgoing) -> str:
+    def _read_replica(self, route: Route, node_request: Operation, last: Failure | None, outgoing: _Outgoing) -> str:
+        if last is None:
+            replicas = routing.nearest_replicas(route, self.local_nodes)
+        else:
+            replicas = tuple(address for address in route.replicas if address != last.address) or route.replicas
+        if node_request.read_mode != LOW_LATENCY:
+            return replicas[self._spread % len(replicas)]
+
         def work(address: str) -> tuple[bool, int]:
             link = self._links.link_to(address)
             return not link.is_up, link.requests_open + len(outgoing.get(link, ()))
 
-        return routing.least_busy(route, self._spread, work)
+        return routing.least_busy(replicas, self._spread, work)
 
     def _send(self, outgoing: _Outgoing, now_ms: float) -> None:
         """Hand each link its attempts. Those that a link refuses may go to others. This ends, because each call has a

@@ -3,7 +3,8 @@ requests are gets, puts and deletes of single keys, batches of these, scans of o
 and across shards.
 
 At each change of the map, the router gets the new routes of the tables that clients may name. `storage_link.py`
-notifies it which links are up.
+notifies it which links are up. Of a shard's replicas it gets only the nearest; if it has no link to them, Python
+takes the read and tries the others.
 
 While credentials are enforced, the router learns a right when a request was allowed here. It forgets all rights when
 this gateway hears of changed credentials, for example of a revoked token. It also forgets each right after a second,
@@ -23,6 +24,7 @@ from flotta_proto.flotta.storage_pb2 import GET, SCAN
 from flotta_proto.kvdb.coordinator_pb2 import DEAD, SUSPECT
 from flotta_runtime.metrics import LATENCY_BUCKETS_S
 
+from flotta_gateway.core.routing import nearest_replicas
 from flotta_gateway.dispatch.call import GatewayCall
 from flotta_gateway.permissions import Permissions
 from flotta_gateway.settings import GatewaySettings
@@ -51,11 +53,12 @@ class PlainRequests:
     def __init__(self, router: PlainRouter, permissions: Permissions) -> None:
         self.router = router
         self._permissions = permissions
-        self._routes: dict[str, tuple[tuple[Route | None, ...], str | None]] = {}  # what the router has, by table
+        # What the router has, by table.
+        self._routes: dict[str, tuple[tuple[Route | None, ...], str | None, frozenset[str]]] = {}
         self._nodes_down: set[str] = set()
         self.now_us: Callable[[], int | None] = lambda: None  # the simulator's time; None: the router's own clock
 
-    def map_changed(self, shard_map: ShardMap) -> None:
+    def map_changed(self, shard_map: ShardMap, local_nodes: frozenset[str] = frozenset()) -> None:
         tables: dict[str, TableRoutes] = {DEFAULT_TABLE: shard_map}
         # Names with a slash belong to namespaces and unfinished restores. Clients cannot use them.
         tables.update((name, table) for name, table in shard_map.others.items() if "/" not in name)
@@ -65,9 +68,9 @@ class PlainRequests:
         self._mark_suspects(shard_map)
         self.router.set_map_version(shard_map.version)
         for name, table in tables.items():
-            if self._routes.get(name) != (newest := (table.routes, _writable_id(table))):
+            if self._routes.get(name) != (newest := (table.routes, _writable_id(table), local_nodes)):
                 self._routes[name] = newest
-                self._set_routes(name, table, shard_map)
+                self._set_routes(name, table, shard_map, local_nodes)
         self.permissions_changed()  # the map says, too, whether anonymous clients may write a table
 
     def permissions_changed(self) -> None:
@@ -89,14 +92,15 @@ class PlainRequests:
                     self.router.set_suspect(shard.detail.group_id, True)
         self._nodes_down = down
 
-    def _set_routes(self, name: str, table: TableRoutes, shard_map: ShardMap) -> None:
+    def _set_routes(self, name: str, table: TableRoutes, shard_map: ShardMap, local_nodes: frozenset[str]) -> None:
         places: dict[str, int] = {}
         routes: list[tuple[bytes, str, tuple[str, ...], int, int]] = []
         for route in table.routes:
             if route is not None and route.shard_id not in places:
                 places[route.shard_id] = len(routes)
                 group = shard_map.shards[route.shard_id].detail.group_id
-                routes.append((route.request_head, route.leader, route.replicas, route.shard_count, group))
+                replicas = nearest_replicas(route, local_nodes)
+                routes.append((route.request_head, route.leader, replicas, route.shard_count, group))
         by_residue = [None if route is None else places[route.shard_id] for route in table.routes]
         is_mirror = any(route is not None and route.source for route in table.routes)
         self.router.set_table(
