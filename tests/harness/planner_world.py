@@ -214,7 +214,9 @@ class World:
             assert not self.state.nodes[command.leader_node_id].draining, command
             assert shard.member_on(command.leader_node_id), command
             leads = self.will_lead()
-            if not self.state.nodes[shard.leader].draining:
+            if not self.state.nodes[shard.leader].draining and not self._enters_zone(
+                shard, [shard.leader], [command.leader_node_id]
+            ):
                 assert leads[command.leader_node_id] < max(leads.values()), f"makes a new busiest leader: {command}"
         if isinstance(command, MoveShard | HandOver | GiveUp):
             assert command.reason and command.shard_id in command.reason, "a decision without a reason"
@@ -234,8 +236,13 @@ class World:
             assert len(self.alive([*old, *new])) == len(old) + len(new), f"not healthy: {command}"
             assert self.shared(new) <= self.shared(old), f"replicas share a zone or a machine needlessly: {command}"
             assert not shard.replicas_pinned, command
-        if command.purpose is Purpose.ZONES:
+        if command.purpose is Purpose.ZONES and not self._enters_zone(shard, old, new):
             assert self.shared(new) < self.shared(old), command
+
+    def _enters_zone(self, shard: Shard, old: list[str], new: list[str]) -> bool:
+        zone = self.state.tables[shard.table].options.leader_zone
+        before, after = ({self.state.nodes[node_id].zone for node_id in node_ids} for node_ids in (old, new))
+        return bool(zone) and zone in after - before
 
     def _check_limits(self, before: int) -> None:
         assert self.in_flight() <= max(before, self.policy.moves_max), "too many moves in flight"

@@ -369,6 +369,15 @@ def test_planned_move_keeps_the_options(rome: Place, paris: Place) -> None:
     assert (options.value_bytes_max, options.grow, options.read_only) == (16, True, False)
 
 
+@pytest.mark.parametrize(("in_rome", "in_paris"), [("local", ""), ("", "local")])
+def test_each_site_keeps_its_own_leader_zone(rome: Place, paris: Place, in_rome: str, in_paris: str) -> None:
+    for site, zone in ((rome, in_rome), (paris, in_paris)):
+        request = tables_pb2.SetLeaderZoneRequest(options={"name": DEFAULT}, leader_zone=zone)
+        site.order(TablesStub, "SetLeaderZone", request)
+    paris.promote()
+    assert (rome.table().options.leader_zone, paris.table().options.leader_zone) == (in_rome, in_paris)
+
+
 def test_lag_survives_a_gateway_restart(rome: Place, paris: Place) -> None:
     rome.cluster.wait(10_000)
     paris.mirror(rome, wait_ms=3_000)

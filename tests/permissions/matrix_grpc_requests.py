@@ -213,9 +213,9 @@ async def _tables(cluster: MatrixCluster, method: str, variant: str) -> Fields |
         case "Drop":
             table = await cluster.new_table()
             return {"table_id": cluster.table_id(table)} if variant else {"name": table}
-        case "CreateGrowing":
+        case "CreateGrowing" | "CreateInZone":
             return {"table": {"name": cluster.unique()}}
-        case "SetGrow":
+        case "SetGrow" | "SetLeaderZone":
             return {"options": {"name": TABLE, "value_bytes_max": 100_000 + cluster.number()}}
         case "SetOptions":
             return {"name": TABLE, "value_bytes_max": 100_000 + cluster.number()}

@@ -163,7 +163,7 @@ def create_table(cluster: Cluster) -> Fields:
         raise ValueError("there are enough")
     name = cluster.random.choice(("orders", "lines", "default"))
     fields = {"name": name, "num_shards": 2, "replication_factor": 3, "token": cluster.random.choice(("", "once"))}
-    return fields | ({"tags": True} if name == "lines" else {"grow": True})
+    return fields | ({"tags": True} if name == "lines" else {"grow": True, "leader_zone": "b"})
 
 
 def drop_table(cluster: Cluster) -> Fields:
@@ -204,6 +204,7 @@ def set_table_options(cluster: Cluster) -> Fields:
         "read_only": random.choice((None, False, True)),
         "value_bytes_max": random.choice((None, 0, 1_000)),
         **random.choice(({}, {"moved_to": "three", "dated": True})),
+        **({}, {"leader_zone": "a"}, {"leader_zone": ""})[len(cluster.entries) % 3],
     }
 
 
@@ -556,6 +557,7 @@ def restore_tables(cluster: Cluster) -> Fields:
             else None,
             "tags": False,
             "read_only": name == "closed",
+            **({"leader_zone": "c"} if name == "copied" else {}),
             "value_bytes_max": 0,
         }
         for name in names

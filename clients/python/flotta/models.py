@@ -112,6 +112,8 @@ class TableInfo:
     """Whether the table mirrors a table in another cluster. Writes go to that source table."""
     grow: bool = False
     """Whether the table splits by itself when its shards get large or busy."""
+    leader_zone: str = ""
+    """The zone that should lead the table's shards; empty if there is no preference."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -83,5 +83,7 @@ def flotta_client(flotta_url: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[
             elif table.read_only or table.value_bytes_max or table.grow:
                 grow = False if table.grow else None  # earlier releases do not know the option
                 client.set_table_options(table.name, read_only=False, value_bytes_max=0, grow=grow)
+            if table.name == "default" and table.leader_zone:
+                client.set_table_options(table.name, leader_zone="")
         client.delete_range(count=False)
         yield client

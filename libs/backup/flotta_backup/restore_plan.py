@@ -14,7 +14,13 @@ from flotta_cluster.wording import name_some
 from flotta_backup.format.manifest import Manifest, SavedTable
 from flotta_backup.format.saved_permissions import saved_grants
 
-OPTIONS: Final[Mapping[str, type]] = {"read_only": bool, "value_bytes_max": int, "grow": bool, "rights": dict}
+OPTIONS: Final[Mapping[str, type]] = {
+    "read_only": bool,
+    "value_bytes_max": int,
+    "grow": bool,
+    "leader_zone": str,
+    "rights": dict,
+}
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,6 +1,6 @@
 """Reads the options of tables as the shard map has them, and chooses the calls that set them. Pure.
 
-Tags and `grow` have their own methods, because a server of an earlier release would ignore a new field.
+Tags, `grow` and `leader_zone` have their own methods, because a server of an earlier release would ignore a new field.
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ def options_in_words(table_id: str, options: TableOptions) -> list[str]:
     """What differs from an ordinary table, such as `read-only`."""
     found = ["tags"] if has_tags(table_id) else []
     found += ["grow"] if options.grow else []
+    found += [f"leader zone {options.leader_zone}"] if options.leader_zone else []
     if options.HasField("mirror"):
         name = options.mirror.name
         found.append(f"first copy of the mirror {name}" if name else "mirror")
@@ -30,13 +31,19 @@ def options_in_words(table_id: str, options: TableOptions) -> list[str]:
     return [*found, *([f"values up to {options.value_bytes_max} bytes"] if options.value_bytes_max else [])]
 
 
-def create_call(request: pb.CreateTableRequest, *, tags: bool, grow: bool) -> tuple[str, Message]:
+def create_call(request: pb.CreateTableRequest, *, tags: bool, grow: bool, leader_zone: str) -> tuple[str, Message]:
     """The method of `Tables` that creates such a table, and its request."""
+    if leader_zone:
+        return "CreateInZone", pb.CreateInZoneRequest(table=request, tags=tags, grow=grow, leader_zone=leader_zone)
     if grow:
         return "CreateGrowing", pb.CreateGrowingRequest(table=request, tags=tags)
     return "CreateWithTags" if tags else "Create", request
 
 
-def set_options_call(request: pb.SetTableOptionsRequest, grow: bool | None) -> tuple[str, Message]:
-    """The method of `Tables` that sets these options, and its request. `grow` None: unchanged."""
+def set_options_call(
+    request: pb.SetTableOptionsRequest, grow: bool | None, leader_zone: str | None
+) -> tuple[str, Message]:
+    """The method of `Tables` that sets these options, and its request. None: unchanged."""
+    if leader_zone is not None:
+        return "SetLeaderZone", pb.SetLeaderZoneRequest(options=request, grow=grow, leader_zone=leader_zone)
     return ("SetOptions", request) if grow is None else ("SetGrow", pb.SetGrowRequest(options=request, grow=grow))

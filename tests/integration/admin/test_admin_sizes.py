@@ -6,7 +6,9 @@ import asyncio
 import json
 import os
 
+import pytest
 from built_command_line import command_line
+from flotta import AsyncClient, PreconditionFailedError
 from typer.testing import CliRunner
 from whole_cluster import KEY, running, until
 
@@ -82,7 +84,7 @@ async def test_sizes_are_shown_everywhere_and_follow_a_split_and_a_merge(tmp_pat
             await until(lambda shards=shards: counted(shards))
 
 
-async def test_growth_is_set_in_the_command_line_the_api_and_the_console(tmp_path):
+async def test_options_are_set_in_the_command_line_the_api_and_the_console(tmp_path):
     async with running(tmp_path, nodes=1, backup_dir=None) as cluster:
         web, gateway = cluster.web, ("--gateway", f"127.0.0.1:{cluster.gateway.port}")
         (tmp_path / "config.toml").touch()
@@ -102,6 +104,26 @@ async def test_growth_is_set_in_the_command_line_the_api_and_the_console(tmp_pat
         assert [await grows(name) for name in "abc"] == [False] * 3
         await flotta(cluster, "table", "set", "a", "--grow", *gateway)
         assert await grows("a")
+
+        async with AsyncClient(gateway[1]) as client:
+            zone = (await web.get("/admin/nodes")).json()[0]["zone"]
+
+            async def options():
+                return [(table.leader_zone, table.grow) for table in await client.tables() if table.name in "xyz"]
+
+            await flotta(cluster, "table", "create", "x", "--leader-zone", zone, *gateway)
+            created = await web.post("/admin/tables", json={"name": "y", "leader_zone": zone})
+            assert created.json()["leader_zone"] == zone
+            assert (await client.create_table("z", tags=True, grow=True, leader_zone=zone, exist_ok=True)).tags
+            await client.set_table_options("x", read_only=True)
+            assert await options() == [(zone, False), (zone, False), (zone, True)]
+            assert f"leader zone {zone}" in (await flotta(cluster, "table", "show", "x", *gateway)).stdout
+            with pytest.raises(PreconditionFailedError, match="no storage node is in zone"):
+                await client.set_table_options("x", leader_zone="misspelled")
+            await flotta(cluster, "table", "set", "x", "--leader-zone=", *gateway)
+            await web.patch("/admin/tables/y", json={"leader_zone": "", "grow": True})
+            await client.set_table_options("z", leader_zone="")
+            assert await options() == [("", False), ("", True), ("", True)]
 
 
 async def test_sizes_are_unknown_with_coordinators_of_an_earlier_release(cluster, web):

@@ -38,6 +38,7 @@ async def test_a_table_is_created_read_changed_and_dropped(tmp_path: Path) -> No
             "tags": False,
             "mirror": False,
             "grow": False,
+            "leader_zone": "",
         }
         assert await names(web) == ["default", ODD]
 

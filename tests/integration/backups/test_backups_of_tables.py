@@ -226,17 +226,18 @@ async def test_while_coordinators_are_upgraded_default_alone_is_restored(
         assert await sizes(new) == {"default": 2}
 
 
-async def test_the_option_grow_is_restored_and_saved_unless_the_coordinators_would_ignore_it(tmp_path: Path) -> None:
+async def test_options_are_restored_and_saved_unless_the_coordinators_would_ignore_them(tmp_path: Path) -> None:
     backups, table = tmp_path / "b", MadeTable("orders", "t10009")
-    table.options = {"grow": True}
+    table.options = {"grow": True, "leader_zone": "without-nodes"}
     saved = MadeArchive(backups, [table]).save(1_000, 1_001).rename(backups / "saved")
     async with running(tmp_path / "c", nodes=1, backup_dir=backups) as cluster:
         await cluster.create(1, 1)
-        earlier = operator_pb2.ListUnfinishedResponse(available=True)
-        with mock.patch.object(CoordinatorClient, "unfinished", return_value=earlier):
-            refused = await cluster.web.post("/admin/restores", json={"directory": saved.name})
-        assert (refused.status_code, "the option grow of orders" in refused.text) == (412, True)
+        for option in table.options:
+            earlier = operator_pb2.ListUnfinishedResponse(available=True, keeps_grow=option != "grow")
+            with mock.patch.object(CoordinatorClient, "unfinished", return_value=earlier):
+                refused = await cluster.web.post("/admin/restores", json={"directory": saved.name})
+            assert (refused.status_code, f"the option {option} of orders" in refused.text) == (412, True)
         await done(cluster, "/admin/restores", directory=saved.name)
         await done(cluster, "/admin/backups", directory="again")
     options = {one.name: one.options for one in read_manifest(backups / "again").tables}
-    assert options == {"default": {}, "orders": {"grow": True}}
+    assert options == {"default": {}, "orders": {"grow": True, "leader_zone": "without-nodes"}}

@@ -23,7 +23,7 @@ def gateway() -> Iterator[FakeGateway]:
         loop.run(gateway.kill())
 
 
-PLAIN = {"read_only": False, "value_bytes_max": 0, "tags": False, "mirror": False, "grow": False}
+PLAIN = {"read_only": False, "value_bytes_max": 0, "tags": False, "mirror": False, "grow": False, "leader_zone": ""}
 
 
 class Shell:

@@ -31,6 +31,8 @@ _TABLES["CreateWithTags"] = _TABLES["CreateWithTags"]._replace(feature="tables w
 _TABLES["SetOptions"] = _TABLES["SetOptions"]._replace(feature="table options")
 _TABLES["CreateGrowing"] = _TABLES["CreateGrowing"]._replace(feature="the table option grow")
 _TABLES["SetGrow"] = _TABLES["SetGrow"]._replace(feature="the table option grow")
+_TABLES["CreateInZone"] = _TABLES["CreateInZone"]._replace(feature="the table option leader_zone")
+_TABLES["SetLeaderZone"] = _TABLES["SetLeaderZone"]._replace(feature="the table option leader_zone")
 
 
 async def create(
@@ -41,6 +43,7 @@ async def create(
     tags: bool,
     timeout_ms: Duration | None,
     grow: bool = False,
+    leader_zone: str | None = None,
 ) -> pb.CreateTableResponse:
     """Return once every shard has a leader. With `replicas` None the coordinators' setting decides."""
     request = pb.CreateTableRequest(
@@ -49,7 +52,8 @@ async def create(
         replication_factor=0 if replicas is None else arguments.positive("replicas", replicas),
         token=secrets.token_hex(16),
     )
-    call = create_call(request, tags=arguments.flag("tags", tags), grow=arguments.flag("grow", grow))
+    zone = arguments.text("leader_zone", leader_zone)
+    call = create_call(request, tags=arguments.flag("tags", tags), grow=arguments.flag("grow", grow), leader_zone=zone)
     response: pb.CreateTableResponse = await _ask(calls, *call, calls.attempts(timeout_ms))
     return response
 
@@ -63,7 +67,14 @@ async def drop(calls: AsyncCalls, name: str, timeout_ms: Duration | None) -> Non
 
 
 async def ensure(
-    calls: AsyncCalls, name: str, shards: int, replicas: int | None, tags: bool, timeout_ms: Duration | None, grow: bool
+    calls: AsyncCalls,
+    name: str,
+    shards: int,
+    replicas: int | None,
+    tags: bool,
+    timeout_ms: Duration | None,
+    grow: bool,
+    leader_zone: str | None,
 ) -> TableInfo:
     """The table, created if it is missing. It is looked up first, because creating needs another permission."""
     attempts, request = calls.attempts(timeout_ms), pb.ListTablesRequest(name=arguments.table(name))
@@ -71,7 +82,9 @@ async def ensure(
         table = await _found(calls, request, attempts)
     except NoTableError:
         try:
-            table = (await create(calls, name, shards, replicas, tags, attempts.left_s() * 1000, grow)).table
+            table = (
+                await create(calls, name, shards, replicas, tags, attempts.left_s() * 1000, grow, leader_zone)
+            ).table
         except AlreadyExistsError:  # another process was faster
             table = await _found(calls, request, attempts)
     if tags and not has_tags(table.table_id):
@@ -86,6 +99,7 @@ async def set_options(
     value_bytes_max: int | None,
     timeout_ms: Duration | None,
     grow: bool | None = None,
+    leader_zone: str | None = None,
 ) -> pb.SetTableOptionsResponse:
     """Return once the table's live nodes enforce the options. None leaves an option as it is."""
     if value_bytes_max is not None:
@@ -95,7 +109,8 @@ async def set_options(
     request = pb.SetTableOptionsRequest(
         name=arguments.table(name), read_only=read_only, value_bytes_max=value_bytes_max
     )
-    call = set_options_call(request, None if grow is None else arguments.flag("grow", grow))
+    zone = None if leader_zone is None else arguments.text("leader_zone", leader_zone)
+    call = set_options_call(request, None if grow is None else arguments.flag("grow", grow), zone)
     response: pb.SetTableOptionsResponse = await _ask(calls, *call, calls.attempts(timeout_ms))
     return response
 
@@ -141,4 +156,5 @@ def info_of(table: pb.Table) -> TableInfo:
         table.replicas,
         options.HasField("mirror"),
         options.grow,
+        options.leader_zone,
     )

@@ -212,6 +212,7 @@ class Client(Table[bytes]):
         replicas: int | None = None,
         tags: bool = False,
         grow: bool = False,
+        leader_zone: str | None = None,
         exist_ok: bool = False,
         timeout_ms: Duration = TABLE_TIMEOUT_MS,
     ) -> TableInfo:
@@ -228,15 +229,17 @@ class Client(Table[bytes]):
         With `grow`, the table splits by itself when its shards get large or busy. It starts with 3 shards
         instead of 1, so a conditional commit covers only one key or tag, and `delete_range` is not atomic.
 
+        `leader_zone` is the zone that should lead the table's shards: see `set_table_options`.
+
         With `exist_ok`, an existing table is returned, which requires only read permission on it. Its shard and replica
-        counts and `grow` may differ from the arguments, because operators can change them. AlreadyExistsError is still
-        raised if you ask for `tags` and the table does not have them.
+        counts, `grow` and `leader_zone` may differ from the arguments, because operators can change them.
+        AlreadyExistsError is still raised if you ask for `tags` and the table does not have them.
         """
         from flotta._sync import table_admin  # most programs manage no tables
 
         if arguments.flag("exist_ok", exist_ok):
-            return table_admin.ensure(self._calls, name, shards, replicas, tags, timeout_ms, grow)
-        made = table_admin.create(self._calls, name, shards, replicas, tags, timeout_ms, grow)
+            return table_admin.ensure(self._calls, name, shards, replicas, tags, timeout_ms, grow, leader_zone)
+        made = table_admin.create(self._calls, name, shards, replicas, tags, timeout_ms, grow, leader_zone)
         return table_admin.info_of(made.table)
 
     def set_table_options(
@@ -246,6 +249,7 @@ class Client(Table[bytes]):
         read_only: bool | None = None,
         value_bytes_max: int | None = None,
         grow: bool | None = None,
+        leader_zone: str | None = None,
         timeout_ms: Duration = TABLE_TIMEOUT_MS,
     ) -> TableInfo:
         """Change a table's options and wait until every live node enforces them. Options left as None are unchanged.
@@ -256,10 +260,13 @@ class Client(Table[bytes]):
 
         With `grow`, the table splits by itself when its shards get large or busy. A table with one shard
         loses that shard's guarantees at its first split: see `create_table`. Mirrors and namespaces cannot grow.
+
+        With `leader_zone`, the table's leaders move to that zone in the background, and stay while it is healthy. An
+        empty string clears the option. Raises PreconditionFailedError if no storage node is in the zone.
         """
         from flotta._sync import table_admin
 
-        done = table_admin.set_options(self._calls, name, read_only, value_bytes_max, timeout_ms, grow)
+        done = table_admin.set_options(self._calls, name, read_only, value_bytes_max, timeout_ms, grow, leader_zone)
         return table_admin.info_of(done.table)
 
     def drop_table(self, name: str, *, timeout_ms: Duration = TABLE_TIMEOUT_MS) -> None:

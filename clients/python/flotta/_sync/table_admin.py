@@ -32,6 +32,8 @@ _TABLES["CreateWithTags"] = _TABLES["CreateWithTags"]._replace(feature="tables w
 _TABLES["SetOptions"] = _TABLES["SetOptions"]._replace(feature="table options")
 _TABLES["CreateGrowing"] = _TABLES["CreateGrowing"]._replace(feature="the table option grow")
 _TABLES["SetGrow"] = _TABLES["SetGrow"]._replace(feature="the table option grow")
+_TABLES["CreateInZone"] = _TABLES["CreateInZone"]._replace(feature="the table option leader_zone")
+_TABLES["SetLeaderZone"] = _TABLES["SetLeaderZone"]._replace(feature="the table option leader_zone")
 
 
 def create(
@@ -42,6 +44,7 @@ def create(
     tags: bool,
     timeout_ms: Duration | None,
     grow: bool = False,
+    leader_zone: str | None = None,
 ) -> pb.CreateTableResponse:
     """Return once every shard has a leader. With `replicas` None the coordinators' setting decides."""
     request = pb.CreateTableRequest(
@@ -50,7 +53,8 @@ def create(
         replication_factor=0 if replicas is None else arguments.positive("replicas", replicas),
         token=secrets.token_hex(16),
     )
-    call = create_call(request, tags=arguments.flag("tags", tags), grow=arguments.flag("grow", grow))
+    zone = arguments.text("leader_zone", leader_zone)
+    call = create_call(request, tags=arguments.flag("tags", tags), grow=arguments.flag("grow", grow), leader_zone=zone)
     response: pb.CreateTableResponse = _ask(calls, *call, calls.attempts(timeout_ms))
     return response
 
@@ -64,7 +68,14 @@ def drop(calls: Calls, name: str, timeout_ms: Duration | None) -> None:
 
 
 def ensure(
-    calls: Calls, name: str, shards: int, replicas: int | None, tags: bool, timeout_ms: Duration | None, grow: bool
+    calls: Calls,
+    name: str,
+    shards: int,
+    replicas: int | None,
+    tags: bool,
+    timeout_ms: Duration | None,
+    grow: bool,
+    leader_zone: str | None,
 ) -> TableInfo:
     """The table, created if it is missing. It is looked up first, because creating needs another permission."""
     attempts, request = calls.attempts(timeout_ms), pb.ListTablesRequest(name=arguments.table(name))
@@ -72,7 +83,7 @@ def ensure(
         table = _found(calls, request, attempts)
     except NoTableError:
         try:
-            table = (create(calls, name, shards, replicas, tags, attempts.left_s() * 1000, grow)).table
+            table = (create(calls, name, shards, replicas, tags, attempts.left_s() * 1000, grow, leader_zone)).table
         except AlreadyExistsError:  # another process was faster
             table = _found(calls, request, attempts)
     if tags and not has_tags(table.table_id):
@@ -87,6 +98,7 @@ def set_options(
     value_bytes_max: int | None,
     timeout_ms: Duration | None,
     grow: bool | None = None,
+    leader_zone: str | None = None,
 ) -> pb.SetTableOptionsResponse:
     """Return once the table's live nodes enforce the options. None leaves an option as it is."""
     if value_bytes_max is not None:
@@ -96,7 +108,8 @@ def set_options(
     request = pb.SetTableOptionsRequest(
         name=arguments.table(name), read_only=read_only, value_bytes_max=value_bytes_max
     )
-    call = set_options_call(request, None if grow is None else arguments.flag("grow", grow))
+    zone = None if leader_zone is None else arguments.text("leader_zone", leader_zone)
+    call = set_options_call(request, None if grow is None else arguments.flag("grow", grow), zone)
     response: pb.SetTableOptionsResponse = _ask(calls, *call, calls.attempts(timeout_ms))
     return response
 
@@ -142,4 +155,5 @@ def info_of(table: pb.Table) -> TableInfo:
         table.replicas,
         options.HasField("mirror"),
         options.grow,
+        options.leader_zone,
     )

@@ -18,7 +18,7 @@ from flotta_proto.kvdb.coordinator_pb2 import TableRecord
 
 from flotta_backup.format.manifest import SavedCredential
 
-RULED: Final = ("read_only", "value_bytes_max", "grow")
+RULED: Final = ("read_only", "value_bytes_max", "grow", "leader_zone")
 SCOPES: Final = {ALL_TABLES: access.ALL_TABLES, CLUSTER: access.CLUSTER}
 LIMITS: Final = ("rate", "bytes", "keys")
 LIMIT_MAX: Final = 1 << 50

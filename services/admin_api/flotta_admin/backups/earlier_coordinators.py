@@ -22,7 +22,8 @@ from flotta_admin.cluster.coordinator import CoordinatorClient
 def check_possible(wanted: Sequence[Target], state: ClusterState) -> None:
     """AlreadyExists if a table is in the way; if `default` is restored too, the coordinators find that later.
     PreconditionFailed if a restored table would be open to more clients than the saved one."""
-    refuse_growing(wanted)
+    refuse_option("grow", wanted)
+    refuse_option("leader_zone", wanted)
     closed = [one.saved.name for one in wanted if "rights" in one.saved.options]
     if closed:
         text = (
@@ -38,10 +39,10 @@ def check_possible(wanted: Sequence[Target], state: ClusterState) -> None:
         )
 
 
-def refuse_growing(wanted: Sequence[Target]) -> None:
-    """PreconditionFailed if a table has the option `grow`, which coordinators of earlier releases would ignore."""
-    if growing := [one.saved.name for one in wanted if one.saved.options.get("grow")]:
-        text = f"tables: the option grow of {name_some(growing)} cannot be restored"
+def refuse_option(option: str, wanted: Sequence[Target]) -> None:
+    """PreconditionFailed if a table has this option, which coordinators of earlier releases would ignore."""
+    if names := [one.saved.name for one in wanted if one.saved.options.get(option)]:
+        text = f"tables: the option {option} of {name_some(names)} cannot be restored"
         raise PreconditionFailed(f"{text}, because some coordinators run an older release: upgrade them first")
 
 

@@ -99,6 +99,7 @@ def _table(one: Target, manifest: Manifest, source_id: str) -> pb.RestoreTablesR
         read_only=options.get("read_only", False),
         value_bytes_max=options.get("value_bytes_max", 0),
         grow=options.get("grow", False),
+        leader_zone=options.get("leader_zone", ""),
         has_rights=manifest.has_rights or "rights" in options,
         grants=saved_grants(options.get("rights", {})),
     )

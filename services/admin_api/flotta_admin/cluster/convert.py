@@ -95,6 +95,7 @@ def table_facts(found: coordinator_pb2.TableRecord | tables_pb2.Table) -> Table:
         tags=has_tags(found.table_id),
         mirror=found.options.HasField("mirror"),
         grow=found.options.grow,
+        leader_zone=found.options.leader_zone,
     )
 
 

@@ -242,12 +242,12 @@ class CoordinatorClient:
         return listed.nodes
 
     async def create_table(
-        self, request: tables_pb2.CreateTableRequest, *, tags: bool = False, grow: bool = False
+        self, request: tables_pb2.CreateTableRequest, *, tags: bool = False, grow: bool = False, leader_zone: str = ""
     ) -> tables_pb2.CreateTableResponse:
         """Return the table when its shards have leaders. The caller sets `request.token` to a new random text. By this
         text the coordinators recognise a repeated request, which succeeds and creates nothing. Without it, a repeat
         raises AlreadyExists if the first request has created the table."""
-        method, sent = create_call(request, tags=tags, grow=grow)
+        method, sent = create_call(request, tags=tags, grow=grow, leader_zone=leader_zone)
         return await self._send(tables_pb2_grpc.TablesStub, lambda stub: getattr(stub, method), sent, takes_long=True)
 
     async def drop_table(self, table_id: str) -> tables_pb2.DropTableResponse:
@@ -269,10 +269,10 @@ class CoordinatorClient:
             return tables_pb2.DropTableResponse(table_id=table_id, map_version=(await self.state()).map_version)
 
     async def set_table_options(
-        self, request: tables_pb2.SetTableOptionsRequest, grow: bool | None = None
+        self, request: tables_pb2.SetTableOptionsRequest, grow: bool | None = None, leader_zone: str | None = None
     ) -> tables_pb2.SetTableOptionsResponse:
         """Return when the nodes of the table enforce the options. A DEAD one is waited for only if it leads there."""
-        method, sent = set_options_call(request, grow)
+        method, sent = set_options_call(request, grow, leader_zone)
         return await self._send(tables_pb2_grpc.TablesStub, lambda stub: getattr(stub, method), sent, takes_long=True)
 
     async def sizes(self, table_id: str = "") -> sizes_pb2.ReadSizesResponse:

@@ -26,6 +26,7 @@ class Table(Answer):
     tags: bool = Field(description="Whether the part of a key between { and }, if it has one, decides its shard.")
     mirror: bool = Field(description="Whether it follows a table in another cluster; only that table accepts writes.")
     grow: bool = Field(description="Whether it splits by itself when its shards get large or busy.")
+    leader_zone: str = Field(description="The zone that should lead its shards; empty: no preference.")
 
 
 class TableShard(Answer):
@@ -62,6 +63,7 @@ class CreateTableRequest(Request):
         default=False,
         description="Split the table when its shards get large or busy. It starts with 3 shards instead of 1.",
     )
+    leader_zone: str = Field(default="", max_length=128, description="The zone that should lead its shards.")
 
 
 class TableOptionsRequest(Request):
@@ -76,6 +78,9 @@ class TableOptionsRequest(Request):
         "their limit.",
     )
     grow: StrictBool | None = Field(default=None, description="Split it when its shards get large or busy.")
+    leader_zone: str | None = Field(
+        default=None, max_length=128, description="The zone that should lead its shards; empty: no preference."
+    )
 
 
 class DroppedTable(Answer):

@@ -23,7 +23,7 @@ async def create_table(coordinators: CoordinatorClient, wanted: CreateTableReque
         replication_factor=wanted.replication_factor or 0,
         token=uuid.uuid4().hex,
     )
-    return await coordinators.create_table(request, tags=wanted.tags, grow=wanted.grow)
+    return await coordinators.create_table(request, tags=wanted.tags, grow=wanted.grow, leader_zone=wanted.leader_zone)
 
 
 async def set_table_options(
@@ -33,7 +33,7 @@ async def set_table_options(
     request = tables_pb2.SetTableOptionsRequest(
         name=name, read_only=wanted.read_only, value_bytes_max=wanted.value_bytes_max
     )
-    return await coordinators.set_table_options(request, wanted.grow)
+    return await coordinators.set_table_options(request, wanted.grow, wanted.leader_zone)
 
 
 async def drop_table(coordinators: CoordinatorClient, name: str, table_id: str = "") -> DroppedTable:

@@ -19,6 +19,7 @@ from flotta_coordinator.api.tables_service import (
     TAGS_LEVEL,
     check_coordinators,
     check_grow,
+    check_leader_zones,
     check_nodes,
     check_receivers,
     living_nodes,
@@ -219,7 +220,9 @@ class OperatorService(operator_pb2_grpc.OperatorServicer):
     async def ListUnfinished(self, request: pb.ListUnfinishedRequest, context: Context) -> pb.ListUnfinishedResponse:
         await self._member.ready_session()
         state, available = await self._member.fresh(context), self._member.level() >= RESTORES_LEVEL
-        return pb.ListUnfinishedResponse(tables=wire.unfinished(state), available=available, keeps_grow=True)
+        return pb.ListUnfinishedResponse(
+            tables=wire.unfinished(state), available=available, keeps_grow=True, keeps_leader_zone=True
+        )
 
     @at_leader()
     async def HoldDefault(self, request: pb.HoldDefaultRequest, context: Context) -> pb.OrderResponse:
@@ -235,6 +238,8 @@ class OperatorService(operator_pb2_grpc.OperatorServicer):
         check_coordinators(self._member, RESTORES_LEVEL, RESTORES)
         if any(table.grow for table in request.tables):
             check_grow(self._member)
+        if any(table.leader_zone for table in request.tables):
+            check_leader_zones(self._member)
         receivers = filter(may_take_replicas, self._member.store.state().nodes.values())
         check_nodes(self._member, receivers, credentials.LEVEL, "credentials")  # some tables may be closed
         return await self._submit_with_nodes(wire.restore_tables(request), context)

@@ -34,6 +34,7 @@ from flotta_coordinator.member import Context, CoordinatorMember, at_leader, rep
 
 LEVEL = 2  # first release level that knows tables
 OPTIONS_LEVEL = TAGS_LEVEL = 4  # first one that knows options of tables, and tables with tags
+LEADER_ZONE_LEVEL = 21
 GROWING_SHARDS = 3  # a growing table never has the guarantees of a single shard, so no program can rely on them
 LOOK_AGAIN_MS = 20
 ANSWER_MS = 200  # part of the caller's time that is kept for the answer
@@ -56,22 +57,28 @@ class TablesService(tables_pb2_grpc.TablesServicer):
 
     @at_leader()
     async def CreateGrowing(self, request: pb.CreateGrowingRequest, context: Context) -> pb.CreateTableResponse:
-        if request.table.num_shards <= 1:
-            request.table.num_shards = GROWING_SHARDS
-        created = await self._create(request.table, context, tags=request.tags, grow=True)
-        created.message += f"; it has {created.table.num_shards} shards, and splits by itself as it grows"
-        return created
+        return await self._create(request.table, context, tags=request.tags, grow=True)
+
+    @at_leader()
+    async def CreateInZone(self, request: pb.CreateInZoneRequest, context: Context) -> pb.CreateTableResponse:
+        return await self._create(
+            request.table, context, tags=request.tags, grow=request.grow, leader_zone=request.leader_zone
+        )
 
     async def _create(
-        self, request: pb.CreateTableRequest, context: Context, *, tags: bool, grow: bool = False
+        self, request: pb.CreateTableRequest, context: Context, *, tags: bool, grow: bool = False, leader_zone: str = ""
     ) -> pb.CreateTableResponse:
         member, name = self._member, request.name
         await member.ready_session()
+        if grow and request.num_shards <= 1:
+            request.num_shards = GROWING_SHARDS
         size = (request.num_shards or 1, request.replication_factor or self._replicas)
-        command = table_commands.CreateTable(name, *size, request.token, tags, grow=grow)
+        command = table_commands.CreateTable(name, *size, request.token, tags, grow=grow, leader_zone=leader_zone)
         state = member.store.state()
         is_taken = bool(state.tables_named(name))
         if not (is_taken and is_done(member, command)):
+            if leader_zone:
+                check_leader_zones(member)
             if grow:
                 check_grow(member)
             elif tags:
@@ -82,7 +89,10 @@ class TablesService(tables_pb2_grpc.TablesServicer):
             if is_taken:
                 await wait_for_free_name(member, name, context)
         done = reply_of(await member.pipeline.submit(command))
-        return await wait_for_leaders(member, member.store.state().table_named(name), name, done.message, context)
+        created = await wait_for_leaders(member, member.store.state().table_named(name), name, done.message, context)
+        if grow:
+            created.message += f"; it has {created.table.num_shards} shards, and splits by itself as it grows"
+        return created
 
     @at_leader()
     async def Drop(self, request: pb.DropTableRequest, context: Context) -> pb.DropTableResponse:
@@ -109,8 +119,13 @@ class TablesService(tables_pb2_grpc.TablesServicer):
     async def SetGrow(self, request: pb.SetGrowRequest, context: Context) -> pb.SetTableOptionsResponse:
         return await self._set_options(request.options, context, request.grow)
 
+    @at_leader()
+    async def SetLeaderZone(self, request: pb.SetLeaderZoneRequest, context: Context) -> pb.SetTableOptionsResponse:
+        grow = request.grow if request.HasField("grow") else None
+        return await self._set_options(request.options, context, grow, request.leader_zone)
+
     async def _set_options(
-        self, request: pb.SetTableOptionsRequest, context: Context, grow: bool | None
+        self, request: pb.SetTableOptionsRequest, context: Context, grow: bool | None, leader_zone: str | None = None
     ) -> pb.SetTableOptionsResponse:
         read_only = request.read_only if request.HasField("read_only") else None
         value_bytes_max = request.value_bytes_max if request.HasField("value_bytes_max") else None
@@ -122,8 +137,12 @@ class TablesService(tables_pb2_grpc.TablesServicer):
             raise NotFound(f"there is no table {request.name[:200]!r}")
         moved_to = request.moved_to if member.level() >= PROMOTIONS_LEVEL else ""
         dated = bool(moved_to) and member.level() >= REJOINS_LEVEL
-        command = table_commands.SetTableOptions(table.table_id, read_only, value_bytes_max, moved_to, dated, grow)
+        command = table_commands.SetTableOptions(
+            table.table_id, read_only, value_bytes_max, moved_to, dated, grow, leader_zone
+        )
         if not is_done(member, command):
+            if leader_zone is not None:
+                check_leader_zones(member)
             if grow:
                 check_grow(member)
             elif grow is not None:
@@ -224,6 +243,11 @@ def check_grow(member: CoordinatorMember) -> None:
     """Refuse the option `grow` until all coordinators know it, and all nodes report the sizes that it needs."""
     check_coordinators(member, GROW_LEVEL, "the option grow")
     check_nodes(member, living_nodes(member.store.state()), GROW_LEVEL, "the option grow")
+
+
+def check_leader_zones(member: CoordinatorMember) -> None:
+    """Only coordinators act on the option, so nodes of any release will do."""
+    check_coordinators(member, LEADER_ZONE_LEVEL, "the option leader_zone")
 
 
 def check_receivers(member: CoordinatorMember, *, tags: bool) -> None:

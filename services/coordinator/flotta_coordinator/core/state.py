@@ -160,6 +160,7 @@ class TableOptions:
     moved_at: int = later(0)  # version of the map since which it has had this `moved_to`; 0: unknown
     was_read_only: bool = later(False)  # before `moved_at`
     grow: bool = later(False)  # the planner may split the table
+    leader_zone: str = later("")  # the planner keeps its leaders in this zone
 
 
 NO_OPTIONS = TableOptions()

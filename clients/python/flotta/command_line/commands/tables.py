@@ -41,6 +41,9 @@ group = typer.Typer(
     """,
 )
 Name = Annotated[str, Argument(metavar="NAME", help="Table name: 1 to 200 characters, no slashes.")]
+LeaderZone = Annotated[
+    str | None, Option("--leader-zone", metavar="ZONE", help="Keep leaders in this zone; empty for any zone.")
+]
 
 
 @group.command()
@@ -55,6 +58,7 @@ def create(
     grow: Annotated[
         bool, Option("--grow", help="Split automatically as it grows. Starts with 3 shards instead of 1.")
     ] = False,
+    leader_zone: LeaderZone = None,
     gateway: Gateway = None,
     timeout: Timeout = "30s",
     json_: Json = False,
@@ -67,7 +71,7 @@ def create(
         flotta table create orders --shards 4
     """
     with _calls(gateway, timeout) as calls:
-        made = table_admin.create(calls, name, shards, replicas, tags, None, grow)
+        made = table_admin.create(calls, name, shards, replicas, tags, None, grow, leader_zone)
     print(json.dumps(_facts(made.table) | {"message": made.message}, indent=2) if json_ else printable(made.message))
 
 
@@ -130,6 +134,7 @@ def set_(
     grow: Annotated[
         bool | None, Option("--grow/--no-grow", help="Split automatically as it grows.", show_default=False)
     ] = None,
+    leader_zone: LeaderZone = None,
     yes: Annotated[
         bool, Option("--yes", "-y", help="Do not ask, even if the table has moved to another cluster.")
     ] = False,
@@ -144,12 +149,12 @@ def set_(
     Examples:
         flotta table set orders --read-only
     """
-    if read_only is None and value_bytes_max is None and grow is None:
+    if read_only is None and value_bytes_max is None and grow is None and leader_zone is None:
         fail("no change was specified", Exit.USAGE, "`flotta table set --help` lists the options")
     with _calls(gateway, timeout) as calls:
         if read_only is False and not yes:
             _ask_if_moved(table_admin.described(calls, name, None))
-        done = table_admin.set_options(calls, name, read_only, value_bytes_max, None, grow)
+        done = table_admin.set_options(calls, name, read_only, value_bytes_max, None, grow, leader_zone)
     print(json.dumps(_facts(done.table) | {"message": done.message}, indent=2) if json_ else printable(done.message))
 
 

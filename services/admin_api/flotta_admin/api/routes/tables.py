@@ -64,8 +64,8 @@ def router(context: Context) -> APIRouter:
 
     @routes.patch("/{table:path}", responses={**BAD_REQUEST, **UNKNOWN, **CONFLICT, **SLOW})
     async def set_table_options(table: TablePath, body: models.TableOptionsRequest) -> models.Table:
-        """Make a table read-only or writable, limit the size of its values, or let it grow. Returns once its nodes have
-        applied the change. A DEAD node is waited for only if it leads one of the table's shards."""
+        """Change a table's options. Returns once its nodes have applied the change. A DEAD node is waited for only if
+        it leads one of the table's shards."""
         return convert.table_facts((await table_commands.set_table_options(context.coordinators, table, body)).table)
 
     @routes.delete("/{table:path}", responses={**BAD_REQUEST, **UNKNOWN, **CONFLICT, **SLOW})

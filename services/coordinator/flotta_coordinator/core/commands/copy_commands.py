@@ -104,6 +104,7 @@ class RestoredTable:
     read_only: bool = False
     value_bytes_max: int = 0  # 0: the limit of the storage nodes
     grow: bool = codec.later(False)
+    leader_zone: str = codec.later("")
 
 
 @dataclass(frozen=True, slots=True)

@@ -30,6 +30,7 @@ class CreateTable(ClusterCommand):
     tags: bool = codec.later(False)  # only a part of each key is hashed (`flotta_cluster.hashing`)
     avoid: tuple[str, ...] = codec.later(())  # nodes that get no replicas at first, unless there are no others
     grow: bool = codec.later(False)
+    leader_zone: str = codec.later("")
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,6 +93,7 @@ class SetTableOptions(ClusterCommand):
     moved_to: str = codec.later("")  # with `read_only`: id of the cluster that takes the table over
     dated: bool = codec.later(False)  # with `moved_to`: record `TableOptions.moved_at`
     grow: bool | None = codec.later(None)
+    leader_zone: str | None = codec.later(None)  # empty: no preference
 
 
 @dataclass(frozen=True, slots=True)

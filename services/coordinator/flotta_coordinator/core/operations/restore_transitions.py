@@ -166,10 +166,11 @@ def _drop_hidden_mirror(draft: Draft, name: str) -> None:
 
 
 def _make(draft: Draft, one: RestoredTable, told: Restoring, command: RestoreTables) -> None:
+    checks.check_zone("leader_zone", one.leader_zone)  # a zone without nodes must not prevent a restore
     table = Table(
         *(one.name, one.num_shards, one.replication_factor),
         number=0 if one.name == DEFAULT_TABLE else draft.new_table_number(),
-        options=TableOptions(one.read_only, one.value_bytes_max, grow=one.grow),
+        options=TableOptions(one.read_only, one.value_bytes_max, grow=one.grow, leader_zone=one.leader_zone),
         tags=one.tags,
         restoring=told,
     )

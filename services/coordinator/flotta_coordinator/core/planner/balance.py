@@ -9,12 +9,15 @@ their shard are ALIVE; a leadership needs only a quorum of them.
 Balancing leaves nodes and leaders that an operator chose as they are, so the replica of a chosen leader stays, too. An
 order to rebalance, or another replication factor, ends the choice, among others. A replica that an operator moved while
 its shard lacked others may be moved again.
+
+Levelling takes neither the leader nor the last replica out of a table's leader zone. Relieving a disk may.
 """
 
 from __future__ import annotations
 
 import functools
 from collections import defaultdict, deque
+from collections.abc import Iterable
 
 from flotta_coordinator.core.planner.loads import RELIEF_PERCENT
 from flotta_coordinator.core.planner.plan_draft import PlanDraft
@@ -51,7 +54,7 @@ def spread_over_zones(draft: PlanDraft) -> None:
     zones = {draft.zone(node_id) for node_id in draft.settled}
     machines = {draft.machine(node_id) for node_id in draft.settled}
     knows_machines = all(draft.nodes[node_id].machine for node_id in draft.settled)
-    for shard in _movable(draft):
+    for shard in movable(draft):
         if not draft.may_move():
             return
         now = draft.collisions(shard.members)
@@ -61,7 +64,7 @@ def spread_over_zones(draft: PlanDraft) -> None:
             continue
         steps = [
             (
-                draft.collisions(_exchanged(shard, leaving, coming)),
+                draft.collisions(exchanged(shard, leaving, coming)),
                 leaving == shard.led_by,
                 draft.held[coming] - draft.held[leaving],
                 leaving,
@@ -78,7 +81,7 @@ def spread_over_zones(draft: PlanDraft) -> None:
                 f"{shard.shard_id} has replicas that share a {shared}: the one on {draft.where(leaving)} moves to "
                 f"{draft.where(coming)}"
             )
-            draft.move(shard, _exchanged(shard, leaving, coming), Purpose.ZONES, reason)
+            draft.move(shard, exchanged(shard, leaving, coming), Purpose.ZONES, reason)
 
 
 @functools.cache
@@ -88,7 +91,7 @@ def _collisions_min(replicas: int, domains: int) -> int:
     return domains * (each * (each - 1) // 2) + more * each
 
 
-def _exchanged(shard: ShardView, leaving: str, coming: str) -> tuple[str, ...]:
+def exchanged(shard: ShardView, leaving: str, coming: str) -> tuple[str, ...]:
     return tuple(coming if node_id == leaving else node_id for node_id in shard.members)
 
 
@@ -103,13 +106,13 @@ def relieve_disks(draft: PlanDraft) -> None:
         if disk is None or not (disk.exceeds(percent) and draft.may_move() and draft.free(leaving)):
             continue
         takers = sorted(filter(draft.free, draft.settled), key=draft.emptiness)
-        shards = [shard for shard in _movable(draft, is_urgent=True) if leaving in _free_members(shard)]
+        shards = [shard for shard in movable(draft, is_urgent=True) if leaving in _free_members(shard)]
         for shard in sorted(shards, key=lambda shard: -loads.of(shard.shard_id).disk_bytes):
             if disk.is_negligible(loads.of(shard.shard_id).disk_bytes):
                 break
             if coming := _taker(draft, shard, leaving, takers):
                 reason = f"the disk of {leaving} is more than {percent}% full, {_so(draft, shard, leaving, coming)}"
-                draft.move(shard, _exchanged(shard, leaving, coming), Purpose.BALANCE, reason)
+                draft.move(shard, exchanged(shard, leaving, coming), Purpose.BALANCE, reason)
                 break
 
 
@@ -127,7 +130,7 @@ def level_replicas(draft: PlanDraft) -> None:
         if draft.view.loads.weighted:
             reason = f"by size and writes, the replicas on {leaving} weigh {more} and those on {coming} {less}"
         reason = f"{reason}, {_so(draft, shard, leaving, coming)}"
-        draft.move(shard, _exchanged(shard, leaving, coming), Purpose.BALANCE, reason)
+        draft.move(shard, exchanged(shard, leaving, coming), Purpose.BALANCE, reason)
 
 
 def _so(draft: PlanDraft, shard: ShardView, leaving: str, coming: str) -> str:
@@ -149,7 +152,7 @@ def _next_step(draft: PlanDraft) -> tuple[ShardView, str, str] | None:
     if not sources:
         return None
     held_by: dict[str, list[tuple[int, ShardView]]] = defaultdict(list)
-    for shard in _movable(draft):
+    for shard in movable(draft):
         weight = draft.view.loads.of(shard.shard_id).replica_weight
         for node_id in _free_members(shard):
             held_by[node_id].append((weight, shard))
@@ -159,7 +162,7 @@ def _next_step(draft: PlanDraft) -> tuple[ShardView, str, str] | None:
         for weight, shard in sorted(held_by[leaving], key=lambda held: -held[0]):
             if not _levels(weight, more, least):
                 continue
-            coming = _taker(draft, shard, leaving, takers)
+            coming = _taker(draft, shard, leaving, _keeping_leader_zone(draft, shard, leaving, takers))
             if coming and _levels(weight, more, draft.held[coming]):
                 # The gain is half the drop in the sum of squares. It is greatest for half the difference.
                 gain, is_follower = weight * (more - draft.held[coming] - weight), leaving != shard.led_by
@@ -172,22 +175,28 @@ def _next_step(draft: PlanDraft) -> tuple[ShardView, str, str] | None:
     return None
 
 
-def _taker(draft: PlanDraft, shard: ShardView, leaving: str, takers: list[str]) -> str | None:
+def _taker(draft: PlanDraft, shard: ShardView, leaving: str, takers: Iterable[str]) -> str | None:
     """The first of these nodes that the replica could move to without filling a disk or adding collisions."""
     now = draft.collisions(shard.members)
     for coming in takers:
         if coming in shard.members or coming in shard.avoid or not draft.has_space(coming, shard, leaving):
             continue
-        if draft.collisions(_exchanged(shard, leaving, coming)) <= now:
+        if draft.collisions(exchanged(shard, leaving, coming)) <= now:
             return coming
     return None
+
+
+def _keeping_leader_zone(draft: PlanDraft, shard: ShardView, leaving: str, takers: list[str]) -> Iterable[str]:
+    if not draft.leaves_leader_zone(shard, shard.members, (member for member in shard.members if member != leaving)):
+        return takers
+    return (node_id for node_id in takers if draft.zone(node_id) == shard.leader_zone and node_id in draft.leaders)
 
 
 def _may_lose(node: NodeView) -> bool:
     return node.alive and not node.draining
 
 
-def _movable(draft: PlanDraft, *, is_urgent: bool = False) -> list[ShardView]:
+def movable(draft: PlanDraft, *, is_urgent: bool = False) -> list[ShardView]:
     """Only urgent moves may delay a split that is being prepared."""
     return [
         shard
@@ -249,6 +258,11 @@ def _chain(draft: PlanDraft) -> list[tuple[ShardView, str]]:
     return []
 
 
+def _may_lead(draft: PlanDraft, shard: ShardView, member: str) -> bool:
+    is_fit = member in draft.leaders and member not in shard.avoid
+    return is_fit and not draft.leaves_leader_zone(shard, (shard.leader,), (member,))
+
+
 def _heavy_step(draft: PlanDraft, source: str, shards: list[ShardView]) -> list[tuple[ShardView, str]]:
     """The hand-over of one of these shards that levels most, if any does."""
     more = draft.leads[source]
@@ -257,7 +271,7 @@ def _heavy_step(draft: PlanDraft, source: str, shards: list[ShardView]) -> list[
         for shard in shards
         for weight in [draft.view.loads.of(shard.shard_id).leader_weight]
         for member in shard.members
-        if member in draft.leaders and member not in shard.avoid and _levels(weight, more, draft.leads[member])
+        if _may_lead(draft, shard, member) and _levels(weight, more, draft.leads[member])
     ]
     return [max(steps, key=lambda step: step[0])[1:]] if steps else []
 
@@ -275,7 +289,7 @@ def _shortest(
         node_id = rest.popleft()
         for shard in led_by[node_id]:
             for member in sorted(shard.members, key=lambda found: (draft.leads[found], found)):
-                if member in came or member not in draft.leaders or member in shard.avoid:
+                if member in came or not _may_lead(draft, shard, member):
                     continue
                 came[member] = (node_id, shard)
                 if draft.leads[source] - draft.leads[member] >= 2:

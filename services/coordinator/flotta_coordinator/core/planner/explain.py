@@ -14,6 +14,7 @@ from flotta_cluster.health.findings import TABLE_LARGE, drop_lost_advice
 from flotta_coordinator.core.commands import ClusterCommand
 from flotta_coordinator.core.commands.planner_commands import GiveUp, HandOver, MoveShard
 from flotta_coordinator.core.planner.growth import verdicts
+from flotta_coordinator.core.planner.leader_zones import explain_leader_zone
 from flotta_coordinator.core.planner.plan_draft import NoNode, PlanDraft
 from flotta_coordinator.core.planner.plan_memory import ReportedProgress
 from flotta_coordinator.core.planner.plan_view import NEVER_MS, ClusterView, Policy, ShardView
@@ -156,9 +157,11 @@ def _next(view: ClusterView, policy: Policy, shard: ShardView) -> Iterator[str]:
         for command in _about(plan(replace(view, upset_ms=NEVER_MS), unlimited), shard):
             said = True
             yield f"in {left}, unless leaders keep changing on their own: {command.reason}"
-    growth = verdicts(PlanDraft(view, policy))
+    draft = PlanDraft(view, policy)
+    growth = verdicts(draft)
     for sentence in (
         *(() if said else _held_back(view, unlimited, shard)),
+        *(() if said else explain_leader_zone(draft, shard)),
         *_waits_for(view, policy, shard, decided=bool(wanted)),
         *(found.text for found in growth if found.table == shard.table and found.note_kind != TABLE_LARGE),
     ):

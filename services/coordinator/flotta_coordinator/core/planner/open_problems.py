@@ -21,6 +21,7 @@ from flotta_cluster.health.findings import (
 )
 
 from flotta_coordinator.core.commands.planner_commands import Standing
+from flotta_coordinator.core.planner.leader_zones import unmet_leader_zones
 from flotta_coordinator.core.planner.plan_draft import PlanDraft
 from flotta_coordinator.core.planner.plan_view import ShardView
 from flotta_coordinator.core.planner.repairs import is_lost
@@ -39,6 +40,7 @@ def unresolved_problems(draft: PlanDraft, without_node: Mapping[Purpose, list[Sh
         *_too_few(without_node.get(Purpose.MISSING, [])),
         *_drains(draft, without_node.get(Purpose.DRAIN, [])),
         *_flapping(draft),
+        *unmet_leader_zones(draft),
         *_restores(draft),
     ]
 

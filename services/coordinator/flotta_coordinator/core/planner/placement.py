@@ -58,6 +58,21 @@ def place(
     return placed
 
 
+def led_from(zone: str, placed: list[tuple[str, ...]], zones: Mapping[str, str]) -> list[tuple[str, ...]]:
+    """The placement with each shard's leader in `zone`, if that has nodes. A shard without a replica there gets one in
+    place of its first."""
+    leads = {node_id: 0 for node_id in zones if zone and zones[node_id] == zone}
+    if not leads:
+        return placed
+    result = []
+    for chosen in placed:
+        local = [node_id for node_id in chosen if node_id in leads]
+        leader = min(local or leads, key=leads.__getitem__)
+        leads[leader] += 1
+        result.append((leader, *(node_id for node_id in (chosen if local else chosen[1:]) if node_id != leader)))
+    return result
+
+
 def shared_zones(zones: Iterable[str]) -> bool:
     """Are there several zones, and has one of them several nodes? Only then do zones matter for the placement."""
     sizes = Counter(zones)

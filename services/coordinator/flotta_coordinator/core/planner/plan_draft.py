@@ -133,8 +133,9 @@ class PlanDraft:
 
     def choose(self, shard: ShardView, staying: Sequence[str], number: int, purpose: Purpose) -> Chosen:
         """Nodes for `number` new replicas: in other zones than the members that stay, then on other machines, then with
-        disk space, then the emptiest. If all the best nodes are busy, the replica waits for one of them, and does not
-        go to a worse one. A drain is not urgent, so it also waits for a better node to settle, unless that flaps."""
+        disk space, then in a leader zone that has no replica, then the emptiest. If all the best nodes are busy, the
+        replica waits for one of them, and does not go to a worse one. A drain is not urgent, so it also waits for a
+        better node to settle, unless that flaps. Only a drain waits for the leader zone."""
         chosen: list[str] = []
         while len(chosen) < number:
             together = (*staying, *chosen)
@@ -150,7 +151,11 @@ class PlanDraft:
                 if found not in shard.avoid
             ):
                 return Chosen(tuple(chosen), NoNode.UNSETTLED)
-            free = [found for found in usable if apart[found] == best and self.free(found)]
+            equals = [found for found in usable if apart[found] == best]
+            preferred = [node_id for node_id in equals if not self.misses_leader_zone(shard, (*together, node_id))]
+            free = list(filter(self.free, preferred))
+            if not free and not (preferred and purpose is Purpose.DRAIN):
+                free = list(filter(self.free, equals))
             if not free:
                 return Chosen(tuple(chosen), NoNode.TURN)
             chosen.append(min(free, key=self.emptiness))
@@ -163,6 +168,13 @@ class PlanDraft:
     def zone(self, node_id: str) -> str:
         node = self.nodes.get(node_id)
         return node.zone if node is not None else ""
+
+    def misses_leader_zone(self, shard: ShardView, node_ids: Iterable[str]) -> bool:
+        """Whether the shard has a leader zone, and none of these nodes is in it."""
+        return bool(shard.leader_zone) and shard.leader_zone not in map(self.zone, node_ids)
+
+    def leaves_leader_zone(self, shard: ShardView, before: Iterable[str], after: Iterable[str]) -> bool:
+        return self.misses_leader_zone(shard, after) and not self.misses_leader_zone(shard, before)
 
     def machine(self, node_id: str) -> Hashable:
         """Equal for the nodes of one machine. A node that reports none counts as a machine of its own."""

@@ -215,6 +215,7 @@ class PlanMemory:
             epoch=shard.epoch,
             active=shard.phase is ShardPhase.ACTIVE,
             wanted=table.replication_factor,
+            leader_zone=table.options.leader_zone,
             members=tuple(member.node_id for member in shard.members),
             leader=shard.leader,
             targets=tuple(target.node_id for target in shard.targets),

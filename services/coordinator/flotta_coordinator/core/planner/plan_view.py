@@ -111,6 +111,7 @@ class ShardView:
     dropped: bool = False  # its table is being dropped or replaced
     awaited: bool = False  # its parent has yet to split
     survivor: str = ""  # the node whose replica continues alone, during an unsafe recovery
+    leader_zone: str = ""  # the table's option; empty: no preference
 
     @property
     def placed(self) -> tuple[str, ...]:

@@ -22,6 +22,7 @@ from flotta_coordinator.core.planner.balance import (
     spread_over_zones,
 )
 from flotta_coordinator.core.planner.growth import grow
+from flotta_coordinator.core.planner.leader_zones import move_to_leader_zones, transfer_to_leader_zones
 from flotta_coordinator.core.planner.open_problems import unresolved_problems
 from flotta_coordinator.core.planner.plan_draft import PlanDraft
 from flotta_coordinator.core.planner.plan_view import ClusterView, Policy, ShardView
@@ -66,10 +67,12 @@ def plan(view: ClusterView, policy: Policy) -> tuple[ClusterCommand, ...]:
     if draft.holders(lambda node: node.draining and not node.dead) and not without_node[Purpose.DRAIN]:
         draft.waiting = True  # the replicas of drained nodes will fill other nodes
 
-    # 4. Replicas and leaderships are balanced only while no repair waits and no node comes or goes.
+    # 4. Leaders go to their leader zones. The rest is balanced only while no repair waits and no node comes or goes.
+    transfer_to_leader_zones(draft)
     if is_calm(draft):
         spread_over_zones(draft)
         relieve_disks(draft)
+        move_to_leader_zones(draft)
         level_replicas(draft)
         level_leaderships(draft)
 

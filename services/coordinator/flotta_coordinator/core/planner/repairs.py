@@ -87,18 +87,19 @@ def _reason(draft: PlanDraft, shard: ShardView, need: Need, coming: tuple[str, .
 
 def remove_surplus(draft: PlanDraft, shard: ShardView) -> None:
     """Remove replicas above the replication factor. Those on nodes that are not ALIVE go first, then those on draining
-    nodes, then those in the zone or on the machine that has most. Among equals, followers go before the leader, and
-    replicas on fuller nodes before others."""
+    nodes, then those in the zone or on the machine that has most. Among equals, the last one in the leader zone stays,
+    followers go before the leader, and replicas on fuller nodes before others."""
     staying = list(shard.members)
     leaving: list[str] = []
 
-    def keeps(node_id: str) -> tuple[bool, bool, Collisions, bool, int, int]:
+    def keeps(node_id: str) -> tuple[bool, bool, Collisions, bool, bool, int, int]:
         node = draft.nodes.get(node_id)
         without = tuple(other for other in staying if other != node_id)
         return (
             node is not None and node.alive,
             node is not None and not node.draining,
             draft.collisions(without),
+            draft.misses_leader_zone(shard, without),
             node_id == shard.led_by,
             -draft.held[node_id],
             -shard.members.index(node_id),
@@ -128,4 +129,5 @@ def next_leader(draft: PlanDraft, shard: ShardView) -> str:
     others = [found for found in shard.members if found != shard.leader and found not in shard.avoid]
     fit = [found for found in others if shard.leader and found in draft.takers and draft.nodes[found].leads]
     settled = [found for found in fit if found in draft.settled]
-    return min(settled or fit, key=lambda found: (draft.leads[found], found), default="")
+    preferred = [node_id for node_id in settled if not draft.misses_leader_zone(shard, (node_id,))]
+    return min(preferred or settled or fit, key=lambda found: (draft.leads[found], found), default="")

@@ -1,4 +1,4 @@
-"""Options of tables that operators set: read-only, the maximum size of values, and automatic growth."""
+"""Options of tables that operators set: read-only, the maximum size of values, automatic growth, leader zone."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from flotta_coordinator.core.draft import Draft
 from flotta_coordinator.core.results import Applied
 from flotta_coordinator.core.state import Table
 from flotta_coordinator.core.tables.growing_tables import why_never_grows
+from flotta_coordinator.core.tables.table_transitions import check_leader_zone
 
 
 def set_table_options(draft: Draft, command: SetTableOptions) -> Applied:
@@ -25,11 +26,13 @@ def set_table_options(draft: Draft, command: SetTableOptions) -> Applied:
         raise checks.unmet("moved_to", f"{table.name} is a mirror, so no cluster can take it over")
     if command.grow and (obstacle := why_never_grows(table)):
         raise checks.unmet("grow", obstacle)
+    check_leader_zone(draft.base, command.leader_zone or "")
     before = table.options
     read_only = before.read_only if command.read_only is None else command.read_only
     options = replace(
         before,
         grow=before.grow if command.grow is None else command.grow,
+        leader_zone=before.leader_zone if command.leader_zone is None else command.leader_zone,
         read_only=read_only,
         moved_to=(command.moved_to or before.moved_to) if read_only else "",
         value_bytes_max=before.value_bytes_max if command.value_bytes_max is None else command.value_bytes_max,
@@ -41,6 +44,10 @@ def set_table_options(draft: Draft, command: SetTableOptions) -> Applied:
         options = replace(options, moved_at=draft.base.map_version + 1, was_read_only=was_read_only)
     changed = replace(table, options=options)
     text = described(changed) + ("" if command.grow is None else _growth(changed))
+    if command.leader_zone is not None:
+        text += (
+            f"; it prefers leaders in zone {options.leader_zone}" if options.leader_zone else "; it has no leader zone"
+        )
     if options != before:
         draft.put_table(changed)
         who = (

@@ -23,7 +23,14 @@ from flotta_coordinator.core.commands.copy_commands import CreateTablesForRestor
 from flotta_coordinator.core.commands.table_commands import CreateTable, DropTable, InitShards
 from flotta_coordinator.core.draft import Draft
 from flotta_coordinator.core.operations.operations import running
-from flotta_coordinator.core.planner.placement import awaited, candidates, machines_matter, place, shared_zones
+from flotta_coordinator.core.planner.placement import (
+    awaited,
+    candidates,
+    led_from,
+    machines_matter,
+    place,
+    shared_zones,
+)
 from flotta_coordinator.core.results import Applied, CommandRefused, RejectCode
 from flotta_coordinator.core.state import (
     FORMER_NAMES_MAX,
@@ -68,11 +75,12 @@ def create_table(draft: Draft, command: CreateTable) -> Applied:
     if named:
         check_free(draft.base, [command.name])
     check_not_mirrored(draft.base, command.name)
+    check_leader_zone(draft.base, command.leader_zone)
     check_table_limit(draft)
     table = Table(
         *(command.name, command.num_shards, command.replication_factor),
         number=draft.new_table_number(),
-        options=TableOptions(grow=command.grow),
+        options=TableOptions(grow=command.grow, leader_zone=command.leader_zone),
         token=command.token,
         tags=command.tags,
     )
@@ -289,7 +297,8 @@ def _create(draft: Draft, table: Table, node_ids: list[str], revision_base: int,
     made = f"{table.num_shards} shards of {copies} replicas{capped}"
     named = "" if table.name == table.table_id else f"{table.name}: "
     draft.decide("table-created", table.table_id, f"{named}{made}, {order} {', '.join(node_ids)}")
-    for index, chosen in enumerate(place(node_ids, table.num_shards, table.replication_factor, zones, machines)):
+    placed = place(node_ids, table.num_shards, table.replication_factor, zones, machines)
+    for index, chosen in enumerate(led_from(table.options.leader_zone, placed, zones)):
         first_voters = tuple(draft.new_replica(draft.node(node_id)) for node_id in chosen)
         shard = Shard(
             shard_id=shard_name(table.table_id, index),
@@ -313,6 +322,15 @@ def _create(draft: Draft, table: Table, node_ids: list[str], revision_base: int,
         )
     only = "is only 1 node" if copies == 1 else f"are only {copies} nodes"
     return f" with {count(copies, 'replica')}, because there {only}" if capped else ""
+
+
+def check_leader_zone(state: ClusterState, zone: str) -> None:
+    """Refuse a zone without nodes, which is probably misspelled."""
+    checks.check_zone("leader_zone", zone)
+    zones = sorted({node.zone for node in state.nodes.values() if node.zone})
+    if zone and zone not in zones:
+        text = f"no storage node is in zone {checks.shown(zone)}; known zones: {name_some(zones) or 'none'}"
+        raise checks.unmet("leader_zone", text)
 
 
 def check_table_limit(draft: Draft) -> None:

@@ -54,6 +54,9 @@ class FlottaTablesService(TablesServicer):
     async def CreateGrowing(self, request: pb.CreateGrowingRequest, context: Any) -> pb.CreateTableResponse:
         return await self._create("CreateGrowing", request, request.table, context)
 
+    async def CreateInZone(self, request: pb.CreateInZoneRequest, context: Any) -> pb.CreateTableResponse:
+        return await self._create("CreateInZone", request, request.table, context)
+
     async def _create(
         self, method: str, request: Message, table: pb.CreateTableRequest, context: Any
     ) -> pb.CreateTableResponse:
@@ -89,6 +92,9 @@ class FlottaTablesService(TablesServicer):
 
     async def SetGrow(self, request: pb.SetGrowRequest, context: Any) -> pb.SetTableOptionsResponse:
         return await self._set_options("SetGrow", request, request.options.name, context)
+
+    async def SetLeaderZone(self, request: pb.SetLeaderZoneRequest, context: Any) -> pb.SetTableOptionsResponse:
+        return await self._set_options("SetLeaderZone", request, request.options.name, context)
 
     async def _set_options(self, method: str, request: Message, name: str, context: Any) -> pb.SetTableOptionsResponse:
         _checked_any(name)

@@ -1,0 +1,124 @@
+"""Leader zones and local reads in a cluster with one node per zone. Both gateways are in the first node's zone; one
+has the native router."""
+
+from contextlib import contextmanager
+
+import grpc
+import pytest
+from calm_cluster import small_cluster
+from cluster_sim import settings, world
+from flotta_cluster.health.findings import findings_of_notes
+from flotta_coordinator.member import CoordinatorMember
+from flotta_embedded.testing.rpc import TOKEN
+from flotta_proto.flotta import cluster_pb2, operator_pb2
+from flotta_proto.flotta import tables_pb2 as pb
+from flotta_proto.flotta.cluster_pb2_grpc import ClusterStub
+from flotta_proto.flotta.operator_pb2_grpc import OperatorStub
+from flotta_proto.flotta.tables_pb2_grpc import TablesStub
+from flotta_proto.kvdb import gateway_pb2 as kv
+from flotta_proto.kvdb.coordinator_pb2 import ALIVE
+from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
+from flotta_runtime.rpc.server import token_metadata
+
+
+@pytest.fixture
+def calm(monkeypatch):
+    zones = iter("abc")
+
+    def in_next_zone(*arguments):
+        return settings.storage_settings(*arguments).model_copy(update={"zone": next(zones)})
+
+    monkeypatch.setattr(world, "storage_settings", in_next_zone)
+    monkeypatch.setattr(world, "gateway_settings", lambda known: settings.gateway_settings(known, zone="a"))
+    with small_cluster(nodes=3, gateways=2) as cluster:
+        yield cluster
+
+
+def prefer(calm, zone):
+    calm.call(TablesStub, "SetLeaderZone", pb.SetLeaderZoneRequest(options={"name": "default"}, leader_zone=zone))
+
+
+def leaders(calm):
+    (table,) = calm.call(TablesStub, "List", pb.ListTablesRequest(with_shards=True)).tables
+    return [shard.leader for shard in table.shards]
+
+
+def ask(calm, service, method, request):
+    stub = service(calm.channel(calm.world.coordinator_addresses[0]))
+    return calm.run(getattr(stub, method)(request, timeout=5, metadata=token_metadata(TOKEN)))
+
+
+def problems(calm):
+    notes = ask(calm, ClusterStub, "ListNotes", cluster_pb2.ListNotesRequest())
+    return [finding.kind for finding in findings_of_notes(notes) if finding.is_problem]
+
+
+def until(calm, is_reached):
+    for _ in range(120):
+        if is_reached():
+            return
+        calm.wait(500)
+    raise AssertionError("not within a minute of virtual time")
+
+
+@contextmanager
+def paused(*nodes):
+    for node in nodes:
+        node.pause()
+    yield
+    for node in nodes:
+        node.resume()
+
+
+def test_leader_zone_survives_split_outage_and_merge(calm):
+    node = calm.world.storages[2]
+    prefer(calm, "c")
+    until(calm, lambda: leaders(calm) == [node.name])
+    ask(calm, OperatorStub, "SetShardCount", operator_pb2.SetShardCountRequest(table="default", num_shards=4))
+    until(calm, lambda: leaders(calm) == [node.name] * 4)
+    with paused(node):
+        until(calm, lambda: "leader-zone-unmet" in problems(calm))
+    until(calm, lambda: leaders(calm) == [node.name] * 4 and not problems(calm))
+    ask(calm, OperatorStub, "SetShardCount", operator_pb2.SetShardCountRequest(table="default", num_shards=2))
+    until(calm, lambda: leaders(calm) == [node.name] * 2)
+
+
+def test_leader_zone_needs_upgraded_coordinators(calm, monkeypatch):
+    monkeypatch.setattr(CoordinatorMember, "level", lambda self: 20)
+    for service, method, request in (
+        (TablesStub, "SetLeaderZone", pb.SetLeaderZoneRequest(options={"name": "default"}, leader_zone="a")),
+        (TablesStub, "SetLeaderZone", pb.SetLeaderZoneRequest(options={"name": "default", "read_only": True})),
+        (TablesStub, "CreateInZone", pb.CreateInZoneRequest(table={"name": "orders"}, leader_zone="a")),
+        (OperatorStub, "RestoreTables", operator_pb2.RestoreTablesRequest(tables=[{"leader_zone": "a"}])),
+    ):
+        with pytest.raises(grpc.aio.AioRpcError, match="a release without the option leader_zone"):
+            ask(calm, service, method, request)
+
+
+@pytest.mark.parametrize("gateway", [0, 1])
+def test_reads_use_the_local_replica_and_fall_back(calm, gateway):
+    local, *remote = calm.world.storages
+    prefer(calm, "c")
+    until(calm, lambda: leaders(calm) == [remote[1].name])
+    version = calm.call(KvGatewayStub, "Put", kv.PutRequest(key=b"k", value=b"v")).version
+    calm.wait(1_000)
+
+    def check_reads(timeout_s):
+        session = {"read_mode": kv.READ_YOUR_WRITES, "session_revision": version}
+        for options in ({}, {"read_mode": kv.LOW_LATENCY}, session):
+            request = kv.GetRequest(key=b"k", options={"consistency": kv.EVENTUAL, **options})
+            for _ in range(3):
+                address = calm.world.gateways[gateway].address
+                assert calm.call(KvGatewayStub, "Get", request, timeout=timeout_s, address=address).kv.value == b"v"
+
+    with paused(*remote):
+        check_reads(0.1)  # too short for a retry
+    with paused(local):
+        check_reads(1.5)  # enough for one
+        until(calm, lambda: calm.world.gateways[gateway].maps.current.nodes[local.name].status != ALIVE)
+        check_reads(0.1)
+    calm.wait(3_000)
+    with paused(*remote):
+        check_reads(0.1)
+    local.crash(power=False, why="zone outage")
+    check_reads(0.5)
