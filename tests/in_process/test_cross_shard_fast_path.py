@@ -2,10 +2,11 @@
 
 import pytest
 from calm_cluster import small_cluster
+from flotta_gateway.dispatch.dispatcher import Dispatcher
 from flotta_proto.flotta import access_pb2
 from flotta_proto.flotta import storage_pb2 as pb
-from flotta_proto.flotta.txn_pb2 import CrossShardRequest
-from flotta_proto.flotta.txn_pb2_grpc import CrossShardStub
+from flotta_proto.flotta.txn_pb2 import CommitRequest, CrossShardRequest
+from flotta_proto.flotta.txn_pb2_grpc import CrossShardStub, TransactionsStub
 from flotta_proto.kvdb.gateway_pb2 import Status
 from flotta_storage.cross_shard.holds import RESHAPING
 from flotta_storage.cross_shard.part_requests import PartRequests
@@ -18,8 +19,9 @@ def request_of(node, **txns):
     return CrossShardRequest(tables=tables, ctx={"request_id": id_at(node)})
 
 
-def commit(node, txn=None):
+def commit(node, txn=None, ticket=0):
     request = request_of(node, default=txn or puts(new_key(0), new_key()))
+    request.ticket = ticket
     return node.cluster.call(CrossShardStub, "Commit", request, timeout=0.3)
 
 
@@ -36,11 +38,27 @@ def node():
         yield node
 
 
-def test_no_step_is_proposed_by_python(node, monkeypatch):
+@pytest.mark.parametrize("ticket", [0, 7])
+def test_no_step_is_proposed_by_python(node, monkeypatch, ticket):
     before, key = native_commits(node), new_key()
     monkeypatch.delattr(PartRequests, "take")
-    assert commit(node, puts(new_key(0), key)).succeeded
+    assert commit(node, puts(new_key(0), key), ticket).succeeded
     assert (native_commits(node), node.ask(pb.GET, key=key).value) == (before + 1, b"2")
+
+
+@pytest.mark.parametrize("indexes", [(0, 1), (1,)], ids=["two shards", "one shard"])
+def test_the_router_commits_with_a_ticket_and_ends_its_reservations(node, monkeypatch, indexes):
+    keys, ticket = [new_key(index) for index in indexes], (1 << 64) - 1
+    for index, key in zip(indexes, keys, strict=True):
+        assert node.ask(pb.RESERVE, index, puts(key), ticket=ticket, hold_ms=1_000).code == Status.OK
+    monkeypatch.delattr(Dispatcher, "submit")
+    monkeypatch.delattr(Dispatcher, "submit_to_shards")
+    if len(keys) > 1:
+        assert commit(node, puts(*keys), ticket).succeeded
+    else:
+        request = CommitRequest(table="default", txn=puts(*keys), ctx={"request_id": id_at(node)}, ticket=ticket)
+        assert node.cluster.call(TransactionsStub, "Commit", request, timeout=0.3).succeeded
+    assert not node.process.handler._shards.parking.reservations
 
 
 @pytest.mark.parametrize("index", [0, 1], ids=["home", "part"])

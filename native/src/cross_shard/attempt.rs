@@ -41,6 +41,7 @@ pub struct Attempt {
     /// The kind of the requests that `requests` returns.
     pub stage: Kind,
     pub request_id: String,
+    ticket: u64,
     caller: [String; 2],
     fingerprint: [u8; FINGERPRINT_BYTES],
     /// A `flotta.crossshard.v1.Attempt`.
@@ -76,6 +77,7 @@ impl Attempt {
         Some(Attempt {
             stage: Kind::Prepare,
             request_id: context.request_id.into(),
+            ticket: request.ticket,
             caller: [context.caller.tenant.into(), context.caller.principal.into()],
             fingerprint: request.fingerprint(),
             attempt,
@@ -90,6 +92,14 @@ impl Attempt {
 
     pub fn caller(&self) -> Caller<'_> {
         Caller { tenant: &self.caller[0], principal: &self.caller[1] }
+    }
+
+    /// The reservation that the requests of this stage end. Queries and finishes end none.
+    pub fn ticket(&self) -> u64 {
+        if self.stage == Kind::Finish || self.in_doubt {
+            return 0;
+        }
+        self.ticket
     }
 
     /// The messages of this stage. Without any, the attempt is over.

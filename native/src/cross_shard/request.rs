@@ -19,6 +19,7 @@ const TABLES_MAX: usize = 4;
 pub struct CommitRequest<'a> {
     pub context: Context<'a>,
     pub tables: Vec<(&'a str, &'a [u8])>,
+    pub ticket: u64,
 }
 
 pub struct ShardPart {
@@ -47,6 +48,7 @@ impl<'a> CommitRequest<'a> {
                     request.tables.push((name, txn));
                 }
                 (2, context) => request.context = once(&mut seen, 2).and(Context::read(context.bytes()?))?,
+                (41, ticket) => request.ticket = ticket.number()?,
                 _ => return None,
             }
         }

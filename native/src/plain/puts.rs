@@ -79,6 +79,8 @@ impl<'a> Put<'a> {
                 (21, Value::Number(version)) => put.if_version_equals = version,
                 (22, Value::Number(flag)) => put.if_not_exists = flag != 0,
                 (23, Value::Bytes(request_id)) => put.request_id = request_id,
+                // A ticket has no reservation to end, because a shard with reservations has no open lane.
+                (40, Value::Number(_)) => {}
                 _ => return None,
             }
         }

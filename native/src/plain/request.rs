@@ -105,6 +105,8 @@ pub struct Request<'a> {
     pub value: &'a [u8],
     /// Empty: the shard does not look for an earlier attempt.
     pub request_id: &'a str,
+    /// The reservation that a transaction passes and ends; 0: none.
+    pub ticket: u64,
     pub head_only: bool,
     pub caller: Caller<'a>,
     pub trace: Trace<'a>,
@@ -164,19 +166,22 @@ pub fn read_scan<'a>(
 /// Reads a `flotta.txn.v1.CommitRequest`. The value of its request is the transaction.
 fn read_commit(message: &[u8], limits: Limits) -> Option<TableRequests<'_>> {
     let (mut table, mut context, mut value, mut seen) = (None, Context::default(), &[][..], 0);
+    let mut ticket = 0;
     for field in Fields(message) {
-        let (number, bytes) = field.and_then(|(number, value)| Some((number, value.bytes()?)))?;
+        let (number, content) = field?;
         once(&mut seen, number)?;
         match number {
-            1 => table = Some(std::str::from_utf8(bytes).ok()?),
-            2 => context = Context::read(bytes)?,
-            3 => value = bytes,
+            1 => table = Some(std::str::from_utf8(content.bytes()?).ok()?),
+            2 => context = Context::read(content.bytes()?)?,
+            3 => value = content.bytes()?,
+            40 => ticket = content.number()?,
             _ => return None,
         }
     }
     let txn = SimpleTxn::read(value).filter(|txn| txn.longest_value() <= limits.value_bytes_max)?;
     let (Context { request_id, caller, trace }, key) = (context, *txn.keys.first()?);
-    let request = Request { kind: Kind::Txn, key, value, request_id, caller, trace, ..Request::default() };
+    let request =
+        Request { kind: Kind::Txn, key, value, request_id, ticket, caller, trace, ..Request::default() };
     (!limits.has_spans || trace.parent.is_empty()).then(|| (table, vec![request]))
 }
 
@@ -260,6 +265,7 @@ impl<'a> Request<'a> {
             ttl,
             version,
             absence,
+            (40, self.ticket),
         ];
         let is_scan = self.kind == Kind::Scan;
         let texts = [

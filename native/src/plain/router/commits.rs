@@ -78,9 +78,11 @@ impl<T> Router<T> {
         let (kind, time_us) =
             (commit.attempt.stage, (commit.deadline_us - now_us).min(self.bounds.attempt_us));
         let request_id = if kind == Kind::Decide { &commit.attempt.request_id } else { "" };
+        let ticket = commit.attempt.ticket();
         job.until_us = now_us + time_us;
         for (part, message) in commit.attempt.requests() {
-            let request = Request { kind, key: &part.key, value: &message, request_id, ..Request::default() };
+            let request =
+                Request { kind, key: &part.key, value: &message, request_id, ticket, ..Request::default() };
             let newest = self.tables.get(&part.table).and_then(|table| table.route(&part.key));
             let route = newest.filter(|route| route.group == part.route.group).unwrap_or(&part.route).clone();
             let (link, number) = (self.links.choose(&request, &route), self.next_number);
