@@ -12,7 +12,7 @@ from flotta_proto.flotta.operator_pb2 import SetShardCountRequest
 from flotta_proto.flotta.operator_pb2_grpc import OperatorStub
 from flotta_proto.flotta.txn_pb2 import Compare, CrossShardRequest, Txn
 from flotta_proto.flotta.txn_pb2_grpc import CrossShardStub
-from flotta_proto.kvdb.gateway_pb2 import PutRequest, Status
+from flotta_proto.kvdb.gateway_pb2 import EVENTUAL, PutRequest, Status
 from flotta_proto.kvdb.gateway_pb2_grpc import KvGatewayStub
 from flotta_runtime.security.method_access import token_metadata
 from test_cross_shard import NUMBERS, RANGE, Node, commit, new_key, puts
@@ -119,6 +119,56 @@ def test_reservations_are_granted_in_order_and_readers_share_theirs(node):
     assert node.reply(calls[3]) is None
     reserve(node, reads(key), 0, tickets[2])
     assert node.reply(calls[3]).code == Status.OK
+
+
+@pytest.fixture
+def stall_log(node, monkeypatch):
+    """The function holds back all proposals from now on, and returns one that proposes them."""
+    groups, proposals = node.process.handler._shards.groups, []
+
+    def resume():
+        monkeypatch.undo()
+        for arguments in proposals:
+            node.process.loop.call_soon(type(groups).propose_many_with, *arguments)
+
+    def stall():
+        monkeypatch.setattr(type(groups), "propose_many_with", lambda *arguments: proposals.append(arguments))
+        return resume
+
+    return stall
+
+
+def test_gets_wait_briefly_for_the_write_that_handed_their_key_over(node, stall_log):
+    key = new_key()
+    (ticket, _), (_, following) = reserve(node, puts(key)), reserve(node, puts(key))
+    assert node.reply(following) is None
+    resume = stall_log()
+    node.send(pb.TXN, key=key, message=puts(key), ticket=ticket)
+    assert node.reply(following).code == Status.OK
+    for fields in ({"key": new_key()}, {"key": key, "consistency": EVENTUAL}, {"key": key, "deadline_ms": 50}):
+        assert node.ask(pb.GET, **fields).code == Status.NOT_FOUND
+    assert node.reply(node.send(pb.GET, key=key), 260).code == Status.NOT_FOUND
+    assert node.reply(waiting := node.send(pb.GET, key=key)) is None
+    resume()
+    assert node.reply(waiting).value == b"2" and not node.replica().holds.committing
+
+
+@pytest.mark.parametrize("reason", ["prepare", "scan", "pause"])
+def test_no_hand_over_if_the_next_turn_could_miss_the_write(node, stall_log, reason):
+    key, attempt = new_key(), node.attempt()
+    scan = Txn(compares=[Compare(key=key, range_end=key + b"z", target=Compare.ROWS)])
+    (ticket, _), (last, following) = reserve(node, puts(key)), reserve(node, scan if reason == "scan" else puts(key))
+    assert node.reply(following) is None
+    resume = stall_log()
+    if reason == "pause":
+        node.process.loop.call_soon(node.process.handler._shards.pause_writes, node.replica(), 1, 80)
+    kind, message = (pb.PREPARE, node.prepare_of(attempt, puts(key))) if reason == "prepare" else (pb.TXN, puts(key))
+    node.send(kind, key=key, message=message, ticket=ticket)
+    assert node.reply(following) is None
+    resume()
+    node.finish(attempt)
+    assert node.reply(following).code == Status.OK
+    reserve(node, puts(key), 0, last)
 
 
 def test_grant_follows_writes_that_were_already_proposed(node):

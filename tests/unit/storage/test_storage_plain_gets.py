@@ -85,6 +85,15 @@ def test_what_needs_a_decision_is_left_to_the_request_handler() -> None:
     assert link.take([plain]) == ([], [plain])
 
 
+def test_get_of_a_handed_over_key_is_left_to_the_request_handler() -> None:
+    setup, (hot, other) = Setup(), gets_of([b"hot", b"other"])
+    link = Gets(setup)
+    setup.run(put(b"hot"))
+    setup.replicas.of_shard(SHARD).holds.committing[1] = {b"hot"}
+    assert link.take([hot]) == ([], [hot])
+    assert link.take([other])[1] == []
+
+
 def test_large_values_leave_one_by_one() -> None:
     """A link takes no frame of any length, and clients that wait for one barrier come together."""
     setup, value = Setup(bytes_max=1 << 26), bytes(FRAME_BYTES)

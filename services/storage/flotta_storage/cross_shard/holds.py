@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -34,6 +34,7 @@ class LeaderHolds:
     pause: WritePause | None = None
     locked_attempts: deque[bytes] = field(default_factory=lambda: deque(maxlen=LOCKED_ATTEMPTS_MAX))
     no_lane_until_ms: int = 0
+    committing: dict[int, Collection[bytes]] = field(default_factory=dict)  # keys by ticket (`Parking.hand_over`)
     _until_ms: dict[int, int] = field(default_factory=dict)
 
     def begin(self, holder: int, now_ms: int) -> None:
@@ -55,6 +56,9 @@ class LeaderHolds:
             self.close_lane()
         else:
             self.locked_attempts.append(attempt_id)
+
+    def committers_of(self, key: bytes) -> list[int]:
+        return [ticket for ticket, keys in self.committing.items() if key in keys]
 
     def is_held(self, now_ms: int) -> bool:
         return not self.is_stuck and any(until_ms > now_ms for until_ms in self._until_ms.values())

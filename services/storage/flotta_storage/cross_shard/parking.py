@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
-from flotta_cluster.requests.txn_checks import HOLD_MS_MAX
+from flotta_cluster.requests.txn_checks import HOLD_MS_MAX, HOLD_MS_MIN
 from flotta_consensus.api import StateDamaged
 
 from flotta_storage.core.key_locks import Footprint, blocker
@@ -86,6 +86,12 @@ class Parking:
         else:
             done(0)
 
+    def until_committed(self, replica: Replica, key: bytes, until_ms: int, done: Done) -> None:
+        """Wait briefly for the proposed writes that have handed the key over, and not for later ones."""
+        committing, tickets = replica.holds.committing, replica.holds.committers_of(key)
+        until_ms = min(until_ms - int(LOOK_EVERY_S * 1000), self._now_ms() + HOLD_MS_MIN)
+        self._add(replica, Waiter(lambda: -1 if committing.keys() & tickets else 0, until_ms, done))
+
     def reserve(
         self, replica: Replica, ticket: int, wanted: Footprint, hold_ms: int, until_ms: int, done: Done
     ) -> None:
@@ -105,8 +111,21 @@ class Parking:
     def reservation(self, replica: Replica, ticket: int) -> Waiter | None:
         return self.reservations.get(replica, {}).get(ticket)
 
+    def hand_over(self, replica: Replica, ticket: int) -> None:
+        """Grant the next reservation while this one's write is being replicated. Until `release`, gets of its keys wait
+        for that write. Scans do not, so a reservation with a range would read outdated rows."""
+        own, queue = self.reservation(replica, ticket), self.reservations.get(replica, {}).values()
+        if own is None or own.claim is None or any(other.claim and other.claim.scans for other in queue):
+            return
+        if any(other.ahead is own for other in queue):
+            replica.holds.committing[ticket] = own.claim.writes
+            self._unclaim(replica, own)
+            self._look_soon(replica)
+
     def release(self, replica: Replica, ticket: int) -> None:
         """End a reservation, granted or not."""
+        if replica.holds.committing.pop(ticket, None) is not None:
+            self._look_soon(replica)
         if (waiter := self.reservation(replica, ticket)) is not None:
             self._unclaim(replica, waiter)
             self._look_soon(replica)

@@ -12,7 +12,7 @@ from typing import Final
 
 from flotta_cluster.requests.txn_checks import HOLD_MS_MAX, RESERVE_MARGIN_MS
 from flotta_consensus.api import Outcome
-from flotta_proto.flotta.storage_pb2 import CLEAR, DELETE, PUT, RESERVE, TXN, Operation, Reply
+from flotta_proto.flotta.storage_pb2 import CLEAR, DELETE, PREPARE, PUT, RESERVE, TXN, Operation, Reply
 from flotta_proto.flotta.txn_pb2 import Txn
 from google.protobuf.message import DecodeError
 
@@ -48,6 +48,8 @@ class Reservations:
         if (own := parking.reservation(replica, request.ticket)) is not None:
             own.until_ms = shards.groups.now_ms() + HOLD_MS_MAX
             shards.resubmit([request], partial(self._release_and_answer, replica, request.ticket, answer))
+            if request.kind != PREPARE and replica.holds.pause is None:  # otherwise, its rows are not in the log yet
+                parking.hand_over(replica, request.ticket)
             return True
         wanted, size = _footprint(request), _size(request)
         if wanted is None or parking.is_full(replica) or not parking.is_reserved(replica, wanted):
@@ -78,8 +80,8 @@ class Reservations:
                 answer([replies.rate_limited(request)], 0)
 
     def _reserve(self, replica: Replica, request: Operation, wanted: Footprint, answer: Answer) -> None:
-        """Writes that were proposed before the grant would beat the holder, so an empty entry flushes them. There are
-        none if the keys come straight from another reservation."""
+        """Writes that were proposed before the grant would beat the holder, so an empty entry flushes them. That is
+        not needed if the keys come straight from another reservation."""
         shards, parking, ticket = self._shards, self._parking, request.ticket
         left_ms = shards.deadlines.of(request)
         until_ms = shards.groups.now_ms() + max(left_ms // 2, left_ms - RESERVE_MARGIN_MS)

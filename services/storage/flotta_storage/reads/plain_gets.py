@@ -101,6 +101,8 @@ class PlainGets:
         machine, state = replica.machine, replica.state()
         if state is None or state.sealed or state.epoch != epoch or self._budget.full:
             return None
+        if replica.holds.committing and any(replica.holds.committers_of(key[len(DATA_PREFIX) :]) for key in keys):
+            return None
         try:
             if state.has_ledger and replica.ledger().parts:
                 user_keys = [key[len(DATA_PREFIX) :] for key in keys]

@@ -47,6 +47,7 @@ class _Read:
     answer: Answer
     size: int
     waits_until_ms: int = 0  # for locks; 0: it has met none
+    has_awaited_commit: bool = False  # of a reservation that was handed over
 
 
 def demand_of(request: Operation) -> Demand:
@@ -154,6 +155,10 @@ class TurnReads:
                 read.waits_until_ms = read.waits_until_ms or self._shards.wait_until_ms(read.request)
                 done = partial(self._unlocked, replica, read, wall_ms)
                 self._shards.parking.until_finished(replica, writers[place], read.waits_until_ms, done)
+            elif replica.holds.committing and _awaits_commit(read, replica):
+                read.has_awaited_commit, until_ms = True, self._shards.wait_until_ms(read.request)
+                done = partial(self._after_commit, replica, read, wall_ms)
+                self._shards.parking.until_committed(replica, read.request.key, until_ms, done)
             elif isinstance(row, bytes):
                 answered.append((read, replies.found(read.request, row, revision, guarantee)))
             elif row is Miss.OVERDUE:
@@ -170,6 +175,13 @@ class TurnReads:
             _answer([(read, self._shards.locked(read.request, replica, vote))])
         else:
             self._read(replica, [read], wall_ms)
+
+    def _after_commit(self, replica: Replica, read: _Read, wall_ms: int | None, _vote: int) -> None:
+        """The wait only saves the reader a conflict, so the read is also served if the write is still pending."""
+        if self._shards.replicas.of_group(replica.group) is replica:
+            self._read(replica, [read], wall_ms)
+        else:
+            _answer([(read, replies.moved(read.request, self._shards.hints))])
 
     def _expire(self, replica: Replica, reads: list[_Read], wall_ms: int) -> None:
         """Move group time past the expiry of these rows by an entry in the log, which only the leader can write, and
@@ -194,6 +206,10 @@ def _must_wait(read: _Read, row: bytes | Miss) -> bool:
     if read.demand.guarantee is ReadConsistency.EVENTUAL or row is Miss.MOVED:
         return False
     return not read.waits_until_ms or not isinstance(row, bytes)
+
+
+def _awaits_commit(read: _Read, replica: Replica) -> bool:
+    return read.demand is STRONG and not read.has_awaited_commit and bool(replica.holds.committers_of(read.request.key))
 
 
 def _answer(answered: Sequence[tuple[_Read, Reply]]) -> None:
