@@ -184,6 +184,7 @@ COMMITS = Simulator(
         "scans_across_shards": "of them over all shards of a table",
         "strict_snapshots": "strict snapshots",
         "reservations": "reservations by clients",
+        "turns_handed_over": "turns handed over",
         "cross_shard_removals": "deletes and expiries",
         "cross_shard_snapshots": "snapshots",
         "plain_commits": "plain writes",

@@ -6,5 +6,5 @@ from campaign import COMMITS, read_corpus, run_campaign
 
 
 def test_transactions_across_shards_are_serializable_and_done_once() -> None:
-    campaign = run_campaign(COMMITS, sorted({*(seed for seed, _ in read_corpus(COMMITS.corpus)), *range(8)}))
+    campaign = run_campaign(COMMITS, sorted({*(seed for seed, _ in read_corpus(COMMITS.corpus)), *range(10)}))
     assert not campaign.failures() and not campaign.missing(), campaign.summary()

@@ -47,6 +47,9 @@ class Mix(NamedTuple):
     read_only: float = 0.05  # of transactions
     deletes: float = 0.1  # of writes
     expiring: float = 0
+    ranges: float = 0.2  # of transactions with several keys
+    reserving: float = 0.1  # of transactions
+    holds_ms: Sequence[int] = (1, 20)  # of reservations
 
 
 def draw_mix(rng: Random) -> Mix:
@@ -114,10 +117,10 @@ class ListClients(ABC):
     async def _transact(self) -> None:
         rng = self._rng
         keys = rng.sample(self._mix.keys, min(len(self._mix.keys), rng.choice((1, 2, 2, 2, 3, 4))))
-        scanned = rng.choice(keys)[0] if len(keys) > 1 and rng.random() < 0.2 else ""
+        scanned = rng.choice(keys)[0] if len(keys) > 1 and rng.random() < self._mix.ranges else ""
         in_range = NAMES[scanned][rng.choice((0, 2)) :] if scanned else ()  # from 0: all shards of the table
         keys += [(scanned, name) for name in in_range if (scanned, name) not in keys]
-        ticket = await self._reserve(keys) if rng.random() < 0.1 else 0
+        ticket = await self._reserve(keys) if rng.random() < self._mix.reserving else 0
         # A guess stands for a read of long ago. An eventual read passes locks, so the commit that follows meets them.
         guessed = {keys[-1]: kv.KeyValue()} if rng.random() < self._mix.deletes else {}
         rows = await self._read([key for key in keys if key not in guessed], rng.choice((STRONG, EVENTUAL)))
@@ -145,11 +148,11 @@ class ListClients(ABC):
         self._count("scans_across_shards", bool(len(in_range) > 2 and request.succeeded))
 
     async def _reserve(self, keys: Sequence[Key]) -> int:
-        request = pb.CrossShardRequest(ticket=next(self._events), hold_ms=self._rng.choice((1, 20)))
+        request = pb.CrossShardRequest(ticket=next(self._events), hold_ms=self._rng.choice(self._mix.holds_ms))
         for table in sorted({table for table, _ in keys}):
             steps = [{"delete": {"key": key[1]}} for key in keys if key[0] == table]
             request.tables.add(name=table, txn={"success": steps})
-        answer = await self._ask((CrossShardStub, "Reserve", request), self.timeouts_s[0])
+        answer = await self._ask((CrossShardStub, "Reserve", request), max(self.timeouts_s[0], request.hold_ms / 1000))
         self._count("reservations", answer is not None and answer.succeeded)
         return request.ticket
 

@@ -22,6 +22,7 @@ class Focus:
     deaths: float = 0  # of the steps of commits, before which the gateway dies
     late_maps: float = 0
     reshape_every_s: float = 0
+    log_s: float = 0  # added to the time of each entry, so that reads overtake writes
     hold_ms: int = 10
     ask_after_ms: int = 150
     forget_every_ms: int = 100
@@ -29,6 +30,7 @@ class Focus:
 
 def draw_focus(seed: int, rng: Random) -> Focus:
     writers = Mix(rng.sample(KEYS, 5))
+    queuers = Mix(writers.keys[:2], gets=0.3, read_only=0, expiring=0.1, ranges=0, reserving=1, holds_ms=(200,))
     swarm = Focus(
         "all faults",
         draw_mix(rng),
@@ -52,5 +54,8 @@ def draw_focus(seed: int, rng: Random) -> Focus:
             "duplicates", writers._replace(expiring=1), repeated=(PREPARE, DECIDE), ask_after_ms=5, forget_every_ms=500
         ),
         Focus("recovery", writers, late=(DECIDE,), deaths=0.15, late_maps=0.5, reshape_every_s=0.1, ask_after_ms=30),
+        # A write into a prepared range makes a cycle only if the home's key is read after it, and before the decide.
+        Focus("ranges", Mix(KEYS[2::4], gets=0.5, deletes=0, ranges=1, reserving=0), late=(DECIDE,), ask_after_ms=400),
+        Focus("turns", queuers, reshape_every_s=0.3, log_s=0.008),
     )
     return choices[seed % len(choices)]

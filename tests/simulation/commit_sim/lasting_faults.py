@@ -7,10 +7,23 @@ import asyncio
 from typing import TYPE_CHECKING, Any
 
 from cluster_sim.list_clients import Call
-from cluster_sim.liveness import PATIENT_S, PREPARED_BY_ORDERS, TABLES, LastingFault, LivenessPhase
+from cluster_sim.liveness import (
+    DECIDED_BY_ORDERS,
+    ORDERS,
+    PATIENT_S,
+    PREPARED_BY_ORDERS,
+    STOCK,
+    TABLES,
+    LastingFault,
+    LivenessPhase,
+)
 from flotta_embedded.testing.checkers import LivenessViolation
 from flotta_embedded.testing.clock import stream
 from flotta_gateway.settings import GatewaySettings
+from flotta_proto.flotta.kv_tables_pb2 import GetRequest
+from flotta_proto.flotta.kv_tables_pb2_grpc import KvStub
+from flotta_proto.flotta.txn_pb2 import Compare, CrossShardRequest
+from flotta_proto.flotta.txn_pb2_grpc import CrossShardStub
 
 from commit_sim.gateway import CommitGateway
 
@@ -44,12 +57,40 @@ class CommitLiveness(LivenessPhase):
         world = self._world
         world.delays.fixed_s = 0.004
         for table, node in zip(TABLES, world.nodes.values(), strict=True):
+            node.logs.extra_s = 0
             world.shards.add_table(table, node)
         world.publish(current := world.shards.next_map())
         self.gateways = world.gateways = [CommitGateway(world, self._settings, current) for _ in range(2)]
         await asyncio.sleep(0.5)  # for late maps
         if self._rng.random() < 0.25:
             await self._commit_slowly()
+        elif self._rng.random() < 0.5:
+            await self._take_turns()
+
+    async def _take_turns(self) -> None:
+        """Each turn begins while the previous one is being logged, and still wins, although reads are faster."""
+        self._enter("while transactions take turns at a key")
+        gateway, granted, tickets = self.gateways[0], set[int](), range(1, 5)
+
+        async def take_turn(ticket: int) -> None:
+            request = CrossShardRequest(ticket=ticket, hold_ms=200)
+            hot = request.tables.add(name=ORDERS, txn={"success": [{"put": {"key": b"hot"}}]}).txn
+            await gateway.serve(CrossShardStub, "Reserve", request, PATIENT_S)
+            granted.add(ticket)
+            row = await gateway.serve(KvStub, "Get", GetRequest(table=ORDERS, get={"key": b"hot"}), PATIENT_S)
+            hot.compares.add(key=b"hot", target=Compare.VERSION, version=row.kv.version)
+            request.tables.add(name=STOCK, txn={"success": [{"put": {"key": b"turn-%d" % ticket}}]})
+            request.hold_ms, request.ctx.request_id = 0, f"flotta:{self._wall_ms()}:turn-{ticket}"
+            if not (await gateway.serve(CrossShardStub, "Commit", request, PATIENT_S)).succeeded:
+                raise LivenessViolation(f"{self._stage}: turn {ticket} lost a conflict despite its reservation")
+            if ticket + 1 in tickets and ticket + 1 not in granted:
+                raise LivenessViolation(f"{self._stage}: turn {ticket + 1} waited until the previous one was applied")
+
+        await self._commit(gateway, DECIDED_BY_ORDERS, PATIENT_S)  # the gateway learns the fence
+        self._node.logs.extra_s = 0.03
+        await asyncio.gather(*map(take_turn, tickets))
+        self._node.logs.extra_s = 0
+        self._transcript.count("turns_handed_over", len(tickets) - 1)
 
     async def _commit_slowly(self) -> None:
         self._enter("while a large prepare takes longer than recovery waits")

@@ -54,7 +54,7 @@ class QueuedLogs:
         self._busy_until_s: dict[int, float] = {}  # by group
         self.now_ms = world.monotonic_ms
         self.has_leader = True
-        self.extra_s = 0  # added to the time of each entry
+        self.extra_s = world.focus.log_s  # added to the time of each entry
 
     def role(self, group: int) -> RoleChange | None:
         return RoleChange(group, True, 1, 1) if self.has_leader and self._replicas.of_group(group) else None
