@@ -83,7 +83,7 @@ class Link:
     def __init__(self) -> None:
         self.taken: asyncio.Queue[cluster_pb2.NodeHeartbeatRequest] = asyncio.Queue()
 
-    async def call(self, stub: Any, method: Any, request: cluster_pb2.NodeHeartbeatRequest) -> Any:
+    async def call(self, stub: Any, method: Any, request: cluster_pb2.NodeHeartbeatRequest, **_: int) -> Any:
         self.taken.put_nowait(request)
         return cluster_pb2.NodeHeartbeatResponse(accepted=True)
 
