@@ -72,6 +72,7 @@ if TYPE_CHECKING:
     from flotta._sync.tables import Table
     from flotta._sync.transact import Transaction
     from flotta._sync.watches import Watch
+    from flotta.keys import key, split_key
 
     __version__: str
 
@@ -128,6 +129,8 @@ __all__ = [
     "UnavailableError",
     "VersionMismatchError",
     "Watch",
+    "key",
+    "split_key",
     "split_url",
 ]
 
@@ -153,6 +156,8 @@ def _found(name: str) -> Any:
         from importlib.metadata import version
 
         return version("flotta")
+    if name in ("key", "split_key"):
+        return globals().setdefault(name, getattr(import_module("flotta.keys"), name))
     module = _MODULES.get(name.removeprefix("Async"))
     if module is None:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
