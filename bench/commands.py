@@ -25,7 +25,7 @@ COMMANDS = {
     "profile": Command("bench.request_path.profiles", "where a loaded cluster spends its CPU time (make profile)"),
     "request-path": Command("bench.request_path.stages", "CPU time of each stage of a request, in one process"),
     "links": Command("bench.request_path.links", "round trips over a native link and over a gRPC stream"),
-    "typed-values": Command("bench.clients.typed_values", "CPU time of a typed get, compared with a plain one"),
+    "typed-values": Command("bench.clients.typed_values", "CPU time of typed and plain gets and updates"),
     "contention": Command("bench.throughput.contention", "transactions beside writers, hot keys and a dead table"),
     "many-tables": Command("bench.cluster.many_tables", "the time to create a table, and the cost of idle tables"),
     "table-lifecycle": Command("bench.cluster.table_lifecycle", "create, back up, drop and restore many tables"),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import enum
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -72,6 +73,11 @@ class Page(Generic[V]):
     """Where the next page starts; empty on the last page."""
     revisions: Mapping[str, int] = field(default_factory=dict, compare=False)
     """The revision at which each shard was read for this page."""
+
+    @property
+    def token_text(self) -> str:
+        """`token` as URL-safe text, which `scan` also accepts. It is not encrypted, and contains a key of the range."""
+        return base64.urlsafe_b64encode(self.token).decode().rstrip("=")
 
 
 @dataclass(frozen=True, slots=True)

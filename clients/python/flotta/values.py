@@ -4,18 +4,18 @@ from __future__ import annotations
 
 import operator
 import re
-from collections.abc import Callable, Mapping
-from dataclasses import fields, is_dataclass
-from datetime import datetime
+from collections.abc import Callable
 from functools import lru_cache, partial
-from typing import Annotated, Any, Protocol, TypeVar, get_origin
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from flotta._core import arguments
 from flotta._core.interruptions import is_interruption
 from flotta.errors import DecodeError, InvalidArgumentError
 
+if TYPE_CHECKING:
+    from flotta._core.json_codec import JsonCodec
+
 T = TypeVar("T")
-_CLASS = "its class"
 _PROBLEMS_MAX = 3  # in one message
 
 
@@ -39,6 +39,7 @@ class Values:
         self.name = kind.__name__ if isinstance(kind, type) else repr(kind)
         self._encode: Callable[[Any], Any]
         self._decode: Callable[[bytes], Any]
+        self.json: JsonCodec | None = None
         self.is_ordered = kind is str  # whether its bytes sort as its values do
         if kind is str:
             self._encode, self._decode = str.encode, bytes.decode
@@ -50,16 +51,35 @@ class Values:
             self._encode, self._decode, self.name = kind.encode, kind.decode, type(kind).__name__
             self.is_ordered = True  # its author knows
         else:
-            self._encode, self._decode = _json_of(_Type(kind))
+            self.json = _json_of(_Type(kind))
+            self._encode, self._decode = self.json.encode, self.json.decode
 
     def __reduce__(self) -> tuple[type[Values], tuple[Any]]:
         return Values, (self.kind,)
 
     def encode(self, key: object, value: object) -> bytes:
+        return arguments.value(self._convert(key, value, self._encode))
+
+    def update(self, key: bytes, stored: bytes, function: Callable[[Any], Any]) -> tuple[Any, bytes]:
+        """Apply `function` to a stored value. Returns the result, and its bytes with the unknown fields of `stored`."""
+        value, encode = self.decode(key, stored), self._encode
+        if self.json is not None:
+            encode = self._convert(key, value, partial(self.json.encoder_after, stored, matches=self.matches))
+        value = function(value)
+        return value, arguments.value(self._convert(key, value, encode))
+
+    def matches(self, value: object, data: bytes) -> bool:
+        """Whether `data` is JSON that decodes to `value`."""
+        try:
+            return self.json is not None and self.json.is_same(value, self.decode(b"", data))
+        except DecodeError:
+            return False
+
+    def _convert(self, key: object, value: object, convert: Callable[[Any], T]) -> T:
         if value is None:
             raise InvalidArgumentError(f"the value of {key!r:.80} is None, which stands for a missing key")
         try:
-            return arguments.value(self._encode(value))
+            return convert(value)
         except InvalidArgumentError:
             raise
         except Exception as error:
@@ -111,50 +131,10 @@ class _Type:
 
 
 @lru_cache(maxsize=256)  # a schema takes milliseconds to build, and programs call `table` for each request
-def _json_of(key: _Type) -> tuple[Callable[[Any], bytes], Callable[[bytes], Any]]:
-    import pydantic  # takes longer than the rest of the SDK
-    from typing_extensions import TypeAliasType
+def _json_of(key: _Type) -> JsonCodec:
+    from flotta._core.json_codec import JsonCodec
 
-    kind = key.kind
-    alias: Any = TypeAliasType  # hides `Annotated` from Python 3.11's unions, which hash their members
-    member = alias("Value", kind) if get_origin(kind) is Annotated else kind
-    # Models keep their own settings. The union passes these on to dataclasses, for which an adapter takes none.
-    config = pydantic.ConfigDict(ser_json_bytes="base64", val_json_bytes="base64", ser_json_inf_nan="constants")
-    try:
-        adapter: pydantic.TypeAdapter[Any] = pydantic.TypeAdapter(member | None, config=config)
-        adapter.validate_python(None)  # raises if the type refers to one that is not defined
-    except (pydantic.PydanticUserError, TypeError) as error:
-        raise InvalidArgumentError(f"values of {kind!r} cannot be stored as JSON; give a codec: {error}") from error
-    decode = partial(adapter.validator.validate_json, by_name=True)
-
-    def encode(value: Any) -> bytes:
-        data = adapter.dump_json(value, by_alias=False, round_trip=True, warnings="error")
-        if (again := decode(data)) != value and (where := _first_change(value, again, "the value")):
-            raise TypeError(f"{where} would not survive a round trip")
-        return data
-
-    return encode, decode
-
-
-def _first_change(before: Any, after: Any, path: str) -> str:
-    """Where a round trip has changed a value; empty if it has not. A tuple may become a list."""
-    parts: list[dict[Any, Any]] = []
-    for value in (before, after):
-        if is_dataclass(value) and not isinstance(value, type):
-            parts.append({_CLASS: type(value)} | {field.name: getattr(value, field.name) for field in fields(value)})
-        elif hasattr(value, "model_fields_set") and not isinstance(value, type):
-            parts.append({_CLASS: type(value)} | dict(value))
-        elif isinstance(value, Mapping | list | tuple):
-            parts.append(dict(value if isinstance(value, Mapping) else enumerate(value)))
-        elif isinstance(value, datetime) and value.tzinfo is not None:  # in a repeated hour, other zones never equal it
-            parts.append({"time": value.timestamp()})
-    if len(parts) < 2:
-        return "" if before == after or (before != before and after != after) else path  # NaN
-    if parts[0].keys() != parts[1].keys():
-        return path
-    is_named = _CLASS in parts[0]  # keys of dicts are data, which messages do not show
-    changes = (_first_change(part, parts[1][name], f"{name}" if is_named else path) for name, part in parts[0].items())
-    return next(filter(None, changes), "")
+    return JsonCodec(key.kind)
 
 
 def _problem(error: Exception) -> str:

@@ -12,7 +12,10 @@ import pytest
 from dev_process import dev
 
 ROOT = Path(__file__).resolve().parents[3]
-PAGES = [ROOT / "docs" / name for name in ("sdk.md", "locks.md", "primatomic.md", "modelling.md")]
+PAGES = [
+    ROOT / "docs" / name
+    for name in ("sdk.md", "locks.md", "primatomic.md", "modelling.md", "keys.md", "typed-values.md")
+]
 BLOCK = re.compile(r"^```pycon\n(.*?)^```", re.MULTILINE | re.DOTALL)
 MODULE = re.compile(r"into a module, here `(\w+)\.py`:\n\n```python\n(.*?)^```", re.MULTILINE | re.DOTALL)
 """Functions that a page gives to the storage nodes."""

@@ -3,6 +3,7 @@
 import asyncio
 import itertools
 import math
+import re
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
@@ -22,6 +23,8 @@ from flotta import (
     UnavailableError,
 )
 from flotta._sync import transact, transactions
+from flotta_gateway.faces.flotta import scans
+from flotta_proto.flotta.kv_pb2 import ScanRequest
 
 NAMES = (f"table-{number}" for number in itertools.count())
 
@@ -98,6 +101,90 @@ def test_a_value_that_does_not_fit_blocks_no_other_and_is_not_lost(client, name)
     assert type(orders.batch([Get("bad")])[0]) is DecodeError
     assert raw.get("bad").value == b"{}"
     assert type(orders.conditional().delete("bad", previous=True).commit().results[0]) is DecodeError
+
+
+def test_scan_skips_undecodable_rows_on_request(client, name):
+    client.table(name).put_many({"a": "x", "b": "x", "c": "1", "d": "x", "e": "2", "f": "3"})
+    table = client.table(name, int)
+    with table.snapshot() as view:
+        for source in (table, view):
+            errors = []
+            assert values(source.scan(limit=2, on_decode_error=errors.append)) == [1, 2]
+            assert [error.key for error in errors] == [b"a", b"b", b"d"]
+    with pytest.raises(InvalidArgumentError, match="on_decode_error is of type str"):
+        table.scan(on_decode_error="skip")
+
+
+def test_text_tokens_resume_a_scan(client, name):
+    table, token = client.table(name, int), ""
+    table.put_many({b"\xff" * length: length for length in range(1, 8)})
+    for length in range(1, 7):
+        page = next(table.scan(page_size=1, token=token).pages())
+        token = page.token_text
+        assert values(page.entries) == [length] and re.fullmatch(r"[\w-]+", token)
+    for corrupt in ("ä", "a", "a b", "====", token[:-2]):
+        with pytest.raises(InvalidArgumentError, match="token is corrupt"):
+            list(table.scan(token=corrupt))
+
+
+@pytest.mark.parametrize(("bound", "reverse"), [(b"of:a", False), (b"of:z", True)])
+def test_edited_token_returns_no_rows_outside_the_prefix(client, bound, reverse):
+    client.put_many({"of:ann": "1", "of:bob": "2", "of:cy": "3"})
+    checksum = scans._checksum(scans._identity(ScanRequest(prefix=b"of:bob", reverse=reverse)), bound)
+    with pytest.raises(InvalidArgumentError, match="outside the range"):
+        list(client.scan("of:bob", reverse=reverse, token=scans._TOKEN_VERSION + checksum + bound))
+
+
+def test_updates_in_a_transaction_keep_unknown_fields_and_ttl(client, address, name):
+    rows = client.table(name, dict)
+    rows.put("a", {"total": 0, "plan": "paid"}, ttl_ms=3_600_000)
+
+    def add(order):
+        return Order(order.total + 1)
+
+    async def change(t):
+        assert await t.update("b", add) is None
+        assert await t.update("b", add, default=Order(5)) == Order(6)
+        await asyncio.gather(*(t.update(key, add) for key in "aaab"))
+
+    async def run():
+        async with AsyncClient(address, timeout_ms=60_000) as other:
+            await other.table(name, Order).transact(change)
+
+    asyncio.run(run())
+    assert values(rows.scan()) == [{"total": 3, "notes": [], "plan": "paid"}, {"total": 7, "notes": []}]
+    assert [bool(entry.expire_time_ms) for entry in rows.scan()] == [True, False]
+
+
+def test_if_value_compares_decoded_json(client, name):
+    raw, sets = client.table(name), client.table(name, set[int])
+    raw.put_many({"same": "[1,2]", "reordered": "[2,1]", "other": "[3]", "bad": "x"})
+    holds = {"same": "==", "reordered": "==", "other": "!=", "bad": "!=", "missing": None}
+    for runs, (key, relation, needed) in enumerate(itertools.product(holds, ("==", "!="), ("same", "missing")), 1):
+        commit = sets.conditional().if_value(key, {1, 2}, relation).if_exists(needed)
+        expected = holds[key] == relation and needed == "same"
+        assert commit.commit().succeeded == expected
+        outcome = commit.increment("runs").otherwise().get("missing").increment("runs").commit()
+        assert (outcome.succeeded, outcome.results) == (expected, [runs] if expected else [None, runs])
+
+
+@pytest.mark.parametrize(
+    ("first", "then", "expected"), [("[2,1]", "[3]", False), ("[2,1]", "[1, 2]", True), ("[3]", "[2,1]", True)]
+)
+def test_if_value_sees_a_write_after_its_read(client, name, monkeypatch, first, then, expected):
+    raw, commit, writes = client.table(name), transactions.commit, [then]
+
+    def write_after_read(calls, txn, attempts):
+        response = commit(calls, txn, attempts)
+        if response.results and writes:
+            raw.put("a", writes.pop())
+        return response
+
+    raw.put("a", first)
+    monkeypatch.setattr(transactions, "commit", write_after_read)
+    steps = client.table(name, set[int]).conditional().if_value("a", {1, 2}).increment("n").otherwise()
+    assert steps.increment("n", -1).commit().succeeded == expected
+    assert raw.get("n").value == (b"1" if expected else b"-1")
 
 
 def test_any_number_of_keys_in_several_shards(client):

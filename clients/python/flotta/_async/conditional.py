@@ -8,7 +8,7 @@ from typing import Any, Generic, Literal, Self
 from flotta_cluster.ranges import bounds_of
 from flotta_proto.flotta import txn_pb2 as pb
 
-from flotta._async import transactions
+from flotta._async import transactions, value_conditions
 from flotta._async.calls import AsyncCalls
 from flotta._core import arguments
 from flotta._core.messages import entry_in, scan_request, sizes
@@ -48,8 +48,9 @@ class AsyncConditional(Generic[V]):
         return self._require(relation, key=arguments.one_key(key), target=pb.Compare.VERSION, version=given)
 
     def if_value(self, key: Data, value: V | Data, relation: Relation = "==") -> Self:
-        """The key must exist, and its stored bytes must compare to those of `value` as `relation` specifies. Numbers
-        and JSON do not sort bytewise, so they support only `==` and `!=`."""
+        """The key must exist, and its value must compare to `value` as `relation` specifies. Numbers and JSON support
+        only `==` and `!=`. JSON is compared after decoding, which takes further round trips unless the stored bytes are
+        those of `value`. All other values are compared bytewise."""
         if relation in ("<", ">") and (values := self._calls.values) is not None and not values.is_ordered:
             raise InvalidArgumentError(
                 f"relation {relation} compares bytes, by which values of {values.name} do not sort"
@@ -112,7 +113,11 @@ class AsyncConditional(Generic[V]):
         """Check the conditions and run one branch, atomically and exactly once. If any step writes, the results are
         limited to 1 MiB. A result that cannot be decoded is returned as a DecodeError rather than raised, because the
         commit has already been applied."""
-        response = await transactions.commit(self._calls, self._txn, self._calls.attempts(timeout_ms))
+        values, attempts = self._calls.values, self._calls.attempts(timeout_ms)
+        if values and values.json and any(compare.target == pb.Compare.VALUE for compare in self._txn.compares):
+            response = await value_conditions.commit(self._calls, values, self._txn, attempts)
+        else:
+            response = await transactions.commit(self._calls, self._txn, attempts)
         pairs = zip(self._readers[response.succeeded], response.results, strict=True)
         return Outcome(response.succeeded, [_result(*pair) for pair in pairs], response.version)
 

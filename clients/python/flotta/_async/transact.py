@@ -188,7 +188,9 @@ class AsyncTransaction(Generic[V]):
             raise InvalidArgumentError(f"{error} (table {self._table})") from None
         return await self._get_all(names)
 
-    async def _get_all(self, keys: list[bytes], *, own_writes: bool = True) -> list[Entry[V] | None]:
+    async def _get_all(
+        self, keys: list[bytes], *, own_writes: bool = True, decode: bool = True
+    ) -> list[Entry[Any] | None]:
         snapshot, cluster = self._state.snapshot, self._calls.cluster
         if (cluster.queues or cluster.hot_keys) and not snapshot.is_consistent and not self._state.reservation.ticket:
             await self._take_turn([key for key in keys if key not in self._read])
@@ -207,7 +209,7 @@ class AsyncTransaction(Generic[V]):
             for key, entry in zip(missing, entries, strict=True):
                 self._read.setdefault(key, entry)  # concurrent reads of a key all return the first answer
             stored = [found[key] if key in found else self._read[key] for key in keys]
-        return [None if entry is None else self._decoded(entry) for entry in stored]
+        return [self._decoded(entry) if decode and entry is not None else entry for entry in stored]
 
     async def _take_turn(self, keys: list[bytes]) -> None:
         """Wait if transactions queue at one of the keys. If all of them are of this client, take over what the last one
@@ -291,6 +293,33 @@ class AsyncTransaction(Generic[V]):
             number = incremented(self._table, name, b"0" if entry is None else entry.value, by)
             self.table(self._table).put(name, b"%d" % number, ttl_ms=ttl if entry is None else left_ms)
         return number
+
+    async def update(
+        self, key: Data, function: Callable[[V], V | Data], *, default: V | None = None, ttl_ms: Duration | None = None
+    ) -> V | None:
+        """Like `AsyncTable.update`, as a read and a write of this transaction. Unlike `get` and `put`, it keeps the TTL
+        and the stored fields that the table's type does not know."""
+        with KeyErrors(self._table, key) as name:
+            ttl = None if ttl_ms is None else arguments.ttl_ms(ttl_ms)
+            arguments.callback("function", function, "that takes the value and returns a new one")
+        while True:
+            own = self._written.get(name)
+            (entry,) = await self._get_all([name], decode=False)
+            if entry is None and default is None:
+                return None
+            if entry is not None and self._values is not None:
+                value, data = self._values.update(name, entry.value, function)
+            else:
+                value = function(copy.deepcopy(cast("V", default)) if entry is None else entry.value)
+                data = self._encode(name, value)
+            left_ms = ttl or 0
+            if ttl is None and entry is not None:
+                left_ms = await _ttl_left_ms(self._calls, self, entry) if own is None else own.put.ttl_ms
+            with self._lock:
+                if self._written.get(name) is own:  # otherwise another task has written the key since the read
+                    self._write(name, pb.Step(put=pb.PutStep(key=name, value=data, ttl_ms=left_ms)))
+                    return cast("V", data if self._values is None else value)
+            self._new_attempts()  # raises after the deadline
 
     async def _check_absent(self) -> None:
         """Read the keys that were put with `if_absent`, and raise AlreadyExistsError if one exists."""
@@ -525,19 +554,9 @@ async def update(
     exact to within the difference of two requests' latencies. A process remembers the expiry time that it aimed at, so
     that this error does not accumulate over its updates of one key.
     """
-    name, ttl = arguments.one_key(key), None if ttl_ms is None else arguments.ttl_ms(ttl_ms)
-    arguments.callback("function", function, "that takes the value and returns a new one")
 
     async def change(t: AsyncTransaction[Any]) -> Any:
-        entry = await t.get(name)
-        if entry is None and default is None:
-            return None
-        value = function(copy.deepcopy(default) if entry is None else entry.value)
-        data, left_ms = calls.encode(name, value), ttl or 0
-        if ttl is None and entry is not None:
-            left_ms = await _ttl_left_ms(calls, t, entry)
-        t._write(name, pb.Step(put=pb.PutStep(key=name, value=data, ttl_ms=left_ms)))
-        return data if calls.values is None else value
+        return await t.update(key, function, default=default, ttl_ms=ttl_ms)
 
     return await transact(calls, change, timeout_ms)
 

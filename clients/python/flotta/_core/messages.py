@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import base64
 import re
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Generic
 
 from flotta_proto.flotta import kv_pb2
@@ -206,6 +208,16 @@ def scan_request(
     return request
 
 
+def page_token(token: bytes | str) -> bytes:
+    """The bytes of a `Page.token` or `Page.token_text`."""
+    if not isinstance(token, str):
+        return arguments.data("token", token)
+    with suppress(ValueError):
+        if (data := base64.b64decode(token + "=" * (-len(token) % 4), altchars=b"-_", validate=True)) or not token:
+            return data
+    raise errors.InvalidArgumentError("token is corrupt: it must be the token_text of a page")
+
+
 def sizes(limit: int, page_size: int) -> tuple[int, int]:
     return (
         arguments.count("limit", limit, arguments.UINT64_MAX, "for all rows"),
@@ -220,7 +232,11 @@ class _EntryDraft(Generic[V]):
     __slots__ = Entry.__slots__
 
 
-def page_of(response: ScanResponse, values: Values | None = None) -> Page[Any]:
+def page_of(
+    response: ScanResponse,
+    values: Values | None = None,
+    on_decode_error: Callable[[errors.DecodeError], object] | None = None,
+) -> Page[Any]:
     """The page in a response. The guarantee of its entries is the weakest of all shards that were read."""
     raise_unless_ok(response.status)
     weakest = max((shard.guarantee for shard in response.shards), default=0)
@@ -229,7 +245,13 @@ def page_of(response: ScanResponse, values: Values | None = None) -> Page[Any]:
     for kv in response.entries:
         entry: Any = _EntryDraft()
         entry.key = kv.key
-        entry.value = kv.value if values is None else values.decode(entry.key, kv.value)
+        try:
+            entry.value = kv.value if values is None else values.decode(entry.key, kv.value)
+        except errors.DecodeError as error:
+            if on_decode_error is None:
+                raise
+            on_decode_error(error)
+            continue
         entry.version = kv.version
         entry.create_time_ms = kv.create_time_ms
         entry.update_time_ms = kv.update_time_ms

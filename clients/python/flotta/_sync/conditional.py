@@ -11,7 +11,7 @@ from flotta_proto.flotta import txn_pb2 as pb
 
 from flotta._core import arguments
 from flotta._core.messages import entry_in, scan_request, sizes
-from flotta._sync import transactions
+from flotta._sync import transactions, value_conditions
 from flotta._sync.calls import Calls
 from flotta.errors import DecodeError, InvalidArgumentError, PayloadTooLargeError
 from flotta.models import Data, Duration, Outcome, V
@@ -49,8 +49,9 @@ class Conditional(Generic[V]):
         return self._require(relation, key=arguments.one_key(key), target=pb.Compare.VERSION, version=given)
 
     def if_value(self, key: Data, value: V | Data, relation: Relation = "==") -> Self:
-        """The key must exist, and its stored bytes must compare to those of `value` as `relation` specifies. Numbers
-        and JSON do not sort bytewise, so they support only `==` and `!=`."""
+        """The key must exist, and its value must compare to `value` as `relation` specifies. Numbers and JSON support
+        only `==` and `!=`. JSON is compared after decoding, which takes further round trips unless the stored bytes are
+        those of `value`. All other values are compared bytewise."""
         if relation in ("<", ">") and (values := self._calls.values) is not None and not values.is_ordered:
             raise InvalidArgumentError(
                 f"relation {relation} compares bytes, by which values of {values.name} do not sort"
@@ -113,7 +114,11 @@ class Conditional(Generic[V]):
         """Check the conditions and run one branch, atomically and exactly once. If any step writes, the results are
         limited to 1 MiB. A result that cannot be decoded is returned as a DecodeError rather than raised, because the
         commit has already been applied."""
-        response = transactions.commit(self._calls, self._txn, self._calls.attempts(timeout_ms))
+        values, attempts = self._calls.values, self._calls.attempts(timeout_ms)
+        if values and values.json and any(compare.target == pb.Compare.VALUE for compare in self._txn.compares):
+            response = value_conditions.commit(self._calls, values, self._txn, attempts)
+        else:
+            response = transactions.commit(self._calls, self._txn, attempts)
         pairs = zip(self._readers[response.succeeded], response.results, strict=True)
         return Outcome(response.succeeded, [_result(*pair) for pair in pairs], response.version)
 

@@ -7,15 +7,17 @@ has to be requested.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any, Generic
 
+from flotta_cluster.ranges import bounds_of
 from flotta_proto.flotta.kv_pb2 import ScanRequest, ScanResponse
 
 from flotta._core import arguments
 from flotta._core.attempts import Attempts
 from flotta._core.messages import PAGE_ROWS, page_of, raise_unless_ok
 from flotta._sync.calls import Calls
+from flotta.errors import DecodeError, InvalidArgumentError
 from flotta.models import Duration, Entry, Page, V
 
 
@@ -52,7 +54,17 @@ class Scan(Generic[V]):
     """A scan, returned by `Client.scan`. Iterate over it for entries, or over `pages()` for pages. Each iteration
     restarts the scan."""
 
-    def __init__(self, pager: Pager, request: ScanRequest, rows_max: int, page_rows: int) -> None:
+    def __init__(
+        self,
+        pager: Pager,
+        request: ScanRequest,
+        rows_max: int,
+        page_rows: int,
+        on_decode_error: Callable[[DecodeError], object] | None = None,
+    ) -> None:
+        if on_decode_error is not None:
+            arguments.callback("on_decode_error", on_decode_error, "that takes a DecodeError")
+        self._on_decode_error = on_decode_error
         self._pager = pager
         self._request = request
         self._rows_max = rows_max  # 0: all
@@ -76,10 +88,20 @@ class Scan(Generic[V]):
             request.limit = self._page_rows
             if self._rows_max:
                 request.limit = min(left, self._page_rows or PAGE_ROWS)
-            page = page_of(self._pager.ask(request), self._pager.decoder(request.keys_only))
+            response = self._pager.ask(request)
+            if request.page_token and response.entries:
+                _check_within_range(request, response.entries[0].key)
+            page = page_of(response, self._pager.decoder(request.keys_only), self._on_decode_error)
             if page.entries or not page.token:
                 yield page
             left -= len(page.entries)
             if not page.token or (self._rows_max and left <= 0):
                 return
             request.page_token = page.token
+
+
+def _check_within_range(request: ScanRequest, first_key: bytes) -> None:
+    """A token replaces the bound at which a scan starts. It is not signed, and may come from a program's users."""
+    low, high = bounds_of(request.prefix, request.start, request.end)
+    if first_key < low or (high and first_key >= high):
+        raise InvalidArgumentError("token is corrupt: it points outside the range of the scan")

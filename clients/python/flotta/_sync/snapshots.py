@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Any, Generic, Self, TypeVar, overload
 
@@ -17,7 +17,7 @@ from flotta._core.attempts import Attempts
 from flotta._core.messages import raise_unless_ok, scan_request, sizes
 from flotta._sync.calls import Calls
 from flotta._sync.scans import Pager, Scan
-from flotta.errors import FlottaError, InvalidArgumentError
+from flotta.errors import DecodeError, FlottaError, InvalidArgumentError
 from flotta.models import Data, Duration, Entry, V
 from flotta.transport.methods import service
 from flotta.values import Codec, values_of
@@ -122,13 +122,14 @@ class Snapshot(Generic[V]):
         limit: int = 0,
         keys_only: bool = False,
         page_size: int = 0,
+        on_decode_error: Callable[[DecodeError], object] | None = None,
         timeout_ms: Duration | None = None,
     ) -> Scan[V]:
         """Scan the snapshot. Takes the same arguments as the table's `scan`."""
         limit, page_size = sizes(limit, page_size)
         request = scan_request(prefix, start, end, reverse=reverse)
         request.keys_only = bool(keys_only)
-        return Scan(self._pager(timeout_ms), request, limit, page_size)
+        return Scan(self._pager(timeout_ms), request, limit, page_size, on_decode_error)
 
     def count(
         self, prefix: Data = b"", *, start: Data = b"", end: Data = b"", timeout_ms: Duration | None = None

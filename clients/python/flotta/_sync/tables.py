@@ -7,9 +7,10 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
 from flotta._core.arguments import data, flag
-from flotta._core.messages import scan_request, sizes
+from flotta._core.messages import page_token, scan_request, sizes
 from flotta._sync.scans import Pager, Scan
 from flotta._sync.sessions import KeyCalls, Session
+from flotta.errors import DecodeError
 from flotta.models import Call, Consistency, Data, Duration, V
 
 if TYPE_CHECKING:
@@ -42,7 +43,8 @@ class Table(KeyCalls[V]):
         consistency: Consistency = Consistency.STRONG,
         max_staleness_ms: Duration = 0,
         page_size: int = 0,
-        token: bytes = b"",
+        token: bytes | str = b"",
+        on_decode_error: Callable[[DecodeError], object] | None = None,
         timeout_ms: Duration | None = None,
     ) -> Scan[V]:
         """Scan the entries whose keys start with `prefix` and lie in [start, end), in key order.
@@ -52,14 +54,18 @@ class Table(KeyCalls[V]):
 
         Entries are fetched in pages as you iterate. `page_size` is the maximum number of entries per page; 0 lets the
         gateway decide. Within a page, each shard is read at a single point in time; different shards and pages are read
-        at different times. Pass a page's `token` to resume after that page. `timeout_ms` applies to each page.
+        at different times. Pass a page's `token` or `token_text` to resume after that page. `timeout_ms` applies to
+        each page.
+
+        A value that does not fit the table's type raises DecodeError. With `on_decode_error`, the scan passes the error
+        to that function instead, and skips the row.
         """
         limit, page_size = sizes(limit, page_size)
         request = scan_request(
             prefix, start, end, reverse=reverse, consistency=consistency, max_staleness_ms=max_staleness_ms
         )
-        request.keys_only, request.page_token = bool(keys_only), data("token", token)
-        return Scan(Pager(self._calls, timeout_ms), request, limit, page_size)
+        request.keys_only, request.page_token = bool(keys_only), page_token(token)
+        return Scan(Pager(self._calls, timeout_ms), request, limit, page_size, on_decode_error)
 
     def count(
         self,
@@ -169,6 +175,8 @@ class Table(KeyCalls[V]):
         `function` must be a plain (not async) function. It is called again if the key is changed concurrently. If the
         key does not exist, the function receives a copy of `default`; without a default, nothing is written and None is
         returned. The key keeps its TTL, to within a few milliseconds, unless `ttl_ms` sets a new one.
+
+        Stored JSON fields that the table's type does not know are kept, also in nested objects.
         """
         from flotta._sync import transact
 

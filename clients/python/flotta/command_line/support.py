@@ -203,7 +203,7 @@ def token_text(token: bytes) -> str:
 def token_bytes(text: str, flag: str) -> bytes:
     """The token that was given with `flag`."""
     try:
-        return base64.b64decode(text, altchars=b"-_", validate=True)
+        return base64.b64decode(text + "=" * (-len(text) % 4), altchars=b"-_", validate=True)
     except (binascii.Error, ValueError):
         fail(f"{flag} is not a token", Exit.USAGE, "use the token that the previous command printed, or omit it")
 

@@ -1,0 +1,215 @@
+"""Carries the stored JSON fields that a type does not know over to an updated value. Pure.
+
+A field is unknown if it disappears when the row is decoded and encoded again. It belongs to its object, and follows
+that object when the update moves it. docs/typed-values.md has the rules for objects that the update rebuilds.
+
+Invariant: for the updating type, the result decodes to the same value with and without these fields.
+"""
+
+from __future__ import annotations
+
+import json
+from collections import Counter, defaultdict, deque
+from collections.abc import Callable, Hashable, Iterable, Mapping, Set
+from dataclasses import dataclass
+from functools import lru_cache
+from typing import Any
+
+_Leaves = dict[tuple[str | int, ...], Any]
+_CONTAINERS = (dict, list)
+# A number that a float would alter stays text, as bytes.
+_parse = json.JSONDecoder(parse_float=lambda text: float(text) if repr(float(text)) == text else text.encode()).decode
+_format = json.JSONEncoder(ensure_ascii=False, check_circular=False, separators=(",", ":")).encode
+_AMBIGUOUS = (
+    "the items of a list or set have stored fields that the type does not know, and it is unclear which item gets them;"
+    " change items in place, or use put to drop those fields"
+)
+
+
+@dataclass(slots=True)
+class _Node:
+    """A JSON object or array before the update."""
+
+    value: Any  # the Python object, or None if a serializer hides it
+    known: Any  # its JSON, as the type writes it
+    unknown: dict[str, Any]
+    children: dict[Any, _Node]
+
+    def has_unknown(self) -> bool:
+        return bool(self.unknown) or any(child.has_unknown() for child in self.children.values())
+
+
+class UnknownFields:
+    """Must be created before the update, which may change `value` in place. `known` is the encoding of `value`."""
+
+    def __init__(self, stored: bytes, known: bytes, value: Any) -> None:
+        self._by_id: dict[int, _Node] = {}
+        self._root = self._record(_parse(stored.decode()), _parse(known.decode()), value)
+        self._additions: dict[tuple[type, str], list[tuple[dict[str, Any], Any]]] = defaultdict(list)
+
+    def add_to(self, data: bytes, value: Any, decodes_to_value: Callable[[bytes], bool]) -> bytes:
+        """`data`, the encoding of the new `value`, with the unknown fields."""
+        if not self._root.has_unknown():
+            return data
+        self._plan(self._root, tree := _parse(data.decode()), value)
+        # A validator may read a field under an earlier name. Keeping such a field could undo the update.
+        groups = [list(self._additions)]
+        for group in groups:
+            additions = [(field[1], *addition) for field in group for addition in self._additions[field]]
+            for name, target, content in additions:
+                target[name] = content
+            if decodes_to_value(merged := _dump(tree).encode()):
+                data = merged
+                continue
+            for name, target, _ in additions:
+                del target[name]
+            groups += [[field] for field in group if len(group) > 1]
+        return data
+
+    def _record(self, stored: Any, known: Any, value: Any) -> _Node:
+        node, is_ambiguous = _Node(value, known, {}, {}), False
+        if value is not None:
+            self._by_id[id(value)] = node
+        children = _children(known, value)
+        if type(stored) is type(known) is dict:
+            if names := stored.keys() - known.keys():
+                names -= _aliases(value.__class__)
+                node.unknown = {name: stored[name] for name in stored if name in names}
+        elif type(stored) is not list or type(known) is not list or not children:
+            stored = {}
+        elif len(stored) == len(known) and all(map(_extends, stored, known)):
+            stored = dict(enumerate(stored))
+        else:
+            # Sets and validators reorder items, so find them by the fields that decoding has left unchanged.
+            old, new = list(map(_leaves, stored)), list(map(_leaves, known))
+            changed = {path for path, _ in _count(new) - _count(old)}
+            paths = set(new[0]).intersection(*new, *old) - changed
+            old_keys, new_keys = ([tuple(map(item.get, paths)) for item in items] for items in (old, new))
+            pairs = _pair(enumerate(old_keys), enumerate(new_keys))
+            is_ambiguous = isinstance(value, Set) and len(set(old_keys)) < len(old)
+            stored = {index: stored[source] for index, source in pairs.items()}
+        node.children = {name: self._record(stored.get(name), known[name], child) for name, child in children.items()}
+        if is_ambiguous and node.has_unknown():
+            raise TypeError(_AMBIGUOUS)
+        return node
+
+    def _plan(self, node: _Node | None, tree: Any, value: Any) -> None:
+        """Fill `_additions`. `node` is what was at this place before."""
+        node, children = self._by_id.get(id(value), node), _children(tree, value)
+        sources: Mapping[Any, _Node] = {}
+        if node is not None and type(node.known) is type(tree) is list and node.has_unknown():
+            sources = self._match_items(node.children, tree, children)
+        elif node is not None and type(node.known) is type(tree) is dict and not _changes_class(node.value, value):
+            sources = node.children
+            for name, content in node.unknown.items():
+                if name not in tree:
+                    self._additions[type(value), name].append((tree, content))
+        for name, child in children.items():
+            self._plan(sources.get(name), tree[name], child)
+
+    def _match_items(self, nodes: dict[int, _Node], tree: list[Any], items: dict[int, Any]) -> dict[int, _Node]:
+        """The earlier item for each item of a list that the update has rebuilt, by the new index."""
+        new = {index: _leaves(tree[index]) for index, item in items.items() if id(item) not in self._by_id}
+        kept = {id(item) for item in items.values() if item is not None}
+        gone = [index for index, node in nodes.items() if id(node.value) not in kept]
+        if not new or not gone:
+            return {}
+        old = {index: _leaves(node.known) for index, node in nodes.items()}
+        rows, new_rows = ({index: tuple(item.items()) for index, item in side.items()} for side in (old, new))
+        equal = _pair(((index, rows[index]) for index in gone), new_rows.items())
+        gone, changed = sorted({*gone} - {*equal.values()}), [index for index in new if index not in equal]
+        width, distinct = 1, len(set(rows.values()))
+        while len({row[:width] for row in rows.values()}) < distinct:
+            width += 1
+        pairs = _pair(((at, rows[at][:width]) for at in gone), ((at, new_rows[at][:width]) for at in changed))
+
+        # The update may have changed the leading fields themselves. Then other fields point to another item.
+        repeated = {path for (path, _), count in _count(old.values()).items() if count > 1}
+        owners = {leaf: index for index in gone for leaf in rows[index] if leaf[0] not in repeated}
+        unpaired = {*gone} - {*pairs.values()}
+        for index in changed:
+            votes = Counter(owners[leaf] for leaf in new_rows[index] if leaf in owners)
+            if index in unpaired and len(new[index].items() - rows[index]) <= 1:
+                votes[index] += 1
+            source = pairs.get(index, -1)
+            candidates = {at for at in votes if votes[at] >= votes[source]}
+            if source != index and candidates - {source} and any(nodes[at].has_unknown() for at in candidates):
+                raise TypeError(_AMBIGUOUS)
+        return {index: nodes[source] for index, source in (equal | pairs).items()}
+
+
+def _extends(stored: Any, known: Any) -> bool:
+    return bool(stored.items() >= known.items() if type(stored) is type(known) is dict else stored == known)
+
+
+def _children(tree: Any, value: Any) -> dict[Any, Any]:
+    """The Python object for each object or array within `tree`, which is the JSON of `value`."""
+    members = tree.items() if type(tree) is dict else enumerate(tree) if type(tree) is list else ()
+    if not (names := [name for name, member in members if type(member) in _CONTAINERS]):
+        return {}
+    if getattr(type(value), "__pydantic_root_model__", False):
+        return _children(tree, value.root)
+    parts: Mapping[Any, Any] = {}
+    if type(tree) is list:
+        parts = dict(enumerate(value)) if isinstance(value, list | tuple | deque) else {}
+        if len(parts) != len(tree) or not all(_may_be(tree[name], parts[name]) for name in names):
+            parts = {}
+    elif not isinstance(value, Mapping):
+        parts = {name: getattr(value, str(name), None) for name in names}
+    elif len(value) == len(tree):
+        parts = value if value.keys() == tree.keys() else dict(zip(tree, value.values(), strict=True))
+    return {name: parts.get(name) for name in names}
+
+
+def _may_be(tree: Any, item: Any) -> bool:
+    """False if `tree` is the JSON of another item, as when a serializer sorts a list."""
+    for name in tree if type(tree) is dict else ():
+        part = item.get(name) if type(item) is dict else getattr(item, name, None)
+        if type(part) is type(tree[name]) and type(part) in (str, int) and part != tree[name]:
+            return False
+    return True
+
+
+def _changes_class(old: Any, new: Any) -> bool:
+    if old is None or new is None or type(old) is type(new):
+        return False
+    return not (isinstance(old, Mapping) and isinstance(new, Mapping))
+
+
+@lru_cache(maxsize=1024)
+def _aliases(kind: Any) -> set[str]:
+    """Names that a model reads but may not write: those of its fields, and their aliases."""
+    names = []
+    for name, field in getattr(kind, "__pydantic_fields__", {}).items():
+        names += [name, *getattr(field.validation_alias, "choices", [field.validation_alias])]
+    return {name for name in names if isinstance(name, str)}
+
+
+def _leaves(tree: Any, path: tuple[str | int, ...] = ()) -> _Leaves:
+    if type(tree) not in _CONTAINERS:
+        return {path: tree}
+    leaves: _Leaves = {}
+    for name, member in tree.items() if type(tree) is dict else enumerate(tree):
+        leaves |= _leaves(member, (*path, name))
+    return leaves
+
+
+def _count(items: Iterable[_Leaves]) -> Counter[tuple[Any, Any]]:
+    return Counter(leaf for item in items for leaf in item.items())
+
+
+def _pair(old: Iterable[tuple[int, Hashable]], new: Iterable[tuple[int, Hashable]]) -> dict[int, int]:
+    """Maps new indexes to old ones with the same key. Duplicates pair in order."""
+    queues: dict[Hashable, deque[int]] = defaultdict(deque)
+    for index, key in old:
+        queues[key].append(index)
+    return {index: queues[key].popleft() for index, key in new if queues[key]}
+
+
+def _dump(tree: Any) -> str:
+    try:
+        return tree.decode() if type(tree) is bytes else _format(tree)
+    except TypeError:  # it contains a number as bytes
+        if type(tree) is list:
+            return f"[{','.join(map(_dump, tree))}]"
+        return f"{{{','.join(f'{_format(name)}:{_dump(member)}' for name, member in tree.items())}}}"

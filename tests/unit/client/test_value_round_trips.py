@@ -1,0 +1,154 @@
+"""A typed value comes back the same or is rejected, whatever its `__eq__` says."""
+
+import enum
+import ipaddress
+import re
+from collections import defaultdict, deque
+from dataclasses import make_dataclass
+from datetime import UTC, date, datetime, time, timedelta
+from decimal import Decimal
+from fractions import Fraction
+from pathlib import Path
+from typing import Annotated, Any, Literal
+from uuid import UUID
+from zoneinfo import ZoneInfo
+
+import pydantic
+import pytest
+from flotta import InvalidArgumentError
+from flotta.values import Values
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+OSLO = ZoneInfo("Europe/Oslo")
+Colour = enum.StrEnum("Colour", "RED")
+Wine = enum.StrEnum("Wine", "RED")
+
+
+class AlwaysEqual:
+    def __eq__(self, other):
+        return True
+
+    def __hash__(self):
+        return 0
+
+
+class Model(AlwaysEqual, pydantic.BaseModel, ser_json_bytes="base64", val_json_bytes="base64", extra="allow"):
+    pass
+
+
+class Money(AlwaysEqual):
+    def __init__(self, cents, currency="EUR"):
+        self.cents, self.currency = cents, currency
+
+    def __repr__(self):
+        return f"{self.cents} {self.currency}"
+
+
+class Caseless(AlwaysEqual, str):
+    __slots__ = ()
+
+    def __ne__(self, other):
+        return False
+
+
+Cents = Annotated[Any, pydantic.AfterValidator(Money), pydantic.PlainSerializer(lambda money: money.cents)]
+LOSSY = [
+    (pydantic.SecretStr, pydantic.SecretStr("secret")),
+    (time, time(9, tzinfo=OSLO)),
+    (Colour | str, Colour.RED),
+    (Colour | Wine, Wine.RED),
+    (Any, date.min),
+    (Any, Decimal(1)),
+    (Cents, Money(1, "NOK")),
+    (deque[int], deque([1], maxlen=2)),
+    (Model, Model(extra=date.min)),
+    (Annotated[str, pydantic.AfterValidator(str.lower)], Caseless("A")),
+]
+EXACT = [
+    (Cents, Money(1)),
+    (Decimal, Decimal("0.10")),
+    (Fraction, Fraction(1, 3)),
+    (Path, Path("a/b")),
+    (re.Pattern, re.compile("a+")),
+    (ZoneInfo, OSLO),
+    (ipaddress.IPv4Network, ipaddress.IPv4Network("192.0.2.0/24")),
+    (pydantic.HttpUrl, pydantic.HttpUrl("https://example.com")),
+    (Annotated[Colour | str, pydantic.Field(union_mode="left_to_right")], Colour.RED),
+    (Literal[Colour.RED], Colour.RED),
+    (Model, Model(extra=[1])),
+]
+PLAIN = [(kind, st.from_type(kind)) for kind in (int, bool, str, bytes, date, UUID, Colour, timedelta)]
+PLAIN += [(float, st.floats(allow_nan=False, allow_infinity=False))]
+
+
+def in_dataclass(kind, value):
+    box = make_dataclass("Box", [("content", kind)], bases=(AlwaysEqual,), eq=False)
+    return box, box(value)
+
+
+def in_model(kind, value):
+    box = pydantic.create_model("Box", __base__=Model, content=(kind, ...))
+    return box, box.model_construct(content=value)
+
+
+def in_set(kind, value):
+    box, item = in_dataclass(kind, value)
+    return set[box], {item}
+
+
+WRAPPERS = [
+    in_dataclass,
+    in_model,
+    in_set,
+    lambda kind, value: (list[kind | None], [None, value]),
+    lambda kind, value: (dict[int, kind], {1: value}),
+    lambda kind, value: (tuple[int, kind], (1, value)),
+]
+
+
+def round_trip(kind, value):
+    values = Values(kind)
+    return values.decode(b"k", values.encode("k", value))
+
+
+@st.composite
+def nested(draw, leaves):
+    case = draw(leaves)
+    for wrap in draw(st.lists(st.sampled_from(WRAPPERS), max_size=3)):
+        case = wrap(*case)
+    return case
+
+
+@settings(max_examples=150)
+@given(nested(st.sampled_from(EXACT) | st.one_of(st.tuples(st.just(kind), values) for kind, values in PLAIN)))
+def test_representable_value_comes_back_the_same(case):
+    assert repr(round_trip(*case)) == repr(case[1])
+
+
+@settings(max_examples=150)
+@given(nested(st.sampled_from(LOSSY)))
+def test_lossy_value_is_rejected_at_any_depth(case):
+    with pytest.raises(InvalidArgumentError, match="would not survive a round trip"):
+        round_trip(*case)
+
+
+@pytest.mark.parametrize(
+    ("kind", "value"),
+    [
+        *EXACT,
+        (datetime, datetime(2027, 1, 1, tzinfo=OSLO)),
+        (datetime, datetime(2027, 1, 1, fold=1)),  # noqa: DTZ001
+        (datetime, type("Frozen", (datetime,), {})(2027, 1, 1, tzinfo=UTC)),
+        (time, time(9, tzinfo=UTC)),
+        (dict, defaultdict(list, a=[Colour.RED])),
+        (dict[str, float], {Colour.RED: 1}),
+        (int, True),
+        (str | None, Colour.RED),
+        (str, type("Safe", (str,), {})("a")),
+        (tuple[Colour | None, str], (Colour.RED, Colour.RED)),
+        (Annotated[Colour | str, pydantic.Field(union_mode="left_to_right")], "red"),
+    ],
+)
+def test_harmless_difference_is_accepted(kind, value):
+    assert round_trip(*in_dataclass(kind, value)).content == value
