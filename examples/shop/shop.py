@@ -7,7 +7,8 @@ from datetime import UTC, datetime
 from typing import Annotated
 
 from fastapi import Body, Depends, FastAPI, HTTPException, Request
-from flotta import AlreadyExistsError, AsyncClient, LockTimeoutError
+from fastapi.responses import JSONResponse
+from flotta import AlreadyExistsError, AsyncClient, InvalidArgumentError, LockTimeoutError
 
 
 @dataclass
@@ -51,14 +52,26 @@ app = FastAPI(lifespan=lifespan)
 ShopDep = Annotated[Shop, Depends(get_shop)]
 
 
+@app.exception_handler(InvalidArgumentError)
+async def reject_bad_input(request: Request, error: InvalidArgumentError) -> JSONResponse:
+    return JSONResponse({"detail": str(error)}, status_code=422)
+
+
 @app.put("/products/{sku}")
 async def save_product(sku: str, product: Product, shop: ShopDep) -> None:
     await shop.products.put(sku, product)
 
 
+@dataclass
+class Catalog:
+    products: dict[str, Product]
+    next: str
+
+
 @app.get("/products")
-async def list_products(shop: ShopDep) -> dict[str, Product]:
-    return {entry.key.decode(): entry.value async for entry in shop.products.scan(limit=100)}
+async def list_products(shop: ShopDep, after: str = "") -> Catalog:
+    page = await anext(shop.products.scan(page_size=100, token=after).pages())
+    return Catalog({entry.key.decode(): entry.value for entry in page.entries}, page.token_text)
 
 
 @app.put("/orders/{order_id}")

@@ -30,6 +30,18 @@ def test_a_retry_places_no_second_order(web):
     assert web.put("/orders/8", json={"fig": 1}).status_code == 422
 
 
+def test_bad_input_is_rejected(web):
+    assert web.put("/orders/7", json={"": 1}).status_code == 422
+    assert web.get("/products?after=nonsense").status_code == 422
+
+
+def test_products_are_listed_in_pages(web, flotta_client):
+    flotta_client.table("products", shop.Product).put_many({f"fig-{n}": shop.Product("Fig", n) for n in range(100)})
+    first = web.get("/products").json()
+    last = web.get(f"/products?after={first['next']}").json()
+    assert (len(first["products"]), list(last["products"]), last["next"]) == (100, ["pear"], "")
+
+
 def test_only_one_worker_makes_the_report(web, flotta_client):
     with flotta_client.lock("revenue-report"):
         assert web.post("/reports/revenue").status_code == 409

@@ -1,10 +1,12 @@
 """The tutorial's shop, and the pytest fixtures that its tests use."""
 
+import json
 import os
 import re
-import shutil
 import subprocess
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 from process_cluster import ROOT
@@ -12,14 +14,54 @@ from process_cluster import ROOT
 EXAMPLES = ROOT / "examples"
 
 
-def test_the_tests_of_the_shop_pass_with_the_fixture(tmp_path: Path) -> None:
-    shutil.copytree(EXAMPLES / "shop", tmp_path / "shop")
-    elsewhere = {"FLOTTA_URL": "flotta://127.0.0.1:1", "FLOTTA_TOKEN": "of-another-cluster"}
-    command = [sys.executable, "-m", "pytest", "-q", "--basetemp", str(tmp_path / "base"), "shop"]
-    done = subprocess.run(
-        command, cwd=tmp_path, env=os.environ | elsewhere, capture_output=True, text=True, timeout=110
-    )
-    assert done.returncode == 0 and "3 passed" in done.stdout, done.stdout + done.stderr
+def blocks(language: str) -> list[str]:
+    page = (ROOT / "docs" / "tutorial.md").read_text()
+    return re.findall(rf"^```{language}\n(.*?)^```", page, re.MULTILINE | re.DOTALL)
+
+
+def printed_files() -> dict[str, str]:
+    *shop, tests = blocks("python")
+    return {"shop.py": "\n\n".join(shop), "test_shop.py": tests}
+
+
+@contextmanager
+def serving(command: str, ready: str, folder: Path, environ: dict[str, str]) -> Iterator[str]:
+    """Runs a server, and gives its first line that contains `ready`."""
+    with subprocess.Popen(
+        command.split(), cwd=folder, env=environ, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
+    ) as server:
+        try:
+            assert server.stdout is not None
+            output = ""
+            while ready not in (line := server.stdout.readline()):
+                assert line, output
+                output += line
+            yield line
+        finally:
+            server.kill()
+
+
+def output_of(command: str, folder: Path, environ: dict[str, str]) -> str:
+    done = subprocess.run(command.split(), cwd=folder, env=environ, capture_output=True, text=True, timeout=110)
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
+
+
+def test_tutorial_runs_as_printed_on_free_ports(tmp_path: Path) -> None:
+    for name, code in printed_files().items():
+        (tmp_path / name).write_text(code)
+    (flotta, uvicorn, tests), (requests,) = blocks("sh"), blocks("pycon")
+    environ = {name: value for name, value in os.environ.items() if not name.startswith(("FLOTTA_", "KVDB_"))}
+    environ |= {"PATH": f"{Path(sys.executable).parent}:{environ['PATH']}", "no_proxy": "127.0.0.1"}
+    environ |= {"XDG_CONFIG_HOME": str(tmp_path), "PYTEST_ADDOPTS": f"--basetemp={tmp_path / 'base'}"}
+    with serving(f"{flotta} --gateway-port 0 --admin-port 0 --regatta-port 0", "Stop it", tmp_path, environ):
+        gateway = json.loads((tmp_path / "flotta-data" / "endpoints.json").read_text())["gateway"]
+        environ["FLOTTA_URL"] = f"flotta://{gateway}"
+        with serving(uvicorn.replace("8000", "0"), "running on", tmp_path, environ) as line:
+            (address,) = re.findall(r"http://(\S+)", line)
+            (tmp_path / "requests").write_text(requests.replace("localhost:8000", address))
+            assert "7 passed" in output_of("python -m doctest -v requests", tmp_path, environ)
+        assert "5 passed" in output_of(tests, tmp_path, environ | {"FLOTTA_TOKEN": "of-another-cluster"})
 
 
 def test_the_fixtures_import_nothing_of_flotta_until_they_are_used() -> None:
@@ -28,6 +70,5 @@ def test_the_fixtures_import_nothing_of_flotta_until_they_are_used() -> None:
 
 
 def test_the_tutorial_shows_the_code_of_the_shop() -> None:
-    code = "".join(path.read_text() for path in (EXAMPLES / "shop").glob("*.py"))
-    blocks = re.findall(r"^```python\n(.*?)^```", (ROOT / "docs" / "tutorial.md").read_text(), re.MULTILINE | re.DOTALL)
-    assert blocks and [block for block in blocks if block not in code] == []
+    for name, code in printed_files().items():
+        assert (EXAMPLES / "shop" / name).read_text().partition('"""\n\n')[2] == code
