@@ -24,7 +24,7 @@ import flotta_native
 import grpc
 import grpc.aio
 import uvloop
-from flotta_runtime.links import Links
+from flotta_runtime.links import LinkOwner, Links
 from flotta_runtime.rpc.turns import Turns
 
 from bench import ROOT
@@ -53,7 +53,7 @@ class Way:
 # The server: a process of its own.
 
 
-class EchoLink:
+class EchoLink(LinkOwner):
     """The server's end of a link, which sends every frame back."""
 
     def __init__(self, links: Links, link: int) -> None:
@@ -152,7 +152,7 @@ class Clock:
         return True
 
 
-class CallingLink:
+class CallingLink(LinkOwner):
     """The client's end of the link."""
 
     def __init__(self, links: Links, clock: Clock, frame: bytes, window: int) -> None:

@@ -15,7 +15,7 @@ import grpc.aio
 from flotta_proto.flotta import storage_pb2 as sp
 from flotta_proto.flotta import storage_pb2_grpc as sp_grpc
 from flotta_proto.kvdb.gateway_pb2 import EVENTUAL, Status
-from flotta_runtime.links import Links, metadata_of
+from flotta_runtime.links import LinkOwner, Links, metadata_of
 from flotta_runtime.rpc.turns import Turns
 from flotta_runtime.security.method_access import BAD_TOKEN_TEXT
 from link_port import link_port
@@ -252,7 +252,7 @@ class NodeLinks:
         self._server.stop(0)
 
 
-class NodeLink:
+class NodeLink(LinkOwner):
     """One gateway's link to a fake node."""
 
     def __init__(self, node: FakeNode, links: Links, link: int) -> None:

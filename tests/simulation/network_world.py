@@ -28,6 +28,7 @@ from shard_sim.world import RunResult
 
 HOSTS = 3
 FAULTS = ("unplugged", "cut_from_peers", "cut_from_one_peer", "hears_no_peer", "unheard_by_one_peer", "flapping")
+WATCH_MS = 8_000
 BUSY_US = 40_000  # before a fault, callers make no pauses, so that it meets requests at every step
 
 
@@ -78,7 +79,18 @@ class NetworkWorld:
     async def _program(self, process: ClientProcess) -> None:
         async with AsyncClient(*(front.address for front in process.rng.sample(self._fronts, HOSTS))) as client:
             workloads = process.rng.sample((_put_and_get, _put_and_get, _transfer, _transfer, _batch_and_scan), 2)
-            await asyncio.gather(*(self._repeat(process, client, workload) for workload in workloads))
+            callers = [self._repeat(process, client, workload) for workload in workloads]
+            await asyncio.gather(*callers, *[self._watch(process, client) for _ in range(process.rng.randrange(2))])
+
+    async def _watch(self, process: ClientProcess, client: AsyncClient) -> None:
+        async with client.watch(process.name) as watch:
+            while not self._is_over:
+                key = f"{process.name}/{process.rng.getrandbits(32)}".encode()
+                await self._demand(process.name, client.put(key, "x"))
+                if (change := await watch.next(WATCH_MS)) is None:
+                    raise LivenessViolation(f"a watch did not deliver {key} within {WATCH_MS} ms")
+                _expect(list(change.rows), [(key, b"x")])
+                await asyncio.sleep(process.rng.random())
 
     async def _repeat(self, process: ClientProcess, client: AsyncClient, workload: Any) -> None:
         """Each caller has keys of its own, so it knows what each read must return."""

@@ -77,7 +77,6 @@ class LinkTransport:
         self.starts.is_linked = lambda node_num: any(one.node_num == node_num for one in self._incoming.values())
         self._guard = PeerGuard(directory, (token, *tokens_also), self.starts.admit)
         self.levels = self._guard.levels
-        self.unreachable_addresses = links.unreachable
         received = SnapshotReceiver(
             failpoints or NoFailpoints(), streams_max=snapshot_streams_max, account=disk_account
         )
@@ -130,6 +129,9 @@ class LinkTransport:
             await asyncio.sleep(CHECK_SECONDS)
             for node_num in self._peers.keys() & members():
                 self._peers[node_num].connect()
+
+    def unreachable_addresses(self) -> Iterable[str]:
+        return self._links.unreachable()
 
     def _peer(self, node_num: int) -> PeerLink:
         peer = self._peers.get(node_num)

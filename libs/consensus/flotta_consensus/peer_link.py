@@ -15,7 +15,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from flotta_cluster.backoff import backoff
-from flotta_runtime.links import Links, hello_of
+from flotta_runtime.links import LinkOwner, Links, hello_of
 
 from flotta_consensus.identity import DataDirectory, IdentityError
 from flotta_consensus.peer_identity import PeerAnswer, PeerGuard, stream_metadata
@@ -63,7 +63,7 @@ class FrameQueue:
         self.bytes = 0
 
 
-class PeerLink:
+class PeerLink(LinkOwner):
     """Sends to one node number while `run` runs, and owns the links to it (`flotta_runtime.links.LinkOwner`)."""
 
     def __init__(

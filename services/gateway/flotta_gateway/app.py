@@ -59,6 +59,7 @@ from flotta_gateway.tenant_rates import TenantRates
 from flotta_gateway.tracing import CallTracer
 
 REMARK_S = 1.0
+MTU_PROBE = ("x-flotta-padding", "." * 1_500)  # so that no link comes up over a path that drops large packets
 
 
 class Gateway:
@@ -86,7 +87,7 @@ class Gateway:
             tls=client_tls(self._tls),
             report=lambda text: log.warning("link closed", reason=text),
         )
-        greeting = (*token_metadata(settings.token()), CHECKS_CREDENTIALS)
+        greeting = (*token_metadata(settings.token()), CHECKS_CREDENTIALS, MTU_PROBE)
         self.own = OwnCluster()
         dial = dialer(settings.token(), self._tls, self.own)
         self._coordinators = CoordinatorList(self.own, settings.coordinators, dial)

@@ -11,7 +11,8 @@ Invariants:
   that the shard had then, and with the last of them the split. For other requests a split ends the history.
 - A request that waits is answered shortly before its deadline at the latest, and at once when the roles of replicas
   change and this one does not lead.
-- A replica that knows no leader never answers that nothing has changed: it may be cut off from a majority that writes.
+- A replica that knows no leader neither lets a request wait, nor answers that nothing has changed: it may be cut off
+  from a majority that writes.
 - Requests that wait take nothing of the budget, because they may wait in thousands. Their number has a limit of its
   own. Their replies do take budget: a request is refused with RATE_LIMITED instead of getting changes while the budget
   is full, or once `STEP_BYTES_MAX` of changes were copied in one step. It is never kept waiting for memory, because the
@@ -201,7 +202,9 @@ class ShardWatches:
     def _answer_or_wait(self, group: int, one: Poll) -> None:
         if self._reads_files(one):  # memory was trimmed meanwhile
             return
-        reply = self._nothing(one) if one.request.changes.at_once else self._reply(one)
+        role = self._groups.role(group)
+        may_wait = role is not None and role.leader and not one.request.changes.at_once
+        reply = self._reply(one) if may_wait else self._nothing(one)
         if reply is None and self._is_closed:
             reply = replies.unavailable(one.request, STOPPING)
         if reply is not None:

@@ -80,7 +80,12 @@ def plan_of(request: ScanRequest, settings: GatewaySettings) -> PagePlan:
         rows=request.limit or min(ROWS_DEFAULT, settings.scan_rows_max),
         page_bytes=request.limit_bytes or min(PAGE_BYTES_DEFAULT, settings.scan_page_bytes_max),
     )
-    return plan.rest(_bound_in(request.page_token, _identity(request))) if request.page_token else plan
+    if not request.page_token:
+        return plan
+    bound = _bound_in(request.page_token, _identity(request))
+    if (plan.end and bound > plan.end) if plan.reverse else bound < plan.start:  # the checksum is no signature
+        raise InvalidArgument("page_token leads outside the range of this scan: start over without it")
+    return plan.rest(bound)
 
 
 def token_of(request: ScanRequest, rest: bytes, table_id: str = DEFAULT_TABLE) -> bytes:
